@@ -1,6 +1,6 @@
 //! `cargo xtask ci`: the steps that every change must pass, after the tests.
 //!
-//! A step is a command; the table in [`STEPS`] is all there is to add one.
+//! Each step is one command. To add a step, extend [`STEPS`].
 
 use std::path::Path;
 use std::process::Command;
@@ -8,15 +8,15 @@ use std::time::{Instant, SystemTime, UNIX_EPOCH};
 
 use anyhow::{Context, bail};
 
-use crate::{mutants, say, tidy};
+use crate::{mutants, print, tidy};
 
-/// What a step runs.
+/// The command of a step.
 enum Action {
-    /// Cargo with these arguments and, if any, one environment variable.
+    /// Cargo with these arguments and an optional environment variable.
     Cargo { arguments: &'static [&'static str], variable: Option<(&'static str, &'static str)> },
     /// `cargo xtask tidy`, in this process.
     Tidy,
-    /// `cargo xtask mutants`, in this process: another part of the planted bugs each day.
+    /// `cargo xtask mutants`, in this process. It tests a different subset each day.
     Mutants,
 }
 
@@ -25,7 +25,7 @@ struct Step {
     action: Action,
 }
 
-/// The steps, quick ones first where they do not depend on each other.
+/// The steps, with the fastest first.
 const STEPS: [Step; 7] = [
     Step {
         name: "fmt",
@@ -46,7 +46,7 @@ const STEPS: [Step; 7] = [
         },
     },
     Step { name: "tidy", action: Action::Tidy },
-    // What a registry would be given. It is not built again: that is what the tests did.
+    // Packaging skips the build, because the tests have already built the same sources.
     Step {
         name: "package",
         action: Action::Cargo {
@@ -64,8 +64,8 @@ const STEPS: [Step; 7] = [
             variable: None,
         },
     },
-    // The simulator alone, as it is built for the mutants: a release build of the whole program
-    // takes longer than all of these seeds.
+    // This builds only the simulator. A release build of the whole program would last longer than
+    // all seeds together.
     Step {
         name: "sim",
         action: Action::Cargo {
@@ -89,10 +89,10 @@ const STEPS: [Step; 7] = [
     Step { name: "mutants", action: Action::Mutants },
 ];
 
-/// Into so many parts the planted bugs are divided; each day has its part.
+/// The number of subsets of the planted bugs. CI tests one subset each day.
 const MUTANT_PARTS: u64 = 61;
 
-/// The part of today.
+/// Returns today's subset, in the form of `--part`.
 fn part_of_today() -> String {
     let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     format!("{}/{MUTANT_PARTS}", since.as_secs() / 86_400 % MUTANT_PARTS + 1)
@@ -102,19 +102,19 @@ fn part_of_today() -> String {
 pub(crate) fn run(root: &Path) -> anyhow::Result<()> {
     for step in &STEPS {
         let line = step.action.line();
-        say(&format!("== {}: {line}\n", step.name))?;
+        print(&format!("== {}: {line}\n", step.name))?;
         let started = Instant::now();
         let result = step.action.run(root);
         let seconds = started.elapsed().as_secs_f32();
         let word = if result.is_ok() { "ok" } else { "FAILED" };
-        say(&format!("== {}: {word} after {seconds:.1} s\n", step.name))?;
+        print(&format!("== {}: {word} after {seconds:.1} s\n", step.name))?;
         result.with_context(|| format!("step {} failed; to run it alone: {line}", step.name))?;
     }
     Ok(())
 }
 
 impl Action {
-    /// The command as a person would type it.
+    /// Returns the command line that runs this step.
     fn line(&self) -> String {
         match self {
             Self::Tidy => "cargo xtask tidy".to_owned(),
@@ -131,16 +131,17 @@ impl Action {
             Self::Tidy => tidy::run(root),
             Self::Mutants => mutants::run(root, &["--part", &part_of_today()]),
             Self::Cargo { arguments, variable } => {
-                // The cargo that runs this program, not another one that happens to be found.
+                // Use the cargo that started this program, which may differ from the one on the
+                // PATH.
                 let cargo = std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into());
                 let mut command = Command::new(cargo);
                 command.args(*arguments).current_dir(root);
                 if let Some((name, value)) = variable {
                     command.env(name, value);
                 }
-                let status = command.status().context("cargo cannot be started")?;
+                let status = command.status().context("cannot start cargo")?;
                 if !status.success() {
-                    bail!("it ended with {status}");
+                    bail!("the command failed with {status}");
                 }
                 Ok(())
             }

@@ -1,5 +1,4 @@
-//! The project's own commands: `cargo xtask ci` is the one door, `cargo xtask tidy` checks what
-//! the compiler and clippy do not, `cargo xtask mutants` plants bugs for the simulator to find.
+//! The project's development commands: `cargo xtask ci`, `tidy` and `mutants`.
 
 mod ci;
 mod mutants;
@@ -15,8 +14,8 @@ Usage: cargo xtask <COMMAND>
 Commands:
   ci       fmt, clippy, doc, tidy, simulated seeds, a part of the mutants; stops at the first
            failure
-  tidy     checks what the compiler does not: crate arrows, reasons, forbidden words, links, …
-  mutants  plants known bugs in a copy and lets the simulator look for them; --help says more
+  tidy     checks crate dependencies, names, comments, folders and links
+  mutants  plants known bugs in a copy and checks that each is caught; see --help
 ";
 
 fn main() -> ExitCode {
@@ -25,9 +24,9 @@ fn main() -> ExitCode {
     let result = match arguments[..] {
         ["ci"] => ci::run(&root()),
         ["tidy"] => tidy::run(&root()),
-        ["mutants", "help" | "--help" | "-h"] => say(mutants::USAGE),
+        ["mutants", "help" | "--help" | "-h"] => print(mutants::USAGE),
         ["mutants", ref rest @ ..] => mutants::run(&root(), rest),
-        ["help" | "--help" | "-h"] => say(USAGE),
+        ["help" | "--help" | "-h"] => print(USAGE),
         [] | [..] => {
             drop(write!(std::io::stderr().lock(), "{USAGE}"));
             return ExitCode::from(2);
@@ -36,21 +35,21 @@ fn main() -> ExitCode {
     match result {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
-            // If the standard error is closed, the exit status still tells.
+            // If standard error is closed, the exit status still reports the failure.
             drop(writeln!(std::io::stderr().lock(), "Error: {error:#}"));
             ExitCode::FAILURE
         }
     }
 }
 
-/// The root of the repository: the folder above this package's.
+/// Returns the root of the repository.
 fn root() -> PathBuf {
     let package = PathBuf::from(env!("CARGO_MANIFEST_DIR"));
     package.parent().map_or(package.clone(), PathBuf::from)
 }
 
-/// Prints text as it is.
-fn say(text: &str) -> anyhow::Result<()> {
+/// Writes `text` to standard output and flushes it.
+fn print(text: &str) -> anyhow::Result<()> {
     let mut stdout = std::io::stdout().lock();
     stdout.write_all(text.as_bytes())?;
     Ok(stdout.flush()?)

@@ -1,4 +1,4 @@
-//! What the command was asked for.
+//! The command line of `cargo xtask mutants`.
 
 use anyhow::{Context, bail};
 
@@ -7,16 +7,16 @@ use super::patch::Mutant;
 pub(crate) const USAGE: &str = "\
 Usage: cargo xtask mutants [NAME]… [--seeds N] [--part I/K] [--list] [--table FILE]
 
-  NAME         only these mutants: files of mutants/, without their ending
-  --seeds N    give up on a mutant after so many seeds (200)
+  NAME         only these mutants: files of mutants/, without their extension
+  --seeds N    maximum number of seeds for one mutant (default 200)
   --part I/K   only every K-th mutant, from the I-th on
-  --list       name them and their rules, and hunt none
+  --list       list the mutants and their rules without testing them
   --table FILE write which checker saw which, and after how many seeds, between the lines
                <!-- mutants: begin --> and <!-- mutants: end --> of FILE; the rows of mutants
                that were not hunted stay
 ";
 
-/// How many seeds a mutant may survive.
+/// The default number of seeds within which a mutant must be caught.
 const SEEDS: u64 = 200;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -28,7 +28,7 @@ pub(super) struct Arguments {
     pub(super) table: Option<String>,
 }
 
-/// Every `of`-th, from the `first`-th on, which counts from 1.
+/// A subset of the mutants: every `of`-th one, starting at the 1-based position `first`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Part {
     first: usize,
@@ -54,12 +54,12 @@ impl Arguments {
                 "--part" => parsed.part = Some(Part::parse(value()?)?),
                 "--table" => parsed.table = Some(value()?.to_owned()),
                 "--list" if joined.is_none() => parsed.list = true,
-                _ if option.starts_with('-') => bail!("{argument} is no option\n\n{USAGE}"),
+                _ if option.starts_with('-') => bail!("unknown option {argument}\n\n{USAGE}"),
                 _ => parsed.names.push(argument.trim_end_matches(".patch").to_owned()),
             }
         }
         if parsed.table.is_some() && parsed.list {
-            bail!("--list hunts none, so there is nothing for --table to write");
+            bail!("--list produces no results for --table; use only one of them");
         }
         Ok(parsed)
     }
@@ -72,7 +72,7 @@ impl Part {
         });
         match parsed {
             Some(part) if 0 < part.first && part.first <= part.of => Ok(part),
-            Some(_) | None => bail!("--part {text} is none; write I/K with I from 1 to K"),
+            Some(_) | None => bail!("--part {text} is invalid; use I/K with I from 1 to K"),
         }
     }
 }
@@ -80,11 +80,11 @@ impl Part {
 fn number(text: &str, option: &str) -> anyhow::Result<u64> {
     match text.parse() {
         Ok(number) if number > 0 => Ok(number),
-        Ok(_) | Err(_) => bail!("{option} {text} is no number from 1 on"),
+        Ok(_) | Err(_) => bail!("{option} {text} is not a positive number"),
     }
 }
 
-/// The mutants asked for, in their order.
+/// Returns the mutants that the arguments select, in their original order.
 pub(super) fn select(all: &[Mutant], arguments: &Arguments) -> anyhow::Result<Vec<Mutant>> {
     for name in &arguments.names {
         if all.iter().all(|mutant| mutant.name != *name) {
@@ -117,7 +117,7 @@ mod tests {
     }
 
     #[test]
-    fn everything_is_asked_for_by_default() {
+    fn all_mutants_are_selected_by_default() {
         assert_eq!(selected(&[]), ["a", "b", "c", "d", "e"]);
         assert_eq!(Arguments::parse(&[]).map(|arguments| arguments.seeds).ok(), Some(SEEDS));
     }
@@ -134,7 +134,7 @@ mod tests {
     }
 
     #[test]
-    fn what_cannot_be_is_refused() {
+    fn invalid_arguments_are_rejected() {
         for bad in [
             &["--seeds"][..],
             &["--seeds", "0"],

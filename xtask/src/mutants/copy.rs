@@ -1,7 +1,6 @@
 //! The copy of the sources that is patched, in `target/mutants/tree`.
 //!
-//! A file is written only if it differs, and what is written gets a new time: so cargo builds again
-//! what has changed, and nothing else.
+//! Only files that differ are written, so cargo rebuilds only the crates that changed.
 
 use std::collections::BTreeSet;
 use std::io::Write;
@@ -12,13 +11,12 @@ use anyhow::{Context, bail};
 
 use super::patch::Mutant;
 
-/// The copy.
 #[derive(Debug)]
 pub(super) struct SourceCopy {
     root: PathBuf,
 }
 
-/// A patch that is in the copy. Dropping it puts the files back as they were.
+/// An applied patch. Dropping it restores the original files.
 #[derive(Debug)]
 pub(super) struct Patched {
     originals: Vec<(PathBuf, Vec<u8>)>,
@@ -40,14 +38,13 @@ impl SourceCopy {
         Ok(copy)
     }
 
-    /// Where it is.
     pub(super) fn root(&self) -> &Path {
         &self.root
     }
 
     fn update(&self, root: &Path, file: &Path) -> anyhow::Result<()> {
         let Ok(bytes) = std::fs::read(root.join(file)) else {
-            // Deleted and not yet committed, or a link to a folder.
+            // The file was deleted but is still tracked, or it is a link to a folder.
             return Ok(());
         };
         let target = self.root.join(file);
@@ -84,14 +81,14 @@ impl SourceCopy {
         let mut child = Command::new("git")
             .args(["apply", "--whitespace=nowarn", "-"])
             .current_dir(&self.root)
-            // In the repository around it, git would take the paths for those of the repository.
+            // Otherwise git would resolve the paths against the enclosing repository.
             .env("GIT_CEILING_DIRECTORIES", self.root.parent().unwrap_or(&self.root))
             .stdin(Stdio::piped())
             .stderr(Stdio::piped())
             .spawn()
-            .context("git cannot be started; it applies the patches")?;
+            .context("cannot start git, which applies the patches; install git")?;
         if let Some(mut input) = child.stdin.take() {
-            // If git ends early, its status says why.
+            // If git exits early, its exit status reports the error.
             drop(input.write_all(text.as_bytes()));
         }
         let output = child.wait_with_output()?;
@@ -111,7 +108,7 @@ impl Drop for Patched {
     }
 }
 
-/// The files that git tracks or would track; without git, all but what is built.
+/// Returns the files that git tracks or would track. Without git, returns all except build output.
 fn sources(root: &Path) -> anyhow::Result<BTreeSet<PathBuf>> {
     let output = Command::new("git")
         .args(["ls-files", "-z", "--cached", "--others", "--exclude-standard"])
@@ -130,7 +127,7 @@ fn sources(root: &Path) -> anyhow::Result<BTreeSet<PathBuf>> {
     Ok(files)
 }
 
-/// All files below `root`, but for those in the folders named.
+/// Returns all files below `root`, except those in the folders `without`.
 fn walk(root: &Path, without: &[&str]) -> anyhow::Result<BTreeSet<PathBuf>> {
     let mut files = BTreeSet::new();
     let mut folders = vec![PathBuf::new()];
@@ -172,7 +169,7 @@ group: read
  }
 ";
 
-    /// A tree in the target folder, which git does not look at.
+    /// Creates a source tree in the target folder, which git ignores.
     fn tree(name: &str) -> SourceCopy {
         let root = crate::root().join("target/mutants/tests").join(name).join("tree");
         std::fs::create_dir_all(root.join("src")).expect("the folder can be made");

@@ -1,6 +1,6 @@
-//! Building and running the hunter: the example `hunt` of the simulator.
+//! Builds and runs the simulator's example `hunt`, which searches for a failing seed.
 //!
-//! Its last line says what it found:
+//! The last line of its output has the result:
 //!
 //! - `caught: seed 7 after 3 seeds and 180 simulated seconds by liveness: no leader`, status 1;
 //! - `survived: 200 seeds`, status 0;
@@ -15,19 +15,19 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, anyhow, bail};
 
-/// How long the hunt for one mutant may take at least. A mutant may well hang the simulator.
+/// The minimum timeout for one mutant. A mutant can hang the simulator or a test.
 const HUNT_MAX: Duration = Duration::from_secs(300);
 
-/// How many times as long as without a mutant the seeds may take, beyond that.
+/// The timeout for one mutant, as a multiple of the duration without the mutant.
 const SLOWNESS_MAX: u32 = 10;
 
-/// The same for one that is to be seen seldom, where all seeds are run.
+/// The timeout for a rarely visible mutant, for which all seeds run.
 const COUNT_MAX: Duration = Duration::from_secs(3600);
 
-/// How often it is looked whether the hunter has ended.
+/// The interval between checks for the exit of a child process.
 const PAUSE: Duration = Duration::from_millis(20);
 
-/// What the hunter found.
+/// The result of a search for a failing seed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Found {
     Caught {
@@ -40,27 +40,27 @@ pub(super) enum Found {
     Survived {
         seeds: u64,
     },
-    /// The process itself came to an end that it did not choose.
+    /// The process crashed or timed out.
     Died {
         how: String,
     },
 }
 
-/// How many seeds failed.
+/// The number of failed seeds, out of all seeds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Share {
     pub(super) failed: u64,
     pub(super) seeds: u64,
 }
 
-/// Builds the hunter in the copy and runs it.
+/// The builder and runner of the simulator and the tests in the copy.
 #[derive(Debug)]
 pub(super) struct Hunter {
     tree: PathBuf,
     target: PathBuf,
-    /// Where its output and its errors go.
-    said: [PathBuf; 2],
-    /// How long a seed takes on this machine.
+    /// The files that receive standard output and standard error.
+    output: [PathBuf; 2],
+    /// The duration of one seed on this machine.
     pace: Duration,
 }
 
@@ -70,7 +70,7 @@ impl Hunter {
         Self {
             tree: tree.to_owned(),
             target: folder.join("target"),
-            said: [folder.join("hunt.out"), folder.join("hunt.err")],
+            output: [folder.join("hunt.out"), folder.join("hunt.err")],
             pace: Duration::ZERO,
         }
     }
@@ -89,7 +89,7 @@ impl Hunter {
     }
 
     fn cargo(&self, arguments: &[&str]) -> anyhow::Result<Output> {
-        // The cargo that runs this program, not another one that happens to be found.
+        // Use the cargo that started this program, which may differ from the one on the PATH.
         let cargo = std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into());
         Command::new(cargo)
             .args(arguments)
@@ -98,10 +98,10 @@ impl Hunter {
             .env("CARGO_TARGET_DIR", &self.target)
             .stdin(Stdio::null())
             .output()
-            .context("cargo cannot be started")
+            .context("cannot start cargo")
     }
 
-    /// Runs some seeds of the sources as they are, to see that they pass and how long they take.
+    /// Runs some seeds without a mutant, to check that they pass and to measure their duration.
     pub(super) fn warm_up(&mut self, profile: &str, seeds: u32) -> anyhow::Result<Found> {
         let began = Instant::now();
         let found = self.hunt(profile, u64::from(seeds))?;
@@ -111,7 +111,7 @@ impl Hunter {
 
     /// Runs seeds until one fails.
     pub(super) fn hunt(&self, profile: &str, seeds: u64) -> anyhow::Result<Found> {
-        // On a slow machine to be slow is no sign of anything.
+        // The timeout scales with the speed of the machine.
         let count = u32::try_from(seeds).unwrap_or(u32::MAX);
         let usual = self.pace.saturating_mul(count);
         let at_most = HUNT_MAX.max(usual.saturating_mul(SLOWNESS_MAX));
@@ -121,14 +121,16 @@ impl Hunter {
         }
     }
 
-    /// Runs all seeds and counts those that fail.
+    /// Runs all seeds and returns the number of failures.
     pub(super) fn count(&self, profile: &str, seeds: u64) -> anyhow::Result<Share> {
         match self.run(profile, seeds, &["--all"], COUNT_MAX)? {
-            End::Died(how) => bail!("the hunter {how}"),
+            End::Died(how) => bail!("the simulator {how}"),
             End::Ended { status: 0 | 1, line } => {
-                share(&line).ok_or_else(|| anyhow!("the hunter says what is not known: {line:?}"))
+                share(&line).ok_or_else(|| anyhow!("unexpected simulator output: {line:?}"))
             }
-            End::Ended { status, line } => bail!("the hunter ended with status {status}: {line}"),
+            End::Ended { status, line } => {
+                bail!("the simulator exited with status {status}: {line}")
+            }
         }
     }
 
@@ -149,10 +151,10 @@ impl Hunter {
             .args(more)
             .current_dir(&self.tree)
             .stdin(Stdio::null())
-            .stdout(create(&self.said[0])?)
-            .stderr(create(&self.said[1])?)
+            .stdout(create(&self.output[0])?)
+            .stderr(create(&self.output[1])?)
             .spawn()
-            .context("the hunter cannot be started")?;
+            .context("cannot start the simulator")?;
         let began = Instant::now();
         let status = loop {
             if let Some(status) = child.try_wait()? {
@@ -165,15 +167,15 @@ impl Hunter {
             }
             thread::sleep(PAUSE);
         };
-        let [output, errors] = &self.said;
+        let [output, errors] = &self.output;
         end(status, &last_line(output)?, &last_line(errors)?)
     }
 }
 
-/// How the hunter ended.
+/// The exit of the simulator process.
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum End {
-    /// By itself, with its last line.
+    /// A normal exit, with the last line of output.
     Ended {
         status: i32,
         line: String,
@@ -184,7 +186,7 @@ enum End {
 /// The status of a program whose main thread panicked.
 const PANICKED: i32 = 101;
 
-/// Signals by which somebody ends a program: hang up, interrupt, terminate.
+/// The signals with which a user stops a program: SIGHUP, SIGINT and SIGTERM.
 const STOPPING: [i32; 3] = [1, 2, 15];
 
 fn end(status: ExitStatus, line: &str, error: &str) -> anyhow::Result<End> {
@@ -193,26 +195,26 @@ fn end(status: ExitStatus, line: &str, error: &str) -> anyhow::Result<End> {
         Some(status @ (0 | 1)) => End::Ended { status, line: line.to_owned() },
         Some(status) => End::Ended { status, line: error.to_owned() },
         None if status.signal().is_some_and(|signal| STOPPING.contains(&signal)) => {
-            bail!("the hunter was stopped from outside ({status}); run this again")
+            bail!("the simulator was interrupted ({status}); run this again")
         }
-        // Out of its stack, out of memory, aborted.
+        // The process overflowed its stack, ran out of memory or aborted.
         None => End::Died(format!("died ({status}): {error}")),
     })
 }
 
 fn last_line(path: &Path) -> anyhow::Result<String> {
-    let said = std::fs::read(path).with_context(|| format!("cannot read {}", path.display()))?;
-    let said = String::from_utf8_lossy(&said);
-    Ok(said.lines().rfind(|line| !line.trim().is_empty()).unwrap_or_default().to_owned())
+    let output = std::fs::read(path).with_context(|| format!("cannot read {}", path.display()))?;
+    let output = String::from_utf8_lossy(&output);
+    Ok(output.lines().rfind(|line| !line.trim().is_empty()).unwrap_or_default().to_owned())
 }
 
 fn found(status: i32, line: &str) -> anyhow::Result<Found> {
     let found = match status {
         0 => survived(line),
         1 => caught(line),
-        _ => bail!("the hunter ended with status {status}: {line}"),
+        _ => bail!("the simulator exited with status {status}: {line}"),
     };
-    found.ok_or_else(|| anyhow!("the hunter ended with status {status}, but says {line:?}"))
+    found.ok_or_else(|| anyhow!("the simulator exited with status {status}, but printed {line:?}"))
 }
 
 fn survived(line: &str) -> Option<Found> {
@@ -247,12 +249,12 @@ fn compiled(output: &Output) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// The first error that the compiler names, with its place.
-fn first_error(said: &str) -> String {
-    let mut lines = said.lines().skip_while(|line| !line.starts_with("error"));
-    let Some(error) = lines.next() else { return said.trim().to_owned() };
-    match lines.next().map(str::trim).filter(|place| place.starts_with("-->")) {
-        Some(place) => format!("{error} {place}"),
+/// Returns the first compiler error and its location.
+fn first_error(output: &str) -> String {
+    let mut lines = output.lines().skip_while(|line| !line.starts_with("error"));
+    let Some(error) = lines.next() else { return output.trim().to_owned() };
+    match lines.next().map(str::trim).filter(|location| location.starts_with("-->")) {
+        Some(location) => format!("{error} {location}"),
         None => error.to_owned(),
     }
 }
@@ -262,7 +264,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_the_hunter_says_is_understood() {
+    fn result_lines_are_parsed() {
         let line = "caught: seed 0x1f after 12 seeds and 720.5 simulated seconds by one vote: \
                     member 2: votes twice";
         let expected = Found::Caught {
@@ -279,7 +281,7 @@ mod tests {
     }
 
     #[test]
-    fn what_contradicts_the_status_is_an_error() {
+    fn a_line_that_contradicts_the_status_is_an_error() {
         assert!(found(0, "caught: seed 1 after 1 seeds and 1 simulated seconds by x: y").is_err());
         assert!(found(1, "survived: 200 seeds").is_err());
         assert!(found(2, "there is no profile stormy").is_err());
@@ -288,7 +290,7 @@ mod tests {
     }
 
     #[test]
-    fn who_is_stopped_from_outside_has_found_nothing() {
+    fn an_interrupted_run_catches_nothing() {
         assert!(end(ExitStatus::from_raw(15), "", "").is_err());
         let died = end(ExitStatus::from_raw(6), "", "stack overflow").expect("it died by itself");
         assert!(matches!(died, End::Died(how) if how.ends_with("stack overflow")));
@@ -299,9 +301,10 @@ mod tests {
     }
 
     #[test]
-    fn the_first_error_of_the_compiler_is_shown_with_its_place() {
-        let said = "warning: unused\nerror[E0308]: mismatched types\n  --> crates/a.rs:1:2\n   |\n";
-        assert_eq!(first_error(said), "error[E0308]: mismatched types --> crates/a.rs:1:2");
+    fn the_first_compiler_error_is_shown_with_its_location() {
+        let output =
+            "warning: unused\nerror[E0308]: mismatched types\n  --> crates/a.rs:1:2\n   |\n";
+        assert_eq!(first_error(output), "error[E0308]: mismatched types --> crates/a.rs:1:2");
         assert_eq!(first_error("error: no\n"), "error: no");
         assert_eq!(first_error("  gone\n"), "gone");
     }

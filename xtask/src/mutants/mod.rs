@@ -1,8 +1,7 @@
-//! `cargo xtask mutants`: plants known bugs, one at a time, and lets the simulator look for them.
+//! `cargo xtask mutants`: plants known bugs, one at a time, and checks that each is caught.
 //!
-//! Each file of `mutants/` is a bug (see its README). The sources are copied to `target/mutants`,
-//! and only there they are patched. A simulator that does not notice a bug proves little when it
-//! notices nothing in the sources as they are: so a mutant that survives is a failure.
+//! Each patch in `mutants/` is a bug (see its README). The patches are applied to a copy of the
+//! sources in `target/mutants`. If a mutant survives, the command fails.
 
 mod arguments;
 mod copy;
@@ -16,7 +15,7 @@ use std::time::Instant;
 
 use anyhow::{Context, bail};
 
-use crate::say;
+use crate::print;
 use arguments::{Arguments, select};
 use copy::SourceCopy;
 use hunt::{Found, Hunter};
@@ -25,10 +24,10 @@ use report::{Outcome, Verdict, summary, table, with_table};
 
 pub(crate) use arguments::USAGE;
 
-/// How many seeds the sources as they are must survive before mutants are hunted.
+/// The number of seeds that the unpatched sources must pass first.
 const UNPATCHED_SEEDS: u32 = 10;
 
-/// How many seeds are run to see how often a mutant shows that is meant to show seldom.
+/// The number of seeds that measure the failure rate of a rarely visible mutant.
 const EXPECTED_SEEDS: u64 = 500;
 
 /// Runs the command with its arguments.
@@ -37,23 +36,23 @@ pub(crate) fn run(root: &Path, arguments: &[&str]) -> anyhow::Result<()> {
     let folder = root.join("mutants");
     let (mutants, unreadable) = patch::load(&folder)?;
     for error in &unreadable {
-        say(&format!("error: {error:#}\n"))?;
+        print(&format!("error: {error:#}\n"))?;
     }
     let chosen = select(&mutants, &arguments)?;
     if arguments.list {
         for mutant in &chosen {
-            say(&format!("{:<34} {:<12} {}\n", mutant.name, mutant.group, mutant.rule))?;
+            print(&format!("{:<34} {:<12} {}\n", mutant.name, mutant.group, mutant.rule))?;
         }
     } else {
         hunt_all(root, &arguments, &mutants, &chosen)?;
     }
     match unreadable.len() {
         0 => Ok(()),
-        count => bail!("{count} headers in mutants/ are to be mended"),
+        count => bail!("{count} headers in mutants/ are invalid; fix the errors above"),
     }
 }
 
-/// Hunts those that were chosen of `all`.
+/// Tests the `chosen` mutants. The table also keeps the rows of `all` others.
 fn hunt_all(
     root: &Path,
     arguments: &Arguments,
@@ -61,7 +60,7 @@ fn hunt_all(
     chosen: &[Mutant],
 ) -> anyhow::Result<()> {
     if let Some(file) = &arguments.table {
-        // Hours of work later is too late to hear of it.
+        // Check the file now, because the run can last hours.
         with_table(&read(root, file)?, |_| String::new()).with_context(|| file.clone())?;
     }
     let copy = SourceCopy::make(root)?;
@@ -70,10 +69,10 @@ fn hunt_all(
     let mut results = Vec::new();
     for mutant in chosen {
         let result = hunt_one(&copy, &hunter, mutant, arguments.seeds);
-        say(&format!("{result}\n"))?;
+        print(&format!("{result}\n"))?;
         results.push(result);
     }
-    say(&summary(&results))?;
+    print(&summary(&results))?;
     if let Some(file) = &arguments.table {
         let text = with_table(&read(root, file)?, |before| table(all, &results, before))?;
         std::fs::write(root.join(file), text).with_context(|| format!("cannot write {file}"))?;
@@ -90,7 +89,7 @@ fn read(root: &Path, file: &str) -> anyhow::Result<String> {
     std::fs::read_to_string(root.join(file)).with_context(|| format!("cannot read {file}"))
 }
 
-/// The sources as they are must survive: else being caught means nothing.
+/// Checks that the unpatched sources pass. Otherwise every mutant would appear to be caught.
 fn check_unpatched(hunter: &mut Hunter, chosen: &[Mutant]) -> anyhow::Result<()> {
     hunter.build().context("the unchanged tree does not build")?;
     let mut profiles: Vec<&str> = chosen.iter().map(|mutant| &*mutant.profile).collect();
@@ -99,12 +98,12 @@ fn check_unpatched(hunter: &mut Hunter, chosen: &[Mutant]) -> anyhow::Result<()>
     for profile in profiles {
         match hunter.warm_up(profile, UNPATCHED_SEEDS)? {
             Found::Survived { seeds } => {
-                say(&format!("unchanged: {seeds} seeds of {profile} passed\n"))?;
+                print(&format!("unchanged: {seeds} seeds of {profile} passed\n"))?;
             }
             Found::Caught { seed, checker, message, .. } => {
                 bail!("the unchanged tree fails: seed {seed} of {profile}, {checker}: {message}")
             }
-            Found::Died { how } => bail!("the unchanged tree fails: the hunter {how}"),
+            Found::Died { how } => bail!("the unchanged tree fails: the simulator {how}"),
         }
     }
     let packages: BTreeSet<&String> = chosen
@@ -118,12 +117,12 @@ fn check_unpatched(hunter: &mut Hunter, chosen: &[Mutant]) -> anyhow::Result<()>
         if !hunter.tests_pass(package)? {
             bail!("the unchanged tree fails the tests of {package}");
         }
-        say(&format!("unchanged: the tests of {package} passed\n"))?;
+        print(&format!("unchanged: the tests of {package} passed\n"))?;
     }
     Ok(())
 }
 
-/// Plants a bug, hunts it, and takes it out again.
+/// Applies a mutant, tests it, and reverts it.
 fn hunt_one(copy: &SourceCopy, hunter: &Hunter, mutant: &Mutant, seeds: u64) -> Outcome {
     let began = Instant::now();
     let mut built = None;

@@ -1,10 +1,10 @@
-//! A mutant: a patch with a header that says which rule it breaks and who should notice.
+//! A mutant is a patch. Its header names the broken rule and the checkers that must detect it.
 
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, anyhow, bail};
 
-/// The checkers that a header may name; those of the simulator.
+/// The simulator's checkers, which a header may name.
 const CHECKERS: [&str; 15] = [
     "election safety",
     "log matching",
@@ -23,7 +23,7 @@ const CHECKERS: [&str; 15] = [
     "assertion",
 ];
 
-/// The groups, in the order of tables.
+/// The groups, in table order.
 pub(super) const GROUPS: [&str; 11] = [
     "election",
     "replication",
@@ -41,42 +41,42 @@ pub(super) const GROUPS: [&str; 11] = [
 /// A planted bug.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Mutant {
-    /// The name of its file, without the ending.
+    /// The file name without its extension.
     pub(super) name: String,
     /// The rule that it breaks.
     pub(super) rule: String,
-    /// Who may rightly see it.
+    /// The checkers that may detect it.
     pub(super) checkers: Vec<String>,
     /// One of [`GROUPS`].
     pub(super) group: String,
     /// The simulator's profile that shows it.
     pub(super) profile: String,
     pub(super) expectation: Expectation,
-    /// The patch, header and all: what is before the first file is not looked at.
+    /// The whole file. Git ignores the header.
     pub(super) text: String,
     /// The files that it changes, by their paths from the root.
     pub(super) files: Vec<String>,
 }
 
-/// What is expected of the simulator.
+/// The expected way to detect a mutant.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Expectation {
-    /// To see it.
+    /// The simulator detects it.
     Caught,
-    /// To see it in about one seed of so many.
+    /// The simulator detects it in about one of this many seeds.
     OneSeedIn(u32),
-    /// Nothing: the tests of a package see it.
+    /// The tests of this package detect it.
     Tests(String),
 }
 
 impl Mutant {
-    /// Its file, by its path from the root.
+    /// Returns the path of the patch, relative to the repository root.
     pub(super) fn file(&self) -> String {
         format!("mutants/{}.patch", self.name)
     }
 }
 
-/// All mutants by name, and an error for each file that is none.
+/// Returns all mutants, sorted by name, and an error for each invalid patch.
 pub(super) fn load(folder: &Path) -> anyhow::Result<(Vec<Mutant>, Vec<anyhow::Error>)> {
     let entries =
         std::fs::read_dir(folder).with_context(|| format!("cannot list {}", folder.display()))?;
@@ -94,7 +94,7 @@ pub(super) fn load(folder: &Path) -> anyhow::Result<(Vec<Mutant>, Vec<anyhow::Er
         let text = std::fs::read_to_string(&path).context("it cannot be read");
         match text.and_then(|text| parse(&name, &text)) {
             Ok(mutant) => {
-                // The table tells them apart by their rules.
+                // The table identifies a mutant by its rule.
                 if let Some(other) = mutants.iter().find(|other| other.rule == mutant.rule) {
                     let files = (mutant.file(), other.file());
                     errors.push(anyhow!("{} and {} name the same rule", files.0, files.1));
@@ -102,15 +102,15 @@ pub(super) fn load(folder: &Path) -> anyhow::Result<(Vec<Mutant>, Vec<anyhow::Er
                 mutants.push(mutant);
             }
             Err(error) => errors.push(error.context(format!(
-                "the header of mutants/{name}.patch cannot be read; mutants/README.md says how \
-                 one is written"
+                "the header of mutants/{name}.patch is invalid; see mutants/README.md for \
+                 the format"
             ))),
         }
     }
     Ok((mutants, errors))
 }
 
-/// Takes a file's text apart.
+/// Parses a patch file.
 pub(super) fn parse(name: &str, text: &str) -> anyhow::Result<Mutant> {
     let lines: Vec<&str> =
         text.lines().take_while(|line| !line.starts_with("--- ") && !is_git(line)).collect();
@@ -125,7 +125,7 @@ pub(super) fn parse(name: &str, text: &str) -> anyhow::Result<Mutant> {
             bail!("there is no field {key:?}");
         }
         if fields.iter().any(|&(known, _)| known == key) {
-            bail!("the field {key:?} comes twice");
+            bail!("the field {key:?} appears twice");
         }
         fields.push((key, value));
     }
@@ -162,7 +162,7 @@ impl Expectation {
         match number {
             Some(number) if number > 0 => Ok(Self::OneSeedIn(number)),
             Some(_) | None => {
-                bail!("{text:?} is no expectation; write: one seed in 100, or: tests of PACKAGE")
+                bail!("{text:?} is not an expectation; use: one seed in 100, or: tests of PACKAGE")
             }
         }
     }
@@ -172,7 +172,7 @@ fn is_git(line: &str) -> bool {
     line.starts_with("diff --git ")
 }
 
-/// The files that a patch changes.
+/// Returns the files that a patch changes.
 fn files(text: &str) -> anyhow::Result<Vec<String>> {
     let files: Vec<String> =
         text.lines().filter_map(|line| line.strip_prefix("+++ b/")).map(str::to_owned).collect();
@@ -199,7 +199,7 @@ group: election
 ";
 
     #[test]
-    fn a_header_is_taken_apart() {
+    fn a_header_is_parsed() {
         let mutant = parse("vote-not-durable", GOOD).expect("it is good");
         assert_eq!(mutant.rule, "a vote is durable before its reply leaves (§5.2)");
         assert_eq!(mutant.checkers, ["one vote", "election safety"]);
@@ -249,7 +249,7 @@ group: election
             mutants.iter().filter(|mutant| is(&mutant.expectation)).count()
         };
         assert_eq!(expecting(|what| matches!(what, Expectation::OneSeedIn(_))), 1, "one canary");
-        // What the simulator sees is not handed to tests one by one.
+        // This prevents a gradual move of mutants from the simulator to the tests.
         let simulated = expecting(|what| matches!(what, Expectation::Caught));
         assert!(simulated > 85, "{simulated} mutants that the simulator sees");
     }

@@ -1,4 +1,4 @@
-//! What is said about a hunt: a line for each mutant, a summary, a table.
+//! The output: a line for each mutant, a summary and a table.
 
 use std::fmt;
 use std::time::Duration;
@@ -11,7 +11,7 @@ use super::patch::{GROUPS, Mutant};
 const TABLE_BEGIN: &str = "<!-- mutants: begin -->";
 const TABLE_END: &str = "<!-- mutants: end -->";
 
-/// What came of one mutant.
+/// The result for one mutant.
 #[derive(Clone, Debug)]
 pub(super) struct Outcome {
     pub(super) name: String,
@@ -22,40 +22,40 @@ pub(super) struct Outcome {
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Verdict {
-    /// Seen by a checker that may see it.
+    /// An expected checker detected the mutant.
     Caught {
         seeds: u64,
         simulated: String,
         seed: String,
         checker: String,
     },
-    /// The process died of it, which is hard to overlook.
+    /// The mutant crashed or hung the simulator.
     Died {
         how: String,
     },
-    /// Seen as seldom as it should be.
+    /// The failure rate is as expected.
     Seldom(Share),
-    /// No run shows it, but the tests of a package do.
+    /// The tests of a package detected the mutant.
     SeenByTests {
         package: String,
     },
-    /// Seen by a checker that should not see it: one of the two is not what it is taken for.
+    /// An unexpected checker failed, so either the header or the checker is wrong.
     SeenByAnother {
         checker: String,
         expected: String,
         message: String,
     },
-    /// Not seen.
+    /// Nothing detected the mutant.
     Survived {
         seeds: u64,
     },
-    /// Seen too seldom or too often.
+    /// The failure rate is too low or too high.
     OtherShare(Share),
     Error(String),
 }
 
 impl Verdict {
-    /// Of a mutant that is to be caught.
+    /// Returns the verdict for a mutant that the simulator must detect.
     pub(super) fn of(mutant: &Mutant, found: Found) -> Self {
         match found {
             Found::Caught { seed, seeds, simulated, checker, message: _ }
@@ -71,7 +71,7 @@ impl Verdict {
         }
     }
 
-    /// Of one that the tests of a package are to see.
+    /// Returns the verdict for a mutant that the tests of `package` must detect.
     pub(super) fn of_tests(package: &str, passed: bool) -> Self {
         if passed {
             Self::Survived { seeds: 0 }
@@ -80,7 +80,8 @@ impl Verdict {
         }
     }
 
-    /// Of one that is to be seen in about one seed of `seldom`: from a fifth of that to five times.
+    /// Returns the verdict for an expected failure rate of 1 in `seldom`. It tolerates a factor of
+    /// five.
     pub(super) fn of_share(seldom: u32, share: Share) -> Self {
         let (failed, seldom) = (u128::from(share.failed), u128::from(seldom));
         let seeds = u128::from(share.seeds);
@@ -106,7 +107,7 @@ impl Outcome {
         }
     }
 
-    /// After how many seeds it was caught, if that is known.
+    /// Returns the number of seeds up to the first failure, if known.
     fn seeds(&self) -> Option<u64> {
         match &self.verdict {
             Verdict::Caught { seeds, .. } => Some(*seeds),
@@ -152,7 +153,7 @@ impl fmt::Display for Verdict {
     }
 }
 
-/// How many seeds it took, in the middle and at worst.
+/// Returns a summary with the median and the maximum number of seeds.
 pub(super) fn summary(results: &[Outcome]) -> String {
     let mut seeds: Vec<u64> = results.iter().filter_map(Outcome::seeds).collect();
     seeds.sort_unstable();
@@ -166,7 +167,7 @@ pub(super) fn summary(results: &[Outcome]) -> String {
     text + "\n"
 }
 
-/// The table of `all` mutants, by group. Those without a result keep the row that they had
+/// Returns the table of `all` mutants, by group. A mutant without a result keeps its row from
 /// `before`.
 pub(super) fn table(all: &[Mutant], results: &[Outcome], before: &str) -> String {
     let mut text = String::from(
@@ -186,7 +187,7 @@ pub(super) fn table(all: &[Mutant], results: &[Outcome], before: &str) -> String
     text
 }
 
-/// The cells of the table that say who saw a mutant, and after how many seeds.
+/// Returns the table cells for the detecting checker and the number of seeds.
 fn seen(mutant: &Mutant, verdict: &Verdict) -> String {
     let (checker, seeds) = match verdict {
         Verdict::Caught { checker, seeds, .. } => (checker.clone(), seeds.to_string()),
@@ -206,9 +207,9 @@ fn seen(mutant: &Mutant, verdict: &Verdict) -> String {
     }
 }
 
-/// The text with another table between the marker lines, made from the one that is there.
+/// Returns `text` with the table between the marker lines replaced by `table(old_table)`.
 pub(super) fn with_table(text: &str, table: impl FnOnce(&str) -> String) -> anyhow::Result<String> {
-    let place = |marker: &str| {
+    let location = |marker: &str| {
         let mut offset = 0;
         text.split_inclusive('\n').find_map(|line| {
             let at = offset;
@@ -216,7 +217,7 @@ pub(super) fn with_table(text: &str, table: impl FnOnce(&str) -> String) -> anyh
             (line.trim_end() == marker).then_some((at, offset))
         })
     };
-    match (place(TABLE_BEGIN), place(TABLE_END)) {
+    match (location(TABLE_BEGIN), location(TABLE_END)) {
         (Some((_, begin)), Some((end, _))) if begin <= end => {
             Ok(format!("{}{}{}", &text[..begin], table(&text[begin..end]), &text[end..]))
         }

@@ -1,11 +1,10 @@
-//! The crates: who may depend on whom, where asynchronous code may live, and that every outside
-//! crate has a reason.
+//! Checks of the dependencies between our crates, and on external crates.
 
 use super::Finding;
 use super::manifest::{Dependency, Role, dependencies, entries};
 use super::tree::Tree;
 
-/// Which of our crates a crate may depend on, below it; `*` is any. Tests may use more.
+/// The workspace crates that each crate may depend on; `*` allows all. Tests may use more.
 const ARROWS: [(&str, &[&str]); 14] = [
     ("raft", &[]),
     ("log", &["raft"]),
@@ -23,21 +22,21 @@ const ARROWS: [(&str, &[&str]); 14] = [
     ("ports", &[]),
 ];
 
-/// The crates that may know tokio and what stands on it.
+/// The crates that may depend on an asynchronous runtime.
 const ASYNCHRONOUS: [&str; 4] = ["node", "server", "client", "quorate"];
-/// What only they may know; also what begins with one of these and a dash.
+/// The asynchronous libraries. An entry also matches as a prefix, as in `hyper-util`.
 const RUNTIMES: [&str; 5] = ["tokio", "tonic", "hyper", "axum", "tower"];
-/// Where this table stands, for messages.
+/// The path of this file, for messages.
 const HERE: &str = "xtask/src/tidy/crates.rs";
 
-/// A crate of ours: its folder's name, its manifest's path and text.
+/// A workspace crate: the name of its folder, and the path and text of its manifest.
 struct Crate<'a> {
     name: &'a str,
     path: &'a str,
     text: &'a str,
 }
 
-/// The crates under `crates/`.
+/// Returns the crates under `crates/`.
 fn crates(tree: &Tree) -> impl Iterator<Item = Crate<'_>> {
     tree.ending("/Cargo.toml").filter_map(|(path, text)| {
         let name = path.strip_prefix("crates/")?.strip_suffix("/Cargo.toml")?;
@@ -51,34 +50,33 @@ impl<'a> Crate<'a> {
         all.filter(|dependency| roles.contains(&dependency.role))
     }
 
-    fn finding(&self, line: usize, cause: String, mend: impl Into<String>) -> Finding {
-        Finding::new(self.path, line, cause, mend)
+    fn finding(&self, line: usize, cause: String, fix: impl Into<String>) -> Finding {
+        Finding::new(self.path, line, cause, fix)
     }
 }
 
-/// Dependencies between our crates go down only.
+/// Checks that each crate depends only on lower layers.
 pub(super) fn arrows(tree: &Tree) -> Vec<Finding> {
     let mut findings = Vec::new();
     for member in crates(tree) {
         let Some((_, allowed)) = ARROWS.iter().find(|(name, _)| *name == member.name) else {
-            let cause = format!("{} is a crate without arrows", member.name);
-            findings.push(member.finding(0, cause, format!("say in {HERE} what it may use")));
+            let cause = format!("{} has no dependency rule", member.name);
+            findings.push(member.finding(0, cause, format!("add a rule to {HERE}")));
             continue;
         };
         for dependency in member.dependencies(&[Role::Normal, Role::Build]) {
             let Some(ours) = dependency.name.strip_prefix("quorate-") else { continue };
             if !allowed.contains(&"*") && !allowed.contains(&ours) {
                 let cause = format!("{} must not depend on {}", member.name, dependency.name);
-                let mend = "move the code to the crate that may, or pass it in as a value or trait";
-                findings.push(member.finding(dependency.line, cause, mend));
+                let fix = "move the code to the crate that may, or pass it in as a value or trait";
+                findings.push(member.finding(dependency.line, cause, fix));
             }
         }
     }
     findings
 }
 
-/// Asynchronous code lives in the node and above; `proto` may offer it as a feature, which nobody
-/// below the node switches on.
+/// Checks that no crate below the node uses asynchronous code. `proto` may offer it as a feature.
 pub(super) fn asynchronous(tree: &Tree) -> Vec<Finding> {
     let mut findings = Vec::new();
     for member in crates(tree).filter(|member| !ASYNCHRONOUS.contains(&member.name)) {
@@ -89,21 +87,21 @@ pub(super) fn asynchronous(tree: &Tree) -> Vec<Finding> {
                     .is_some_and(|rest| rest.is_empty() || rest.starts_with('-'))
             });
             if is_runtime && !(member.name == "proto" && dependency.is_optional) {
-                let cause = format!("{} must not know {name}", member.name);
-                let mend = "move what needs it to node, server or client";
-                findings.push(member.finding(dependency.line, cause, mend));
+                let cause = format!("{} must not use {name}", member.name);
+                let fix = "move what needs it to node, server or client";
+                findings.push(member.finding(dependency.line, cause, fix));
             }
             if name == "quorate-proto" && dependency.value.contains("\"grpc\"") {
                 let cause = format!("{} must not switch on proto's feature grpc", member.name);
-                let mend = "use the messages only; services live in node, server and client";
-                findings.push(member.finding(dependency.line, cause, mend));
+                let fix = "use the messages only; services live in node, server and client";
+                findings.push(member.finding(dependency.line, cause, fix));
             }
         }
     }
     findings
 }
 
-/// Every outside crate stands in the workspace's list, with a reason.
+/// Checks that the workspace lists every external crate with a reason.
 pub(super) fn reasons(tree: &Tree) -> Vec<Finding> {
     let mut findings = Vec::new();
     let list: Vec<_> = tree.text("Cargo.toml").map(entries).unwrap_or_default();
@@ -112,8 +110,8 @@ pub(super) fn reasons(tree: &Tree) -> Vec<Finding> {
         let is_ours = entry.key.starts_with("quorate-");
         if !is_ours && !entry.comment.chars().any(char::is_alphabetic) {
             let cause = format!("{} has no reason", entry.key);
-            let mend = "write what we need it for behind it, after a #";
-            findings.push(Finding::new("Cargo.toml", entry.line, cause, mend));
+            let fix = "add a comment that states why it is needed";
+            findings.push(Finding::new("Cargo.toml", entry.line, cause, fix));
         }
     }
     for (path, text) in tree.ending("/Cargo.toml") {
@@ -121,34 +119,34 @@ pub(super) fn reasons(tree: &Tree) -> Vec<Finding> {
             let name = dependency.name;
             if !dependency.is_workspace {
                 let cause = format!("{name} does not come from the workspace");
-                let mend =
+                let fix =
                     format!("list it in the root's Cargo.toml, and write {name}.workspace = true");
-                findings.push(Finding::new(path, dependency.line, cause, mend));
+                findings.push(Finding::new(path, dependency.line, cause, fix));
             } else if !list().any(|entry| entry.key.split('.').next() == Some(name)) {
                 let cause = format!("{name} is not in the workspace's list");
-                let mend = "add it to [workspace.dependencies] with a reason";
-                findings.push(Finding::new(path, dependency.line, cause, mend));
+                let fix = "add it to [workspace.dependencies] with a reason";
+                findings.push(Finding::new(path, dependency.line, cause, fix));
             }
         }
     }
     findings
 }
 
-/// The core depends on nothing; its tests may.
+/// Checks that the core has no dependencies, except in its tests.
 pub(super) fn bare_core(tree: &Tree) -> Vec<Finding> {
     let core = crates(tree).filter(|member| member.name == "raft");
     core.flat_map(|member| {
         let used: Vec<_> = member.dependencies(&[Role::Normal, Role::Build]).collect();
         let finding = |dependency: &Dependency<'_>| {
             let cause = format!("raft has a dependency: {}", dependency.name);
-            member.finding(dependency.line, cause, "write what little it gives by hand")
+            member.finding(dependency.line, cause, "remove the dependency")
         };
         used.iter().map(finding).collect::<Vec<_>>()
     })
     .collect()
 }
 
-/// Every crate has the workspace's lints switched on.
+/// Checks that every crate enables the workspace's lints.
 pub(super) fn lints(tree: &Tree) -> Vec<Finding> {
     tree.ending("/Cargo.toml")
         .filter(|(_, text)| {
@@ -159,8 +157,8 @@ pub(super) fn lints(tree: &Tree) -> Vec<Finding> {
             })
         })
         .map(|(path, _)| {
-            let mend = "add the lines: [lints] and workspace = true";
-            Finding::new(path, 0, "the workspace's lints are not switched on", mend)
+            let fix = "add the lines: [lints] and workspace = true";
+            Finding::new(path, 0, "the workspace's lints are not switched on", fix)
         })
         .collect()
 }
@@ -199,20 +197,20 @@ mod tests {
             node,
             "replica must not depend on quorate-node",
         );
-        is_bad(arrows, "crates/new/Cargo.toml", "", "new is a crate without arrows");
+        is_bad(arrows, "crates/new/Cargo.toml", "", "new has no dependency rule");
     }
 
     #[test]
     fn asynchronous_code_stays_above() {
         let tokio = "[dependencies]\ntokio.workspace = true\n";
         is_good(asynchronous, "crates/node/Cargo.toml", tokio);
-        is_bad(asynchronous, "crates/store/Cargo.toml", tokio, "store must not know tokio");
-        is_bad(asynchronous, "crates/proto/Cargo.toml", tokio, "proto must not know tokio");
+        is_bad(asynchronous, "crates/store/Cargo.toml", tokio, "store must not use tokio");
+        is_bad(asynchronous, "crates/proto/Cargo.toml", tokio, "proto must not use tokio");
         let util = "[dev-dependencies]\nhyper-util.workspace = true\n";
-        is_bad(asynchronous, "crates/log/Cargo.toml", util, "log must not know hyper-util");
+        is_bad(asynchronous, "crates/log/Cargo.toml", util, "log must not use hyper-util");
         let optional = "[dependencies]\ntonic = { workspace = true, optional = true }\n";
         is_good(asynchronous, "crates/proto/Cargo.toml", optional);
-        is_bad(asynchronous, "crates/sim/Cargo.toml", optional, "sim must not know tonic");
+        is_bad(asynchronous, "crates/sim/Cargo.toml", optional, "sim must not use tonic");
         let grpc = "[dependencies]\nquorate-proto = { workspace = true, features = [\"grpc\"] }\n";
         is_good(asynchronous, "crates/client/Cargo.toml", grpc);
         is_bad(asynchronous, "crates/store/Cargo.toml", grpc, "feature grpc");

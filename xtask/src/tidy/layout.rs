@@ -1,36 +1,41 @@
-//! The look of files: width, tabs, trailing blanks, length.
+//! Checks of line width, whitespace, file length and folder size.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::Path;
 
 use super::Finding;
 use super::source::{count_code, is_test_file};
 use super::tree::Tree;
 
-/// As in rustfmt.toml, which leaves comments and texts alone.
+/// The width from rustfmt.toml. Rustfmt does not wrap comments and strings.
 const COLUMNS_MAX: usize = 100;
-/// From here on a file is named, so that somebody thinks of cutting it.
+/// The file length above which tidy prints a note.
 const CODE_LINES_NOTED: usize = 400;
-/// From here on a file needs a reason.
+/// The file length above which a file needs a reason.
 const CODE_LINES_MAX: usize = 700;
-/// How the reason is written.
+/// The maximum number of files and subfolders in a folder of Rust sources.
+const FOLDER_ENTRIES_MAX: usize = 12;
+/// The prefix of the comment that states the reason.
 const REASON: &str = "// tidy: long file: ";
 
-/// Files by hand, in which blanks have no meaning.
+/// The suffixes of handwritten files, in which trailing whitespace has no meaning.
 const CLEAN: [&str; 8] = [".rs", ".toml", ".md", ".proto", ".py", ".yml", ".yaml", ".ci/run"];
 
-/// Lines too wide, tabs and trailing blanks.
+/// Finds long lines, tabs and trailing whitespace.
 pub(super) fn lines(tree: &Tree) -> Vec<Finding> {
     let mut findings = Vec::new();
     let clean = tree.files().filter(|(path, _)| CLEAN.iter().any(|end| path.ends_with(end)));
     for (path, text) in clean {
         for (position, line) in text.lines().enumerate() {
-            let mut find = |cause: String, mend: &str| {
-                findings.push(Finding::new(path, position + 1, cause, mend));
+            let mut find = |cause: String, fix: &str| {
+                findings.push(Finding::new(path, position + 1, cause, fix));
             };
             let columns = line.chars().count();
             if path.ends_with(".rs") && columns > COLUMNS_MAX {
                 find(format!("{columns} columns"), "break the line before column 101");
             }
             if line.contains('\t') {
-                find("a tab".to_owned(), "write blanks");
+                find("a tab".to_owned(), "use spaces");
             }
             if line.ends_with([' ', '\t', '\r']) {
                 find("a trailing blank".to_owned(), "delete it");
@@ -40,19 +45,38 @@ pub(super) fn lines(tree: &Tree) -> Vec<Finding> {
     findings
 }
 
-/// Files that are too long and do not say why.
+/// Finds files that are too long and state no reason.
 pub(super) fn long_files(tree: &Tree) -> Vec<Finding> {
     long(tree, CODE_LINES_MAX)
         .filter(|(_, text, _)| !has_reason(text))
         .map(|(path, _, count)| {
             let cause = format!("{count} lines of code");
-            let mend = format!("cut it, or say why not in a line: {REASON}…");
-            Finding::new(path, 0, cause, mend)
+            let fix = format!("split the file, or state a reason: {REASON}…");
+            Finding::new(path, 0, cause, fix)
         })
         .collect()
 }
 
-/// Files that are long; no failure.
+/// Finds folders of Rust sources with too many entries.
+pub(super) fn large_folders(tree: &Tree) -> Vec<Finding> {
+    let mut folders = BTreeMap::<&Path, BTreeSet<&Path>>::new();
+    for entry in tree.files().flat_map(|(path, _)| Path::new(path).ancestors()) {
+        if let Some(folder) = entry.parent() {
+            folders.entry(folder).or_default().insert(entry);
+        }
+    }
+    let is_source = |entry: &&Path| entry.extension().is_some_and(|extension| extension == "rs");
+    folders
+        .iter()
+        .filter(|(_, entries)| entries.len() > FOLDER_ENTRIES_MAX && entries.iter().any(is_source))
+        .map(|(folder, entries)| {
+            let cause = format!("the folder has {} entries", entries.len());
+            Finding::new(&folder.to_string_lossy(), 0, cause, "group or merge related files")
+        })
+        .collect()
+}
+
+/// Returns a note for each long file. Notes do not fail the check.
 pub(super) fn notes(tree: &Tree) -> Vec<String> {
     long(tree, CODE_LINES_NOTED)
         .map(|(path, _, count)| format!("{path} has {count} lines of code"))
@@ -84,9 +108,24 @@ mod tests {
         assert_eq!(found("a.rs", &wide), [""; 0]);
         assert_eq!(found("a.rs", &format!("\n{wide}b\n")).len(), 1);
         assert_eq!(found("a.md", &format!("{wide}b\n")), [""; 0]);
-        assert_eq!(found("a.rs", "a\tb\n"), ["a.rs:1: a tab; write blanks"]);
+        assert_eq!(found("a.rs", "a\tb\n"), ["a.rs:1: a tab; use spaces"]);
         assert_eq!(found("a.md", "a\nb \n"), ["a.md:2: a trailing blank; delete it"]);
         assert_eq!(found("scripts/a.txt", "a \n"), [""; 0]);
+    }
+
+    #[test]
+    fn a_source_folder_has_at_most_twelve_entries() {
+        let check = |extension: &str, extra: &str| {
+            let paths: [String; 13] = std::array::from_fn(|n| match n {
+                0 => extra.to_owned(),
+                1 => "src/a/mod.rs".to_owned(),
+                _ => format!("src/{n}.{extension}"),
+            });
+            large_folders(&Tree::sample(paths.each_ref().map(|path| (path.as_str(), "")))).len()
+        };
+        assert_eq!(check("rs", "src/a/b.rs"), 0);
+        assert_eq!(check("rs", "src/b/mod.rs"), 1);
+        assert_eq!(check("txt", "src/b.txt"), 0);
     }
 
     #[test]

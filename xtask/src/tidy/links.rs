@@ -3,8 +3,7 @@
 use super::Finding;
 use super::tree::Tree;
 
-/// Relative links in Markdown that lead nowhere. Those to other sites and inside a page are left
-/// alone.
+/// Finds broken relative links in Markdown. Ignores external links and anchors.
 pub(super) fn broken(tree: &Tree) -> Vec<Finding> {
     let mut findings = Vec::new();
     for (path, text) in tree.ending(".md") {
@@ -24,9 +23,9 @@ pub(super) fn broken(tree: &Tree) -> Vec<Finding> {
                     || file.starts_with("mailto:")
                     || resolve(path, file).is_some_and(|file| tree.has(&file));
                 if !is_good {
-                    let cause = format!("the link {target} leads nowhere");
-                    let mend = "write the path from this file's folder to a file of the repository";
-                    findings.push(Finding::new(path, position + 1, cause, mend));
+                    let cause = format!("the link {target} is broken");
+                    let fix = "write the path from this file's folder to a file of the repository";
+                    findings.push(Finding::new(path, position + 1, cause, fix));
                 }
             }
         }
@@ -34,10 +33,10 @@ pub(super) fn broken(tree: &Tree) -> Vec<Finding> {
     findings
 }
 
-/// The targets of a line's links: `[text](target)` and `[name]: target`; not those in code.
+/// Returns the targets of `[text](target)` and `[name]: target` outside of inline code.
 fn targets(line: &str) -> Vec<&str> {
     let mut found = Vec::new();
-    // Code stands between backquotes: in every second part.
+    // Every second part is inline code.
     for (position, part) in line.split('`').enumerate() {
         let begins = if position == 0 && part.starts_with('[') { part.find("]: ") } else { None };
         if let Some(at) = begins {
@@ -55,7 +54,7 @@ fn targets(line: &str) -> Vec<&str> {
     found
 }
 
-/// The path from the root of what a file calls `target`; `None` if that is outside.
+/// Resolves `target` relative to `file`. Returns `None` if the result is outside the repository.
 fn resolve(file: &str, target: &str) -> Option<String> {
     let mut parts: Vec<&str> = file.split('/').collect();
     parts.pop();
@@ -84,7 +83,7 @@ mod tests {
     }
 
     #[test]
-    fn good_links_are_left_alone() {
+    fn valid_links_pass() {
         let text = "[b](b.md) and [part](b.md#x) and [`c`](../src/c.rs \"title\")\n\
                     [src](../src/), [root](..), [web](https://a.b/c), [here](#top)\n\
                     [m](mailto:a@b)\n[ref]: ../src/c.rs\n`[code](nowhere.md)`\n\

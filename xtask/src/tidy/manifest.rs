@@ -1,23 +1,22 @@
 //! Reads as much of a `Cargo.toml` as the checks need, with line numbers and comments.
 //!
-//! Cargo itself has found the file good before this program runs, so what is not understood here
-//! is skipped.
+//! Cargo has already validated the file, so this parser skips unknown syntax.
 
 /// `key = value` inside a `[section]`.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Entry<'a> {
     pub(super) section: &'a str,
-    /// With its dots, such as `bytes.workspace`.
+    /// The dotted key, such as `bytes.workspace`.
     pub(super) key: &'a str,
-    /// Without the comment.
+    /// The value without its comment.
     pub(super) value: &'a str,
-    /// What stands behind `#` on the same line; empty if nothing does.
+    /// The text after `#` on the same line, or an empty string.
     pub(super) comment: &'a str,
-    /// Counted from 1.
+    /// The 1-based line number.
     pub(super) line: usize,
 }
 
-/// All entries that stand on one line.
+/// Returns all single-line entries.
 pub(super) fn entries(text: &str) -> Vec<Entry<'_>> {
     let mut section = "";
     let mut found = Vec::new();
@@ -34,7 +33,7 @@ pub(super) fn entries(text: &str) -> Vec<Entry<'_>> {
     found
 }
 
-/// Splits at the first `#` that is not inside a text.
+/// Splits at the first `#` outside a string.
 fn split_comment(line: &str) -> (&str, &str) {
     let mut quoted = false;
     for (at, c) in line.char_indices() {
@@ -47,7 +46,7 @@ fn split_comment(line: &str) -> (&str, &str) {
     (line, "")
 }
 
-/// In which list a dependency stands.
+/// The section that lists a dependency.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Role {
     Normal,
@@ -60,15 +59,15 @@ pub(super) enum Role {
 pub(super) struct Dependency<'a> {
     pub(super) name: &'a str,
     pub(super) role: Role,
-    /// All that is said of it.
+    /// The unparsed specification.
     pub(super) value: &'a str,
-    /// Its version and source are the workspace's.
+    /// True if the version and source are inherited from the workspace.
     pub(super) is_workspace: bool,
     pub(super) is_optional: bool,
     pub(super) line: usize,
 }
 
-/// The dependencies of a crate, those for one platform included.
+/// Returns the dependencies of a crate, including platform-specific ones.
 pub(super) fn dependencies(text: &str) -> Vec<Dependency<'_>> {
     let mut found: Vec<Dependency<'_>> = Vec::new();
     for entry in entries(text) {
@@ -86,7 +85,7 @@ pub(super) fn dependencies(text: &str) -> Vec<Dependency<'_>> {
             },
         };
         let compact: String = entry.value.split_whitespace().collect();
-        let says = |what: &str| match detail {
+        let enables = |what: &str| match detail {
             Some(detail) => detail == what && compact == "true",
             None => compact.contains(&format!("{what}=true")),
         };
@@ -94,8 +93,8 @@ pub(super) fn dependencies(text: &str) -> Vec<Dependency<'_>> {
             name,
             role,
             value: entry.value,
-            is_workspace: says("workspace"),
-            is_optional: says("optional"),
+            is_workspace: enables("workspace"),
+            is_optional: enables("optional"),
             line: entry.line,
         };
         match found.iter_mut().find(|known| known.name == name && known.role == role) {

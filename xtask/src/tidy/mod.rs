@@ -1,12 +1,13 @@
-//! `cargo xtask tidy`: what neither the compiler nor clippy checks.
+//! `cargo xtask tidy`: checks the rules that the compiler and clippy cannot check.
 //!
-//! Every check works on a [`Tree`] in memory and is tested on small ones, the good and the bad. A
-//! finding names the place, the cause and the mend.
+//! Every check reads an in-memory [`Tree`] and is tested with good and bad samples. A finding names
+//! the location, the cause and the fix.
 
 mod crates;
 mod layout;
 mod links;
 mod manifest;
+mod names;
 mod source;
 mod tree;
 mod words;
@@ -16,29 +17,29 @@ use std::path::Path;
 
 use anyhow::bail;
 
-use crate::say;
+use crate::print;
 use tree::Tree;
 
-/// Something to mend.
+/// A violation of a rule.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Finding {
     file: String,
     line: usize,
     cause: String,
-    mend: String,
+    fix: String,
 }
 
 impl Finding {
-    /// At a line, counted from 1; 0 means the file as a whole.
-    fn new(file: &str, line: usize, cause: impl Into<String>, mend: impl Into<String>) -> Self {
-        Self { file: file.to_owned(), line, cause: cause.into(), mend: mend.into() }
+    /// Creates a finding at the 1-based `line`. Line 0 means the whole file.
+    fn new(file: &str, line: usize, cause: impl Into<String>, fix: impl Into<String>) -> Self {
+        Self { file: file.to_owned(), line, cause: cause.into(), fix: fix.into() }
     }
 }
 
 impl fmt::Display for Finding {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { file, line, cause, mend } = self;
-        write!(f, "{file}:{}: {cause}; {mend}", line.max(&1))
+        let Self { file, line, cause, fix } = self;
+        write!(f, "{file}:{}: {cause}; {fix}", line.max(&1))
     }
 }
 
@@ -46,20 +47,20 @@ impl fmt::Display for Finding {
 pub(crate) fn run(root: &Path) -> anyhow::Result<()> {
     let tree = Tree::load(root)?;
     for note in layout::notes(&tree) {
-        say(&format!("note: {note}\n"))?;
+        print(&format!("note: {note}\n"))?;
     }
     let findings = check(&tree);
     for finding in &findings {
-        say(&format!("{finding}\n"))?;
+        print(&format!("{finding}\n"))?;
     }
     match findings.len() {
-        0 => say(&format!("tidy: {} files are in order\n", tree.len())),
-        1 => bail!("tidy: 1 thing to mend"),
-        count => bail!("tidy: {count} things to mend"),
+        0 => print(&format!("tidy: {} files passed\n", tree.len())),
+        1 => bail!("tidy: 1 problem found"),
+        count => bail!("tidy: {count} problems found"),
     }
 }
 
-/// All findings, in the order of the files.
+/// Returns all findings, sorted by file.
 fn check(tree: &Tree) -> Vec<Finding> {
     let checks = [
         crates::arrows,
@@ -69,7 +70,11 @@ fn check(tree: &Tree) -> Vec<Finding> {
         crates::lints,
         words::forbidden,
         words::impure,
+        names::identifiers,
+        names::paths,
+        names::comments,
         layout::lines,
+        layout::large_folders,
         layout::long_files,
         links::broken,
     ];
@@ -83,7 +88,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_finding_names_place_cause_and_mend() {
+    fn a_finding_names_location_cause_and_fix() {
         let finding = Finding::new("a/b.rs", 7, "it is wrong", "write it right");
         assert_eq!(finding.to_string(), "a/b.rs:7: it is wrong; write it right");
     }
@@ -95,6 +100,7 @@ mod tests {
             ("crates/raft/Cargo.toml", "[dependencies]\nquorate-log.workspace = true\n"),
             ("crates/raft/src/lib.rs", "fn f() { std::thread::sleep(d) } \n"),
             ("README.md", "[gone](gone.md)\n"),
+            ("crates/raft/src/trail.rs", "/// What it is.\nstruct Roster;\n"),
         ]);
         let text: String = check(&tree).iter().map(|finding| format!("{finding}\n")).collect();
         for part in [
@@ -105,6 +111,9 @@ mod tests {
             "trailing blank",
             "thread::sleep",
             "gone.md",
+            "`trail`",
+            "`roster`",
+            "begins with \"What\"",
         ] {
             assert!(text.contains(part), "{part} is missing in:\n{text}");
         }

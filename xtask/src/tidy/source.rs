@@ -1,9 +1,9 @@
-//! Rust sources as the checks see them: which lines are code, and which belong to tests.
+//! Classifies the lines of Rust sources as code, comments or tests.
 //!
-//! It goes by lines and by the form that rustfmt gives them; it does not parse.
+//! It relies on rustfmt's layout and does not parse.
 
-/// The part of a line before a comment. A `//` inside a text is taken for a comment unless it
-/// follows a colon, as in a URL.
+/// Returns the part of a line before its comment. A `//` in a string also ends the code, unless it
+/// follows a colon.
 pub(super) fn code(line: &str) -> &str {
     let mut from = 0;
     while let Some(found) = line[from..].find("//") {
@@ -16,13 +16,13 @@ pub(super) fn code(line: &str) -> &str {
     line
 }
 
-/// Whether a file holds tests or benchmarks only.
+/// Returns true if a file holds only tests or benchmarks.
 pub(super) fn is_test_file(path: &str) -> bool {
     let folder = |name: &str| path.contains(&format!("/{name}/")) || path.starts_with(name);
     folder("tests") || folder("benches") || path.ends_with("/tests.rs")
 }
 
-/// The number of lines with code on them, without the file's module of tests.
+/// Returns the number of code lines outside the file's test module.
 pub(super) fn count_code(text: &str) -> usize {
     let mut lines = text.lines().peekable();
     let mut count = 0;
@@ -30,7 +30,7 @@ pub(super) fn count_code(text: &str) -> usize {
         let is_tests = line.starts_with("#[cfg(test)]")
             && lines.peek().is_some_and(|next| next.starts_with("mod "));
         if is_tests {
-            // Tests stand last in a file, but nothing is hidden behind them.
+            // Code after the test module is included again.
             for line in lines.by_ref() {
                 if line == "}" || line.ends_with(';') && line.starts_with("mod ") {
                     break;

@@ -13,13 +13,13 @@ pub(super) struct Tree {
 }
 
 impl Tree {
-    /// Reads the repository. Files that are not UTF-8 are known by an empty text.
+    /// Reads the repository. A file that is not UTF-8 gets an empty text.
     pub(super) fn load(root: &Path) -> anyhow::Result<Self> {
         let output = Command::new("git")
             .args(["ls-files", "-z", "--cached", "--others", "--exclude-standard"])
             .current_dir(root)
             .output()
-            .context("git cannot be started; tidy asks it which files there are")?;
+            .context("cannot start git, which lists the files; install git")?;
         if !output.status.success() {
             let cause = String::from_utf8_lossy(&output.stderr).trim().to_owned();
             bail!("git ls-files failed: {cause}; run tidy inside a git checkout");
@@ -30,7 +30,7 @@ impl Tree {
                 Ok(bytes) => {
                     files.insert(path.to_owned(), String::from_utf8(bytes).unwrap_or_default());
                 }
-                // Deleted and not yet committed, or a link to a folder.
+                // The file was deleted but is still tracked, or it is a link to a folder.
                 Err(_) => continue,
             }
         }
@@ -50,12 +50,12 @@ impl Tree {
         self.files.len()
     }
 
-    /// All files: path and text.
+    /// Returns the path and text of each file.
     pub(super) fn files(&self) -> impl Iterator<Item = (&str, &str)> {
         self.files.iter().map(|(path, text)| (path.as_str(), text.as_str()))
     }
 
-    /// The files whose names end so.
+    /// Returns the files whose paths end with `end`.
     pub(super) fn ending<'a>(&'a self, end: &'a str) -> impl Iterator<Item = (&'a str, &'a str)> {
         self.files().filter(move |(path, _)| path.ends_with(end))
     }
@@ -64,7 +64,7 @@ impl Tree {
         self.files.get(path).map(String::as_str)
     }
 
-    /// Whether there is such a file, or a folder with a file in it. The root is one.
+    /// Returns true if `path` is a file, a non-empty folder or the root.
     pub(super) fn has(&self, path: &str) -> bool {
         let folder = format!("{path}/");
         path.is_empty()

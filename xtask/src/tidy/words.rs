@@ -1,24 +1,23 @@
-//! Words that must not stand in the repository, and words that must not stand below the node.
+//! Checks for words that are forbidden in the whole repository, or below the node.
 
 use super::Finding;
 use super::source::code;
 use super::tree::Tree;
 
-/// What must not stand anywhere, and what to do instead. The words are cut in two, so that this
-/// file does not hold them.
+/// The forbidden words and their fixes. Each word is split, so that this file passes the check.
 const FORBIDDEN: [(&str, &str); 6] = [
-    (concat!("FIX", "ME"), "mend it now, or write down what holds and why"),
-    (concat!("XX", "X"), "mend it now, or write down what holds and why"),
+    (concat!("FIX", "ME"), "fix it now, or document the limitation"),
+    (concat!("XX", "X"), "fix it now, or document the limitation"),
     (concat!("to", "do!"), "write it, or return an error that says what is missing"),
     (concat!("unimpl", "emented!"), "write it, or return an error that says what is missing"),
     (concat!("#[ig", "nore"), "make the test run always, or delete it"),
     (concat!("should_", "panic"), "call catch_unwind or test the check behind the panic"),
 ];
 
-/// Folders that begin the path of one person's machine.
-const WORKPLACES: [&str; 4] = ["work", "home", "root", "Users"];
+/// The top-level folders of machine-specific paths.
+const LOCAL_ROOTS: [&str; 4] = ["work", "home", "root", "Users"];
 
-/// What a run that must repeat exactly cannot use, and why.
+/// The sources of nondeterminism and their fixes.
 const IMPURE: [(&str, &str); 5] = [
     ("Instant::now", "take the time as an argument"),
     ("SystemTime::now", "take the time as an argument"),
@@ -30,28 +29,28 @@ const IMPURE: [(&str, &str); 5] = [
 /// The crates below the node.
 const PURE: [&str; 6] = ["raft", "log", "replica", "store", "wire", "sim"];
 
-/// Unfinished work, switched-off tests and paths of somebody's machine.
+/// Finds unfinished work, disabled tests and machine-specific paths.
 pub(super) fn forbidden(tree: &Tree) -> Vec<Finding> {
     let mut findings = Vec::new();
     for (path, text) in tree.files().filter(|(path, _)| *path != "Cargo.lock") {
         for (position, line) in text.lines().enumerate() {
-            for (word, mend) in FORBIDDEN {
+            for (word, fix) in FORBIDDEN {
                 if has_word(line, word) {
-                    let cause = format!("{word:?} must not stand here");
-                    findings.push(Finding::new(path, position + 1, cause, mend));
+                    let cause = format!("{word:?} is not allowed");
+                    findings.push(Finding::new(path, position + 1, cause, fix));
                 }
             }
-            if let Some(place) = workplace(line) {
-                let cause = format!("a path that exists on one machine only: {place}…");
-                let mend = "write a path from the root of the repository";
-                findings.push(Finding::new(path, position + 1, cause, mend));
+            if let Some(location) = local_path(line) {
+                let cause = format!("a path that exists on one machine only: {location}…");
+                let fix = "write a path from the root of the repository";
+                findings.push(Finding::new(path, position + 1, cause, fix));
             }
         }
     }
     findings
 }
 
-/// Clocks, sleep and random order below the node; benchmarks may take the time.
+/// Finds clocks, sleeps and hash order below the node. Benchmarks are exempt.
 pub(super) fn impure(tree: &Tree) -> Vec<Finding> {
     let mut findings = Vec::new();
     let is_pure = |path: &str| {
@@ -60,16 +59,16 @@ pub(super) fn impure(tree: &Tree) -> Vec<Finding> {
     };
     for (path, text) in tree.ending(".rs").filter(|(path, _)| is_pure(path)) {
         for (position, line) in text.lines().enumerate() {
-            for (word, mend) in IMPURE.iter().filter(|(word, _)| has_word(code(line), word)) {
-                let cause = format!("{word} makes a run differ from the one before");
-                findings.push(Finding::new(path, position + 1, cause, *mend));
+            for (word, fix) in IMPURE.iter().filter(|(word, _)| has_word(code(line), word)) {
+                let cause = format!("{word} is not deterministic");
+                findings.push(Finding::new(path, position + 1, cause, *fix));
             }
         }
     }
     findings
 }
 
-/// Whether a line has a word that is no part of a longer one.
+/// Returns true if `line` contains `word` as a whole word.
 fn has_word(line: &str, word: &str) -> bool {
     let is_inside = |c: char| c.is_alphanumeric() || c == '_';
     line.match_indices(word).any(|(at, _)| {
@@ -81,11 +80,11 @@ fn has_word(line: &str, word: &str) -> bool {
     })
 }
 
-/// The beginning of an absolute path of a workplace, if the line has one.
-fn workplace(line: &str) -> Option<String> {
-    WORKPLACES.iter().map(|name| format!("/{name}/")).find(|place| {
-        line.match_indices(place.as_str()).any(|(at, _)| {
-            // What goes on from a name or a dot is no absolute path.
+/// Returns the prefix of a machine-specific absolute path in `line`, if any.
+fn local_path(line: &str) -> Option<String> {
+    LOCAL_ROOTS.iter().map(|name| format!("/{name}/")).find(|location| {
+        line.match_indices(location.as_str()).any(|(at, _)| {
+            // A slash after a name or a dot does not begin an absolute path.
             let before = line[..at].chars().next_back();
             !before.is_some_and(|c| c.is_alphanumeric() || "._-/}*$".contains(c))
         })
@@ -119,7 +118,7 @@ mod tests {
 
     #[test]
     fn paths_of_a_machine_are_found() {
-        for name in WORKPLACES {
+        for name in LOCAL_ROOTS {
             let bad = format!("see \"/{name}/me/x\"\n");
             assert_eq!(found(forbidden, "a.toml", &bad).len(), 1, "{bad}");
             let good = format!("see crates/{name}/x, ../{name}/x, /{name}s/x, http://a/{name}/\n");
