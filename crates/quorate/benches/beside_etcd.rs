@@ -1,12 +1,12 @@
-//! Three members of quorate and three of etcd, in turn, under the same closed-loop load: operations
-//! per second, latency, and the processor time that all members together take for an operation.
+//! Compares three-member clusters of quorate and etcd under the same closed-loop load. Reports
+//! throughput, latency, and the CPU time of all members per operation.
 //!
 //!     QUORATE_TEST_ETCD=/path/to/etcd cargo bench -p quorate --bench beside_etcd
 //!
-//! Without that variable only quorate is measured. What is compared are ratios within one run: both
-//! take turns, each time on fresh data. `BENCH_SECONDS` (4) and `BENCH_ROUNDS` (3) set the length.
-//! `BENCH_ONLY` has only the workloads measured whose names contain it. The data lies in the target
-//! directory, which must be on a real disk.
+//! Without that variable, only quorate is measured. The servers alternate and start with empty data
+//! directories, so compare only the ratios within one run. `BENCH_SECONDS` (4) and `BENCH_ROUNDS`
+//! (3) set the duration. `BENCH_ONLY` filters the workloads by name. The data is stored in the
+//! target directory, which must be on a real disk.
 
 mod support;
 

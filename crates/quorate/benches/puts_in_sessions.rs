@@ -1,12 +1,11 @@
-//! What a session costs a put, from end to end: three members on this machine, the same clients
-//! with and without sessions (docs/sessions.md) in turn.
+//! Measures the end-to-end cost of sessions (docs/sessions.md) for puts to three local members.
 //!
 //!     cargo bench -p quorate --bench puts_in_sessions
 //!
-//! The turns are short and come in pairs, of which every other one is the other way round: whatever
-//! else the machine does, or the members do as their data grow, hits both alike. What counts is the
-//! median of the pairs' ratios; half of them lie between the quartiles. `BENCH_PAIRS` (20) has more
-//! or fewer, and `BENCH_CLIENTS` only so many clients. No snapshots are taken meanwhile.
+//! Short runs with and without sessions form pairs, in alternating order. Background load and data
+//! growth therefore affect both sides equally. The result is the median of the pairs' ratios, with
+//! quartiles. `BENCH_PAIRS` (20) sets the number of pairs, and `BENCH_CLIENTS` selects one client
+//! count. Snapshots are disabled.
 
 mod support;
 
@@ -15,7 +14,7 @@ use std::time::Duration;
 use support::load::{Figure, Work, load, measure};
 use support::{Cluster, Outcome, Server, number, say};
 
-/// Each turn: a while to warm up, and the time that counts.
+/// The warm-up time and the measured time of each run.
 const TURN: (Duration, Duration) = (Duration::from_millis(250), Duration::from_secs(1));
 
 fn main() -> Outcome<()> {
@@ -53,10 +52,10 @@ async fn run() -> Outcome<()> {
     Ok(())
 }
 
-/// More bytes of log than these puts make.
+/// A snapshot threshold that this benchmark never reaches.
 const NEVER: &str = "1000000000000";
 
-/// What is compared.
+/// The figures to compare.
 const PARTS: [fn(&Figure) -> f64; 3] = [|f| f.ops, |f| f.p50, |f| f.cpu];
 
 fn spread(mut ratios: Vec<f64>) -> String {

@@ -1,13 +1,16 @@
-//! What a crash costs three members of quorate and of etcd, in turn: the death of a leader, and a
-//! restart with much data; and what taking snapshots costs quorate's clients.
+//! Compares quorate and etcd on leader failover and on a restart with a large data set. Also
+//! measures the effect of snapshots on quorate's latency.
 //!
 //!     QUORATE_TEST_ETCD=/path/to/etcd cargo bench -p quorate --bench recovery
 //!
-//! Without that variable only quorate is measured. Both have their default timers (heartbeat 100
-//! ms, election timeout 1 s). `BENCH_KEYS` (1,000,000) keys of 256 bytes are loaded, 100 in a
-//! transaction; `BENCH_KILLS` (20) leaders die by SIGKILL, and `BENCH_RESTARTS` (3) times all
-//! members. `BENCH_ONLY` is `failover`, `recovery` or `snapshots`; all three if it is not set. The
-//! data lies in the target directory, which must be on a real disk.
+//! Without that variable, only quorate is measured. Both servers use their default timers
+//! (heartbeat 100 ms, election timeout 1 s). The data is stored in the target directory, which must
+//! be on a real disk.
+//!
+//! - `BENCH_KEYS` (1,000,000): the number of keys, each with a value of 256 bytes.
+//! - `BENCH_KILLS` (20): the number of leaders to kill with SIGKILL.
+//! - `BENCH_RESTARTS` (3): the number of restarts of all members.
+//! - `BENCH_ONLY`: `failover`, `recovery` or `snapshots`. The default is all three.
 
 mod support;
 
@@ -18,11 +21,11 @@ use quorate_proto::etcdserverpb::{RequestOp, TxnRequest, request_op};
 use support::{Cluster, Outcome, Server, number, put, say, servers};
 use tokio::task::JoinSet;
 
-/// Keys in a transaction of the load, and transactions at a time.
+/// The keys per transaction and the number of concurrent transactions while loading.
 const TXN_KEYS: u64 = 100;
 const LOADERS: u64 = 8;
 
-/// Between two deaths of a leader: all members are there again, and at rest.
+/// The pause between faults, in which the cluster becomes idle.
 const SETTLE: Duration = Duration::from_millis(1500);
 
 fn main() -> Outcome<()> {
@@ -56,8 +59,8 @@ async fn run() -> Outcome<()> {
     Ok(())
 }
 
-/// Kills leaders, one after another. Gives the time of each from its death until a put that began
-/// after it is acknowledged by another member, in milliseconds.
+/// Kills the leader repeatedly. Returns the milliseconds from each kill until another member
+/// acknowledges a new put.
 async fn failover(server: &Server, kills: u64) -> Outcome<Vec<f64>> {
     let mut cluster = Cluster::start(server, &[]).await?;
     let mut took = Vec::new();
@@ -65,7 +68,7 @@ async fn failover(server: &Server, kills: u64) -> Outcome<Vec<f64>> {
         tokio::time::sleep(SETTLE + Duration::from_millis(130) * (u32::try_from(kill)? % 8)).await;
         let leader = cluster.leader().await?;
         let others: Vec<_> = (0..3).filter(|member| *member != leader).collect();
-        // Their connections are there before the leader dies.
+        // Make sure that the followers are connected before the leader is killed.
         for other in &others {
             cluster.wait_for_put(&[*other]).await?;
         }
@@ -96,7 +99,7 @@ async fn recovery(server: &Server, keys: u64, restarts: u64, table: &mut Table) 
     for restart in 0..restarts {
         took.push(cluster.restart().await?.as_secs_f64() * 1e3);
         say(&format!("{name}: restart {restart}: {:.0} ms", took[took.len() - 1]))?;
-        // Until the last of them has caught up.
+        // Wait until every member has caught up.
         for member in 0..3 {
             cluster.wait_for_put(&[member]).await?;
         }
@@ -129,7 +132,7 @@ async fn load(cluster: &Cluster, keys: u64) -> Outcome<()> {
     Ok(())
 }
 
-/// Puts at a steady rate while no snapshot is taken, and while they are taken one after another.
+/// Compares put latency at a fixed rate without snapshots and with continuous snapshots.
 async fn snapshots(keys: u64) -> Outcome<()> {
     const RARELY: [&str; 2] = ["--snapshot-log-bytes", "1000000000000"];
     const OFTEN: [&str; 2] = ["--snapshot-log-bytes", "4096"];
@@ -154,8 +157,8 @@ async fn snapshots(keys: u64) -> Outcome<()> {
     ))
 }
 
-/// Clients that together begin so many puts a second, whatever the last ones took: what waits is
-/// part of the latency. Gives the 99th percentile in milliseconds.
+/// Sends `BENCH_RATE` puts per second and returns the 99th latency percentile in milliseconds.
+/// Latency is measured from the scheduled time, so it includes queueing.
 async fn puts_at_a_rate(cluster: &Cluster, keys: u64, duration: Duration) -> Outcome<f64> {
     const CLIENTS: u64 = 32;
     let rate = number("BENCH_RATE", 2000)?;
@@ -193,7 +196,7 @@ fn median(figures: &[f64]) -> f64 {
     sorted.get(sorted.len() / 2).copied().unwrap_or(f64::NAN)
 }
 
-/// Medians, one row for each thing that was measured.
+/// A table of medians, with one row per measurement.
 struct Table {
     servers: Vec<&'static str>,
     rows: Vec<(&'static str, Vec<f64>)>,

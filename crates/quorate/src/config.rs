@@ -1,4 +1,4 @@
-//! `quorate config`: looks at configuration files without starting anything.
+//! `quorate config`: validates configuration files without starting a member.
 
 use std::fmt::Write;
 use std::path::{Path, PathBuf};
@@ -10,7 +10,7 @@ use serde::Serialize;
 use crate::output;
 use crate::settings::{File, Plan, Settings};
 
-/// Look at configuration files.
+/// Validate configuration files.
 #[derive(Args, Debug)]
 pub(crate) struct Config {
     #[command(subcommand)]
@@ -19,7 +19,7 @@ pub(crate) struct Config {
 
 #[derive(Debug, Subcommand)]
 enum ConfigCommand {
-    /// Check a file for 'quorate serve --config', and print what members it makes
+    /// Validate a file for 'quorate serve --config' and print the members that it defines
     #[command(after_help = "\
 Nothing is started, bound or written. Flags and the environment, which come before a file, count
 for nothing here.
@@ -34,7 +34,7 @@ Exit status: 0 if the file is valid, 1 if it is not, 2 for wrong usage.")]
 
 #[derive(Args, Debug)]
 struct Check {
-    /// The file: TOML with the settings of one member or with a cluster, or a cluster as JSON
+    /// A TOML file for one member or a cluster, or a JSON file for a cluster
     file: PathBuf,
 
     /// Print JSON
@@ -52,7 +52,7 @@ impl Config {
     }
 }
 
-/// What each member would be started with.
+/// Returns the validated settings of each member in the file.
 fn plans(path: &Path) -> Result<Vec<Plan>> {
     let names: Vec<_> = match File::read(path)? {
         File::Member(settings) => return Ok(vec![settings.plan()?]),
@@ -62,13 +62,13 @@ fn plans(path: &Path) -> Result<Vec<Plan>> {
     names.iter().map(plan).collect()
 }
 
-/// What a file comes to.
+/// The result of `config check`.
 #[derive(Debug, Serialize)]
 struct Report {
     file: String,
     cluster_id: String,
     members: Vec<Member>,
-    /// The same for all.
+    /// The timers are the same for all members.
     heartbeat_interval_ms: u128,
     election_timeout_ms: [u128; 2],
     lease_duration_ms: Option<u128>,
@@ -85,7 +85,7 @@ struct Member {
 }
 
 impl Report {
-    /// Of the plans of at least one member.
+    /// Builds the report. `plans` must not be empty.
     fn new(file: &Path, plans: &[Plan]) -> Self {
         let first = &plans[0];
         let member = |plan: &Plan| Member {

@@ -1,4 +1,4 @@
-//! `quorate dev`: a durable cluster in one process, to try things out and to develop against.
+//! `quorate dev`: a durable cluster in one process, for experiments and development.
 
 use std::future::pending;
 use std::io::ErrorKind;
@@ -27,47 +27,47 @@ Examples:
 
 Exit status: 0 after Ctrl-C, 1 if a member cannot start or go on, 2 for wrong usage.")]
 pub(crate) struct Dev {
-    /// How many members
+    /// Number of members
     #[arg(long, value_name = "N", default_value_t = 3,
           value_parser = clap::value_parser!(u16).range(1..=6))]
     members: u16,
 
-    /// Where the data is kept
+    /// Data directory; created if missing
     #[arg(long, value_name = "DIR", default_value = "quorate-dev", env = "QUORATE_DATA_DIR")]
     data_dir: PathBuf,
 
-    /// The ports for clients, one for each member; the other members use the next port up
+    /// Client ports, one per member; each member's peer port is its client port plus one
     #[arg(long, value_name = "PORTS", value_delimiter = ',')]
     client_ports: Vec<u16>,
 
-    /// Names by which browsers reach the members over HTTP, comma-separated, beside IP addresses
-    /// and private names; * allows all
+    /// Host names allowed in HTTP requests, comma-separated; * allows all. IP addresses and private
+    /// names are always allowed
     #[arg(long, value_name = "HOSTS", env = "QUORATE_HOST_WHITELIST")]
     host_whitelist: Option<String>,
 
-    /// Web pages that may use the members over HTTP, as a comma-separated list of origins such as
-    /// http://localhost:3000; * allows all [default: none but the dashboard]
+    /// Origins allowed to send cross-origin HTTP requests, comma-separated, such as
+    /// http://localhost:3000; * allows all [default: none]
     #[arg(long, value_name = "ORIGINS", env = "QUORATE_CORS")]
     cors: Option<String>,
 }
 
-/// One member's place.
+/// The name and addresses of one member.
 struct Place {
     name: String,
-    /// The port for clients; the other members use the next one.
+    /// The client port. The peer port is one higher.
     port: u16,
     client_url: String,
     peer_url: String,
 }
 
 impl Dev {
-    /// Runs the cluster until it is told to stop.
+    /// Runs the cluster until a shutdown signal arrives.
     pub(crate) async fn run(self) -> Result<()> {
         let begun = Instant::now();
         let places = self.places()?;
         let pairs: Vec<_> = places.iter().map(|p| format!("{}={}", p.name, p.peer_url)).collect();
         let cluster = Cluster::parse(&pairs.join(","), "quorate-dev")?;
-        // All ports first, so that nothing is written when one is taken.
+        // Bind all ports first, so that nothing is written if one is in use.
         let mut configs = Vec::new();
         for place in &places {
             configs.push(self.config(place, &places, &cluster)?);
@@ -84,7 +84,7 @@ impl Dev {
         tracing::info!(signal, "stopping");
         supervisor::notify("STOPPING=1");
         stop(servers).await?;
-        // Behind the `^C` that a terminal shows.
+        // The leading newline ends the line on which the terminal echoed `^C`.
         let data_dir = self.data_dir.display();
         Ok(output::print(&format!("\nstopped; data kept in {data_dir}\n"))?)
     }
@@ -183,7 +183,7 @@ fn advice(places: &[Place], servers: &[Server], took: Duration) -> String {
     )
 }
 
-/// Waits until a member stops by itself, which none should.
+/// Waits until any member stops unexpectedly.
 async fn first_to_stop(servers: &[Server]) -> Halted {
     let mut stops = JoinSet::new();
     for server in servers {
@@ -196,12 +196,12 @@ async fn first_to_stop(servers: &[Server]) -> Halted {
     }
 }
 
-/// Serves until a signal comes, and returns its name.
+/// Serves until a signal arrives, and returns the name of the signal.
 async fn serve(places: &[Place], servers: &[Server], begun: Instant) -> Result<&'static str> {
     let ready = async {
         for server in servers {
             if !server.ready().await {
-                // It has stopped, which is reported below.
+                // The member has stopped, which `first_to_stop` reports below.
                 return pending().await;
             }
         }
@@ -218,7 +218,7 @@ async fn serve(places: &[Place], servers: &[Server], begun: Instant) -> Result<&
     }
 }
 
-/// Stops the members, the leader last: the others would report its loss.
+/// Stops the members. The leader stops last, so that the followers do not log its loss.
 async fn stop(mut servers: Vec<Server>) -> Result<()> {
     servers.sort_by_key(Server::is_leader);
     for server in servers {
@@ -229,7 +229,7 @@ async fn stop(mut servers: Vec<Server>) -> Result<()> {
     Ok(())
 }
 
-/// Listens at a port of a member. If it is in use, the error names the flag for other ports.
+/// Binds a port of a member. If the port is in use, the error suggests other ports.
 fn bind(port: u16, all: &[Place]) -> Result<TcpListener> {
     listen(&format!("http://127.0.0.1:{port}")).map_err(|error| {
         if error.kind() != ErrorKind::AddrInUse {
@@ -244,7 +244,7 @@ fn bind(port: u16, all: &[Place]) -> Result<TcpListener> {
     })
 }
 
-/// Returns a port that may be free where `port` is not.
+/// Returns an alternative to suggest for `port`.
 fn another(port: u16) -> u16 {
     const DISTANCE: u16 = 1000;
     if port < u16::MAX - DISTANCE { port + DISTANCE } else { port - DISTANCE }

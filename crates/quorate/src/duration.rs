@@ -4,10 +4,10 @@ use std::time::Duration;
 
 const FORM: &str = "write a number and a unit, such as 500ms, 5s or 1m30s";
 
-/// The longest duration that is no slip. A later deadline would not fit a clock at some point.
+/// The longest accepted duration. A longer one is probably a typo and could overflow a deadline.
 const LONGEST: Duration = Duration::from_secs(366 * 24 * 3600);
 
-/// Reads a duration above zero.
+/// Parses a positive duration.
 pub(crate) fn parse(text: &str) -> Result<Duration, String> {
     let duration = match text.parse() {
         Ok(millis) if is_number(text) => Duration::from_millis(millis),
@@ -16,7 +16,7 @@ pub(crate) fn parse(text: &str) -> Result<Duration, String> {
     if duration.is_zero() || duration > LONGEST { Err(FORM.to_owned()) } else { Ok(duration) }
 }
 
-/// Reads a duration as a number of milliseconds. The caller checks its limits.
+/// Parses a duration into milliseconds. The caller checks the range.
 pub(crate) fn parse_millis(text: &str) -> Result<u64, String> {
     if is_number(text) {
         return text.parse().map_err(|_| "the number is too large".to_owned());
@@ -29,7 +29,7 @@ fn is_number(text: &str) -> bool {
     !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_digit())
 }
 
-/// Reads a duration as Go writes it.
+/// Parses a duration in Go's syntax.
 fn with_units(text: &str) -> Option<Duration> {
     let mut total = Duration::ZERO;
     let mut rest = text;

@@ -6,21 +6,21 @@ use anyhow::{Context, Result};
 use clap::{Args, ValueEnum};
 use tracing_subscriber::EnvFilter;
 
-/// How diagnostics look.
+/// The values of `--log-format`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, ValueEnum)]
 enum Format {
-    /// Lines for people.
+    /// Human-readable lines.
     #[default]
     Text,
-    /// One JSON object a line.
+    /// One JSON object per line.
     Json,
 }
 
-/// What is said on standard error, and how.
+/// The logging options.
 #[derive(Args, Debug)]
 #[command(next_help_heading = "Log options")]
 pub(crate) struct Logging {
-    /// What to report: error, warn, info, debug or trace; also per module, as in
+    /// Log level: error, warn, info, debug or trace; can be set per module, as in
     /// info,quorate_node=debug
     #[arg(long, value_name = "LEVEL", env = "QUORATE_LOG_LEVEL", global = true)]
     log_level: Option<String>,
@@ -31,7 +31,7 @@ pub(crate) struct Logging {
 }
 
 impl Logging {
-    /// Starts reporting, at `level` unless told otherwise.
+    /// Starts logging. `level` is the default for `--log-level`.
     pub(crate) fn start(&self, level: &str) -> Result<()> {
         let level = self.log_level.as_deref().unwrap_or(level);
         let filter = EnvFilter::builder().parse(level).with_context(|| {

@@ -75,7 +75,7 @@ fn main() -> ExitCode {
         Command::Sim(sim) => logging.start("warn").map(|()| sim.run()),
     };
     outcome.unwrap_or_else(|error| {
-        // Nobody is left to be told if this fails, too.
+        // A failure to write to stderr cannot be reported.
         drop(writeln!(io::stderr().lock(), "Error: {error:#}"));
         ExitCode::FAILURE
     })
@@ -88,8 +88,8 @@ fn arguments() -> Arguments {
         .unwrap_or_else(|error| error.format(&mut Arguments::command()).exit())
 }
 
-/// Takes the empty variables from a command and its subcommands: an empty variable is one that is
-/// not set, as in etcd. Container platforms set variables to nothing.
+/// Makes a command and its subcommands treat empty environment variables as unset, as etcd does.
+/// Container platforms often set variables to the empty string.
 fn without_empty_variables(command: clap::Command) -> clap::Command {
     let command = command.mut_args(|argument| {
         let value = argument.get_env().and_then(env::var_os);
@@ -99,8 +99,8 @@ fn without_empty_variables(command: clap::Command) -> clap::Command {
     command.mut_subcommands(without_empty_variables)
 }
 
-/// Runs a server command. Its clients get a thread for each two processors, since the members' own
-/// threads need the others; with two processors a second thread costs more than it brings.
+/// Runs a server command. The client runtime gets one thread per two cores, because the members'
+/// own threads need the rest. On two cores, a second runtime thread lowers performance.
 fn serve(
     logging: &logging::Logging,
     level: &str,
@@ -108,7 +108,8 @@ fn serve(
 ) -> Result<ExitCode> {
     logging.start(level)?;
     die_of_panics();
-    // Connections need descriptors; the usual soft limit is far below what is allowed.
+    // Each connection needs a file descriptor, and the soft limit is usually far below the hard
+    // one.
     let limit = getrlimit(Resource::Nofile);
     if let Err(error) = setrlimit(Resource::Nofile, Rlimit { current: limit.maximum, ..limit }) {
         tracing::warn!(%error, "the limit on open files cannot be raised");
@@ -126,9 +127,10 @@ fn serve(
     Ok(ExitCode::SUCCESS)
 }
 
-/// From here on a panic of any thread ends the process, after it was reported. A member that has
-/// lost a thread may look alive and serve nothing; one that is dead is replaced by the others, and
-/// its disk is as good as after any crash.
+/// Installs a hook that reports a panic in any thread and then aborts the process.
+///
+/// A member that has lost a thread may look alive but serve nothing. After an abort, the cluster
+/// fails over and the member recovers as from any crash.
 fn die_of_panics() {
     let report = panic::take_hook();
     panic::set_hook(Box::new(move |info| {
@@ -143,14 +145,14 @@ mod tests {
     use std::process::Command;
     use std::thread;
 
-    /// Set in the process that is to die.
+    /// The variable that marks the child process, which must abort.
     const VICTIM: &str = "QUORATE_TEST_PANICS";
 
     #[test]
     fn a_panic_of_any_thread_ends_a_server() {
         if env::var_os(VICTIM).is_some() {
             super::die_of_panics();
-            // A thread whose panic nobody would notice.
+            // Without the hook, this panic would be ignored.
             drop(thread::spawn(|| panic!("the thread is lost")).join());
             return;
         }
@@ -158,7 +160,7 @@ mod tests {
         command.args(["--exact", "tests::a_panic_of_any_thread_ends_a_server", "--nocapture"]);
         let outcome = command.env(VICTIM, "1").output().expect("it can be run");
         let stderr = String::from_utf8_lossy(&outcome.stderr);
-        // By a signal: no code.
+        // A process that was killed by a signal has no exit code.
         assert_eq!(outcome.status.code(), None, "{}: {stderr}", outcome.status);
         assert!(stderr.contains("the thread is lost"), "{stderr}");
     }

@@ -1,8 +1,8 @@
-//! What a command says on standard output.
+//! Standard output of the commands.
 
 use std::io::{self, Write};
 
-/// Prints text; that nobody reads it any more is no error.
+/// Prints text. A closed pipe is not an error.
 pub(crate) fn print(text: &str) -> io::Result<()> {
     let mut out = io::stdout().lock();
     match out.write_all(text.as_bytes()).and_then(|()| out.flush()) {

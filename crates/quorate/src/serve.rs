@@ -41,12 +41,12 @@ Examples:
 Exit status: 0 after a stop by signal or a removal from the cluster, 1 if the member cannot start
 or go on, or was removed before it started, 2 for wrong usage.")]
 pub(crate) struct Serve {
-    /// A file with the settings of this member, or with the whole cluster; flags and the
-    /// environment come before it. 'quorate config check FILE' looks at it
+    /// Configuration file for this member or the whole cluster; flags and environment variables
+    /// override it. Validate it with 'quorate config check FILE'
     #[arg(long, value_name = "FILE", env = "QUORATE_CONFIG")]
     config: Option<PathBuf>,
 
-    /// Which member of the cluster in the file this is: its name, or its place from 0
+    /// The member of the cluster file to run, by name or by zero-based index
     #[arg(long, value_name = "NAME|PLACE", env = "QUORATE_MEMBER", requires = "config")]
     member: Option<String>,
 
@@ -55,7 +55,7 @@ pub(crate) struct Serve {
 }
 
 impl Serve {
-    /// Runs the member until it is told to stop.
+    /// Runs the member until a shutdown signal arrives.
     pub(crate) async fn run(self) -> Result<()> {
         let member = self.member.as_deref();
         let settings = match &self.config {
@@ -100,8 +100,7 @@ impl Serve {
     }
 }
 
-/// Warns of advertised URLs that mean "every address of this host": on other hosts clients cannot
-/// connect to them.
+/// Warns if an advertised URL has a wildcard address, which clients on other hosts cannot use.
 fn warn_of_unspecified(urls: &[String]) {
     let is_unspecified = |url: &&String| {
         let host = url.trim_start_matches("http://").rsplit_once(':').map_or("", |(host, _)| host);
@@ -115,8 +114,8 @@ fn warn_of_unspecified(urls: &[String]) {
     }
 }
 
-/// The member stopped by itself. One that was removed while it served has done its work: whoever
-/// watches it is not to start it again. One that was removed before it started has never served.
+/// Returns the result for a member that stopped by itself. A removal while serving is a success, so
+/// that a supervisor does not restart the member. A removal before the start is an error.
 fn ended(halted: &Halted, was_ready: bool) -> Result<()> {
     match halted {
         Halted::Removed if was_ready => {

@@ -4,7 +4,7 @@ use std::io;
 
 use tokio::signal::unix::{SignalKind, signal as on};
 
-/// Waits for Ctrl-C or a termination, and names it.
+/// Waits for SIGINT or SIGTERM, and returns the name of the signal.
 pub(crate) async fn signal() -> io::Result<&'static str> {
     let mut interrupt = on(SignalKind::interrupt())?;
     let mut terminate = on(SignalKind::terminate())?;

@@ -1,4 +1,4 @@
-//! Messages to the supervisor that started this process, such as systemd with `Type=notify`.
+//! Shutdown signals, and notifications to a supervisor such as systemd with `Type=notify`.
 
 use std::env;
 use std::ffi::OsStr;
@@ -10,7 +10,7 @@ use std::os::unix::net::{SocketAddr, UnixDatagram};
 /// The variable in which a supervisor passes the path of its socket.
 const SOCKET: &str = "NOTIFY_SOCKET";
 
-/// Sends a state, such as `READY=1`, if there is a supervisor that waits for it.
+/// Sends a state, such as `READY=1`, to the supervisor if there is one.
 pub(crate) fn notify(state: &str) {
     let Some(socket) = env::var_os(SOCKET).filter(|socket| !socket.is_empty()) else { return };
     if let Err(error) = send(&socket, state) {

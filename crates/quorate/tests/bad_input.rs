@@ -1,8 +1,8 @@
-//! Whatever comes in that should not: settings, data directories, bytes on the wire, requests, a
-//! disk that is full or fails, members of another cluster.
+//! Bad input: invalid settings, data directories, bytes and requests, full or failing disks, and
+//! peers from another cluster.
 //!
-//! The promise is the same for all of them: nothing is lost and nothing is changed by it, everybody
-//! else is served on, and one line says what is wrong and what to do.
+//! In every case no data is lost or changed, and other clients are still served. A one-line error
+//! states the cause and the fix.
 
 #[cfg(test)]
 mod support;

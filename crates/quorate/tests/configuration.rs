@@ -1,4 +1,4 @@
-//! A cluster from one file that lists its members, and what is said of files that are wrong.
+//! Clusters that start from a cluster file, and the errors for invalid files.
 
 #[cfg(test)]
 mod support;
@@ -25,7 +25,7 @@ fn client(port: u16) -> Client {
     Client::connect([format!("127.0.0.1:{port}")], options).expect("the endpoint is one")
 }
 
-/// Three members of one file are one cluster: what is written at the first is read at the last.
+/// Asserts that three members started from one file form one cluster.
 async fn is_one_cluster(file: &Path, members: [&str; 3], clients: [u16; 3]) {
     let processes = members.map(|member| serve(file, member));
     for process in &processes {
@@ -51,12 +51,12 @@ async fn three_members_come_from_one_toml_file() {
              client = '127.0.0.1:{client}'\n"
         );
     }
-    // As short as elections are meant to work, also on a busy machine.
+    // These are the shortest election timeouts that must work on a busy machine.
     text += "[timing]\nheartbeat-interval = 20\nelection-timeout = [100, 200]\n";
     let file = dir.path().join("cluster.toml");
     fs::write(&file, text).unwrap();
     is_one_cluster(&file, ["n0", "1", "n2"], clients).await;
-    // The default of the data directory is the member's name.
+    // The default data directory is named after the member.
     assert!(dir.path().join("n1.quorate").exists());
 }
 
@@ -76,7 +76,7 @@ async fn three_members_come_from_one_json_file() {
     is_one_cluster(&file, ["0", "1", "2"], clients).await;
 }
 
-/// The only member of a file, and its client port.
+/// Starts a single-member cluster from a file. Also returns its client port.
 fn single(timing: &str) -> (TempDir, Process, u16) {
     let dir = tempfile::tempdir().expect("there is room");
     let (client, peer) = (quorate_ports::free(), quorate_ports::free());
@@ -92,7 +92,7 @@ fn single(timing: &str) -> (TempDir, Process, u16) {
 
 #[tokio::test]
 async fn the_only_member_leads_without_waiting_for_an_election() {
-    // Long after any patience of the test.
+    // Waiting for this election timeout would fail the test.
     let slow = "[timing]\nelection-timeout = [50000, 100000]\n";
     let begun = Instant::now();
     let (_dir, process, port) = single(slow);
@@ -101,7 +101,7 @@ async fn the_only_member_leads_without_waiting_for_an_election() {
     assert!(begun.elapsed() < Duration::from_secs(50), "it waited for its election timeout");
 }
 
-/// A member listens where the command says, not where its file does.
+/// Asserts that a listen URL set by `configure` overrides the file.
 async fn comes_before_the_file(say: impl Fn(&mut Command, &str)) {
     let dir = tempfile::tempdir().expect("there is room");
     let [in_file, said, peer] = std::array::from_fn(|_| quorate_ports::free());
@@ -169,7 +169,7 @@ fn what_is_wrong_with_a_file_is_one_line() {
     let Outcome { code, stderr, .. } = run(&["config", "check", "/no/such/file"]);
     assert_eq!(code, Some(1));
     assert!(stderr.contains("/no/such/file cannot be read"), "{stderr}");
-    // It says something of a file only.
+    // --member requires --config.
     assert_eq!(run(&["serve", "--member", "a"]).code, Some(2));
 }
 

@@ -1,11 +1,9 @@
-//! The image, the compose file and the script of the pods, with a container engine: three members
-//! with addresses of their own on a private network, under load, while one is cut off and comes
-//! back with another address, one is killed and comes back in a new container, all are restarted
-//! one by one, a fourth joins, and one whose volume is lost is replaced, as docs/operations.md has
-//! it.
+//! Tests of the image, the compose file and the pod start script in a container engine.
 //!
-//! Without a container engine that answers and has a base for the image, the tests say what they
-//! leave out.
+//! Three members run under load on a private network. The test partitions one, kills one, restarts
+//! all in turn, adds a fourth and replaces a lost volume, following docs/operations.md.
+//!
+//! The test is skipped, with a message, if no container engine or base image is available.
 
 #![expect(clippy::unwrap_used, reason = "the helpers of a test are a test too")]
 
@@ -30,11 +28,11 @@ use support::load::{self, Load};
 use support::process::PATIENCE;
 use tokio::runtime::{Builder, Runtime};
 
-/// How long a client of the load waits.
+/// The request timeout of the load clients.
 const CLIENT_PATIENCE: Duration = Duration::from_secs(3);
 /// Acknowledged writes between two events.
 const ACKS_BETWEEN: u64 = 200;
-/// How long `docker-compose` may take for a step.
+/// The timeout of one `docker-compose` command.
 const COMPOSE_MAX: Duration = Duration::from_secs(180);
 
 #[test]
@@ -52,7 +50,7 @@ fn members_in_containers() {
     composed(&engine, &runtime);
 }
 
-/// A load on the members, and what it noted.
+/// A load on the pods, and its recorded history.
 struct Story<'a> {
     runtime: &'a Runtime,
     history: Arc<History>,
@@ -70,14 +68,14 @@ impl<'a> Story<'a> {
         Self { runtime, history, load }
     }
 
-    /// Lets the clients get on with some writes.
+    /// Asserts that more writes are acknowledged.
     fn goes_on(&self, after: &str) {
         let acks =
             async { tokio::time::timeout(PATIENCE, self.history.more_acks(ACKS_BETWEEN)).await };
         assert!(self.runtime.block_on(acks).is_ok(), "the cluster serves after {after}");
     }
 
-    /// Stops the load, and compares what everybody was told with what all members hold.
+    /// Stops the load and checks its history against the data of all members.
     fn end(self, pods: &Pods<'_>, all: &[usize]) {
         self.runtime.block_on(self.load.stop());
         let read = |pod: usize| -> Option<RangeResponse> {
@@ -92,7 +90,7 @@ impl<'a> Story<'a> {
                 contents.iter().all(|content| revision(content) == revision(&contents[0]))
             })
         };
-        // Writes whose clients have given up may still come for a while.
+        // Writes that timed out may still be applied for a while.
         pods.wait_until("all members are at one revision", are_one);
         let contents = contents().unwrap();
         for content in &contents {
@@ -161,7 +159,7 @@ fn pods_come_and_go(engine: &Engine, runtime: &Runtime) {
     story.end(&pods, &[0, 1, 2, 3]);
 }
 
-/// The leader is cut off from the others, not from its clients.
+/// Partitions the leader from its peers, but not from its clients.
 fn one_is_cut_off(pods: &Pods<'_>, runtime: &Runtime, story: &Story<'_>, founders: &[usize]) {
     let cut = pods.leader(founders);
     let others: Vec<_> = founders.iter().copied().filter(|pod| *pod != cut).collect();
@@ -175,7 +173,7 @@ fn one_is_cut_off(pods: &Pods<'_>, runtime: &Runtime, story: &Story<'_>, founder
     let client = pods.client(cut, CLIENT_PATIENCE);
     let read = runtime.block_on(client.get("any", RangeOptions::new()));
     read.expect_err("what it would answer may be old");
-    // It asks before it stands for election, so its term stays, however long it is alone.
+    // Pre-vote keeps the term of a partitioned member from growing.
     assert_eq!(pods.status(cut).expect("it answers").raft_term, before.raft_term);
 
     let term = pods.status(leader).expect("it answers").raft_term;
@@ -187,7 +185,7 @@ fn one_is_cut_off(pods: &Pods<'_>, runtime: &Runtime, story: &Story<'_>, founder
     assert!(after <= term + 2, "its return causes no elections: {term}, then {after}");
 }
 
-/// A pod is added, started, and votes.
+/// Adds and starts a pod, and waits until it is a voter.
 fn joins(pods: &Pods<'_>, pod: usize) {
     let (name, url) = (Pods::name(pod), Pods::peer_url(pod));
     let added = pods.exec(0, &["member", "add", &name, "--peer-urls", &url]);
@@ -196,14 +194,14 @@ fn joins(pods: &Pods<'_>, pod: usize) {
     votes(pods, pod);
 }
 
-/// Waits until a pod serves and votes.
+/// Waits until a pod is ready and is a voter.
 fn votes(pods: &Pods<'_>, pod: usize) {
     pods.wait_until_ready(pod);
     let votes = || pods.status(pod).is_some_and(|status| !status.is_learner);
     pods.wait_until(&format!("{} has a vote", Pods::name(pod)), votes);
 }
 
-/// The compose file brings up three members that serve, and takes them down.
+/// Asserts that the compose file starts a working three-member cluster.
 fn composed(engine: &Engine, runtime: &Runtime) {
     if Command::new("docker-compose").arg("version").output().is_err() {
         say("skipped: the compose file: there is no program 'docker-compose'");
@@ -221,7 +219,7 @@ fn composed(engine: &Engine, runtime: &Runtime) {
     });
 }
 
-/// The members' names, once each has told its own: two of three serve before the last has started.
+/// Returns the member names once all have been published. The cluster may serve before that.
 async fn names_of_all(client: &Client) -> Vec<String> {
     loop {
         let members = client.member_list(Default::default()).await.expect("they know each other");
@@ -234,7 +232,7 @@ async fn names_of_all(client: &Client) -> Vec<String> {
     }
 }
 
-/// What the compose file makes; it goes in the end.
+/// A compose project, which is removed on drop.
 struct Project {
     name: String,
     image: String,

@@ -1,4 +1,4 @@
-//! The dashboard at `/`: what is served, and what a real browser makes of it while a leader dies.
+//! The dashboard at `/`: its HTTP responses, and its behaviour in a real browser during a failover.
 
 #![expect(clippy::unwrap_used, reason = "the helpers of a test are a test too")]
 
@@ -43,7 +43,7 @@ fn the_page_is_served_with_its_headers() {
     assert_eq!(missing.status, 404);
 }
 
-/// Waits until a member knows the names and URLs of all: each says its own once it is ready.
+/// Waits until a member knows the names and URLs of all members. Each publishes its own when ready.
 fn until_introduced(member: &Member) {
     let begun = Instant::now();
     let is_known = |member: &Value| member["name"] != "" && !member["status"].is_null();
@@ -53,7 +53,7 @@ fn until_introduced(member: &Member) {
     }
 }
 
-/// What `/cluster` says at a member.
+/// Returns a member's response to `GET /cluster`.
 fn cluster_at(member: &Member) -> Value {
     let answer = Request::new("GET", "/cluster").send(member.client_port).unwrap();
     assert_eq!(answer.status, 200, "{answer:?}");
@@ -78,11 +78,11 @@ fn a_member_gathers_what_all_members_say() {
     let leaders = members.iter().filter(|member| member["status"]["role"] == "Leader").count();
     assert_eq!(leaders, 1, "{seen}");
 
-    // One is dead and one hangs: the third says so, and soon.
+    // One member is killed and one hangs. The third must report both promptly.
     cluster.members[1].kill();
     cluster.members[2].process().signal(Signal::STOP);
     let mut seen = cluster_at(&cluster.members[0]);
-    // What was gathered just before is given out for a moment.
+    // The previous result is cached briefly.
     while !seen["members"][1]["status"].is_null() || !seen["members"][2]["status"].is_null() {
         seen = cluster_at(&cluster.members[0]);
     }
@@ -93,7 +93,7 @@ fn a_member_gathers_what_all_members_say() {
     cluster.members[2].process().signal(Signal::CONT);
 }
 
-/// The log shows keys, so not every page that somebody has open may read it.
+/// The status includes keys from the log, so other origins must not read it.
 #[test]
 fn only_pages_of_members_may_read_what_members_say() {
     let cluster = Cluster::start(3);
@@ -111,11 +111,11 @@ fn only_pages_of_members_may_read_what_members_say() {
     }
 }
 
-/// The roles in the table, by the places of the members.
+/// A JavaScript expression for the roles in the table, in member order.
 const ROLES: &str = "[...document.querySelectorAll('#member-table tbody tr')] \
                      .map((line) => line.dataset.role)";
 
-/// The text of an element.
+/// Returns a JavaScript expression for the text of an element.
 fn text_of(id: &str) -> String {
     format!("document.getElementById('{id}').textContent")
 }
@@ -151,7 +151,7 @@ fn the_page_follows_the_death_of_a_leader() {
     album.settle(50);
     pictures(&album, &mut browser, "before");
 
-    // It hangs first: a death would be noticed at once, and another elected before one could look.
+    // Pause the leader first. After a kill, the failover would be too fast to observe.
     cluster.members[leader].process().signal(Signal::STOP);
     browser.wait_for(&format!("{ROLES}[{leader}] === 'down'"));
     browser.wait_for(&format!("{} === 'No leader'", text_of("health-word")));
@@ -165,13 +165,13 @@ fn the_page_follows_the_death_of_a_leader() {
     let events = browser.text(&text_of("elections"));
     assert!(events.contains("does not answer."), "{events}");
     assert!(events.contains("without a leader."), "{events}");
-    // It is said aloud, too.
+    // The event is also announced to screen readers.
     let news = browser.text(&text_of("news"));
     assert!(news.contains("leads in term"), "{news}");
     album.settle(8);
     pictures(&album, &mut browser, "after");
 
-    // The member that the page came from dies: the page goes on with the last one.
+    // If the member that served the page dies, the page polls the remaining member.
     cluster.members[asked].kill();
     browser.wait_for(&format!(
         "{}.startsWith('seen by {},')",
@@ -185,7 +185,7 @@ fn the_page_follows_the_death_of_a_leader() {
     writer.stop(&runtime);
 }
 
-/// Whoever has no mouse gets everywhere, in an order that makes sense, and sees where they are.
+/// Asserts that the keyboard reaches every control in a logical order, with a visible focus.
 fn is_usable_by_keyboard(browser: &mut Browser) {
     let mut path = Vec::new();
     for _ in 0..9 {
@@ -223,7 +223,7 @@ fn is_usable_by_keyboard(browser: &mut Browser) {
     browser.value("document.activeElement.blur()");
 }
 
-/// Keeps pictures of the page in light and in dark, if somebody wants them.
+/// Saves light and dark screenshots of the page, if they are enabled.
 fn pictures(album: &Album, browser: &mut Browser, moment: &str) {
     if album.folder().is_none() {
         return;

@@ -1,4 +1,4 @@
-//! `quorate dev` and the client commands, as somebody uses them on the first day.
+//! `quorate dev` and the client commands, as a new user runs them.
 
 #[cfg(test)]
 mod support;
@@ -11,10 +11,10 @@ use std::time::{Duration, Instant};
 use rustix::process::Signal;
 use support::process::{Outcome, PATIENCE, Process, quorate, run};
 
-/// From the command to a cluster that serves.
+/// The maximum time from the start until the cluster is ready.
 const READY_MAX: Duration = Duration::from_secs(3);
 
-/// From Ctrl-C to the prompt.
+/// The maximum time from Ctrl-C until the process exits.
 const STOP_MAX: Duration = Duration::from_secs(2);
 
 /// Three members in one process.
@@ -24,7 +24,7 @@ struct Dev {
 }
 
 impl Dev {
-    /// Starts them, and sees that they are ready in time.
+    /// Starts the cluster and asserts that it is ready in time.
     fn start(ports: &[u16], data_dir: &Path) -> Self {
         let list: Vec<_> = ports.iter().map(u16::to_string).collect();
         let mut command = quorate(&["dev", "--client-ports", &list.join(",")]);
@@ -37,14 +37,14 @@ impl Dev {
         Self { process, endpoints }
     }
 
-    /// Runs a command at one of the members.
+    /// Runs a command against one member.
     fn at(&self, member: usize, arguments: &[&str]) -> Outcome {
         let mut all = arguments.to_vec();
         all.extend(["--endpoints", &self.endpoints[member]]);
         run(&all)
     }
 
-    /// The same; returns what it prints on success.
+    /// Runs a command that must succeed, and returns its output.
     #[track_caller]
     fn prints(&self, member: usize, arguments: &[&str]) -> String {
         let outcome = self.at(member, arguments);
@@ -52,7 +52,7 @@ impl Dev {
         outcome.stdout
     }
 
-    /// Ctrl-C.
+    /// Sends SIGINT and asserts a fast, clean shutdown.
     fn stop(mut self) {
         let begun = Instant::now();
         self.process.signal(Signal::INT);
@@ -77,13 +77,13 @@ fn the_first_day() {
     for member in 0..3 {
         let key = format!("colour/{member}");
         assert_eq!(dev.prints(member, &["put", &key, "blue"]), "OK\n");
-        // Whoever is asked next has it.
+        // The write is immediately visible on another member.
         assert_eq!(dev.prints((member + 1) % 3, &["get", &key]), format!("{key}\nblue\n"));
     }
     let all = "colour/0\nblue\ncolour/1\nblue\ncolour/2\nblue\n";
     for member in 0..3 {
         assert_eq!(dev.prints(member, &["get", "colour/", "--prefix"]), all);
-        // The member has shown it already, so no age makes it forget.
+        // The member has already returned this state, so a stale read cannot be older.
         let aged = ["get", "colour/", "--prefix", "--max-staleness", "1h"];
         assert_eq!(dev.prints(member, &aged), all);
     }
@@ -92,7 +92,7 @@ fn the_first_day() {
     assert_eq!(dev.prints(0, &["get", "colour/1"]), "");
     dev.stop();
 
-    // The next day.
+    // The data survives a restart.
     let dev = Dev::start(&ports, directory.path());
     let rest = "colour/0\nblue\ncolour/2\nblue\n";
     for member in 0..3 {
@@ -136,7 +136,7 @@ fn a_look_around() {
     let nobody = format!("127.0.0.1:{}", quorate_ports::free());
     fails(&run(&["get", "k", "--endpoints", &nobody]), &[&nobody, "is a member running there?"]);
     fails(&run(&["put", "k", "v", "--endpoints", "no/where"]), &["no/where"]);
-    // One that answers is enough for a command, but `status` says who does not.
+    // A command needs only one working endpoint, but `status` reports the failed ones.
     let two = format!("{nobody},{}", dev.endpoints[0]);
     assert_eq!(run(&["get", "k", "--endpoints", &two]).stdout, "k\nthree\n");
     let status = run(&["status", "--endpoints", &two]);
@@ -145,7 +145,7 @@ fn a_look_around() {
     dev.stop();
 }
 
-/// Exit status 1, nothing on standard output, one line on standard error.
+/// Asserts exit status 1, empty standard output, and one error line that contains `texts`.
 #[track_caller]
 fn fails(outcome: &Outcome, texts: &[&str]) {
     let Outcome { code, stdout, stderr } = outcome;
@@ -155,7 +155,7 @@ fn fails(outcome: &Outcome, texts: &[&str]) {
     }
 }
 
-/// The port that is proposed in place of another.
+/// Returns the port that the error suggests instead of `port`.
 fn another(port: u16) -> u16 {
     if port < 64_535 { port + 1000 } else { port - 1000 }
 }
@@ -180,7 +180,7 @@ fn what_cannot_start() {
     assert!(!directory.path().join("data").exists(), "something was written");
 }
 
-/// A member alone is a cluster, too, and a second one does not get at its data.
+/// A single member forms a cluster and locks its data directory.
 #[test]
 fn one_member() {
     let directory = tempfile::tempdir().unwrap();
@@ -198,7 +198,7 @@ fn one_member() {
     assert!(process.wait(PATIENCE).success());
 }
 
-/// The clients' port answers plain HTTP as well.
+/// The client port also serves plain HTTP.
 #[test]
 fn version_and_health_over_plain_http() {
     let directory = tempfile::tempdir().unwrap();

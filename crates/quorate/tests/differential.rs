@@ -1,12 +1,12 @@
-//! The same requests to quorate and to a real etcd: every answer must be the same.
+//! Differential tests: quorate and a real etcd must send the same response to each request.
 //!
-//! Compared are the gRPC code, the text of an error and every field of a response; not compared is
-//! who answered (cluster, member, term). The few other exceptions stand with their reasons in
-//! [`verdict::Exception`]. Each call goes to one member of etcd, one member of quorate, and a
-//! cluster of three whose members take turns, so that forwarding is compared too.
+//! The comparison covers the gRPC code, the error text and all fields except cluster id, member id
+//! and term. [`comparison::Exception`] lists the other exceptions. Each request is sent to one etcd
+//! member, one quorate member and a three-member cluster. The cluster's members are used in turn,
+//! which also tests forwarding.
 //!
-//! The etcd is the program that `QUORATE_TEST_ETCD` names (3.5.1 is what this was written against),
-//! or the one on the path. Without one nothing is compared, and the tests say so.
+//! The tests use the etcd in `QUORATE_TEST_ETCD` or on the path, and were written against 3.5.1.
+//! Without an etcd they are skipped with a message.
 
 #![expect(clippy::unwrap_used, reason = "the helpers of a test are a test too")]
 
@@ -29,11 +29,11 @@ use differential::random::{Generator, Place};
 use differential::session::Session;
 use differential::{hashes, ranges, rest, txn_checks, txns, writes};
 
-/// Every rule of the KV service, by hand.
+/// Hand-written cases for every rule of the KV service.
 #[tokio::test]
 async fn the_rules_are_etcds() {
     let Some(mut session) = Session::start().await else { return };
-    // The first: what follows must begin with an empty store.
+    // The first cases need an empty store.
     rest::members(&mut session).await;
     rest::an_empty_store(&mut session).await;
     writes::puts(&mut session).await;
@@ -59,7 +59,7 @@ async fn the_rules_are_etcds() {
     session.finish("the rules", |_| String::new());
 }
 
-/// Random requests. `QUORATE_DIFF_SEED` and `QUORATE_DIFF_STEPS` choose others and more.
+/// Random requests. `QUORATE_DIFF_SEED` and `QUORATE_DIFF_STEPS` set their seed and number.
 #[tokio::test]
 async fn random_requests_are_answered_as_by_etcd() {
     let number = |variable, default| match std::env::var(variable) {

@@ -1,4 +1,4 @@
-//! What operators do after a disaster: a new cluster of a backup, and a member whose disk is lost.
+//! Disaster recovery: restoring a backup, and replacing a lost or damaged data directory.
 
 #![expect(clippy::unwrap_used, reason = "the helpers of a test are a test too")]
 
@@ -13,16 +13,16 @@ use support::cluster::{Cluster, Member};
 use support::process::{PATIENCE, quorate, run_command};
 use tokio::runtime::{Builder, Runtime};
 
-/// Keys that are there before a backup is begun.
+/// The number of keys written before the backup starts.
 const KEYS: usize = 60;
-/// How far the revision is moved.
+/// The value of `--bump-revision`.
 const BUMP: i64 = 5_000_000;
 
 fn runtime() -> Runtime {
     Builder::new_multi_thread().worker_threads(1).enable_all().build().unwrap()
 }
 
-/// Runs a command that must succeed; what it prints.
+/// Runs a command that must succeed, and returns its output.
 fn says(arguments: &[&str]) -> String {
     let outcome = run_command(&mut quorate(arguments));
     assert_eq!(outcome.code, Some(0), "{arguments:?}: {}", outcome.stderr);
@@ -34,10 +34,10 @@ async fn put(client: &Client, key: &str, value: &str) -> i64 {
     answer.expect("a majority is there").header.unwrap().revision
 }
 
-/// What is known of a key: value, version, and the revisions of its creation and last change.
+/// A key with its value, version, create revision and mod revision.
 type Known = (String, String, i64, i64, i64);
 
-/// All keys with a prefix, as `member` has them once it has caught up; and the revision.
+/// Reads all keys with a prefix linearizably from `member`. Also returns the revision.
 async fn all(member: &Member, prefix: &str) -> (i64, Vec<Known>) {
     let answer = member.client(PATIENCE).get(prefix.to_owned(), RangeOptions::new().prefix()).await;
     let answer = answer.expect("a majority is there");
@@ -52,7 +52,7 @@ async fn cluster_id(member: &Member) -> u64 {
     member.status().await.unwrap().header.unwrap().cluster_id
 }
 
-/// Makes the directory of a member of a new cluster.
+/// Restores a backup into the data directory of `member`.
 fn restore(file: &Path, member: &Member) -> String {
     let bump = BUMP.to_string();
     let data_dir = member.data_dir.to_str().unwrap();
@@ -73,8 +73,8 @@ fn restore(file: &Path, member: &Member) -> String {
     ])
 }
 
-/// Saves a backup at `member` while somebody writes through another; what was there before, and how
-/// many of the writes beside it were acknowledged before it began and when it had ended.
+/// Saves a backup from one member while a client writes through another. Returns the earlier keys,
+/// and the numbers of concurrent writes acknowledged at the start and end of the backup.
 fn save_under_writes(
     cluster: &Cluster,
     file: &Path,
@@ -117,8 +117,8 @@ fn save_under_writes(
     (before, bounds)
 }
 
-/// A backup that was taken under writes becomes three members that begin anew: all that was there
-/// is there, at later revisions, in a cluster that those of the old one cannot enter.
+/// The restored cluster has all keys of the backup and a higher revision. It rejects members of the
+/// old cluster.
 #[test]
 fn a_backup_of_a_running_cluster_becomes_another_cluster() {
     let runtime = runtime();
@@ -128,7 +128,7 @@ fn a_backup_of_a_running_cluster_becomes_another_cluster() {
     let (before, [least, most]) = save_under_writes(&old, &file, &runtime);
     let old_id = runtime.block_on(cluster_id(&old.members[0]));
 
-    // Two of the old members are gone, and the new ones take their places. The third one runs on.
+    // Two new members reuse the peer ports of old members. The third old member keeps running.
     let mut new = Cluster::new_in(directory.path(), 3);
     for place in [1, 2] {
         old.members[place].kill();
@@ -163,7 +163,7 @@ fn a_backup_of_a_running_cluster_becomes_another_cluster() {
         }
     }
 
-    // It goes on as any cluster: through each member, and through the loss of one.
+    // The new cluster accepts writes on every member and survives the loss of one.
     let revision = runtime.block_on(all(&new.members[0], "before/")).0;
     for (place, member) in new.members.iter().enumerate() {
         let client = member.client(PATIENCE);
@@ -176,7 +176,7 @@ fn a_backup_of_a_running_cluster_becomes_another_cluster() {
     new.members[2].wait_until_ready();
     assert_eq!(runtime.block_on(all(&new.members[2], "after/")).1.len(), 4);
 
-    // The old member that runs asks at the old places, and is told that it is none of these.
+    // The remaining old member connects to the reused ports and is rejected.
     let said = &old.members[0].process().stderr;
     said.wait_for("cluster id");
     old.members[0].kill();
@@ -185,8 +185,8 @@ fn a_backup_of_a_running_cluster_becomes_another_cluster() {
     }
 }
 
-/// A follower loses its disk and is started again as if nothing had happened: it is brought up, and
-/// then its vote counts again. While it is not, it does not help one that lacks what was committed.
+/// A follower restarts with an empty data directory, catches up and regains its vote. Until then it
+/// must not help elect a member that lacks committed entries.
 #[test]
 fn a_member_that_lost_its_disk_comes_back_under_its_name() {
     let runtime = runtime();
@@ -195,7 +195,7 @@ fn a_member_that_lost_its_disk_comes_back_under_its_name() {
     let [wiped, other] = [(leader + 1) % 3, (leader + 2) % 3];
     let client = cluster.members[leader].client(PATIENCE);
     runtime.block_on(put(&client, "early", "1"));
-    // What is written now is on two disks, and one of them will be lost.
+    // The next writes reach only two disks, one of which will be lost.
     cluster.members[other].kill();
     for number in 0..30 {
         runtime.block_on(put(&client, &format!("late/{number:02}"), "1"));
@@ -214,7 +214,7 @@ fn a_member_that_lost_its_disk_comes_back_under_its_name() {
         let (_, late) = runtime.block_on(all(member, "late/"));
         assert_eq!(late.len(), 30, "{}", member.name);
     }
-    // The one with the longest log is gone again: the other two are a quorum that can vote.
+    // Without the old leader, the other two members now form a quorum.
     runtime.block_on(cluster.members[wiped].votes());
     cluster.members[leader].kill();
     let client = cluster.members[wiped].client(PATIENCE);
@@ -222,7 +222,7 @@ fn a_member_that_lost_its_disk_comes_back_under_its_name() {
     assert_eq!(runtime.block_on(all(&cluster.members[other], "late/")).1.len(), 30);
 }
 
-/// All files below a directory.
+/// Returns all files below a directory.
 fn files(directory: &Path) -> Vec<PathBuf> {
     let entries = std::fs::read_dir(directory).unwrap().map(|entry| entry.unwrap().path());
     let below = entries.flat_map(|path| if path.is_dir() { files(&path) } else { vec![path] });
@@ -248,7 +248,7 @@ fn a_member_whose_log_is_damaged_is_brought_up_by_the_others() {
     cluster.members[damaged].start();
     cluster.members[damaged].process().stderr.wait_for("the log is set aside");
     cluster.members[damaged].wait_until_ready();
-    // It is a quorum with the other, and has all.
+    // The recovered member forms a quorum with the other follower and has all keys.
     runtime.block_on(cluster.members[damaged].votes());
     cluster.members[leader].kill();
     let client = cluster.members[damaged].client(PATIENCE);

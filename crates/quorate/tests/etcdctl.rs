@@ -1,9 +1,8 @@
-//! etcd's own command line against a cluster of three: what its users do by hand and in scripts.
+//! Runs etcdctl against a three-member cluster.
 //!
-//! `QUORATE_TEST_ETCDCTL` names an etcdctl (3.5.1 is what this was written against); the one on the
-//! path, often an older one, is tried as well. Without any the tests say that they tried nothing.
-//! If there is an etcd, too, the same is asked of it: what is expected here must be right of etcd
-//! first.
+//! The tests use both the etcdctl in `QUORATE_TEST_ETCDCTL` and the one on the path, which is often
+//! older. They were written against 3.5.1, and are skipped with a message if etcdctl is missing. If
+//! etcd is available, the same commands run against it to validate the expectations.
 
 #![expect(clippy::unwrap_used, reason = "the helpers of a test are a test too")]
 
@@ -42,7 +41,6 @@ async fn the_etcdctl_on_the_path_finds_an_etcd() {
     }
 }
 
-/// What these tests expect is what etcd does.
 #[tokio::test]
 async fn the_expectations_hold_for_etcd() {
     let program = find("QUORATE_TEST_ETCDCTL", "etcdctl");
@@ -60,7 +58,7 @@ async fn against_quorate(program: PathBuf) {
     servers.check();
 }
 
-/// Each member is asked everything, and then all are together.
+/// Runs the commands against each member, and then against all endpoints together.
 fn try_all(program: PathBuf, servers: &Servers, is_ours: bool) {
     for url in &servers.urls {
         let ctl = Ctl::new(&program, std::slice::from_ref(url));

@@ -1,13 +1,11 @@
-//! Three real members under load are killed, paused and started again; what their clients were told
-//! must stay true.
+//! Fault tests: members are killed, paused and restarted under load.
 //!
-//! Sixteen writers, four readers and two counters with two clients each work through all members
-//! the whole time. Whatever happens to the members: no acknowledged write is lost, no read sees the
-//! past, and in the end all members hold the same ([`support::history`] says how that is judged).
+//! Sixteen writers, four readers and four counter clients use all three members throughout. No
+//! acknowledged write may be lost, no read may be stale, and all members must converge.
+//! [`crate::support::history`] describes the check.
 //!
-//! `QUORATE_FAULT_ROUNDS` sets how often each fault happens, for longer runs: the default is 20 for
-//! the leader's death, half of it for the others and
-//! twice of it for moves. `--nocapture` shows a summary of each test.
+//! `QUORATE_FAULT_ROUNDS` (20) sets the number of leader kills. Leadership transfers happen twice
+//! as often, and other faults half as often. `--nocapture` shows a summary of each test.
 
 #[cfg(test)]
 mod support;
@@ -22,7 +20,7 @@ use support::process::PATIENCE;
 use support::scene::{ACKS_BETWEEN, Scene, Takeovers, rounds};
 use tokio::task::JoinSet;
 
-/// A member that leads is killed, another takes over, the dead one comes back: again and again.
+/// Repeatedly kills the leader, waits for the failover, and restarts the member.
 #[test]
 fn killed_leaders() {
     let mut scene = Scene::begin(1);
@@ -39,14 +37,14 @@ fn killed_leaders() {
     Takeovers::of(&failovers).are_in_time();
 }
 
-/// A leader sleeps until another one has taken over, and wakes in the belief that it still leads.
-/// Reads that waited for it must not be answered from what it held when it fell asleep.
+/// Pauses the leader until another is elected. After it resumes, the old leader must not serve
+/// queued reads from its stale state.
 #[test]
 fn paused_leaders() {
     pause_leaders(Scene::begin(2));
 }
 
-/// The same with leases on: the sleeper's lease was over long before it woke.
+/// The same test with leases. The lease expires long before the old leader resumes.
 #[test]
 fn paused_leaders_with_leases() {
     pause_leaders(Scene::begin_with(7, &["--lease-duration", "200"]));
@@ -56,7 +54,7 @@ fn pause_leaders(mut scene: Scene) {
     let mut takeovers = Vec::new();
     for round in 0..rounds(2) {
         let old = scene.leader();
-        // A connection that is there already: the question waits in the sleeper's socket.
+        // Connect now, so that later reads queue in the socket of the paused leader.
         let asker = scene.cluster.members[old].client(PATIENCE);
         let ask = |key: String| {
             let (asker, history) = (asker.clone(), scene.history.clone());
@@ -65,7 +63,7 @@ fn pause_leaders(mut scene: Scene) {
         scene.runtime.block_on(ask("before".into()));
         scene.cluster.members[old].process().signal(Signal::STOP);
         takeovers.push(scene.failover(old, round));
-        // Several election timeouts: every other client waits for the sleeper.
+        // This lasts several election timeouts, because many clients wait for the paused member.
         scene.work(ACKS_BETWEEN / 8);
         let (key, survivor) = (format!("while/{round}"), (old + 1) % 3);
         let write = load::put(&scene.history, &scene.clients[survivor], survivor, &key, 1);
@@ -75,7 +73,7 @@ fn pause_leaders(mut scene: Scene) {
         for _ in 0..8 {
             questions.spawn_on(ask(key.clone()), scene.runtime.handle());
         }
-        // Now the questions are in the sleeper's socket, or on their way.
+        // Let the reads reach the socket of the paused leader.
         scene.runtime.block_on(async { tokio::time::sleep(Duration::from_millis(20)).await });
         scene.cluster.members[old].process().signal(Signal::CONT);
         let answers = scene.runtime.block_on(questions.join_all());
@@ -88,7 +86,7 @@ fn pause_leaders(mut scene: Scene) {
     Takeovers::of(&takeovers).are_in_time();
 }
 
-/// The power goes: all members are killed at once and start again.
+/// Kills all members at once and restarts them.
 #[test]
 fn all_killed_at_once() {
     let mut scene = Scene::begin(3);
@@ -107,7 +105,7 @@ fn all_killed_at_once() {
     scene.end(&format!("{} times all killed; back after {worst:.0?} at worst", outages.len()));
 }
 
-/// A follower is killed; the others do not care, and it catches up when it is back.
+/// The cluster keeps serving without a follower, which catches up after its restart.
 #[test]
 fn killed_followers() {
     let mut scene = Scene::begin(4);
@@ -137,8 +135,7 @@ fn killed_followers() {
     scene.end("followers killed");
 }
 
-/// Leaders are told to stop, as for an upgrade: each hands its leadership over first, ends in
-/// order, and comes back.
+/// On SIGTERM, as in a rolling upgrade, the leader transfers leadership and shuts down cleanly.
 #[test]
 fn stopped_leaders() {
     let mut scene = Scene::begin(5);
@@ -160,7 +157,7 @@ fn stopped_leaders() {
     scene.end(&format!("{} leaders stopped; {}", takeovers.len(), Takeovers::of(&takeovers)));
 }
 
-/// The leadership goes round under load: no request fails for it, they only wait.
+/// Leadership transfers under load may delay requests, but must not fail them.
 #[test]
 fn moved_leaders() {
     let mut scene = Scene::begin(6);
@@ -179,12 +176,12 @@ fn moved_leaders() {
     let summary = scene.history.summary();
     scene.end("leadership moved round and round");
     assert_eq!((summary.unknown, summary.unanswered), (0, 0));
-    // A counter that another client was faster with is no failure.
+    // A lost compare-and-set race on a counter is expected.
     let failed = scene.history.failed_writes(|key| !load::is_counter(key));
     assert_eq!(failed, Vec::<String>::new());
 }
 
-/// The judge has to find what it is there for.
+/// Tests that the history checker detects violations.
 #[cfg(test)]
 mod judge {
     use std::panic::catch_unwind;
@@ -192,7 +189,7 @@ mod judge {
     use super::support::history::{Deed, History, Outcome};
     use super::{Duration, Instant};
 
-    /// A deed, and when it began and ended.
+    /// An action with its start and end times.
     type Told = (u64, u64, Deed);
 
     fn write(begun: u64, ended: u64, value: u64, revision: i64) -> Told {
@@ -204,7 +201,7 @@ mod judge {
         (begun, ended, Deed::Read { key: "k".into(), seen, revision })
     }
 
-    /// What is wrong with a history; empty if nothing is.
+    /// Returns the checker's message, or an empty string for a valid history.
     fn objection(told: &[Told]) -> String {
         let origin = Instant::now();
         let at = |time| origin + Duration::from_millis(time);
@@ -224,7 +221,7 @@ mod judge {
             read(5, 15, None, 1),
             (20, 30, unknown),
             write(40, 50, 2, 3),
-            // Late, but possible.
+            // A write with an unknown outcome may be applied this late.
             read(60, 70, Some((9, 4)), 4),
         ];
         assert_eq!(objection(&story), "");

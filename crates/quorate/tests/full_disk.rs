@@ -1,7 +1,7 @@
-//! A member whose disk is full shows it, at itself and at the others, until there is space again.
+//! All members report the alarm of a member with a full disk until space is freed.
 //!
-//! Its data directory is on a small file system of its own. Where a process may not mount one, the
-//! test reports that it is skipped.
+//! That member's data directory is on a small private file system. The test is skipped, with a
+//! message, if it cannot mount one.
 
 #![expect(clippy::unwrap_used, reason = "the helpers of a test are a test too")]
 
@@ -25,20 +25,20 @@ use tokio::runtime::Builder;
 use tokio::time::sleep;
 use tonic::transport::Endpoint;
 
-/// Mounts a file system of 64 MB at the first argument, fills most of it, and runs the others.
+/// A script that mounts 64 MB at `$0`, fills most of it, and runs the remaining arguments.
 const ON_SMALL_DISK: &str = r#"
     mkdir -p "$0" && mount -t tmpfs -o size=64m tmpfs "$0" &&
     head -c 40000000 /dev/zero > "$0/ballast" && exec "$@"
 "#;
 
-/// Puts of a megabyte that fill the rest.
+/// The number of 1 MB puts that is sure to fill the rest.
 const PUTS_MAX: usize = 60;
 
 fn get(member: &Member, path: &str) -> Answer {
     Request::new("GET", path).send(member.client_port).unwrap()
 }
 
-/// Waits until `look` finds what it looks for.
+/// Polls until the closure returns a value.
 async fn wait_for<T>(what: &str, mut look: impl AsyncFnMut() -> Option<T>) -> T {
     let deadline = Instant::now() + PATIENCE;
     loop {
@@ -57,7 +57,7 @@ async fn alarms(member: &Member, action: AlarmAction) -> Vec<AlarmMember> {
     client.alarm(request).await.unwrap().into_inner().alarms
 }
 
-/// Writes a megabyte, and returns whether the cluster took it.
+/// Writes one megabyte, and returns true if the cluster accepted it.
 async fn put(member: &Member) -> bool {
     let client = member.client(PATIENCE);
     client.put("key", vec![b'x'; 1_000_000], PutOptions::new()).await.is_ok()
@@ -99,7 +99,7 @@ async fn fill_and_free(full: &Member, other: &Member, ballast: &Path) {
     assert!(ready.status == 503 && ready.body.contains("[-]space failed"), "{ready:?}");
     assert!(!put(full).await, "the full member refuses writes");
 
-    // The others have space, whoever led before.
+    // The other members accept writes, even if the full member was the leader.
     wait_for("the others take writes", async || put(other).await.then_some(())).await;
     wait_for("the other is healthy", async || (get(other, "/health").status == 200).then_some(()))
         .await;

@@ -1,5 +1,4 @@
-//! A member hands its leadership over when it is asked to on the command line, as the hook does
-//! that runs before a pod stops.
+//! `move-leader --from`, which the pre-stop hook of a pod runs.
 
 #[cfg(test)]
 mod support;

@@ -1,8 +1,7 @@
-//! The manifests for Kubernetes: each overlay is rendered, and every object in it is what the
-//! schemas of Kubernetes say.
+//! Renders each Kubernetes overlay and validates it against the Kubernetes schemas.
 //!
-//! Needs `kubectl` and the validator `kubernetes-validate` (from PyPI), on the path or named by
-//! `QUORATE_TEST_KUBERNETES_VALIDATE`; without them the tests say what they leave out.
+//! The tests need `kubectl` and `kubernetes-validate` (from PyPI), and are skipped with a message
+//! without them. `QUORATE_TEST_KUBERNETES_VALIDATE` overrides the path of the validator.
 
 #![expect(clippy::unwrap_used, reason = "the helpers of a test are a test too")]
 
@@ -11,13 +10,13 @@ use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
 
-/// The overlays, with how many members each has.
+/// The overlays and their member counts.
 const OVERLAYS: [(&str, usize); 3] = [("one", 1), ("three", 3), ("five", 5)];
 
-/// The oldest and the newest Kubernetes that they are for, of those that the validator knows.
+/// The oldest and newest supported Kubernetes versions that the validator knows.
 const VERSIONS: [&str; 2] = ["1.27.0", "1.37.0"];
 
-/// Says something that is seen even of a test that passes.
+/// Prints a line that the test harness does not capture.
 fn say(text: &str) {
     writeln!(io::stderr().lock(), "{text}").unwrap();
 }
@@ -26,14 +25,14 @@ fn base() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("../../deploy/kubernetes")
 }
 
-/// What an overlay comes to; `None`, and a line that says why, if that cannot be found out here.
+/// Renders an overlay. If kubectl is missing or too old, prints the reason and returns `None`.
 fn rendered(overlay: &str) -> Option<String> {
     let directory = base().join("overlays").join(overlay);
     let Ok(output) = Command::new("kubectl").arg("kustomize").arg(&directory).output() else {
         say("skipped: the manifests: there is no kubectl");
         return None;
     };
-    // Before 1.27 it has a kustomize that does not know all that is used.
+    // Before 1.27, the built-in kustomize lacks features that the overlays use.
     if !output.status.success() && is_too_old() {
         say("skipped: the manifests: this kubectl is older than 1.27");
         return None;
@@ -54,7 +53,7 @@ fn text(bytes: &[u8]) -> String {
     String::from_utf8_lossy(bytes).into_owned()
 }
 
-/// The validator's judgement; `None`, and a line that says so, if there is none.
+/// Runs the validator. If it is missing, prints the reason and returns `None`.
 fn validate(manifest: &str, version: &str) -> Option<Output> {
     let file = tempfile::Builder::new().suffix(".yaml").tempfile().unwrap();
     fs::write(file.path(), manifest).unwrap();
@@ -94,7 +93,7 @@ fn every_overlay_is_what_kubernetes_takes() {
     }
 }
 
-/// The judge has to find what it is there for.
+/// Proves that the validator detects errors.
 #[test]
 fn a_wrong_manifest_is_refused() {
     let Some(manifest) = rendered("three") else { return };
@@ -104,7 +103,7 @@ fn a_wrong_manifest_is_refused() {
     assert!(!judgement.status.success(), "{}", text(&judgement.stdout));
 }
 
-/// What keeps a cluster alive and is easily lost in an edit.
+/// These settings are essential and easily lost in an edit.
 #[test]
 fn the_overlay_for_three_has_what_a_cluster_needs() {
     let Some(manifest) = rendered("three") else { return };

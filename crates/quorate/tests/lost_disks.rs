@@ -1,11 +1,11 @@
-//! Real members lose their data directories, one after the other, from the first second on. They
-//! start again as before, and nobody gives a command.
+//! Members lose their data directories one at a time, starting during the founding. They restart
+//! with the same flags, and no operator intervenes.
 //!
-//! At each moment, more than half of the voters have their data. So no acknowledged write is lost,
-//! and in the end all members have their votes.
+//! A majority of the voters always has its data. No acknowledged write may be lost, and every
+//! member must regain its vote.
 //!
-//! `QUORATE_FAULT_ROUNDS=400 cargo test -p quorate --test lost_disks -- --nocapture` runs twenty
-//! clusters; the default is one.
+//! `QUORATE_FAULT_ROUNDS=400 cargo test -p quorate --test cluster lost_disks -- --nocapture` runs
+//! twenty clusters instead of one.
 
 #[cfg(test)]
 mod support;
@@ -15,20 +15,20 @@ use std::time::Duration;
 use support::load::Random;
 use support::scene::{ACKS_BETWEEN, Scene, rounds};
 
-/// The lost data directories of a run after the founding.
+/// The number of data directories lost after the founding.
 const LOSSES: usize = 4;
 
-/// Loses the data directory of a member that runs, and starts it again a moment later.
+/// Kills a member, deletes its data directory, and restarts it after `down` milliseconds.
 fn lose(scene: &mut Scene, place: usize, down: usize) {
     let member = &mut scene.cluster.members[place];
     member.kill();
-    // It may be so young that it has none.
+    // The member may not have created the directory yet.
     std::fs::remove_dir_all(&member.data_dir).ok();
     pause(scene, down);
     scene.cluster.members[place].start();
 }
 
-/// Faults come at random times: nothing is waited for.
+/// Sleeps to randomize the time of a fault, not to wait for a condition.
 fn pause(scene: &Scene, millis: usize) {
     let millis = u64::try_from(millis).expect("it is short");
     scene.runtime.block_on(async { tokio::time::sleep(Duration::from_millis(millis)).await });

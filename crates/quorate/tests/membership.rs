@@ -20,21 +20,21 @@ fn quorate(members: &[Member], arguments: &[&str]) -> Outcome {
     process::run(&[&["--endpoints", &endpoints], arguments].concat())
 }
 
-/// Runs a command that must succeed; what it prints.
+/// Runs a command that must succeed, and returns its output.
 fn says(members: &[Member], arguments: &[&str]) -> String {
     let outcome = quorate(members, arguments);
     assert_eq!(outcome.code, Some(0), "{arguments:?}: {}", outcome.stderr);
     outcome.stdout
 }
 
-/// Runs a command that must fail; what it says.
+/// Runs a command that must fail, and returns its error.
 fn fails(members: &[Member], arguments: &[&str]) -> String {
     let outcome = quorate(members, arguments);
     assert_eq!(outcome.code, Some(1), "{arguments:?}: {}", outcome.stdout);
     outcome.stderr
 }
 
-/// A member that is to take the place of `old`: not added yet, with nothing on its disk.
+/// Returns a replacement for `old`, which has no data and has not been added yet.
 fn newcomer(name: &str, old: &Member) -> Member {
     let port = quorate_ports::free();
     Member {
@@ -63,7 +63,7 @@ fn add(members: &[Member], new: &mut Member) {
     assert_eq!(setting("INITIAL_CLUSTER_STATE"), "existing");
     assert_eq!(setting("INITIAL_ADVERTISE_PEER_URLS"), new.peer_url());
     new.initial_cluster = setting("INITIAL_CLUSTER");
-    // As on a volume that was just formatted.
+    // Imitate a newly formatted volume.
     std::fs::create_dir_all(new.data_dir.join("lost+found")).unwrap();
     new.start();
     new.wait_until_ready();
@@ -73,8 +73,7 @@ fn runtime() -> Runtime {
     Builder::new_current_thread().enable_all().build().unwrap()
 }
 
-/// All three members are replaced by new ones, one after the other, under load: no acknowledged
-/// write is lost, no read sees the past.
+/// No acknowledged write is lost and no read is stale while the members are replaced in turn.
 #[test]
 fn all_members_are_replaced_under_load() {
     let mut scene = Scene::begin(11);
@@ -93,7 +92,7 @@ fn all_members_are_replaced_under_load() {
         let status = scene.cluster.members[place].ended();
         assert!(status.success(), "it stops by itself, in order: {}", stderr.text());
         assert!(stderr.text().contains("removed from the cluster"), "{}", stderr.text());
-        // It starts again, with what it has, where the clients look for the old one.
+        // Restart the new member on the client port of the old one, which the load uses.
         assert!(new.stop().success());
         new.client_port = old_port;
         new.start();
@@ -109,8 +108,8 @@ fn all_members_are_replaced_under_load() {
     scene.end("all members replaced");
 }
 
-/// A follower loses its data directory and starts again as before: it gets its vote back without a
-/// command. When the lost directory turns up again, it does no harm.
+/// A follower that lost its data directory regains its vote automatically. A later start with the
+/// old directory is rejected.
 #[test]
 fn a_lost_data_directory_is_replaced() {
     let mut cluster = Cluster::start(3);
@@ -121,7 +120,7 @@ fn a_lost_data_directory_is_replaced() {
     let data_dir = cluster.members[place].data_dir.clone();
     let lost = data_dir.with_file_name("lost");
     std::fs::rename(&data_dir, &lost).unwrap();
-    // As on a volume that was just formatted.
+    // Imitate a newly formatted volume.
     std::fs::create_dir_all(data_dir.join("lost+found")).unwrap();
     cluster.members[place].start();
     runtime().block_on(cluster.members[place].votes());
@@ -145,8 +144,8 @@ fn a_lost_data_directory_is_replaced() {
     assert_eq!(keys.split_whitespace().collect::<Vec<_>>(), ["a", "b"]);
 }
 
-/// The unit file still says `new`, as at the founding. Nothing may stay in the directory, or the
-/// right setting would fail as well.
+/// The member is still configured with the cluster state `new`. The failed start must leave the
+/// directory empty, or the corrected start would fail too.
 #[test]
 fn a_removed_member_that_was_added_again_is_told_how_to_join() {
     let mut cluster = Cluster::start(3);
@@ -165,7 +164,7 @@ fn a_removed_member_that_was_added_again_is_told_how_to_join() {
     runtime().block_on(again.votes());
 }
 
-/// Once there is data, the address counts that the cluster knows.
+/// Once a member has data, the peer URL in the membership overrides its founding settings.
 #[test]
 fn a_member_that_moved_may_say_so_in_its_settings() {
     let mut cluster = Cluster::start(3);
@@ -185,7 +184,6 @@ fn a_member_that_moved_may_say_so_in_its_settings() {
     says(&cluster.members[2..], &["put", "a", "b"]);
 }
 
-/// What cannot be done is refused, with words that say what.
 #[test]
 fn wrong_changes_are_refused() {
     let cluster = Cluster::start(3);
@@ -202,7 +200,7 @@ fn wrong_changes_are_refused() {
     let (runtime, client) = (runtime(), members[1].client(PATIENCE));
     let error = runtime.block_on(client.member_remove(0xabc)).unwrap_err().to_string();
     assert!(error.contains("etcdserver: member not found"), "{error}");
-    // One that never starts.
+    // Add a learner that never starts.
     let url = format!("http://127.0.0.1:{}", quorate_ports::free());
     let said = says(members, &["member", "add", "n4", "--peer-urls", &url, "--learner"]);
     assert!(said.contains(&format!("n4={url}")), "{said}");
@@ -221,7 +219,7 @@ fn wrong_changes_are_refused() {
     assert_eq!(says(members, &["member", "list"]).lines().count(), 3);
 }
 
-/// A member moves to another address: the others find it there.
+/// After `member update`, the peers connect to the new address.
 #[test]
 fn a_member_moves() {
     let mut cluster = Cluster::start(3);
@@ -230,7 +228,7 @@ fn a_member_moves() {
     let id = runtime().block_on(cluster.members[place].status()).unwrap();
     let id = format!("{:x}", id.header.unwrap().member_id);
     assert!(cluster.members[place].stop().success());
-    // It listens elsewhere; its own settings still name the old address.
+    // The member listens on a new port, but its other settings still have the old one.
     cluster.members[place].peer_listener_port = quorate_ports::free();
     let moved = format!("http://127.0.0.1:{}", cluster.members[place].peer_listener_port);
     says(&cluster.members[leader..=leader], &["member", "update", &id, "--peer-urls", &moved]);
@@ -241,15 +239,15 @@ fn a_member_moves() {
     assert!(text.contains(&moved), "{text}");
 }
 
-/// Waits until a member has logged twice that another one began a cluster of its own. It retries
-/// every five seconds, so the second refusal shows that the first one did not stop it.
+/// Waits until a member has logged twice that a peer forced a new cluster. It retries every five
+/// seconds, so the second line proves that the first rejection did not stop it.
 fn says_fork(member: &Member) {
     let stderr = &member.process.as_ref().expect("it runs").stderr;
     stderr.wait_for_times("which began when a member of the caller's cluster", 2);
 }
 
-/// Two of three are lost for good: the third goes on alone with all that was acknowledged, and
-/// becomes a cluster again. Those who were lost come back, are told, and disturb nobody.
+/// After two of three members are lost, the survivor keeps all acknowledged writes and can grow
+/// again. If the lost members return, it rejects them.
 #[test]
 fn the_last_member_goes_on_alone() {
     let mut cluster = Cluster::start(3);
@@ -274,7 +272,7 @@ fn the_last_member_goes_on_alone() {
     assert_eq!(says(members, &["member", "list"]).lines().count(), 1);
     says(members, &["put", "alone", "1"]);
 
-    // They may be a majority of the old cluster, so they continue as that cluster.
+    // The lost members are a majority of the old cluster, so they continue as that cluster.
     for member in &mut lost {
         member.start();
     }
@@ -287,7 +285,7 @@ fn the_last_member_goes_on_alone() {
         assert!(member.stop().success());
     }
 
-    // The flag was left where it was: whoever was added since stays.
+    // If the flag is left set by mistake, a restart must not remove members added since.
     let mut new = newcomer("n4", &members[0]);
     add(members, &mut new);
     runtime().block_on(new.votes());
@@ -306,8 +304,8 @@ fn the_last_member_goes_on_alone() {
     }
 }
 
-/// One of three members is behind, and its operator believes that the others are lost. They serve
-/// and keep all acknowledged writes, and both sides log what the other is.
+/// An operator forces a new cluster on a stale member while the others still run. The others keep
+/// serving with all acknowledged writes, and both sides log the conflict.
 #[test]
 fn a_stale_member_that_goes_on_alone_stops_nobody() {
     let mut cluster = Cluster::start(3);
@@ -339,8 +337,7 @@ fn a_stale_member_that_goes_on_alone_stops_nobody() {
     assert_ne!(cluster_of(&others[0]), cluster_of(&stale[0]));
 }
 
-/// A member that was removed while it was away does not serve again, and its end is no success: a
-/// supervisor shows it.
+/// A member that was removed while it was down exits with an error, which its supervisor reports.
 #[test]
 fn who_was_removed_before_it_started_says_so_and_fails() {
     let mut cluster = Cluster::start(3);
@@ -355,7 +352,7 @@ fn who_was_removed_before_it_started_says_so_and_fails() {
     assert!(said.contains("quorate member add"), "{said}");
 }
 
-/// A member without data is left of nothing: to force a cluster out of it would be to lose one.
+/// Forcing a new cluster from an empty directory would silently lose all data.
 #[test]
 fn nobody_goes_on_alone_without_data() {
     let mut cluster = Cluster::new(1);

@@ -1,5 +1,4 @@
-//! What real members say at `/metrics`, what docs/metrics.md says of it, and what the dashboard
-//! makes of it.
+//! Checks `/metrics` against docs/metrics.md, the Grafana dashboard and the documented alerts.
 
 #![expect(clippy::unwrap_used, reason = "the helpers of a test are a test too")]
 
@@ -22,9 +21,9 @@ use tokio::time::{Instant, sleep};
 /// A page of metrics.
 #[derive(Debug)]
 struct Page {
-    /// What kind each family is.
+    /// The type of each metric family.
     kinds: BTreeMap<String, String>,
-    /// The values, by name and labels as they are written.
+    /// The values, keyed by name and labels.
     values: BTreeMap<String, f64>,
 }
 
@@ -62,13 +61,13 @@ impl Page {
         *self.values.get(name).unwrap_or_else(|| panic!("{name} is missing: {self:?}"))
     }
 
-    /// The sum over all labels.
+    /// Returns the sum over all labels.
     fn sum(&self, name: &str) -> f64 {
         let start = format!("{name}{{");
         self.values.iter().filter(|(key, _)| key.starts_with(&start)).map(|(_, value)| value).sum()
     }
 
-    /// The values that never fall.
+    /// Returns the values that must never decrease.
     fn counters(&self) -> impl Iterator<Item = (&str, f64)> {
         let is_counter = |name: &str| {
             let name = name.split('{').next().unwrap();
@@ -99,7 +98,7 @@ async fn put(member: &Member, count: usize) {
     }
 }
 
-/// Looks at a member's page until something is so.
+/// Polls the metrics of a member until a condition holds.
 async fn page_where(member: &Member, what: &str, is_so: impl Fn(&Page) -> bool) -> Page {
     let deadline = Instant::now() + PATIENCE;
     loop {
@@ -207,7 +206,7 @@ fn root() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("../..")
 }
 
-/// The metrics that docs/metrics.md describes, with their kinds.
+/// Returns the metrics in docs/metrics.md with their types.
 fn documented() -> BTreeMap<String, String> {
     let text = fs::read_to_string(root().join("docs/metrics.md")).unwrap();
     let row = |line: &str| {
@@ -228,8 +227,7 @@ fn the_list_of_metrics_is_whole() {
     });
 }
 
-/// The names of metrics in a query: words that begin like one of ours, without what a histogram
-/// adds.
+/// Returns the metric names in a query, without histogram suffixes.
 fn metrics_in(query: &str) -> BTreeSet<String> {
     let words = query.split(|letter: char| !letter.is_ascii_alphanumeric() && letter != '_');
     let is_metric = |word: &&str| {

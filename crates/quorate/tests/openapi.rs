@@ -1,9 +1,8 @@
-//! A fuzzer that reads `/openapi.json` and sends what it allows, and what it does not, to a
-//! cluster: every answer must be as the document says, and none a server's error.
+//! Fuzzes a cluster with valid and invalid requests derived from `/openapi.json`. Every response
+//! must match the document, and none may be a server error.
 //!
-//! The fuzzer is schemathesis, a Python program: the one that `QUORATE_TEST_SCHEMATHESIS` names, or
-//! the one on the path. Without it nothing is sent, and the test says so. `QUORATE_FUZZ_EXAMPLES`
-//! sets how many requests are made up for each call.
+//! The fuzzer is schemathesis, from `QUORATE_TEST_SCHEMATHESIS` or the path. Without it the test is
+//! skipped with a message. `QUORATE_FUZZ_EXAMPLES` sets the number of requests per operation.
 
 #[cfg(test)]
 mod support;
@@ -33,7 +32,7 @@ fn what_the_document_allows_is_answered_as_it_says() {
         .current_dir(directory.path())
         .args(["run", &format!("http://127.0.0.1:{port}/openapi.json")])
         .args(["--checks", CHECKS, "--phases", "examples,coverage,fuzzing"])
-        // A stream has no end.
+        // A watch stream never ends.
         .args(["--exclude-path", "/watch"])
         .args(["--max-examples", &examples, "--seed", "1", "--no-color"])
         .stdin(Stdio::null())
@@ -50,7 +49,6 @@ fn what_the_document_allows_is_answered_as_it_says() {
     }
 }
 
-/// What is looked at in each answer. A 503 would be seen as an error of the server: in a sound
-/// cluster there is none.
+/// The checks for each response. A 503 fails them, because a healthy cluster never sends one.
 const CHECKS: &str = "not_a_server_error,status_code_conformance,content_type_conformance,\
                       response_schema_conformance,response_headers_conformance";

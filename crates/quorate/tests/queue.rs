@@ -1,7 +1,7 @@
-//! Topics of messages, with real processes: first in, first out over all members; each message
-//! taken once while leaders die; waits; the command line; snapshots and backups.
+//! End-to-end tests of topics: ordering, exactly-once delivery during failovers, blocking reads,
+//! the command line, snapshots and backups.
 //!
-//! `QUORATE_QUEUE_MESSAGES` sets how many messages go through dying leaders: 2,000 by default.
+//! `QUORATE_QUEUE_MESSAGES` (2,000) sets the number of messages in the failover tests.
 
 #![expect(clippy::unwrap_used, reason = "the helpers of a test are a test too")]
 
@@ -36,7 +36,7 @@ fn runtime() -> Runtime {
     Builder::new_multi_thread().worker_threads(2).enable_all().build().unwrap()
 }
 
-/// A client that knows all members and begins with one of them.
+/// Returns a client of all members that tries member `first` first.
 fn client(cluster: &Cluster, first: usize) -> Client {
     let count = cluster.members.len();
     let endpoints = (0..count).map(|n| cluster.members[(first + n) % count].client_url());

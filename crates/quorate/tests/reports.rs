@@ -1,4 +1,4 @@
-//! The reports of a running member: its log, its supervisor, and the terminal of its user.
+//! Log lines, supervisor notifications and terminal output.
 
 #[cfg(test)]
 mod support;
@@ -11,7 +11,7 @@ use support::process::{PATIENCE, Process, quorate};
 use support::screen::Screen;
 use tokio::runtime::Runtime;
 
-/// Two of three members die: the log of the third one says so, and that a leader is back.
+/// The survivor of three members logs the loss of the quorum and its recovery.
 #[test]
 fn a_lost_quorum_is_in_the_log() {
     let runtime = Runtime::new().unwrap();
@@ -38,7 +38,7 @@ fn a_lost_quorum_is_in_the_log() {
     assert!(line.contains("INFO") && line.contains(" leads, after "), "{line}");
 }
 
-/// What systemd needs for `Type=notify`.
+/// systemd needs these notifications for `Type=notify`.
 #[test]
 fn a_supervisor_hears_when_a_member_serves_and_when_it_stops() {
     let directory = tempfile::tempdir().unwrap();
@@ -68,11 +68,11 @@ fn a_supervisor_hears_when_a_member_serves_and_when_it_stops() {
     }
 }
 
-/// Container platforms set variables to nothing.
+/// Container platforms often set variables to the empty string.
 #[test]
 fn an_empty_variable_is_not_set() {
     let help = support::process::run(&["serve", "--help"]).stdout;
-    // Without the line ends within it.
+    // Undo the line wrapping.
     let help = help.split_whitespace().collect::<Vec<_>>().join(" ");
     let variables = help.split("[env: ").skip(1).map(|rest| rest.split('=').next().unwrap());
     let variables: Vec<_> = variables.collect();
@@ -94,7 +94,7 @@ fn an_empty_variable_is_not_set() {
     assert_eq!(support::process::run_command(&mut client).stdout, "OK\n");
 }
 
-/// Scripts get etcdctl's lines and people a table; and people hear that a key is not there.
+/// On a terminal, lists are tables and a missing key is reported.
 #[test]
 fn people_at_a_terminal_get_more_than_scripts() {
     if !Screen::can_be_had() {

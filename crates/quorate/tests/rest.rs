@@ -1,5 +1,5 @@
-//! The REST API and the command language, with real processes: every call at every member, what is
-//! refused and how, leaders that die meanwhile, and the OpenAPI document.
+//! End-to-end tests of the REST API and the command language: every call on every member, errors,
+//! failovers and the OpenAPI document.
 
 #[cfg(test)]
 mod support;

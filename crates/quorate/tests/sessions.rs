@@ -1,7 +1,7 @@
-//! Exactly once, with real processes: leaders die under load and no request is applied twice or
-//! left without an answer; the first reply of a request outlives all members.
+//! End-to-end tests of exactly-once requests. While leaders are killed, every request is applied
+//! once and gets a response. A stored reply survives a restart of all members.
 //!
-//! `QUORATE_FAULT_ROUNDS` sets how many leaders die: a quarter of it, which is 20 by default.
+//! The number of killed leaders is a quarter of `QUORATE_FAULT_ROUNDS` (20).
 
 #[cfg(test)]
 mod support;
@@ -26,7 +26,7 @@ use tonic::{Code, Request, Response, Status};
 
 const WRITERS: usize = 8;
 
-/// Answers between two deaths.
+/// The number of responses between two faults.
 const ANSWERS_BETWEEN: u64 = 200;
 
 /// Members of several clusters side by side would starve each other.
@@ -39,7 +39,7 @@ fn runtime() -> Runtime {
     Builder::new_multi_thread().worker_threads(2).enable_all().build().expect("it works")
 }
 
-/// A client that knows all members and begins with one of them.
+/// Returns a client of all members that tries member `first` first.
 fn client(cluster: &Cluster, first: usize, options: Options) -> Client {
     let count = cluster.members.len();
     let endpoints = (0..count).map(|n| cluster.members[(first + n) % count].client_url());
@@ -47,8 +47,8 @@ fn client(cluster: &Cluster, first: usize, options: Options) -> Client {
     Client::connect(endpoints, options).expect("it works")
 }
 
-/// Sets a key without any condition, again and again: its version counts how often that was
-/// applied. Returns how many requests were answered, and how many have an unknown outcome.
+/// Repeatedly puts a key, so that its version equals the number of applied puts. Returns the
+/// numbers of acknowledged requests and of unknown outcomes.
 async fn write(
     client: Client,
     key: String,
@@ -88,7 +88,7 @@ fn leaders_die_and_each_request_is_applied_once_and_answered() {
     let stopping = Arc::new(AtomicBool::new(false));
     let (answered, mut answers) = watch::channel(0_u64);
     let mut writers = JoinSet::new();
-    // Half of them share a client, so that its requests overtake each other.
+    // Half of the writers share a client, so that requests of one session are reordered.
     let shared = client(&cluster, 0, Options::new());
     for writer in 0..WRITERS {
         let client = match writer % 2 {
@@ -125,7 +125,7 @@ fn leaders_die_and_each_request_is_applied_once_and_answered() {
     }
 }
 
-/// A request as any client of gRPC can send it.
+/// Sends a put with a plain gRPC client and an optional session header.
 async fn put(
     member: &Member,
     request: PutRequest,
@@ -159,7 +159,7 @@ fn the_first_reply_outlives_all_members() {
     };
     let leader = runtime.block_on(cluster.leader());
     let told = revision(ask(&cluster, leader, set("once"), first));
-    // What is refused because of the state is refused for ever, under the same number.
+    // A rejection that depends on the state is stored like any other reply.
     let keep = || PutRequest { ignore_value: true, value: "".into(), ..set("missing") };
     let second = Some("00c0ffee-2");
     let refused = ask(&cluster, leader, keep(), second).unwrap_err();
@@ -187,7 +187,7 @@ fn the_first_reply_outlives_all_members() {
     assert_eq!(after.kvs, [], "what was refused changed something");
 }
 
-/// Each gets one clear error, and nothing changes.
+/// Asserts that each invalid session header gets a specific error.
 fn numbers_that_are_wrong(
     ask: impl Fn(PutRequest, &'static str) -> Result<Response<PutResponse>, Status>,
 ) {

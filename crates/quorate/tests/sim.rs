@@ -1,4 +1,4 @@
-//! `quorate sim`, as somebody uses it who looks for bugs.
+//! End-to-end tests of `quorate sim`.
 
 #![expect(clippy::unwrap_used, reason = "the helpers of a test are a test too")]
 
@@ -12,7 +12,7 @@ use quorate_sim::{Failure, Fault, Profile, Schedule, What, record};
 use support::process::{Outcome, quorate, run, run_command};
 use tempfile::TempDir;
 
-/// Runs a command that must succeed and complain of nothing; returns what it prints.
+/// Runs a command that must succeed without diagnostics, and returns its output.
 #[track_caller]
 fn prints(arguments: &[&str]) -> String {
     let outcome = run(arguments);
@@ -20,7 +20,7 @@ fn prints(arguments: &[&str]) -> String {
     outcome.stdout
 }
 
-/// What stands behind a name in a summary.
+/// Returns the value of a named line in a summary.
 #[track_caller]
 fn value<'a>(text: &'a str, name: &str) -> &'a str {
     let values: Vec<_> =
@@ -35,8 +35,8 @@ fn write(directory: &TempDir, schedule: &Schedule) -> String {
     path.display().to_string()
 }
 
-/// A run that is bound to fail: a leader with a lease is cut off and its clock stands, so that it
-/// answers reads from an old state.
+/// Returns a schedule that fails with a stale read. A leader with a lease is partitioned while its
+/// clock is stopped.
 fn stale() -> (Schedule, Failure) {
     let fails = |seed| {
         let mut schedule = Schedule::draw(&Profile::LeaseDrift, seed, Some(10_000_000));
@@ -118,7 +118,7 @@ fn a_schedule_that_fails_is_played_and_recognised() {
     assert!(stdout.contains(&failure.message), "{stdout}");
     assert!(stdout.contains("\nthe run is the same as the recorded one\n"), "{stdout}");
 
-    // With a trace, whose last event is the one that failed.
+    // The last event of the trace is the failure.
     let trace = directory.path().join("trace.txt").display().to_string();
     let traced = run(&["sim", "play", &file, "--trace", &trace]);
     assert_eq!((traced.code, traced.stdout), (Some(1), stdout));
@@ -126,7 +126,7 @@ fn a_schedule_that_fails_is_played_and_recognised() {
     let last = lines.lines().next_back().unwrap();
     assert!(last.contains(&format!(" FAILED {}: ", failure.checker)), "{last}");
 
-    // Mended: the same schedule passes, and that is no error.
+    // Without the fault, the schedule passes. A difference from the recording is not an error.
     let mended = Schedule { faults: Vec::new(), ..schedule };
     let stdout = prints(&["sim", "play", &write(&directory, &mended)]);
     assert!(stdout.starts_with("passed: "), "{stdout}");
@@ -137,7 +137,7 @@ fn a_schedule_that_fails_is_played_and_recognised() {
     );
 }
 
-/// Refused with status 2 and one line that has all of `texts`.
+/// Asserts exit status 2 and an error line that contains all of `texts`.
 #[track_caller]
 fn is_unusable(arguments: &[&str], texts: &[&str]) {
     let directory = tempfile::tempdir().unwrap();
@@ -148,7 +148,7 @@ fn is_unusable(arguments: &[&str], texts: &[&str]) {
     for text in texts {
         assert!(first.contains(text), "'{text}' is missing: {arguments:?}: {stderr}");
     }
-    // What clap refuses ends with a hint; what we refuse is said in one line.
+    // Errors from clap end with a hint. All other errors are one line.
     let is_usage = first.starts_with("error: ") && stderr.contains("try '--help'");
     assert!(is_usage || stderr.lines().count() == 1, "{arguments:?}: {stderr}");
     assert_eq!(fs::read_dir(directory.path()).unwrap().count(), 0, "{arguments:?}");

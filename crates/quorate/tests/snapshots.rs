@@ -1,4 +1,4 @@
-//! Real members take snapshots, forget their logs, and get the snapshots of others.
+//! End-to-end tests of snapshots, log compaction and snapshot transfer.
 
 #![expect(clippy::unwrap_used, reason = "the helpers of a test are a test too")]
 
@@ -13,14 +13,14 @@ use support::cluster::{Cluster, Member};
 use support::process::PATIENCE;
 use tokio::runtime::{Builder, Runtime};
 
-/// Values so long that a few dozen of them fill a segment of the log.
+/// A few dozen values of this size fill a log segment.
 const VALUE_BYTES: usize = 1024 * 1024;
 
 fn runtime() -> Runtime {
     Builder::new_current_thread().enable_all().build().unwrap()
 }
 
-/// A cluster whose members take a snapshot every few megabytes and keep no log behind it.
+/// Returns a cluster that creates a snapshot every few megabytes and retains no trailing log.
 fn eager(count: usize) -> Cluster {
     let mut cluster = Cluster::new(count);
     for member in &mut cluster.members {
@@ -30,8 +30,7 @@ fn eager(count: usize) -> Cluster {
     cluster
 }
 
-/// Overwrites a few keys again and again, and forgets their history: the log grows, the state does
-/// not.
+/// Overwrites a few keys and compacts their history, so that the log grows but the state does not.
 async fn write(client: &Client, from: usize, count: usize) {
     for number in from..from + count {
         let value = format!("{number:08}").repeat(VALUE_BYTES / 8);
@@ -45,7 +44,7 @@ async fn write(client: &Client, from: usize, count: usize) {
     }
 }
 
-/// The last writes, as `member` has them.
+/// Asserts that the local state of `member` has the last four writes.
 async fn holds(member: &Member, last: usize) {
     let client = member.client(PATIENCE);
     let answer = client.get("key", RangeOptions::new().prefix().serializable()).await.unwrap();
@@ -64,8 +63,8 @@ fn bytes_of(directory: &Path) -> u64 {
     files.map(|file| file.unwrap().metadata().unwrap().len()).sum()
 }
 
-/// One was away while the others wrote more than their logs hold. It comes back by itself, through
-/// a snapshot, and so does the whole cluster after a loss of power.
+/// A member that is behind the compacted log catches up from a snapshot. The whole cluster also
+/// restarts from its snapshots after a crash.
 #[test]
 fn who_was_away_for_long_comes_back_by_itself() {
     let mut cluster = eager(3);
@@ -84,7 +83,7 @@ fn who_was_away_for_long_comes_back_by_itself() {
     said.wait_for("took in another member's snapshot");
     cluster.members[away].wait_until_ready();
     runtime.block_on(holds(&cluster.members[away], 119));
-    // It takes part again, and starts again from what it was sent.
+    // The member replicates again, and can restart from the installed snapshot.
     runtime.block_on(write(&client, 120, 4));
     for member in &mut cluster.members {
         member.kill();

@@ -1,5 +1,5 @@
-//! Data directories of earlier versions: a cluster starts with them, has what they hold, and goes
-//! on. `fixtures/README.md` says how they are made.
+//! A cluster starts from the data directories of earlier versions, keeps their data and accepts
+//! writes. `tests/fixtures/README.md` explains how to create the fixtures.
 
 #![expect(clippy::unwrap_used, reason = "the helpers of a test are a test too")]
 
@@ -26,15 +26,15 @@ use tonic::metadata::MetadataValue;
 use tonic::transport::{Channel, Endpoint};
 use tonic::{Code, Request, Status};
 
-/// The members' ids follow from their peer URLs, so these are always the same. No other test uses
-/// them: they lie between those that tests get and those that the system gives away.
+/// Fixed peer ports, because member ids are derived from peer URLs. They lie between the range that
+/// other tests use and the system's ephemeral range.
 const PEER_PORTS: [u16; 3] = [30_101, 30_102, 30_103];
 
-/// Three members with the ids of the fixtures, which have not started yet.
+/// Three members with the ids of the fixtures.
 struct Members {
     cluster: Cluster,
     runtime: Runtime,
-    /// Held against other tests that want the same ports.
+    /// A file lock that reserves the fixed ports.
     _ports: File,
 }
 
@@ -53,7 +53,7 @@ impl Members {
         Self { cluster, runtime, _ports: ports }
     }
 
-    /// Members that run with the data of packed directories.
+    /// Starts the members from packed data directories.
     fn start(packed: &[u8]) -> Self {
         let mut members = Self::new();
         packed::unpack(packed, &members.directory());
@@ -61,7 +61,7 @@ impl Members {
         members
     }
 
-    /// Members that run with the data of a fixture.
+    /// Starts the members from a fixture.
     fn of(fixture: &str) -> Self {
         Self::start(&fs::read(fixture_path(fixture)).unwrap())
     }
@@ -75,7 +75,7 @@ impl Members {
         self.cluster.start_all();
     }
 
-    /// A client that can send anything.
+    /// Returns a plain gRPC client.
     fn kv(&self, place: usize) -> KvClient<Channel> {
         let endpoint = Endpoint::from_shared(self.cluster.members[place].client_url()).unwrap();
         KvClient::new(self.runtime.block_on(endpoint.connect()).unwrap())
@@ -98,7 +98,7 @@ impl Members {
         assert_eq!(answer.said(), (200, r#"{"success":true}"#));
     }
 
-    /// Sends a transaction with so many levels, in a session. Returns the error.
+    /// Sends a transaction nested `levels` deep, in a session. Returns the error.
     fn nest(&self, place: usize, levels: usize) -> Status {
         let put = PutRequest { key: "deep".into(), value: "1".into(), ..Default::default() };
         let innermost = of_one(Operation::RequestPut(put));
@@ -106,7 +106,7 @@ impl Members {
         self.runtime.block_on(self.kv(place).txn(in_session(txn, "ff-1"))).unwrap_err()
     }
 
-    /// Checks that every member has what [`fill`] wrote, and remembers its requests.
+    /// Checks that every member has the data and the stored replies of [`fill`].
     fn check(&self) {
         for (place, member) in self.cluster.members.iter().enumerate() {
             let client = member.client(PATIENCE);
@@ -132,7 +132,7 @@ impl Members {
         }
     }
 
-    /// Checks that the members take writes, and start again with them.
+    /// Checks that the members accept a write and keep it across a restart.
     fn go_on(&mut self) {
         let client = self.cluster.members[1].client(PATIENCE);
         self.runtime.block_on(client.put("new", "1", PutOptions::new())).unwrap();
@@ -178,7 +178,7 @@ fn a_snapshot_of_0_1_0_is_opened() {
 fn a_cluster_with_an_unreadable_snapshot_of_0_1_0_recovers() {
     let mut members = Members::of("0.1.0/unreadable-snapshot.packed");
     members.check();
-    // The request that did it used to end each member that it was sent to again.
+    // In 0.1.0, a retry of this request crashed the member that received it.
     for levels in [50, 60] {
         for place in 0..3 {
             let error = members.nest(place, levels);
@@ -192,7 +192,7 @@ fn a_cluster_with_an_unreadable_snapshot_of_0_1_0_recovers() {
     assert_eq!(deep.kvs[0].version, 1);
 }
 
-/// Writes what [`Members::check`] looks for. The members compare their states on the way.
+/// Writes the data that [`Members::check`] expects, and enough to trigger a consistency check.
 fn fill(members: &Members) {
     let client = members.cluster.members[0].client(PATIENCE);
     members.runtime.block_on(async {
@@ -212,8 +212,7 @@ fn fill(members: &Members) {
     });
 }
 
-/// Sets a key to a megabyte of zeros, `times` times, and forgets it at once. Packed files do not
-/// contain the zeros.
+/// Puts, deletes and compacts a megabyte of zeros, `times` times. Packed files omit the zeros.
 async fn put_zeros(client: &quorate_client::Client, times: usize) {
     for _ in 0..times {
         client.put("zeros", vec![0; 1 << 20], PutOptions::new()).await.unwrap();
@@ -223,7 +222,7 @@ async fn put_zeros(client: &quorate_client::Client, times: usize) {
     }
 }
 
-/// Writes zeros until each member has a snapshot of everything before.
+/// Writes zeros until each member has a snapshot that covers all earlier writes.
 fn await_snapshot(members: &Members) {
     let member = &members.cluster.members[0];
     let client = member.client(PATIENCE);
@@ -242,7 +241,7 @@ fn await_snapshot(members: &Members) {
     }
 }
 
-/// A way to make the data of a fixture: its name, the flags of the members, and the writes.
+/// The definition of a fixture: its name, the flags of the members, and the writes.
 type Recipe = (&'static str, &'static [&'static str], fn(&Members));
 
 const RECIPES: [Recipe; 3] = [
@@ -253,7 +252,7 @@ const RECIPES: [Recipe; 3] = [
     }),
     ("unreadable-snapshot", &SNAPSHOTS, |members| {
         members.nest(0, 50);
-        // A segment of the log has 32 MiB. Only whole ones are forgotten.
+        // Compaction removes only whole log segments of 32 MiB.
         let client = members.cluster.members[0].client(PATIENCE);
         members.runtime.block_on(put_zeros(&client, 40));
         fill(members);
@@ -261,14 +260,14 @@ const RECIPES: [Recipe; 3] = [
     }),
 ];
 
-/// Flags for snapshots after each megabyte or two, with no log behind them.
+/// Flags for a snapshot every 1.5 MB, with no trailing log.
 const SNAPSHOTS: [&str; 4] = ["--snapshot-log-bytes", "1500000", "--snapshot-trailing-bytes", "0"];
 
-/// Runs three members, has them written to, and returns their packed directories.
+/// Runs three members of `program`, calls `write`, and returns their packed data directories.
 fn make(program: &str, flags: &[&str], write: fn(&Members)) -> Vec<u8> {
     let mut members = Members::new();
     for member in &mut members.cluster.members {
-        // The first argument is the program under test.
+        // The wrapper replaces its first argument, the program under test, with `program`.
         let run = ["sh", "-c", "program=$0; shift; exec \"$program\" \"$@\"", program];
         member.wrapper = run.map(str::to_owned).to_vec();
         member.flags = flags.iter().map(|&flag| flag.to_owned()).collect();
@@ -284,8 +283,8 @@ fn make(program: &str, flags: &[&str], write: fn(&Members)) -> Vec<u8> {
     packed::pack(&members.directory())
 }
 
-/// Also makes the fixtures of an earlier version, if `QUORATE_FIXTURES` names its program and
-/// `QUORATE_FIXTURES_VERSION` the version.
+/// If `QUORATE_FIXTURES` names the program of an earlier version, this test also saves its fixtures
+/// under `QUORATE_FIXTURES_VERSION`.
 #[test]
 fn what_a_cluster_wrote_is_opened_again() {
     let old = std::env::var("QUORATE_FIXTURES").ok();

@@ -17,7 +17,7 @@ use support::screen::{Palette, Screen};
 use support::writer::Writer;
 use tokio::runtime::Runtime;
 
-/// A screen, or none where there is no way to have a terminal.
+/// Starts the program on a terminal. Returns `None` if no pseudo-terminal is available.
 fn screen(arguments: &[&str], columns: u16, rows: u16) -> Option<Screen> {
     let is_possible = Screen::can_be_had();
     if !is_possible {
@@ -26,7 +26,7 @@ fn screen(arguments: &[&str], columns: u16, rows: u16) -> Option<Screen> {
     is_possible.then(|| Screen::start(arguments, columns, rows))
 }
 
-/// A member's line in the table.
+/// Returns a member's row of the table.
 fn line<'a>(text: &'a str, name: &str) -> Option<&'a str> {
     let is_its = |line: &&str| {
         let mut words = line.trim_matches(['│', ' ', '▸']).split_whitespace();
@@ -35,7 +35,7 @@ fn line<'a>(text: &'a str, name: &str) -> Option<&'a str> {
     text.lines().find(is_its)
 }
 
-/// Whether the table shows this role of a member.
+/// Returns true if the table shows the member in this role.
 fn is(text: &str, member: &Member, role: &str) -> bool {
     line(text, &member.name).is_some_and(|line| line.contains(role))
 }
@@ -69,7 +69,7 @@ fn the_screen_follows_the_death_of_a_leader() {
     album.settle(25);
     keep(&album, &screen, "before");
 
-    // It hangs first: a death would be noticed at once, and another elected before one could look.
+    // Pause the leader first. After a kill, the failover would be too fast to observe.
     cluster.members[leader].process().signal(Signal::STOP);
     screen.wait_for("the dead leader", |text| {
         is(text, &cluster.members[leader], "Down") && text.contains("No leader.")
@@ -84,7 +84,7 @@ fn the_screen_follows_the_death_of_a_leader() {
     album.settle(5);
     keep(&album, &screen, "after");
 
-    // The one that was asked dies, too: the last one is asked, and knows of no leader.
+    // If the polled member also dies, the display fails over to the last one, which has no leader.
     cluster.members[asked].kill();
     screen.wait_for("the last member's view", |text| {
         text.contains(&format!("seen by {}", cluster.members[other].name))
@@ -97,7 +97,7 @@ fn the_screen_follows_the_death_of_a_leader() {
     writer.stop(&runtime);
 }
 
-/// Keeps pictures of a screen, if somebody wants them.
+/// Saves screenshots, if they are enabled.
 fn keep(album: &Album, screen: &Screen, moment: &str) {
     if album.folder().is_none() {
         return;
@@ -125,7 +125,7 @@ fn nobody_there_is_shown_and_the_terminal_given_back() {
     screen.wait_for("that nobody answers", |text| {
         text.contains("No member answers:") && text.contains(&endpoint)
     });
-    // Escape, as a key by itself.
+    // Press Escape.
     screen.press("\x1b");
     assert!(screen.end().success());
 }
@@ -138,6 +138,6 @@ fn without_a_terminal_it_says_so_in_a_line() {
         assert_eq!(outcome.stderr.lines().count(), 1, "{outcome:?}");
         assert!(outcome.stderr.contains("--watch draws"), "{outcome:?}");
     }
-    // Of no use without it.
+    // --interval requires --watch.
     assert_eq!(run(&["status", "--interval", "1s"]).code, Some(2));
 }

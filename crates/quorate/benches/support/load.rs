@@ -1,4 +1,4 @@
-//! A closed-loop load: many clients, each of which asks again when it is answered.
+//! A closed-loop load: each client sends its next request when it receives a response.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
@@ -13,14 +13,14 @@ use tonic::transport::{Channel, Endpoint};
 use super::{Cluster, Outcome, key_bytes, put};
 
 const KEYS: u64 = 100_000;
-/// Clients that share a connection.
+/// The number of clients that share a connection.
 const CLIENTS_A_CONNECTION: usize = 16;
 
-/// What the clients ask for.
+/// The kind of request that the clients send.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(crate) enum Work {
     Put,
-    /// With a session for each client.
+    /// Puts with one session per client.
     SessionPut,
     Get,
 }
@@ -35,15 +35,15 @@ impl Work {
     }
 }
 
-/// What one measurement gave.
+/// The result of one measurement.
 #[derive(Clone, Copy)]
 pub(crate) struct Figure {
-    /// Operations a second.
+    /// Operations per second.
     pub(crate) ops: f64,
-    /// Of the latencies, in milliseconds.
+    /// Latency percentiles, in milliseconds.
     pub(crate) p50: f64,
     pub(crate) p99: f64,
-    /// Processor time of all members for an operation, in microseconds.
+    /// The CPU time of all members per operation, in microseconds.
     pub(crate) cpu: f64,
 }
 
@@ -75,14 +75,14 @@ pub(crate) async fn load(cluster: &Cluster) -> Outcome<()> {
     Ok(())
 }
 
-/// The figures of so long a time, after a while to warm up.
+/// Runs a workload for `warm_up`, and then measures it for `duration`.
 pub(crate) async fn measure(
     cluster: &Cluster,
     work: Work,
     clients: usize,
     (warm_up, duration): (Duration, Duration),
 ) -> Outcome<Figure> {
-    // A single client talks to the leader, many to all members.
+    // A single client connects to the leader. Several clients are spread over all members.
     let urls = match clients {
         1 => vec![cluster.urls[cluster.leader().await?].clone()],
         _ => cluster.urls.clone(),
@@ -130,8 +130,7 @@ pub(crate) async fn measure(
     })
 }
 
-/// One client: the next operation when the last is answered. Gives the latencies in the time
-/// measured.
+/// Runs one client. Returns the latencies of the requests between `begin` and `end`.
 async fn closed_loop(
     channel: Channel,
     work: Work,
@@ -171,29 +170,29 @@ async fn closed_loop(
     }
 }
 
-/// What one client says of itself and its requests, each of which it answers for before the next.
+/// A client session in which each request acknowledges the previous one.
 struct Session {
     client: u128,
     since: u64,
     sequence: u64,
 }
 
-/// Clients with a session so far.
+/// The number of sessions created so far.
 static CLIENTS: AtomicU64 = AtomicU64::new(0);
 
 impl Session {
     async fn begin(channel: Channel) -> Outcome<Self> {
         let status = MaintenanceClient::new(channel).status(StatusRequest {}).await?;
-        // Ids as they are drawn: far apart.
+        // Spread the ids like random ones.
         let number = u128::from(CLIENTS.fetch_add(1, Ordering::Relaxed)) + 1;
         let client = number.wrapping_mul(0x9E37_79B9_7F4A_7C15_F39C_C060_5CED_C835);
-        // Of etcd there is none.
+        // etcd does not send this header.
         let since = status.metadata().get("quorate-index");
         let since = since.map_or(Ok(0), |index| index.to_str().unwrap_or_default().parse())?;
         Ok(Self { client, since, sequence: 0 })
     }
 
-    /// As the Rust client does it.
+    /// Adds the session header of the next request, as the Rust client does.
     fn put_next(&mut self, metadata: &mut MetadataMap) -> Outcome<()> {
         let acknowledged = self.sequence;
         self.sequence += 1;

@@ -1,4 +1,4 @@
-//! What the benchmarks beside etcd share: three members of either server on this machine.
+//! Shared benchmark code: a local three-member cluster of quorate or etcd.
 #![allow(
     clippy::allow_attributes,
     reason = "the next line cannot expect: each benchmark uses another part"
@@ -21,23 +21,23 @@ use tonic::transport::{Channel, Endpoint};
 pub(crate) type Outcome<T> = Result<T, Box<dyn Error + Send + Sync>>;
 
 pub(crate) const VALUE_BYTES: usize = 256;
-/// Clock ticks a second in /proc, on every Linux that Rust runs on.
+/// Clock ticks per second in /proc, on every Linux target that Rust supports.
 const TICKS: f64 = 100.0;
-/// How long members may take until they serve.
+/// The maximum time until a cluster serves requests.
 const START_MAX: Duration = Duration::from_secs(180);
-/// Between two looks at whether they do.
+/// The pause between two readiness probes.
 const LOOK_PAUSE: Duration = Duration::from_millis(2);
 
 pub(crate) fn say(line: &str) -> Outcome<()> {
     Ok(writeln!(std::io::stdout().lock(), "{line}")?)
 }
 
-/// A number from the environment.
+/// Reads a number from an environment variable.
 pub(crate) fn number(name: &str, default: u64) -> Outcome<u64> {
     Ok(std::env::var(name).map_or(Ok(default), |text| text.parse::<u64>())?)
 }
 
-/// The servers to be measured, quorate last.
+/// Returns the servers to measure, with quorate last.
 pub(crate) fn servers() -> Outcome<Vec<Server>> {
     let mut servers = vec![Server::Quorate];
     match std::env::var_os("QUORATE_TEST_ETCD") {
@@ -72,7 +72,7 @@ impl Server {
     }
 }
 
-/// Three members on this machine; they end with it.
+/// Three local members, which are killed on drop.
 pub(crate) struct Cluster {
     commands: Vec<Command>,
     pub(crate) members: Vec<Child>,
@@ -88,14 +88,14 @@ impl Drop for Cluster {
     }
 }
 
-/// One that is gone already needs no end.
+/// Kills a process. Errors are ignored, because it may already have exited.
 fn kill(member: &mut Child) {
     drop(member.kill());
     drop(member.wait());
 }
 
 impl Cluster {
-    /// Members that serve; `flags` are for quorate.
+    /// Starts a cluster and waits until it serves requests. `flags` apply only to quorate.
     pub(crate) async fn start(server: &Server, flags: &[&str]) -> Outcome<Self> {
         let data = tempfile::tempdir_in(Path::new(env!("CARGO_TARGET_TMPDIR")))?;
         let ports: Vec<_> = (0..6).map(|_| quorate_ports::free()).collect();
@@ -134,18 +134,17 @@ impl Cluster {
         Ok(())
     }
 
-    /// Kills one.
     pub(crate) fn kill(&mut self, member: usize) {
         kill(&mut self.members[member]);
     }
 
-    /// Starts one that was killed.
+    /// Restarts a killed member.
     pub(crate) fn start_again(&mut self, member: usize) -> Outcome<()> {
         self.members[member] = self.commands[member].spawn()?;
         Ok(())
     }
 
-    /// Kills all and starts them again. Gives the time from then until a put succeeds.
+    /// Kills and restarts all members. Returns the time from the start until a put succeeds.
     pub(crate) async fn restart(&mut self) -> Outcome<Duration> {
         for member in &mut self.members {
             kill(member);
@@ -177,13 +176,13 @@ impl Cluster {
         }
     }
 
-    /// A connection to a member, made when it is needed, and again when it is lost.
+    /// Returns a channel to a member that connects and reconnects on demand.
     pub(crate) fn lazy(&self, member: usize) -> Outcome<Channel> {
         let endpoint = Endpoint::from_shared(self.urls[member].clone())?.tcp_nodelay(true);
         Ok(endpoint.connect_timeout(PROBE_MAX).connect_lazy())
     }
 
-    /// The member that leads.
+    /// Returns the index of the leader.
     pub(crate) async fn leader(&self) -> Outcome<usize> {
         for (at, url) in self.urls.iter().enumerate() {
             let channel = Endpoint::from_shared(url.clone())?.connect().await?;
@@ -196,12 +195,12 @@ impl Cluster {
         Err("no member leads".into())
     }
 
-    /// The processor time of all members so far.
+    /// Returns the total CPU time of all members.
     pub(crate) fn cpu_seconds(&self) -> Outcome<f64> {
         let mut ticks = 0;
         for member in &self.members {
             let stat = std::fs::read_to_string(format!("/proc/{}/stat", member.id()))?;
-            // The name before it is in parentheses and may hold anything.
+            // Skip the process name, which is in parentheses and may contain any character.
             let fields = stat.rsplit(')').next().unwrap_or_default().split_whitespace();
             for field in fields.skip(11).take(2) {
                 ticks += field.parse::<u64>()?;
@@ -210,7 +209,7 @@ impl Cluster {
         Ok(ticks as f64 / TICKS)
     }
 
-    /// The memory of a member, in bytes: of the one that takes most.
+    /// Returns the largest resident set size of any member, in bytes.
     pub(crate) fn memory(&self) -> Outcome<u64> {
         let mut most = 0;
         for member in &self.members {
@@ -222,13 +221,13 @@ impl Cluster {
         Ok(most)
     }
 
-    /// What the data directory of the first member takes on the disk, in bytes.
+    /// Returns the disk usage of the first member's data directory, in bytes.
     pub(crate) fn disk(&self) -> Outcome<u64> {
         occupied(&self.data.path().join("n0"))
     }
 }
 
-/// The blocks of all files below a directory.
+/// Returns the allocated bytes of all files below a directory.
 fn occupied(path: &Path) -> Outcome<u64> {
     use std::os::unix::fs::MetadataExt;
     let mut bytes = 0;
@@ -243,7 +242,7 @@ fn occupied(path: &Path) -> Outcome<u64> {
     Ok(bytes)
 }
 
-/// How long one probe may take: a member that cannot serve yet should not hold up the next.
+/// The timeout of one probe. A member that is not ready must not delay the next probe.
 const PROBE_MAX: Duration = Duration::from_millis(250);
 
 pub(crate) fn put(key: u64) -> PutRequest {

@@ -1,4 +1,4 @@
-//! `compact`: forgets the history before a revision.
+//! `compact`: discards the history before a revision.
 
 use clap::Args;
 use quorate_client::CompactOptions;
@@ -18,15 +18,15 @@ Examples:
 
 The newest version of each key always stays. `get KEY -w json` shows the current revision.";
 
-/// Forget the history before a revision
+/// Discard history before a revision
 #[derive(Args, Debug)]
 #[command(after_help = EXAMPLES)]
 pub(crate) struct Compact {
-    /// The oldest revision that can still be read
+    /// The oldest revision to keep
     #[arg(value_name = "REV")]
     revision: i64,
 
-    /// Wait until the space is free
+    /// Wait until the space has been freed
     #[arg(long)]
     physical: bool,
 
@@ -45,7 +45,7 @@ impl Compact {
     }
 }
 
-/// The history is forgotten.
+/// The result of `compact`.
 struct Compacted {
     response: CompactionResponse,
     revision: i64,

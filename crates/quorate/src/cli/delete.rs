@@ -26,15 +26,15 @@ Deleting a key that does not exist is no failure: the exit status is 0.";
 #[derive(Args, Debug)]
 #[command(after_help = EXAMPLES)]
 pub(crate) struct Delete {
-    /// The key, or the first of a range
+    /// The key, or the start of a range
     #[arg(allow_negative_numbers = true)]
     key: OsString,
 
-    /// The end of the range; it is not part of it
+    /// The end of the range (exclusive)
     #[arg(conflicts_with_all = ["prefix", "from_key"], allow_negative_numbers = true)]
     end: Option<OsString>,
 
-    /// Delete all keys that begin with KEY; with an empty KEY, all there are
+    /// Delete all keys that begin with KEY; an empty KEY matches every key
     #[arg(long, conflicts_with = "from_key")]
     prefix: bool,
 
@@ -42,7 +42,7 @@ pub(crate) struct Delete {
     #[arg(long)]
     from_key: bool,
 
-    /// Print the pairs as they were before
+    /// Print the deleted key-value pairs
     #[arg(long)]
     prev_kv: bool,
 
@@ -70,7 +70,7 @@ impl Delete {
     }
 }
 
-/// What was deleted.
+/// The result of `del`.
 struct Deleted {
     response: DeleteRangeResponse,
 }

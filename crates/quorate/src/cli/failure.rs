@@ -1,17 +1,16 @@
-//! The error of a command: one line that names the cause and what to do.
+//! Errors of client commands.
 
 use std::fmt;
 
 use quorate_client::{Code, Error};
 
-/// Why a command failed, in one line.
+/// A one-line error message with the cause and a suggested fix.
 #[derive(Debug)]
 pub(super) struct Failure {
     text: String,
 }
 
 impl Failure {
-    /// From a text that names cause and mend.
     pub(super) fn new(text: impl Into<String>) -> Self {
         Self { text: text.into() }
     }
@@ -19,7 +18,7 @@ impl Failure {
 
 impl fmt::Display for Failure {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        // A server's text may have line ends in it; scripts count on one line.
+        // Scripts expect one line, but a server's message may contain newlines.
         f.write_str(&self.text.replace('\n', " "))
     }
 }
@@ -29,7 +28,7 @@ impl From<Error> for Failure {
         if let Error::Refused { endpoint, code: Code::Unimplemented, message } = &error
             && message.is_empty()
         {
-            // The answer of a gRPC server that does not know the service at all.
+            // A gRPC server sends this response if it does not know the service at all.
             return Self::new(format!(
                 "{endpoint} does not serve clients; if it is a member's peer port, connect to its \
                  client port (2379 by default)"
@@ -42,7 +41,7 @@ impl From<Error> for Failure {
     }
 }
 
-/// What to do about an error, where the error itself does not say it.
+/// Returns a suggested fix for an error whose message does not include one.
 fn mend(error: &Error) -> Option<&'static str> {
     match error {
         Error::Endpoint(_) => None,

@@ -34,15 +34,15 @@ To tell a missing key from an empty value, use -w json or --count-only.";
 #[derive(Args, Debug)]
 #[command(after_help = EXAMPLES)]
 pub(crate) struct Get {
-    /// The key, or the first of a range
+    /// The key, or the start of a range
     #[arg(allow_negative_numbers = true)]
     key: OsString,
 
-    /// The end of the range; it is not part of it
+    /// The end of the range (exclusive)
     #[arg(conflicts_with_all = ["prefix", "from_key"], allow_negative_numbers = true)]
     end: Option<OsString>,
 
-    /// Read all keys that begin with KEY; with an empty KEY, all there are
+    /// Read all keys that begin with KEY; an empty KEY matches every key
     #[arg(long, conflicts_with = "from_key")]
     prefix: bool,
 
@@ -50,7 +50,7 @@ pub(crate) struct Get {
     #[arg(long)]
     from_key: bool,
 
-    /// Read at this revision; 0 is the newest
+    /// Read at this revision; 0 means the latest
     #[arg(long, value_name = "N", default_value_t = 0)]
     rev: i64,
 
@@ -58,11 +58,11 @@ pub(crate) struct Get {
     #[arg(long, value_name = "N", default_value_t = 0)]
     limit: i64,
 
-    /// The order [default: ascend]
+    /// Sort order [default: ascend]
     #[arg(long, value_enum, ignore_case = true)]
     order: Option<Order>,
 
-    /// What to order by [default: key]
+    /// Field to sort by [default: key]
     #[arg(long, value_enum, ignore_case = true)]
     sort_by: Option<By>,
 
@@ -70,7 +70,7 @@ pub(crate) struct Get {
     #[arg(long)]
     keys_only: bool,
 
-    /// Print only how many keys there are
+    /// Print only the number of keys
     #[arg(long, conflicts_with_all = ["keys_only", "print_value_only"])]
     count_only: bool,
 
@@ -78,17 +78,17 @@ pub(crate) struct Get {
     #[arg(long)]
     print_value_only: bool,
 
-    /// Let the asked member answer alone: works without a quorum, and may be old
+    /// Read the member's local state; works without a quorum, but may return stale data
     #[arg(long)]
     serializable: bool,
 
-    /// Let the asked member answer alone if its state is no older than this, such as 250ms; else it
-    /// asks the leader
+    /// Read the member's local state if it is at most this stale, such as 250ms; otherwise check
+    /// with the leader
     #[arg(long, value_name = "DURATION", value_parser = duration::parse,
           conflicts_with = "serializable")]
     max_staleness: Option<Duration>,
 
-    /// As etcdctl spells it: l for linearizable, s for serializable
+    /// Consistency level, as in etcdctl: l for linearizable, s for serializable
     #[arg(long, value_enum, hide = true, conflicts_with_all = ["serializable", "max_staleness"])]
     consistency: Option<Consistency>,
 
@@ -96,7 +96,7 @@ pub(crate) struct Get {
     pub(super) options: ClientOptions,
 }
 
-/// The order by its name.
+/// The values of `--order`.
 #[derive(Clone, Copy, Debug, ValueEnum)]
 enum Order {
     /// Smallest first
@@ -105,16 +105,16 @@ enum Order {
     Descend,
 }
 
-/// What is ordered by.
+/// The values of `--sort-by`.
 #[derive(Clone, Copy, Debug, ValueEnum)]
 enum By {
     /// The key
     Key,
-    /// How often it was changed since its creation
+    /// The number of writes since the key was created
     Version,
-    /// The revision of its creation
+    /// The revision that created the key
     Create,
-    /// The revision of its last change
+    /// The revision that last modified the key
     Modify,
     /// The value
     Value,
@@ -123,10 +123,10 @@ enum By {
 /// etcdctl's `--consistency`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 enum Consistency {
-    /// Agreed on by a quorum
+    /// Confirmed by a quorum
     #[value(name = "l")]
     Linearizable,
-    /// The asked member's own
+    /// Served from the member's local state
     #[value(name = "s")]
     Serializable,
 }
@@ -142,7 +142,7 @@ impl Get {
             (false, false) => Show::Pairs,
         };
         if response.kvs.is_empty() && !self.count_only && io::stderr().is_terminal() {
-            // Only a hint for people: scripts get etcdctl's answer, which is no output.
+            // The hint is for interactive use. Scripts get no output, as with etcdctl.
             let hint = if is_range { "no keys found" } else { "key not found" };
             drop(writeln!(io::stderr().lock(), "{hint}"));
         }
@@ -196,18 +196,16 @@ impl Get {
     }
 }
 
-/// What of the answer the lines show.
+/// The part of the response to print.
 #[derive(Clone, Copy, Debug)]
 enum Show {
-    /// Keys and values. Without values (`--keys-only`) their lines stay, empty, as etcdctl's.
+    /// Keys and values. With `--keys-only` the value lines are empty, as in etcdctl.
     Pairs,
-    /// Values alone.
     Values,
-    /// How many there are.
     Count,
 }
 
-/// What was read.
+/// The result of `get`.
 struct Found {
     response: RangeResponse,
     show: Show,
@@ -265,7 +263,7 @@ mod tests {
     use super::super::output::{Format, render};
     use super::*;
 
-    /// One pair of two, as a server with large ids answers.
+    /// Returns a response with the first of two pairs and a cluster id above `i64::MAX`.
     fn found(show: Show) -> Found {
         let header = ResponseHeader {
             cluster_id: 15_875_391_935_852_295_136,

@@ -4,7 +4,7 @@ use std::ffi::OsString;
 
 use bytes::Bytes;
 
-/// The bytes of an argument, exactly as they were given.
+/// Returns the raw bytes of an argument. Keys and values need not be UTF-8.
 pub(super) fn bytes(argument: OsString) -> Bytes {
     argument.into_encoded_bytes().into()
 }

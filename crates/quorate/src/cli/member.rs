@@ -1,4 +1,4 @@
-//! `member`: shows the members of the cluster, and changes who they are.
+//! `member`: lists the members and changes the membership.
 
 use clap::{Args, Subcommand};
 use quorate_client::MemberListOptions;
@@ -73,15 +73,15 @@ enum MemberCommand {
     /// Add a member
     #[command(after_help = ADD_EXAMPLES)]
     Add {
-        /// How the new member will be called
+        /// Name of the new member
         #[arg(value_name = "NAME")]
         name: String,
 
-        /// Where the others will reach it, comma-separated
+        /// Peer URLs of the new member, comma-separated
         #[arg(long, value_name = "URLS", value_delimiter = ',', required = true)]
         peer_urls: Vec<String>,
 
-        /// It is to stay without a vote
+        /// Add the member as a learner (non-voting)
         #[arg(long)]
         learner: bool,
 
@@ -98,7 +98,7 @@ enum MemberCommand {
         #[command(flatten)]
         options: ClientOptions,
     },
-    /// Give a learner a vote
+    /// Promote a learner to a voter
     #[command(after_help = PROMOTE_EXAMPLES)]
     Promote {
         /// The member's name, its peer URL, or its id in hexadecimal
@@ -115,7 +115,7 @@ enum MemberCommand {
         #[arg(value_name = "MEMBER")]
         target: String,
 
-        /// Where the others reach it, comma-separated
+        /// New peer URLs of the member, comma-separated
         #[arg(long, value_name = "URLS", value_delimiter = ',', required = true)]
         peer_urls: Vec<String>,
 
@@ -172,17 +172,17 @@ impl Member {
     }
 }
 
-/// The id of the member with this name, or else with this id.
+/// Returns the id of the member with this name, peer URL or id.
 async fn id_of(session: &Session, target: &str) -> Result<u64, Failure> {
     let members = session.client.member_list(MemberListOptions::new()).await?.members;
     find(&members, target)
 }
 
-/// The settings to start a new member with.
+/// Returns the environment variables with which to start a new member.
 fn start_with(name: &str, new: &ApiMember, members: &[ApiMember]) -> String {
     let mut cluster = Vec::new();
     for member in members.iter().filter(|member| member.id != new.id) {
-        // One that was added and has not started has no name yet: its id tells it apart.
+        // A member has no name before its first start, so use its id instead.
         let known =
             if member.name.is_empty() { format!("{:x}", member.id) } else { member.name.clone() };
         cluster.extend(member.peer_ur_ls.iter().map(|url| format!("{known}={url}")));
@@ -196,15 +196,15 @@ fn start_with(name: &str, new: &ApiMember, members: &[ApiMember]) -> String {
     )
 }
 
-/// A change of membership was made.
+/// The result of a membership change.
 struct Done {
     id: u64,
-    /// What was done to it, before "cluster".
+    /// The verb phrase for the output, such as "added to".
     what: &'static str,
-    /// How to start the new member.
+    /// The environment variables with which to start an added member.
     start_with: Option<String>,
     header: Option<ResponseHeader>,
-    /// The new member.
+    /// The added member.
     member: Option<ApiMember>,
     members: Vec<ApiMember>,
 }
@@ -220,7 +220,7 @@ impl Done {
     }
 }
 
-/// etcd's answers to changes of membership.
+/// etcd's response to a membership change.
 #[derive(Serialize)]
 struct DoneJson {
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -257,7 +257,7 @@ impl Report for Done {
     }
 }
 
-/// Who the members are.
+/// The result of `member list`.
 struct Members {
     response: MemberListResponse,
 }
@@ -298,7 +298,7 @@ impl MemberJson {
     }
 }
 
-/// A member as words, in the order of the heading.
+/// Returns the table cells of a member, in column order.
 fn cells(member: &ApiMember) -> [String; 6] {
     let state = if member.name.is_empty() { "unstarted" } else { "started" };
     [

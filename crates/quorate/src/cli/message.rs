@@ -1,6 +1,6 @@
-//! The answers as JSON: the same names, order and omissions as etcdctl's.
+//! JSON output, with the same field names and field order as etcdctl.
 //!
-//! Fields that are zero, empty or false are left out; bytes are base64.
+//! Fields that are zero, empty or false are omitted. Bytes are encoded as base64.
 
 use quorate_client::message as api;
 use serde::{Serialize, Serializer};
@@ -10,7 +10,7 @@ use super::output::Style;
 
 pub(super) use api::KeyValue;
 
-/// The head of an answer.
+/// etcd's `ResponseHeader`.
 #[derive(Serialize)]
 pub(super) struct Header {
     #[serde(skip_serializing_if = "is_zero")]
@@ -24,7 +24,7 @@ pub(super) struct Header {
 }
 
 impl Header {
-    /// From the head of an answer, which etcd leaves out of some.
+    /// Converts a response header. etcd omits the header from some responses.
     pub(super) fn of(header: Option<&api::ResponseHeader>, style: Style) -> Option<Self> {
         header.map(|header| Self {
             cluster_id: Id::of(header.cluster_id, style),
@@ -35,7 +35,7 @@ impl Header {
     }
 }
 
-/// A pair.
+/// etcd's `KeyValue`.
 #[derive(Serialize)]
 pub(super) struct Pair {
     #[serde(skip_serializing_if = "str::is_empty")]
@@ -69,7 +69,7 @@ impl Pair {
     }
 }
 
-/// An id: a number, or with `--hex` its hexadecimal text.
+/// An id, serialized as a number or, with `--hex`, as a hexadecimal string.
 #[derive(Clone, Copy)]
 pub(super) enum Id {
     Number(u64),
@@ -94,9 +94,8 @@ impl Serialize for Id {
     }
 }
 
-/// What is left out when it is nothing.
+/// A type whose zero value is omitted from JSON.
 pub(super) trait Zero {
-    /// Whether it is.
     fn is_zero(&self) -> bool;
 }
 
@@ -124,7 +123,7 @@ impl Zero for bool {
     }
 }
 
-/// For `skip_serializing_if`.
+/// Returns true for a zero value. Used with `skip_serializing_if`.
 pub(super) fn is_zero(value: &impl Zero) -> bool {
     value.is_zero()
 }

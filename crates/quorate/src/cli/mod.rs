@@ -1,11 +1,11 @@
 //! The client commands: `put`, `get`, `del`, `compact`, `topic`, `send`, `take`, `peek`, `repl`,
 //! `status`, `member`, `move-leader`, `snapshot`.
 //!
-//! Each command has its file; it asks through a [`Session`] and hands it what to print. How that
-//! looks is decided in [`output`], which etcd's users know: the three formats are etcdctl's.
+//! A command sends its requests through a [`Session`] and passes the result to [`Session::print`].
+//! The [`output`] module renders it in one of etcdctl's three formats.
 //!
-//! What `main` needs: [`ClientOptions`] flattened into its own arguments, [`ClientCommand`]
-//! flattened into its subcommands, and [`run`].
+//! `main` flattens [`ClientOptions`] into its arguments and [`ClientCommand`] into its subcommands,
+//! and calls [`run`].
 
 mod base64;
 mod compact;
@@ -41,35 +41,35 @@ use output::Report;
 /// The commands that talk to running members.
 #[derive(Debug, Subcommand)]
 pub(crate) enum ClientCommand {
-    /// Set a key, or several keys in one step
+    /// Set a key, or several keys atomically
     Put(put::Put),
     /// Read a key or a range of keys
     Get(get::Get),
     /// Delete a key or a range of keys
     Del(delete::Delete),
-    /// Discard the history before a revision
+    /// Discard history before a revision
     Compact(compact::Compact),
-    /// Create, list and delete topics of messages
+    /// Create, list and delete topics (message queues)
     Topic(topic::Topic),
-    /// Put a message at the end of a topic
+    /// Append messages to a topic
     Send(send::Send),
-    /// Take the oldest message of a topic
+    /// Remove and print the oldest message of a topic
     Take(take::Take),
-    /// Show the oldest message of a topic
+    /// Print the oldest message of a topic without removing it
     Peek(take::Peek),
     Repl(repl::Repl),
-    /// Show the state of each endpoint
+    /// Show the status of each endpoint
     Status(status::Status),
     /// List, add and remove members
     Member(member::Member),
-    /// Hand the leadership over to a member
+    /// Transfer leadership to another member
     MoveLeader(move_leader::MoveLeader),
     /// Back up and restore the cluster
     Snapshot(snapshot::Snapshot),
 }
 
 impl ClientCommand {
-    /// The options that stand behind the command's name.
+    /// Returns the options that follow the command name.
     fn options(&self) -> ClientOptions {
         match self {
             Self::Put(put) => put.options.clone(),
@@ -89,14 +89,14 @@ impl ClientCommand {
     }
 }
 
-/// Runs a command; `before` are the options that stand before its name.
+/// Runs a command, prints any error, and returns the exit code.
 ///
-/// Prints an error itself; the exit code is success only if the command succeeded.
+/// `before` holds the options that precede the command name.
 pub(crate) async fn run(before: ClientOptions, command: ClientCommand) -> ExitCode {
     match try_run(before, command).await {
         Ok(()) => ExitCode::SUCCESS,
         Err(failure) => {
-            // Nobody is left to be told if this fails, too.
+            // A failure to write to stderr cannot be reported.
             drop(writeln!(io::stderr().lock(), "Error: {failure}"));
             ExitCode::FAILURE
         }
@@ -124,15 +124,14 @@ async fn try_run(before: ClientOptions, command: ClientCommand) -> Result<(), Fa
     }
 }
 
-/// What a command works with.
+/// The client and settings that a command runs with.
 struct Session {
     client: Client,
     settings: Settings,
 }
 
 impl Session {
-    /// Prints a report in the format asked for. A reader that has gone away, such as `head`, has
-    /// seen enough: that is no error.
+    /// Prints a report in the requested format. A closed pipe, as with `| head`, is not an error.
     fn print<R: Report>(&self, report: &R) -> Result<(), Failure> {
         let mut stdout = io::stdout().lock();
         let format = output::choose::<R>(self.settings.format, stdout.is_terminal());

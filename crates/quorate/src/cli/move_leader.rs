@@ -1,7 +1,7 @@
-//! `move-leader`: hands the leadership over to a member.
+//! `move-leader`: transfers leadership to another member.
 //!
-//! Only the leader can do it, so it is looked for first, among all members: it need not be among
-//! the endpoints given.
+//! Only the leader accepts the request, and it may not be one of the endpoints. The command
+//! therefore first searches all members for the leader.
 
 use clap::Args;
 use quorate_client::message::{Member, StatusResponse};
@@ -25,7 +25,7 @@ Examples:
 Requests wait for the moment that it takes, none is lost. `quorate member list` shows names and
 ids.";
 
-/// Hand the leadership over to a member
+/// Transfer leadership to another member
 #[derive(Args, Debug)]
 #[command(after_help = EXAMPLES)]
 pub(crate) struct MoveLeader {
@@ -33,7 +33,7 @@ pub(crate) struct MoveLeader {
     #[arg(value_name = "MEMBER", required_unless_present = "from")]
     target: Option<String>,
 
-    /// Only if this member leads; without MEMBER, to the voter whose log is the longest
+    /// Transfer only if this member is the leader; the target defaults to the most up-to-date voter
     #[arg(long, value_name = "MEMBER")]
     from: Option<String>,
 
@@ -43,7 +43,7 @@ pub(crate) struct MoveLeader {
 
 impl MoveLeader {
     pub(super) async fn run(self, session: &Session) -> Result<(), Failure> {
-        // One member's word is enough to know who they are; the leader decides the rest.
+        // A stale member list is good enough, because the leader validates the target.
         let options = MemberListOptions::new().serializable();
         let members = session.client.member_list(options).await?.members;
         let wanted = self.target.as_deref().map(|target| find(&members, target)).transpose()?;
@@ -66,8 +66,8 @@ impl MoveLeader {
     }
 }
 
-/// Returns the id of the member with this name, peer URL or id, in this order. A member has no name
-/// before its first start.
+/// Returns the id of the member that matches `target` by name, peer URL or id, in that order. A
+/// member has no name before its first start.
 pub(super) fn find(members: &[Member], target: &str) -> Result<u64, Failure> {
     let url = target.trim_end_matches('/');
     let by_name = members.iter().find(|member| !target.is_empty() && member.name == target);
@@ -87,10 +87,10 @@ pub(super) fn find(members: &[Member], target: &str) -> Result<u64, Failure> {
     })
 }
 
-/// What is known of an address; all are asked at once.
+/// An endpoint and its status.
 struct State {
     endpoint: Endpoint,
-    /// Nothing of one that does not answer: it is not asked to do anything either.
+    /// `None` if the status request failed. Such an endpoint is never chosen.
     status: Option<StatusResponse>,
 }
 
@@ -108,7 +108,7 @@ async fn states(session: &Session, members: &[Member]) -> Result<Vec<State>, Fai
     Ok(answers.map(|(endpoint, status)| State { endpoint, status: status.ok() }).collect())
 }
 
-/// Who leads, and where it is.
+/// Returns the id and endpoint of the leader.
 fn leader(states: &[State]) -> Result<(u64, &Endpoint), Failure> {
     let leads = |state: &&State| {
         state.id() != 0 && state.status.as_ref().is_some_and(|status| status.leader == state.id())
@@ -123,8 +123,8 @@ fn leader(states: &[State]) -> Result<(u64, &Endpoint), Failure> {
     })
 }
 
-/// The voter other than the leader that has applied the most, of those that answer: the soonest to
-/// take over.
+/// Returns the responding voter with the highest applied index, excluding the leader. This voter
+/// needs the least time to catch up.
 fn furthest(members: &[Member], states: &[State], leader: u64) -> Option<u64> {
     let is_voter = |id| members.iter().any(|member| member.id == id && !member.is_learner);
     let others = states.iter().filter(|state| state.id() != leader && is_voter(state.id()));
@@ -132,15 +132,14 @@ fn furthest(members: &[Member], states: &[State], leader: u64) -> Option<u64> {
     others.max_by_key(applied).map(State::id)
 }
 
-/// What was done.
+/// The result of `move-leader`.
 enum Outcome {
-    /// The leadership was handed over.
     Moved { from: u64, to: u64 },
-    /// Nothing, since there was nothing to do.
+    /// No transfer was needed, for this reason.
     NotNeeded(&'static str),
 }
 
-/// etcd's `MoveLeaderResponse`, which says nothing.
+/// etcd's `MoveLeaderResponse`, which is empty.
 #[derive(Serialize)]
 pub(super) struct MovedJson {}
 

@@ -1,7 +1,7 @@
 //! The options that all client commands have in common.
 //!
-//! They may stand before the command's name or behind it; what stands behind wins. Hence every
-//! field is optional here, and the defaults come in [`ClientOptions::resolve`].
+//! An option may precede or follow the command name, and the later one wins. Every field is
+//! therefore optional, and [`ClientOptions::resolve`] applies the defaults.
 
 use std::time::Duration;
 
@@ -12,21 +12,21 @@ use super::failure::Failure;
 use super::output::{Format, Style};
 use crate::duration;
 
-/// Names the members when no option does.
+/// The environment variable that is used if `--endpoints` is absent.
 const ENDPOINTS_VARIABLE: &str = "QUORATE_ENDPOINTS";
-/// Where a member listens when nobody says otherwise.
+/// The default client address of a member.
 const ENDPOINTS_DEFAULT: &str = "127.0.0.1:2379";
 
 /// The options that all client commands have in common.
 #[derive(Args, Clone, Debug, Default)]
 #[command(next_help_heading = "Client options")]
 pub(crate) struct ClientOptions {
-    /// Members to ask, in this order, with commas between them
+    /// Members to connect to, comma-separated and tried in order
     /// [env: QUORATE_ENDPOINTS] [default: 127.0.0.1:2379]
     #[arg(long, value_name = "HOST:PORT,…")]
     endpoints: Option<String>,
 
-    /// How to print the answer [default: simple; on a terminal, lists are tables]
+    /// Output format [default: simple; table for lists on a terminal]
     #[arg(short = 'w', long = "write-out", value_name = "FORMAT", value_enum)]
     format: Option<FormatName>,
 
@@ -34,16 +34,16 @@ pub(crate) struct ClientOptions {
     #[arg(long)]
     hex: bool,
 
-    /// How long one member may take to accept a connection, such as 500ms [default: 2s]
+    /// Timeout for connecting to one member, such as 500ms [default: 2s]
     #[arg(long, value_name = "DURATION", value_parser = duration::parse)]
     dial_timeout: Option<Duration>,
 
-    /// How long the whole command may wait for answers, such as 1m30s [default: 5s]
+    /// Timeout for the command's requests, such as 1m30s [default: 5s]
     #[arg(long, value_name = "DURATION", value_parser = duration::parse)]
     command_timeout: Option<Duration>,
 }
 
-/// The formats by their names.
+/// The values of `--write-out`.
 #[derive(Clone, Copy, Debug, ValueEnum)]
 enum FormatName {
     /// Lines, as etcdctl prints them
@@ -55,7 +55,7 @@ enum FormatName {
 }
 
 impl ClientOptions {
-    /// These options, and where they are silent, the others.
+    /// Fills unset options from `other`.
     pub(crate) fn or(self, other: Self) -> Self {
         Self {
             endpoints: self.endpoints.or(other.endpoints),
@@ -66,7 +66,7 @@ impl ClientOptions {
         }
     }
 
-    /// Fills the gaps from the environment and with the defaults.
+    /// Fills unset options from the environment and the defaults.
     pub(super) fn resolve(self) -> Result<Settings, Failure> {
         let variable = match std::env::var(ENDPOINTS_VARIABLE) {
             Ok(text) if !text.is_empty() => Some(text),
@@ -102,12 +102,12 @@ impl ClientOptions {
     }
 }
 
-/// What the options come to.
+/// The resolved client options.
 pub(super) struct Settings {
-    /// As written; the client parses them.
+    /// The unparsed endpoints. The client parses them.
     pub(super) endpoints: Vec<String>,
     pub(super) client: Options,
-    /// `None` for the default, which the report chooses.
+    /// `None` selects the default format of the report.
     pub(super) format: Option<Format>,
     pub(super) style: Style,
 }

@@ -1,17 +1,17 @@
-//! How answers look: lines, JSON or a table.
+//! Output formats: plain lines, JSON and tables.
 //!
-//! A command describes its answer once, as a [`Report`]; nothing else in the tree knows the
-//! formats. Reports are rendered in memory, so that a test can look at them.
+//! The result of each command implements [`Report`]. Reports are rendered in memory, so that tests
+//! can inspect them.
 
 use serde::Serialize;
 
 use super::failure::Failure;
 use super::message::KeyValue;
 
-/// The formats.
+/// An output format.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Format {
-    /// Lines.
+    /// Plain lines.
     Simple,
     /// One line of JSON.
     Json,
@@ -19,40 +19,39 @@ pub(super) enum Format {
     Table,
 }
 
-/// How bytes look.
+/// The encoding of bytes in the output.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Style {
-    /// As they are.
+    /// Raw bytes.
     Plain,
-    /// As `\x61\x62`.
+    /// Escaped bytes, such as `\x61\x62`.
     Hex,
 }
 
-/// An answer that can be printed in every format.
+/// A command result that can be printed in every format.
 pub(super) trait Report {
-    /// The shape of the JSON.
+    /// The type that is serialized as JSON.
     type Json: Serialize;
 
-    /// Whether the default on a terminal is the table. Scripts always get lines by default.
+    /// True if the default format on a terminal is a table. In a pipe the default is plain lines.
     const IS_TABLE_ON_TERMINAL: bool = false;
 
-    /// Writes the lines, each with its end.
+    /// Writes plain lines, each ending in a newline.
     fn simple(&self, style: Style, out: &mut Vec<u8>);
 
-    /// The JSON, shaped as etcdctl's.
+    /// Returns the JSON value, in etcdctl's shape.
     fn json(&self, style: Style) -> Self::Json;
 
-    /// The table; `None` where a table would say no more than the lines.
+    /// Returns the table, or `None` to fall back to plain lines.
     fn table(&self, style: Style) -> Option<Table>;
 }
 
-/// Returns the format that was asked for, or the default.
+/// Returns the requested format, or the default.
 pub(super) fn choose<R: Report>(asked: Option<Format>, is_terminal: bool) -> Format {
     let is_table = R::IS_TABLE_ON_TERMINAL && is_terminal;
     asked.unwrap_or(if is_table { Format::Table } else { Format::Simple })
 }
 
-/// Renders a report.
 pub(super) fn render(
     report: &impl Report,
     format: Format,
@@ -74,7 +73,7 @@ pub(super) fn render(
     Ok(out)
 }
 
-/// Writes bytes and a line end.
+/// Writes bytes and a newline.
 pub(super) fn line(out: &mut Vec<u8>, bytes: &[u8], style: Style) {
     match style {
         Style::Plain => out.extend_from_slice(bytes),
@@ -87,7 +86,7 @@ fn hex(bytes: &[u8]) -> String {
     bytes.iter().map(|byte| format!("\\x{byte:02x}")).collect()
 }
 
-/// Bytes in a table: hexadecimal if asked for, and nothing that would break the line.
+/// Formats bytes for a table cell. Control characters are escaped.
 pub(super) fn cell(bytes: &[u8], style: Style) -> String {
     match style {
         Style::Plain => String::from_utf8_lossy(bytes)
@@ -98,13 +97,13 @@ pub(super) fn cell(bytes: &[u8], style: Style) -> String {
     }
 }
 
-/// A pair as two lines.
+/// Writes a key and its value on two lines.
 pub(super) fn pair(out: &mut Vec<u8>, kv: &KeyValue, style: Style) {
     line(out, &kv.key, style);
     line(out, &kv.value, style);
 }
 
-/// A table of pairs with their history.
+/// Returns a table of key-value pairs with their revisions and versions.
 pub(super) fn pairs_table(pairs: &[KeyValue], style: Style) -> Table {
     let mut table = Table::new(["KEY", "VALUE", "CREATED", "MODIFIED", "VERSION"]);
     for kv in pairs {
@@ -131,7 +130,7 @@ impl Table {
         Self { heading: heading.map(str::to_owned).to_vec(), rows: Vec::new() }
     }
 
-    /// Adds a row; it has as many cells as the heading.
+    /// Adds a row, which must have as many cells as the heading.
     pub(super) fn row<const N: usize>(&mut self, cells: [String; N]) {
         assert_eq!(N, self.heading.len(), "a row and the heading differ in their cells");
         self.rows.push(cells.to_vec());

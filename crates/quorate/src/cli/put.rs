@@ -1,4 +1,4 @@
-//! `put`: sets a key, or with `--json` several keys in one step.
+//! `put`: sets a key, or with `--json` several keys atomically.
 
 use std::ffi::OsString;
 use std::io::{self, IsTerminal, Read, Write};
@@ -27,7 +27,7 @@ Examples:
 With --json, texts are stored as they are, without quotes: name becomes Ada. All other values are
 stored as their JSON text: y becomes 7. `--json -` reads the object from the standard input.";
 
-/// Set a key, or several keys in one step
+/// Set a key, or several keys atomically
 #[derive(Args, Debug)]
 #[command(after_help = EXAMPLES)]
 #[command(override_usage = "quorate put [OPTIONS] <KEY> [VALUE]
@@ -37,15 +37,15 @@ pub(crate) struct Put {
     #[arg(required_unless_present = "json", allow_negative_numbers = true)]
     key: Option<OsString>,
 
-    /// The value; read from the standard input if it is left out
+    /// The value; read from standard input if omitted
     #[arg(allow_negative_numbers = true)]
     value: Option<OsString>,
 
-    /// Set all pairs of a JSON object in one step
+    /// Set all pairs of a JSON object atomically
     #[arg(long, value_name = "OBJECT", conflicts_with_all = ["key", "value", "prev_kv"])]
     json: Option<String>,
 
-    /// Print the pair as it was before
+    /// Print the previous key-value pair
     #[arg(long)]
     prev_kv: bool,
 
@@ -75,7 +75,7 @@ impl Put {
     }
 }
 
-/// Reads a value to its end, its last line end included.
+/// Reads a non-empty value from standard input.
 fn value_from_stdin() -> Result<Bytes, Failure> {
     let value = stdin("the value")?;
     if value.is_empty() {
@@ -86,10 +86,10 @@ fn value_from_stdin() -> Result<Bytes, Failure> {
     Ok(value.into())
 }
 
-/// Reads the standard input to its end, its last line end included.
+/// Reads all of standard input, including a trailing newline.
 pub(super) fn stdin(what: &str) -> Result<Vec<u8>, Failure> {
     if io::stdin().is_terminal() {
-        // It is only a hint: the value can still be read if this fails.
+        // The prompt is optional, so a write error is ignored.
         drop(writeln!(io::stderr().lock(), "Type {what}, then press Ctrl-D."));
     }
     let mut bytes = Vec::new();
@@ -108,7 +108,7 @@ async fn put_all(session: &Session, json: String) -> Result<(), Failure> {
     session.print(&AllDone { response })
 }
 
-/// The pairs of a JSON object in their order, as they are stored.
+/// Parses a JSON object into the key-value pairs to store, in order.
 fn parse(json: &[u8]) -> Result<Vec<(String, String)>, Failure> {
     let fail = |cause: JsonError| {
         let mend = "write an object, such as '{\"y\": 7, \"name\": \"Ada\"}'";
@@ -118,7 +118,7 @@ fn parse(json: &[u8]) -> Result<Vec<(String, String)>, Failure> {
     pairs.into_iter().map(|(key, raw)| Ok((key, json::stored(&raw).map_err(fail)?))).collect()
 }
 
-/// One key is set.
+/// The result of `put`.
 struct Done {
     response: PutResponse,
 }
@@ -160,7 +160,7 @@ impl Report for Done {
     }
 }
 
-/// Several keys are set.
+/// The result of `put --json`.
 struct AllDone {
     response: TxnResponse,
 }
@@ -174,7 +174,7 @@ pub(super) struct AllDoneJson {
     responses: Vec<OperationJson>,
 }
 
-/// etcd's `ResponseOp`, which Go wraps once more.
+/// etcd's `ResponseOp`, with the extra wrapper that Go generates for a `oneof`.
 #[derive(Serialize)]
 struct OperationJson {
     #[serde(rename = "Response")]

@@ -1,4 +1,4 @@
-//! `repl`: runs lines of the command language, those that `POST /executeCommand` takes too.
+//! `repl`: runs lines of the same command language as `POST /executeCommand`.
 
 use std::io::{self, IsTerminal, Write};
 
@@ -39,7 +39,8 @@ impl Repl {
             if is_terminal {
                 print(PROMPT)?;
             }
-            // On a thread of its own: the connections have their turn while nobody types.
+            // Read on a separate thread, so that the connections are polled while waiting for
+            // input.
             let read = tokio::task::spawn_blocking(|| io::stdin().lines().next().transpose());
             let line = match read.await {
                 Ok(Ok(Some(line))) => line,
@@ -61,13 +62,13 @@ impl Repl {
             if let Err(failure) = run_line(&line, &cluster).await {
                 failed += 1;
                 let place = if is_terminal { String::new() } else { format!("line {number}: ") };
-                // Nobody is left to be told if this fails, too.
+                // A failure to write to stderr cannot be reported.
                 drop(writeln!(io::stderr().lock(), "Error: {place}{failure}"));
             }
         }
         match failed {
             0 => Ok(()),
-            // Who types has seen them one by one.
+            // An interactive user has already seen each error.
             _ if is_terminal => Ok(()),
             1 => Err(Failure::new("one command failed")),
             _ => Err(Failure::new(format!("{failed} commands failed"))),
@@ -75,7 +76,7 @@ impl Repl {
     }
 }
 
-/// What a line is for.
+/// The kind of an input line.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Meaning {
     Nothing,
@@ -101,7 +102,7 @@ async fn run_line(line: &str, cluster: &Cluster<'_>) -> Result<(), Failure> {
     }
 }
 
-/// Prints text as it is. A reader that has gone away, such as `head`, has seen enough.
+/// Prints text unchanged. A closed pipe, as with `| head`, is not an error.
 fn print(text: &str) -> Result<(), Failure> {
     let mut stdout = io::stdout().lock();
     match stdout.write_all(text.as_bytes()).and_then(|()| stdout.flush()) {
@@ -112,7 +113,7 @@ fn print(text: &str) -> Result<(), Failure> {
     }
 }
 
-/// The cluster at the other end of a client.
+/// A command target that sends requests through a client.
 struct Cluster<'a> {
     client: &'a Client,
 }
@@ -152,7 +153,7 @@ impl Target for Cluster<'_> {
     }
 }
 
-/// Whether it was done; not, if it was refused with this code.
+/// Returns true on success, and false if the request was rejected with the code `rejection`.
 fn unless<T>(refusal: Code, outcome: Result<T, Error>) -> Result<bool, Failure> {
     match outcome {
         Ok(_) => Ok(true),

@@ -21,14 +21,14 @@ Examples:
 Fails if there is no such topic: `quorate topic create jobs` makes it. A message has up to 1,000,000
 bytes.";
 
-/// Put a message at the end of a topic
+/// Append messages to a topic
 #[derive(Args, Debug)]
 #[command(after_help = EXAMPLES)]
 pub(crate) struct Send {
     /// The topic
     topic: String,
 
-    /// The message, or several; read from the standard input if it is left out
+    /// One or more messages; read from standard input if omitted
     #[arg(value_name = "MESSAGE", allow_negative_numbers = true)]
     messages: Vec<OsString>,
 
@@ -48,7 +48,7 @@ impl Send {
     }
 }
 
-/// The numbers of the messages.
+/// The result of `send`.
 #[derive(Clone, Serialize)]
 pub(super) struct Sent {
     ids: Vec<u64>,

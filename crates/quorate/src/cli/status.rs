@@ -1,8 +1,8 @@
-//! `status`: shows the state of each endpoint.
+//! `status`: shows the status of each endpoint.
 //!
-//! The members are asked one beside the other, so that a dead one delays nobody. Those that answer
-//! are shown even if others do not; then the command fails all the same. With `--watch` it is a
-//! screen instead ([`super::watch`]).
+//! The endpoints are queried concurrently, so an unreachable one does not delay the other requests.
+//! If some endpoints fail, the command prints the rest and exits with an error. With `--watch` it
+//! shows a live display instead ([`mod@watch`]).
 
 use std::time::Duration;
 
@@ -34,19 +34,19 @@ applied index, errors. If a member does not answer, the others are shown and the
 With --watch, one of the endpoints is asked for the whole cluster, and another when it dies. Keys:
 q or Esc ends it, the arrows or Tab choose a member, Enter shows that one alone, p stands still.";
 
-/// Show the state of each endpoint
+/// Show the status of each endpoint
 #[derive(Args, Debug)]
 #[command(after_help = EXAMPLES)]
 pub(crate) struct Status {
-    /// Ask every member of the cluster, not only the endpoints given
+    /// Query every member of the cluster, not only the endpoints
     #[arg(long)]
     cluster: bool,
 
-    /// Follow the whole cluster on the screen, until q is pressed
+    /// Show a live display of the whole cluster; press q to quit
     #[arg(long)]
     watch: bool,
 
-    /// How often to ask, with --watch
+    /// Polling interval for --watch
     #[arg(long, value_name = "DURATION", value_parser = duration::parse, default_value = "500ms",
           requires = "watch")]
     interval: Duration,
@@ -89,7 +89,7 @@ impl Status {
     }
 }
 
-/// What went wrong with one endpoint, without what the library says about several.
+/// Formats the error of one endpoint, without the client's prefix about all endpoints.
 fn cause(error: &Error) -> String {
     match error {
         Error::NotConnected { attempts } if attempts.len() == 1 => attempts[0].to_string(),
@@ -101,21 +101,21 @@ fn cause(error: &Error) -> String {
     }
 }
 
-/// The client addresses of all members that have started. One member's word is enough: who asks
-/// for the status may do so because there is no quorum.
+/// Returns the client addresses of all members that have started. The read is serializable, because
+/// `status` must also work without a quorum.
 async fn members(session: &Session) -> Result<Vec<Endpoint>, Failure> {
     let options = MemberListOptions::new().serializable();
     endpoints_of(&session.client.member_list(options).await?.members)
 }
 
-/// The client addresses of these members.
+/// Returns the client addresses of these members.
 pub(super) fn endpoints_of(members: &[Member]) -> Result<Vec<Endpoint>, Failure> {
     let urls = members.iter().flat_map(|member| &member.client_ur_ls);
     let parsed = urls.map(|url| url.parse().map_err(Error::from)).collect::<Result<_, _>>()?;
     Ok(parsed)
 }
 
-/// Asks all at once; the answers are in the order of the endpoints.
+/// Requests the status of all endpoints concurrently. Returns the results in endpoint order.
 pub(super) async fn ask(
     session: &Session,
     endpoints: Vec<Endpoint>,
@@ -133,7 +133,7 @@ pub(super) async fn ask(
     answers.into_iter().map(|(_, endpoint, answer)| (endpoint, answer)).collect()
 }
 
-/// The members that answered.
+/// The endpoints that responded.
 struct Rows {
     rows: Vec<Row>,
 }
@@ -143,7 +143,7 @@ struct Row {
     status: StatusResponse,
 }
 
-/// As etcdctl shapes it.
+/// etcdctl's endpoint status.
 #[derive(Serialize)]
 pub(super) struct RowJson {
     #[serde(rename = "Endpoint")]
@@ -180,13 +180,13 @@ struct StatusJson {
     storage_version: String,
     #[serde(skip_serializing_if = "is_zero")]
     db_size_quota: i64,
-    /// Only here: etcd has none.
+    /// An extension: etcd does not have this field.
     #[serde(skip_serializing_if = "str::is_empty")]
     quorate_version: String,
 }
 
 impl Row {
-    /// The row as words, in etcdctl's order.
+    /// Returns the cells of the row, in etcdctl's order.
     fn cells(&self) -> [String; 10] {
         let status = &self.status;
         let id = status.header.as_ref().map_or(0, |header| header.member_id);
@@ -260,7 +260,7 @@ impl Report for Rows {
             let [endpoint, id, api, rest @ ..] = row.cells();
             let [size, leads, learns, term, index, applied, errors] = rest;
             let version = match row.status.quorate_version.as_str() {
-                // A server of etcd.
+                // The endpoint is an etcd server.
                 "" => "-",
                 version => version,
             };
@@ -273,7 +273,7 @@ impl Report for Rows {
     }
 }
 
-/// A number of bytes with two digits, in powers of 1000, as etcdctl writes it: `25 kB`, `2.1 MB`.
+/// Formats a size in powers of 1000, as etcdctl does: `25 kB`, `2.1 MB`.
 pub(super) fn size(bytes: i64) -> String {
     const UNITS: [&str; 7] = ["B", "kB", "MB", "GB", "TB", "PB", "EB"];
     let bytes = bytes.unsigned_abs();
@@ -283,7 +283,7 @@ pub(super) fn size(bytes: i64) -> String {
         scale *= 1000;
         unit += 1;
     }
-    // Tenths, rounded; the sum is taken apart so that it cannot overflow.
+    // Round to tenths. The whole part is computed separately to avoid an overflow.
     let whole = bytes / scale;
     let tenths = (bytes % scale * 10 + scale / 2) / scale;
     let (whole, tenths) = if tenths == 10 { (whole + 1, 0) } else { (whole, tenths) };
@@ -301,7 +301,7 @@ mod tests {
     use super::super::output::{Format, Style, choose, render};
     use super::{Row, Rows, size};
 
-    /// Scripts count the words of a line, so nothing is added there.
+    /// Scripts rely on the field positions of the simple format, so only the table has the column.
     #[test]
     fn the_table_for_people_shows_the_version_of_quorate() {
         let status = StatusResponse {

@@ -28,22 +28,22 @@ Examples:
 
 If there is no message, nothing is printed to the standard output, and the exit status is 1.";
 
-/// Take the oldest message of a topic
+/// Remove and print the oldest message of a topic
 #[derive(Args, Debug)]
 #[command(after_help = TAKE_EXAMPLES)]
 pub(crate) struct Take {
     /// The topic
     topic: String,
 
-    /// Wait until there is a message
+    /// Wait until a message is available
     #[arg(long)]
     wait: bool,
 
-    /// Wait no longer than this, such as 30s
+    /// Maximum time to wait, such as 30s
     #[arg(long, value_name = "DURATION", value_parser = duration::parse, requires = "wait")]
     timeout: Option<Duration>,
 
-    /// How many messages at most
+    /// Maximum number of messages
     #[arg(long, value_name = "COUNT", default_value_t = 1)]
     #[arg(value_parser = clap::value_parser!(u32).range(1..=10_000))]
     max: u32,
@@ -52,14 +52,14 @@ pub(crate) struct Take {
     pub(super) options: ClientOptions,
 }
 
-/// Show the oldest message of a topic
+/// Print the oldest message of a topic without removing it
 #[derive(Args, Debug)]
 #[command(after_help = PEEK_EXAMPLES)]
 pub(crate) struct Peek {
     /// The topic
     topic: String,
 
-    /// How many messages at most
+    /// Maximum number of messages
     #[arg(long, value_name = "COUNT", default_value_t = 1)]
     #[arg(value_parser = clap::value_parser!(u32).range(1..=10_000))]
     max: u32,
@@ -102,7 +102,7 @@ fn show(
     session.print(&Messages(messages))
 }
 
-/// Some messages.
+/// The result of `take` or `peek`.
 struct Messages(Vec<ApiMessage>);
 
 #[derive(Serialize)]

@@ -1,4 +1,4 @@
-//! `topic`: makes, lists and deletes topics, and counts their messages.
+//! `topic`: creates, lists and deletes topics, and shows their length.
 
 use clap::{Args, Subcommand};
 use quorate_client::message::Topic as ApiTopic;
@@ -30,7 +30,7 @@ const LEN_EXAMPLES: &str = "\
 Examples:
   quorate topic len jobs            prints how many messages it has";
 
-/// Make, list and delete topics of messages
+/// Create, list and delete topics (message queues)
 #[derive(Args, Debug)]
 pub(crate) struct Topic {
     #[command(subcommand)]
@@ -42,10 +42,10 @@ pub(crate) struct Topic {
 
 #[derive(Debug, Subcommand)]
 enum TopicCommand {
-    /// Make a topic
+    /// Create a topic
     #[command(after_help = CREATE_EXAMPLES)]
     Create(Named),
-    /// List the topics in order of their creation
+    /// List the topics in order of creation
     #[command(after_help = LIST_EXAMPLES)]
     List {
         #[command(flatten)]
@@ -54,12 +54,12 @@ enum TopicCommand {
     /// Delete a topic with all its messages
     #[command(after_help = DELETE_EXAMPLES)]
     Delete(Named),
-    /// Count the messages of a topic
+    /// Print the number of messages in a topic
     #[command(after_help = LEN_EXAMPLES)]
     Len(Named),
 }
 
-/// What is asked about one topic.
+/// The arguments of a subcommand that operates on one topic.
 #[derive(Args, Debug)]
 struct Named {
     /// The topic
@@ -71,7 +71,7 @@ struct Named {
 }
 
 impl Topic {
-    /// The options, wherever they stand.
+    /// Merges the options before and after the subcommand name.
     pub(super) fn options(&self) -> ClientOptions {
         let inner = match &self.command {
             TopicCommand::List { options } => options,
@@ -102,7 +102,7 @@ impl Topic {
     }
 }
 
-/// There is a new topic.
+/// The result of `topic create`.
 struct Created(CreatedJson);
 
 #[derive(Clone, Serialize)]
@@ -126,7 +126,7 @@ impl Report for Created {
     }
 }
 
-/// All topics.
+/// The result of `topic list`.
 struct Topics(Vec<ApiTopic>);
 
 #[derive(Serialize)]
@@ -175,7 +175,7 @@ impl Report for Topics {
     }
 }
 
-/// A topic is gone.
+/// The result of `topic delete`.
 struct Deleted(DeletedJson);
 
 #[derive(Clone, Serialize)]
@@ -201,7 +201,7 @@ impl Report for Deleted {
     }
 }
 
-/// How many messages there are.
+/// The result of `topic len`.
 struct Length(LengthJson);
 
 #[derive(Clone, Serialize)]

@@ -1,7 +1,8 @@
 //! A cluster as JSON: `{"addresses": [{"ip": "10.0.0.1", "port": 80, "internal_port": 81}, …]}`.
 //!
-//! A member's name is its place in the list, from 0. `port` is for clients, `internal_port` for the
-//! other members; without one it is 10,000 above `port`, or below where that is no port.
+//! A member's name is its zero-based index in the list. `port` is the client port and
+//! `internal_port` the peer port. The peer port defaults to `port` plus 10,000, or minus 10,000 if
+//! the sum exceeds 65,535.
 
 use anyhow::{Error, Result};
 use serde::Deserialize;
@@ -26,16 +27,16 @@ struct Address {
     internal_port: Option<u16>,
 }
 
-/// How far the port for peers is from that for clients, if nothing is said.
+/// The default distance between the client port and the peer port.
 const INTERNAL_PORT_OFFSET: u16 = 10_000;
 
-/// Reads the form in JSON.
+/// Parses a JSON cluster file.
 pub(super) fn read(text: &Text<'_>) -> Result<ClusterFile> {
     let file: Addresses<'_> =
         serde_json::from_str(text.text).map_err(|error| wrong(text, 1, &error))?;
     let mut members = Vec::new();
     for (place, raw) in file.addresses.into_iter().enumerate() {
-        // A slice of the text: where it begins is where it stands.
+        // `raw` is a slice of the text, so the pointer difference is its offset in the file.
         let at = raw.get().as_ptr().addr() - text.text.as_ptr().addr();
         let line = text.line(at);
         let address: Address =
@@ -60,10 +61,10 @@ fn beside(port: u16) -> u16 {
     port.checked_add(INTERNAL_PORT_OFFSET).unwrap_or_else(|| port - INTERNAL_PORT_OFFSET)
 }
 
-/// An error of a part that begins at line `first`.
+/// Converts the parse error of a fragment that begins at line `first`.
 fn wrong(text: &Text<'_>, first: usize, error: &serde_json::Error) -> Error {
     let what = error.to_string();
-    // It ends with its place in the part.
+    // Strip the position, which is relative to the fragment.
     let what = what.rsplit_once(" at line ").map_or(what.as_str(), |(what, _)| what);
     let line = first + error.line().saturating_sub(1);
     text.wrong(line, format!("{what}; docs/configuration.md shows the form"))

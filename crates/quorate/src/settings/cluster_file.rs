@@ -1,4 +1,4 @@
-//! A file that describes a whole cluster, the same for all members; each is told which it is.
+//! A cluster file, which all members share. `--member` selects the member to run.
 //!
 //! ```toml
 //! token = "orders"                    # tells clusters apart; optional
@@ -31,11 +31,11 @@ use super::Settings;
 use super::file::{SEE_HELP, Text};
 use super::limits::{self, Timers};
 
-/// A cluster as a file describes it: sound in itself.
+/// A validated cluster file.
 #[derive(Debug)]
 pub(crate) struct ClusterFile {
     members: Vec<Listed>,
-    /// What holds for all members.
+    /// The settings that apply to all members.
     common: Settings,
 }
 
@@ -43,12 +43,12 @@ pub(crate) struct ClusterFile {
 #[derive(Debug)]
 pub(super) struct Listed {
     pub(super) name: String,
-    /// Where the others reach it, as a URL.
+    /// The peer URL.
     pub(super) peer: String,
-    /// Where clients reach it, as a URL.
+    /// The client URL.
     pub(super) client: String,
     pub(super) data_dir: Option<PathBuf>,
-    /// Where it stands in the file.
+    /// The line at which the entry begins.
     pub(super) line: usize,
 }
 
@@ -87,7 +87,7 @@ enum ElectionTimeout {
     FromTo([u64; 2]),
 }
 
-/// What the list and `[timing]` say.
+/// The keys that are not allowed in `[settings]`, because another section or a flag sets them.
 const SAID_ELSEWHERE: [&str; 15] = [
     "name",
     "listen-client-urls",
@@ -106,12 +106,12 @@ const SAID_ELSEWHERE: [&str; 15] = [
     "force-new-cluster",
 ];
 
-/// Whether a table is meant to be a cluster's.
+/// Returns true if the table has a key that marks a cluster file.
 pub(super) fn is_one(table: &toml::Table) -> bool {
     ["member", "members", "timing", "settings"].iter().any(|key| table.contains_key(*key))
 }
 
-/// Reads the form in TOML.
+/// Parses a TOML cluster file.
 pub(super) fn read(text: &Text<'_>) -> Result<ClusterFile> {
     let file: ClusterToml = text.toml("docs/configuration.md shows the form")?;
     let mut members = Vec::new();
@@ -163,7 +163,7 @@ fn timing_settings(text: &Text<'_>, timing: Spanned<TimingToml>) -> Result<Setti
         limits::lease(timing.lease_duration, timing.clock_drift_max, timers)?;
         limits::client_timeout(timing.client_timeout, timers)
     });
-    // The keys are the flags without their dashes.
+    // The errors name flags. In a file, the keys have no leading dashes.
     checked.map_err(|error| text.wrong(line, error.to_string().replace("--", "")))?;
     Ok(Settings {
         heartbeat_interval: timing.heartbeat_interval,
@@ -176,14 +176,14 @@ fn timing_settings(text: &Text<'_>, timing: Spanned<TimingToml>) -> Result<Setti
     })
 }
 
-/// An address as a URL, whichever it was.
+/// Converts `host:port` or a URL to a URL.
 fn url(address: &str) -> String {
     let address = address.trim_end_matches('/');
     if address.contains("://") { address.to_owned() } else { format!("http://{address}") }
 }
 
 impl ClusterFile {
-    /// Checks the members against each other.
+    /// Checks that the names and addresses are valid and unique.
     pub(super) fn new(text: &Text<'_>, members: Vec<Listed>, common: Settings) -> Result<Self> {
         if members.is_empty() {
             return Err(text.wrong(1, "it lists no members; name at least one"));
@@ -218,7 +218,7 @@ impl ClusterFile {
         Ok(Self { members, common })
     }
 
-    /// The settings of the member with that name, or at that place in the list.
+    /// Returns the settings of the member whose name or index is `chosen`.
     pub(super) fn settings(self, path: &Path, chosen: Option<&str>) -> Result<Settings> {
         let names: Vec<_> = self.members.iter().map(|member| member.name.as_str()).collect();
         let (file, line) = (path.display(), self.members[0].line);
@@ -254,7 +254,7 @@ impl ClusterFile {
         Ok(settings.or(self.common).with_data_dir(data_dir))
     }
 
-    /// The names, in the order of the list.
+    /// Returns the member names in file order.
     pub(crate) fn names(&self) -> impl Iterator<Item = &str> {
         self.members.iter().map(|member| member.name.as_str())
     }

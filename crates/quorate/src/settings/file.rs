@@ -1,4 +1,4 @@
-//! Files of settings: which of three forms a file has, and what in it is wrong, with its line.
+//! Configuration files: format detection, and errors with line numbers. There are three formats:
 //!
 //! - The settings of one member: TOML whose keys are the names of the flags.
 //! - A cluster: TOML with a list `[[member]]` ([`cluster_file`]).
@@ -13,10 +13,10 @@ use serde::de::DeserializeOwned;
 use super::cluster_file::{self, ClusterFile};
 use super::{Settings, addresses};
 
-/// Where to find out which keys there are.
+/// The hint for errors about keys.
 pub(super) const SEE_HELP: &str = "see 'quorate serve --help' for the keys";
 
-/// A file that was read and is sound in itself.
+/// A parsed configuration file.
 #[derive(Debug)]
 pub(crate) enum File {
     /// The settings of one member.
@@ -26,16 +26,16 @@ pub(crate) enum File {
 }
 
 impl File {
-    /// Reads a file of any form.
+    /// Reads a file in any of the formats.
     ///
     /// # Errors
-    /// What is wrong with it, in one line with its name and, but for a file that cannot be read,
-    /// the number of the line.
+    /// Fails if the file is unreadable or invalid. The one-line message has the file name and, for
+    /// an invalid file, the line number.
     pub(crate) fn read(path: &Path) -> Result<Self> {
         let text = std::fs::read_to_string(path)
             .with_context(|| format!("the configuration file {} cannot be read", path.display()))?;
         let text = Text { path, text: &text };
-        // No TOML begins so.
+        // A TOML document cannot begin with a brace.
         if text.text.trim_start().starts_with('{') || path.extension().is_some_and(is_json) {
             return addresses::read(&text).map(Self::Cluster);
         }
@@ -52,10 +52,10 @@ fn is_json(extension: &std::ffi::OsStr) -> bool {
 }
 
 impl Settings {
-    /// Fills what is not set from a file; `member` says which of a cluster's members this is.
+    /// Fills unset settings from a file. `member` selects a member of a cluster file.
     ///
     /// # Errors
-    /// As [`File::read`], and if it does not have the member.
+    /// Fails if [`File::read`] fails or the file does not list the member.
     pub(crate) fn or_file(self, path: &Path, member: Option<&str>) -> Result<Self> {
         match File::read(path)? {
             File::Member(rest) => {
@@ -77,19 +77,19 @@ impl Settings {
                     found.unwrap_or_default(),
                     path.display()
                 );
-                // Without --member the name may have been a place.
+                // Use the name from the file: without --member, --name may have been an index.
                 Ok(Self { name: None, ..self }.or(rest))
             }
         }
     }
 
-    /// Where the data is, if that was said.
+    /// Overrides the data directory if `data_dir` is set.
     pub(super) fn with_data_dir(self, data_dir: Option<PathBuf>) -> Self {
         Self { data_dir: data_dir.or(self.data_dir), ..self }
     }
 }
 
-/// The text of a file, for errors that say where in it something is wrong.
+/// The path and contents of a file, for errors with line numbers.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Text<'a> {
     pub(super) path: &'a Path,
@@ -97,18 +97,18 @@ pub(super) struct Text<'a> {
 }
 
 impl Text<'_> {
-    /// The number of the line at a byte, from 1.
+    /// Returns the one-based line number of a byte offset.
     pub(super) fn line(&self, at: usize) -> usize {
         let before = self.text.as_bytes().iter().take(at);
         1 + before.filter(|byte| **byte == b'\n').count()
     }
 
-    /// That something is wrong at a line.
+    /// Returns an error that is prefixed with the path and the line number.
     pub(super) fn wrong(&self, line: usize, what: impl std::fmt::Display) -> Error {
         anyhow!("{}, line {line}: {what}", self.path.display())
     }
 
-    /// Reads it as TOML; `help` says where to find out what is right.
+    /// Parses the text as TOML. `help` is appended to an error.
     pub(super) fn toml<T: DeserializeOwned>(&self, help: &str) -> Result<T> {
         toml::from_str(self.text).map_err(|error| {
             let line = error.span().map_or(1, |span| self.line(span.start));
@@ -121,7 +121,7 @@ impl Text<'_> {
 pub(super) mod tests {
     use super::*;
 
-    /// What a file of that name and text gives a member.
+    /// Writes a file with this name and text, and loads the settings of `member` from it.
     pub(crate) fn settings(name: &str, text: &str, member: Option<&str>) -> Result<Settings> {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join(name);
@@ -129,7 +129,7 @@ pub(super) mod tests {
         Settings::default().or_file(&path, member)
     }
 
-    /// Why it gives nothing, without the name of its directory; in one line.
+    /// Returns the one-line error for an invalid file, without the directory of the path.
     pub(crate) fn refusal(name: &str, text: &str, member: Option<&str>) -> String {
         let error = format!("{:#}", settings(name, text, member).unwrap_err());
         assert_eq!(error.lines().count(), 1, "{error}");

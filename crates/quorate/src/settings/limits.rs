@@ -1,4 +1,4 @@
-//! Which numbers settings may have, and which of them go together.
+//! The valid ranges of numeric settings, and the constraints between them.
 
 use std::ops::RangeInclusive;
 use std::time::Duration;
@@ -6,28 +6,28 @@ use std::time::Duration;
 use anyhow::{Result, ensure};
 use quorate_node::{COMMAND_BYTES_MAX, LeaseConfig, SnapshotPolicy, Timing};
 
-/// The election timeout may be configured from and to these.
+/// The valid range of `--election-timeout`.
 const ELECTION_TIMEOUT_MS: RangeInclusive<u64> = 10..=50_000;
 
-/// The clock drift that leases assume if nothing is said, in thousandths: far more than quartz and
-/// slewing come to, and still short of what it costs an election.
+/// The default of `--clock-drift-max`, in thousandths. It far exceeds quartz drift plus slewing,
+/// but is too small to delay an election.
 const CLOCK_DRIFT_DEFAULT: u32 = 100;
 
-/// The largest request may be configured from and to these: what is proposed for it is a command,
-/// and a little longer.
+/// The valid range of `--max-request-bytes`. The proposed command is slightly larger than its
+/// request, so the range leaves a margin.
 pub(super) const REQUEST_BYTES: RangeInclusive<usize> = 1..=COMMAND_BYTES_MAX - 1024 * 1024;
 
-/// Snapshots may be configured to come with so much log between them, or more.
+/// The minimum of `--snapshot-log-bytes`.
 const SNAPSHOT_LOG_BYTES_MIN: u64 = 4096;
 
-/// The largest answer may be configured from and to these: any pair that can be set must fit, and
-/// etcd's clients take no answer of 2 GiB.
+/// The valid range of `--max-range-bytes`. A response must be able to hold a large key-value pair,
+/// and etcd's clients reject responses of 2 GiB.
 pub(super) const RANGE_BYTES: RangeInclusive<usize> = 1024 * 1024..=2_000_000_000;
 
-/// The client timeout may be configured from and to these: a guard against a wrong unit.
+/// The valid range of `--client-timeout`, which guards against a wrong unit.
 const CLIENT_TIMEOUT_MS: RangeInclusive<u64> = 10..=3_600_000;
 
-/// What the timers of Raft were given, in milliseconds.
+/// The configured Raft timers, in milliseconds.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Timers {
     pub(super) heartbeat_interval: Option<u64>,
@@ -35,7 +35,7 @@ pub(super) struct Timers {
     pub(super) election_timeout_max: Option<u64>,
 }
 
-/// A number of bytes that was given, or the default.
+/// Returns a configured size or its default, after checking the range.
 pub(super) fn bytes(
     flag: &str,
     given: Option<usize>,
@@ -52,7 +52,7 @@ pub(super) fn bytes(
     Ok(bytes)
 }
 
-/// How long a client's request may take: as given, or long enough for an election and the work.
+/// Returns the timeout of client requests. The default covers an election plus the request itself.
 pub(super) fn client_timeout(given: Option<u64>, timing: Timing) -> Result<Duration> {
     let Some(given) = given else {
         return Ok(Duration::from_secs(5) + timing.election_timeout_max);
@@ -115,7 +115,8 @@ pub(super) fn snapshots(
     })
 }
 
-/// A lease, if its duration is given; checked as the core does, in terms of the flags.
+/// Returns the lease configuration, if leases are enabled. Repeats the checks of the Raft core, so
+/// that the errors can name the flags.
 pub(super) fn lease(
     duration: Option<u64>,
     drift: Option<u32>,

@@ -1,11 +1,11 @@
-//! URLs of settings, and the ports that they name.
+//! Parsing of URL lists, and binding of their ports.
 
 use std::io::{self, ErrorKind};
 use std::net::{SocketAddr, TcpListener, ToSocketAddrs};
 
 use anyhow::{Result, anyhow};
 
-/// The URLs of a list, without a slash at their ends.
+/// Splits a comma-separated list of URLs and removes trailing slashes.
 pub(super) fn urls(list: &str) -> Vec<String> {
     let urls = list.split(',').map(|url| url.trim().trim_end_matches('/'));
     urls.filter(|url| !url.is_empty()).map(str::to_owned).collect()
@@ -29,8 +29,8 @@ fn bind(flag: &str, url: &str) -> Result<TcpListener> {
     })
 }
 
-/// Listens at the host and port of a URL. A name that stands for several addresses means the first
-/// of IPv4, if there is one: that is where clients look for "localhost".
+/// Listens on the host and port of a URL. If the host resolves to several addresses, IPv4 is
+/// preferred, because clients expect "localhost" there.
 pub(crate) fn listen(url: &str) -> io::Result<TcpListener> {
     let address = url.trim_start_matches("http://");
     let mut addresses: Vec<SocketAddr> = address.to_socket_addrs()?.collect();

@@ -1,7 +1,7 @@
 //! The settings of `serve`: flags, environment, file and defaults, in this order of precedence.
 //!
-//! Names and meanings are etcd's where there is the same thing. A file has the settings of one
-//! member ([`mod@file`]) or describes a whole cluster ([`cluster_file`]).
+//! Settings that etcd also has use etcd's names and meanings. A file describes either one member
+//! ([`mod@file`]) or a whole cluster ([`cluster_file`]).
 
 mod addresses;
 mod cluster_file;
@@ -27,150 +27,145 @@ pub(crate) use web_access::web_access;
 
 use crate::duration;
 
-/// Whether the cluster is new.
+/// The values of `--initial-cluster-state`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub(crate) enum ClusterState {
-    /// It begins with this start.
+    /// Found a new cluster.
     New,
-    /// It runs, and this member was added to it, or has its data.
+    /// Join a running cluster that has added this member.
     Existing,
 }
 
-/// Flags, each of them also a variable `QUORATE_…` and a key of the file.
+/// The flags of `serve`. Each is also a `QUORATE_…` environment variable and a file key.
 #[derive(Args, Clone, Debug, Default, Deserialize)]
 #[serde(rename_all = "kebab-case", deny_unknown_fields)]
 pub(crate) struct Settings {
-    /// The name of this member, one of those in --initial-cluster [default: default]
+    /// Name of this member, as listed in --initial-cluster [default: default]
     #[arg(long, env = "QUORATE_NAME")]
     name: Option<String>,
 
-    /// Where this member keeps its data; created if missing [default: NAME.quorate]
+    /// Data directory; created if missing [default: NAME.quorate]
     #[arg(long, value_name = "DIR", env = "QUORATE_DATA_DIR")]
     data_dir: Option<PathBuf>,
 
-    /// Where to listen for clients, comma-separated [default: http://localhost:2379]
+    /// URLs to listen on for clients, comma-separated [default: http://localhost:2379]
     #[arg(long, value_name = "URLS", env = "QUORATE_LISTEN_CLIENT_URLS")]
     listen_client_urls: Option<String>,
 
-    /// What clients are told to connect to [default: the listen URLs]
+    /// URLs to advertise to clients [default: the listen URLs]
     #[arg(long, value_name = "URLS", env = "QUORATE_ADVERTISE_CLIENT_URLS")]
     advertise_client_urls: Option<String>,
 
-    /// Where to listen for the other members, comma-separated [default: http://localhost:2380]
+    /// URLs to listen on for peers, comma-separated [default: http://localhost:2380]
     #[arg(long, value_name = "URLS", env = "QUORATE_LISTEN_PEER_URLS")]
     listen_peer_urls: Option<String>,
 
-    /// What the other members connect to [default: the listen URLs]
+    /// URLs to advertise to peers [default: the listen URLs]
     #[arg(long, value_name = "URLS", env = "QUORATE_INITIAL_ADVERTISE_PEER_URLS")]
     initial_advertise_peer_urls: Option<String>,
 
-    /// All members, as NAME=PEER-URL,…; the same on each. For one that was added to a running
-    /// cluster: itself, and members that run [default: this one alone]
+    /// The founding members, as NAME=PEER-URL,…; must be the same on each. To join a running
+    /// cluster, list this member and some running members [default: only this member]
     #[arg(long, value_name = "MEMBERS", env = "QUORATE_INITIAL_CLUSTER")]
     initial_cluster: Option<String>,
 
-    /// Whether the cluster begins with this start, or this member was added to one that runs
-    /// [default: new]
+    /// Start a new cluster, or join an existing one [default: new]
     #[arg(long, value_enum, env = "QUORATE_INITIAL_CLUSTER_STATE")]
     initial_cluster_state: Option<ClusterState>,
 
-    /// After a disaster: go on as the only member, with the data that is here; the other members
-    /// are lost for good and are removed. For one start: remove the flag before the
-    /// next
+    /// Disaster recovery: keep this member's data and remove all other members, which must be
+    /// permanently lost. Remove the flag before the next start
     #[arg(long, value_name = "BOOL", env = "QUORATE_FORCE_NEW_CLUSTER", num_args = 0..=1,
           require_equals = true, default_missing_value = "true")]
     force_new_cluster: Option<bool>,
 
-    /// Tells clusters apart that have the same URLs [default: etcd-cluster]
+    /// Token that distinguishes clusters with the same URLs [default: etcd-cluster]
     #[arg(long, value_name = "TOKEN", env = "QUORATE_INITIAL_CLUSTER_TOKEN")]
     initial_cluster_token: Option<String>,
 
-    /// The time between a leader's heartbeats; a number without a unit is in milliseconds, here and
-    /// below [default: 100ms]
+    /// Time between the leader's heartbeats; durations without a unit are in milliseconds [default:
+    /// 100ms]
     #[arg(long, value_name = "DURATION", env = "QUORATE_HEARTBEAT_INTERVAL",
           value_parser = duration::parse_millis)]
     heartbeat_interval: Option<u64>,
 
-    /// The shortest time without a leader after which a member starts an election; each time is
-    /// drawn between this and --election-timeout-max [default: 1s]
+    /// Minimum time without a leader before a member starts an election. The actual timeout is
+    /// random, up to --election-timeout-max [default: 1s]
     #[arg(long, value_name = "DURATION", env = "QUORATE_ELECTION_TIMEOUT",
           value_parser = duration::parse_millis)]
     election_timeout: Option<u64>,
 
-    /// The longest such time [default: twice --election-timeout]
+    /// Maximum election timeout [default: twice --election-timeout]
     #[arg(long, value_name = "DURATION", env = "QUORATE_ELECTION_TIMEOUT_MAX",
           value_parser = duration::parse_millis)]
     election_timeout_max: Option<u64>,
 
-    /// The time after which a client's request fails [default: 5s, and --election-timeout-max]
+    /// Timeout for client requests [default: 5s plus --election-timeout-max]
     #[arg(long, value_name = "DURATION", env = "QUORATE_CLIENT_TIMEOUT",
           value_parser = duration::parse_millis)]
     client_timeout: Option<u64>,
 
-    /// Let the leader answer reads without asking the others, for this long after a heartbeat that
-    /// they answered; safe only while clocks keep to --clock-drift-max. The same on
+    /// Let the leader serve reads locally for this long after a heartbeat that a quorum
+    /// acknowledged. Safe only if clock drift stays within --clock-drift-max. Must be the same on
     /// all members [default: off]
     #[arg(long, value_name = "DURATION", env = "QUORATE_LEASE_DURATION",
           value_parser = duration::parse_millis)]
     lease_duration: Option<u64>,
 
-    /// By how much one member's clock may run faster than another's, in thousandths; for
+    /// Maximum difference between the members' clock rates, in thousandths; used with
     /// --lease-duration [default: 100]
     #[arg(long, value_name = "THOUSANDTHS", env = "QUORATE_CLOCK_DRIFT_MAX")]
     clock_drift_max: Option<u32>,
 
-    /// The bytes of a request at most [default: 1572864]
+    /// Maximum size of a request [default: 1572864]
     #[arg(long, value_name = "BYTES", env = "QUORATE_MAX_REQUEST_BYTES")]
     max_request_bytes: Option<usize>,
 
-    /// The operations of a transaction at most, with those of nested transactions [default: 128]
+    /// Maximum number of operations in a transaction, including nested ones [default: 128]
     #[arg(long, value_name = "COUNT", env = "QUORATE_MAX_TXN_OPS")]
     max_txn_ops: Option<usize>,
 
-    /// A snapshot is taken when so many bytes of log were added since the last one, or half its
-    /// size, whichever is more [default: 67108864]
+    /// Log growth that triggers a snapshot; half the size of the last snapshot is used if that is
+    /// larger [default: 67108864]
     #[arg(long, value_name = "BYTES", env = "QUORATE_SNAPSHOT_LOG_BYTES")]
     snapshot_log_bytes: Option<u64>,
 
-    /// So many bytes of log stay behind a snapshot, for members that are a little behind
-    /// [default: 16777216]
+    /// Amount of log to retain after compaction, so that slow followers can catch up without a
+    /// snapshot [default: 16777216]
     #[arg(long, value_name = "BYTES", env = "QUORATE_SNAPSHOT_TRAILING_BYTES")]
     snapshot_trailing_bytes: Option<u64>,
 
-    /// The bytes of the answer to a read at most; a read of more is refused [default: 67108864]
+    /// Maximum size of a read response; larger reads are rejected [default: 67108864]
     #[arg(long, value_name = "BYTES", env = "QUORATE_MAX_RANGE_BYTES")]
     max_range_bytes: Option<usize>,
 
-    /// Names by which browsers reach this member over HTTP, comma-separated, beside IP addresses,
-    /// private names and the client URLs of the members; * allows all
+    /// Host names allowed in HTTP requests, comma-separated; * allows all. IP addresses, private
+    /// names and the hosts of the members' client URLs are always allowed
     #[arg(long, value_name = "HOSTS", env = "QUORATE_HOST_WHITELIST")]
     host_whitelist: Option<String>,
 
-    /// Web pages that may use this member over HTTP, comma-separated, each as https://HOST or
-    /// http://HOST:PORT; * allows all [default: none but the dashboard]
+    /// Origins allowed to send cross-origin HTTP requests, comma-separated, each as https://HOST or
+    /// http://HOST:PORT; * allows all [default: none]
     #[arg(long, value_name = "ORIGINS", env = "QUORATE_CORS")]
     cors: Option<String>,
 }
 
-/// Settings that were checked against each other. Nothing is bound or written yet.
+/// Validated settings. No port is bound and nothing is written yet.
 #[derive(Debug)]
 pub(crate) struct Plan {
-    /// The member's name.
     pub(crate) name: String,
-    /// The members that the cluster begins with.
+    /// The founding members.
     pub(crate) cluster: Cluster,
-    /// Where the member's data is.
     pub(crate) data_dir: PathBuf,
-    /// Where it listens for clients.
+    /// The URLs to listen on for clients.
     pub(crate) client_urls: Vec<String>,
-    /// Where it listens for the other members.
+    /// The URLs to listen on for peers.
     pub(crate) peer_urls: Vec<String>,
-    /// The timers of Raft.
     pub(crate) timing: Timing,
-    /// Whether a leader answers reads by a lease.
+    /// The lease configuration, if lease reads are enabled.
     pub(crate) lease: Option<LeaseConfig>,
-    /// How long a client's request may take.
+    /// The timeout of client requests.
     pub(crate) client_timeout: Duration,
     advertise_client_urls: Vec<String>,
     advertise_peer_urls: Vec<String>,
@@ -184,7 +179,7 @@ pub(crate) struct Plan {
 }
 
 impl Settings {
-    /// Fills what is not set from `rest`.
+    /// Fills unset settings from `rest`.
     fn or(self, rest: Self) -> Self {
         Self {
             name: self.name.or(rest.name),
@@ -215,7 +210,7 @@ impl Settings {
         }
     }
 
-    /// Checks the settings against each other; nothing is bound or written.
+    /// Applies the defaults and validates the settings, without binding ports or writing files.
     pub(crate) fn plan(self) -> Result<Plan> {
         let name = self.name.unwrap_or_else(|| "default".into());
         let data_dir = self.data_dir.unwrap_or_else(|| format!("{name}.quorate").into());
@@ -300,12 +295,12 @@ impl Settings {
     }
 }
 
-/// Checks that clients or members can connect to each of the URLs of a flag.
+/// Checks that each URL of a flag is valid.
 fn check_urls(flag: &'static str, urls: impl IntoIterator<Item = String>) -> Result<()> {
     urls.into_iter().try_for_each(|url| check_url(&url)).context(flag)
 }
 
-/// Checks that nothing else is in the place of the data directory, or of one above it.
+/// Checks that neither the data directory nor one of its ancestors is a file.
 fn check_directory(data_dir: &Path) -> Result<()> {
     let mut above = data_dir.ancestors();
     if let Some(file) = above.find(|path| path.exists()).filter(|path| !path.is_dir()) {
@@ -314,8 +309,8 @@ fn check_directory(data_dir: &Path) -> Result<()> {
     Ok(())
 }
 
-/// What a member says of its own URLs and what all say of it must be the same: its id comes of
-/// them.
+/// Checks that the advertised peer URLs match `--initial-cluster`, because the member id is derived
+/// from them.
 fn check_advertised(cluster: &Cluster, name: &str, advertise_peer: &str) -> Result<()> {
     let Some(seat) = cluster.seat(name) else { return Ok(()) };
     let mut advertised = urls(advertise_peer);

@@ -1,4 +1,4 @@
-//! Which web pages may use a member, and by which names.
+//! The host names and origins that are allowed in HTTP requests.
 
 use anyhow::{Result, ensure};
 use quorate_server::WebAccess;
@@ -24,7 +24,7 @@ pub(crate) fn web_access(hosts: Option<&str>, origins: Option<&str>) -> Result<W
                 || address.is_some_and(|(_, host)| !host.is_empty() && !host.contains('/')),
             "--cors: '{origin}' is not the origin of a page; write https://example.com"
         );
-        // Browsers send it in this form.
+        // Browsers send origins in lower case and without a trailing slash.
         *origin = origin.trim_end_matches('/').to_ascii_lowercase();
     }
     Ok(WebAccess { hosts, origins })

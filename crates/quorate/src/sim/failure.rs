@@ -1,4 +1,4 @@
-//! A seed with which something is wrong: what is said of it, and what is kept.
+//! Reporting and shrinking of failed seeds.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -11,20 +11,20 @@ use serde::Serialize;
 use super::progress::ShrinkBar;
 use super::{count, indented, seconds};
 
-/// What is known of a seed that failed.
+/// The report of a failed seed.
 #[derive(Debug, Serialize)]
 pub(super) struct Report {
     seed: u64,
-    /// Who saw it; `determinism` if two runs were not the same.
+    /// The checker that failed, or `determinism` if two runs differed.
     checker: &'static str,
     message: String,
-    /// When, in microseconds of simulated time.
+    /// The simulated time of the failure, in microseconds.
     #[serde(skip_serializing_if = "Option::is_none")]
     at_us: Option<u64>,
-    /// At which event.
+    /// The number of the failing event.
     #[serde(skip_serializing_if = "Option::is_none")]
     event: Option<u64>,
-    /// Runs it again, with a trace.
+    /// The command that reruns the seed with a trace.
     replay: String,
     #[serde(skip_serializing_if = "Option::is_none")]
     shrunk: Option<Saved>,
@@ -34,16 +34,16 @@ pub(super) struct Report {
 #[derive(Debug, Serialize)]
 struct Saved {
     file: PathBuf,
-    /// Runs it.
+    /// The command that replays the file.
     play: String,
     faults: usize,
-    /// The event at which it fails.
+    /// The number of the failing event.
     event: u64,
     #[serde(skip)]
     story: String,
 }
 
-/// Who saw that two runs of a seed were not the same.
+/// The checker name that is reported if two runs of a seed differ.
 const DETERMINISM: &str = "determinism";
 
 impl Report {
@@ -65,7 +65,7 @@ impl Report {
         Self { seed, checker, message, at_us, event, replay, shrunk: None }
     }
 
-    /// Shrinks the schedule, in `budget` runs at most, and keeps it in `directory`.
+    /// Shrinks the schedule in at most `budget` runs, and saves it in `directory`.
     fn shrink(
         &mut self,
         schedule: &Schedule,
@@ -100,7 +100,7 @@ impl Report {
         Ok(())
     }
 
-    /// All that there is to say of it.
+    /// Returns the full report.
     pub(super) fn text(&self) -> String {
         let mut text = format!("seed {} failed: {}", self.seed, self.checker);
         if let (Some(at), Some(event)) = (self.at_us, self.event) {
@@ -115,15 +115,15 @@ impl Report {
         text + "\n"
     }
 
-    /// The same in one line.
+    /// Returns a one-line summary.
     pub(super) fn line(&self) -> String {
         let first = self.message.lines().next().unwrap_or_default();
         format!("seed {} failed: {}: {first}", self.seed, self.checker)
     }
 }
 
-/// Reports on all failures of a campaign. The first seed that each checker saw fail is shrunk into
-/// `directory`, if there is one: the others fail of the same, more likely than not.
+/// Reports all failures of a batch. If `directory` is set, the first failure of each checker is
+/// shrunk and saved there. Later failures of that checker probably have the same cause.
 pub(super) fn report(
     campaign: &Campaign,
     failures: &[(u64, Trouble)],
@@ -139,7 +139,7 @@ pub(super) fn report(
         {
             let schedule = Schedule::draw(&campaign.profile, *seed, campaign.duration);
             if let Err(error) = report.shrink(&schedule, failure, SHRINK_BUDGET, directory) {
-                // What was found must be said first.
+                // Print the failure even if its schedule cannot be saved.
                 say(&report.text())?;
                 return Err(error);
             }
@@ -154,7 +154,7 @@ fn count_faults(schedule: &Schedule) -> String {
     count(u64::try_from(schedule.faults.len()).unwrap_or(u64::MAX), "fault")
 }
 
-/// The command that runs a seed of a campaign again, with a trace.
+/// Returns the command that reruns a seed of a batch with a trace.
 fn replay(campaign: &Campaign, seed: u64) -> String {
     let profile = campaign.profile.name();
     let seconds = campaign.duration.map(|duration| format!(" --seconds {}", duration / 1_000_000));
@@ -185,8 +185,8 @@ mod tests {
         Trouble::Failed(failure)
     }
 
-    /// A run that is bound to fail: a leader with a lease is cut off and its clock stands, so that
-    /// it answers reads from an old state.
+    /// Returns a schedule that fails with a stale read. A leader with a lease is partitioned while
+    /// its clock is stopped.
     fn stale() -> (Schedule, Failure) {
         let fails = |seed| {
             let mut schedule = Schedule::draw(&Profile::LeaseDrift, seed, Some(10_000_000));

@@ -1,8 +1,7 @@
-//! `quorate sim`: runs clusters in a simulated hostile world, from seeds.
+//! `quorate sim`: tests clusters under simulated faults.
 //!
-//! The simulator itself is the crate `quorate-sim`; here is what a person sees of it. Each command
-//! has its file. Exit status 1 means that a run failed, and nothing else does: what cannot be read,
-//! written or understood ends with 2.
+//! This module is the command line of the `quorate-sim` crate. Exit status 1 always means that a
+//! run failed. Invalid input and I/O errors cause exit status 2.
 
 mod failure;
 mod play;
@@ -22,7 +21,7 @@ use quorate_sim::Outcome;
 
 use crate::output;
 
-/// Bad input, or a file that cannot be read or written.
+/// The exit status for invalid input and I/O errors.
 const UNUSABLE: u8 = 2;
 
 /// Test clusters under simulated faults
@@ -52,7 +51,7 @@ enum Command {
 }
 
 impl Sim {
-    /// Runs the command. Prints an error itself.
+    /// Runs the command and prints any error.
     pub(crate) fn run(self) -> ExitCode {
         let outcome = match self.command {
             Command::Run(run) => run.run(),
@@ -69,16 +68,16 @@ impl Sim {
     }
 }
 
-/// What is wrong if standard output takes nothing.
+/// The error context for a failed write to standard output.
 const UNPRINTABLE: &str = "the output cannot be written";
 
-/// Says on standard error what is wrong, in one line.
+/// Prints an error on one line of standard error.
 fn complain(error: &anyhow::Error) {
-    // Nobody is left to be told if this fails, too.
+    // A failure to write to stderr cannot be reported.
     drop(writeln!(io::stderr().lock(), "Error: {error:#}"));
 }
 
-/// Where the lines of a trace go.
+/// The destination of a trace.
 #[derive(Clone, Debug)]
 enum Trace {
     Stdout,
@@ -103,7 +102,7 @@ impl Trace {
     }
 }
 
-/// An error if the trace of a run is not all there. That nobody reads it any more is none.
+/// Fails if the trace could not be written completely. A closed pipe is not an error.
 fn check_trace(outcome: &mut Outcome) -> Result<()> {
     match outcome.trace_error.take() {
         Some(error) if error.kind() != io::ErrorKind::BrokenPipe => {
@@ -113,28 +112,28 @@ fn check_trace(outcome: &mut Outcome) -> Result<()> {
     }
 }
 
-/// Prints what a command has to say: on standard error if standard output is for something else.
+/// Prints text. Callers set `on_stderr` if standard output carries a trace or JSON.
 fn say(text: &str, on_stderr: bool) -> Result<()> {
     if on_stderr {
-        // As with an error: nobody is left to be told.
+        // A failure to write to stderr cannot be reported.
         drop(io::stderr().lock().write_all(text.as_bytes()));
         return Ok(());
     }
     output::print(text).context(UNPRINTABLE)
 }
 
-/// Simulated time, from microseconds.
+/// Formats microseconds as seconds.
 fn seconds(time: u64) -> String {
     format!("{}.{:06} s", time / 1_000_000, time % 1_000_000)
 }
 
-/// How many there are of something.
+/// Formats a number with a noun in singular or plural.
 fn count(number: u64, one: &str) -> String {
     let many = if number == 1 { "" } else { "s" };
     format!("{number} {one}{many}")
 }
 
-/// A text of several lines, indented.
+/// Indents every line of a text.
 fn indented(text: &str) -> String {
     text.trim_end().lines().map(|line| format!("  {line}\n")).collect()
 }

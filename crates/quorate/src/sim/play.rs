@@ -1,4 +1,4 @@
-//! `quorate sim play`: runs a schedule from a file, such as a failure left.
+//! `quorate sim replay`: runs a schedule from a file, usually the shrunk schedule of a failure.
 
 use std::fs;
 use std::path::PathBuf;
@@ -10,7 +10,7 @@ use quorate_sim::{Outcome, Recording, Schedule, parted, run_traced};
 
 use super::{Trace, check_trace, count, indented, say, seconds};
 
-/// Run a schedule from a file
+/// Replay a schedule from a file
 #[derive(Args, Debug)]
 #[command(after_help = "\
 A schedule that a failure left says how its run went. If the code has changed since, the run may be
@@ -22,16 +22,16 @@ Examples:
 
 Exit status: 0 if the run passed, 1 if it failed, 2 for wrong usage or unusable files.")]
 pub(crate) struct Play {
-    /// The schedule
+    /// The schedule file
     file: PathBuf,
 
-    /// Write a line for each event to a file; - is standard output
+    /// Write one line per event to a file; - means standard output
     #[arg(long, value_name = "FILE")]
     trace: Option<PathBuf>,
 }
 
 impl Play {
-    /// Runs it; success if it passed.
+    /// Runs the schedule, and returns success if it passes.
     pub(super) fn run(self) -> Result<ExitCode> {
         let name = self.file.display();
         let text =
@@ -71,7 +71,7 @@ fn text_of(schedule: &Schedule, outcome: &Outcome) -> String {
     text
 }
 
-/// Whether the run is the recorded one.
+/// Describes whether the run matches the recording.
 fn comparison(recording: &Recording, outcome: &Outcome) -> String {
     let Some((first, last)) = parted(recording, &outcome.hashes, outcome.events) else {
         return "the run is the same as the recorded one\n".to_owned();

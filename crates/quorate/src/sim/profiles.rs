@@ -1,4 +1,4 @@
-//! `quorate sim profiles`: what can be run, and who looks at it.
+//! `quorate sim profiles`: lists the profiles, fault kinds and checkers.
 
 use quorate_sim::{Checker, Kind, Profile};
 
@@ -8,7 +8,7 @@ as frequent as it may be.
 
 ";
 
-/// All of them.
+/// Returns the output of the command.
 pub(super) fn text() -> String {
     let mut text = HEAD.to_owned();
     let profiles = [

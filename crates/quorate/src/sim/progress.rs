@@ -1,4 +1,4 @@
-//! Bars on standard error, for somebody who waits. Without a terminal nothing is shown.
+//! Progress bars on standard error. They are hidden unless it is a terminal.
 
 use std::io::{self, IsTerminal, Write};
 use std::time::{Duration, Instant};
@@ -8,10 +8,10 @@ use quorate_sim::{Finished, Progress};
 
 use super::count;
 
-/// How often a bar is drawn anew though nothing has happened.
+/// The interval at which an idle bar is redrawn.
 const TICK: Duration = Duration::from_millis(500);
 
-/// How far a campaign is.
+/// The progress bar of a batch.
 #[derive(Debug)]
 pub(super) struct CampaignBar {
     bar: ProgressBar,
@@ -29,7 +29,7 @@ impl CampaignBar {
         Self { bar, started: Instant::now(), jobs, seeds: 0, simulated: 0, failed: 0 }
     }
 
-    /// A seed is done.
+    /// Records a finished seed.
     pub(super) fn on_finished(&mut self, finished: &Finished) {
         self.seeds += 1;
         self.simulated += finished.outcome.simulated;
@@ -43,20 +43,20 @@ impl CampaignBar {
         self.bar.inc(1);
     }
 
-    /// Says something at once, above the bar.
+    /// Prints a line above the bar immediately.
     pub(super) fn say(&self, line: &str) {
-        // It will be said again at the end, on standard output.
+        // A write error is ignored, because the final report repeats the line.
         self.bar.suspend(|| drop(writeln!(io::stderr().lock(), "{line}")));
     }
 
-    /// The bar goes away; how long the campaign took.
+    /// Removes the bar and returns the elapsed time.
     pub(super) fn finish(self) -> Duration {
         self.bar.finish_and_clear();
         self.started.elapsed()
     }
 }
 
-/// How far a search for a smaller schedule is.
+/// The progress bar of the shrinker.
 #[derive(Debug)]
 pub(super) struct ShrinkBar(ProgressBar);
 
@@ -91,8 +91,7 @@ fn begin(length: u64, template: &str) -> ProgressBar {
     bar
 }
 
-/// How much of something that is counted in millionths there was in each second and job, with one
-/// digit behind the point.
+/// Formats a rate per second and job, with one decimal. The amount is in millionths of its unit.
 pub(super) fn tenths(millionths: u64, elapsed: Duration, jobs: u64) -> String {
     let each = elapsed.as_micros().max(1) * u128::from(jobs.max(1));
     let tenths = u128::from(millionths) * 10 / each;

@@ -1,4 +1,4 @@
-//! `quorate sim run`: seeds of a profile, on all cores, until one fails; or one seed.
+//! `quorate sim run`: runs one seed, or a batch of seeds on all cores.
 
 use std::fs;
 use std::num::NonZero;
@@ -18,10 +18,10 @@ use super::progress::CampaignBar;
 use super::summary::Done;
 use super::{Trace, check_trace, say};
 
-/// The most seconds that a run may last: a hundred hours.
+/// The maximum of `--seconds`: 100 hours.
 const SECONDS_MAX: u64 = 360_000;
 
-/// Run seeds, each a cluster in a hostile world of its own
+/// Run seeds, each of which simulates a cluster under random faults
 #[derive(Args, Debug)]
 #[command(after_help = "\
 A campaign ends with the first seed that fails, unless --keep-going is given. Of a failure you get
@@ -36,7 +36,7 @@ Examples:
 
 Exit status: 0 if all seeds passed, 1 if one failed, 2 for wrong usage or unusable files.")]
 pub(crate) struct Run {
-    /// How many seeds
+    /// Number of seeds
     #[arg(long, value_name = "N", default_value_t = 100,
           value_parser = value_parser!(u64).range(1..))]
     seeds: u64,
@@ -46,32 +46,32 @@ pub(crate) struct Run {
           allow_negative_numbers = true)]
     first: u64,
 
-    /// One seed only
+    /// Run only this seed
     #[arg(long, value_name = "S", value_parser = seed, allow_negative_numbers = true,
           conflicts_with_all = ["seeds", "first", "jobs", "keep_going"])]
     seed: Option<u64>,
 
-    /// Which faults there are, and how many; see quorate sim profiles
+    /// Fault profile; see 'quorate sim profiles'
     #[arg(long, value_name = "NAME", default_value = "standard", value_parser = Profile::from_str)]
     profile: Profile,
 
-    /// How long the faults of a run go on, in simulated time; else as the profile says
+    /// Simulated seconds of faults per run [default: set by the profile]
     #[arg(long, value_name = "T", value_parser = value_parser!(u64).range(1..=SECONDS_MAX))]
     seconds: Option<u64>,
 
-    /// How many runs at the same time; else one a core
+    /// Number of parallel runs [default: one per core]
     #[arg(long, value_name = "J", value_parser = value_parser!(u16).range(1..))]
     jobs: Option<u16>,
 
-    /// Go on after a seed has failed
+    /// Continue after a seed fails
     #[arg(long)]
     keep_going: bool,
 
-    /// Run each seed twice, and see whether both runs are the same
+    /// Run each seed twice and check that the runs are identical
     #[arg(long, conflicts_with = "trace")]
     twice: bool,
 
-    /// Write a line for each event of the seed to a file; nothing is shrunk then
+    /// Write one line per event to a file; disables shrinking
     #[arg(long, value_name = "FILE", requires = "seed")]
     trace: Option<PathBuf>,
 
@@ -79,22 +79,22 @@ pub(crate) struct Run {
     #[arg(long)]
     json: bool,
 
-    /// Do not shrink what fails
+    /// Do not shrink failed runs
     #[arg(long)]
     no_shrink: bool,
 
-    /// Where the schedules of failures are written
+    /// Directory for the schedules of failed runs
     #[arg(long, value_name = "DIR", default_value = ".")]
     output: PathBuf,
 }
 
 impl Run {
-    /// Runs the seeds; success if all of them passed.
+    /// Runs the seeds, and returns success if all of them pass.
     pub(super) fn run(self) -> Result<ExitCode> {
         let campaign = self.campaign();
         let is_shrinking = !self.no_shrink && self.trace.is_none();
         if is_shrinking {
-            // Not after an hour of runs.
+            // Detect an unusable directory now, not after an hour of runs.
             fs::create_dir_all(&self.output)
                 .with_context(|| format!("--output {} cannot be made", self.output.display()))?;
         }
@@ -165,14 +165,14 @@ impl Run {
             ControlFlow::Continue(())
         });
         if self.seed.is_some() {
-            // The hash of the run itself, as playing its schedule gives it.
+            // Report the hash of the run itself, which `sim replay` also prints.
             summary.hash = hash;
         }
         (summary, bar.finish(), Ok(()))
     }
 }
 
-/// Runs one seed with a trace; also whether the trace is all there.
+/// Runs one seed with a trace. The inner result is an error if the trace is incomplete.
 fn run_one(campaign: &Campaign, trace: &Trace) -> Result<(Summary, Duration, Result<()>)> {
     let schedule = Schedule::draw(&campaign.profile, campaign.first, campaign.duration);
     let lines = trace.open()?;
@@ -193,7 +193,7 @@ fn run_one(campaign: &Campaign, trace: &Trace) -> Result<(Summary, Duration, Res
     Ok((summary, elapsed, traced))
 }
 
-/// A seed, as it is printed, or in hexadecimal as it stands in a schedule.
+/// Parses a seed in decimal, or in hexadecimal as schedule files write it.
 fn seed(text: &str) -> Result<u64, String> {
     let parsed = match text.strip_prefix("0x") {
         Some(digits) => u64::from_str_radix(digits, 16),

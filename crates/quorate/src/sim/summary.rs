@@ -1,4 +1,4 @@
-//! What a campaign came to, for people and as JSON.
+//! The summary of a batch, as text and as JSON.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -10,22 +10,22 @@ use super::failure::Report;
 use super::progress::tenths;
 use super::{count, seconds};
 
-/// The most situations that are listed because they were not met.
+/// The maximum number of uncovered situations to list.
 const LISTED_MAX: usize = 20;
 
-/// A campaign and what it came to.
+/// A batch and its results.
 #[derive(Debug)]
 pub(super) struct Done<'a> {
     pub(super) campaign: &'a Campaign,
     pub(super) summary: &'a Summary,
-    /// It was one seed that was asked for, not a campaign.
+    /// True if the user selected one seed with `--seed`.
     pub(super) is_single: bool,
     pub(super) elapsed: Duration,
     pub(super) reports: &'a [Report],
 }
 
 impl Done<'_> {
-    /// For people.
+    /// Returns the summary as text.
     pub(super) fn text(&self) -> String {
         let Summary { simulated, events, operations, hash, .. } = self.summary;
         let elapsed = self.elapsed;
@@ -61,8 +61,8 @@ impl Done<'_> {
         format!("{outcome} (profile {profile}, from seed {first} on{begun})\n")
     }
 
-    /// The situations that were met. Those that were not are listed if they are few: a short
-    /// campaign misses many, and that is no news.
+    /// Describes the coverage. Uncovered situations are listed only if there are few, because a
+    /// short batch is expected to miss many.
     fn situations(&self) -> String {
         let missing: Vec<_> = self.summary.marks.missing().collect();
         let all = Mark::ALL.len();
@@ -89,13 +89,13 @@ impl Done<'_> {
         text
     }
 
-    /// Runs at the same time.
+    /// Returns the number of parallel runs.
     fn jobs(&self) -> u64 {
         let jobs = u64::try_from(self.campaign.jobs.get()).unwrap_or(u64::MAX);
         jobs.min(self.campaign.seeds)
     }
 
-    /// One object.
+    /// Returns the summary as a JSON object.
     pub(super) fn json(&self) -> serde_json::Result<String> {
         let Summary { seeds, simulated, events, operations, marks, hash, .. } = self.summary;
         let json = Json {
@@ -122,7 +122,7 @@ struct Json<'a> {
     profile: String,
     first: u64,
     seeds: u64,
-    /// As asked for; none: as the profile says.
+    /// The value of `--seconds`, or `None` for the default of the profile.
     seconds: Option<u64>,
     failed: usize,
     failures: &'a [Report],
@@ -132,6 +132,6 @@ struct Json<'a> {
     events: u64,
     operations: u64,
     hash: String,
-    /// How often each was met.
+    /// The number of occurrences of each situation.
     situations: BTreeMap<&'static str, u64>,
 }

@@ -1,5 +1,4 @@
-//! The container engine, and all that one test has there: it goes with the test, whatever becomes
-//! of it.
+//! A wrapper for the container engine. It removes all resources of a test, even after a failure.
 
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
@@ -8,23 +7,23 @@ use std::time::Duration;
 
 use super::super::support::process::{PROGRAM, Process};
 
-/// How long the engine may take for a step: it has a slow disk, perhaps, and other work.
+/// The timeout of one engine command. It allows for a slow disk and other load.
 const STEP_MAX: Duration = Duration::from_secs(120);
-/// How long it may take to make an image.
+/// The timeout of an image build.
 const BUILD_MAX: Duration = Duration::from_secs(600);
-/// Whether there is an engine at all shows soon.
+/// The timeout for detecting the engine and its images.
 const LOOK_MAX: Duration = Duration::from_secs(20);
 
-/// What the image is built on, if the variable does not name another.
+/// The default base images.
 const BASES: [&str; 2] = ["debian:bookworm-slim", "quorate-test-base:bookworm"];
 const BASE_VARIABLE: &str = "QUORATE_TEST_BASE";
 
-/// Says something that is seen even of a test that passes.
+/// Prints a line that the test harness does not capture.
 pub(crate) fn say(text: &str) {
     writeln!(io::stderr().lock(), "{text}").unwrap();
 }
 
-/// How a program ended.
+/// The result of a command.
 #[derive(Debug)]
 pub(crate) struct Ended {
     pub(crate) is_success: bool,
@@ -32,7 +31,7 @@ pub(crate) struct Ended {
     pub(crate) stderr: String,
 }
 
-/// Runs a program to its end.
+/// Runs a command to completion.
 pub(crate) fn run(command: &mut Command, patience: Duration) -> Ended {
     let mut process = Process::spawn(command);
     let status = process.wait(patience);
@@ -45,12 +44,12 @@ pub(crate) fn run(command: &mut Command, patience: Duration) -> Ended {
 
 fn docker(arguments: &[&str]) -> Command {
     let mut command = Command::new("docker");
-    // The older builder is in every version of the engine.
+    // Every version of the engine has the legacy builder.
     command.args(arguments).env("DOCKER_BUILDKIT", "0");
     command
 }
 
-/// A base that is there, or why none is.
+/// Returns an available base image, or the reason to skip the test.
 pub(crate) fn find_base() -> Result<String, String> {
     if Command::new("docker").arg("--version").output().is_err() {
         return Err("there is no program 'docker'".to_owned());
@@ -74,10 +73,10 @@ pub(crate) fn find_base() -> Result<String, String> {
     })
 }
 
-/// An image of the program under test, and what was made of it.
+/// An image of the program under test, and the resources created for it.
 #[derive(Debug)]
 pub(crate) struct Engine {
-    /// Begins every name.
+    /// The prefix of all resource names.
     pub(crate) prefix: String,
     label: String,
     pub(crate) image: String,
@@ -95,7 +94,7 @@ impl Engine {
         let context = tempfile::tempdir().unwrap();
         let binary = context.path().join("quorate");
         std::fs::copy(PROGRAM, &binary).unwrap();
-        // A quarter of it is enough to run; without the tool it is just larger.
+        // Stripping shrinks the binary to a quarter. It is optional.
         drop(Command::new("strip").arg("--strip-debug").arg(&binary).output());
         let file = deploy().join("Dockerfile");
         let base = [format!("RUNTIME_BASE={base}"), format!("BUILD_BASE={base}")];
@@ -108,7 +107,7 @@ impl Engine {
         engine
     }
 
-    /// Has the engine do something that must succeed; what it says.
+    /// Runs an engine command that must succeed, and returns its output.
     pub(crate) fn must(&self, arguments: &[&str]) -> String {
         let ended = self.try_to(arguments);
         assert!(ended.is_success, "docker {arguments:?}: {}", ended.stderr);
@@ -119,14 +118,14 @@ impl Engine {
         run(&mut docker(arguments), STEP_MAX)
     }
 
-    /// Makes a thing of a kind ("volume", "network"), and gives its name.
+    /// Creates a resource ("volume" or "network") and returns its name.
     pub(crate) fn make(&self, kind: &str, name: &str) -> String {
         let name = format!("{}-{name}", self.prefix);
         self.must(&[kind, "create", "--label", &self.label, &name]);
         name
     }
 
-    /// Makes a container, which is not started yet.
+    /// Creates a container without starting it.
     pub(crate) fn create(&self, name: &str, arguments: &[&str]) {
         let labelled = ["create", "--name", name, "--label", &self.label];
         self.must(&[&labelled[..], arguments].concat());
@@ -141,7 +140,7 @@ impl Engine {
 
 impl Drop for Engine {
     fn drop(&mut self) {
-        // In this order: what is used goes last.
+        // Containers are removed before the resources that they use.
         let kinds: [(&[&str], &[&str]); 4] = [
             (&["ps", "--all"], &["rm", "--force", "--volumes"]),
             (&["network", "ls"], &["network", "rm"]),
@@ -159,7 +158,7 @@ impl Drop for Engine {
     }
 }
 
-/// The directory with the files under test.
+/// Returns the directory of the deployment files.
 pub(crate) fn deploy() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("../../deploy").canonicalize().unwrap()
 }

@@ -1,6 +1,5 @@
-//! Members as Kubernetes runs them, but for Kubernetes: each a container that is started by the
-//! script of the manifests, has the name of its pod on a network of members alone, and keeps its
-//! data in a volume. Clients come by another network.
+//! Containers that imitate Kubernetes pods. Each runs the start script of the manifests, has its
+//! pod's DNS name on a peer network, and stores its data in a volume. Clients use a second network.
 
 use std::time::{Duration, Instant};
 
@@ -11,13 +10,12 @@ use tokio::runtime::Runtime;
 use super::super::support::process::PATIENCE;
 use super::engine::{Ended, Engine, deploy};
 
-/// The founders; a later pod joins.
+/// The number of founding members. Later pods join the cluster.
 pub(crate) const FOUNDERS: usize = 3;
-/// The namespace they are in.
 const NAMESPACE: &str = "test";
-/// What a supervisor gives a member to stop in order.
+/// The grace period for a clean shutdown.
 const GRACE_SECONDS: &str = "30";
-/// The pause before looking again: there is no event for what is looked at from outside.
+/// The polling interval. The state of a container can only be polled.
 const PAUSE: Duration = Duration::from_millis(100);
 
 /// The pods of one cluster.
@@ -28,12 +26,12 @@ pub(crate) struct Pods<'a> {
     members: String,
     clients: String,
     ports: Vec<u16>,
-    /// Those of the founders that were replaced, as the manifests name them.
+    /// The ordinals of the founding members that were replaced, as in the manifests.
     pub(crate) joined: String,
 }
 
 impl<'a> Pods<'a> {
-    /// Networks, volumes and ports for so many; none is started.
+    /// Creates networks, volumes and ports for `count` pods, without starting any.
     pub(crate) fn new(engine: &'a Engine, runtime: &'a Runtime, count: usize) -> Self {
         for pod in 0..count {
             engine.make("volume", &format!("data-quorate-{pod}"));
@@ -68,7 +66,7 @@ impl<'a> Pods<'a> {
         format!("{}-data-quorate-{pod}", self.engine.prefix)
     }
 
-    /// Starts a pod, wherever it was before: as a new container, with the volume of its name.
+    /// Starts a pod in a new container with its existing volume.
     pub(crate) fn start(&self, pod: usize) {
         let script = format!("{}:/etc/quorate:ro", deploy().join("kubernetes/base").display());
         let volume = format!("{}:/var/lib/quorate", self.volume(pod));
@@ -93,7 +91,7 @@ impl<'a> Pods<'a> {
         self.engine.must(&["start", &container]);
     }
 
-    /// What a member has said.
+    /// Returns the log output of a member.
     pub(crate) fn log(&self, pod: usize) -> String {
         self.engine.try_to(&["logs", &self.container(pod)]).stderr
     }
@@ -109,7 +107,7 @@ impl<'a> Pods<'a> {
         self.wait_for(what, || is_so().then_some(()));
     }
 
-    /// Looks again and again until there is something to see.
+    /// Polls until the closure returns a value.
     fn wait_for<T>(&self, what: &str, look: impl Fn() -> Option<T>) -> T {
         let deadline = Instant::now() + 2 * PATIENCE;
         loop {
@@ -125,14 +123,14 @@ impl<'a> Pods<'a> {
         }
     }
 
-    /// Ends a member at once, and the container with it.
+    /// Kills a member and removes its container.
     pub(crate) fn kill(&self, pod: usize) {
         self.engine.must(&["kill", &self.container(pod)]);
         self.engine.must(&["rm", &self.container(pod)]);
     }
 
-    /// Ends a pod as Kubernetes does: first the hook, then the signal. The member must stop in
-    /// order.
+    /// Stops a pod as Kubernetes does, with the pre-stop hook and then the signal. Asserts a clean
+    /// shutdown.
     pub(crate) fn stop(&self, pod: usize) {
         let (container, name) = (self.container(pod), Self::name(pod));
         let hook = self.exec(pod, &["move-leader", "--from", &name]);
@@ -143,21 +141,21 @@ impl<'a> Pods<'a> {
         self.engine.must(&["rm", &container]);
     }
 
-    /// Takes a pod away for good, and its volume with it.
+    /// Removes a pod and replaces its volume with an empty one.
     pub(crate) fn lose(&self, pod: usize) {
         self.engine.must(&["rm", "--force", &self.container(pod)]);
         self.engine.must(&["volume", "rm", &self.volume(pod)]);
         self.engine.make("volume", &format!("data-quorate-{pod}"));
     }
 
-    /// Runs a client's command in a pod.
+    /// Runs a client command in a pod.
     pub(crate) fn exec(&self, pod: usize, arguments: &[&str]) -> Ended {
         let container = self.container(pod);
         self.engine.try_to(&[&["exec", &container, "quorate"], arguments].concat())
     }
 
-    /// Cuts a member off from the others; clients still reach it. Somebody else takes its address
-    /// meanwhile, so that it will have another one when it comes back.
+    /// Disconnects a member from the peer network and returns its address. Another container then
+    /// occupies that address, so the member gets a new one when it reconnects.
     pub(crate) fn cut_off(&self, pod: usize) -> String {
         let container = self.container(pod);
         let address = self.address(pod);
@@ -170,20 +168,20 @@ impl<'a> Pods<'a> {
         address
     }
 
-    /// Connects it again.
+    /// Reconnects a member to the peer network.
     pub(crate) fn connect(&self, pod: usize) {
         let (alias, container) = (Self::dns_name(pod), self.container(pod));
         self.engine.must(&["network", "connect", "--alias", &alias, &self.members, &container]);
     }
 
-    /// Where the others find a member now.
+    /// Returns the current address of a member on the peer network.
     pub(crate) fn address(&self, pod: usize) -> String {
         let network =
             format!("{{{{(index .NetworkSettings.Networks \"{}\").IPAddress}}}}", self.members);
         self.engine.must(&["inspect", "--format", &network, &self.container(pod)])
     }
 
-    /// A client of one member, with nowhere else to go.
+    /// Returns a client that connects only to this member.
     pub(crate) fn client(&self, pod: usize, patience: Duration) -> Client {
         let options = Options::new().connect_timeout(patience).request_timeout(patience);
         Client::connect([format!("http://{}", self.endpoint(pod))], options).unwrap()
@@ -193,14 +191,14 @@ impl<'a> Pods<'a> {
         format!("127.0.0.1:{}", self.ports[pod]).parse().unwrap()
     }
 
-    /// The state of a member; `None` if it does not answer.
+    /// Returns the status of a member, or `None` if it does not respond.
     pub(crate) fn status(&self, pod: usize) -> Option<StatusResponse> {
         let client = self.client(pod, Duration::from_secs(2));
         let status = async { client.status(&self.endpoint(pod)).await };
         self.runtime.block_on(status).ok()
     }
 
-    /// Which of these leads, once they agree on it.
+    /// Waits until these pods agree that one of them is the leader, and returns it.
     pub(crate) fn leader(&self, pods: &[usize]) -> usize {
         self.wait_for("they agree on a leader", || {
             let states: Option<Vec<_>> = pods.iter().map(|pod| self.status(*pod)).collect();

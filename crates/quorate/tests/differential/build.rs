@@ -1,4 +1,4 @@
-//! Short ways to write requests.
+//! Shorthand constructors for requests.
 
 use bytes::Bytes;
 use quorate_proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
@@ -7,27 +7,23 @@ use quorate_proto::etcdserverpb::{
     CompactionRequest, Compare, DeleteRangeRequest, PutRequest, RangeRequest, RequestOp, TxnRequest,
 };
 
-/// A read of one key.
 pub(crate) fn get(key: impl AsRef<[u8]>) -> RangeRequest {
     range(key, "")
 }
 
-/// A read of keys.
 pub(crate) fn range(key: impl AsRef<[u8]>, range_end: impl AsRef<[u8]>) -> RangeRequest {
     RangeRequest { key: bytes(key), range_end: bytes(range_end), ..RangeRequest::default() }
 }
 
-/// A put.
 pub(crate) fn put(key: impl AsRef<[u8]>, value: impl AsRef<[u8]>) -> PutRequest {
     PutRequest { key: bytes(key), value: bytes(value), ..PutRequest::default() }
 }
 
-/// A removal of one key.
 pub(crate) fn delete(key: impl AsRef<[u8]>) -> DeleteRangeRequest {
     delete_range(key, "")
 }
 
-/// A removal of keys, whose pairs are to come back.
+/// Returns a range deletion with `prev_kv` set.
 pub(crate) fn delete_range(
     key: impl AsRef<[u8]>,
     range_end: impl AsRef<[u8]>,
@@ -35,12 +31,10 @@ pub(crate) fn delete_range(
     DeleteRangeRequest { key: bytes(key), range_end: bytes(range_end), prev_kv: true }
 }
 
-/// A compaction.
 pub(crate) fn compact(revision: i64) -> CompactionRequest {
     CompactionRequest { revision, physical: false }
 }
 
-/// A transaction.
 pub(crate) fn txn<const C: usize, const S: usize, const F: usize>(
     compare: [Compare; C],
     success: [RequestOp; S],
@@ -49,24 +43,23 @@ pub(crate) fn txn<const C: usize, const S: usize, const F: usize>(
     TxnRequest { compare: compare.into(), success: success.into(), failure: failure.into() }
 }
 
-/// A transaction without conditions.
+/// Returns a transaction without conditions.
 pub(crate) fn all(success: impl IntoIterator<Item = RequestOp>) -> TxnRequest {
     TxnRequest { success: success.into_iter().collect(), ..TxnRequest::default() }
 }
 
-/// An operation of a transaction.
+/// Wraps a request as an operation of a transaction.
 pub(crate) fn op(request: impl IntoOp) -> RequestOp {
     RequestOp { request: Some(request.into_op()) }
 }
 
-/// An operation that is none.
+/// Returns an invalid operation that has no request.
 pub(crate) fn nothing() -> RequestOp {
     RequestOp { request: None }
 }
 
-/// What can stand in a transaction.
+/// A request that can be part of a transaction.
 pub(crate) trait IntoOp {
-    /// It, standing there.
     fn into_op(self) -> Op;
 }
 
@@ -87,7 +80,6 @@ into_op!(
     TxnRequest => RequestTxn
 );
 
-/// A condition.
 pub(crate) fn compare(
     key: impl AsRef<[u8]>,
     result: CompareResult,
@@ -109,17 +101,16 @@ pub(crate) fn compare(
     }
 }
 
-/// The condition that a key exists.
+/// Returns the condition that a key exists.
 pub(crate) fn exists(key: impl AsRef<[u8]>) -> Compare {
     compare(key, CompareResult::Greater, TargetUnion::Version(0))
 }
 
-/// The condition that a key does not exist.
+/// Returns the condition that a key does not exist.
 pub(crate) fn is_missing(key: impl AsRef<[u8]>) -> Compare {
     compare(key, CompareResult::Equal, TargetUnion::Version(0))
 }
 
-/// A copy of bytes or text.
 pub(crate) fn bytes(bytes: impl AsRef<[u8]>) -> Bytes {
     Bytes::copy_from_slice(bytes.as_ref())
 }

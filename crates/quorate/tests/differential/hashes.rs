@@ -1,5 +1,5 @@
-//! The hash of the content: not the number, which is each one's own, but which revisions have one,
-//! and what is said with it.
+//! `HashKV`. The hash values differ between the servers, so only the errors and the other fields
+//! are compared.
 
 use quorate_proto::etcdserverpb::maintenance_client::MaintenanceClient;
 use quorate_proto::etcdserverpb::{DefragmentRequest, HashKvRequest, HashRequest};
@@ -9,7 +9,7 @@ use super::build::{compact, delete, put};
 use super::session::Session;
 use crate::support_etcd::{Servers, channel};
 
-/// What is said besides the hash.
+/// The current and compacted revisions of a response, or its error.
 type Said = Result<(i64, i64), (Code, String)>;
 
 /// Hashes around the compacted and the current revision.
@@ -21,7 +21,7 @@ pub(crate) async fn revisions(s: &mut Session) {
     s.accepted(put("h2", "3")).await;
     let now = s.revision();
     s.accepted(compact(now - 3)).await;
-    // At the compacted revision itself 3.5 has none, 3.6 and quorate have one.
+    // The compacted revision is left out: etcd 3.5 rejects it, while 3.6 and quorate accept it.
     let asked = [0, now, now - 1, now - 2, now - 4, 1, now + 1, i64::MAX];
     let mut hashes = Vec::new();
     for revision in asked {

@@ -1,5 +1,5 @@
-//! Random requests: few keys, every field, illegal values too. The same seed gives the same
-//! requests, as long as the answers are the same.
+//! Random requests that use every field, including invalid values. The requests depend only on the
+//! seed and the responses.
 
 use bytes::Bytes;
 use quorate_proto::etcdserverpb::compare::TargetUnion;
@@ -10,21 +10,21 @@ use quorate_proto::etcdserverpb::{
 use super::build::{bytes, nothing, op};
 use super::target::Request;
 
-/// Few, so that requests meet each other's keys; with each other's prefixes, zeros and high bytes.
+/// A small key set, so that requests collide. It includes shared prefixes, zeros and high bytes.
 const KEYS: [&[u8]; 10] =
     [b"a", b"b", b"c", b"d", b"ab", b"a\0", b"b\xff", b"\0", b"\xff", b"\xff\xff"];
 const VALUES: [&[u8]; 7] = [b"", b"1", b"2", b"10", b"\0", b"\xff\x00", b"a longer value"];
-/// Transactions stand in each other this deep.
+/// The maximum nesting depth of transactions.
 const DEPTH_MAX: usize = 3;
 
-/// Where the servers are.
+/// The current and compacted revisions of the servers.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Place {
     pub(crate) revision: i64,
     pub(crate) compacted: i64,
 }
 
-/// Makes requests.
+/// A generator of random requests.
 pub(crate) struct Generator {
     state: u64,
 }
@@ -34,7 +34,6 @@ impl Generator {
         Self { state: seed }
     }
 
-    /// The next request.
     pub(crate) fn request(&mut self, place: Place) -> Request {
         match self.below(100) {
             0..30 => self.range(place).into(),
@@ -153,7 +152,7 @@ impl Generator {
         (self.key(), range_end)
     }
 
-    /// Open, after all keys, or a key: before, at or after the first one.
+    /// Returns a range end: unbounded, after all keys, or a random key.
     fn range_end(&mut self) -> Bytes {
         match self.below(10) {
             0..3 => bytes(b"\0"),
@@ -170,7 +169,7 @@ impl Generator {
         bytes(self.pick(&VALUES))
     }
 
-    /// One that can be read, mostly.
+    /// Returns a revision that is usually readable.
     fn revision(&mut self, place: Place) -> i64 {
         let Place { revision, compacted } = place;
         match self.below(20) {
@@ -186,7 +185,7 @@ impl Generator {
         }
     }
 
-    /// An order or target up to the largest, seldom one that does not exist.
+    /// Returns a sort order or target up to `largest`, or rarely an invalid one.
     fn sorting(&mut self, largest: i32, percent: u64) -> i32 {
         if !self.chance(percent) {
             0

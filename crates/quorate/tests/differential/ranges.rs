@@ -1,4 +1,4 @@
-//! By hand: reads.
+//! Hand-written cases for reads.
 
 use quorate_proto::etcdserverpb::RangeRequest;
 use tonic::Code;
@@ -9,7 +9,7 @@ use super::session::Session;
 const COMPACTED: &str = "mvcc: required revision has been compacted";
 const FUTURE: &str = "mvcc: required revision is a future revision";
 
-/// Every form of a range, with and without values, from the leader's state and a member's own.
+/// Every form of range, with and without values, linearizable and serializable.
 pub(crate) async fn forms(s: &mut Session) {
     s.refused(get(""), Code::InvalidArgument, "key is not provided").await;
     s.refused(range("", "\0"), Code::InvalidArgument, "key is not provided").await;
@@ -59,7 +59,7 @@ pub(crate) async fn limits(s: &mut Session) {
     }
 }
 
-/// Every order of every target.
+/// Every combination of sort order and sort target.
 pub(crate) async fn sortings(s: &mut Session) {
     for sort_order in 0..=2 {
         for sort_target in 0..=4 {
@@ -81,7 +81,7 @@ pub(crate) async fn sortings(s: &mut Session) {
     }
 }
 
-/// Now, then, and when it was not yet.
+/// Reads at current, past, future and compacted revisions.
 pub(crate) async fn revisions(s: &mut Session) {
     let first = s.revision() + 1;
     s.accepted(put("h", "1")).await;
@@ -120,7 +120,7 @@ pub(crate) async fn revisions(s: &mut Session) {
     }
 }
 
-/// Smallest and largest revisions, alone and together.
+/// Minimum and maximum revision filters in every combination.
 pub(crate) async fn filters(s: &mut Session) {
     let now = s.revision();
     for bound in [now, now - 3, now - 8, 1, now + 1, -1, i64::MAX, i64::MIN] {
@@ -143,7 +143,7 @@ pub(crate) async fn filters(s: &mut Session) {
     }
 }
 
-/// Keys whose order differs by target, none of them sorted like another.
+/// Writes keys whose order differs for each sort target.
 async fn fill(s: &mut Session) {
     for (key, value) in [("r4", "b"), ("r1", "d"), ("r3", "a"), ("r\u{0}", ""), ("r2", "c")] {
         s.accepted(put(key, value)).await;

@@ -1,4 +1,4 @@
-//! By hand: an empty store, compactions, the sizes of requests, and what members say of themselves.
+//! Hand-written cases for an empty store, compaction, request sizes and member status.
 
 use prost::Message;
 use quorate_proto::etcdserverpb::cluster_client::ClusterClient;
@@ -45,7 +45,7 @@ pub(crate) async fn an_empty_store(s: &mut Session) {
     assert_eq!(s.revision(), 2);
 }
 
-/// Compactions in every direction, and what can be read around them.
+/// Compactions at valid and invalid revisions, and reads around them.
 pub(crate) async fn compactions(s: &mut Session) {
     for request in [put("a1", "1"), put("a2", "1"), put("a1", "2")] {
         s.accepted(request).await;
@@ -72,7 +72,7 @@ pub(crate) async fn compactions(s: &mut Session) {
     s.accepted(range("\0", "\0")).await;
 }
 
-/// Requests around the limits: that of a request, and that of what is read of one.
+/// Requests around the request size limit and the gRPC message size limit.
 pub(crate) async fn sizes(s: &mut Session) {
     let text = "request is too large";
     for bytes in [REQUEST_BYTES_MAX - 100, REQUEST_BYTES_MAX, REQUEST_BYTES_MAX + 1] {
@@ -95,7 +95,7 @@ pub(crate) async fn sizes(s: &mut Session) {
     s.accepted(get(&key)).await;
     s.accepted(all([op(get(&key))])).await;
     s.refused(all([op(get(&key)), op(put("k", ""))]), Code::InvalidArgument, text).await;
-    // What is wrong with it otherwise is found first.
+    // Other validation errors have priority over the size.
     let keyless = PutRequest { key: "".into(), ..put_of(REQUEST_BYTES_MAX + 100) };
     s.refused(keyless, Code::InvalidArgument, "key is not provided").await;
     for bytes in [2 * 1024 * 1024, 2 * 1024 * 1024 + 1, 3_000_000] {
@@ -105,7 +105,7 @@ pub(crate) async fn sizes(s: &mut Session) {
     s.accepted(delete("big")).await;
 }
 
-/// A put that takes so many bytes.
+/// Returns a put whose encoded length is `bytes`.
 fn put_of(bytes: usize) -> PutRequest {
     let mut request = put("big", vec![b'v'; bytes - 9]);
     let over = request.encoded_len() - bytes;
@@ -114,7 +114,7 @@ fn put_of(bytes: usize) -> PutRequest {
     request
 }
 
-/// What a cluster of one says of its members and of itself, as far as the meaning goes.
+/// Compares the normalized member list and status of single-member clusters.
 pub(crate) async fn members(s: &mut Session) {
     for linearizable in [false, true] {
         let mut lists = Vec::new();
@@ -132,7 +132,8 @@ pub(crate) async fn members(s: &mut Session) {
     assert_eq!(ours, theirs);
 }
 
-/// The list, with the addresses by their places, and with no ids, which depend on the addresses.
+/// Returns the member list, with URLs replaced by labels. Ids are zeroed, because they depend on
+/// the URLs.
 async fn member_list(servers: &Servers, linearizable: bool) -> MemberListResponse {
     let mut client = ClusterClient::new(channel(&servers.urls[0]).await.unwrap());
     let request = MemberListRequest { linearizable };
@@ -158,7 +159,7 @@ async fn member_list(servers: &Servers, linearizable: bool) -> MemberListRespons
     list
 }
 
-/// The status, with what must only make sense brought to one value.
+/// Returns the status. Server-specific fields are checked for plausibility and then cleared.
 async fn status(servers: &Servers) -> StatusResponse {
     let mut client = MaintenanceClient::new(channel(&servers.urls[0]).await.unwrap());
     let mut status = client.status(StatusRequest {}).await.unwrap().into_inner();

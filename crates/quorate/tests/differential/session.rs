@@ -1,4 +1,4 @@
-//! The same calls to etcd, to one member of quorate and to three, and what was different.
+//! A session sends each request to etcd and to two quorate clusters, and collects the differences.
 
 use std::collections::BTreeMap;
 use std::fmt::Write;
@@ -12,23 +12,23 @@ use super::target::{Answer, Request, Short, Target};
 use super::verdict::{Exception, Verdict, compare, has_unknown_sorting, not_asked};
 use crate::support_etcd::{Servers, find, say};
 
-/// After so many differences the rest is hardly worth reading.
+/// The number of differences after which a random run stops.
 const DIFFERENCES_MAX: usize = 5;
 
-/// The servers and what they have been asked.
+/// The servers and the results so far.
 pub(crate) struct Session {
     pub(crate) etcd: Servers,
     pub(crate) single: Servers,
     cluster: Servers,
     reference: Target,
     ours: [Target; 2],
-    /// Whether this etcd refuses sortings that do not exist.
+    /// True if this etcd release rejects invalid sort options.
     refuses_unknown_sorting: bool,
-    /// The calls so far.
+    /// The number of requests so far.
     steps: usize,
-    /// How many of them etcd answered with an error.
+    /// The number of requests for which etcd returned an error.
     errors: usize,
-    /// The revision of the last answer that had one.
+    /// The latest revision in a response.
     revision: i64,
     /// The last revision compacted.
     compacted: i64,
@@ -68,22 +68,21 @@ impl Session {
         })
     }
 
-    /// The current revision.
     pub(crate) fn revision(&self) -> i64 {
         self.revision
     }
 
-    /// The last revision compacted, or -1.
+    /// Returns the last compacted revision, or -1.
     pub(crate) fn compacted(&self) -> i64 {
         self.compacted
     }
 
-    /// Whether there is no use in going on.
+    /// Returns true if enough differences were found to stop.
     pub(crate) fn is_over(&self) -> bool {
         self.differences.len() >= DIFFERENCES_MAX
     }
 
-    /// Has all answer one request, and compares. Gives back etcd's answer.
+    /// Sends a request to all servers and compares the responses. Returns etcd's response.
     pub(crate) async fn ask(&mut self, request: impl Into<Request>) -> Answer {
         let request = request.into();
         self.steps += 1;
@@ -121,7 +120,7 @@ impl Session {
         theirs
     }
 
-    /// Asks, and insists that the answer is this error: so the script reaches what it says it does.
+    /// Sends a request and asserts this error, which proves that the case tests the intended rule.
     pub(crate) async fn refused(&mut self, request: impl Into<Request>, code: Code, text: &str) {
         let request = request.into();
         let answer = self.ask(request.clone()).await;
@@ -129,7 +128,7 @@ impl Session {
         assert_eq!(answer, expected, "{}", self.wrong_about(&request));
     }
 
-    /// Asks, and insists that the answer is none.
+    /// Sends a request and asserts that it succeeds.
     pub(crate) async fn accepted(&mut self, request: impl Into<Request>) -> Answer {
         let request = request.into();
         let answer = self.ask(request.clone()).await;
@@ -138,8 +137,8 @@ impl Session {
         answer
     }
 
-    /// Panics if there was any difference; says what was excused. `again` tells how to get up to a
-    /// step again.
+    /// Panics if any response differed, and otherwise prints a summary. `again` returns the
+    /// instructions for reproducing a step.
     pub(crate) fn finish(mut self, what: &str, again: impl Fn(usize) -> String) {
         self.check();
         if let Some(step) = self.first_difference {
@@ -188,8 +187,8 @@ impl Session {
     }
 }
 
-/// What an etcd that knows better than to crash would say to a sorting that does not exist, unless
-/// something else in the request is found to be wrong before.
+/// Returns the response of a recent etcd to an invalid sort option. Another validation error may
+/// have priority.
 fn newer_answer(ours: &Answer) -> Answer {
     if matches!(ours, Answer::Error(Code::InvalidArgument, _)) {
         ours.clone()
@@ -198,7 +197,7 @@ fn newer_answer(ours: &Answer) -> Answer {
     }
 }
 
-/// The etcd to compare with. Says how to get one if there is none.
+/// Returns the path of etcd. Prints installation instructions if it is missing.
 fn program() -> Option<PathBuf> {
     let program = find("QUORATE_TEST_ETCD", "etcd");
     if program.is_none() {

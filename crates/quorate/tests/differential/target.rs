@@ -1,4 +1,4 @@
-//! What is asked: one of etcd's KV requests, of one server or another.
+//! KV requests, normalized responses, and the servers under comparison.
 
 use std::fmt::{self, Debug};
 
@@ -25,7 +25,7 @@ pub(crate) enum Request {
     Compact(CompactionRequest),
 }
 
-/// What came of it, without what differs from server to server: who they are and their terms.
+/// A response with its ids and term masked.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) enum Answer {
     Range(RangeResponse),
@@ -37,7 +37,7 @@ pub(crate) enum Answer {
 }
 
 impl Request {
-    /// Whether a member may answer from a state of its own that is old.
+    /// Returns true if the response may be stale.
     fn is_serializable(&self) -> bool {
         fn txn(request: &TxnRequest) -> bool {
             request.success.iter().chain(&request.failure).all(
@@ -57,7 +57,7 @@ impl Request {
 }
 
 impl Answer {
-    /// The revision in its head, if it has one.
+    /// Returns the revision in the header, if any.
     pub(crate) fn revision(&self) -> Option<i64> {
         self.header().map(|header| header.revision)
     }
@@ -74,7 +74,7 @@ impl Answer {
     }
 }
 
-/// A server, or a cluster whose members are asked in turn.
+/// A server, or a cluster whose members receive requests in turn.
 pub(crate) struct Target {
     pub(crate) name: &'static str,
     clients: Vec<KvClient<Channel>>,
@@ -91,11 +91,11 @@ impl Target {
         Self { name, clients, turn: 0 }
     }
 
-    /// Asks it, or the member whose turn it is.
+    /// Sends a request to the next member.
     pub(crate) async fn ask(&mut self, request: &Request) -> Answer {
         self.turn = (self.turn + 1) % self.clients.len();
         if self.clients.len() > 1 && request.is_serializable() {
-            // So that the member's own state is not an old one.
+            // A linearizable read first brings the member's local state up to date.
             let request = RangeRequest { key: Bytes::from_static(b"\0"), ..Default::default() };
             self.clients[self.turn].range(request).await.unwrap();
         }
@@ -112,7 +112,7 @@ impl Target {
     }
 }
 
-/// An answer whose heads lack what differs from server to server.
+/// Converts a gRPC result and masks its headers.
 fn answer<R: Heads>(answer: Result<Response<R>, Status>, kind: fn(R) -> Answer) -> Answer {
     match answer {
         Ok(response) => {
@@ -124,10 +124,9 @@ fn answer<R: Heads>(answer: Result<Response<R>, Status>, kind: fn(R) -> Answer) 
     }
 }
 
-/// A response with heads.
+/// A response with headers.
 trait Heads {
-    /// Takes out of its heads, also of those within, what differs from server to server. What stays
-    /// is whether it is there at all.
+    /// Reduces the ids and the term in all headers, including nested ones, to zero or one.
     fn mask(&mut self);
 }
 
@@ -186,7 +185,7 @@ from!(
     Compact: CompactionRequest
 );
 
-/// Shows something in at most so many characters.
+/// A wrapper that truncates debug output to [`SHOWN_MAX`] characters.
 pub(crate) struct Short<'a, T>(pub(crate) &'a T);
 
 impl<T: Debug> fmt::Display for Short<'_, T> {

@@ -1,4 +1,4 @@
-//! By hand: what is wrong with a transaction whatever the state.
+//! Hand-written cases for the validation of transactions.
 
 use quorate_proto::etcdserverpb::{PutRequest, RangeRequest, RequestOp, TxnRequest};
 use tonic::Code;
@@ -11,7 +11,7 @@ use super::session::Session;
 const DUPLICATE: &str = "duplicate key given in txn request";
 const TOO_MANY: &str = "too many operations in txn request";
 
-/// Operations that would be refused alone, in both branches and further inside.
+/// Invalid operations in both branches and in nested transactions.
 pub(crate) async fn operations(s: &mut Session) {
     let wrong = [
         (nothing(), "key not found"),
@@ -40,7 +40,7 @@ pub(crate) async fn operations(s: &mut Session) {
     }
 }
 
-/// At most 128 operations, and inside at most what is left.
+/// The limit of 128 operations. A nested transaction gets the remainder of the limit.
 pub(crate) async fn counts(s: &mut Session) {
     let puts = |count: usize| (0..count).map(|number| op(put(format!("m{number:03}"), "")));
     let gets = |count: usize| (0..count).map(|number| op(get(format!("m{number:03}"))));
@@ -74,14 +74,14 @@ pub(crate) async fn counts(s: &mut Session) {
         inside(128, all(gets(1))),
         inside(64, inside(32, all(gets(33)))),
         inside(128, compares(1)),
-        // Counted along the longest of the three lists, not along the one that it stands in.
+        // The remainder depends on the longest of the three lists, not on the enclosing one.
         TxnRequest { failure: vec![op(all(puts(1)))], ..compares(128) },
     ] {
         s.refused(request, Code::InvalidArgument, TOO_MANY).await;
     }
 }
 
-/// Keys set twice, or set and removed: refused where both could happen.
+/// A transaction is rejected if one execution could put a key twice, or put and delete it.
 pub(crate) async fn duplicates(s: &mut Session) {
     let set = || op(put("k", ""));
     let inner = |success: Vec<RequestOp>, failure: Vec<RequestOp>| {
@@ -138,7 +138,7 @@ fn inner_of(success: Vec<RequestOp>) -> TxnRequest {
     TxnRequest { success, ..TxnRequest::default() }
 }
 
-/// Which of several errors is told.
+/// The priority among several errors.
 pub(crate) async fn the_first_error(s: &mut Session) {
     let future = || op(RangeRequest { revision: i64::MAX, ..get("c1") });
     let past = || op(RangeRequest { revision: 1, ..get("c1") });
@@ -148,7 +148,7 @@ pub(crate) async fn the_first_error(s: &mut Session) {
     let duplicate = || [op(put("k", "")), op(put("k", ""))];
     let [first, second] = duplicate();
     for request in [
-        // Found in the request before any in the state, and the shape before duplicates.
+        // Structural errors are reported first, then duplicates, then errors that depend on state.
         all(duplicate().into_iter().chain([nothing()])),
         all(duplicate().into_iter().chain([future()])),
         txn([exists("")], [nothing()], []),
@@ -158,7 +158,7 @@ pub(crate) async fn the_first_error(s: &mut Session) {
         all((0..129).map(|_| nothing())),
         all([op(all((0..128).map(|_| nothing())))]),
         all([nothing(), op(all((0..128).map(|_| nothing())))]),
-        // Found in the state: which comes first, by kind or by place?
+        // Errors that depend on state, in each order of kind and position.
         all([future(), keeping()]),
         all([keeping(), future()]),
         all([past(), leased()]),

@@ -1,4 +1,4 @@
-//! By hand: what transactions do.
+//! Hand-written cases for the execution of transactions.
 
 use quorate_proto::etcdserverpb::compare::{CompareResult, TargetUnion};
 use quorate_proto::etcdserverpb::{Compare, PutRequest, RangeRequest, TxnRequest};
@@ -13,13 +13,13 @@ use super::session::Session;
 const RESULTS: [CompareResult; 4] =
     [CompareResult::Equal, CompareResult::Greater, CompareResult::Less, CompareResult::NotEqual];
 
-/// A read-only transaction on one condition, and the same with puts: they go different ways.
+/// Tests a condition in a read-only and in a writing transaction, which use different code paths.
 async fn both_ways(s: &mut Session, condition: Compare) {
     s.accepted(txn([condition.clone()], [op(get("c1"))], [])).await;
     s.accepted(txn([condition], [op(put("yes", ""))], [op(put("no", ""))])).await;
 }
 
-/// Every relation of every target, with keys that are there and one that is not.
+/// Every comparison operator and target, with existing and missing keys.
 pub(crate) async fn conditions(s: &mut Session) {
     s.accepted(put("c1", "m")).await;
     s.accepted(put("c1", "m")).await;
@@ -111,13 +111,13 @@ pub(crate) async fn odd_conditions(s: &mut Session) {
     }
 }
 
-/// What changes, and what it does to revisions.
+/// Writes and their effect on revisions.
 pub(crate) async fn effects(s: &mut Session) {
     s.accepted(TxnRequest::default()).await;
     s.accepted(txn([is_missing("c1")], [op(put("c1", "x"))], [])).await;
     s.accepted(all([op(delete("missing"))])).await;
     s.accepted(all([op(delete_range("x", "y")), op(get("c1"))])).await;
-    // Reads within see what was written before them, not what comes after.
+    // A read in a transaction sees only the writes that precede it.
     let old_pair = PutRequest { prev_kv: true, ..put("e1", "2") };
     s.accepted(all([op(get("e1")), op(put("e1", "1")), op(get("e1")), op(range("e", "f"))])).await;
     s.accepted(all([op(old_pair.clone()), op(put("e2", "")), op(get("e2")), op(range("e", "f"))]))
@@ -137,11 +137,11 @@ pub(crate) async fn effects(s: &mut Session) {
     let leased = PutRequest { lease: 9, ..put("e6", "6") };
     let refused = all([op(put("e5", "5")), op(leased)]);
     s.refused(refused, Code::NotFound, "requested lease not found").await;
-    // In the branch not taken nothing is looked up.
+    // The branch that does not run is not checked against the state.
     let leased = PutRequest { lease: 9, ..put("e6", "6") };
     s.accepted(txn([exists("c1")], [op(put("e5", "5"))], [op(leased)])).await;
     s.accepted(range("e", "f")).await;
-    // Sets and removes one key where that is not looked for.
+    // An unbounded deletion may overlap a put, because the duplicate check does not detect it.
     s.accepted(put("o2", "before")).await;
     s.accepted(all([op(put("o2", "1")), op(delete_range("o1", "\0")), op(range("o", "p"))])).await;
     s.accepted(all([op(delete_range("o1", "\0")), op(put("o2", "2")), op(range("o", "p"))])).await;
@@ -155,13 +155,13 @@ pub(crate) async fn effects(s: &mut Session) {
     s.accepted(all([op(mixed), op(get("c0"))])).await;
 }
 
-/// Transactions in transactions: conditions are all asked before anything changes.
+/// Nested transactions. All conditions are evaluated before any write.
 pub(crate) async fn nesting(s: &mut Session) {
     let inner = |key: &str| txn([is_missing(key)], [op(put(key, "new"))], [op(get(key))]);
     for _ in 0..2 {
         s.accepted(all([op(inner("n1")), op(get("n1"))])).await;
     }
-    // The inner condition is asked of the state before.
+    // The inner condition is evaluated against the initial state.
     let asks = txn([exists("n2")], [op(put("n4", "yes"))], [op(put("n4", "no"))]);
     s.accepted(all([op(put("n2", "1")), op(asks.clone()), op(get("n4"))])).await;
     let asks_again = txn([exists("n2")], [op(put("n5", "yes"))], [op(put("n5", "no"))]);
@@ -188,10 +188,10 @@ pub(crate) async fn nesting(s: &mut Session) {
     s.accepted(range("n", "o")).await;
 }
 
-/// A revision, from the current one and the one last compacted.
+/// A function from the current and compacted revisions to the revision to read.
 type Revision = fn(i64, i64) -> i64;
 
-/// Reads at revisions, in transactions that write and in such that do not.
+/// Reads at a revision, in writing and read-only transactions.
 pub(crate) async fn reads_at_revisions(s: &mut Session) {
     s.accepted(put("v", "1")).await;
     s.accepted(put("v", "2")).await;
@@ -228,7 +228,7 @@ pub(crate) async fn reads_at_revisions(s: &mut Session) {
         }
         let revision = revision(s.revision(), s.compacted());
         let read = RangeRequest { revision, ..range("v", "w") };
-        // In the branch not taken the revision is not looked at.
+        // The revision is not checked in the branch that does not run.
         let not_taken = txn([exists("v")], [op(put("x", "written"))], [op(read)]);
         s.accepted(not_taken).await;
         s.accepted(get("w")).await;

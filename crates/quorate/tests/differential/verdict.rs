@@ -1,4 +1,4 @@
-//! Whether two answers are the same, and the few ways in which they need not be.
+//! The comparison of responses, and the permitted differences.
 
 use bytes::Bytes;
 use prost::Message;
@@ -12,11 +12,10 @@ use quorate_proto::mvccpb::KeyValue;
 
 use super::target::{Answer, Request};
 
-/// Why an answer need not be etcd's. There are no other reasons: what is not explained here is a
-/// failure.
+/// A permitted difference from etcd, explained by [`Self::why`]. Any other difference fails the
+/// test.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Exception {
-    /// See [`why`](Self::why), here and below.
     Ties,
     SortOption,
     Envelope,
@@ -24,7 +23,7 @@ pub(crate) enum Exception {
 }
 
 impl Exception {
-    /// What is different, and the reason.
+    /// Describes the difference and its reason.
     pub(crate) fn why(self) -> &'static str {
         match self {
             Self::Ties => {
@@ -50,7 +49,7 @@ impl Exception {
     }
 }
 
-/// How two answers compare.
+/// The result of comparing two responses.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum Verdict {
     Same,
@@ -58,7 +57,7 @@ pub(crate) enum Verdict {
     Different,
 }
 
-/// Compares etcd's answer with ours.
+/// Compares etcd's response with quorate's.
 pub(crate) fn compare(request: &Request, theirs: &Answer, ours: &Answer) -> Verdict {
     if theirs == ours {
         return Verdict::Same;
@@ -69,10 +68,10 @@ pub(crate) fn compare(request: &Request, theirs: &Answer, ours: &Answer) -> Verd
     if theirs == ours { Verdict::Excused(Exception::Ties) } else { Verdict::Different }
 }
 
-/// The largest request by default.
+/// The default request size limit.
 pub(crate) const REQUEST_BYTES_MAX: usize = 1_572_864;
 
-/// Why a request is asked of nobody, if so.
+/// Returns the reason to skip a request, if any.
 pub(crate) fn not_asked(request: &Request) -> Option<Exception> {
     let bytes = match request {
         Request::Range(request) => request.encoded_len(),
@@ -94,7 +93,7 @@ pub(crate) fn not_asked(request: &Request) -> Option<Exception> {
     (confuses(&request.success) || confuses(&request.failure)).then_some(Exception::OpenRemoval)
 }
 
-/// The writes in a list of operations, inner transactions' too.
+/// The numbers of writes in a list of operations, including nested transactions.
 #[derive(Default)]
 struct Writes {
     puts: usize,
@@ -126,7 +125,7 @@ impl Writes {
     }
 }
 
-/// Whether a request names a sorting that does not exist, in whichever branch.
+/// Returns true if any branch of a request has an invalid sort option.
 pub(crate) fn has_unknown_sorting(request: &Request) -> bool {
     fn range(request: &RangeRequest) -> bool {
         !(0..=2).contains(&request.sort_order) || !(0..=4).contains(&request.sort_target)
@@ -145,7 +144,7 @@ pub(crate) fn has_unknown_sorting(request: &Request) -> bool {
     }
 }
 
-/// Brings pairs that a sort found equal into one order.
+/// Normalizes the order of pairs that sort as equal.
 fn untie(request: &Request, answer: &mut Answer) {
     match (request, answer) {
         (Request::Range(request), Answer::Range(answer)) => untie_range(request, answer),
@@ -176,12 +175,12 @@ fn untie_range(request: &RangeRequest, answer: &mut RangeResponse) {
             SortTarget::Version => (pair.version, Bytes::new()),
             SortTarget::Create => (pair.create_revision, Bytes::new()),
             SortTarget::Mod => (pair.mod_revision, Bytes::new()),
-            // Without the values one cannot tell: then all are equal.
+            // If the response omits values, all pairs are treated as equal.
             SortTarget::Value => (0, pair.value.clone()),
         }
     };
     if answer.more {
-        // Any of those that equal the last one may have been left out for another.
+        // The limit may have cut off any of the pairs that tie with the last one.
         let last = answer.kvs.last().map(rank);
         for pair in answer.kvs.iter_mut().rev().take_while(|pair| Some(rank(pair)) == last) {
             *pair = KeyValue { key: Bytes::from_static(b"one of several"), ..KeyValue::default() };

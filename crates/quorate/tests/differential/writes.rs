@@ -1,4 +1,4 @@
-//! By hand: puts and removals.
+//! Hand-written cases for puts and deletions.
 
 use quorate_proto::etcdserverpb::{DeleteRangeRequest, PutRequest};
 use tonic::Code;
@@ -53,11 +53,11 @@ pub(crate) async fn puts(s: &mut Session) {
         let kept = PutRequest { ignore_value: true, lease, ..put("missing", "") };
         s.refused(kept, Code::NotFound, "requested lease not found").await;
     }
-    // None of the refused left a trace.
+    // The rejected requests changed nothing.
     s.accepted(range("\0", "\0")).await;
 }
 
-/// Every form of a removal.
+/// Every form of deletion.
 pub(crate) async fn removals(s: &mut Session) {
     s.refused(delete(""), Code::InvalidArgument, "key is not provided").await;
     s.refused(delete_range("", "z"), Code::InvalidArgument, "key is not provided").await;
@@ -67,7 +67,7 @@ pub(crate) async fn removals(s: &mut Session) {
     s.accepted(DeleteRangeRequest { prev_kv: false, ..delete("d1") }).await;
     s.accepted(delete("d1")).await;
     s.accepted(get("d1")).await;
-    // Ends before it begins, or where it begins.
+    // Inverted and empty ranges.
     s.accepted(delete_range("d3", "d2")).await;
     s.accepted(delete_range("d3", "d3")).await;
     s.accepted(delete_range("d3", "d3\0")).await;
@@ -75,7 +75,7 @@ pub(crate) async fn removals(s: &mut Session) {
     s.accepted(DeleteRangeRequest { prev_kv: false, ..delete_range("d5", "d7") }).await;
     s.accepted(delete_range("d8", "\0")).await;
     s.accepted(range("\0", "\0")).await;
-    // A key that comes back begins anew.
+    // A recreated key starts again at version 1.
     s.accepted(PutRequest { prev_kv: true, ..put("d1", "again") }).await;
     s.accepted(put("d1", "and again")).await;
     s.accepted(get("d1")).await;

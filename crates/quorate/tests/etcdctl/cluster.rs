@@ -5,7 +5,7 @@ use serde_json::json;
 use super::ctl::Ctl;
 use crate::support_etcd::{FIRST_NAME, Servers};
 
-/// The list of members, in every output.
+/// `member list` in every output format.
 pub(crate) fn members(ctl: &Ctl, servers: &Servers) {
     let count = servers.urls.len();
     let text = ctl.says(&["member", "list"]);
@@ -32,7 +32,7 @@ pub(crate) fn members(ctl: &Ctl, servers: &Servers) {
     assert!(rows[1..].iter().all(|row| row[1] == "started" && row[5] == "false"), "{rows:?}");
 }
 
-/// The state of each member, in every output: one leads, and all agree on who.
+/// `endpoint status` in every output format. All members must agree on one leader.
 pub(crate) fn status(ctl: &Ctl, servers: &Servers) {
     let count = servers.urls.len();
     let hosts: Vec<_> =
@@ -64,17 +64,15 @@ pub(crate) fn status(ctl: &Ctl, servers: &Servers) {
     assert_eq!(rows.len(), 1 + count);
     assert_eq!(rows[0][..5], ["ENDPOINT", "ID", "VERSION", "DB SIZE", "IS LEADER"]);
     assert!(rows[1..].iter().all(|row| row.last().is_some_and(String::is_empty)), "{rows:?}");
-    // Asked of the list of members instead of by hand. Not with etcdctl 3.4: when it calls one
-    // endpoint that is given as a URL, as in the list, it sends the URL where HTTP/2 has the host
-    // (:authority). Go's server does not look there, but h2, on which ours stands, refuses what is
-    // no authority.
+    // `--cluster` is skipped for etcdctl 3.4, which sends the whole URL from the member list as the
+    // HTTP/2 `:authority`. Go's server ignores that field, but the h2 crate rejects an invalid one.
     if !ctl.says(&["version"]).contains("etcdctl version: 3.4.") {
         let found = ctl.json(&["endpoint", "status", "--cluster"]);
         assert_eq!(found.as_array().map(Vec::len), Some(count));
     }
 }
 
-/// The leadership goes to another, who must be one of the members.
+/// `move-leader` to a member and to an unknown id.
 pub(crate) fn move_leader(ctl: &Ctl, servers: &Servers) {
     let states = ctl.json(&["endpoint", "status"]);
     let leader = states[0]["Status"]["leader"].as_u64().unwrap();
@@ -87,14 +85,14 @@ pub(crate) fn move_leader(ctl: &Ctl, servers: &Servers) {
     assert!(states.as_array().unwrap().iter().all(|one| one["Status"]["leader"] == to), "{states}");
     let error = ctl.fails(&["move-leader", "abc"]);
     assert!(error.contains("etcdserver: bad leader transferee"), "{error}");
-    // A member that does not lead does not pass it on.
+    // The command fails if no endpoint is the leader.
     let follower = ids.iter().position(|id| *id != to).unwrap();
     let ctl = ctl.at(&servers.urls[follower]);
     let error = ctl.fails(&["move-leader", &format!("{leader:x}")]);
     assert!(error.contains("no leader endpoint given at"), "{error}");
 }
 
-/// A learner that never starts comes, moves and goes; what cannot be is refused in etcd's words.
+/// Adds, updates and removes a learner that never starts. Invalid changes return etcd's errors.
 pub(crate) fn membership(ctl: &Ctl) {
     let url = "http://127.0.0.1:1";
     let add = ["member", "add", "late", "--learner", "--peer-urls=http://127.0.0.1:1"];
@@ -120,7 +118,7 @@ pub(crate) fn membership(ctl: &Ctl) {
     let text = ctl.says(&["member", "update", &id, "--peer-urls=http://127.0.0.1:2"]);
     assert!(text.contains(&format!("{id} updated in cluster ")), "{text}");
     let text = ctl.says(&["member", "list"]);
-    // Not all releases of etcd know then that it is a learner.
+    // Some etcd releases lose the learner flag after an update.
     assert!(text.contains(&format!("{id}, unstarted, , http://127.0.0.1:2, , ")), "{text}");
     let text = ctl.says(&["member", "remove", &id]);
     assert!(text.contains(&format!("{id} removed from cluster ")), "{text}");
@@ -132,7 +130,7 @@ fn id_of(state: &serde_json::Value) -> u64 {
     state["Status"]["header"]["member_id"].as_u64().unwrap()
 }
 
-/// All are well, in every output.
+/// `endpoint health` in every output format.
 pub(crate) fn health(ctl: &Ctl, servers: &Servers) {
     let count = servers.urls.len();
     let text = ctl.says_anywhere(&["endpoint", "health"]);

@@ -1,4 +1,4 @@
-//! Runs etcdctl and takes apart what it says.
+//! Runs etcdctl and parses its output.
 
 use std::io::Write;
 use std::path::{Path, PathBuf};
@@ -8,7 +8,7 @@ use serde_json::Value;
 
 use crate::support_etcd::without_settings;
 
-/// An etcdctl that talks to certain members.
+/// An etcdctl with fixed endpoints.
 #[derive(Clone)]
 pub(crate) struct Ctl {
     program: PathBuf,
@@ -21,49 +21,50 @@ impl Ctl {
         Self { program: program.to_owned(), endpoints: hosts.join(",") }
     }
 
-    /// The same program, asking one member only.
+    /// Returns the same etcdctl with a single endpoint.
     pub(crate) fn at(&self, url: &str) -> Self {
         Self::new(&self.program, &[url.to_owned()])
     }
 
-    /// Whether a command has a flag, which depends on the release.
+    /// Returns true if this release supports the flag.
     pub(crate) fn has_flag(&self, command: &str, flag: &str) -> bool {
         self.run(&[command, "--help"], "").stdout.contains(flag)
     }
 
-    /// What it prints when it succeeds, which it must.
+    /// Runs a command that must succeed, and returns its standard output.
     pub(crate) fn says(&self, arguments: &[&str]) -> String {
         self.answers(arguments, "")
     }
 
-    /// What it prints when it succeeds, wherever: where exactly depends on the release.
+    /// Runs a command that must succeed, and returns both streams. Releases differ in which they
+    /// use.
     pub(crate) fn says_anywhere(&self, arguments: &[&str]) -> String {
         let Outcome { succeeded, stdout, stderr } = self.run(arguments, "");
         assert!(succeeded, "etcdctl {}: {stdout}{stderr}", arguments.join(" "));
         stdout + &stderr
     }
 
-    /// What it prints when it is told something.
+    /// Runs a command with standard input, and returns its standard output.
     pub(crate) fn answers(&self, arguments: &[&str], input: &str) -> String {
         let Outcome { succeeded, stdout, stderr } = self.run(arguments, input);
         assert!(succeeded, "etcdctl {}: {stdout}{stderr}", arguments.join(" "));
         stdout
     }
 
-    /// What it prints when it is told to print JSON.
+    /// Runs a command with JSON output and parses it.
     pub(crate) fn json(&self, arguments: &[&str]) -> Value {
         let text = self.says(&[arguments, &["--write-out", "json"]].concat());
         serde_json::from_str(&text).unwrap_or_else(|error| panic!("{error}: {text}"))
     }
 
-    /// The rows of the table that it prints, each cell without its blanks, the head first.
+    /// Runs a command with table output. Returns the trimmed cells, starting with the heading.
     pub(crate) fn table(&self, arguments: &[&str]) -> Vec<Vec<String>> {
         let text = self.says(&[arguments, &["--write-out", "table"]].concat());
         let rows = text.lines().filter_map(|line| line.strip_prefix('|')?.strip_suffix('|'));
         rows.map(|row| row.split('|').map(|cell| cell.trim().to_owned()).collect()).collect()
     }
 
-    /// The last line of the error that it prints, failing, as it must.
+    /// Runs a command that must fail, and returns the last line of its error.
     pub(crate) fn fails(&self, arguments: &[&str]) -> String {
         let Outcome { succeeded, stdout, stderr } = self.run(arguments, "");
         assert!(!succeeded, "etcdctl {} should fail: {stdout}", arguments.join(" "));
@@ -74,11 +75,11 @@ impl Ctl {
         let mut command = Command::new(&self.program);
         without_settings(&mut command);
         command.env("ETCDCTL_API", "3").args(["--endpoints", &self.endpoints]);
-        // A busy machine is slow; none of these tests is about time.
+        // Use long timeouts, because the machine may be busy.
         command.args(["--command-timeout", "30s", "--dial-timeout", "30s"]).args(arguments);
         command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
         let mut child = command.spawn().unwrap();
-        // Dropping the pipe ends the input. One that does not read it may have gone already.
+        // Dropping the pipe ends the input. A command that ignores it may already have exited.
         child.stdin.take().unwrap().write_all(input.as_bytes()).ok();
         let output = child.wait_with_output().unwrap();
         let text = |bytes| String::from_utf8(bytes).unwrap();

@@ -1,10 +1,10 @@
-//! Commands on keys, each with its outputs.
+//! Key-value commands and their output.
 
 use serde_json::{Value, json};
 
 use super::ctl::Ctl;
 
-/// Sets one key, and reads it in every output.
+/// Sets one key and reads it in every output format.
 pub(crate) fn puts_and_gets(ctl: &Ctl) {
     assert_eq!(ctl.says(&["put", "f/fig", "green"]), "OK\n");
     let before = "OK\nf/fig\ngreen\n";
@@ -37,7 +37,7 @@ pub(crate) fn puts_and_gets(ctl: &Ctl) {
     assert_eq!(answer["prev_kv"]["value"], "Ymx1ZQ==");
     assert_eq!(answer["header"]["revision"], json!(revision + 1));
 
-    // A value from the standard input; one that looks like a flag; one that is kept.
+    // A value from standard input, a value that looks like a flag, and `--ignore-value`.
     assert_eq!(ctl.answers(&["put", "f/fig"], "two\nlines"), "OK\n");
     assert_eq!(ctl.says(&["get", "f/fig"]), "f/fig\ntwo\nlines\n");
     assert_eq!(ctl.says(&["put", "f/fig", "--", "-z"]), "OK\n");
@@ -47,7 +47,7 @@ pub(crate) fn puts_and_gets(ctl: &Ctl) {
     assert_eq!(ctl.json(&["get", "f/fig"])["kvs"][0]["version"], json!(7));
 }
 
-/// Every flag of a read of several keys.
+/// Every flag of a range read.
 pub(crate) fn ranges(ctl: &Ctl) {
     ctl.says(&["del", "f/", "--prefix"]);
     // By key: apple, fig, plum. Created: plum, apple, fig. Changed: apple, fig, plum. Versions: 1,
@@ -97,7 +97,7 @@ pub(crate) fn ranges(ctl: &Ctl) {
     }
 }
 
-/// Transactions as they are typed.
+/// Transactions in etcdctl's input syntax.
 pub(crate) fn transactions(ctl: &Ctl) {
     ctl.says(&["put", "t/a", "1"]);
     ctl.says(&["del", "t/b"]);
@@ -122,7 +122,7 @@ pub(crate) fn transactions(ctl: &Ctl) {
     let text = ctl.answers(&["txn", "--write-out", "json"], script);
     let answer: Value = serde_json::from_str(&text).unwrap();
     assert_eq!(answer["succeeded"], true);
-    // The name of what is inside depends on the release.
+    // The name of the inner field depends on the release.
     let removed = &answer["responses"][1]["Response"];
     let removed = removed.as_object().and_then(|response| response.values().next()).unwrap();
     assert_eq!(removed["deleted"], 1);
@@ -130,7 +130,7 @@ pub(crate) fn transactions(ctl: &Ctl) {
     ctl.says(&["del", "t/", "--prefix"]);
 }
 
-/// Reads of the past, and its end.
+/// Reads at past revisions, and compaction.
 pub(crate) fn revisions(ctl: &Ctl) {
     for value in ["1", "2", "3"] {
         ctl.says(&["put", "r/a", value]);
@@ -164,7 +164,7 @@ pub(crate) fn errors(ctl: &Ctl) {
     assert_eq!(ctl.says(&["get", "e/a"]), "");
 }
 
-/// Removals of every form.
+/// Every form of deletion.
 pub(crate) fn removals(ctl: &Ctl) {
     let fill = || {
         for (key, value) in [("f/apple", "1"), ("f/fig", "2"), ("f/plum", "3")] {
@@ -185,7 +185,7 @@ pub(crate) fn removals(ctl: &Ctl) {
     assert_eq!(ctl.says(&["get", "", "--from-key"]), "");
 }
 
-/// The current revision.
+/// Returns the current revision.
 fn revision(ctl: &Ctl) -> i64 {
     ctl.json(&["get", "any"])["header"]["revision"].as_i64().unwrap()
 }

@@ -1,4 +1,4 @@
-//! What operators do now and then: hashes, snapshots, defragmentation.
+//! Maintenance commands: hashes, snapshots and defragmentation.
 
 use std::fs;
 use std::process::Command;
@@ -8,12 +8,12 @@ use serde_json::Value;
 use super::ctl::Ctl;
 use crate::support_etcd::{Servers, without_settings};
 
-/// The hash of each member, which is the same of all at one revision.
+/// All members must return the same hash for a revision.
 pub(crate) fn hashes(ctl: &Ctl, servers: &Servers) {
     assert_eq!(ctl.says(&["put", "hashed", "1"]), "OK\n");
     let revision = ctl.json(&["get", "hashed"])["header"]["revision"].as_i64().unwrap();
     assert_eq!(ctl.says(&["put", "hashed", "2"]), "OK\n");
-    // A member that is behind says that the revision is to come; a read at each brings it up.
+    // A lagging member would report a future revision. A read makes it catch up first.
     for url in &servers.urls {
         assert_eq!(ctl.at(url).says(&["get", "hashed"]), "hashed\n2\n");
     }
@@ -43,7 +43,7 @@ fn first_revision(hash: &Value) -> i64 {
     hash["header"]["revision"].as_i64().unwrap()
 }
 
-/// A snapshot of each member comes whole. Ours is one that we read.
+/// Saves a snapshot from each member. `quorate snapshot status` must accept those of quorate.
 pub(crate) fn snapshots(ctl: &Ctl, servers: &Servers, is_ours: bool) {
     let directory = tempfile::tempdir().unwrap();
     assert_eq!(ctl.says(&["put", "kept", &"v".repeat(100_000)]), "OK\n");
@@ -69,7 +69,7 @@ pub(crate) fn snapshots(ctl: &Ctl, servers: &Servers, is_ours: bool) {
     }
 }
 
-/// There is nothing to be done, and it is done.
+/// `defrag` succeeds, although it is a no-op in quorate.
 pub(crate) fn defragmentation(ctl: &Ctl, servers: &Servers) {
     let text = ctl.says_anywhere(&["defrag"]);
     let done = "Finished defragmenting etcd member";

@@ -17,7 +17,7 @@ impl Shell {
         run(&[arguments, &["--endpoints", &endpoint]].concat())
     }
 
-    /// What a command prints that succeeds.
+    /// Asserts that a command succeeds with this output.
     #[track_caller]
     fn prints(&self, member: usize, arguments: &[&str], expected: &str) {
         let outcome = self.at(member, arguments);
@@ -25,7 +25,7 @@ impl Shell {
         assert_eq!(outcome.stdout, expected, "{arguments:?}");
     }
 
-    /// A command fails with one line that has this text, and prints nothing else.
+    /// Asserts that a command fails with one error line that contains `text`.
     #[track_caller]
     fn fails(&self, arguments: &[&str], text: &str) {
         let Outcome { code, stdout, stderr } = self.at(1, arguments);

@@ -1,4 +1,4 @@
-//! Leaders die under load: each message is taken once, and those of a producer in its order.
+//! While leaders are killed, each message is delivered exactly once and in its producer's order.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -16,26 +16,25 @@ use crate::{alone, client, runtime};
 
 const TOPIC: &str = "load";
 
-/// How many of each there are.
 pub(crate) const PRODUCERS: u64 = 16;
 pub(crate) const CONSUMERS: usize = 16;
 
-/// Leaders die at least so far apart, and so many of them in a small run.
+/// The minimum time between kills in a large run, and the number of kills in a small run.
 const DEATHS_APART: Duration = Duration::from_secs(2);
 const DEATHS_SMALL: usize = 2;
 
-/// What a small run sends; a larger one goes on with the deaths until it is over.
+/// The number of messages in a small run. A larger run kills leaders until it ends.
 const MESSAGES_SMALL: u64 = 2_000;
 
-/// How many messages the load has, the same number for each producer.
+/// Returns the total number of messages, rounded up to a multiple of the producers.
 pub(crate) fn messages() -> u64 {
     let setting = std::env::var("QUORATE_QUEUE_MESSAGES").ok();
     let count = setting.map_or(MESSAGES_SMALL, |text| text.parse().expect("a number of messages"));
     count.div_ceil(PRODUCERS) * PRODUCERS
 }
 
-/// Kills leaders under a load until all of it is done, or often enough for a small one. `done`
-/// counts messages as they are appended, and again as they are taken. Says how many leaders died.
+/// Kills leaders while the load runs, and returns the number of kills. `done` is incremented twice
+/// per message: when it is appended and when it is consumed.
 pub(crate) fn kill_leaders(
     cluster: &mut Cluster,
     runtime: &Runtime,
@@ -61,7 +60,7 @@ pub(crate) fn kill_leaders(
         cluster.members[leader].start();
         cluster.members[leader].wait_until_ready();
         if !is_small && let Some(rest) = DEATHS_APART.checked_sub(round.elapsed()) {
-            // The deaths come by the clock, whatever the load does meanwhile.
+            // Kills follow a fixed schedule, independent of the load.
             runtime.block_on(async { tokio::time::sleep(rest).await });
             reached = work(0);
         }
@@ -84,10 +83,10 @@ async fn produce(client: Client, producer: u64, count: u64, progress: watch::Sen
     }
 }
 
-/// What one consumer was given: the number in the topic, the producer, and its number there.
+/// The messages of one consumer, each as message id, producer and the producer's sequence number.
 type Taken = Vec<(u64, u64, u64)>;
 
-/// Takes until all messages are taken by somebody.
+/// Consumes until the consumers together have received all messages.
 async fn consume(client: Client, left: Arc<AtomicU64>, progress: watch::Sender<u64>) -> Taken {
     let mut taken = Vec::new();
     for max in [1, 1, 3, 8].iter().cycle() {
@@ -102,7 +101,7 @@ async fn consume(client: Client, left: Arc<AtomicU64>, progress: watch::Sender<u
             let (producer, number) = body.split_once(':').unwrap();
             taken.push((message.id, producer.parse().unwrap(), number.parse().unwrap()));
         }
-        // One that is given twice would make it wrap; the judgement is below.
+        // Saturate, because a duplicate would cause an underflow. The final check reports it.
         left.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |left| {
             Some(left.saturating_sub(count))
         })
@@ -112,7 +111,7 @@ async fn consume(client: Client, left: Arc<AtomicU64>, progress: watch::Sender<u
     taken
 }
 
-/// Judges what all consumers were given: what is wrong with it.
+/// Checks that each message was delivered exactly once and in order.
 fn judge(taken: &[Taken], total: u64) -> Result<(), String> {
     let is_in_order = |one: &Taken| one.is_sorted_by(|one, other| one.0 < other.0);
     if !taken.iter().all(is_in_order) {

@@ -1,5 +1,5 @@
-//! The load of `faults.rs` by requests that any language can send: one message each, over HTTP,
-//! sent again with its `Idempotency-Key` until it is answered.
+//! The load of `faults.rs` over HTTP. Each request carries one message and is retried with its
+//! `Idempotency-Key` until it gets a response.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -14,7 +14,7 @@ use crate::{alone, client, runtime};
 
 const TOPIC: &str = "load";
 
-/// A request with a key that no other has.
+/// Returns a request with a unique idempotency key.
 fn keyed(method: &str, path: &str, who: &str, number: u64) -> Request {
     Request::new(method, path).header("idempotency-key", &format!("{who}-{number}"))
 }
@@ -29,7 +29,7 @@ fn produce(ports: &[u16], producer: u64, count: u64, progress: &watch::Sender<u6
     }
 }
 
-/// The producer of each message that a consumer was given, and its number there.
+/// The messages of one consumer, each as producer and the producer's sequence number.
 type Taken = Vec<(u64, u64)>;
 
 fn consume(
@@ -52,7 +52,7 @@ fn consume(
         let json = answer.json();
         let [producer, number] = [0, 1].map(|place| json["message"][place].as_u64().unwrap());
         taken.push((producer, number));
-        // One that is given twice would make it wrap; the judgement is below.
+        // Saturate, because a duplicate would cause an underflow. The final check reports it.
         left.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |left| {
             Some(left.saturating_sub(1))
         })
@@ -62,7 +62,7 @@ fn consume(
     taken
 }
 
-/// Each message was taken once, and by no consumer before an earlier one of the same producer.
+/// Checks that each message was delivered once, and that each consumer saw the producers' order.
 fn judge(taken: &[Taken], total: u64) -> Result<(), String> {
     for one in taken {
         let mut latest = BTreeMap::new();

@@ -1,4 +1,4 @@
-//! The same request again: the same messages, whoever died meanwhile.
+//! A retried request returns the same messages, even after members were killed.
 
 use quorate_proto::v1::queue_client::QueueClient;
 use quorate_proto::v1::{Message, TakeRequest, TakeResponse, TakeWaitRequest};
@@ -35,11 +35,11 @@ async fn take_wait(
     taken.map(Response::into_inner).map(|TakeResponse { messages }| messages)
 }
 
-/// An idempotency key, and nothing else.
+/// Minimal session headers, with only a client id and a sequence number.
 const FIRST: &str = "00c0ffee-1";
 const SECOND: &str = "00c0ffee-2";
 const THIRD: &str = "00c0ffee-3";
-/// An hour.
+/// One hour, in milliseconds.
 const LONG: u64 = 3_600_000;
 
 #[test]
@@ -64,7 +64,7 @@ fn a_take_that_is_asked_again_has_the_same_message_after_all_members_died() {
         runtime.block_on(async {
             let member = &cluster.members[place];
             assert_eq!(take(member, FIRST).await, first);
-            // It does not wait: what it took is known.
+            // The retry does not wait, because its reply is stored.
             assert_eq!(take_wait(member, LONG, SECOND).await.unwrap(), second);
             assert_eq!(take(member, THIRD).await, third, "that there was none is an answer, too");
         });
@@ -91,9 +91,9 @@ fn a_wait_whose_time_was_up_takes_nothing_later() {
         client.create_topic("t").await.unwrap();
         assert_eq!(take_wait(member, 50, FIRST).await.unwrap(), []);
         client.append("t", ["m"]).await.unwrap();
-        // The answer stands, however long the repetition is willing to wait.
+        // The retry returns the stored reply, even with a longer wait.
         assert_eq!(take_wait(member, LONG, FIRST).await.unwrap(), []);
-        // The number is taken, for whatever it was.
+        // The sequence number cannot be reused for a different request.
         let other = TakeWaitRequest { topic: "t".into(), max: 7, wait_ms: LONG };
         let reused = queue(member).await.take_wait(stamped(other, FIRST)).await.unwrap_err();
         assert_eq!(reused.code(), Code::FailedPrecondition);

@@ -4,10 +4,10 @@ use crate::support::cluster::Cluster;
 use crate::support::process::{PATIENCE, run};
 use crate::{alone, bodies, client, runtime};
 
-/// So long that a few dozen of them fill a segment of the log.
+/// A few dozen messages of this size fill a log segment.
 const MESSAGE_BYTES: usize = 900_000;
 
-/// A member that was away gets the topics with another's snapshot, and so does a start.
+/// Topics survive the installation of a peer's snapshot and a restart from a snapshot.
 #[test]
 fn topics_come_with_snapshots() {
     let (_alone, runtime) = (alone(), runtime());
@@ -55,7 +55,7 @@ fn topics_come_with_snapshots() {
     assert_eq!(last, 101, "numbers go on where they were");
 }
 
-/// A backup has the topics, and the cluster that is made of it.
+/// A backup contains the topics, and a restored cluster has them.
 #[test]
 fn topics_come_with_backups() {
     let (_alone, runtime) = (alone(), runtime());

@@ -1,4 +1,4 @@
-//! Takes that wait.
+//! Consumers that wait for a message.
 
 use std::time::Duration;
 
@@ -9,10 +9,10 @@ use crate::support::cluster::Cluster;
 use crate::support::process::PATIENCE;
 use crate::{alone, bodies, client, runtime};
 
-/// What one who waited was given.
+/// A task that waits for messages.
 type Waiter = JoinHandle<Result<Vec<String>, Error>>;
 
-/// Somebody who waits for a message at a member.
+/// Starts a consumer that waits for a message at a member.
 fn wait(cluster: &Cluster, member: usize, wait: Duration) -> Waiter {
     let client = client(cluster, member);
     tokio::spawn(async move {
@@ -33,7 +33,7 @@ fn whoever_waits_is_woken_at_whichever_member_and_each_message_wakes_one() {
         client.create_topic("t").await.unwrap();
         let waiters: Vec<_> =
             (0..9).map(|place| wait(&cluster, place % 3, Duration::from_secs(600))).collect();
-        // One by one, and several in one step, through all members.
+        // Append single messages and batches through all members.
         for (place, count) in [(0, 1), (1, 1), (2, 3), (0, 4)] {
             let messages = (0..count).map(|number| format!("{place}/{count}/{number}"));
             crate::client(&cluster, place).append("t", messages).await.unwrap();
@@ -64,7 +64,7 @@ fn a_wait_ends_with_its_time_its_topic_or_its_member_and_takes_nothing_with_it()
         let error = ended(stays).await.unwrap_err();
         assert_eq!(error.message(), Some("quorate: topic not found; create it first"));
     });
-    // It goes on at another member when its own dies.
+    // If its member dies, the consumer resumes waiting at another.
     runtime.block_on(client(&cluster, 0).create_topic("t")).unwrap();
     let inside = runtime.enter();
     let waiter = wait(&cluster, 2, Duration::from_secs(600));

@@ -1,4 +1,4 @@
-//! Asking members over HTTP.
+//! Helpers for HTTP requests to members.
 
 use std::thread;
 use std::time::{Duration, Instant};
@@ -7,7 +7,7 @@ use crate::support::cluster::Cluster;
 use crate::support::http::{Answer, Request};
 use crate::support::process::PATIENCE;
 
-/// The answer to a request that is sound.
+/// Sends a well-formed HTTP request and returns the response.
 #[track_caller]
 pub(crate) fn ask(port: u16, method: &str, path: &str, body: Option<&str>) -> Answer {
     let mut request = Request::new(method, path);
@@ -17,13 +17,13 @@ pub(crate) fn ask(port: u16, method: &str, path: &str, body: Option<&str>) -> An
     request.send(port).unwrap_or_else(|error| panic!("{method} {path}: {error}"))
 }
 
-/// Checks status and body, which has to be so to the byte.
+/// Asserts the status and the exact body of a response.
 #[track_caller]
 pub(crate) fn says(port: u16, call: &str, body: Option<&str>, expected: (u16, &str)) {
     let (method, path) = call.split_once(' ').expect("a method and a path");
     let answer = ask(port, method, path, body);
     assert_eq!(answer.said(), expected, "{call} {body:?}");
-    // Clients of queues compare the bytes; all others may be people.
+    // Queue clients compare exact bytes. Other responses end with a newline for terminal users.
     let is_exact = path.starts_with("/topic") || path.starts_with("/message");
     assert_eq!(answer.body.ends_with('\n'), !is_exact, "{call}");
     assert_eq!(answer.header("content-type"), Some("application/json"), "{call}");
@@ -31,13 +31,13 @@ pub(crate) fn says(port: u16, call: &str, body: Option<&str>, expected: (u16, &s
 
 pub(crate) const DONE: (u16, &str) = (200, r#"{"success":true}"#);
 
-/// The client ports of the members that run.
+/// Returns the client ports of the running members.
 pub(crate) fn ports(cluster: &Cluster) -> Vec<u16> {
     let running = cluster.members.iter().filter(|member| member.process.is_some());
     running.map(|member| member.client_port).collect()
 }
 
-/// The place of the leader, by what the members say of themselves.
+/// Returns the index of a member that reports itself as the leader.
 pub(crate) fn leader(cluster: &Cluster) -> usize {
     let begun = Instant::now();
     loop {

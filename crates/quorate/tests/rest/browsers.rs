@@ -7,7 +7,7 @@ use crate::support::cluster::Cluster;
 use crate::support::http::{Answer, Request, connect, read_answer};
 use crate::support::process::PATIENCE;
 
-/// A request that a browser sends for a page of a stranger, without asking for permission.
+/// Returns a cross-site request that a browser sends without a preflight.
 fn of_a_page(method: &str, path: &str, host: &str) -> Request {
     Request::to(host, method, path)
         .header("origin", "http://evil.example")
@@ -28,7 +28,7 @@ fn pages_of_strangers_neither_change_nor_take_nor_read_anything() {
     says(port, "PUT /topic", Some(r#"{"topic":"jobs"}"#), DONE);
     says(port, "PUT /message", Some(r#"{"topic":"jobs","message":"first"}"#), DONE);
 
-    // A put over gRPC: its path alone does not make it one.
+    // A gRPC path alone does not make a request a gRPC call.
     let put = b"\0\0\0\0\x0c\n\x05owned\x12\x03yes";
     for kind in ["text/plain", "application/grpc"] {
         let request = Request::to(&host, "POST", "/etcdserverpb.KV/Put");
@@ -39,7 +39,7 @@ fn pages_of_strangers_neither_change_nor_take_nor_read_anything() {
     assert_eq!(refused.status, 403, "{refused:?}");
     assert!(refused.body.contains("http://evil.example") && refused.body.contains("--cors"));
     assert_eq!(of_a_page("GET", "/message/jobs", &host).send(port).unwrap().status, 403);
-    // The page's name leads to this member meanwhile.
+    // DNS rebinding: the attacker's host name now resolves to this member.
     let rebound = format!("evil.example:{port}");
     for (method, path) in [("GET", "/kv/k"), ("DELETE", "/kv?prefix="), ("GET", "/status")] {
         let refused = Request::to(&rebound, method, path).send(port).unwrap();
@@ -52,7 +52,7 @@ fn pages_of_strangers_neither_change_nor_take_nor_read_anything() {
     says(port, "GET /message/jobs", None, (200, r#"{"success":true,"message":"first"}"#));
 }
 
-/// As the README has it, and as other programs ask.
+/// The README and other programs send requests like these.
 #[test]
 fn curl_needs_no_headers() {
     let cluster = Cluster::start(1);

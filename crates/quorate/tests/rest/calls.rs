@@ -1,4 +1,4 @@
-//! Every call, at all members in turn, and its body to the byte.
+//! Sends every call to the members in turn, and checks the exact response bodies.
 
 use std::cell::Cell;
 
@@ -23,7 +23,7 @@ fn with_five_members() {
     tour(&Cluster::start(5));
 }
 
-/// The next call goes to the next member.
+/// A round-robin client of all members.
 struct Round {
     ports: Vec<u16>,
     next: Cell<usize>,
@@ -41,7 +41,7 @@ impl Round {
         says(self.port(), call, body.into(), expected);
     }
 
-    /// A refusal with a reason.
+    /// Asserts that a call fails with this status and error text.
     #[track_caller]
     fn refuses(&self, call: &str, body: impl Into<Option<&'static str>>, status: u16, error: &str) {
         let (method, path) = call.split_once(' ').unwrap();
@@ -85,7 +85,7 @@ fn messages(round: &Round) {
     round.says("PUT /message", r#"{"topic":"none","message":"m"}"#, (404, REFUSED));
     round.says("GET /message/none", None, (404, REFUSED));
     round.says("GET /message/zeta", None, (404, REFUSED));
-    // Whatever JSON: it comes back as it was sent.
+    // Any JSON value is returned unchanged.
     let messages = [
         r#""hello""#,
         r#""""#,
@@ -108,7 +108,7 @@ fn messages(round: &Round) {
     round.says("GET /message/zeta", None, (404, REFUSED));
     let other = (200, r#"{"success":true,"message":"other"}"#);
     round.says("GET /message/%D0%BA%D0%BB%D1%8E%D1%87/1", None, other);
-    // A look at the head takes nothing.
+    // A HEAD request must not consume a message.
     round.says("PUT /message", r#"{"topic":"zeta","message":"kept"}"#, DONE);
     let looked = Request::new("HEAD", "/message/zeta").send(round.port()).unwrap();
     assert_eq!((looked.status, looked.header("allow")), (405, Some("GET")));
@@ -131,20 +131,20 @@ fn keys(round: &Round) {
     }
     round.says("PUT /kv/y", r#"{"value":[8]}"#, DONE);
     round.says("GET /kv/y", None, (200, r#"{"success":true,"key":"y","value":[8]}"#));
-    // Slashes and all that a URL cannot have as it is.
+    // Keys may contain slashes and percent-encoded characters.
     round.says("PUT /kv/a/b%20c", r#"{"value":"d"}"#, DONE);
     let found = (200, r#"{"success":true,"key":"a/b c","value":"d"}"#);
     round.says("GET /kv/a%2Fb%20c", None, found);
     round.says("DELETE /kv/a/b%20c", None, DONE);
     round.refuses("DELETE /kv/a/b%20c", None, 404, "there is no key \"a/b c\"");
     round.refuses("GET /kv/a/b%20c", None, 404, "there is no key");
-    // All of them or none.
+    // A multi-key put is atomic.
     round.refuses("PUT /kv", r#"{"all":1,"":2}"#, 400, "a key is empty");
     round.refuses("GET /kv/all", None, 404, "there is no key");
 }
 
 fn encodings(round: &Round) {
-    // The same bytes, whichever way they came.
+    // The stored bytes do not depend on the encoding of the request.
     round.says("PUT /kv/seven", r#"{"value":"7"}"#, DONE);
     round.says("GET /kv/seven", None, (200, r#"{"success":true,"key":"seven","value":7}"#));
     let text = (200, r#"{"success":true,"key":"seven","value":"7"}"#);
@@ -200,10 +200,10 @@ fn probes(round: &Round) {
 fn status(cluster: &Cluster, round: &Round) {
     let count = cluster.members.len();
     let leader = leader(cluster);
-    // Sees that the last entry is committed and applied wherever it is looked at.
+    // Every member must report this last entry as committed and applied.
     round.says("PUT /kv/last", r#"{"value":1}"#, DONE);
     let of = |place: usize| -> Value {
-        // A linearizable read, so that the member has applied it.
+        // A linearizable read ensures that the member has applied the entry.
         let port = cluster.members[place].client_port;
         assert_eq!(ask(port, "GET", "/kv/last", None).status, 200);
         ask(port, "GET", "/status", None).json()

@@ -1,5 +1,5 @@
-//! What a dictionary needs: listings of one moment, changes under a condition, requests that are
-//! numbered, and the stream of what happens.
+//! The calls that a dictionary client needs: consistent listings, conditional writes, sessions and
+//! watches.
 
 use std::io::{BufRead, BufReader, Write};
 use std::net::TcpStream;
@@ -37,7 +37,7 @@ fn a_listing_is_of_one_moment_and_comes_in_pages() {
     ]);
     assert_eq!(listed["pairs"], expected);
 
-    // What happens between two pages does not show in the second.
+    // A write between two pages is not visible in the second page.
     says(ports[2], "PUT /kv", Some(r#"{"b/3":"new","b/4":"new"}"#), DONE);
     let next = listed["next"].as_str().expect("there is more");
     let last = ask(ports[2], "GET", &format!("/kv?prefix=b/&limit=2&page={next}"), None).json();
@@ -101,7 +101,7 @@ fn a_change_is_made_only_under_its_condition() {
     assert_eq!(binary.said(), (200, r#"{"success":true,"key":"k","value_base64":"AP8="}"#));
 }
 
-/// The headers of a session, as over gRPC.
+/// Session headers work as they do over gRPC.
 #[test]
 fn a_numbered_request_is_done_once() {
     let cluster = Cluster::start(3);
@@ -139,7 +139,7 @@ impl Watch {
         Self(BufReader::new(stream))
     }
 
-    /// The next line of JSON; none when the stream ends. What frames the parts is on other lines.
+    /// Returns the next JSON line, or `None` at the end of the stream. Skips the chunk framing.
     fn next(&mut self) -> Option<Value> {
         let mut line = String::new();
         loop {
@@ -154,7 +154,7 @@ impl Watch {
         }
     }
 
-    /// The next change.
+    /// Returns the next line that is not a progress notification.
     fn change(&mut self) -> Value {
         loop {
             let line = self.next().expect("the stream goes on");
@@ -165,7 +165,7 @@ impl Watch {
     }
 }
 
-/// The line that tells of it.
+/// Returns the expected event for a put.
 fn put(key: &str, value: i64, revision: i64) -> Value {
     json!({"type": "put", "key": key, "value": value, "revision": revision})
 }
@@ -193,12 +193,12 @@ fn a_watch_sees_every_change_in_order() {
             json!({"type": "delete", "key": "a/3", "revision": of(&gone)}),
         ];
         assert_eq!([now.change(), now.change()], expected);
-        // It says that it lives, and up to where it has come.
+        // A heartbeat reports the revision that the stream has reached.
         let beat = now.next().unwrap();
         assert_eq!(beat["type"], "progress");
         assert!(beat["revision"].as_i64() >= Some(of(&gone)), "{beat}");
     }
-    // However it was written, a change is one line.
+    // An event is one line, even if its value contains newlines.
     let mut now = Watch::begin(ports[0], "prefix=c&heartbeat_ms=100");
     now.next().expect("it has begun");
     ask(ports[0], "PUT", "/kv/c", Some("{\"value\":{\n\"x\":\r\n1}}"));
@@ -208,7 +208,7 @@ fn a_watch_sees_every_change_in_order() {
     }
 }
 
-/// A client that goes on elsewhere, from the revision that it saw last, has missed nothing.
+/// A client that resumes from its last seen revision misses no event.
 #[test]
 fn a_watch_goes_on_at_another_member() {
     let mut cluster = Cluster::start(3);
@@ -226,8 +226,7 @@ fn a_watch_goes_on_at_another_member() {
     assert_eq!([watch.change()["value"].clone(), watch.change()["value"].clone()], [1, 2]);
 }
 
-/// A member that the others have left behind must not keep a client waiting for changes that it
-/// will not hear of.
+/// An isolated member receives no more changes, so it must end the stream.
 #[test]
 fn a_watch_ends_when_nobody_confirms_the_member() {
     let mut cluster = Cluster::start(3);

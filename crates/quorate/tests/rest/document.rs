@@ -1,4 +1,4 @@
-//! The OpenAPI document says what there is.
+//! The OpenAPI document matches the routes.
 
 use std::collections::BTreeSet;
 
@@ -6,7 +6,7 @@ use crate::ask::ask;
 use crate::support::cluster::Cluster;
 use crate::support::http::Request;
 
-/// All but `OPTIONS`, which load balancers may ask for anywhere.
+/// The methods to try. `OPTIONS` is excluded, because every path accepts it for load balancers.
 const METHODS: [&str; 7] = ["get", "head", "put", "post", "delete", "patch", "trace"];
 
 #[test]
@@ -22,7 +22,7 @@ fn each_path_has_the_methods_that_the_document_says_and_no_others() {
         let real = path.replace(['{', '}'], "");
         for method in METHODS.map(str::to_uppercase) {
             let answer = Request::new(&method, &real).send(port).expect("it is answered");
-            // A look at the head is part of every GET that changes nothing.
+            // Every GET without side effects also supports HEAD.
             let is_look = method == "HEAD" && path != "/message/{topic}";
             let is_there = documented.contains(&method) || is_look && documented.contains("GET");
             assert_eq!(answer.status != 405, is_there, "{method} {path}: {answer:?}");

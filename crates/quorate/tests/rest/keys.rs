@@ -1,4 +1,4 @@
-//! `Idempotency-Key`: once, whatever happens in between.
+//! A request with an `Idempotency-Key` is applied exactly once.
 
 use crate::ask::{DONE, ask, leader, ports, says};
 use crate::support::cluster::Cluster;
@@ -24,7 +24,7 @@ fn a_key_repeats_the_first_answer_at_any_member() {
     };
     let (done, refused) = (DONE.1, r#"{"success":false}"#);
     all_say(&with_key("PUT", "/topic", "k1", r#"{"topic":"t"}"#), 200, done);
-    // A refusal is an answer, too: it stays, though the topic is there now.
+    // A rejection is also stored, and is repeated even after the topic is created.
     let early = with_key("PUT", "/message", "k2", r#"{"topic":"later","message":1}"#);
     all_say(&early, 404, refused);
     says(ports[0], "PUT /topic", Some(r#"{"topic":"later"}"#), DONE);
@@ -39,11 +39,11 @@ fn a_key_repeats_the_first_answer_at_any_member() {
     all_say(&pop, 200, r#"{"success":true,"result":"1"}"#);
     all_say(&with_key("PUT", "/kv", "k8", r#"{"a":1,"b":2}"#), 200, done);
     all_say(&with_key("DELETE", "/kv/a", "k9", ""), 200, done);
-    // Once each: what is left is the one message that nobody took.
+    // Each request was applied once, so exactly one message remains.
     says(ports[1], "GET /message/t", None, (200, r#"{"success":true,"message":2}"#));
     says(ports[2], "GET /message/t", None, (404, refused));
 
-    // The same key, another request: refused, and nothing is done.
+    // A different request with the same key is rejected and has no effect.
     let other = with_key("PUT", "/kv", "k8", r#"{"a":1,"b":3}"#);
     for port in &ports {
         let answer = send(*port, &other);
@@ -52,7 +52,7 @@ fn a_key_repeats_the_first_answer_at_any_member() {
     }
     says(ports[0], "GET /kv/b", None, (200, r#"{"success":true,"key":"b","value":2}"#));
 
-    // It outlives all of them.
+    // The stored replies survive a restart of all members.
     for member in &mut cluster.members {
         member.kill();
     }
@@ -77,8 +77,8 @@ fn what_is_no_key_is_refused_before_anything_is_done() {
     assert_eq!(ask(port, "GET", "/kv/k", None).status, 404);
 }
 
-/// Leaders die with requests in their hands, so that nobody knows what became of those; each is
-/// sent again with its key, to another member.
+/// Leaders are killed with requests in flight. Each request is retried with its key at another
+/// member.
 #[test]
 fn requests_that_die_with_a_leader_are_done_once_and_in_order() {
     const MESSAGES: usize = 20;
@@ -101,8 +101,8 @@ fn requests_that_die_with_a_leader_are_done_once_and_in_order() {
     says(left[0], "GET /message/t", None, (404, r#"{"success":false}"#));
 }
 
-/// The answer to a request, which comes again when it is asked for again. Before that, perhaps, a
-/// leader gets the request, and dies.
+/// Sends a request twice and asserts equal responses. If `leader_dies` is set, first sends it to
+/// the leader and kills the leader.
 fn twice(cluster: &mut Cluster, number: usize, leader_dies: bool, request: &Request) -> Answer {
     if leader_dies {
         let leader = leader(cluster);

@@ -1,5 +1,5 @@
-//! Leaders that are lost: one leader a term, as the members themselves say, and word within bounds
-//! when there is none.
+//! Leader loss: each term has at most one leader, and requests without a quorum fail in bounded
+//! time.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -12,10 +12,10 @@ use crate::support::cluster::{Cluster, ELECTION_MS};
 use crate::support::http::{Request, insist};
 use crate::support::process::PATIENCE;
 
-/// Who led, by term.
+/// The members that claimed to be the leader, by term.
 type Leaders = BTreeMap<u64, BTreeSet<String>>;
 
-/// Asks all members for their status, again and again.
+/// A thread that polls the status of all members.
 struct Watcher {
     stopping: Arc<AtomicBool>,
     leaders: Arc<(Mutex<Leaders>, Condvar)>,
@@ -39,7 +39,7 @@ impl Watcher {
         Self { stopping, leaders, thread }
     }
 
-    /// Waits until so many terms had a leader.
+    /// Waits until a leader was seen in `terms` different terms.
     fn wait_for_terms(&self, terms: usize) {
         let leaders = self.leaders.0.lock().unwrap();
         let lacks = |leaders: &mut Leaders| leaders.len() < terms;
@@ -55,7 +55,7 @@ impl Watcher {
     }
 }
 
-/// The term in which a member says that it leads, and its id. One that is dead says nothing.
+/// Returns the term and id of a member if it responds and claims to be the leader.
 fn claim(port: u16) -> Option<(u64, String)> {
     let request = Request::new("GET", "/status").patience(Duration::from_secs(1));
     let answer = request.send(port).ok().filter(|answer| answer.status == 200)?;
@@ -74,8 +74,8 @@ fn three_members_serve_across_the_loss_of_two_leaders_in_a_row() {
     lose_two_leaders(3);
 }
 
-/// Three members have no majority without two of them: there the first comes back before the second
-/// dies.
+/// Kills two leaders in a row. With three members, the first is restarted before the second is
+/// killed, to keep a quorum.
 fn lose_two_leaders(members: usize) {
     let mut cluster = Cluster::start(members);
     let mut lost: Option<usize> = None;
@@ -102,7 +102,7 @@ fn lose_two_leaders(members: usize) {
     }
     let left = ports(&cluster);
     assert_eq!(left.len(), 3);
-    // Every member that is left has all, and gives each message out once.
+    // Each remaining member serves the next message, and no message is delivered twice.
     for (number, port) in left.iter().enumerate() {
         let taken = format!(r#"{{"success":true,"message":{number}}}"#);
         says(*port, "GET /message/t", None, (200, &taken));
@@ -120,7 +120,7 @@ fn without_a_quorum_word_comes_in_time_and_the_member_can_still_be_looked_at() {
     for member in &mut cluster.members[1..] {
         member.kill();
     }
-    // The wait for a leader, twice an election timeout; and time for a busy machine.
+    // Allow the default client timeout, plus a margin for a busy machine.
     let patience = Duration::from_secs(5) + Duration::from_millis(2 * ELECTION_MS);
     let margin = Duration::from_secs(5);
     let calls = [

@@ -1,5 +1,5 @@
-//! What a client sends that should not be: refused with the right status and a reason, nothing is
-//! changed, and everybody else is served.
+//! Invalid requests are rejected with the right status and a reason. They change nothing and do not
+//! affect other clients.
 
 use std::io::{Read, Write};
 use std::net::Shutdown;
@@ -10,7 +10,7 @@ use crate::ask::{DONE, ask, leader, says};
 use crate::support::cluster::Cluster;
 use crate::support::http::{Request, connect, read_answer};
 
-/// What is wrong with a request by itself: the call, its body, the status, and what the reason has.
+/// Invalid requests, each as call, body, expected status and a fragment of the error.
 const CASES: [(&str, &str, u16, &str); 50] = [
     ("GET /nowhere", "", 404, "/openapi.json"),
     ("GET /no/such/path", "", 404, "nothing at this path"),
@@ -73,9 +73,9 @@ const LONG_TOPIC: &str = concat!(
     r#""}"#
 );
 
-/// What there is, as far as it can be seen.
+/// Returns the topics and the revision, for detecting changes.
 fn content(port: u16) -> (u16, String, serde_json::Value) {
-    // Linearizable, so that the status is of the same moment at least.
+    // This read is linearizable, so the status that follows is at least as recent.
     let topics = ask(port, "GET", "/topic", None);
     let revision = ask(port, "GET", "/status", None).json()["revision"].clone();
     (topics.status, topics.body, revision)
@@ -116,17 +116,17 @@ fn requests_that_are_too_large() {
         assert_eq!(answer.status, 413, "{answer:?}");
         assert_eq!(answer.json()["success"], false);
     };
-    // More than a request may have, and more than is read of one.
+    // The first body exceeds the request limit, and the second also exceeds the read limit.
     refused(put(10_100));
     refused(put(100_000));
-    // So is one whose length is not said before.
+    // The limit also applies to a chunked body.
     let mut stream = connect(port, Duration::from_secs(60)).unwrap();
     stream
         .write_all(b"PUT /kv/k HTTP/1.1\r\nhost: x\r\ntransfer-encoding: chunked\r\n\r\n")
         .unwrap();
     let chunk = format!("{:x}\r\n{}\r\n", 10_000, "v".repeat(10_000));
     for _ in 0..12 {
-        // The end may come before all of it.
+        // The server may close the connection early.
         if stream.write_all(chunk.as_bytes()).is_err() {
             break;
         }
@@ -144,7 +144,7 @@ fn requests_that_are_too_large() {
     assert_eq!(ask(port, "GET", "/kv/k0", None).status, 404);
 }
 
-/// Sends these bytes, and then says that there are no more, or is silent.
+/// Sends raw bytes and returns the response. If `ends` is set, closes the sending side first.
 fn answer_to(port: u16, bytes: &[u8], ends: bool) -> Vec<u8> {
     let mut stream = connect(port, Duration::from_secs(60)).unwrap();
     stream.write_all(bytes).unwrap();
@@ -152,7 +152,7 @@ fn answer_to(port: u16, bytes: &[u8], ends: bool) -> Vec<u8> {
         stream.shutdown(Shutdown::Write).unwrap();
     }
     let mut answer = Vec::new();
-    // A reset is an end, too.
+    // A connection reset also ends the response.
     drop(stream.read_to_end(&mut answer));
     answer
 }
@@ -163,11 +163,11 @@ fn lengths_that_are_lies() {
     let port = cluster.members[0].client_port;
     let head = "PUT /kv/lie HTTP/1.1\r\nhost: x\r\ncontent-length: ";
     let text = |answer: Vec<u8>| String::from_utf8_lossy(&answer).into_owned();
-    // Less comes than was said, and then nothing more can.
+    // The body is shorter than its content length.
     let answer =
         text(answer_to(port, format!("{head}100\r\n\r\n{{\"value\":1}}").as_bytes(), true));
     assert!(answer.is_empty() || answer.starts_with("HTTP/1.1 400 "), "{answer}");
-    // More comes: it is cut off where it was said to end, and the rest is no request.
+    // The body is longer than its content length, so it is truncated.
     let answer = text(answer_to(port, format!("{head}5\r\n\r\n{{\"value\":1}}").as_bytes(), true));
     assert!(answer.starts_with("HTTP/1.1 400 "), "{answer}");
     for length in ["99999999999", "-1", "one", "18446744073709551616"] {
@@ -180,7 +180,7 @@ fn lengths_that_are_lies() {
     assert_eq!(ask(port, "GET", "/kv/lie", None).status, 404, "nothing was applied");
 }
 
-/// Bodies that never come to their end are given up in a time that has a bound.
+/// An incomplete body times out.
 #[test]
 fn senders_that_fall_silent() {
     let cluster = Cluster::start(1);

@@ -6,7 +6,7 @@ use crate::ask::ask;
 use crate::support::cluster::Cluster;
 use crate::support::process::{Outcome, quorate, run_command};
 
-/// Runs lines.
+/// Runs `quorate repl` with these lines as input.
 fn repl(cluster: &Cluster, lines: &str) -> Outcome {
     let directory = tempfile::tempdir().unwrap();
     let script = directory.path().join("lines");

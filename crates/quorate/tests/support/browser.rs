@@ -1,7 +1,7 @@
-//! A real Chromium without a window, spoken to in its DevTools protocol.
+//! A headless Chromium, controlled through the DevTools protocol.
 //!
-//! The messages go through two pipes, as file descriptors 3 and 4, so that no port is needed and
-//! nobody else can listen; a shell moves them there.
+//! The protocol runs over pipes, so it needs no port that other processes could use. A shell maps
+//! the pipes to file descriptors 3 and 4.
 
 use std::env;
 use std::io::{BufRead, BufReader, Write};
@@ -15,12 +15,12 @@ use tempfile::TempDir;
 
 use super::process::PATIENCE;
 
-/// Names the program, if it is none of these.
+/// The variable that overrides the search for [`NAMES`].
 const VARIABLE: &str = "QUORATE_TEST_CHROMIUM";
 const NAMES: [&str; 3] = ["chromium", "chromium-browser", "google-chrome"];
 
-/// The program sees nothing but the members of a test, so it needs no sandbox, which root cannot
-/// have.
+/// The start script. The sandbox does not work as root, and is unnecessary because the browser
+/// loads only test pages.
 const START: &str = "exec \"$0\" --headless --no-sandbox --disable-gpu --hide-scrollbars \
     --no-first-run --disable-background-networking --disable-component-update \
     --disable-dev-shm-usage --user-data-dir=\"$1\" --remote-debugging-pipe about:blank \
@@ -32,14 +32,14 @@ pub(crate) struct Browser {
     child: Child,
     to: ChildStdin,
     from: Receiver<Value>,
-    /// The page's, once there is one.
+    /// The DevTools session of the page, once attached.
     session: Option<String>,
     count: u64,
     events: Vec<Value>,
     _profile: TempDir,
 }
 
-/// The program, if there is one.
+/// Returns the path of Chromium, if it is installed.
 fn program() -> Option<PathBuf> {
     if let Some(named) = env::var_os(VARIABLE) {
         return Some(named.into());
@@ -50,7 +50,7 @@ fn program() -> Option<PathBuf> {
 }
 
 impl Browser {
-    /// Starts one, unless there is none on this machine.
+    /// Starts a browser. Returns `None` if Chromium is not installed.
     pub(crate) fn start() -> Option<Self> {
         let program = program()?;
         let profile = tempfile::tempdir().unwrap();
@@ -123,7 +123,7 @@ impl Browser {
         }
     }
 
-    /// The value of an expression of JavaScript; a promise is waited for.
+    /// Evaluates a JavaScript expression, and awaits it if it is a promise.
     pub(crate) fn value(&mut self, expression: &str) -> Value {
         let parameters = json!({
             "expression": expression, "returnByValue": true, "awaitPromise": true,
@@ -139,7 +139,7 @@ impl Browser {
         value.as_str().unwrap_or_else(|| panic!("{expression} is no text: {value}")).to_owned()
     }
 
-    /// Waits until an expression is true; looks whenever the page changes.
+    /// Waits until an expression is true. It is evaluated after each change of the page.
     pub(crate) fn wait_for(&mut self, expression: &str) {
         let promise = format!(
             "new Promise((done) => {{
@@ -162,7 +162,7 @@ impl Browser {
         assert_eq!(outcome, "seen", "{expression} was never true");
     }
 
-    /// Goes to a page and waits until its scripts have run.
+    /// Opens a page and waits until its scripts have run.
     pub(crate) fn open(&mut self, url: &str) {
         let gone = self.call("Page.navigate", json!({ "url": url }));
         assert!(gone.get("errorText").is_none(), "{url}: {gone}");
@@ -172,7 +172,7 @@ impl Browser {
         );
     }
 
-    /// Presses a key that writes nothing, such as `Tab`.
+    /// Presses a non-printing key, such as `Tab`.
     pub(crate) fn press(&mut self, key: &str) {
         let code = match key {
             "Tab" => 9,
@@ -181,7 +181,7 @@ impl Browser {
             "ArrowDown" => 40,
             other => panic!("{other} has no code here"),
         };
-        // Enter clicks a button by the letter that it writes.
+        // Enter activates a button only if the event carries its character.
         let text = if key == "Enter" { "\r" } else { "" };
         for kind in ["keyDown", "keyUp"] {
             let mut event =
@@ -193,7 +193,7 @@ impl Browser {
         }
     }
 
-    /// `light` or `dark`.
+    /// Sets the colour scheme to `light` or `dark`.
     pub(crate) fn colours(&mut self, scheme: &str) {
         let features = json!([{ "name": "prefers-color-scheme", "value": scheme }]);
         self.call("Emulation.setEmulatedMedia", json!({ "features": features }));
@@ -205,16 +205,16 @@ impl Browser {
         self.call("Emulation.setDeviceMetricsOverride", metrics);
     }
 
-    /// A picture of the page, in PNG and base64.
+    /// Returns a screenshot as a base64-encoded PNG.
     pub(crate) fn picture(&mut self) -> String {
         let shot = json!({ "format": "png", "captureBeyondViewport": true });
         self.call("Page.captureScreenshot", shot)["data"].as_str().unwrap().to_owned()
     }
 
-    /// What went wrong in the page: exceptions, what it wrote to the console, what its policy
-    /// forbade. Not that somebody did not answer: it is there to show that.
+    /// Returns the page's exceptions, console output and policy violations. Network errors are
+    /// excluded, because the tests kill members on purpose.
     pub(crate) fn complaints(&mut self) -> Vec<String> {
-        // What it says before the answer to this has come by then.
+        // This round trip collects all earlier events.
         self.value("null");
         let is_complaint = |event: &&Value| match event["method"].as_str() {
             Some("Runtime.exceptionThrown" | "Runtime.consoleAPICalled") => true,
@@ -227,7 +227,7 @@ impl Browser {
 
 impl Drop for Browser {
     fn drop(&mut self) {
-        // It ends its own children when it is asked; it may have ended already.
+        // A graceful close also ends the child processes. The browser may already have exited.
         drop(self.to.write_all(b"{\"id\":0,\"method\":\"Browser.close\"}\0"));
         while self.from.recv_timeout(PATIENCE / 6).is_ok() {}
         drop(self.child.kill());
@@ -235,7 +235,7 @@ impl Drop for Browser {
     }
 }
 
-/// Pictures of the screens, for the documentation: made when somebody names a folder for them.
+/// Screenshots for the documentation. `QUORATE_TEST_PICTURES` enables them and names their folder.
 #[derive(Debug)]
 pub(crate) struct Album {
     folder: Option<PathBuf>,
@@ -246,20 +246,21 @@ impl Album {
         Self { folder: env::var_os("QUORATE_TEST_PICTURES").map(PathBuf::from) }
     }
 
-    /// The folder, if pictures are wanted. It may be given from the root of the repository.
+    /// Returns the folder, if screenshots are enabled. A relative path starts at the repository
+    /// root.
     pub(crate) fn folder(&self) -> Option<PathBuf> {
         let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("../..");
         self.folder.as_ref().map(|folder| root.join(folder))
     }
 
-    /// Waits until there is something to see, if pictures are wanted.
+    /// Waits for the charts to fill, if screenshots are enabled.
     pub(crate) fn settle(&self, seconds: u64) {
         if self.folder.is_some() {
             thread::sleep(std::time::Duration::from_secs(seconds));
         }
     }
 
-    /// Keeps what a browser shows now.
+    /// Saves a screenshot, if screenshots are enabled.
     pub(crate) fn keep(&self, browser: &mut Browser, name: &str) {
         if let Some(folder) = self.folder() {
             let bytes = base64(&browser.picture());
@@ -268,7 +269,7 @@ impl Album {
     }
 }
 
-/// The bytes of base64 without line ends.
+/// Decodes base64 that has no line breaks.
 fn base64(text: &str) -> Vec<u8> {
     let digit = |letter: u8| -> u32 {
         let place = match letter {

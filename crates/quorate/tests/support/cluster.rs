@@ -12,7 +12,7 @@ use tempfile::TempDir;
 
 use super::process::{PATIENCE, PROGRAM, Process, quorate};
 
-/// What a member says once it can serve.
+/// The log message of a member that is ready.
 pub(crate) const READY: &str = "ready to serve client requests";
 
 /// Timers fast enough for a test, slow enough for a busy machine.
@@ -20,41 +20,41 @@ pub(crate) const HEARTBEAT_MS: u64 = 30;
 /// See [`HEARTBEAT_MS`].
 pub(crate) const ELECTION_MS: u64 = 300;
 
-/// Several members that know each other.
+/// The members of one cluster.
 #[derive(Debug)]
 pub(crate) struct Cluster {
     pub(crate) members: Vec<Member>,
     _directory: Option<TempDir>,
 }
 
-/// One member: how to start it, and its process while it runs.
+/// The settings of a member, and its process while it runs.
 #[derive(Debug)]
 pub(crate) struct Member {
     pub(crate) name: String,
     pub(crate) client_port: u16,
-    /// Where the others look for it.
+    /// The advertised peer port.
     pub(crate) peer_port: u16,
-    /// Where it listens for them; the same, unless somebody made a mistake.
+    /// The peer port to listen on. It equals `peer_port` unless a test changes it.
     pub(crate) peer_listener_port: u16,
     pub(crate) data_dir: PathBuf,
     pub(crate) initial_cluster: String,
     pub(crate) token: String,
     pub(crate) process: Option<Process>,
-    /// What stands before the program, such as a tracer.
+    /// A command prefix, such as a tracer.
     pub(crate) wrapper: Vec<String>,
-    /// Further flags of the program.
+    /// Additional flags.
     pub(crate) flags: Vec<String>,
 }
 
 impl Cluster {
-    /// Members that are not started yet.
+    /// Configures members in a temporary directory, without starting them.
     pub(crate) fn new(count: usize) -> Self {
         let directory = tempfile::tempdir().unwrap();
         let members = Self::new_in(directory.path(), count).members;
         Self { members, _directory: Some(directory) }
     }
 
-    /// The same, in a directory of the caller's.
+    /// Configures members in `directory`, without starting them.
     pub(crate) fn new_in(directory: &Path, count: usize) -> Self {
         let ports: Vec<_> =
             (0..count).map(|_| (quorate_ports::free(), quorate_ports::free())).collect();
@@ -78,15 +78,15 @@ impl Cluster {
         Self { members, _directory: None }
     }
 
-    /// Members that are ready.
+    /// Starts a cluster and waits until it is ready.
     pub(crate) fn start(count: usize) -> Self {
         let mut cluster = Self::new(count);
         cluster.start_all();
         cluster
     }
 
-    /// Members that are ready, and take seconds to elect another leader, so that somebody can look
-    /// at them meanwhile.
+    /// Starts a cluster with a long election timeout, so that a test can observe it without a
+    /// leader.
     pub(crate) fn start_slow(count: usize) -> Self {
         let mut cluster = Self::new(count);
         for member in &mut cluster.members {
@@ -115,12 +115,12 @@ impl Cluster {
         }
     }
 
-    /// A client of each member, with nowhere else to go.
+    /// Returns one single-endpoint client per member.
     pub(crate) fn clients(&self, patience: Duration) -> Vec<Client> {
         self.members.iter().map(|member| member.client(patience)).collect()
     }
 
-    /// The place of the member that leads. Asks until those that run agree on one of them.
+    /// Waits until the running members agree that one of them is the leader, and returns its index.
     pub(crate) async fn leader(&self) -> usize {
         let deadline = tokio::time::Instant::now() + PATIENCE;
         loop {
@@ -169,7 +169,7 @@ impl Member {
         format!("127.0.0.1:{}", self.client_port).parse().unwrap()
     }
 
-    /// The command that runs it.
+    /// Returns the command that starts the member.
     pub(crate) fn command(&self) -> Command {
         let data_dir = self.data_dir.display().to_string();
         let (client, peer) = (self.client_url(), self.peer_url());
@@ -206,7 +206,7 @@ impl Member {
         command
     }
 
-    /// Starts it; it need not be ready yet.
+    /// Starts the member without waiting until it is ready.
     pub(crate) fn start(&mut self) {
         assert!(self.process.is_none(), "{} runs already", self.name);
         self.process = Some(Process::spawn(&mut self.command()));
@@ -220,30 +220,30 @@ impl Member {
         self.process.as_ref().expect("the member runs").stderr.wait_for(READY);
     }
 
-    /// `kill -9`.
+    /// Kills the member with SIGKILL.
     pub(crate) fn kill(&mut self) {
         self.process.take().expect("the member runs").kill();
     }
 
-    /// Stops it in order.
+    /// Sends SIGTERM and waits for the exit.
     pub(crate) fn stop(&mut self) -> ExitStatus {
         self.process().signal(Signal::TERM);
         self.ended()
     }
 
-    /// Waits for the end of one that was told to stop.
+    /// Waits until the process exits.
     pub(crate) fn ended(&mut self) -> ExitStatus {
         self.process.take().expect("the member runs").wait(PATIENCE)
     }
 
-    /// A client that asks nobody else.
+    /// Returns a client that connects only to this member.
     pub(crate) fn client(&self, patience: Duration) -> Client {
         let options = Options::new().connect_timeout(patience).request_timeout(patience);
         Client::connect([self.client_url()], options).unwrap()
     }
 
-    /// Waits until it has its vote, also after it lost its data directory, and no change of members
-    /// is under way.
+    /// Waits until the member is a voter and no membership change is in progress. This includes
+    /// regaining the vote after the loss of the data directory.
     pub(crate) async fn votes(&self) {
         let client = self.client(PATIENCE);
         let voting = async {
@@ -251,7 +251,7 @@ impl Member {
                 if let Ok(status) = self.status().await
                     && !status.is_learner
                     && let Some(header) = status.header
-                    // It changes nothing, and is refused while another change has not ended.
+                    // This no-op update is rejected while another change is in progress.
                     && client.member_update(header.member_id, &[self.peer_url()]).await.is_ok()
                 {
                     return;

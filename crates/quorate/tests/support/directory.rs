@@ -1,10 +1,10 @@
-//! What is in a directory, to see whether something has changed it, and copies of it.
+//! Helpers that read a data directory and detect changes to it.
 
 use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};
 
-/// Every file in a directory with its content.
+/// Returns every file below a directory with its contents.
 pub(crate) fn content(directory: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
     let mut files = BTreeMap::new();
     for entry in fs::read_dir(directory).unwrap() {
@@ -18,7 +18,7 @@ pub(crate) fn content(directory: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
     files
 }
 
-/// Whether two contents are the same; tells which file differs, not its megabytes.
+/// Returns the name of a file that differs, if any. The contents are too large to print.
 pub(crate) fn difference(
     before: &BTreeMap<PathBuf, Vec<u8>>,
     after: &BTreeMap<PathBuf, Vec<u8>>,
@@ -30,7 +30,7 @@ pub(crate) fn difference(
         .map(|name| name.display().to_string())
 }
 
-/// The segment of the log that was begun last, of those that hold a record.
+/// Returns the newest log segment that has been written to.
 pub(crate) fn newest_segment(directory: &Path) -> PathBuf {
     let is_written = |path: &PathBuf| {
         let name = path.extension().is_some_and(|extension| extension == "seg");

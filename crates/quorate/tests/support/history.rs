@@ -1,9 +1,8 @@
-//! What clients did to a cluster and what they were told, and whether that can be true.
+//! A history of client operations, and a linearizability check for it.
 //!
-//! Every write has a revision of its own and every read says at which revision it was made, so the
-//! order in which the store claims to have done everything is known. It is to be held against the
-//! clients' clocks: what began after something else had ended stands behind it. Writes whose
-//! outcome is unknown may have happened at any time, even long after, or never.
+//! Each response carries a revision, so the store's claimed order of operations is known. The check
+//! compares that order with real time: an operation must follow every operation that ended before
+//! it began. A write with an unknown outcome may be applied at any later time, or never.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Mutex;
@@ -11,29 +10,29 @@ use std::time::Instant;
 
 use tokio::sync::watch;
 
-/// What became of a write.
+/// The outcome of a write.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Outcome {
-    /// It was made at this revision.
+    /// The write was applied at this revision.
     Acked(i64),
-    /// It was certainly not made.
+    /// The write was definitely not applied.
     Failed,
-    /// It may have been made.
+    /// The write may have been applied.
     Unknown,
 }
 
-/// What somebody did.
+/// A client operation and its result.
 #[derive(Clone, Debug)]
 pub(crate) enum Deed {
     /// A write.
     Write { key: String, value: u64, outcome: Outcome },
-    /// A linearizable read at a revision: the value, and the revision it was written at.
+    /// A linearizable read at `revision`. `seen` has the value and its mod revision.
     Read { key: String, seen: Option<(u64, i64)>, revision: i64 },
-    /// A linearizable read that was not answered.
+    /// A linearizable read that failed.
     Unanswered,
 }
 
-/// A deed in its time.
+/// An action with its start and end times.
 #[derive(Clone, Debug)]
 pub(crate) struct Event {
     pub(crate) member: usize,
@@ -43,7 +42,7 @@ pub(crate) struct Event {
 }
 
 impl Event {
-    /// Where the store says that it stands.
+    /// Returns the position of the event in the store's order, if known.
     fn revision(&self) -> Option<i64> {
         match self.deed {
             Deed::Write { outcome: Outcome::Acked(revision), .. } => Some(revision),
@@ -53,14 +52,14 @@ impl Event {
     }
 }
 
-/// All that was done, and a count of acknowledged writes to wait for.
+/// All events, and a watchable count of acknowledged writes.
 #[derive(Debug)]
 pub(crate) struct History {
     events: Mutex<Vec<Event>>,
     acked: watch::Sender<u64>,
 }
 
-/// How much was done.
+/// The number of operations by outcome.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Summary {
     pub(crate) acked: usize,
@@ -75,12 +74,12 @@ impl History {
         Self { events: Mutex::new(Vec::new()), acked: watch::channel(0).0 }
     }
 
-    /// Notes what began at `begun` and has ended just now.
+    /// Records an action that has just ended.
     pub(crate) fn note(&self, member: usize, begun: Instant, deed: Deed) {
         self.note_at(member, begun, Instant::now(), deed);
     }
 
-    /// Notes what ended at `ended`.
+    /// Records an action with an explicit end time.
     pub(crate) fn note_at(&self, member: usize, begun: Instant, ended: Instant, deed: Deed) {
         let acked = matches!(deed, Deed::Write { outcome: Outcome::Acked(_), .. });
         self.events.lock().unwrap().push(Event { member, begun, ended, deed });
@@ -89,14 +88,14 @@ impl History {
         }
     }
 
-    /// Waits until so many more writes are acknowledged.
+    /// Waits until `count` more writes are acknowledged.
     pub(crate) async fn more_acks(&self, count: u64) {
         let mut acked = self.acked.subscribe();
         let goal = *acked.borrow() + count;
         acked.wait_for(|acked| *acked >= goal).await.unwrap();
     }
 
-    /// The keys, of those wanted, whose writes were certainly not made.
+    /// Returns the keys of the definitely failed writes that match `is_wanted`.
     pub(crate) fn failed_writes(&self, is_wanted: impl Fn(&str) -> bool) -> Vec<String> {
         let failed = |deed: &Deed| match deed {
             Deed::Write { key, outcome: Outcome::Failed, .. } if is_wanted(key) => {
@@ -121,7 +120,7 @@ impl History {
         summary
     }
 
-    /// The keys that anybody tried to write.
+    /// Returns the keys of all attempted writes.
     pub(crate) fn keys(&self) -> BTreeSet<String> {
         let key = |event: &Event| match &event.deed {
             Deed::Write { key, .. } => Some(key.clone()),
@@ -130,7 +129,7 @@ impl History {
         self.events.lock().unwrap().iter().filter_map(key).collect()
     }
 
-    /// How many writes to a key are acknowledged, and how many are unknown.
+    /// Returns the numbers of acknowledged and unknown writes to a key.
     pub(crate) fn writes_of(&self, key: &str) -> (u64, u64) {
         let (mut acked, mut unknown) = (0, 0);
         for event in &*self.events.lock().unwrap() {
@@ -143,7 +142,7 @@ impl History {
         (acked, unknown)
     }
 
-    /// Panics with the first contradiction between what the clients were told.
+    /// Panics at the first violation in the history.
     pub(crate) fn check(&self) {
         let events = self.events.lock().unwrap();
         let writes = Writes::of(&events);
@@ -154,14 +153,14 @@ impl History {
     }
 }
 
-/// The writes, by what identifies them.
+/// An index of the writes.
 #[derive(Default)]
 struct Writes {
-    /// The acknowledged ones.
+    /// The acknowledged writes, by revision.
     acked: HashMap<i64, (String, u64)>,
-    /// The revisions of the acknowledged ones of each key.
+    /// The revisions of the acknowledged writes, by key.
     revisions: HashMap<String, BTreeSet<i64>>,
-    /// Those that may have happened.
+    /// The writes with an unknown outcome.
     unknown: BTreeSet<(String, u64)>,
 }
 
@@ -188,7 +187,7 @@ impl Writes {
         writes
     }
 
-    /// A read sees what was written, and the latest of it.
+    /// Checks that a read returned the latest write at its revision.
     fn check_read(&self, event: &Event) {
         let Deed::Read { key, seen, revision } = &event.deed else { return };
         let written = match *seen {
@@ -214,7 +213,7 @@ impl Writes {
     }
 }
 
-/// What began after something else had ended stands behind it in the order of revisions.
+/// Checks that the order of revisions respects real time.
 fn check_order(events: &[Event]) {
     let placed = || events.iter().filter(|event| event.revision().is_some());
     let mut begun: Vec<_> = placed().collect();
@@ -239,5 +238,5 @@ fn check_order(events: &[Event]) {
     }
 }
 
-/// The values of all keys, as one answer said.
+/// The value and mod revision of each key in a response.
 pub(crate) type Content = BTreeMap<String, (u64, i64)>;

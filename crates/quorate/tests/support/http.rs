@@ -1,11 +1,11 @@
-//! A client for HTTP/1.1 that sends what it is told to, also what no library would.
+//! A minimal HTTP/1.1 client that can also send malformed requests.
 
 use std::io::{self, BufRead, BufReader, Read, Write};
 use std::net::TcpStream;
 use std::thread;
 use std::time::{Duration, Instant};
 
-/// What came back.
+/// An HTTP response.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Answer {
     pub(crate) status: u16,
@@ -14,25 +14,25 @@ pub(crate) struct Answer {
 }
 
 impl Answer {
-    /// A header's value, by its name in small letters.
+    /// Returns the value of a header. `name` must be in lower case.
     pub(crate) fn header(&self, name: &str) -> Option<&str> {
         let found = self.headers.iter().find(|(known, _)| known == name);
         found.map(|(_, value)| value.as_str())
     }
 
-    /// Status and body together, to be compared, without the line end.
+    /// Returns the status and the body without its trailing newline.
     pub(crate) fn said(&self) -> (u16, &str) {
         (self.status, self.body.strip_suffix('\n').unwrap_or(&self.body))
     }
 
-    /// The body as JSON.
+    /// Parses the body as JSON.
     pub(crate) fn json(&self) -> serde_json::Value {
         let json = serde_json::from_str(&self.body);
         json.unwrap_or_else(|error| panic!("no JSON: {error}: {self:?}"))
     }
 }
 
-/// A request that is being put together.
+/// A request builder.
 #[derive(Clone, Debug)]
 pub(crate) struct Request {
     head: String,
@@ -40,7 +40,7 @@ pub(crate) struct Request {
     patience: Duration,
 }
 
-/// How long an answer may take, unless somebody says otherwise.
+/// The default response timeout.
 const PATIENCE: Duration = Duration::from_secs(60);
 
 impl Request {
@@ -48,7 +48,7 @@ impl Request {
         Self::to("test", method, path)
     }
 
-    /// A request to a member that has this name for its client.
+    /// Creates a request with this `Host` header.
     pub(crate) fn to(host: &str, method: &str, path: &str) -> Self {
         let head = format!("{method} {path} HTTP/1.1\r\nhost: {host}\r\nconnection: close\r\n");
         Self { head, body: None, patience: PATIENCE }
@@ -69,16 +69,16 @@ impl Request {
         self
     }
 
-    /// Sends it to a port of this machine.
+    /// Sends the request to a local port.
     pub(crate) fn send(&self, port: u16) -> io::Result<Answer> {
         let mut stream = connect(port, self.patience)?;
-        // One that refuses a large body may do so before it has come, and end the connection.
+        // The server may reject a large body and close the connection before the write ends.
         let sent = stream.write_all(&self.bytes());
         let answer = read_answer(&mut stream, self.head.starts_with("HEAD "));
         answer.or_else(|error| sent.and(Err(error)))
     }
 
-    /// Sends it, and does not wait for an answer.
+    /// Sends the request without waiting for a response.
     pub(crate) fn abandon(&self, port: u16) -> io::Result<()> {
         connect(port, self.patience)?.write_all(&self.bytes())
     }
@@ -94,9 +94,9 @@ impl Request {
     }
 }
 
-/// Sends a request with a key to one member after the other, until one answers it for good.
+/// Retries an idempotent request on each member in turn until it gets a final response.
 pub(crate) fn insist(ports: &[u16], first: usize, request: &Request) -> Answer {
-    // Shorter than an election may take: a retry overtakes the attempt before it.
+    // The timeout is shorter than an election, so a retry can overtake the previous attempt.
     let request = request.clone().patience(Duration::from_millis(150));
     let begun = Instant::now();
     for attempt in 0.. {
@@ -106,7 +106,7 @@ pub(crate) fn insist(ports: &[u16], first: usize, request: &Request) -> Answer {
             Ok(_) | Err(_) => {}
         }
         assert!(begun.elapsed() < super::process::PATIENCE, "no answer to {request:?}");
-        // One that is gone refuses at once: no need to ask it a thousand times.
+        // Avoid a busy loop: connecting to a dead member fails immediately.
         thread::sleep(Duration::from_millis(5));
     }
     unreachable!("attempts have no end")
@@ -119,7 +119,7 @@ pub(crate) fn connect(port: u16, patience: Duration) -> io::Result<TcpStream> {
     Ok(stream)
 }
 
-/// Reads one answer.
+/// Reads one response. `is_bare` means that it has no body, as for HEAD.
 pub(crate) fn read_answer(stream: &mut impl Read, is_bare: bool) -> io::Result<Answer> {
     let other = |what: &str| io::Error::other(format!("no answer of HTTP: {what}"));
     let mut reader = BufReader::new(stream);

@@ -1,9 +1,9 @@
-//! As much of HTTP/2 as it takes to send what no library would (RFC 9113, RFC 7541).
+//! A minimal HTTP/2 client for malformed requests (RFC 9113, RFC 7541).
 
 use std::io::{Read, Write};
 use std::net::TcpStream;
 
-/// What a client begins with.
+/// The client connection preface.
 pub(crate) const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 
 pub(crate) const DATA: u8 = 0;
@@ -18,7 +18,7 @@ pub(crate) const END_STREAM: u8 = 1;
 const END_HEADERS: u8 = 4;
 const ACK: u8 = 1;
 
-/// One frame.
+/// Encodes a frame.
 pub(crate) fn frame(kind: u8, flags: u8, stream: u32, payload: &[u8]) -> Vec<u8> {
     let length = u32::try_from(payload.len()).unwrap();
     let mut frame = length.to_be_bytes()[1..].to_vec();
@@ -28,15 +28,15 @@ pub(crate) fn frame(kind: u8, flags: u8, stream: u32, payload: &[u8]) -> Vec<u8>
     frame
 }
 
-/// The beginning of a connection.
+/// Returns the preface and an empty SETTINGS frame.
 pub(crate) fn opening() -> Vec<u8> {
     let mut bytes = PREFACE.to_vec();
     bytes.extend(frame(SETTINGS, 0, 0, &[]));
     bytes
 }
 
-/// Opens a connection, agrees to the server's settings and waits for its window: from then on a
-/// call and the connection may have as much under way as the server says.
+/// Completes the handshake and waits for the server's window update, after which the full
+/// flow-control windows are available.
 pub(crate) fn open(connection: &mut TcpStream) {
     connection.write_all(&opening()).unwrap();
     let mut is_wide = false;
@@ -52,7 +52,7 @@ pub(crate) fn open(connection: &mut TcpStream) {
     }
 }
 
-/// A header field, written out.
+/// Encodes a literal header field.
 pub(crate) fn field(name: &str, value: &str) -> Vec<u8> {
     let mut bytes = vec![0];
     for text in [name, value] {
@@ -62,7 +62,7 @@ pub(crate) fn field(name: &str, value: &str) -> Vec<u8> {
     bytes
 }
 
-/// A number with a prefix of seven bits.
+/// Encodes an HPACK integer with a 7-bit prefix.
 fn number(bytes: &mut Vec<u8>, number: usize) {
     let Some(mut rest) = number.checked_sub(127) else {
         bytes.push(u8::try_from(number).unwrap());
@@ -76,17 +76,17 @@ fn number(bytes: &mut Vec<u8>, number: usize) {
     bytes.push(u8::try_from(rest).unwrap());
 }
 
-/// The head of a call, with more of it to come.
+/// Returns the HEADERS frame of a call, without END_HEADERS.
 pub(crate) fn head(stream: u32, path: &str, more: &[(&str, &str)]) -> Vec<u8> {
     frame(HEADERS, 0, stream, &fields(path, more))
 }
 
-/// The head of a call, complete.
+/// Returns the complete HEADERS frame of a call.
 pub(crate) fn whole_head(stream: u32, path: &str) -> Vec<u8> {
     frame(HEADERS, END_HEADERS, stream, &fields(path, &[]))
 }
 
-/// The same with another `:authority`, which comes last of what HTTP/2 itself needs.
+/// Returns a complete HEADERS frame with this `:authority` as its last pseudo-header.
 pub(crate) fn head_to(stream: u32, path: &str, authority: &str) -> Vec<u8> {
     let call = [
         (":method", "POST"),
@@ -112,7 +112,7 @@ fn fields(path: &str, more: &[(&str, &str)]) -> Vec<u8> {
     call.iter().chain(more).flat_map(|(name, value)| field(name, value)).collect()
 }
 
-/// Reads until a call has ended. Whether there was a message for it.
+/// Reads until a call ends. Returns true if the response had a message.
 pub(crate) fn has_answer(connection: &mut TcpStream, stream: u32) -> bool {
     let mut has_message = false;
     loop {
@@ -130,7 +130,7 @@ pub(crate) fn has_answer(connection: &mut TcpStream, stream: u32) -> bool {
     }
 }
 
-/// Reads until the other side has ended the stream or the connection; false if it does neither.
+/// Reads until the server ends the stream or the connection. Returns false on a timeout.
 pub(crate) fn wait_for_end_of_stream(connection: &mut TcpStream, stream: u32) -> bool {
     loop {
         let mut head = [0; 9];

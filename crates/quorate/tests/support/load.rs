@@ -1,4 +1,4 @@
-//! Clients that write and read without pause, through all members, and note what they are told.
+//! Clients that continuously write and read through all members, and record a history.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -11,15 +11,15 @@ use tokio::time::{MissedTickBehavior, interval};
 
 use super::history::{Content, Deed, History, Outcome};
 
-/// How often each client does something: enough to keep all members busy, not so much that the
-/// elections of a debug build starve.
+/// The interval between a client's operations. It keeps the members busy without starving the
+/// elections of a debug build.
 const PACE: Duration = Duration::from_millis(10);
 
-/// Each has keys of its own, with ever larger values.
+/// The number of writers. Each writes increasing values to its own keys.
 const WRITERS: usize = 16;
-/// Each reads anybody's key.
+/// The number of readers. Each reads the keys of random writers.
 const READERS: usize = 4;
-/// Each has two clients, which increment it by compare-and-set.
+/// The number of counters. Two clients increment each with compare-and-set.
 pub(crate) const COUNTERS: usize = 2;
 
 /// Running clients.
@@ -29,7 +29,7 @@ pub(crate) struct Load {
     tasks: JoinSet<()>,
 }
 
-/// What each client has.
+/// The state of one client task.
 struct Worker {
     clients: Vec<Client>,
     history: Arc<History>,
@@ -38,7 +38,7 @@ struct Worker {
 }
 
 impl Load {
-    /// Starts the clients; to be called in a runtime.
+    /// Starts the clients. Must be called inside a runtime.
     pub(crate) fn start(clients: &[Client], history: &Arc<History>, seed: u64) -> Self {
         let stopping = Arc::new(AtomicBool::new(false));
         let mut tasks = JoinSet::new();
@@ -64,7 +64,7 @@ impl Load {
         Self { stopping, tasks }
     }
 
-    /// Lets all clients finish what they are at.
+    /// Stops the clients after their current operations.
     pub(crate) async fn stop(mut self) {
         self.stopping.store(true, Ordering::Relaxed);
         while let Some(ended) = self.tasks.join_next().await {
@@ -73,19 +73,18 @@ impl Load {
     }
 }
 
-/// The key of a counter.
+/// Returns the key of a counter.
 pub(crate) fn counter(number: usize) -> String {
     format!("counter/{number}")
 }
 
-/// Whether a key is that of a counter.
 pub(crate) fn is_counter(key: &str) -> bool {
     key.starts_with("counter/")
 }
 
 impl Worker {
-    /// Writes ever larger values to a key; to another one once an outcome is unknown, since that
-    /// write may be made at any later time.
+    /// Writes increasing values to a key. Switches to a new key after an unknown outcome, because
+    /// that write may still be applied later.
     async fn write(mut self, name: String) {
         let (mut value, mut generation) = (0, 0);
         let mut ticks = ticks();
@@ -138,7 +137,7 @@ impl Worker {
     }
 }
 
-/// Writes and notes it.
+/// Writes a key and records the outcome.
 pub(crate) async fn put(
     history: &History,
     client: &Client,
@@ -155,7 +154,7 @@ pub(crate) async fn put(
     outcome
 }
 
-/// Reads and notes it; the outer `None` means that there was no answer.
+/// Reads a key and records the result. The outer `None` means that the read failed.
 pub(crate) async fn get(
     history: &History,
     client: &Client,
@@ -174,7 +173,7 @@ pub(crate) async fn get(
     Some(seen)
 }
 
-/// What an answer holds.
+/// Parses the pairs of a response.
 pub(crate) fn content(answer: &RangeResponse) -> Content {
     let pair = |kv: &quorate_client::message::KeyValue| {
         let key = String::from_utf8(kv.key.to_vec()).unwrap();
@@ -194,7 +193,7 @@ fn ticks() -> tokio::time::Interval {
     ticks
 }
 
-/// Numbers that look random (xorshift).
+/// A xorshift random number generator.
 pub(crate) struct Random(pub(crate) u64);
 
 impl Random {

@@ -1,5 +1,4 @@
-//! What the tests of the finished program share: processes, ports, clusters, and what was read and
-//! written in them.
+//! Shared code of the end-to-end tests: processes, clusters, clients and histories.
 #![allow(
     clippy::allow_attributes,
     reason = "the next line cannot expect: each test binary uses another part"

@@ -1,4 +1,4 @@
-//! A run of the program: what it says, how it ends, and signals to it. It ends with the test.
+//! Child processes with captured output. They are killed on drop.
 
 use std::io::{BufRead, BufReader, Read};
 use std::process::{Child, Command, ExitStatus, Stdio};
@@ -11,11 +11,10 @@ use rustix::process::{Pid, Signal, kill_process};
 /// The program under test.
 pub(crate) const PROGRAM: &str = env!("CARGO_BIN_EXE_quorate");
 
-/// How long anything may take that is not measured: far longer than it does, even on a busy
-/// machine.
+/// The timeout for steps whose duration is not under test. It is generous even on a busy machine.
 pub(crate) const PATIENCE: Duration = Duration::from_secs(60);
 
-/// The program with these arguments, in a surrounding that does not change what it does.
+/// Returns a command for the program under test, without inherited `QUORATE_` variables.
 pub(crate) fn quorate(arguments: &[&str]) -> Command {
     let mut command = Command::new(PROGRAM);
     command.args(arguments).stdin(Stdio::null());
@@ -28,7 +27,7 @@ pub(crate) fn quorate(arguments: &[&str]) -> Command {
     command
 }
 
-/// How a run that ends by itself went.
+/// The exit code and output of a process.
 #[derive(Debug)]
 pub(crate) struct Outcome {
     pub(crate) code: Option<i32>,
@@ -36,15 +35,15 @@ pub(crate) struct Outcome {
     pub(crate) stderr: String,
 }
 
-/// Runs the program to its end.
+/// Runs the program to completion.
 pub(crate) fn run(arguments: &[&str]) -> Outcome {
     run_command(&mut quorate(arguments))
 }
 
-/// How long a run that ends by itself may take.
+/// The timeout of [`run_command`].
 const RUN_MAX: Duration = Duration::from_secs(20);
 
-/// Runs a command to its end, which must come soon.
+/// Runs a short command to completion.
 pub(crate) fn run_command(command: &mut Command) -> Outcome {
     let mut process = Process::spawn(command);
     let status = process.wait(RUN_MAX);
@@ -82,12 +81,12 @@ impl Process {
     /// Sends a signal, unless the process has ended.
     pub(crate) fn signal(&mut self, signal: Signal) {
         if self.has_ended().is_none() {
-            // Not reaped yet, so the id is still this process's.
+            // The process has not been reaped, so its id cannot have been reused.
             kill_process(Pid::from_child(&self.child), signal).unwrap();
         }
     }
 
-    /// `kill -9`: it ends at once, with nothing written or said.
+    /// Kills the process with SIGKILL.
     pub(crate) fn kill(&mut self) {
         self.child.kill().unwrap();
         self.child.wait().unwrap();
@@ -97,7 +96,7 @@ impl Process {
         self.child.try_wait().unwrap()
     }
 
-    /// Waits for the end.
+    /// Waits until the process exits.
     pub(crate) fn wait(&mut self, patience: Duration) -> ExitStatus {
         let ended = self.stderr.wait_for_end(patience) && self.stdout.wait_for_end(patience);
         assert!(ended, "still running after {patience:?}; it said:\n{}", self.stderr.text());
@@ -107,13 +106,13 @@ impl Process {
 
 impl Drop for Process {
     fn drop(&mut self) {
-        // It may have ended by itself.
+        // The process may already have exited.
         drop(self.child.kill());
         drop(self.child.wait());
     }
 }
 
-/// What a process has said, line by line, as it comes.
+/// An output stream of a process, collected line by line in the background.
 #[derive(Clone, Debug)]
 pub(crate) struct Lines {
     inner: Arc<(Mutex<Said>, Condvar)>,
@@ -149,12 +148,12 @@ impl Lines {
         lines
     }
 
-    /// All lines so far.
+    /// Returns all lines so far.
     pub(crate) fn lines(&self) -> Vec<String> {
         self.inner.0.lock().unwrap().lines.clone()
     }
 
-    /// The same in one piece.
+    /// Returns all output so far.
     pub(crate) fn text(&self) -> String {
         self.lines().concat()
     }
@@ -164,7 +163,7 @@ impl Lines {
         self.wait_for_any(&[text])
     }
 
-    /// Waits until `text` is in this number of lines.
+    /// Waits until `times` lines contain `text`.
     pub(crate) fn wait_for_times(&self, text: &str, times: usize) {
         let count = |said: &Said| said.lines.iter().filter(|line| line.contains(text)).count();
         let said = self.wait_until(PATIENCE, |said| said.ended || times <= count(said));
@@ -188,7 +187,7 @@ impl Lines {
         self.wait_until(patience, |said| said.ended).lock().unwrap().ended
     }
 
-    /// Waits until something is so, or for too long.
+    /// Waits until a condition holds or the timeout expires.
     fn wait_until(&self, patience: Duration, is_so: impl Fn(&Said) -> bool) -> &Mutex<Said> {
         let (said, changed) = &*self.inner;
         let begun = Instant::now();

@@ -1,14 +1,14 @@
-//! Where the records of a log segment are, read independently of the program.
+//! An independent parser for the record boundaries of a log segment.
 
-/// What each record begins with.
+/// The first bytes of each record.
 pub(crate) const MAGIC: [u8; 4] = *b"qRe\xc1";
 
-/// The length of a segment's header, and of a record's.
+/// The length of a segment header.
 const SEGMENT_HEADER: usize = 128;
-/// See [`SEGMENT_HEADER`].
+/// The length of a record header.
 pub(crate) const HEADER: usize = 64;
 
-/// What a record is.
+/// The type of a record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Kind {
     Opened,
@@ -17,7 +17,7 @@ pub(crate) enum Kind {
     Marker,
 }
 
-/// Where a record is.
+/// The type and position of a record.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Record {
     pub(crate) kind: Kind,
@@ -25,7 +25,7 @@ pub(crate) struct Record {
     bytes: usize,
 }
 
-/// The records of a segment, up to the end of what was written.
+/// Returns the records of a segment.
 pub(crate) fn read(segment: &[u8]) -> Vec<Record> {
     let mut records = Vec::new();
     let mut offset = SEGMENT_HEADER;
@@ -50,7 +50,7 @@ pub(crate) fn read(segment: &[u8]) -> Vec<Record> {
     records
 }
 
-/// Where the next record would be written: in the place of the marker, if there is one.
+/// Returns the offset of the next record, which overwrites a trailing marker.
 pub(crate) fn tail(segment: &[u8]) -> usize {
     let records = read(segment);
     let last = records.last().expect("a segment has records");

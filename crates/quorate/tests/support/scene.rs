@@ -1,4 +1,4 @@
-//! A cluster under load, as the fault tests find it and as they leave it.
+//! A cluster under load, with the setup and final checks of the fault tests.
 
 use std::fmt::{self, Write};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -13,23 +13,22 @@ use super::history::{Content, Deed, History, Outcome};
 use super::load::{self, COUNTERS, Load, counter};
 use super::process::PATIENCE;
 
-/// How long a client of the load waits for an answer: longer than a pause of a member.
+/// The request timeout of the load clients. It exceeds the time for which a member is paused.
 const CLIENT_PATIENCE: Duration = Duration::from_millis(1500);
 
 /// Acknowledged writes between two faults.
 pub(crate) const ACKS_BETWEEN: u64 = 200;
 
-/// What a new leader may take in the middle of all cases: three election timeouts. A member stands
-/// for election after one to two of them; the rest is for the vote and a first write.
+/// The limit for the median failover time. An election starts after one to two election timeouts,
+/// and the third allows for the vote and one write.
 const FAILOVER_USUAL: Duration = Duration::from_millis(3 * ELECTION_MS);
 
-/// What it may take at worst. Votes can be split several times in a row, and a machine that runs
-/// other tests gives no processor for a while; but a cluster that needs this long is broken.
+/// The limit for any failover. It allows for repeated split votes and a busy machine.
 const FAILOVER_WORST: Duration = Duration::from_millis(20 * ELECTION_MS);
 
-/// A cluster, its clients, and what they noted.
+/// A cluster, its clients and their history.
 pub(crate) struct Scene {
-    // The load's clients stop before the members do.
+    // Declared first, so that the clients stop before the members.
     load: Option<Load>,
     pub(crate) clients: Vec<Client>,
     pub(crate) history: Arc<History>,
@@ -45,7 +44,7 @@ impl Scene {
         Self::begin_with(seed, &[])
     }
 
-    /// The same, with further flags.
+    /// Starts the members with additional flags, and the load.
     pub(crate) fn begin_with(seed: u64, flags: &[&str]) -> Self {
         let scene = Self::prepare(seed, flags, Cluster::start_all);
         scene.work(ACKS_BETWEEN);
@@ -81,7 +80,7 @@ impl Scene {
         self.runtime.block_on(self.cluster.leader())
     }
 
-    /// Lets the clients get on with so many writes.
+    /// Waits until `acks` more writes are acknowledged.
     pub(crate) fn work(&self, acks: u64) {
         self.runtime.block_on(async {
             let acks = tokio::time::timeout(PATIENCE, self.history.more_acks(acks));
@@ -89,7 +88,7 @@ impl Scene {
         });
     }
 
-    /// How long it takes from now until a member other than `dead` acknowledges a write.
+    /// Returns the time until a member other than `dead` acknowledges a write.
     pub(crate) fn failover(&self, dead: usize, round: usize) -> Duration {
         let begun = Instant::now();
         let mut writes = JoinSet::new();
@@ -110,7 +109,7 @@ impl Scene {
         })
     }
 
-    /// Stops the load, and judges what everybody was told.
+    /// Stops the load and checks the history.
     pub(crate) fn end(&mut self, what: &str) {
         let load = self.load.take().expect("the load runs");
         self.runtime.block_on(load.stop());
@@ -129,8 +128,8 @@ impl Scene {
         println!("{}", self.describe(what));
     }
 
-    /// Waits until all members are at the same revision, and sees that they hold the same there.
-    /// Writes whose clients have given up may still come for a while.
+    /// Waits until all members are at the same revision, and asserts that their data is equal.
+    /// Writes that timed out may still be applied for a while.
     fn converge(&self) -> (i64, Content) {
         let begun = Instant::now();
         loop {
@@ -149,7 +148,7 @@ impl Scene {
         }
     }
 
-    /// Everything that a member holds, once it has caught up.
+    /// Returns the revision and data of a member after it has caught up.
     fn content_of(&self, member: usize) -> (i64, Content) {
         let client = self.cluster.members[member].client(PATIENCE);
         self.runtime.block_on(async {
@@ -173,7 +172,7 @@ impl Scene {
     }
 }
 
-/// How long it took until somebody else led.
+/// Statistics of failover times.
 pub(crate) struct Takeovers {
     median: Duration,
     worst: Duration,
@@ -199,7 +198,7 @@ impl fmt::Display for Takeovers {
     }
 }
 
-/// How often a fault happens: a share of the setting.
+/// Returns `QUORATE_FAULT_ROUNDS` divided by `share`, but at least 1.
 pub(crate) fn rounds(share: usize) -> usize {
     let setting = std::env::var("QUORATE_FAULT_ROUNDS").ok();
     let rounds = setting.map_or(20, |text| text.parse().expect("a number of rounds"));

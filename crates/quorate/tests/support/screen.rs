@@ -1,5 +1,4 @@
-//! A program on a terminal: util-linux's `script` gives it one, and what it draws there is kept as
-//! a screen that can be read.
+//! Runs the program on a pseudo-terminal from util-linux's `script`, and emulates its screen.
 
 use std::io::{Read, Write};
 use std::num::NonZeroU16;
@@ -32,15 +31,15 @@ impl std::fmt::Debug for Shown {
 }
 
 impl Screen {
-    /// Whether there is a way to have a terminal.
+    /// Returns true if `script` is installed.
     pub(crate) fn can_be_had() -> bool {
         let known = Command::new("script").arg("--version").stdout(Stdio::null()).status();
         known.is_ok_and(|status| status.success())
     }
 
-    /// The program with these arguments, on a terminal of this size.
+    /// Starts the program on a terminal of this size.
     pub(crate) fn start(arguments: &[&str], columns: u16, rows: u16) -> Self {
-        // None of the arguments here has anything that a shell would read otherwise.
+        // No argument in these tests needs shell quoting.
         let words = arguments.join(" ");
         let run = format!("stty columns {columns} rows {rows}; exec {PROGRAM} {words}");
         let mut child = Command::new("script")
@@ -74,18 +73,18 @@ impl Screen {
         Self { child, keyboard, shown }
     }
 
-    /// Types.
+    /// Sends key presses.
     pub(crate) fn press(&mut self, keys: &str) {
         self.keyboard.write_all(keys.as_bytes()).unwrap();
         self.keyboard.flush().unwrap();
     }
 
-    /// What is on the screen.
+    /// Returns the text on the screen.
     pub(crate) fn text(&self) -> String {
         self.shown.0.lock().unwrap().parser.screen().contents()
     }
 
-    /// Waits until the screen is as it should be.
+    /// Waits until the text on the screen satisfies a condition.
     pub(crate) fn wait_for(&self, what: &str, is_so: impl Fn(&str) -> bool) {
         let is_shown = |shown: &Shown| is_so(&shown.parser.screen().contents());
         let is_seen = self.wait_until(|shown| shown.has_ended || is_shown(shown));
@@ -93,7 +92,7 @@ impl Screen {
         assert!(is_seen && is_so(&text), "{what} was not seen, but:\n{text}");
     }
 
-    /// Waits for the end; the terminal must be as it was.
+    /// Waits for the exit, and asserts that the terminal was restored.
     pub(crate) fn end(mut self) -> ExitStatus {
         assert!(self.wait_until(|shown| shown.has_ended), "still running:\n{}", self.text());
         let shown = self.shown.0.lock().unwrap();
@@ -118,7 +117,7 @@ impl Screen {
         true
     }
 
-    /// The screen as a page, for pictures.
+    /// Renders the screen as HTML, for screenshots.
     pub(crate) fn html(&self, palette: &Palette) -> String {
         let shown = self.shown.0.lock().unwrap();
         let screen = shown.parser.screen();
@@ -158,7 +157,7 @@ impl Screen {
 
 impl Drop for Screen {
     fn drop(&mut self) {
-        // It may have ended; if not, the program ends with its terminal.
+        // If the program is still running, it exits when its terminal closes.
         drop(self.child.kill());
         drop(self.child.wait());
     }
@@ -174,7 +173,7 @@ pub(crate) struct Palette {
     pub(crate) name: &'static str,
     front: &'static str,
     back: &'static str,
-    /// From black to white, as terminals number them.
+    /// The eight ANSI colours, from black to white.
     colours: [&'static str; 8],
 }
 

@@ -1,4 +1,4 @@
-//! A client that writes a little without pause, so that there is something to see.
+//! A light, continuous write load, so that the displays have activity to show.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -10,7 +10,7 @@ use tokio::task::JoinHandle;
 
 use super::cluster::Cluster;
 
-/// How many write beside each other.
+/// The number of concurrent writers.
 const LANES: usize = 4;
 const PAUSE: Duration = Duration::from_millis(10);
 
@@ -21,14 +21,14 @@ pub(crate) struct Writer {
 }
 
 impl Writer {
-    /// Starts to write through all members, whether they answer or not.
+    /// Starts writing through all members. Errors are ignored.
     pub(crate) fn start(runtime: &Runtime, cluster: &Cluster) -> Self {
         let stopping = Arc::new(AtomicBool::new(false));
         let urls: Vec<_> = cluster.members.iter().map(|member| member.client_url()).collect();
         let lane = |lane: usize| {
             let stopping = stopping.clone();
             let options = Options::new().request_timeout(Duration::from_secs(1));
-            // A client connects in a runtime.
+            // Creating a client requires a runtime context.
             let _inside = runtime.enter();
             let client = Client::connect(&urls, options).unwrap();
             runtime.spawn(async move {
@@ -36,7 +36,7 @@ impl Writer {
                 while !stopping.load(Ordering::Relaxed) {
                     count += 1;
                     let key = format!("sensor/{lane}/{}", count % 50);
-                    // While there is no leader, some are lost.
+                    // Some writes fail while there is no leader.
                     client.put(key, count.to_string(), PutOptions::new()).await.ok();
                     tokio::time::sleep(PAUSE).await;
                 }
@@ -46,7 +46,7 @@ impl Writer {
         Self { stopping, lanes }
     }
 
-    /// Lets each finish what it is at.
+    /// Stops the writers after their current requests.
     pub(crate) fn stop(self, runtime: &Runtime) {
         self.stopping.store(true, Ordering::Relaxed);
         for lane in self.lanes {

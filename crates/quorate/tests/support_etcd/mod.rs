@@ -1,8 +1,7 @@
-//! Servers as processes, for the tests against etcd's own programs.
+//! Server processes for the tests against etcd and etcdctl.
 //!
-//! Each server listens on ports of the loopback that were free a moment before, and keeps its data
-//! in a directory that goes with it. What was started here ends when its handle is dropped, and
-//! nothing else does.
+//! Each server uses free loopback ports and a temporary data directory. Dropping a handle kills
+//! only the processes that it started.
 
 use std::fs::{self, File};
 use std::io::{self, Write};
@@ -15,30 +14,29 @@ use quorate_proto::etcdserverpb::kv_client::KvClient;
 use tempfile::TempDir;
 use tonic::transport::{Channel, Endpoint};
 
-/// How long a server may take until it answers.
+/// The maximum time until a server is ready.
 const START_MAX: Duration = Duration::from_secs(60);
 
-/// The name of the first member, of whichever server.
+/// The name of the first member of each cluster.
 pub(crate) const FIRST_NAME: &str = "m1";
 
-/// Running servers that make one cluster.
+/// The running servers of one cluster.
 pub(crate) struct Servers {
-    /// Where clients reach each of them.
+    /// The client URLs.
     pub(crate) urls: Vec<String>,
-    /// Where they reach each other.
     pub(crate) peer_urls: Vec<String>,
     processes: Vec<Process>,
-    /// Outlives the processes, being dropped after them.
+    /// Declared last, so that it is removed after the processes are killed.
     _directory: TempDir,
 }
 
 impl Servers {
-    /// Starts a cluster of quorate and waits until every member answers.
+    /// Starts a quorate cluster and waits until every member is ready.
     pub(crate) async fn quorate(count: usize) -> Self {
         let servers = Self::start("quorate", count, |place, cluster| {
             let mut command = Command::new(env!("CARGO_BIN_EXE_quorate"));
             command.args(["--log-level", "warn", "serve"]);
-            // Members that share few processors with each other must not take slowness for death.
+            // Long timeouts prevent spurious elections on a machine with few cores.
             command.args(["--heartbeat-interval", "200", "--election-timeout", "2000"]);
             place.arguments(&mut command, cluster);
             command
@@ -46,7 +44,7 @@ impl Servers {
         servers.ready().await
     }
 
-    /// Starts one member of etcd and waits until it answers.
+    /// Starts one etcd member and waits until it is ready.
     pub(crate) async fn etcd(program: &Path) -> Self {
         let servers = Self::start("etcd", 1, |place, cluster| {
             let mut command = Command::new(program);
@@ -81,7 +79,7 @@ impl Servers {
         }
     }
 
-    /// Waits until each answers a linearizable read.
+    /// Waits until each member serves a linearizable read.
     async fn ready(mut self) -> Self {
         let begun = Instant::now();
         for (process, url) in self.processes.iter_mut().zip(&self.urls) {
@@ -99,7 +97,7 @@ impl Servers {
         self
     }
 
-    /// Panics, with what it said, if one of them is no more.
+    /// Panics with the log of any server that has exited.
     pub(crate) fn check(&mut self) {
         for process in &mut self.processes {
             process.check();
@@ -107,7 +105,7 @@ impl Servers {
     }
 }
 
-/// A connection to a server.
+/// Connects to a server.
 pub(crate) async fn channel(url: &str) -> Result<Channel, tonic::transport::Error> {
     Endpoint::from_shared(url.to_owned()).unwrap().connect().await
 }
@@ -129,7 +127,7 @@ struct Place {
 }
 
 impl Place {
-    /// The flags, which are the same for etcd and quorate.
+    /// Adds the flags, which are the same for etcd and quorate.
     fn arguments(&self, command: &mut Command, cluster: &str) {
         command.args(["--name", &self.name, "--initial-cluster", cluster]);
         command.arg("--data-dir").arg(&self.data);
@@ -140,7 +138,7 @@ impl Place {
     }
 }
 
-/// A process that ends with its handle.
+/// A process that is killed on drop.
 struct Process {
     name: String,
     child: Child,
@@ -163,7 +161,7 @@ impl Process {
         }
     }
 
-    /// The end of what it said.
+    /// Returns the tail of the log output.
     fn log(&self) -> String {
         let text = fs::read(&self.log).unwrap_or_default();
         let tail = &text[text.len().saturating_sub(4000)..];
@@ -173,13 +171,13 @@ impl Process {
 
 impl Drop for Process {
     fn drop(&mut self) {
-        // Both fail only if it has ended already.
+        // Both calls fail only if the process has already exited.
         self.child.kill().ok();
         self.child.wait().ok();
     }
 }
 
-/// Takes the settings out of a command's environment that whoever runs the tests has in theirs.
+/// Removes inherited etcd and quorate variables from the environment of a command.
 pub(crate) fn without_settings(command: &mut Command) {
     for (name, _) in std::env::vars_os() {
         let text = name.to_string_lossy();
@@ -189,7 +187,7 @@ pub(crate) fn without_settings(command: &mut Command) {
     }
 }
 
-/// The program that a variable names, else the one of that name on the path.
+/// Returns the program in `variable`, or else the program `name` on the path.
 pub(crate) fn find(variable: &str, name: &str) -> Option<PathBuf> {
     if let Some(path) = std::env::var_os(variable) {
         let path = PathBuf::from(path);
@@ -199,18 +197,18 @@ pub(crate) fn find(variable: &str, name: &str) -> Option<PathBuf> {
     on_path(name)
 }
 
-/// The program of that name on the path.
+/// Searches the path for a program.
 pub(crate) fn on_path(name: &str) -> Option<PathBuf> {
     let path = std::env::var_os("PATH")?;
     std::env::split_paths(&path).map(|folder| folder.join(name)).find(|program| program.is_file())
 }
 
-/// Says something that is seen even of a test that passes.
+/// Prints a line that the test harness does not capture.
 pub(crate) fn say(text: &str) {
     writeln!(io::stderr().lock(), "{text}").unwrap();
 }
 
-/// In memory where that can be: these tests ask for answers, not for durability.
+/// Creates a temporary directory, in memory if possible. These tests do not need durability.
 fn directory() -> TempDir {
     let memory = Path::new("/dev/shm");
     let folder = if memory.is_dir() { memory.to_owned() } else { std::env::temp_dir() };

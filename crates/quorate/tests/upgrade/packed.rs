@@ -1,5 +1,5 @@
-//! Directories packed into one small file. A log reserves megabytes, and nearly all of that is
-//! zeros: only what lies between them is stored.
+//! A sparse archive format for data directories. A log preallocates megabytes of zeros, which the
+//! archive omits.
 //!
 //! For each file: the length of its name in two bytes, the name, its length in eight bytes, and the
 //! number of its pieces in four. For each piece: its offset in eight bytes, its length in four, and
@@ -14,7 +14,7 @@ use crate::support::directory;
 /// Zeros are left out in blocks of this size.
 const BLOCK: usize = 64;
 
-/// Returns the files of a directory as one.
+/// Packs the files of a directory into one archive.
 pub(crate) fn pack(from: &Path) -> Vec<u8> {
     let mut packed = Vec::new();
     for (path, content) in directory::content(from) {

@@ -1,4 +1,4 @@
-//! `snapshot`: all keys as a file.
+//! `snapshot`: backup and restore.
 
 mod restore;
 mod save;
@@ -10,7 +10,7 @@ use super::Session;
 use super::failure::Failure;
 use super::options::ClientOptions;
 
-/// Save all keys as a file, look at such a file, make a new cluster of it
+/// Back up and restore the cluster
 #[derive(Args, Debug)]
 pub(crate) struct Snapshot {
     #[command(subcommand)]
@@ -19,11 +19,11 @@ pub(crate) struct Snapshot {
 
 #[derive(Debug, Subcommand)]
 enum Command {
-    /// Save all keys, with their history, as a file
+    /// Save all keys and their history to a file
     Save(save::Save),
-    /// Check a file, and show what is in it
+    /// Verify a backup file and summarize its contents
     Status(status::Status),
-    /// Make the data directory of a member of a new cluster
+    /// Restore a backup into a data directory for a new cluster
     Restore(Box<restore::Restore>),
 }
 

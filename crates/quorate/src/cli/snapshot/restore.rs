@@ -1,4 +1,4 @@
-//! `snapshot restore`: the data directory of a member of a new cluster, made of a backup.
+//! `snapshot restore`: creates the data directory of one member of a new cluster from a backup.
 
 use std::path::PathBuf;
 
@@ -28,19 +28,19 @@ one: members of the old one cannot speak to it. The revision is moved forward an
 it compacted, so that no client takes a new change for one that it has seen. Nothing is written
 unless every byte of the file is right.";
 
-/// Make the data directory of a member of a new cluster
+/// Restore a backup into a data directory for a new cluster
 #[derive(Args, Debug)]
 #[command(after_help = EXAMPLES)]
 pub(super) struct Restore {
-    /// A file that `snapshot save` made
+    /// A file written by `snapshot save`
     #[arg(value_name = "FILE")]
     file: PathBuf,
 
-    /// The name of this member, one of those in --initial-cluster
+    /// Name of this member, as listed in --initial-cluster
     #[arg(long, default_value = "default")]
     name: String,
 
-    /// Where this member's data goes; must be empty or not exist [default: NAME.quorate]
+    /// Data directory to create; must be empty or missing [default: NAME.quorate]
     #[arg(long, value_name = "DIR")]
     data_dir: Option<PathBuf>,
 
@@ -48,15 +48,15 @@ pub(super) struct Restore {
     #[arg(long, value_name = "MEMBERS", default_value = "default=http://localhost:2380")]
     initial_cluster: String,
 
-    /// Tells the new cluster from others with the same URLs
+    /// Token that distinguishes the new cluster from others with the same URLs
     #[arg(long, value_name = "TOKEN", default_value = "etcd-cluster")]
     initial_cluster_token: String,
 
-    /// How far to move the revision forward; 0 leaves it, and the history with it
+    /// Amount to add to the revision; 0 keeps the revision and the history
     #[arg(long, value_name = "COUNT", default_value_t = RestoreOptions::REVISION_BUMP)]
     bump_revision: i64,
 
-    /// Compact the history before the new revision; done in any case if the revision is moved
+    /// Compact the history before the new revision; implied by a --bump-revision above 0
     #[arg(long)]
     mark_compacted: bool,
 
@@ -92,7 +92,7 @@ impl Restore {
     }
 }
 
-/// A directory that is there now.
+/// The result of `snapshot restore`.
 #[derive(Clone, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub(super) struct Restored {

@@ -1,7 +1,7 @@
-//! `snapshot save`: a backup of what one member holds.
+//! `snapshot save`: downloads a backup from one member.
 //!
-//! What comes goes to `FILE.part`, which gets its name once its checksum was found right and it is
-//! durable. So a file of that name is whole, or what was there before.
+//! The data is written to `FILE.part`, which is verified, synced and then renamed. `FILE` therefore
+//! never holds a partial backup.
 
 use std::fs::{self, File};
 use std::io::{self, IsTerminal, Write};
@@ -30,15 +30,15 @@ The first of the endpoints that answers is asked, and gives what it has applied;
 for that. Nobody waits for it: writes go on meanwhile, and are not in the file. The file has all
 keys in clear; it is readable for its owner only.";
 
-/// Save all keys, with their history, as a file
+/// Save all keys and their history to a file
 #[derive(Args, Debug)]
 #[command(after_help = EXAMPLES)]
 pub(super) struct Save {
-    /// Where to save it
+    /// The file to write
     #[arg(value_name = "FILE")]
     file: PathBuf,
 
-    /// Replace the file if there is one
+    /// Overwrite the file if it exists
     #[arg(long)]
     force: bool,
 
@@ -63,14 +63,14 @@ impl Save {
         let snapshot = begin(session).await?;
         let saved = keep(snapshot, &part, &file).await;
         if saved.is_err() {
-            // Of no use to anybody; that it cannot be removed would not be news.
+            // The partial file is useless. If the removal fails, the original error matters more.
             fs::remove_file(&part).ok();
         }
         session.print(&saved?)
     }
 }
 
-/// Asks one endpoint after the other, as long as none can be connected to.
+/// Requests a snapshot from the first endpoint that accepts a connection.
 async fn begin(session: &Session) -> Result<Snapshot, Failure> {
     let endpoints: Vec<Endpoint> = session.client.endpoints().cloned().collect();
     let mut unconnected = Vec::new();
@@ -89,7 +89,7 @@ async fn begin(session: &Session) -> Result<Snapshot, Failure> {
     Err(Error::NotConnected { attempts: unconnected }.into())
 }
 
-/// Takes the snapshot, and gives it its name if it is whole.
+/// Downloads the snapshot to `part`, verifies it, and renames it to `file`.
 async fn keep(mut snapshot: Snapshot, part: &Path, file: &Path) -> Result<Saved, Failure> {
     let failed = |error: io::Error| {
         let part = part.display();
@@ -125,7 +125,7 @@ async fn keep(mut snapshot: Snapshot, part: &Path, file: &Path) -> Result<Saved,
     Ok(Saved { file: file.display().to_string(), endpoint, revision, bytes, sha256 })
 }
 
-/// How far it is, for somebody who waits. Without a terminal nothing is shown.
+/// Returns a progress bar, which is hidden unless stderr is a terminal.
 fn bar() -> ProgressBar {
     if !io::stderr().is_terminal() {
         return ProgressBar::hidden();
@@ -137,10 +137,10 @@ fn bar() -> ProgressBar {
     }
 }
 
-/// The length of a sum.
+/// The length of a SHA-256 digest.
 const SHA_BYTES: usize = 32;
 
-/// Takes the sum of all but the last bytes, which should be it.
+/// A verifier for a stream that ends with the SHA-256 of all preceding bytes.
 #[derive(Default)]
 struct Sum {
     sum: Sha256,
@@ -157,7 +157,7 @@ impl Sum {
         self.last.drain(..over);
     }
 
-    /// The sum in hexadecimal, if the bytes end with it.
+    /// Returns the checksum in hexadecimal if it matches the end of the stream.
     fn check(self) -> Option<String> {
         let sum = self.sum.finalize();
         let hex = || sum.iter().map(|byte| format!("{byte:02x}")).collect();
@@ -165,7 +165,7 @@ impl Sum {
     }
 }
 
-/// A file that is there now.
+/// The result of `snapshot save`.
 struct Saved {
     file: String,
     endpoint: String,
@@ -196,7 +196,7 @@ impl Report for Saved {
     }
 }
 
-/// What was saved.
+/// The JSON form of [`Saved`].
 #[derive(Serialize)]
 #[serde(rename_all = "camelCase")]
 pub(super) struct SavedJson {

@@ -1,4 +1,4 @@
-//! `snapshot status`: checks a backup, and shows what is in it. No member is asked.
+//! `snapshot status`: verifies and summarizes a backup without contacting a member.
 
 use std::path::PathBuf;
 
@@ -23,11 +23,11 @@ keys. The line has: hash, revision, live keys, size of the file, cluster. The ha
 
 Exit status: 0 if the file is sound, 1 if not; one line says what is wrong with it.";
 
-/// Check a file, and show what is in it
+/// Verify a backup file and summarize its contents
 #[derive(Args, Debug)]
 #[command(after_help = EXAMPLES)]
 pub(super) struct Status {
-    /// A file that `snapshot save` made
+    /// A file written by `snapshot save`
     #[arg(value_name = "FILE")]
     file: PathBuf,
 
@@ -64,10 +64,10 @@ impl Status {
     }
 }
 
-/// What is in a backup.
+/// The result of `snapshot status`.
 struct Content(ContentJson);
 
-/// As etcdctl shapes it, and some more.
+/// etcdctl's snapshot status, with additional fields.
 #[derive(Clone, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub(super) struct ContentJson {

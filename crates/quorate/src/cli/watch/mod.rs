@@ -1,8 +1,8 @@
-//! `status --watch`: a screen that follows the cluster.
+//! `status --watch`: a live terminal display of the cluster.
 //!
-//! One member is asked for all (`GET /cluster`), and others when it dies. What the samples come to
-//! is in [`model`], how it looks in [`view`], and only [`mod@run`] knows terminal, network and
-//! clock.
+//! The command polls `GET /cluster` on one member and fails over to the others. [`model`] derives
+//! the display state from the samples, and [`view`] draws it. Only [`mod@run`] uses the terminal,
+//! the network and the clock.
 
 mod model;
 mod run;

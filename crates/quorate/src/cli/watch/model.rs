@@ -1,73 +1,71 @@
-//! What the screen knows: made of samples and of what somebody wants to see. It asks no clock, no
-//! member and no terminal.
+//! The display state, derived from samples and key presses. This module does no I/O.
 //!
-//! Times are counted from when the watching began.
+//! Times are relative to the start of the command.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
 use super::sample::{Cluster, Member, Role, Status};
 
-/// Rates that are kept, one for each sample: as many as a wide screen has columns.
+/// The number of rates to keep. Each sample adds one, and each fills one column of the plot.
 const RATES_MAX: usize = 400;
-/// A rate is taken over so long at least, or it would jump with each sample.
+/// The minimum window of a rate. A shorter window would make the rate jump with each sample.
 const RATE_SPAN: Duration = Duration::from_millis(900);
-/// Samples further apart have something between them that nobody saw.
+/// No rate is computed between samples that are this far apart.
 const GAP_MAX: Duration = Duration::from_secs(10);
-/// Events that are kept.
+/// The number of events to keep.
 const EVENTS_MAX: usize = 50;
 
-/// All that is shown.
+/// The state of the display.
 #[derive(Debug, Default)]
 pub(super) struct Model {
-    /// The last answer.
+    /// The latest sample.
     cluster: Option<Cluster>,
-    /// Where it came from.
+    /// The endpoint that sent the latest sample.
     endpoint: String,
-    /// When it came.
+    /// The time of the latest sample.
     seen_at: Duration,
-    /// Why nobody answered the last time.
+    /// The error of the latest poll, if it failed.
     failure: Option<String>,
-    /// What each member said last, by its id.
+    /// The last status of each member, by id.
     last: BTreeMap<String, Known>,
-    /// How many entries were committed at some time.
+    /// Recent commit indexes, each with the time of its sample.
     commits: VecDeque<(Duration, u64)>,
-    /// Entries a second; none where nobody knows.
+    /// Committed entries per second, or `None` if unknown.
     rates: VecDeque<Option<u64>>,
-    /// What happened, newest first.
+    /// The events, newest first.
     events: VecDeque<(Duration, String)>,
     /// The last leader, with its term.
     leader: Option<(String, u64)>,
-    /// Since when there is none, if there was one before.
+    /// The time at which the last leader was last seen, if there is currently no leader.
     leader_lost_at: Option<Duration>,
-    /// The member that somebody chose.
+    /// The id of the member that the user selected.
     chosen: Option<String>,
-    /// Whether that member alone is shown.
+    /// True if only the selected member is shown.
     pub(super) is_alone: bool,
-    /// Whether the screen stands still.
     pub(super) is_paused: bool,
 }
 
-/// What a member said last.
+/// The last status that a member reported.
 #[derive(Clone, Debug)]
 pub(super) struct Known {
     pub(super) at: Duration,
     pub(super) status: Status,
 }
 
-/// How a cluster is, for colours.
+/// The health of the cluster, which selects the colour of the banner.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Health {
-    /// All members answer, and one leads.
+    /// There is a leader, and all members respond.
     Well,
-    /// One leads, and others do not answer.
+    /// There is a leader, but some members do not respond.
     Degraded,
-    /// None leads.
+    /// There is no leader.
     Lost,
 }
 
 impl Model {
-    /// Takes what a member answered, or why nobody did. On a screen that stands still, nothing.
+    /// Records the result of a poll, unless the display is paused.
     pub(super) fn take(&mut self, at: Duration, answer: Result<(String, Cluster), String>) {
         if self.is_paused {
             return;
@@ -102,7 +100,7 @@ impl Model {
         self.cluster = Some(cluster);
     }
 
-    /// Notes who comes, goes, falls silent and speaks again.
+    /// Records an event for each member that joined, left, stopped responding or recovered.
     fn compare(&mut self, at: Duration, before: &Cluster, now: &Cluster) {
         for member in &now.members {
             let name = member.name();
@@ -124,7 +122,7 @@ impl Model {
         if self.leader.as_ref() != Some(&now) {
             let pause = self.leader_lost_at.map_or(String::new(), |lost_at| {
                 let pause = at.saturating_sub(lost_at).as_secs_f64();
-                // Between two samples: the real time is shorter.
+                // The time is measured between samples, so it is an upper bound.
                 format!(", after less than {pause:.1} s without a leader")
             });
             self.note(at, format!("{} leads in term {}{pause}", leader.name(), status.term));
@@ -133,7 +131,7 @@ impl Model {
         self.leader_lost_at = None;
     }
 
-    /// None leads; it was lost at some time after the sample before.
+    /// Records that the leader was lost at some time after the previous sample.
     fn lose_leader(&mut self) {
         if self.leader.is_some() {
             self.leader_lost_at.get_or_insert(self.seen_at);
@@ -145,11 +143,11 @@ impl Model {
         self.events.truncate(EVENTS_MAX);
     }
 
-    /// Counts what is committed, and how fast that grows.
+    /// Records the commit index and its growth rate.
     fn count(&mut self, at: Duration, now: &Cluster) {
         let commits = now.members.iter().filter_map(Member::status).map(|s| s.commit_index);
         let known = self.commits.back().map_or(0, |(_, commit)| *commit);
-        // Another member may answer, which has heard of less.
+        // The responding members may have a lower commit index than those of earlier samples.
         let commit = commits.max().unwrap_or(0).max(known);
         let from =
             self.commits.iter().rev().find(|(then, _)| RATE_SPAN <= at.saturating_sub(*then));
@@ -171,43 +169,43 @@ impl Model {
     }
 }
 
-/// What is asked of it.
+/// Queries and selection.
 impl Model {
-    /// The last answer, and where it came from.
+    /// Returns the latest sample and the endpoint that sent it.
     pub(super) fn cluster(&self) -> Option<(&Cluster, &str)> {
         self.cluster.as_ref().map(|cluster| (cluster, self.endpoint.as_str()))
     }
 
-    /// Why nobody answers.
+    /// Returns the error of the latest poll, if it failed.
     pub(super) fn failure(&self) -> Option<&str> {
         self.failure.as_deref()
     }
 
-    /// What a member said last, and whether that is the newest sample.
+    /// Returns the last status of a member, and whether it is from the latest poll.
     pub(super) fn known(&self, id: &str) -> Option<(&Known, bool)> {
         let known = self.last.get(id)?;
         Some((known, self.failure.is_none() && known.at == self.seen_at))
     }
 
-    /// Entries a second, oldest first.
+    /// Returns the rates in entries per second, oldest first.
     pub(super) fn rates(&self) -> impl DoubleEndedIterator<Item = Option<u64>> {
         self.rates.iter().copied()
     }
 
-    /// What happened, newest first.
+    /// Returns the events, newest first.
     pub(super) fn events(&self) -> impl Iterator<Item = (Duration, &str)> {
         self.events.iter().map(|(at, text)| (*at, text.as_str()))
     }
 
-    /// Whose details are shown: who was chosen, or else who was asked.
+    /// Returns the member whose details are shown. The default is the polled member.
     pub(super) fn selected(&self) -> Option<&Member> {
         let cluster = self.cluster.as_ref()?;
         let chosen = self.chosen.as_deref().and_then(|id| cluster.member(id));
         chosen.or_else(|| cluster.member(&cluster.asked)).or_else(|| cluster.members.first())
     }
 
-    /// How many entries a member is behind the leader, as the leader knows it; one that it has not
-    /// heard in its term, as that member said last.
+    /// Returns the number of entries by which a member lags behind the leader. If the leader has no
+    /// match index for the member, the member's own last status is used.
     pub(super) fn lag(&self, id: &str) -> Option<u64> {
         let (_, leader) = self.cluster.as_ref().filter(|_| self.failure.is_none())?.leader()?;
         let peer = leader.peers.iter().find(|peer| peer.id == id)?;
@@ -218,7 +216,7 @@ impl Model {
         Some(leader.last_index.saturating_sub(matched))
     }
 
-    /// How the cluster is, in a word and a sentence.
+    /// Returns the health of the cluster and the text of the banner.
     pub(super) fn health(&self) -> (Health, String) {
         let Some(cluster) = self.cluster.as_ref().filter(|_| self.failure.is_none()) else {
             let cause = self.failure.as_deref().unwrap_or("nobody was asked yet");
@@ -250,7 +248,7 @@ impl Model {
         }
     }
 
-    /// Goes to the next member, or to the one before.
+    /// Selects the next or previous member.
     pub(super) fn select(&mut self, way: Way) {
         let Some(cluster) = &self.cluster else { return };
         let selected = self.selected().map(|member| &member.id);
@@ -265,14 +263,14 @@ impl Model {
     }
 }
 
-/// Where to go in the list of members.
+/// A direction in the member list.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Way {
     Up,
     Down,
 }
 
-/// The word for what a member is; none for one that does not answer.
+/// Returns the label of a role. `None` stands for a member that does not respond.
 pub(super) fn word(role: Option<Role>) -> &'static str {
     match role {
         Some(Role::Leader) => "Leader",

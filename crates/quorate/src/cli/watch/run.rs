@@ -1,8 +1,7 @@
-//! The loop: samples and keys come in, the screen is drawn after each.
+//! The event loop, which redraws the screen after each sample and key press.
 //!
-//! Two tasks feed one queue: a thread that waits for keys, since the terminal has no other way to
-//! be waited for, and a task that asks the members. The terminal is given back whatever ends the
-//! loop; a panic gives it back through the hook that ratatui installs.
+//! One queue has two producers: a thread that blocks on terminal input, and a task that polls the
+//! members. The terminal is restored on every exit path. After a panic, ratatui's hook restores it.
 
 use std::io::{self, IsTerminal};
 use std::thread;
@@ -19,23 +18,23 @@ use super::view;
 use crate::cli::failure::Failure;
 use crate::shutdown;
 
-/// How long a member may take to answer. It asks the others, and waits for them less long.
+/// The timeout of a poll. The polled member uses a shorter timeout to query the other members.
 const PATIENCE: Duration = Duration::from_secs(3);
 
-/// What may wait to be shown.
+/// The capacity of the input queue.
 const QUEUE_LENGTH: usize = 16;
 
-/// What happens.
+/// An input of the event loop.
 enum Happening {
-    /// An answer and where it came from, or why there is none.
+    /// A sample and the endpoint that sent it, or the error of the poll.
     Sample(Result<(String, Cluster), String>),
-    /// A key was pressed, or the terminal has another size.
+    /// A key press or a resize.
     Terminal(Event),
-    /// The terminal is gone.
+    /// Reading from the terminal failed.
     Gone(io::Error),
 }
 
-/// Shows the cluster until somebody has seen enough.
+/// Shows the display until the user quits or a signal arrives.
 pub(in crate::cli) async fn run(
     endpoints: Vec<Endpoint>,
     interval: Duration,
@@ -56,7 +55,7 @@ pub(in crate::cli) async fn run(
     let samples = tokio::spawn(send_samples(endpoints, interval, sender));
     let outcome = tokio::select! {
         outcome = show(&mut terminal, happenings, begun) => outcome,
-        // The terminal is given back then, too.
+        // Catch signals, so that the terminal is restored.
         signal = shutdown::signal() => signal.map(|_| ()).map_err(io::Error::other),
     };
     samples.abort();
@@ -74,7 +73,7 @@ async fn show(
         terminal.draw(|frame| view::draw(frame, &model, begun.elapsed()))?;
         match happenings.recv().await {
             Some(Happening::Sample(answer)) => model.take(begun.elapsed(), answer),
-            // A key is pressed, repeated and released; and whatever it is, it is drawn anew.
+            // Only presses and repeats trigger an action. Every event causes a redraw.
             Some(Happening::Terminal(Event::Key(key))) if key.kind != KeyEventKind::Release => {
                 if on_key(&mut model, key) == Wish::Quit {
                     return Ok(());
@@ -87,7 +86,7 @@ async fn show(
     }
 }
 
-/// What a key asks of the loop.
+/// The effect of a key on the event loop.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Wish {
     GoOn,
@@ -112,8 +111,8 @@ fn on_key(model: &mut Model, key: KeyEvent) -> Wish {
     Wish::GoOn
 }
 
-/// Sends what the terminal has to say until nobody listens. The thread ends with the process: there
-/// is no way to wake it.
+/// Forwards terminal events until the receiver is dropped. The blocking read cannot be interrupted,
+/// so the thread may live until the process exits.
 fn send_keys(to: &Sender<Happening>) {
     loop {
         let happening = match event::read() {
@@ -127,7 +126,7 @@ fn send_keys(to: &Sender<Happening>) {
     }
 }
 
-/// Asks for the cluster, again and again, until nobody listens.
+/// Polls the cluster until the receiver is dropped.
 async fn send_samples(given: Vec<Endpoint>, interval: Duration, to: Sender<Happening>) {
     let mut asker = Asker::new(given.iter().map(Endpoint::url).collect());
     let mut ticks = tokio::time::interval(interval);
@@ -141,12 +140,12 @@ async fn send_samples(given: Vec<Endpoint>, interval: Duration, to: Sender<Happe
     }
 }
 
-/// Asks one member, and others when it does not answer: those that were given, and those that the
-/// cluster has by what was heard last.
+/// A poller that fails over, first to the configured endpoints and then to the members of the
+/// latest sample.
 struct Asker {
     given: Vec<String>,
     heard: Vec<String>,
-    /// Who answered last.
+    /// The URL that responded last.
     current: String,
 }
 
@@ -172,7 +171,7 @@ impl Asker {
         Err(causes.join("; "))
     }
 
-    /// Whom to ask, each once.
+    /// Returns the URLs to try, without duplicates.
     fn order(&self) -> Vec<String> {
         let mut order = vec![self.current.clone()];
         for url in self.given.iter().chain(&self.heard) {

@@ -1,20 +1,19 @@
-//! What a member says of the whole cluster: the answer to `GET /cluster` (docs/status.md). Fields
-//! that the screen does not show are left out, and new ones are no error.
+//! The response of `GET /cluster` (docs/status.md). Fields that the display does not use are
+//! ignored.
 
 use serde::Deserialize;
 
 /// The cluster, as one member sees it.
 #[derive(Clone, Debug, Deserialize)]
 pub(super) struct Cluster {
-    /// The cluster's id.
     #[serde(rename = "cluster")]
     pub(super) id: String,
-    /// The member that was asked.
+    /// The id of the member that was polled.
     pub(super) asked: String,
     pub(super) members: Vec<Member>,
 }
 
-/// A member, and what it says if it answers.
+/// A member, with its status if it responded.
 #[derive(Clone, Debug, Deserialize)]
 pub(super) struct Member {
     pub(super) id: String,
@@ -22,11 +21,11 @@ pub(super) struct Member {
     pub(super) client_urls: Vec<String>,
     pub(super) is_learner: bool,
     pub(super) status: Option<Status>,
-    /// Why there is no status.
+    /// The reason why the status is missing.
     pub(super) error: Option<String>,
 }
 
-/// What a member says of itself: the answer to `GET /status`.
+/// The response of `GET /status`.
 #[derive(Clone, Debug, Deserialize)]
 pub(super) struct Status {
     pub(super) role: Role,
@@ -43,7 +42,7 @@ pub(super) struct Status {
     pub(super) log: Vec<Entry>,
 }
 
-/// What a member does in its term.
+/// A Raft role.
 #[derive(Clone, Copy, Debug, Deserialize, PartialEq, Eq)]
 pub(super) enum Role {
     Leader,
@@ -51,14 +50,14 @@ pub(super) enum Role {
     Candidate,
 }
 
-/// How far the timer towards an election is.
+/// The progress of the election timer.
 #[derive(Clone, Copy, Debug, Deserialize)]
 pub(super) struct Timer {
     pub(super) elapsed_ms: u64,
     pub(super) limit_ms: u64,
 }
 
-/// Another member, as its leader knows it.
+/// The leader's replication progress for one peer.
 #[derive(Clone, Debug, Deserialize)]
 pub(super) struct Peer {
     pub(super) id: String,
@@ -67,7 +66,7 @@ pub(super) struct Peer {
     pub(super) silent_ms: u64,
 }
 
-/// An entry of the log.
+/// A log entry.
 #[derive(Clone, Debug, Deserialize)]
 pub(super) struct Entry {
     pub(super) index: u64,
@@ -77,7 +76,7 @@ pub(super) struct Entry {
 }
 
 impl Cluster {
-    /// The leader of the highest term of those that answer.
+    /// Returns the responding leader with the highest term.
     pub(super) fn leader(&self) -> Option<(&Member, &Status)> {
         let answering = self.members.iter().filter_map(|member| Some((member, member.status()?)));
         let leaders = answering.filter(|(_, status)| status.role == Role::Leader);
@@ -88,7 +87,7 @@ impl Cluster {
         self.members.iter().find(|member| member.id == id)
     }
 
-    /// What people call a member.
+    /// Returns the display name of the member with this id.
     pub(super) fn name<'a>(&'a self, id: &'a str) -> &'a str {
         self.member(id).map_or(id, Member::name)
     }
@@ -99,7 +98,7 @@ impl Member {
         self.status.as_ref()
     }
 
-    /// One that has not served yet has said no name.
+    /// Returns the name, or the id if the member has not published a name yet.
     pub(super) fn name(&self) -> &str {
         if self.name.is_empty() { &self.id } else { &self.name }
     }

@@ -1,5 +1,5 @@
-//! How the screen looks. Colours are the terminal's own, so that dark and light ones are readable;
-//! each role has a sign and a word besides its colour.
+//! Rendering of the display. Colours come from the terminal's palette, so both dark and light
+//! themes work. Each role also has a symbol and a label.
 
 mod members;
 mod panes;
@@ -15,13 +15,13 @@ use ratatui::widgets::{Block, Paragraph};
 use super::model::{Health, Model};
 use super::sample::Role;
 
-/// Below this nothing can be read.
+/// The smallest terminal size at which the display is readable.
 const WIDTH_MIN: u16 = 60;
 const HEIGHT_MIN: u16 = 16;
-/// From here on what happened has a place beside the log.
+/// The minimum width at which the events are shown beside the log.
 const WIDTH_WIDE: u16 = 100;
 
-/// Title, health and the last change above; the keys below.
+/// The header has the title, the health and the latest event. The footer lists the keys.
 const LINES_ABOVE: u16 = 3;
 const LINES_BELOW: u16 = 1;
 
@@ -77,7 +77,7 @@ fn body(frame: &mut Frame<'_>, area: Rect, model: &Model, now: Duration) {
     }
 }
 
-/// Which cluster, how it is, and what happened last.
+/// Returns the header lines: the title, the health and the latest event.
 fn head(model: &Model, now: Duration, width: u16) -> Vec<Line<'static>> {
     let name = Span::from(" quorate ").bold().reversed();
     let facts = match model.cluster() {
@@ -123,7 +123,7 @@ fn keys(model: &Model) -> Line<'static> {
     line
 }
 
-/// A frame with a title.
+/// Returns a border with a title.
 fn pane(title: &str) -> Block<'static> {
     Block::bordered().border_style(quiet()).title(format!(" {title} ").bold())
 }
@@ -132,7 +132,7 @@ fn quiet() -> Style {
     Style::new().add_modifier(Modifier::DIM)
 }
 
-/// A role's sign and style; none is a member that does not answer.
+/// Returns the symbol and style of a role. `None` stands for a member that does not respond.
 fn look(role: Option<Role>) -> (&'static str, Style) {
     match role {
         Some(Role::Leader) => ("◆", Style::new().fg(Color::Magenta).bold()),
@@ -142,14 +142,14 @@ fn look(role: Option<Role>) -> (&'static str, Style) {
     }
 }
 
-/// A bar of so many columns, of which a part is full.
+/// Returns a bar of width `columns`, filled to the fraction `part / whole`.
 fn bar(part: u64, whole: u64, columns: u16) -> String {
     let full = part.min(whole).saturating_mul(columns.into()).checked_div(whole).unwrap_or(0);
     let full = usize::try_from(full).unwrap_or(0).min(columns.into());
     "█".repeat(full) + &"░".repeat(usize::from(columns) - full)
 }
 
-/// A span of time in a few letters.
+/// Formats a duration in whole seconds, minutes or hours.
 fn age(span: Duration) -> String {
     match span.as_secs() {
         seconds @ 0..60 => format!("{seconds} s"),

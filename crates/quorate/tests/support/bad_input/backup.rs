@@ -1,4 +1,4 @@
-//! Backups that are none, are damaged, or would replace something: one line, and nothing changed.
+//! Invalid or damaged backups, and existing target files, cause a one-line error and no change.
 
 use std::fs;
 use std::path::Path;
@@ -16,7 +16,7 @@ fn run(arguments: &[&str]) -> Outcome {
     run_command(&mut quorate(arguments))
 }
 
-/// Fails with one line that has all of `texts`.
+/// Asserts that a command fails with one line that contains all of `texts`.
 #[track_caller]
 fn is_refused(arguments: &[&str], texts: &[&str]) {
     let Outcome { code, stdout, stderr } = run(arguments);
@@ -86,7 +86,7 @@ async fn a_backup_is_whole_or_refused() {
     is_refused(&["snapshot", "status", "/nowhere"], &["/nowhere cannot be read"]);
 }
 
-/// A read of more than an answer may have is refused at once, and says how to go on.
+/// A read above the response size limit is rejected, and the error suggests a fix.
 #[tokio::test]
 async fn an_answer_that_is_too_large_is_refused() {
     let cluster = tokio::task::spawn_blocking(|| Cluster::start(1)).await.unwrap();

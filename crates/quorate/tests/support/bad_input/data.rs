@@ -1,4 +1,4 @@
-//! Data directories that are not this member's, or not as it left them.
+//! Data directories that are damaged, in use, or belong to another member.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -10,7 +10,7 @@ use crate::support::directory::{content, difference, newest_segment};
 use crate::support::process::{Outcome, PATIENCE, Process, quorate, run, run_command};
 use crate::support::records::{self, Kind};
 
-/// A member alone, which has run, holds twenty keys, and was killed.
+/// Returns a single-member cluster that stored twenty keys and was then killed.
 fn killed() -> Cluster {
     let mut cluster = Cluster::start(1);
     let endpoint = format!("127.0.0.1:{}", cluster.members[0].client_port);
@@ -22,7 +22,7 @@ fn killed() -> Cluster {
     cluster
 }
 
-/// It starts, says `line`, and has its keys.
+/// Asserts that the member starts, logs `line` once, and has its keys.
 fn recovers(cluster: &mut Cluster, line: &str) {
     let member = &mut cluster.members[0];
     member.start();
@@ -34,7 +34,7 @@ fn recovers(cluster: &mut Cluster, line: &str) {
     assert_eq!(said.lines().filter(|said| said.contains(line)).count(), 1, "{said}");
 }
 
-/// It does not start, says why in one line, and changes nothing.
+/// Asserts that the start fails with a one-line error and changes no file.
 fn refuses(cluster: &Cluster, texts: &[&str]) {
     let member = &cluster.members[0];
     let before = content(&member.data_dir);
@@ -63,7 +63,7 @@ fn of_another_member() {
     refuses(&cluster, &[&identity, "belongs to member", "not to member", mend]);
 }
 
-/// As in etcd: the data says which cluster it is.
+/// As in etcd, the data directory overrides the founding settings.
 #[test]
 fn that_was_founded_with_other_settings() {
     let mut cluster = killed();
@@ -94,7 +94,7 @@ fn of_a_newer_version() {
 fn of_a_member_that_runs() {
     let mut cluster = Cluster::start(1);
     settle(&cluster);
-    // Its double listens elsewhere, so that it gets as far as the directory.
+    // The second process uses other ports, so that it fails only at the directory lock.
     let (client, peer) = (quorate_ports::free(), quorate_ports::free());
     let member = &cluster.members[0];
     let before = content(&member.data_dir);
@@ -116,8 +116,8 @@ fn of_a_member_that_runs() {
     assert!(cluster.members[0].stop().success(), "the first one is not disturbed");
 }
 
-/// Waits until a member has written all that it writes by itself: once it has told the cluster its
-/// client URLs, and a later write is acknowledged, nothing is under way.
+/// Waits until the member stops writing. It is idle once it has published its client URLs and
+/// acknowledged a later write.
 fn settle(cluster: &Cluster) {
     let member = &cluster.members[0];
     let endpoint = format!("127.0.0.1:{}", member.client_port);
@@ -131,7 +131,7 @@ fn settle(cluster: &Cluster) {
 
 #[test]
 fn with_a_torn_last_record() {
-    // The crash came while the next record was written: its head is there, the rest is not.
+    // Imitate a crash during a write: only the start of the next record is on disk.
     let mut cluster = killed();
     let segment = newest_segment(&cluster.members[0].data_dir);
     let mut bytes = fs::read(&segment).unwrap();
@@ -150,7 +150,7 @@ fn with_a_torn_last_record() {
 
 #[test]
 fn with_a_file_that_ends_early() {
-    // The file had not grown yet when the crash came, except for a few bytes.
+    // Imitate a crash after the file had grown by only a few bytes.
     let mut cluster = killed();
     let segment = newest_segment(&cluster.members[0].data_dir);
     let mut bytes = fs::read(&segment).unwrap();

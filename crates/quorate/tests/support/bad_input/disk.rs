@@ -1,6 +1,6 @@
 //! Disks that are full, and disks that fail.
 //!
-//! These need means that not every machine has. A test that cannot run says so.
+//! These tests need root or strace, and are skipped with a message if those are unavailable.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -20,14 +20,14 @@ fn runtime() -> Runtime {
     Builder::new_current_thread().enable_all().build().unwrap()
 }
 
-/// A small file system of its own, in a file.
+/// A small file system on a loop device.
 struct SmallDisk {
     mount: PathBuf,
     _directory: TempDir,
 }
 
 impl SmallDisk {
-    /// `None` if this machine does not let us: it takes root, mkfs.ext4 and loop devices.
+    /// Mounts a new file system. Returns `None` without root, mkfs.ext4 or loop devices.
     fn mount(megabytes: u64) -> Option<Self> {
         let directory = tempfile::tempdir().unwrap();
         let image = directory.path().join("image");
@@ -49,17 +49,16 @@ impl Drop for SmallDisk {
     }
 }
 
-/// The disks of all members are equally large, and they fill up: writes are refused with etcd's
-/// words, reads and the leader stay, and once there is space writes go on, with nobody doing
-/// anything else about it.
+/// If all disks fill up, writes fail with etcd's error while reads continue. Writes resume
+/// automatically once space is freed.
 #[test]
 fn that_is_full() {
     let Some(disks) = (0..3).map(|_| SmallDisk::mount(64)).collect::<Option<Vec<_>>>() else {
         println!("SKIPPED that_is_full: a small ext4 cannot be mounted here (root, loop devices)");
         return;
     };
-    // One disk for all would not do: who is slow would find it full with what the others have
-    // stored, and could not follow them.
+    // Each member needs its own disk. On a shared disk, the faster members would leave no space for
+    // a slow one to catch up.
     let ballasts: Vec<_> = disks.iter().map(|disk| disk.mount.join("ballast")).collect();
     let mut cluster = Cluster::new(3);
     for (member, disk) in cluster.members.iter_mut().zip(&disks) {
@@ -106,7 +105,7 @@ fn is_space_exceeded(error: &Error) -> bool {
         && error.message() == Some("etcdserver: mvcc: database space exceeded")
 }
 
-/// Writes until there is no more space; returns how many keys there are.
+/// Writes until the disk is full, and returns the number of keys written.
 async fn fill(client: &Client) -> usize {
     let value = vec![b'v'; 512 * 1024];
     for key in 0..200 {
@@ -119,12 +118,13 @@ async fn fill(client: &Client) -> usize {
     panic!("the disk does not fill up");
 }
 
-/// Whether nobody can say what becomes of a write: it was taken, and waits.
+/// Returns true if the outcome of a write is unknown, because it was accepted and is still pending.
 fn is_unknown(error: &Error) -> bool {
     error.code() == Some(Code::Unavailable)
 }
 
-/// A member forwards what the leader has no space for until it hears of that; it waits for space.
+/// Asserts that writes are rejected. The first may time out instead, if a follower forwards it
+/// before learning that the leader's disk is full.
 async fn is_refused(client: &Client) {
     let value = vec![b'v'; 512 * 1024];
     let put = || client.put("one more", value.clone(), PutOptions::new());
@@ -141,7 +141,8 @@ async fn reads(client: &Client, kept: usize) {
     assert_eq!(usize::try_from(answer.count).unwrap(), kept);
 }
 
-/// It may take a while until a member has another look at its disk, or another leads, but not long.
+/// Retries a write until it succeeds. Detecting free space or transferring leadership needs a
+/// moment.
 async fn writes_again(client: &Client, value: Vec<u8>) {
     let begun = Instant::now();
     loop {
@@ -157,7 +158,7 @@ async fn writes_again(client: &Client, value: Vec<u8>) {
     }
 }
 
-/// Only the leader's disk fills up: another takes over, and writes go on where there is space.
+/// If only the leader's disk fills up, another member becomes the leader and writes continue.
 #[test]
 fn that_is_full_at_the_leader_alone() {
     let Some(disks) = (0..3).map(|_| SmallDisk::mount(96)).collect::<Option<Vec<_>>>() else {
@@ -185,8 +186,8 @@ fn that_is_full_at_the_leader_alone() {
     drop(disks);
 }
 
-/// Writes that were taken before the disk was found full wait for space. A member that is told to
-/// stop does not wait with them: nobody was told that they had succeeded.
+/// Writes that were accepted before the disk filled up wait for space. They are unacknowledged, so
+/// a shutdown does not wait for them.
 #[test]
 fn that_is_full_when_the_member_is_to_stop() {
     let Some(disk) = SmallDisk::mount(24) else {
@@ -215,8 +216,8 @@ fn that_is_full_when_the_member_is_to_stop() {
     process.wait(Duration::from_secs(10));
 }
 
-/// A sync fails, once: the member acknowledges nothing more, ends and says why. What it had
-/// acknowledged is there when it is started again.
+/// After one failed sync, the member acknowledges nothing more and exits with an error. All
+/// acknowledged writes survive the restart.
 #[test]
 fn that_fails_to_sync() {
     let strace = Command::new("strace").args(["-e", "inject=fdatasync:error=EIO", "true"]).output();
@@ -261,11 +262,11 @@ fn that_fails_to_sync() {
         let client = member.client(PATIENCE);
         client.get("key", RangeOptions::new().prefix().count_only()).await.unwrap().count
     });
-    // The write that failed may be there or not; nobody was told.
+    // The failed write was not acknowledged, so it may or may not be present.
     assert!(keys == acked || keys == acked + 1, "{acked} acknowledged, {keys} there");
 }
 
-/// The file of the data directory's place cannot be made: said with its name, and no panic.
+/// If the data directory cannot be created, the error has its path, and there is no panic.
 #[test]
 fn that_is_read_only() {
     let Some(disk) = SmallDisk::mount(16) else {

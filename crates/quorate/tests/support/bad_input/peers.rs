@@ -1,4 +1,4 @@
-//! Members that do not belong together: both sides say so, and neither follows the other.
+//! Misconfigured peers reject each other, and both log the reason.
 
 use std::time::Duration;
 
@@ -27,8 +27,7 @@ fn of_two_clusters() {
 
 #[test]
 fn with_swapped_urls() {
-    // The second member believes that it is reached where the first one listens, and the other way
-    // round.
+    // Each member listens on the peer port that the other one advertises.
     let mut cluster = Cluster::new(2);
     let (first, second) = (cluster.members[0].peer_port, cluster.members[1].peer_port);
     cluster.members[0].peer_listener_port = second;
@@ -50,7 +49,7 @@ fn with_swapped_urls() {
     neither_serves(&mut cluster);
 }
 
-/// Without a majority nothing is agreed on, and a signal still ends the members in order.
+/// Asserts that nothing is committed, and that the members still shut down cleanly.
 fn neither_serves(cluster: &mut Cluster) {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
     runtime.block_on(async {

@@ -1,4 +1,4 @@
-//! Requests that cannot be served: etcd's codes and texts, through whichever member.
+//! Invalid requests return etcd's codes and texts, on both the leader and a follower.
 
 use std::time::Duration;
 
@@ -16,7 +16,7 @@ use crate::support::cluster::{Cluster, Member};
 
 type Kv = KvClient<Channel>;
 
-/// A client that does nothing by itself.
+/// Returns a plain gRPC client without retries.
 async fn connect(member: &Member) -> Kv {
     let endpoint = Endpoint::from_shared(member.client_url()).unwrap();
     let channel = endpoint.timeout(Duration::from_secs(30)).connect().await.unwrap();
@@ -55,7 +55,7 @@ async fn through_leader_and_follower() {
     }
 }
 
-/// Leadership goes to a member that votes, and only from the leader; nothing changes otherwise.
+/// A leadership transfer is rejected if the target is unknown or the member is not the leader.
 async fn to_nobody(member: &Member, leads: bool) {
     let endpoint = Endpoint::from_shared(member.client_url()).unwrap();
     let mut maintenance = MaintenanceClient::new(endpoint.connect().await.unwrap());

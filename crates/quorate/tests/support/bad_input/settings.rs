@@ -1,4 +1,4 @@
-//! Settings that cannot be right: refused in one line, before anything is written.
+//! Invalid settings cause a one-line error before anything is written.
 
 use std::fs;
 use std::net::TcpListener;
@@ -7,7 +7,7 @@ use tempfile::TempDir;
 
 use crate::support::process::{Outcome, quorate, run_command};
 
-/// A member's settings, to be spoilt.
+/// The flags of a member, which each test makes invalid in one way.
 struct Settings {
     directory: TempDir,
     flags: Vec<(&'static str, String)>,
@@ -31,7 +31,6 @@ impl Settings {
         self
     }
 
-    /// The value of a flag.
     fn value(&self, flag: &str) -> String {
         self.flags.iter().find(|(known, _)| *known == flag).unwrap().1.clone()
     }
@@ -46,7 +45,7 @@ impl Settings {
         run_command(&mut command)
     }
 
-    /// Refused with one line that has all of `texts`, with nothing written.
+    /// Asserts that the start writes nothing and fails with one line that contains all of `texts`.
     fn is_refused(&self, texts: &[&str]) {
         let Outcome { code, stdout, stderr } = self.run();
         let case = format!("{:?}: {stderr}", self.flags);
@@ -107,7 +106,7 @@ fn urls_to_listen_on() {
             ("https://127.0.0.1:2379", "TLS is not supported yet; write http://host:port"),
             ("http://192.0.2.1:2379", "cannot listen there"),
         ] {
-            // The peer URL is also the member's address by default: that one stays sound.
+            // The advertised URL defaults to the listen URL, so set a valid one explicitly.
             let settings = Settings::sound();
             let advertised = settings.value("--listen-peer-urls");
             let settings = settings.with("--initial-advertise-peer-urls", advertised);
@@ -131,7 +130,7 @@ fn urls_to_be_reached_at() {
         settings.is_refused(&[url, reason, "write http://host:port"]);
     }
     for url in ["nonsense", "127.0.0.1:2379", "https://127.0.0.1:2379", "http://127.0.0.1"] {
-        // What clients are told to connect to must be what they can connect to.
+        // Clients must be able to connect to an advertised URL.
         let settings = Settings::sound().with("--advertise-client-urls", url);
         settings.is_refused(&["--advertise-client-urls", url, "write http://host:port"]);
     }
@@ -145,7 +144,7 @@ fn ports_in_use() {
         let settings = Settings::sound().with(flag, &url);
         settings.is_refused(&[flag, &url, "the port is already in use", "choose another"]);
     }
-    // One port cannot be for both.
+    // Clients and peers cannot share a port.
     let settings = Settings::sound();
     let own = settings.value("--listen-peer-urls");
     settings.with("--listen-client-urls", &own).is_refused(&[&own, "the port is already in use"]);
@@ -190,7 +189,7 @@ fn timers_and_limits() {
 fn numbers_beyond_all_bounds() {
     let most = u64::MAX.to_string();
     Settings::sound().with("--heartbeat-interval", &most).is_refused(&["--heartbeat-interval"]);
-    // A request that does not fit into a message between members could never be agreed on.
+    // A request that exceeds the size of a peer message could never be replicated.
     Settings::sound().with("--max-request-bytes", &most).is_refused(&["--max-request-bytes"]);
     Settings::sound()
         .with("--max-request-bytes", "1000000000")
@@ -219,7 +218,7 @@ fn configuration_files() {
     }
     fs::write(&file, [0xff, 0xfe]).unwrap();
     settings.is_refused(&[&path, "cannot be read"]);
-    // What the file says is judged as a flag is.
+    // Values from a file are validated like flags.
     fs::write(&file, "election-timeout = 5").unwrap();
     settings.is_refused(&["--election-timeout is 5 ms"]);
 }

@@ -1,5 +1,5 @@
-//! Bytes that make no sense, at the client port and at the peer port: the connection ends, and the
-//! member goes on serving.
+//! Malformed bytes on the client port or the peer port close the connection, and the member keeps
+//! serving.
 
 use std::io::{ErrorKind, Read, Write};
 use std::net::TcpStream;
@@ -13,11 +13,10 @@ use crate::support::http::Request;
 use crate::support::http2::{self, PREFACE};
 use crate::support::process::PATIENCE;
 
-/// A client that is slower than this is none: what a member waits for the beginning of a request,
-/// and some time for a busy machine.
+/// The member's timeout for the start of a request, plus a margin for a busy machine.
 const BEGIN_MAX: Duration = Duration::from_secs(25);
 
-/// Has a member with both its ports do something to, and sees that it serves afterwards.
+/// Runs an attack against both ports of a member, and asserts that it still serves.
 fn survives(attack: impl Fn(u16)) {
     let mut cluster = Cluster::start(1);
     let member = &cluster.members[0];
@@ -28,7 +27,7 @@ fn survives(attack: impl Fn(u16)) {
     assert!(cluster.members[0].stop().success());
 }
 
-/// A write and a read go through.
+/// Asserts that a write and a read succeed.
 fn serves(cluster: &Cluster) {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
     runtime.block_on(async {
@@ -45,10 +44,10 @@ fn connect(port: u16) -> TcpStream {
     stream
 }
 
-/// Sends bytes, and returns what comes back until the connection ends.
+/// Sends bytes, and returns everything received until the connection closes.
 fn exchange(port: u16, bytes: &[u8]) -> Vec<u8> {
     let mut stream = connect(port);
-    // The other side may end it before everything is sent.
+    // The server may close the connection early.
     let sent = stream.write_all(bytes);
     let mut answer = Vec::new();
     match stream.read_to_end(&mut answer) {
@@ -68,7 +67,7 @@ fn noise() {
                 state.to_be_bytes()[0]
             });
             let mut noise: Vec<u8> = noise.take(65_536).collect();
-            // Enough line ends that what reads lines does not wait for one.
+            // End with a blank line, so that an HTTP/1 parser does not wait for one.
             noise.extend(b"\r\n\r\n");
             exchange(port, &noise);
         }
@@ -91,7 +90,7 @@ fn a_preface_and_then_noise() {
         let mut bytes = PREFACE.to_vec();
         bytes.extend([0xff; 4096]);
         exchange(port, &bytes);
-        // A sound beginning, and a frame that is longer than any may be.
+        // Send a valid preface and then an oversized frame.
         let mut bytes = http2::opening();
         bytes.extend([0xff, 0xff, 0xff, 0x0, 0x0, 0, 0, 0, 1]);
         bytes.extend([0; 4096]);
@@ -108,7 +107,7 @@ fn a_head_without_end() {
         let mut bytes = http2::opening();
         bytes.extend(http2::head(1, "/etcdserverpb.KV/Put", &[("long", &"a".repeat(15_000))]));
         for _ in 0..200 {
-            // More of the same, never the last.
+            // No frame has the END_HEADERS flag.
             bytes.extend(http2::frame(
                 http2::CONTINUATION,
                 0,
@@ -132,11 +131,11 @@ fn a_message_that_is_none() {
     for path in ["/etcdserverpb.KV/Put", "/etcdserverpb.KV/Txn", "/etcdserverpb.KV/Range"] {
         ends_the_call(path, &[0, 0, 0, 0, 4, 0xff, 0xff, 0xff, 0xff]);
     }
-    // Said to be compressed, which was never agreed on.
+    // The message is marked as compressed, but no compression was negotiated.
     ends_the_call("/etcdserverpb.KV/Put", &[1, 0, 0, 0, 4, 1, 2, 3, 4]);
 }
 
-/// A call with these bytes as its message is answered with an error.
+/// Asserts that the server ends a call that carries this message.
 fn ends_the_call(path: &str, message: &[u8]) {
     survives(|port| {
         let mut stream = connect(port);
@@ -148,8 +147,8 @@ fn ends_the_call(path: &str, message: &[u8]) {
     });
 }
 
-/// Requests that are never sent to their end neither fill the memory nor keep others out: the
-/// oldest of them end when there is no room for more.
+/// Incomplete requests must not exhaust memory or block other clients. The oldest are cancelled
+/// when the memory limit is reached.
 #[test]
 fn requests_that_are_sent_by_half() {
     let mut cluster = Cluster::new(1);
@@ -157,7 +156,7 @@ fn requests_that_are_sent_by_half() {
     cluster.members[0].flags = flags.map(str::to_owned).to_vec();
     cluster.start_all();
     let port = cluster.members[0].client_port;
-    // What a connection and a call may have under way is below what the server's windows are.
+    // The data sent per connection and per call stays within the flow-control windows.
     let mut connections: Vec<_> = (0..12).map(|_| connect(port)).collect();
     for connection in &mut connections {
         http2::open(connection);
@@ -171,7 +170,7 @@ fn requests_that_are_sent_by_half() {
     assert!(cluster.members[0].stop().success());
 }
 
-/// An incomplete request ends, whether there is room or not.
+/// An incomplete request times out even below the memory limit.
 #[test]
 fn a_call_that_falls_silent() {
     let cluster = Cluster::start(1);
@@ -181,7 +180,7 @@ fn a_call_that_falls_silent() {
     assert!(http2::wait_for_end_of_stream(&mut connection, 1), "it is still waited for");
 }
 
-/// Clients of etcd send these; etcd does not look at them.
+/// etcd clients send these invalid authorities, and etcd ignores them.
 #[test]
 fn calls_to_an_authority_that_is_none() {
     let cluster = Cluster::start(1);
@@ -203,11 +202,11 @@ fn calls_to_an_authority_that_is_none() {
     }
 }
 
-/// They make room for others, and for probes.
+/// At the connection limit, idle connections are closed to admit clients and probes.
 #[test]
 fn more_silent_connections_than_there_are_places() {
     let mut cluster = Cluster::new(1);
-    // A few files besides are enough for a member.
+    // A member needs only a few descriptors in addition to its connections.
     let few_files = ["sh", "-c", "ulimit -n 300; exec \"$@\"", "sh"];
     cluster.members[0].wrapper = few_files.map(str::to_owned).to_vec();
     cluster.start_all();
@@ -225,7 +224,7 @@ fn more_silent_connections_than_there_are_places() {
     }
 }
 
-/// The beginning of a call, and nearly all of its message, of half a megabyte.
+/// Returns the headers of a put and nearly all of its 500 kB message.
 fn half_a_put(stream: u32) -> Vec<u8> {
     let mut bytes = http2::whole_head(stream, "/etcdserverpb.KV/Put");
     let mut message = vec![0];
@@ -237,8 +236,7 @@ fn half_a_put(stream: u32) -> Vec<u8> {
     bytes
 }
 
-/// Clients that send nothing, or so little that it never becomes a request, do not stay for ever:
-/// there is room for a bounded number of connections.
+/// Connections that never complete a request are closed, because their number is limited.
 #[test]
 fn clients_that_never_come_to_the_point() {
     let cluster = Cluster::start(1);
@@ -270,7 +268,7 @@ fn clients_that_never_come_to_the_point() {
         ("nothing at all", slow(Vec::new())),
         ("a third of a preface", slow(PREFACE[..8].to_vec())),
     ];
-    // One that begins with HTTP/2 and never calls ends, too.
+    // An HTTP/2 connection without a call is also closed.
     exchange(port, &http2::opening());
     let ends = cases.map(|(name, case)| (name, case.join().unwrap()));
     serves(&cluster);

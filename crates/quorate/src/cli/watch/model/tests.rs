@@ -1,6 +1,6 @@
 use super::*;
 
-/// Three members; those that answer, each with its role.
+/// Returns a sample of three members. A member without a role does not respond.
 pub(in super::super) fn cluster(roles: [Option<&str>; 3], term: u64, commit: u64) -> Cluster {
     let leader = roles.iter().position(|role| *role == Some("Leader"));
     let id = |place: usize| format!("{}", place + 1).repeat(16);
@@ -52,7 +52,7 @@ pub(in super::super) const LEADER_DEAD: [Option<&str>; 3] =
     [Some("Follower"), None, Some("Candidate")];
 pub(in super::super) const NEW_LEADER: [Option<&str>; 3] = [Some("Follower"), None, Some("Leader")];
 
-/// A model that has taken these, half a second apart.
+/// Returns a model that has received these samples, half a second apart.
 pub(in super::super) fn model(samples: &[Cluster]) -> Model {
     let mut model = Model::default();
     for (sample, half_seconds) in samples.iter().zip(0u32..) {
@@ -81,7 +81,7 @@ fn the_death_of_a_leader_is_told() {
         [
             "n2 leads in term 7",
             "n2 does not answer",
-            // From the last time that it was seen.
+            // The time is measured from the last sample with the old leader.
             "n3 leads in term 8, after less than 1.5 s without a leader",
         ]
     );
@@ -110,7 +110,7 @@ fn without_a_majority_nobody_is_elected() {
 fn rates_are_of_what_is_committed_and_have_gaps() {
     let samples = [100, 150, 250, 350, 340].map(|commit| cluster(WELL, 7, commit));
     let mut model = model(&samples);
-    // Over a second; and a member that has heard of less takes nothing back.
+    // The window is one second. The lower commit index of the last sample is ignored.
     let expected = [None, None, Some(150), Some(200), Some(100)];
     assert_eq!(model.rates().collect::<Vec<_>>(), expected);
     model.take(Duration::from_secs(3), Err("refused".to_owned()));

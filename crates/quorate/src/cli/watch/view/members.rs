@@ -20,10 +20,10 @@ const WIDTHS: [Constraint; 8] = [
     Constraint::Length(7),
     Constraint::Fill(1),
 ];
-/// What the columns above need, with a blank behind each and the frame.
+/// The total width of the fixed columns, the gaps and the border.
 const WIDTHS_SUM: u16 = 11 + 6 + 7 + 10 + 10 + 7 + 7 + 2;
 
-/// A heading, a line for each, a frame.
+/// Returns the height of the table, including its heading and border.
 pub(super) fn height(members: u16) -> u16 {
     members.saturating_add(3)
 }
@@ -41,7 +41,7 @@ pub(super) fn draw(frame: &mut Frame<'_>, area: Rect, model: &Model) {
         Text::from("TIMER"),
     ])
     .style(quiet());
-    // As the table shares out what is left: half of it.
+    // The name and timer columns each get half of the remaining width.
     let bar_columns = area.width.saturating_sub(WIDTHS_SUM) / 2;
     let rows = cluster.members.iter().map(|member| row(model, cluster, member, bar_columns));
     let table = Table::new(rows, WIDTHS).header(heading).block(pane("Members"));

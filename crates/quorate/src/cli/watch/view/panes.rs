@@ -1,4 +1,4 @@
-//! The panes below the table: throughput, one member's details, its log, and what happened.
+//! The panes below the table: throughput, member details, log entries and events.
 
 use std::time::Duration;
 
@@ -12,12 +12,13 @@ use super::{age, bar, look, pane, quiet};
 use crate::cli::watch::model::{Known, Model, word};
 use crate::cli::watch::sample::{Cluster, Entry, Member, Role, Status};
 
-/// Throughput and details: a line for each peer of a leader, and one for its log.
+/// Returns the height of the throughput and details panes. A leader needs one line per peer and one
+/// for its log.
 pub(super) fn height(members: u16) -> u16 {
     members.saturating_add(2).clamp(6, 9)
 }
 
-/// Entries committed a second, over the whole cluster.
+/// Draws the number of entries that the cluster commits per second.
 pub(super) fn throughput(frame: &mut Frame<'_>, area: Rect, model: &Model) {
     let block = pane("Throughput");
     let inner = block.inner(area);
@@ -38,13 +39,13 @@ pub(super) fn throughput(frame: &mut Frame<'_>, area: Rect, model: &Model) {
     frame.render_widget(sparkline, plot);
 }
 
-/// What the selected member says beside what is in the table.
+/// Draws the details of the selected member.
 pub(super) fn details(frame: &mut Frame<'_>, area: Rect, model: &Model, now: Duration) {
     let (Some((cluster, _)), Some(member)) = (model.cluster(), model.selected()) else { return };
     let known = model.known(&member.id);
     let role = known.filter(|(_, is_new)| *is_new).map(|(known, _)| known.status.role);
     let (sign, style) = look(role);
-    // The frame that it stands in is dim.
+    // The title would otherwise inherit the dim style of the border.
     let style = style.not_dim();
     let block = pane(member.name())
         .title(Line::from(Span::styled(format!(" {sign} {} ", word(role)), style)).right_aligned());
@@ -81,7 +82,7 @@ fn follower<'a>(
     lines
 }
 
-/// How far the others are, as their leader knows it.
+/// Returns the detail lines of a leader, with the progress of each peer.
 fn leader<'a>(model: &'a Model, cluster: &'a Cluster, status: &'a Status) -> Vec<Line<'a>> {
     let mut lines = vec![log_ends(status)];
     if model.is_alone {
@@ -99,7 +100,7 @@ fn leader<'a>(model: &'a Model, cluster: &'a Cluster, status: &'a Status) -> Vec
     lines
 }
 
-/// What the table would have said.
+/// Returns the line that replaces the member's row while the table is hidden.
 fn numbers(status: &Status) -> [Line<'static>; 1] {
     let Status { term, commit_index, applied_index, .. } = status;
     [fact("term", format!("{term}, committed {commit_index}, applied {applied_index}"))]
@@ -130,7 +131,7 @@ fn fact(name: &str, text: String) -> Line<'static> {
     Line::from(vec![Span::styled(format!("{name:<8} "), quiet()), text.into()])
 }
 
-/// The last entries of the selected member's log, newest at the end.
+/// Draws the latest log entries of the selected member, newest last.
 pub(super) fn log(frame: &mut Frame<'_>, area: Rect, model: &Model) {
     let Some(member) = model.selected() else { return };
     let block = pane(&format!("Log of {}, * is committed", member.name()));
@@ -153,7 +154,7 @@ fn entry_line(entry: &Entry, width: usize) -> Line<'_> {
     if *committed { line } else { line.style(quiet()) }
 }
 
-/// What happened, newest first.
+/// Draws the events, newest first.
 pub(super) fn changes(frame: &mut Frame<'_>, area: Rect, model: &Model, now: Duration) {
     let line = |(at, text): (Duration, &str)| {
         let age = age(now.saturating_sub(at));

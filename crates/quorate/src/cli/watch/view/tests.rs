@@ -5,7 +5,7 @@ use super::*;
 use crate::cli::watch::model::Way;
 use crate::cli::watch::model::tests::{LEADER_DEAD, NEW_LEADER, WELL, cluster, model};
 
-/// The screen as lines, without the blanks at their ends.
+/// Renders the screen as text, without trailing spaces.
 fn screen(model: &Model, columns: u16, rows: u16) -> String {
     let mut terminal = Terminal::new(TestBackend::new(columns, rows)).unwrap();
     terminal.draw(|frame| draw(frame, model, Duration::from_secs(5))).unwrap();
@@ -18,7 +18,7 @@ fn screen(model: &Model, columns: u16, rows: u16) -> String {
     lines.map(text).collect()
 }
 
-/// Compares a screen with what it should be, and shows both whole if they differ.
+/// Asserts that the screen equals `expected`. Prints both in full if they differ.
 #[track_caller]
 fn shows(model: &Model, (columns, rows): (u16, u16), expected: &str) {
     let screen = screen(model, columns, rows);
@@ -145,7 +145,7 @@ fn before_the_first_answer_and_without_any() {
     assert!(screen.contains("No member answers: 127.0.0.1:2379: Connection refused"), "{screen}");
 }
 
-/// Whatever size a terminal has, nothing is drawn outside of it.
+/// Drawing stays within the terminal at every size.
 #[test]
 fn every_size_can_be_drawn() {
     let mut model = model(&[cluster(WELL, 7, 100), cluster(LEADER_DEAD, 8, 100)]);
