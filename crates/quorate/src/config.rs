@@ -21,14 +21,14 @@ pub(crate) struct Config {
 enum ConfigCommand {
     /// Validate a file for 'quorate serve --config' and print the members that it defines
     #[command(after_help = "\
-Nothing is started, bound or written. Flags and the environment, which come before a file, count
-for nothing here.
+Does not start a member, bind a port or write a file. Flags and environment variables, which would
+override the file, are ignored.
 
 Examples:
   quorate config check cluster.toml
   quorate config check cluster.json --json | jq '.members[].client_urls'
 
-Exit status: 0 if the file is valid, 1 if it is not, 2 for wrong usage.")]
+Exit status: 0 if the file is valid, 1 if it is not, 2 for a usage error.")]
     Check(Check),
 }
 
@@ -128,11 +128,12 @@ impl Report {
         };
         write!(
             text,
-            "\n  heartbeat {} ms, elections after {from} to {to} ms, lease {lease}, client timeout \
+            "\n  heartbeat {} ms, election timeout {from} to {to} ms, lease {lease}, client \
+             timeout \
              {} ms\n",
             self.heartbeat_interval_ms, self.client_timeout_ms
         )
-        .expect("a text takes all");
+        .expect("writing to a String cannot fail");
         text
     }
 }

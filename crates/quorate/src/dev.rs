@@ -18,14 +18,14 @@ use crate::{output, shutdown, supervisor};
 /// Run a durable cluster in this process.
 #[derive(Args, Debug)]
 #[command(after_help = "\
-Members listen for clients on 127.0.0.1:2379, :22379, :32379, … and for each other one port above.
-The data stays when the cluster is stopped, and is there again at the next start.
+The members listen for clients on 127.0.0.1:2379, :22379, :32379, … Each peer port is one higher.
+The data is kept across restarts.
 
 Examples:
   quorate dev
   quorate dev --members 1 --data-dir /tmp/scratch
 
-Exit status: 0 after Ctrl-C, 1 if a member cannot start or go on, 2 for wrong usage.")]
+Exit status: 0 after Ctrl-C, 1 if a member fails, 2 for a usage error.")]
 pub(crate) struct Dev {
     /// Number of members
     #[arg(long, value_name = "N", default_value_t = 3,
@@ -77,7 +77,7 @@ impl Dev {
             let directory = config.data_dir.display().to_string();
             let server = Server::start(config).await;
             servers
-                .push(server.with_context(|| format!("the member in {directory} cannot start"))?);
+                .push(server.with_context(|| format!("cannot start the member in {directory}"))?);
         }
         output::print(&self.table(&places, &servers))?;
         let signal = serve(&places, &servers, begun).await?;
@@ -98,7 +98,7 @@ impl Dev {
         };
         ensure!(
             ports.len() == usize::from(self.members),
-            "--client-ports names {} ports for {} members; give one a member",
+            "--client-ports lists {} ports for {} members; specify one per member",
             ports.len(),
             self.members,
         );
@@ -106,8 +106,8 @@ impl Dev {
             let peer = port.saturating_add(1);
             ensure!(
                 !ports.contains(&peer) && ports.iter().filter(|other| *other == port).count() == 1,
-                "--client-ports: {port} and {peer} are one member's ports, for clients and peers; \
-                 leave at least one port between any two",
+                "--client-ports: {port} and {peer} are the client and peer ports of one member; \
+                 choose client ports that are at least 2 apart",
             );
         }
         let place = |(i, port): (usize, u16)| {
@@ -171,13 +171,13 @@ fn advice(places: &[Place], servers: &[Server], took: Duration) -> String {
     let first = all.first().unwrap_or(&"127.0.0.1:2379");
     let last = all.last().unwrap_or(&"127.0.0.1:2379");
     format!(
-        "\nready after {:.2} s; {leader} leads. In another terminal:\n\n  \
+        "\nready after {:.2} s; {leader} is the leader. In another terminal:\n\n  \
          {program} put greeting hello\n  \
          {program} get greeting --endpoints {last}\n  \
          {program} status --endpoints {}\n\n\
-         To watch it: http://{first}/ in a browser, or\n  \
+         To monitor the cluster, open http://{first}/ in a browser, or run\n  \
          {program} status --watch --endpoints {first}\n\n\
-         Ctrl-C stops the cluster; its data stays.\n",
+         Press Ctrl-C to stop the cluster. Its data is kept.\n",
         took.as_secs_f64(),
         all.join(","),
     )

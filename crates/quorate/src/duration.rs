@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-const FORM: &str = "write a number and a unit, such as 500ms, 5s or 1m30s";
+const FORM: &str = "use a positive number and a unit, such as 500ms, 5s or 1m30s";
 
 /// The longest accepted duration. A longer one is probably a typo and could overflow a deadline.
 const LONGEST: Duration = Duration::from_secs(366 * 24 * 3600);

@@ -35,7 +35,7 @@ impl Logging {
     pub(crate) fn start(&self, level: &str) -> Result<()> {
         let level = self.log_level.as_deref().unwrap_or(level);
         let filter = EnvFilter::builder().parse(level).with_context(|| {
-            format!("--log-level '{level}' is none; write error, warn, info, …")
+            format!("invalid --log-level '{level}'; use error, warn, info, debug or trace")
         })?;
         let builder =
             tracing_subscriber::fmt().with_env_filter(filter).with_writer(std::io::stderr);

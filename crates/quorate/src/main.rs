@@ -32,10 +32,10 @@ use tokio::runtime::{Builder, Runtime};
     long_version = concat!(env!("CARGO_PKG_VERSION"), "\netcd Version: 3.6.4"),
     after_help = "\
 Examples:
-  quorate dev                        a durable three-member cluster, right here
+  quorate dev                        run a durable three-member cluster locally
   quorate put greeting hello         then: quorate get greeting
-  quorate status --watch             the members, their terms and logs, live on the screen
-  quorate serve --help               one member of a cluster over several hosts
+  quorate status --watch             show the members, terms and logs in a live display
+  quorate serve --help               run one member of a multi-host cluster
   quorate sim run                    test clusters under simulated faults"
 )]
 struct Arguments {
@@ -112,7 +112,7 @@ fn serve(
     // one.
     let limit = getrlimit(Resource::Nofile);
     if let Err(error) = setrlimit(Resource::Nofile, Rlimit { current: limit.maximum, ..limit }) {
-        tracing::warn!(%error, "the limit on open files cannot be raised");
+        tracing::warn!(%error, "cannot raise the limit on open files");
     }
     let threads = available_parallelism().map_or(1, NonZero::get).div_ceil(2);
     let mut builder = match threads {
@@ -156,7 +156,7 @@ mod tests {
             drop(thread::spawn(|| panic!("the thread is lost")).join());
             return;
         }
-        let mut command = Command::new(env::current_exe().expect("tests know where they are"));
+        let mut command = Command::new(env::current_exe().expect("the test binary has a path"));
         command.args(["--exact", "tests::a_panic_of_any_thread_ends_a_server", "--nocapture"]);
         let outcome = command.env(VICTIM, "1").output().expect("it can be run");
         let stderr = String::from_utf8_lossy(&outcome.stderr);

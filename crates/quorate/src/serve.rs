@@ -15,7 +15,7 @@ use crate::{shutdown, supervisor};
 #[derive(Args, Debug)]
 #[command(after_help = "\
 Examples:
-  A cluster of one, for a first look; its data is in ./default.quorate:
+  A single-member cluster, with its data in ./default.quorate:
     quorate serve
 
   The first of three members (run the same with n2 and n3, each on its own host):
@@ -23,23 +23,23 @@ Examples:
       --listen-client-urls http://10.0.0.1:2379 --listen-peer-urls http://10.0.0.1:2380 \\
       --initial-cluster n1=http://10.0.0.1:2380,n2=http://10.0.0.2:2380,n3=http://10.0.0.3:2380
 
-  A fourth one, which was added before with 'quorate member add n4 --peer-urls …':
+  A fourth member, after 'quorate member add n4 --peer-urls …':
     quorate serve --name n4 --data-dir /var/lib/quorate \\
       --listen-client-urls http://10.0.0.4:2379 --listen-peer-urls http://10.0.0.4:2380 \\
       --initial-cluster n1=http://10.0.0.1:2380,n4=http://10.0.0.4:2380 \\
       --initial-cluster-state existing
 
-  After a disaster that left this member alone; its data is kept, the others are removed:
+  After the permanent loss of all other members; keeps this member's data:
     quorate serve --name n1 --data-dir /var/lib/quorate --initial-cluster … --force-new-cluster
 
-  The same from a file, whose keys are the names of the flags:
+  With a configuration file, whose keys are the flag names:
     quorate serve --config quorate.toml
 
-  From a file that lists all members, the same on each host (docs/configuration.md):
+  With a cluster file that all hosts share (docs/configuration.md):
     quorate serve --config cluster.toml --member n1
 
-Exit status: 0 after a stop by signal or a removal from the cluster, 1 if the member cannot start
-or go on, or was removed before it started, 2 for wrong usage.")]
+Exit status: 0 after a shutdown by signal or a removal from the cluster, 1 if the member fails or
+was removed before it started, 2 for a usage error.")]
 pub(crate) struct Serve {
     /// Configuration file for this member or the whole cluster; flags and environment variables
     /// override it. Validate it with 'quorate config check FILE'
@@ -47,7 +47,7 @@ pub(crate) struct Serve {
     config: Option<PathBuf>,
 
     /// The member of the cluster file to run, by name or by zero-based index
-    #[arg(long, value_name = "NAME|PLACE", env = "QUORATE_MEMBER", requires = "config")]
+    #[arg(long, value_name = "NAME|INDEX", env = "QUORATE_MEMBER", requires = "config")]
     member: Option<String>,
 
     #[command(flatten)]
@@ -108,8 +108,8 @@ fn warn_of_unspecified(urls: &[String]) {
     };
     if let Some(url) = urls.iter().find(is_unspecified) {
         tracing::warn!(
-            "clients are told to connect to {url}, which works on this host only; set \
-             --advertise-client-urls to the address that clients reach"
+            "the advertised client URL {url} works only on this host; set --advertise-client-urls \
+             to an address that clients can reach"
         );
     }
 }

@@ -22,7 +22,7 @@ fn serve(file: &Path, member: &str) -> Process {
 
 fn client(port: u16) -> Client {
     let options = Options::new().request_timeout(PATIENCE);
-    Client::connect([format!("127.0.0.1:{port}")], options).expect("the endpoint is one")
+    Client::connect([format!("127.0.0.1:{port}")], options).expect("the endpoint is valid")
 }
 
 /// Asserts that three members started from one file form one cluster.
@@ -31,11 +31,17 @@ async fn is_one_cluster(file: &Path, members: [&str; 3], clients: [u16; 3]) {
     for process in &processes {
         process.stderr.wait_for(READY);
     }
-    client(clients[0]).put("greeting", "hello", PutOptions::new()).await.expect("it answers");
-    let read = client(clients[2]).get("greeting", RangeOptions::new()).await.expect("it answers");
+    client(clients[0])
+        .put("greeting", "hello", PutOptions::new())
+        .await
+        .expect("the member responds");
+    let read =
+        client(clients[2]).get("greeting", RangeOptions::new()).await.expect("the member responds");
     assert_eq!(read.kvs[0].value, "hello");
-    let listed =
-        client(clients[1]).member_list(MemberListOptions::new()).await.expect("it answers");
+    let listed = client(clients[1])
+        .member_list(MemberListOptions::new())
+        .await
+        .expect("the member responds");
     assert_eq!(listed.members.len(), 3);
 }
 
@@ -78,14 +84,14 @@ async fn three_members_come_from_one_json_file() {
 
 /// Starts a single-member cluster from a file. Also returns its client port.
 fn single(timing: &str) -> (TempDir, Process, u16) {
-    let dir = tempfile::tempdir().expect("there is room");
+    let dir = tempfile::tempdir().expect("the directory is writable");
     let (client, peer) = (quorate_ports::free(), quorate_ports::free());
     let file = dir.path().join("cluster.toml");
     let text = format!(
         "[[member]]\nname = 'only'\npeer = '127.0.0.1:{peer}'\nclient = '127.0.0.1:{client}'\n\
          {timing}"
     );
-    fs::write(&file, text).expect("there is room");
+    fs::write(&file, text).expect("the directory is writable");
     let process = serve(&file, "only");
     (dir, process, client)
 }
@@ -103,19 +109,19 @@ async fn the_only_member_leads_without_waiting_for_an_election() {
 
 /// Asserts that a listen URL set by `configure` overrides the file.
 async fn comes_before_the_file(say: impl Fn(&mut Command, &str)) {
-    let dir = tempfile::tempdir().expect("there is room");
+    let dir = tempfile::tempdir().expect("the directory is writable");
     let [in_file, said, peer] = std::array::from_fn(|_| quorate_ports::free());
     let file = dir.path().join("cluster.toml");
     let text = format!(
         "[[member]]\nname = 'a'\npeer = '127.0.0.1:{peer}'\nclient = '127.0.0.1:{in_file}'\n"
     );
-    fs::write(&file, text).expect("there is room");
+    fs::write(&file, text).expect("the directory is writable");
     let mut command = quorate(&["serve", "--member", "0", "--config"]);
     command.arg(&file).current_dir(dir.path());
     say(&mut command, &format!("http://127.0.0.1:{said}"));
     let process = Process::spawn(&mut command);
     process.stderr.wait_for(READY);
-    client(said).put("a", "b", PutOptions::new()).await.expect("it answers");
+    client(said).put("a", "b", PutOptions::new()).await.expect("the member responds");
 }
 
 #[tokio::test]
@@ -161,8 +167,8 @@ fn what_is_wrong_with_a_file_is_one_line() {
         let Outcome { code, stdout, stderr } = run(arguments);
         assert_eq!((code, stdout.as_str()), (Some(1), ""), "{arguments:?}: {stderr}");
         let expected = format!(
-            "Error: {path}, line 5: b has the address h:1, which is a's (line 1); give each member \
-             its own\n"
+            "Error: {path}, line 5: b has the address h:1, which a already uses (line 1); \
+             addresses must be unique\n"
         );
         assert_eq!(stderr, expected, "{arguments:?}");
     }

@@ -123,18 +123,18 @@ fn pods_come_and_go(engine: &Engine, runtime: &Runtime) {
     say("founded");
 
     one_is_cut_off(&pods, runtime, &story, &founders);
-    say("one was cut off, and is back with another address");
+    say("a member was cut off, and is back with another address");
 
     let killed = pods.leader(&founders);
     pods.kill(killed);
-    story.goes_on("the loss of one");
+    story.goes_on("the loss of a member");
     pods.start(killed);
     pods.wait_until_ready(killed);
-    say("one was killed, and is back in a new container");
+    say("a member was killed, and is back in a new container");
 
     for pod in &founders {
         pods.stop(*pod);
-        story.goes_on("the stop of one");
+        story.goes_on("the shutdown of a member");
         pods.start(*pod);
         pods.wait_until_ready(*pod);
     }
@@ -147,7 +147,7 @@ fn pods_come_and_go(engine: &Engine, runtime: &Runtime) {
     pods.start(1);
     votes(&pods, 1);
     story.goes_on("the loss of a volume");
-    say("one lost its volume, and votes again");
+    say("a member lost its volume, and votes again");
 
     let removed = pods.exec(0, &["member", "remove", &Pods::name(2)]);
     assert!(removed.is_success, "{}", removed.stderr);
@@ -155,7 +155,7 @@ fn pods_come_and_go(engine: &Engine, runtime: &Runtime) {
     pods.joined = "2".to_owned();
     joins(&pods, 2);
     story.goes_on("a replacement");
-    say("one was removed, and added again");
+    say("a member was removed, and added again");
     story.end(&pods, &[0, 1, 2, 3]);
 }
 
@@ -163,25 +163,25 @@ fn pods_come_and_go(engine: &Engine, runtime: &Runtime) {
 fn one_is_cut_off(pods: &Pods<'_>, runtime: &Runtime, story: &Story<'_>, founders: &[usize]) {
     let cut = pods.leader(founders);
     let others: Vec<_> = founders.iter().copied().filter(|pod| *pod != cut).collect();
-    let before = pods.status(cut).expect("it answers");
+    let before = pods.status(cut).expect("the member responds");
     let address = pods.cut_off(cut);
     let leader = pods.leader(&others);
     assert_ne!(leader, cut);
-    story.goes_on("one was cut off");
+    story.goes_on("a member was cut off");
     let knows_none = || pods.status(cut).is_some_and(|status| status.leader == 0);
-    pods.wait_until("the one that is cut off knows that it leads no more", knows_none);
+    pods.wait_until("the partitioned leader steps down", knows_none);
     let client = pods.client(cut, CLIENT_PATIENCE);
     let read = runtime.block_on(client.get("any", RangeOptions::new()));
-    read.expect_err("what it would answer may be old");
+    read.expect_err("a partitioned member must not serve reads");
     // Pre-vote keeps the term of a partitioned member from growing.
-    assert_eq!(pods.status(cut).expect("it answers").raft_term, before.raft_term);
+    assert_eq!(pods.status(cut).expect("the member responds").raft_term, before.raft_term);
 
-    let term = pods.status(leader).expect("it answers").raft_term;
+    let term = pods.status(leader).expect("the member responds").raft_term;
     pods.connect(cut);
-    assert_ne!(pods.address(cut), address, "somebody else has its address");
+    assert_ne!(pods.address(cut), address, "another container has the old address");
     pods.wait_until_ready(cut);
     story.goes_on("it came back");
-    let after = pods.status(cut).expect("it answers").raft_term;
+    let after = pods.status(cut).expect("the member responds").raft_term;
     assert!(after <= term + 2, "its return causes no elections: {term}, then {after}");
 }
 

@@ -125,11 +125,11 @@ fn a_look_around() {
     assert_eq!(dev.prints(0, &["get", "k", "--rev", "2"]), "k\none\n");
     assert_eq!(dev.prints(1, &["compact", "4"]), "compacted revision 4\n");
     let compacted = "etcdserver: mvcc: required revision has been compacted";
-    fails(&dev.at(0, &["get", "k", "--rev", "2"]), &[compacted, "ask for a later revision"]);
+    fails(&dev.at(0, &["get", "k", "--rev", "2"]), &[compacted, "use a later revision"]);
     fails(&dev.at(1, &["compact", "4"]), &[compacted]);
     fails(&dev.at(2, &["get", "k", "--rev", "99"]), &["future revision", "an earlier revision"]);
     fails(&dev.at(2, &["get", ""]), &["key is not provided"]);
-    fails(&dev.at(2, &["put", "", "x"]), &["the key is empty; give a key of at least one byte"]);
+    fails(&dev.at(2, &["put", "", "x"]), &["the key is empty; use a key of at least one byte"]);
     let (host, port) = dev.endpoints[0].split_once(':').unwrap();
     let peer = format!("{host}:{}", port.parse::<u16>().unwrap() + 1);
     fails(&run(&["get", "k", "--endpoints", &peer]), &[&peer, "connect to its client port"]);
@@ -169,7 +169,10 @@ fn what_cannot_start() {
         all.extend(arguments);
         run(&all)
     };
-    fails(&dev(&["--client-ports", "1,2"]), &["names 2 ports for 3 members", "give one a member"]);
+    fails(
+        &dev(&["--client-ports", "1,2"]),
+        &["lists 2 ports for 3 members", "specify one per member"],
+    );
     let port = quorate_ports::free_pair();
     let taken = std::net::TcpListener::bind(("127.0.0.1", port + 1)).unwrap();
     let outcome = dev(&["--members", "1", "--client-ports", &port.to_string()]);

@@ -63,7 +63,7 @@ async fn the_rules_are_etcds() {
 #[tokio::test]
 async fn random_requests_are_answered_as_by_etcd() {
     let number = |variable, default| match std::env::var(variable) {
-        Ok(text) => text.parse().unwrap_or_else(|_| panic!("{variable} is no number: {text}")),
+        Ok(text) => text.parse().unwrap_or_else(|_| panic!("{variable} is not a number: {text}")),
         Err(_) => default,
     };
     let (seed, steps) = (number("QUORATE_DIFF_SEED", 1), number("QUORATE_DIFF_STEPS", 6000));
@@ -78,8 +78,8 @@ async fn random_requests_are_answered_as_by_etcd() {
     }
     session.finish("random requests", |step| {
         format!(
-            "To stop right after the first: QUORATE_DIFF_SEED={seed} QUORATE_DIFF_STEPS={step}. \
-             What led to it are the steps before that changed its keys."
+            "To stop at the first difference: QUORATE_DIFF_SEED={seed} QUORATE_DIFF_STEPS={step}. \
+             Then check the earlier steps that changed its keys."
         )
     });
 }

@@ -31,7 +31,7 @@ fn says(arguments: &[&str]) -> String {
 
 async fn put(client: &Client, key: &str, value: &str) -> i64 {
     let answer = client.put(key.to_owned(), value.to_owned(), PutOptions::new()).await;
-    answer.expect("a majority is there").header.unwrap().revision
+    answer.expect("a quorum is available").header.unwrap().revision
 }
 
 /// A key with its value, version, create revision and mod revision.
@@ -40,7 +40,7 @@ type Known = (String, String, i64, i64, i64);
 /// Reads all keys with a prefix linearizably from `member`. Also returns the revision.
 async fn all(member: &Member, prefix: &str) -> (i64, Vec<Known>) {
     let answer = member.client(PATIENCE).get(prefix.to_owned(), RangeOptions::new().prefix()).await;
-    let answer = answer.expect("a majority is there");
+    let answer = answer.expect("a quorum is available");
     let text = |bytes: &[u8]| String::from_utf8(bytes.to_vec()).unwrap();
     let known = answer.kvs.iter().map(|kv| {
         (text(&kv.key), text(&kv.value), kv.version, kv.create_revision, kv.mod_revision)

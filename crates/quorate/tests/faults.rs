@@ -78,7 +78,7 @@ fn pause_leaders(mut scene: Scene) {
         scene.cluster.members[old].process().signal(Signal::CONT);
         let answers = scene.runtime.block_on(questions.join_all());
         for answer in answers.into_iter().flatten() {
-            assert_eq!(answer.map(|(value, _)| value), Some(1), "a read from the past");
+            assert_eq!(answer.map(|(value, _)| value), Some(1), "stale read");
         }
         scene.work(ACKS_BETWEEN);
     }
@@ -147,7 +147,7 @@ fn stopped_leaders() {
         let stderr = process.stderr.clone();
         takeovers.push(scene.failover(leader, round));
         let status = scene.cluster.members[leader].ended();
-        assert!(status.success(), "a stop in order: {}", stderr.text());
+        assert!(status.success(), "unclean shutdown: {}", stderr.text());
         let said = stderr.text();
         assert!(said.contains("transferred the leadership to"), "{said}");
         scene.cluster.members[leader].start();
@@ -165,7 +165,7 @@ fn moved_leaders() {
         let leader = scene.leader();
         let next = &scene.cluster.members[(leader + 1) % 3];
         let status = scene.runtime.block_on(next.status()).expect("the member runs");
-        let target = status.header.expect("an answer has a head").member_id;
+        let target = status.header.expect("a response has a header").member_id;
         let member = &scene.cluster.members[leader];
         let moved = member.client(PATIENCE);
         let moved = scene.runtime.block_on(moved.move_leader(&member.endpoint(), target));
@@ -174,7 +174,7 @@ fn moved_leaders() {
         scene.work(ACKS_BETWEEN / 4);
     }
     let summary = scene.history.summary();
-    scene.end("leadership moved round and round");
+    scene.end("leadership transferred repeatedly");
     assert_eq!((summary.unknown, summary.unanswered), (0, 0));
     // A lost compare-and-set race on a counter is expected.
     let failed = scene.history.failed_writes(|key| !load::is_counter(key));
@@ -238,18 +238,18 @@ mod judge {
     #[test]
     fn a_stale_read() {
         let story = [write(0, 10, 1, 2), write(20, 30, 2, 3), read(40, 50, Some((1, 2)), 2)];
-        assert!(objection(&story).contains("but stands before it"));
+        assert!(objection(&story).contains("but is ordered before it"));
         let story = [write(0, 90, 1, 2), read(10, 20, Some((1, 2)), 2), read(30, 40, None, 1)];
-        assert!(objection(&story).contains("but stands before it"));
+        assert!(objection(&story).contains("but is ordered before it"));
     }
 
     #[test]
     fn writes_out_of_thin_air() {
         let story = [write(0, 10, 1, 2), read(20, 30, Some((7, 3)), 3)];
-        assert!(objection(&story).contains("nobody wrote that"));
+        assert!(objection(&story).contains("was never written"));
         let failed = Deed::Write { key: "k".into(), value: 7, outcome: Outcome::Failed };
         let story = [(0, 10, failed), read(20, 30, Some((7, 3)), 3)];
-        assert!(objection(&story).contains("nobody wrote that"));
+        assert!(objection(&story).contains("was never written"));
         let story = [write(0, 10, 1, 2), write(5, 15, 2, 2)];
         assert!(objection(&story).contains("two writes at revision 2"));
     }

@@ -45,7 +45,7 @@ async fn wait_for<T>(what: &str, mut look: impl AsyncFnMut() -> Option<T>) -> T 
         if let Some(found) = look().await {
             return found;
         }
-        assert!(Instant::now() < deadline, "not so after {PATIENCE:?}: {what}");
+        assert!(Instant::now() < deadline, "condition not met in {PATIENCE:?}: {what}");
         sleep(Duration::from_millis(20)).await;
     }
 }

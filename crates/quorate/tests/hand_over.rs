@@ -20,7 +20,7 @@ fn only_the_member_that_leads_hands_over_and_another_takes_it() {
     let other = &cluster.members[(leader + 1) % 3];
     let outcome = move_leader(other, &["--from", &other.name]);
     assert_eq!(outcome.code, Some(0), "{outcome:?}");
-    assert_eq!(outcome.stdout, "It does not lead: nothing to do\n");
+    assert_eq!(outcome.stdout, "The member is not the leader: nothing to do\n");
 
     let outcome = move_leader(&cluster.members[leader], &["--from", &cluster.members[leader].name]);
     assert_eq!(outcome.code, Some(0), "{outcome:?}");
@@ -31,7 +31,7 @@ fn only_the_member_that_leads_hands_over_and_another_takes_it() {
     assert_eq!(outcome.code, Some(1), "{outcome:?}");
     assert!(outcome.stderr.contains("there is no member 'n7'"), "{outcome:?}");
     let outcome = move_leader(other, &[]);
-    assert_eq!(outcome.code, Some(2), "whom, or from whom? {outcome:?}");
+    assert_eq!(outcome.code, Some(2), "MEMBER or --from is required: {outcome:?}");
 }
 
 #[test]
@@ -39,5 +39,5 @@ fn a_member_that_is_alone_has_nobody_to_hand_over_to() {
     let cluster = Cluster::start(1);
     let outcome = move_leader(&cluster.members[0], &["--from", "n1"]);
     assert_eq!(outcome.code, Some(0), "{outcome:?}");
-    assert_eq!(outcome.stdout, "No other member has a vote: nothing to do\n");
+    assert_eq!(outcome.stdout, "There is no other voter: nothing to do\n");
 }

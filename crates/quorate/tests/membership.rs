@@ -90,7 +90,7 @@ fn all_members_are_replaced_under_load() {
         let process = scene.cluster.members[place].process();
         let stderr = process.stderr.clone();
         let status = scene.cluster.members[place].ended();
-        assert!(status.success(), "it stops by itself, in order: {}", stderr.text());
+        assert!(status.success(), "a removed member exits cleanly: {}", stderr.text());
         assert!(stderr.text().contains("removed from the cluster"), "{}", stderr.text());
         // Restart the new member on the client port of the old one, which the load uses.
         assert!(new.stop().success());
@@ -363,7 +363,7 @@ fn nobody_goes_on_alone_without_data() {
         member.flags.extend(state);
         let refused = process::run_command(&mut member.command());
         assert_eq!(refused.code, Some(1), "{}", refused.stderr);
-        assert!(refused.stderr.contains("has none"), "{}", refused.stderr);
+        assert!(refused.stderr.contains("has no data"), "{}", refused.stderr);
         assert_eq!(refused.stderr.lines().count(), 1, "{}", refused.stderr);
         assert!(!member.data_dir.exists());
     }

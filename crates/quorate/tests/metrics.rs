@@ -47,11 +47,11 @@ impl Page {
             if let Some(kind) = line.strip_prefix("# TYPE ") {
                 let (name, kind) = kind.split_once(' ').unwrap();
                 let before = page.kinds.insert(name.to_owned(), kind.to_owned());
-                assert_eq!(before, None, "{name} is there twice");
+                assert_eq!(before, None, "{name} appears twice");
             } else if !line.starts_with('#') {
                 let (name, value) = line.rsplit_once(' ').unwrap();
                 let before = page.values.insert(name.to_owned(), value.parse().unwrap());
-                assert_eq!(before, None, "{name} is there twice");
+                assert_eq!(before, None, "{name} appears twice");
             }
         }
         page
@@ -106,7 +106,7 @@ async fn page_where(member: &Member, what: &str, is_so: impl Fn(&Page) -> bool) 
         if is_so(&page) {
             return page;
         }
-        assert!(Instant::now() < deadline, "not so after {PATIENCE:?}: {what}: {page:?}");
+        assert!(Instant::now() < deadline, "condition not met in {PATIENCE:?}: {what}: {page:?}");
         sleep(Duration::from_millis(20)).await;
     }
 }
@@ -155,7 +155,7 @@ fn the_numbers_follow_what_happens() {
         let sent = "etcd_network_client_grpc_sent_bytes_total";
         assert!(after.value(sent) > before[leader].value(sent));
         assert!(after.sum("etcd_network_peer_round_trip_time_seconds_count") > 0.0);
-        page_where(&cluster.members[leader], "it knows that all have all", |page| {
+        page_where(&cluster.members[leader], "all followers have caught up", |page| {
             page.sum("quorate_peer_match_index") == 2.0 * page.value("quorate_raft_last_index")
         })
         .await;
@@ -191,14 +191,10 @@ fn a_member_without_a_majority_shows_it() {
         assert_eq!(page.value("etcd_server_is_leader"), 0.0);
         assert_eq!(page.sum("quorate_peer_connected"), 0.0);
         let failures = "etcd_network_peer_sent_failures_total";
-        page_where(member, "it finds nobody", |page| page.sum(failures) > before.sum(failures))
+        page_where(member, "sends to peers fail", |page| page.sum(failures) > before.sum(failures))
             .await;
         let term = page.value("quorate_raft_term");
-        assert_eq!(
-            before.value("quorate_raft_term"),
-            term,
-            "it asks before it stands for election"
-        );
+        assert_eq!(before.value("quorate_raft_term"), term, "pre-vote keeps the term unchanged");
     });
 }
 

@@ -37,7 +37,7 @@ fn what_the_document_allows_is_answered_as_it_says() {
         .args(["--max-examples", &examples, "--seed", "1", "--no-color"])
         .stdin(Stdio::null())
         .output()
-        .expect("it was there a moment ago");
+        .expect("schemathesis starts");
     let said = String::from_utf8_lossy(&fuzzed.stdout);
     let complaint = String::from_utf8_lossy(&fuzzed.stderr);
     assert!(fuzzed.status.success(), "{version}{said}{complaint}");

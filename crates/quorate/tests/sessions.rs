@@ -36,7 +36,7 @@ fn alone() -> MutexGuard<'static, ()> {
 }
 
 fn runtime() -> Runtime {
-    Builder::new_multi_thread().worker_threads(2).enable_all().build().expect("it works")
+    Builder::new_multi_thread().worker_threads(2).enable_all().build().expect("the setup succeeds")
 }
 
 /// Returns a client of all members that tries member `first` first.
@@ -44,7 +44,7 @@ fn client(cluster: &Cluster, first: usize, options: Options) -> Client {
     let count = cluster.members.len();
     let endpoints = (0..count).map(|n| cluster.members[(first + n) % count].client_url());
     let options = options.connect_timeout(Duration::from_secs(1)).request_timeout(PATIENCE);
-    Client::connect(endpoints, options).expect("it works")
+    Client::connect(endpoints, options).expect("the setup succeeds")
 }
 
 /// Repeatedly puts a key, so that its version equals the number of applied puts. Returns the
@@ -67,7 +67,7 @@ async fn write(
         };
         match header {
             Ok(header) => {
-                let revision = header.expect("an answer has a head").revision;
+                let revision = header.expect("a response has a header").revision;
                 assert!(last < revision, "the answer of another request: {last}, {revision}");
                 last = revision;
                 done += 1;
@@ -131,7 +131,7 @@ async fn put(
     request: PutRequest,
     number: Option<&'static str>,
 ) -> Result<Response<PutResponse>, Status> {
-    let endpoint = Endpoint::from_shared(member.client_url()).expect("it works");
+    let endpoint = Endpoint::from_shared(member.client_url()).expect("the setup succeeds");
     let mut kv = KvClient::new(endpoint.connect().await.expect("the member runs"));
     let mut request = Request::new(request);
     if let Some(number) = number {
@@ -153,9 +153,9 @@ fn the_first_reply_outlives_all_members() {
         runtime.block_on(put(&cluster.members[place], request, number))
     };
     let revision = |answer: Result<Response<PutResponse>, Status>| {
-        let answer = answer.expect("it is answered").into_inner();
+        let answer = answer.expect("the request succeeds").into_inner();
         assert_eq!(answer.prev_kv, None, "the first reply has no earlier value");
-        answer.header.expect("an answer has a head").revision
+        answer.header.expect("a response has a header").revision
     };
     let leader = runtime.block_on(cluster.leader());
     let told = revision(ask(&cluster, leader, set("once"), first));
@@ -184,7 +184,7 @@ fn the_first_reply_outlives_all_members() {
     assert_eq!(answer.kvs[0].version, 1);
     numbers_that_are_wrong(|request, number| ask(&cluster, 1, request, Some(number)));
     let after = runtime.block_on(reader.get("wrong", RangeOptions::new())).unwrap();
-    assert_eq!(after.kvs, [], "what was refused changed something");
+    assert_eq!(after.kvs, [], "a rejected request changed the store");
 }
 
 /// Asserts that each invalid session header gets a specific error.
@@ -192,7 +192,7 @@ fn numbers_that_are_wrong(
     ask: impl Fn(PutRequest, &'static str) -> Result<Response<PutResponse>, Status>,
 ) {
     let ahead = "00c0ffee-9-8";
-    ask(set("ahead"), ahead).expect("it works");
+    ask(set("ahead"), ahead).expect("the setup succeeds");
     let back = ask(set("wrong"), "00c0ffee-3").expect_err("it is refused");
     assert_eq!(back.code(), Code::FailedPrecondition);
     assert_eq!(

@@ -46,7 +46,7 @@ fn stale() -> (Schedule, Failure) {
         let (schedule, outcome) = record(&schedule);
         outcome.failure.map(|failure| (schedule, failure))
     };
-    (1..).find_map(fails).expect("there is no end of them")
+    (1..).find_map(fails).expect("some seed fails")
 }
 
 #[test]
@@ -54,17 +54,20 @@ fn a_campaign_is_summed_up_and_does_not_depend_on_its_jobs() {
     let campaign = ["sim", "run", "--seeds", "3", "--first", "5", "--seconds", "1"];
     let with = |more: &[&str]| prints(&[&campaign, more].concat());
     let one = with(&["--jobs", "1"]);
-    assert!(one.starts_with("3 seeds passed (profile standard, from seed 5 on)\n"), "{one}");
+    assert!(one.starts_with("3 seeds passed (profile standard, first seed 5)\n"), "{one}");
     assert!(value(&one, "simulated").contains(" s on 1 job: "), "{one}");
     assert!(value(&one, "hash").ends_with(" of all runs"), "{one}");
-    assert!(value(&one, "situations").contains(" met; more seeds meet more, and --json"), "{one}");
+    assert!(
+        value(&one, "situations").contains(" covered; more seeds cover more, and --json"),
+        "{one}"
+    );
     for other in [with(&["--jobs", "3"]), with(&["--twice", "--keep-going"])] {
         for name in ["hash", "events", "operations", "situations"] {
             assert_eq!(value(&one, name), value(&other, name));
         }
     }
     let calm = prints(&["sim", "run", "--seeds", "2", "--seconds", "1", "--profile", "calm"]);
-    assert!(!calm.contains("never met"), "few seeds need no list: {calm}");
+    assert!(!calm.contains("not covered"), "few seeds need no list: {calm}");
 }
 
 #[test]
@@ -86,7 +89,7 @@ fn a_seed_is_the_same_run_however_it_is_run() {
     let seed = ["sim", "run", "--seed", "0x11", "--seconds", "1"];
     let bare = prints(&seed);
     assert!(bare.starts_with("seed 17 of profile standard passed\n"), "{bare}");
-    assert!(!bare.contains("never met"), "{bare}");
+    assert!(!bare.contains("not covered"), "{bare}");
     let hash = value(&bare, "hash").strip_suffix(" of the run").unwrap();
     let events: usize = value(&bare, "events").parse().unwrap();
 
@@ -100,7 +103,7 @@ fn a_seed_is_the_same_run_however_it_is_run() {
     assert_eq!(value(&stderr, "hash"), value(&bare, "hash"));
 
     let schedule = Schedule::draw(&Profile::Standard, 17, Some(1_000_000));
-    let played = prints(&["sim", "play", &write(&directory, &schedule)]);
+    let played = prints(&["sim", "replay", &write(&directory, &schedule)]);
     assert!(played.starts_with("passed: "), "{played}");
     assert_eq!(value(&played, "hash"), hash);
 }
@@ -110,17 +113,17 @@ fn a_schedule_that_fails_is_played_and_recognised() {
     let directory = tempfile::tempdir().unwrap();
     let (schedule, failure) = stale();
     let file = write(&directory, &schedule);
-    let Outcome { code, stdout, stderr } = run(&["sim", "play", &file]);
+    let Outcome { code, stdout, stderr } = run(&["sim", "replay", &file]);
     assert_eq!((code, &*stderr), (Some(1), ""), "{stdout}");
     let seconds = failure.at / 1_000_000;
     let first = format!("failed: {}, after {seconds}.", failure.checker);
     assert!(stdout.starts_with(&first), "{stdout}");
     assert!(stdout.contains(&failure.message), "{stdout}");
-    assert!(stdout.contains("\nthe run is the same as the recorded one\n"), "{stdout}");
+    assert!(stdout.contains("\nthe run matches the recording\n"), "{stdout}");
 
     // The last event of the trace is the failure.
     let trace = directory.path().join("trace.txt").display().to_string();
-    let traced = run(&["sim", "play", &file, "--trace", &trace]);
+    let traced = run(&["sim", "replay", &file, "--trace", &trace]);
     assert_eq!((traced.code, traced.stdout), (Some(1), stdout));
     let lines = fs::read_to_string(&trace).unwrap();
     let last = lines.lines().next_back().unwrap();
@@ -128,11 +131,14 @@ fn a_schedule_that_fails_is_played_and_recognised() {
 
     // Without the fault, the schedule passes. A difference from the recording is not an error.
     let mended = Schedule { faults: Vec::new(), ..schedule };
-    let stdout = prints(&["sim", "play", &write(&directory, &mended)]);
+    let stdout = prints(&["sim", "replay", &write(&directory, &mended)]);
     assert!(stdout.starts_with("passed: "), "{stdout}");
-    assert!(stdout.contains("\nnote: the run is not the recorded one: they part"), "{stdout}");
     assert!(
-        stdout.contains(&format!("\nthe recorded one failed: {}", failure.checker)),
+        stdout.contains("\nnote: the run differs from the recording: they diverge"),
+        "{stdout}"
+    );
+    assert!(
+        stdout.contains(&format!("\nthe recorded run failed: {}", failure.checker)),
         "{stdout}"
     );
 }
@@ -177,7 +183,7 @@ fn wrong_usage_is_explained_with_status_2() {
     with(&["--seconds", "99999999999"], &["--seconds <T>"]);
     with(&["--seed", "1", "--twice", "--trace", "t"], &["'--twice' cannot be used with '--trace"]);
     with(&["--trace", "t"], &["required arguments were not provided"]);
-    is_unusable(&["sim", "play"], &["required arguments were not provided"]);
+    is_unusable(&["sim", "replay"], &["required arguments were not provided"]);
     is_unusable(&["sim", "rum"], &["unrecognized subcommand 'rum'"]);
 }
 
@@ -202,30 +208,30 @@ fn places_that_cannot_be_written_are_named_with_status_2() {
 #[test]
 fn schedules_that_cannot_be_run_are_refused_with_status_2() {
     let directory = tempfile::tempdir().unwrap();
-    let play = |text: &[u8], texts: &[&str]| {
+    let replay = |text: &[u8], texts: &[&str]| {
         let path = directory.path().join("schedule.toml");
         fs::write(&path, text).unwrap();
         let path = path.display().to_string();
-        is_unusable(&["sim", "play", &path], &[&["Error: ", &*path], texts].concat());
+        is_unusable(&["sim", "replay", &path], &[&["Error: ", &*path], texts].concat());
     };
     let sound = Schedule::draw(&Profile::Standard, 1, Some(1_000_000)).to_text();
     let edited = |from: &str, to: &str| {
         assert_eq!(sound.matches(from).count(), 1, "{from} in:\n{sound}");
         sound.replace(from, to).into_bytes()
     };
-    play(&edited("version = 6\n", "version = 99\n"), &["is of version 99", "draw it anew"]);
-    play(b"version = 99\nwhatever = 1\n", &["is of version 99"]);
-    play(&edited("version = 6\n", ""), &["the schedule is damaged", "missing field `version`"]);
-    play(b"", &["the schedule is damaged"]);
-    play(&sound.as_bytes()[..sound.len() / 3], &["the schedule is damaged"]);
-    play(&edited("[rates]", "[rats]"), &["the schedule is damaged", "unknown field `rats`"]);
-    play(&edited("seed = \"0x1\"", "seed = 1"), &["the schedule is damaged"]);
-    play(&edited("members = 5", "members = 50"), &["settings.members is 50; it may be 1 to 7"]);
-    play(b"\xff\xfe", &["cannot be read"]);
+    replay(&edited("version = 6\n", "version = 99\n"), &["is of version 99", "draw it anew"]);
+    replay(b"version = 99\nwhatever = 1\n", &["is of version 99"]);
+    replay(&edited("version = 6\n", ""), &["the schedule is damaged", "missing field `version`"]);
+    replay(b"", &["the schedule is damaged"]);
+    replay(&sound.as_bytes()[..sound.len() / 3], &["the schedule is damaged"]);
+    replay(&edited("[rates]", "[rats]"), &["the schedule is damaged", "unknown field `rats`"]);
+    replay(&edited("seed = \"0x1\"", "seed = 1"), &["the schedule is damaged"]);
+    replay(&edited("members = 5", "members = 50"), &["settings.members is 50; it may be 1 to 7"]);
+    replay(b"\xff\xfe", &["cannot be read"]);
     let missing = directory.path().join("missing.toml").display().to_string();
-    is_unusable(&["sim", "play", &missing], &[&missing, "cannot be read: No such file"]);
+    is_unusable(&["sim", "replay", &missing], &[&missing, "cannot be read: No such file"]);
     let folder = directory.path().display().to_string();
-    is_unusable(&["sim", "play", &folder], &[&folder, "cannot be read: Is a directory"]);
+    is_unusable(&["sim", "replay", &folder], &[&folder, "cannot be read: Is a directory"]);
 }
 
 #[test]

@@ -35,7 +35,7 @@ async fn write(client: &Client, from: usize, count: usize) {
     for number in from..from + count {
         let value = format!("{number:08}").repeat(VALUE_BYTES / 8);
         let put = client.put(format!("key{}", number % 4), value, PutOptions::new());
-        let put = put.await.expect("a majority is there");
+        let put = put.await.expect("a quorum is available");
         if number % 8 == 7 {
             let revision = put.header.expect("answers have a header").revision;
             let compacted = client.compact(revision, CompactOptions::new()).await;

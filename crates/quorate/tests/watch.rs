@@ -60,7 +60,7 @@ fn the_screen_follows_the_death_of_a_leader() {
             && roles[leader]
     });
     screen.wait_for("entries that are committed", |text| {
-        let log = format!("Log of {}", cluster.members[asked].name);
+        let log = format!("Latest log entries on {}", cluster.members[asked].name);
         text.contains(&log)
             && text.lines().any(|line| line.starts_with("│* ") && line.contains("put"))
     });
@@ -88,10 +88,10 @@ fn the_screen_follows_the_death_of_a_leader() {
     cluster.members[asked].kill();
     screen.wait_for("the last member's view", |text| {
         text.contains(&format!("seen by {}", cluster.members[other].name))
-            && text.contains("A majority of the voters must run.")
+            && text.contains("Start a majority of the voters.")
     });
     screen.press("\r");
-    screen.wait_for("one member alone", |text| text.contains("Changes") && !text.contains("ROLE"));
+    screen.wait_for("one member alone", |text| text.contains("Events") && !text.contains("ROLE"));
     screen.press("q");
     assert!(screen.end().success());
     writer.stop(&runtime);

@@ -1,9 +1,9 @@
 //! Shared benchmark code: a local three-member cluster of quorate or etcd.
 #![allow(
     clippy::allow_attributes,
-    reason = "the next line cannot expect: each benchmark uses another part"
+    reason = "`expect(dead_code)` would fail in a benchmark that uses everything"
 )]
-#![allow(dead_code, reason = "each benchmark uses another part")]
+#![allow(dead_code, reason = "each benchmark uses a different subset")]
 
 pub(crate) mod load;
 
@@ -42,7 +42,7 @@ pub(crate) fn servers() -> Outcome<Vec<Server>> {
     let mut servers = vec![Server::Quorate];
     match std::env::var_os("QUORATE_TEST_ETCD") {
         Some(path) => servers.insert(0, Server::Etcd(path.into())),
-        None => say("QUORATE_TEST_ETCD is not set: quorate alone, no ratios")?,
+        None => say("QUORATE_TEST_ETCD is not set: measuring only quorate")?,
     }
     Ok(servers)
 }

@@ -14,9 +14,9 @@ use super::output::{Report, Style, Table, line};
 const EXAMPLES: &str = "\
 Examples:
   quorate compact 100               revisions before 100 can no longer be read
-  quorate compact 100 --physical    and their space is free when the command ends
+  quorate compact 100 --physical    also wait until their space has been freed
 
-The newest version of each key always stays. `get KEY -w json` shows the current revision.";
+The latest version of each key is always kept. `get KEY -w json` shows the current revision.";
 
 /// Discard history before a revision
 #[derive(Args, Debug)]

@@ -17,10 +17,10 @@ const EXAMPLES: &str = "\
 Examples:
   quorate del colour                prints 1, or 0 if there was no such key
   quorate del --prefix fruit/       all keys that begin with fruit/
-  quorate del a c                   all keys from a on, before c
-  quorate del colour --prev-kv      prints what is gone, too
+  quorate del a c                   all keys from a up to, but not including, c
+  quorate del colour --prev-kv      also prints the deleted pair
 
-Deleting a key that does not exist is no failure: the exit status is 0.";
+Deleting a key that does not exist is not an error: the exit status is 0.";
 
 /// Delete a key or a range of keys
 #[derive(Args, Debug)]

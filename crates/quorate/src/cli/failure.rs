@@ -46,10 +46,11 @@ fn mend(error: &Error) -> Option<&'static str> {
     match error {
         Error::Endpoint(_) => None,
         Error::NotConnected { .. } => Some(
-            "is a member running there? Name others with --endpoints or QUORATE_ENDPOINTS, or \
+            "is a member running there? Set other endpoints with --endpoints or QUORATE_ENDPOINTS, \
+             or \
                  start a cluster with 'quorate dev'",
         ),
-        Error::OutcomeUnknown { .. } => Some("read it back before you try again"),
+        Error::OutcomeUnknown { .. } => Some("read the data back before you retry"),
         Error::NoAnswer { .. } => Some(
             "is a majority of the members running? Check with 'quorate status --cluster', or raise \
              --command-timeout",
@@ -61,25 +62,25 @@ fn mend(error: &Error) -> Option<&'static str> {
 fn refusal(code: Code, message: &str) -> Option<&'static str> {
     let has = |text| message.ends_with(text);
     if has("required revision has been compacted") {
-        Some("ask for a later revision")
+        Some("use a later revision")
     } else if has("required revision is a future revision") {
-        Some("ask for an earlier revision")
+        Some("use an earlier revision")
     } else if has("key is not provided") {
-        Some("give a key that is not empty, or --prefix for all keys")
+        Some("specify a non-empty key, or use --prefix for all keys")
     } else if has("too many operations in txn request") {
-        Some("send fewer pairs in one step")
+        Some("send fewer pairs per request")
     } else if has("request is too large") {
-        Some("send less in one step")
+        Some("split it into smaller requests")
     } else if has("database space exceeded") {
         Some("free space on the members' disks")
     } else if has("the topic exists already") {
-        Some("use it, or give another name")
+        Some("use it, or choose another name")
     } else if has("too many requests") {
-        Some("the members are busy: try again later")
+        Some("the cluster is overloaded; retry later")
     } else if has("no leader") {
         Some("is a majority of the members running? Check with 'quorate status --cluster'")
     } else if code == Code::Unimplemented {
-        Some("the server at this endpoint does not have this call")
+        Some("the server at this endpoint does not support this call")
     } else {
         None
     }
@@ -118,7 +119,7 @@ mod tests {
         assert_eq!(
             Failure::from(error).to_string(),
             "127.0.0.1:2379: etcdserver: mvcc: required revision has been compacted \
-             (OutOfRange); ask for a later revision"
+             (OutOfRange); use a later revision"
         );
     }
 }

@@ -20,15 +20,15 @@ const EXAMPLES: &str = "\
 Examples:
   quorate get colour                      the key, then its value
   quorate get --prefix fruit/             all keys that begin with fruit/
-  quorate get a c                         all keys from a on, before c
-  quorate get --prefix '' --keys-only     every key there is
-  quorate get colour --rev 7              as it was at revision 7
+  quorate get a c                         all keys from a up to, but not including, c
+  quorate get --prefix '' --keys-only     list all keys
+  quorate get colour --rev 7              the value at revision 7
   quorate get colour --print-value-only   for scripts
-  quorate get colour --max-staleness 1s   from the asked member, if it is up to date to a second
+  quorate get colour --max-staleness 1s   read locally if the member is at most 1s behind
 
-A key that does not exist is no failure: the exit status is 0, as etcdctl's. On a terminal a note on
-standard error says that there is none, and standard output stays empty.
-To tell a missing key from an empty value, use -w json or --count-only.";
+A missing key is not an error: as with etcdctl, the output is empty and the exit status is 0. On a
+terminal, 'key not found' is printed to standard error.
+To distinguish a missing key from an empty value, use -w json or --count-only.";
 
 /// Read a key or a range of keys
 #[derive(Args, Debug)]

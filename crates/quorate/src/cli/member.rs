@@ -17,40 +17,39 @@ Examples:
   quorate member list
   quorate member list -w json --hex
 
-On a terminal this is a table. In a pipe, and with -w simple, each line has: id, started or
-unstarted, name, peer addresses, client addresses, whether it is a learner (a member without a
-vote).";
+On a terminal the output is a table. In a pipe or with -w simple, each line has these fields: id,
+status (started or unstarted), name, peer URLs, client URLs, is learner.";
 
 const ADD_EXAMPLES: &str = "\
 Examples:
   quorate member add n4 --peer-urls http://10.0.0.4:2380
   quorate member add n4 --peer-urls http://10.0.0.4:2380 --learner
 
-It prints the settings to start the new member with; its data directory is to be empty. It gets the
-data first, and a vote by itself as soon as it has caught up; with --learner it gets one only by
-'quorate member promote'.";
+Prints the settings for the new member, which must start with an empty data directory. The member
+becomes a voter automatically once it has caught up. With --learner it remains a learner until you
+run 'quorate member promote'.";
 
 const REMOVE_EXAMPLES: &str = "\
 Examples:
   quorate member remove n2
   quorate member remove 8e9e05c52164694d
-  quorate member remove http://10.0.0.4:2380       one that was added and never started
+  quorate member remove http://10.0.0.4:2380       a member that has never started
 
-The member stops by itself when it learns of it. Its id and its data are of no more use: to bring
-the host back, empty the data directory and add it anew. A removal is refused if too few of the
-others can be reached to go on.";
+The removed member shuts down. Its id and data cannot be reused: to bring the host back, empty its
+data directory and add it again. The removal is rejected if too few of the remaining members are
+reachable to form a quorum.";
 
 const PROMOTE_EXAMPLES: &str = "\
 Examples:
   quorate member promote n4
 
-Refused until the learner has caught up; try again then.";
+If the learner has not caught up yet, the request is rejected; retry later.";
 
 const UPDATE_EXAMPLES: &str = "\
 Examples:
   quorate member update n2 --peer-urls http://10.0.0.7:2380
 
-The others connect to the new address at once; start the member there.";
+The other members switch to the new URLs immediately. Restart the member at the new address.";
 
 /// List, add and remove members
 #[derive(Args, Debug)]

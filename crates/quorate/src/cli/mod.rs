@@ -138,7 +138,7 @@ impl Session {
         let bytes = output::render(report, format, self.settings.style)?;
         match stdout.write_all(&bytes).and_then(|()| stdout.flush()) {
             Err(error) if error.kind() != io::ErrorKind::BrokenPipe => {
-                Err(Failure::new(format!("the output cannot be written: {error}")))
+                Err(Failure::new(format!("cannot write the output: {error}")))
             }
             Ok(()) | Err(_) => Ok(()),
         }

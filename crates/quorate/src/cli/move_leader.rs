@@ -19,11 +19,11 @@ Examples:
   quorate move-leader n2
   quorate move-leader 8e9e05c52164694d
 
-  Before the host of n1 goes, to whoever can take over; nothing is done if n1 does not lead:
+  Before shutting down n1; does nothing if n1 is not the leader:
     quorate move-leader --from n1
 
-Requests wait for the moment that it takes, none is lost. `quorate member list` shows names and
-ids.";
+Requests are delayed briefly during the transfer, but not lost. `quorate member list` shows the
+names and ids of the members.";
 
 /// Transfer leadership to another member
 #[derive(Args, Debug)]
@@ -51,14 +51,14 @@ impl MoveLeader {
         let states = states(session, &members).await?;
         let (from, endpoint) = leader(&states)?;
         if only_from.is_some_and(|only_from| only_from != from) {
-            return session.print(&Outcome::NotNeeded("It does not lead"));
+            return session.print(&Outcome::NotNeeded("The member is not the leader"));
         }
         let Some(to) = wanted.or_else(|| furthest(&members, &states, from)) else {
             let voters = members.iter().filter(|member| !member.is_learner).count();
             if voters <= 1 {
-                return session.print(&Outcome::NotNeeded("No other member has a vote"));
+                return session.print(&Outcome::NotNeeded("There is no other voter"));
             }
-            let reason = "no other member with a vote answers; see `quorate status --cluster`";
+            let reason = "no other voter is reachable; see `quorate status --cluster`";
             return Err(Failure::new(reason.to_owned()));
         };
         session.client.move_leader(endpoint, to).await?;
@@ -116,8 +116,8 @@ fn leader(states: &[State]) -> Result<(u64, &Endpoint), Failure> {
     let leader = states.iter().find(leads).map(|state| (state.id(), &state.endpoint));
     leader.ok_or_else(|| {
         Failure::new(format!(
-            "none of {} addresses is that of the leader; see `quorate status --cluster`, and name \
-             the leader's with --endpoints",
+            "no leader found among {} endpoints; check `quorate status --cluster`, and pass the \
+             leader's address with --endpoints",
             states.len()
         ))
     })
@@ -134,7 +134,10 @@ fn furthest(members: &[Member], states: &[State], leader: u64) -> Option<u64> {
 
 /// The result of `move-leader`.
 enum Outcome {
-    Moved { from: u64, to: u64 },
+    Moved {
+        from: u64,
+        to: u64,
+    },
     /// No transfer was needed, for this reason.
     NotNeeded(&'static str),
 }
@@ -201,7 +204,7 @@ mod tests {
         assert_eq!(find(&members, "n1").ok(), Some(0xa));
         assert_eq!(find(&members, "a").ok(), Some(0xb));
         assert_eq!(find(&members, "b").ok(), Some(0xb));
-        let unknown = find(&members, "c").expect_err("there is none").to_string();
+        let unknown = find(&members, "c").expect_err("the member does not exist").to_string();
         assert_eq!(unknown, "there is no member 'c'; the members are n1 (a), a (b)");
     }
 
@@ -210,7 +213,7 @@ mod tests {
         let new = Member { peer_ur_ls: vec!["http://h:2380".to_owned()], ..member(0xc, "") };
         let members = [member(0xa, "n1"), new];
         assert_eq!(find(&members, "http://h:2380/").ok(), Some(0xc));
-        let unknown = find(&members, "").expect_err("no name is no member").to_string();
+        let unknown = find(&members, "").expect_err("an empty name matches no member").to_string();
         assert_eq!(
             unknown,
             "there is no member ''; the members are n1 (a), c at http://h:2380 (not started)"

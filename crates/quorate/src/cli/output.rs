@@ -61,8 +61,9 @@ pub(super) fn render(
     match format {
         Format::Simple => report.simple(style, &mut out),
         Format::Json => {
-            out = serde_json::to_vec(&report.json(style))
-                .map_err(|error| Failure::new(format!("the answer does not fit JSON: {error}")))?;
+            out = serde_json::to_vec(&report.json(style)).map_err(|error| {
+                Failure::new(format!("cannot encode the response as JSON: {error}"))
+            })?;
             out.push(b'\n');
         }
         Format::Table => match report.table(style) {
@@ -132,7 +133,7 @@ impl Table {
 
     /// Adds a row, which must have as many cells as the heading.
     pub(super) fn row<const N: usize>(&mut self, cells: [String; N]) {
-        assert_eq!(N, self.heading.len(), "a row and the heading differ in their cells");
+        assert_eq!(N, self.heading.len(), "a row must have as many cells as the heading");
         self.rows.push(cells.to_vec());
     }
 

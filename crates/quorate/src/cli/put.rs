@@ -19,13 +19,13 @@ use super::{Session, key};
 const EXAMPLES: &str = "\
 Examples:
   quorate put colour blue
-  quorate put colour < file           the value is the file, byte for byte
-  quorate put delta -- -x             what begins with a dash, after two of them
+  quorate put colour < file           store the exact contents of the file
+  quorate put delta -- -x             use -- before an argument that begins with a dash
   quorate put --json '{\"y\": 7, \"name\": \"Ada\"}'
-                                      both keys in one step, or none
+                                      set both keys atomically
 
-With --json, texts are stored as they are, without quotes: name becomes Ada. All other values are
-stored as their JSON text: y becomes 7. `--json -` reads the object from the standard input.";
+With --json, strings are stored without their quotes: name becomes Ada. All other values are
+stored as their JSON text: y becomes 7. `--json -` reads the object from standard input.";
 
 /// Set a key, or several keys atomically
 #[derive(Args, Debug)]
@@ -60,7 +60,7 @@ impl Put {
         }
         let key = key::bytes(self.key.unwrap_or_default());
         if key.is_empty() {
-            return Err(Failure::new("the key is empty; give a key of at least one byte"));
+            return Err(Failure::new("the key is empty; use a key of at least one byte"));
         }
         let value = match self.value {
             Some(value) => key::bytes(value),
@@ -79,8 +79,8 @@ impl Put {
 fn value_from_stdin() -> Result<Bytes, Failure> {
     let value = stdin("the value")?;
     if value.is_empty() {
-        let cause = "there is no value, and nothing on the standard input";
-        let mend = "for an empty value, write: quorate put KEY ''";
+        let cause = "no value was specified, and standard input is empty";
+        let mend = "to store an empty value, run: quorate put KEY ''";
         return Err(Failure::new(format!("{cause}; {mend}")));
     }
     Ok(value.into())
@@ -94,7 +94,7 @@ pub(super) fn stdin(what: &str) -> Result<Vec<u8>, Failure> {
     }
     let mut bytes = Vec::new();
     io::stdin().lock().read_to_end(&mut bytes).map_err(|error| {
-        Failure::new(format!("{what} cannot be read from the standard input: {error}"))
+        Failure::new(format!("cannot read {what} from standard input: {error}"))
     })?;
     Ok(bytes)
 }
@@ -111,7 +111,7 @@ async fn put_all(session: &Session, json: String) -> Result<(), Failure> {
 /// Parses a JSON object into the key-value pairs to store, in order.
 fn parse(json: &[u8]) -> Result<Vec<(String, String)>, Failure> {
     let fail = |cause: JsonError| {
-        let mend = "write an object, such as '{\"y\": 7, \"name\": \"Ada\"}'";
+        let mend = "use an object, such as '{\"y\": 7, \"name\": \"Ada\"}'";
         Failure::new(format!("--json: {cause}; {mend}"))
     };
     let pairs = json::pairs(json).map_err(fail)?;
@@ -225,7 +225,7 @@ mod tests {
         let pairs = parse(br#"{"n": 7, "s": "a\nb"}"#).unwrap();
         assert_eq!(pairs, [("n".to_owned(), "7".to_owned()), ("s".to_owned(), "a\nb".to_owned())]);
         let cause = |json: &str| parse(json.as_bytes()).unwrap_err().to_string();
-        assert!(cause("{}").contains("has no pairs; write an object, such as"));
+        assert!(cause("{}").contains("has no pairs; use an object, such as"));
         assert!(cause(r#"{"a": "\ud800"}"#).contains("--json: "));
     }
 }

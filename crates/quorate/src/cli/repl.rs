@@ -13,12 +13,12 @@ use super::options::ClientOptions;
 
 const EXAMPLES: &str = "\
 Examples:
-  quorate repl                            type HELP at its prompt; QUIT or Ctrl-D ends it
+  quorate repl                            type HELP for help, QUIT or Ctrl-D to exit
   echo 'SET x 1' | quorate repl           prints OK
-  quorate repl < commands                 one command a line; empty lines and # lines are skipped
+  quorate repl < commands                 one command per line; skips empty lines and # comments
 
-What has spaces is quoted: SET greeting 'hello world'. A command that fails is told on the standard
-error and the next one runs; the exit status is 0 only if all succeeded.";
+Quote arguments that contain spaces: SET greeting 'hello world'. If a command fails, the error is
+printed and the next command runs. A script exits with status 0 only if all its commands succeed.";
 
 const PROMPT: &str = "quorate> ";
 
@@ -46,10 +46,7 @@ impl Repl {
                 Ok(Ok(Some(line))) => line,
                 Ok(Ok(None)) => break,
                 Ok(Err(error)) => {
-                    return Err(Failure::new(format!(
-                        "line {} cannot be read: {error}",
-                        number + 1
-                    )));
+                    return Err(Failure::new(format!("cannot read line {}: {error}", number + 1)));
                 }
                 Err(error) => return Err(Failure::new(error.to_string())),
             };
@@ -107,7 +104,7 @@ fn print(text: &str) -> Result<(), Failure> {
     let mut stdout = io::stdout().lock();
     match stdout.write_all(text.as_bytes()).and_then(|()| stdout.flush()) {
         Err(error) if error.kind() != io::ErrorKind::BrokenPipe => {
-            Err(Failure::new(format!("the output cannot be written: {error}")))
+            Err(Failure::new(format!("cannot write the output: {error}")))
         }
         Ok(()) | Err(_) => Ok(()),
     }

@@ -13,13 +13,13 @@ use super::{Session, key, put};
 
 const EXAMPLES: &str = "\
 Examples:
-  quorate send jobs 'build main'      prints the message's number
-  quorate send jobs one two three     three messages in one step, in this order
-  quorate send jobs < file            the message is the file, byte for byte
-  quorate send jobs -- -x             what begins with a dash, after two of them
+  quorate send jobs 'build main'      prints the id of the message
+  quorate send jobs one two three     append three messages atomically, in this order
+  quorate send jobs < file            send the exact contents of the file
+  quorate send jobs -- -x             use -- before an argument that begins with a dash
 
-Fails if there is no such topic: `quorate topic create jobs` makes it. A message has up to 1,000,000
-bytes.";
+Fails if the topic does not exist; create it with `quorate topic create jobs`. The maximum size of
+a message is 1,000,000 bytes.";
 
 /// Append messages to a topic
 #[derive(Args, Debug)]

@@ -27,12 +27,12 @@ Examples:
   quorate status --endpoints 127.0.0.1:2379,127.0.0.1:22379
   quorate status --watch
 
-On a terminal this is a table. In a pipe, and with -w simple, each line has: endpoint, id, version
-of etcd's API, size of the data, whether it leads, whether it is a learner, term, last index, last
-applied index, errors. If a member does not answer, the others are shown and the exit status is 1.
+On a terminal the output is a table. In a pipe or with -w simple, each line has these fields:
+endpoint, id, etcd API version, data size, is leader, is learner, term, last index, applied index,
+errors. If a member does not respond, the others are still shown and the exit status is 1.
 
-With --watch, one of the endpoints is asked for the whole cluster, and another when it dies. Keys:
-q or Esc ends it, the arrows or Tab choose a member, Enter shows that one alone, p stands still.";
+--watch polls one endpoint for the whole cluster, and fails over to another if necessary.
+Keys: q or Esc quits, the arrows or Tab select a member, Enter shows only that member, p pauses.";
 
 /// Show the status of each endpoint
 #[derive(Args, Debug)]
@@ -59,7 +59,7 @@ impl Status {
     pub(super) async fn run(self, session: &Session) -> Result<(), Failure> {
         if self.watch {
             if session.settings.format.is_some_and(|format| format != Format::Simple) {
-                let text = "--watch draws a screen and prints nothing; leave out either it or -w";
+                let text = "--watch draws a live display and cannot use -w; remove one of them";
                 return Err(Failure::new(text));
             }
             return watch::run(session.client.endpoints().cloned().collect(), self.interval).await;

@@ -14,19 +14,19 @@ use crate::duration;
 
 const TAKE_EXAMPLES: &str = "\
 Examples:
-  quorate take jobs                       the oldest message; nobody else is given it
-  quorate take jobs --wait                the same, as soon as there is one
-  quorate take jobs --wait --timeout 30s  the same, but no longer than that
-  quorate take jobs --max 100             up to a hundred, oldest first
+  quorate take jobs                       the oldest message; no other consumer receives it
+  quorate take jobs --wait                wait if the topic is empty
+  quorate take jobs --wait --timeout 30s  wait for at most 30 seconds
+  quorate take jobs --max 100             up to 100 messages, oldest first
 
-If there is no message, nothing is printed to the standard output, and the exit status is 1.";
+If the topic is empty, nothing is printed to standard output and the exit status is 1.";
 
 const PEEK_EXAMPLES: &str = "\
 Examples:
-  quorate peek jobs                       the oldest message, which stays
-  quorate peek jobs --max 10 -w table     the ten oldest, with their numbers
+  quorate peek jobs                       the oldest message
+  quorate peek jobs --max 10 -w table     the ten oldest, with their ids
 
-If there is no message, nothing is printed to the standard output, and the exit status is 1.";
+If the topic is empty, nothing is printed to standard output and the exit status is 1.";
 
 /// Remove and print the oldest message of a topic
 #[derive(Args, Debug)]
@@ -86,7 +86,7 @@ impl Take {
 impl Peek {
     pub(super) async fn run(self, session: &Session) -> Result<(), Failure> {
         let messages = session.client.peek(&self.topic, self.max).await?;
-        show(session, &self.topic, messages, "put one there with `send`")
+        show(session, &self.topic, messages, "add one with `quorate send`")
     }
 }
 

@@ -13,22 +13,22 @@ const CREATE_EXAMPLES: &str = "\
 Examples:
   quorate topic create jobs
 
-Fails if there is a topic of that name. A name has 1 to 255 bytes.";
+Fails if the topic already exists. The name must be 1 to 255 bytes long.";
 
 const LIST_EXAMPLES: &str = "\
 Examples:
   quorate topic list                the names, in order of creation
-  quorate topic list -w table       with how many messages each has, and their bytes";
+  quorate topic list -w table       also the message count and size of each topic";
 
 const DELETE_EXAMPLES: &str = "\
 Examples:
-  quorate topic delete jobs         prints how many messages went with it
+  quorate topic delete jobs         prints the number of deleted messages
 
-Fails if there is no such topic. Whoever waits for a message of it is told that it is gone.";
+Fails if the topic does not exist. Consumers that are waiting on the topic receive an error.";
 
 const LEN_EXAMPLES: &str = "\
 Examples:
-  quorate topic len jobs            prints how many messages it has";
+  quorate topic len jobs            prints the number of messages";
 
 /// Create, list and delete topics (message queues)
 #[derive(Args, Debug)]

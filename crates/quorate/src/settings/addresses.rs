@@ -67,7 +67,7 @@ fn wrong(text: &Text<'_>, first: usize, error: &serde_json::Error) -> Error {
     // Strip the position, which is relative to the fragment.
     let what = what.rsplit_once(" at line ").map_or(what.as_str(), |(what, _)| what);
     let line = first + error.line().saturating_sub(1);
-    text.wrong(line, format!("{what}; docs/configuration.md shows the form"))
+    text.wrong(line, format!("{what}; see docs/configuration.md for the format"))
 }
 
 #[cfg(test)]

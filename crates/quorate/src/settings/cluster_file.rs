@@ -1,21 +1,21 @@
 //! A cluster file, which all members share. `--member` selects the member to run.
 //!
 //! ```toml
-//! token = "orders"                    # tells clusters apart; optional
+//! token = "orders"                    # distinguishes clusters; optional
 //!
 //! [[member]]
 //! name = "n1"
-//! peer = "10.0.0.1:2380"              # where the others reach it
-//! client = "10.0.0.1:2379"            # where clients reach it
+//! peer = "10.0.0.1:2380"              # the address for other members
+//! client = "10.0.0.1:2379"            # the address for clients
 //! data-dir = "/var/lib/quorate"       # optional
 //!
 //! [timing]                            # in milliseconds; all optional
 //! heartbeat-interval = 100
-//! election-timeout = [1000, 2000]     # from, to; or one number: from it to twice that
+//! election-timeout = [1000, 2000]     # [min, max]; a single number n means [n, 2n]
 //! lease-duration = 800
 //! client-timeout = 7000
 //!
-//! [settings]                          # what else has a flag, for all members
+//! [settings]                          # any other flag; applies to all members
 //! snapshot-log-bytes = 67108864
 //! ```
 
@@ -81,7 +81,7 @@ struct TimingToml {
 }
 
 #[derive(Clone, Copy, Deserialize)]
-#[serde(untagged, expecting = "election-timeout is not [from, to] or one number, in milliseconds")]
+#[serde(untagged, expecting = "election-timeout must be [min, max] or a number, in milliseconds")]
 enum ElectionTimeout {
     From(u64),
     FromTo([u64; 2]),
@@ -113,7 +113,7 @@ pub(super) fn is_one(table: &toml::Table) -> bool {
 
 /// Parses a TOML cluster file.
 pub(super) fn read(text: &Text<'_>) -> Result<ClusterFile> {
-    let file: ClusterToml = text.toml("docs/configuration.md shows the form")?;
+    let file: ClusterToml = text.toml("see docs/configuration.md for the format")?;
     let mut members = Vec::new();
     for member in file.member {
         let line = text.line(member.span().start);
@@ -136,8 +136,8 @@ fn other_settings(text: &Text<'_>, settings: Spanned<toml::Table>) -> Result<Set
     let table = settings.into_inner();
     if let Some(key) = SAID_ELSEWHERE.iter().find(|key| table.contains_key(**key)) {
         let what = format!(
-            "'{key}' does not belong into [settings]; say it in [[member]] or [timing], as token, \
-             or by its flag"
+            "'{key}' is not allowed in [settings]; use [[member]], [timing], the top-level key \
+             'token', or a flag"
         );
         return Err(text.wrong(line, what));
     }
@@ -186,18 +186,18 @@ impl ClusterFile {
     /// Checks that the names and addresses are valid and unique.
     pub(super) fn new(text: &Text<'_>, members: Vec<Listed>, common: Settings) -> Result<Self> {
         if members.is_empty() {
-            return Err(text.wrong(1, "it lists no members; name at least one"));
+            return Err(text.wrong(1, "the file lists no members; add at least one"));
         }
         let mut names = BTreeMap::new();
         let mut urls = BTreeMap::new();
         for Listed { name, peer, client, line, .. } in &members {
             let wrong = |what: String| text.wrong(*line, what);
             if name.is_empty() || name.contains(['=', ',']) {
-                return Err(wrong(format!("'{name}' is no name; write one without '=' and ','")));
+                return Err(wrong(format!("invalid name '{name}': empty, or contains '=' or ','")));
             }
             if let Some(before) = names.insert(name, *line) {
                 return Err(wrong(format!(
-                    "the name {name} is taken (line {before}); give each member its own"
+                    "the name {name} is in use (line {before}); names must be unique"
                 )));
             }
             for url in [peer, client] {
@@ -205,11 +205,11 @@ impl ClusterFile {
                 if let Some((other, before)) = urls.insert(url, (name, *line)) {
                     let address = url.trim_start_matches("http://");
                     return Err(wrong(if other == name {
-                        format!("{name} has {address} for peers and for clients; they need two")
+                        format!("{name} uses {address} for peers and for clients; use two ports")
                     } else {
                         format!(
-                            "{name} has the address {address}, which is {other}'s (line {before}); \
-                             give each member its own"
+                            "{name} has the address {address}, which {other} already uses (line \
+                             {before}); addresses must be unique"
                         )
                     }));
                 }
@@ -224,7 +224,7 @@ impl ClusterFile {
         let (file, line) = (path.display(), self.members[0].line);
         let Some(chosen) = chosen else {
             bail!(
-                "{file}, line {line}: it lists {}; say which of them is to be started: --member {}",
+                "{file}, line {line}: the file lists {}; select one, for example with --member {}",
                 names.join(", "),
                 names[0]
             );
@@ -232,8 +232,8 @@ impl ClusterFile {
         let by_place = || chosen.parse().ok().filter(|place| *place < names.len());
         let Some(place) = names.iter().position(|name| *name == chosen).or_else(by_place) else {
             bail!(
-                "{file}, line {line}: there is no member '{chosen}', only {} (or 0 to {}); add it \
-                 to the list, or choose one of these",
+                "{file}, line {line}: member '{chosen}' not found; choose one of {} (or 0 to {}), \
+                 or add it to the file",
                 names.join(", "),
                 names.len() - 1
             );
@@ -327,7 +327,7 @@ client = '10.0.0.3:2379'
         for (timing, reason) in [
             ("heartbeat-interval = 500", "less than three times heartbeat-interval of 500 ms"),
             ("election-timeout = [300, 300]", "split the votes"),
-            ("election-timeout = 'soon'", "is not [from, to] or one number"),
+            ("election-timeout = 'soon'", "must be [min, max] or a number"),
             ("lease-duration = 5000", "must be below election-timeout"),
             ("client-timeout = 0", "between 10 and 3600000 ms"),
             ("heartbeats = 3", "unknown field `heartbeats`"),
@@ -345,35 +345,35 @@ client = '10.0.0.3:2379'
     fn what_is_wrong_with_a_list_is_named_with_its_line() {
         let swap = |from: &str, to: &str| refused(&THREE.replace(from, to), Some("n1"));
         let error = swap("10.0.0.3:2379", "10.0.0.1:2379");
-        let expected = "c.toml, line 14: n3 has the address 10.0.0.1:2379, which is n1's (line 3); \
-                        give each member its own";
+        let expected = "c.toml, line 14: n3 has the address 10.0.0.1:2379, which n1 already uses \
+                        (line 3); addresses must be unique";
         assert_eq!(error, expected);
         assert!(swap("10.0.0.3:2379", "10.0.0.3:2380").contains("for peers and for clients"));
         let error = swap("'n3'", "'n2'");
-        assert!(error.starts_with("c.toml, line 14: the name n2 is taken (line 8)"), "{error}");
+        assert!(error.starts_with("c.toml, line 14: the name n2 is in use (line 8)"), "{error}");
         let error = swap("'host2:2379'", "'host2'");
         assert!(error.starts_with("c.toml, line 8: ") && error.contains("no port"), "{error}");
         let error = swap("data-dir", "directory");
         assert!(error.starts_with("c.toml, line 12: unknown field `directory`"), "{error}");
-        assert!(swap("'n1'", "'a=b'").contains("is no name"));
+        assert!(swap("'n1'", "'a=b'").contains("invalid name"));
         assert!(swap("name = 'n1'\n", "").contains("missing field `name`"));
     }
 
     #[test]
     fn a_member_must_be_chosen_and_be_there() {
         let error = refused(THREE, None);
-        let expected = "c.toml, line 3: it lists n1, n2, n3; say which of them is to be started: \
+        let expected = "c.toml, line 3: the file lists n1, n2, n3; select one, for example with \
                         --member n1";
         assert_eq!(error, expected);
         let error = refused(THREE, Some("n9"));
-        assert!(error.starts_with("c.toml, line 3: there is no member 'n9'"), "{error}");
+        assert!(error.starts_with("c.toml, line 3: member 'n9' not found"), "{error}");
         assert!(refused(THREE, Some("3")).contains("(or 0 to 2)"));
     }
 
     #[test]
     fn what_is_a_members_own_is_no_setting_of_all() {
         let error = refused(&format!("{THREE}\n[settings]\nname = 'n1'"), Some("n1"));
-        assert!(error.contains("'name' does not belong into [settings]"), "{error}");
+        assert!(error.contains("'name' is not allowed in [settings]"), "{error}");
         let error = refused(&format!("{THREE}\n[settings]\nspeed = 3"), Some("n1"));
         assert!(error.contains("unknown field `speed`"), "{error}");
     }

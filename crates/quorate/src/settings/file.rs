@@ -61,8 +61,8 @@ impl Settings {
             File::Member(rest) => {
                 ensure!(
                     member.is_none(),
-                    "--member chooses from the members that a file lists, and {} has the settings \
-                     of one; write them under [[member]], or use --name",
+                    "--member requires a cluster file, but {} configures a single member; list the \
+                     members under [[member]], or use --name",
                     path.display()
                 );
                 Ok(self.or(rest))
@@ -72,7 +72,7 @@ impl Settings {
                 let (asked, found) = (self.name.as_deref(), rest.name.as_deref());
                 ensure!(
                     member.is_none() || asked.is_none() || asked == found,
-                    "--name is {}, but --member chooses {} from {}; leave out one of the two",
+                    "--name is {}, but --member selects {} from {}; remove one of the flags",
                     asked.unwrap_or_default(),
                     found.unwrap_or_default(),
                     path.display()
@@ -161,6 +161,6 @@ pub(super) mod tests {
     #[test]
     fn a_file_of_one_member_has_none_to_choose() {
         let error = settings("q.toml", "name = 'a'", Some("0")).unwrap_err().to_string();
-        assert!(error.contains("write them under [[member]], or use --name"), "{error}");
+        assert!(error.contains("list the members under [[member]], or use --name"), "{error}");
     }
 }

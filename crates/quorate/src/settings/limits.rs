@@ -87,7 +87,7 @@ pub(super) fn timing(timers: Timers) -> Result<Timing> {
     ensure!(
         election < max,
         "--election-timeout-max is {max} ms, not above --election-timeout of {election} ms; set it \
-         to twice that, or all members stand for election at once and split the votes",
+         to twice that; otherwise all members start elections at once and split the votes",
     );
     let max_limit = 2 * ELECTION_TIMEOUT_MS.end();
     ensure!(
@@ -106,7 +106,7 @@ pub(super) fn snapshots(
     ensure!(
         log_bytes >= SNAPSHOT_LOG_BYTES_MIN,
         "--snapshot-log-bytes is {log_bytes}; it must be at least {SNAPSHOT_LOG_BYTES_MIN}, or the \
-         member would do nothing but take snapshots",
+         member would create snapshots continuously",
     );
     Ok(SnapshotPolicy {
         log_bytes,
@@ -125,7 +125,7 @@ pub(super) fn lease(
     let Some(milliseconds) = duration else {
         ensure!(
             drift.is_none(),
-            "--clock-drift-max is for leases, which are off; give --lease-duration too, or neither"
+            "--clock-drift-max applies only to leases; set --lease-duration too, or remove it"
         );
         return Ok(None);
     };
@@ -134,19 +134,20 @@ pub(super) fn lease(
     let lease = LeaseConfig { duration, clock_drift_max };
     ensure!(
         clock_drift_max <= 1000,
-        "--clock-drift-max is {clock_drift_max} thousandths; it must be at most 1000, and leases \
-         are not for clocks that are worse",
+        "--clock-drift-max is {clock_drift_max} thousandths; it must be at most 1000; do not use \
+         leases with clocks that drift more",
     );
     ensure!(
         timing.heartbeat_interval < duration,
-        "--lease-duration is {milliseconds} ms, not above --heartbeat-interval of {:?}, so it \
-         would end before it is renewed; raise it to several of those",
+        "--lease-duration is {milliseconds} ms, not above --heartbeat-interval of {:?}, so the \
+         lease would expire before it is renewed; raise it to several heartbeat intervals",
         timing.heartbeat_interval,
     );
     ensure!(
         lease.support() < timing.election_timeout,
-        "--lease-duration is {milliseconds} ms, with {clock_drift_max} thousandths for clock drift \
-         {:?}: that must be below --election-timeout of {:?}; lower the one or raise the other",
+        "--lease-duration is {milliseconds} ms; with a clock drift of {clock_drift_max} \
+         thousandths that is {:?}, which must be below --election-timeout of {:?}; lower one or \
+         raise the other",
         lease.support(),
         timing.election_timeout,
     );
@@ -203,9 +204,9 @@ mod tests {
         let expected = LeaseConfig { duration: Duration::from_millis(800), clock_drift_max: 100 };
         assert_eq!(lease(Some(800), None).unwrap(), Some(expected));
         let reason = |duration, drift| lease(duration, drift).unwrap_err().to_string();
-        assert!(reason(None, Some(10)).contains("give --lease-duration too"));
+        assert!(reason(None, Some(10)).contains("set --lease-duration too"));
         assert!(reason(Some(800), Some(1001)).contains("at most 1000"));
         assert!(reason(Some(100), None).contains("not above --heartbeat-interval"));
-        assert!(reason(Some(910), None).contains("1.001s: that must be below --election-timeout"));
+        assert!(reason(Some(910), None).contains("1.001s, which must be below --election-timeout"));
     }
 }

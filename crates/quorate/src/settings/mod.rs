@@ -243,22 +243,22 @@ impl Settings {
         let force_new_cluster = self.force_new_cluster.unwrap_or(false);
         ensure!(
             !(force_new_cluster && empty),
-            "--force-new-cluster goes on with the data of a member that is left, but {} has none; \
-             name its directory, or restore a backup ('quorate snapshot restore')",
+            "--force-new-cluster needs the data of a surviving member, but {} has no data; check \
+             --data-dir, or restore a backup ('quorate snapshot restore')",
             data_dir.display()
         );
         if joins && empty && cluster.seats.iter().all(|seat| seat.name == name) {
             bail!(
-                "--initial-cluster-state is existing, but --initial-cluster names nobody else and \
-                 {} is empty; name members that run, as 'quorate member add' prints them, or give \
-                 'new' if the cluster begins now",
+                "--initial-cluster-state is existing, but --initial-cluster lists no other member \
+                 and {} is empty; list running members, as printed by 'quorate member add', or use \
+                 'new' to start a new cluster",
                 data_dir.display()
             );
         }
         let peer_urls = urls(&listen_peer);
-        ensure!(!peer_urls.is_empty(), "--listen-peer-urls is empty; give at least one URL");
+        ensure!(!peer_urls.is_empty(), "--listen-peer-urls is empty; set at least one URL");
         let client_urls = urls(&listen_client);
-        ensure!(!client_urls.is_empty(), "--listen-client-urls is empty; give at least one URL");
+        ensure!(!client_urls.is_empty(), "--listen-client-urls is empty; set at least one URL");
         let mut web_access = web_access(self.host_whitelist.as_deref(), self.cors.as_deref())?;
         for url in &client_urls {
             web_access.add_url(url);
@@ -317,8 +317,8 @@ fn check_advertised(cluster: &Cluster, name: &str, advertise_peer: &str) -> Resu
     advertised.sort();
     ensure!(
         seat.peer_urls == advertised,
-        "--initial-cluster says that {name} is at {}, --initial-advertise-peer-urls says {}; set \
-         both to the URL that the other members reach it at",
+        "--initial-cluster lists {name} at {}, but --initial-advertise-peer-urls is {}; set both \
+         to the URL at which the other members reach this member",
         seat.peer_urls.join(","),
         advertised.join(","),
     );

@@ -14,7 +14,7 @@ pub(crate) fn web_access(hosts: Option<&str>, origins: Option<&str>) -> Result<W
         let is_name = !host.contains(['/', ':']) || host.starts_with('[');
         ensure!(
             is_name,
-            "--host-whitelist: '{host}' is not a host; write it without scheme and port"
+            "--host-whitelist: '{host}' is not a host name; specify it without scheme and port"
         );
     }
     for origin in &mut origins {
@@ -22,7 +22,7 @@ pub(crate) fn web_access(hosts: Option<&str>, origins: Option<&str>) -> Result<W
         ensure!(
             origin == "*"
                 || address.is_some_and(|(_, host)| !host.is_empty() && !host.contains('/')),
-            "--cors: '{origin}' is not the origin of a page; write https://example.com"
+            "--cors: '{origin}' is not a valid origin; use https://example.com"
         );
         // Browsers send origins in lower case and without a trailing slash.
         *origin = origin.trim_end_matches('/').to_ascii_lowercase();
@@ -42,9 +42,7 @@ mod tests {
         assert!(web_access(None, Some("")).unwrap().origins.is_empty());
         let reason = |hosts, origins| web_access(hosts, origins).unwrap_err().to_string();
         assert!(reason(Some("q:2379"), None).contains("without scheme and port"));
-        assert!(reason(None, Some("example.com")).contains("write https://example.com"));
-        assert!(
-            reason(None, Some("http://example.com/page")).contains("write https://example.com")
-        );
+        assert!(reason(None, Some("example.com")).contains("use https://example.com"));
+        assert!(reason(None, Some("http://example.com/page")).contains("use https://example.com"));
     }
 }

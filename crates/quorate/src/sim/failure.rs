@@ -54,8 +54,8 @@ impl Report {
             }
             Trouble::NotDeterministic { same, runs: [one, other] } => {
                 let message = format!(
-                    "two runs of this seed are the same up to event {same}, and part after it; \
-                     they end after {} and {} events, with hashes {:016x} and {:016x}",
+                    "two runs of this seed are identical up to event {same} and then diverge; they \
+                     end after {} and {} events, with hashes {:016x} and {:016x}",
                     one.0, other.0, one.1, other.1
                 );
                 (DETERMINISM, message, None, None)
@@ -77,8 +77,8 @@ impl Report {
         let shrunk = shrink(schedule, failure, budget, &mut |progress| bar.on_progress(progress));
         bar.finish();
         let Some(left) = shrunk.failure else {
-            self.message += "\nwhen it was run again it did not fail: something in it depends on \
-                             more than the seed; --twice looks for that";
+            self.message += "\nthe failure did not reproduce, so the run depends on more than \
+                             its seed; use --twice to find the divergence";
             return Ok(());
         };
         let name = format!("failure-{}-{}.toml", schedule.profile, self.seed);
@@ -95,7 +95,7 @@ impl Report {
             left.event,
             count(u64::from(runs), "run")
         );
-        let play = format!("quorate sim play {}", file.display());
+        let play = format!("quorate sim replay {}", file.display());
         self.shrunk = Some(Saved { file, play, faults, event: left.event, story });
         Ok(())
     }
@@ -110,7 +110,7 @@ impl Report {
         text += &indented(&self.message);
         text += &format!("  to run it again: {}\n", self.replay);
         if let Some(Saved { play, story, .. }) = &self.shrunk {
-            text += &format!("  {story}\n  to run that:     {play}\n");
+            text += &format!("  {story}\n  to replay that:  {play}\n");
         }
         text + "\n"
     }
@@ -198,7 +198,7 @@ mod tests {
             let failure = run(&schedule).failure?;
             Some((schedule, failure))
         };
-        (1..).find_map(fails).expect("there is no end of them")
+        (1..).find_map(fails).expect("some seed fails")
     }
 
     #[test]
@@ -222,7 +222,7 @@ mod tests {
             format!("at event {}\n  {}\n", failure.event, failure.message),
             format!("quorate sim run --seed {} --profile standard --seconds 7 ", schedule.seed),
             format!("shrunk from 3 faults and {} events to ", failure.event),
-            format!("quorate sim play {}\n", file.display()),
+            format!("quorate sim replay {}\n", file.display()),
         ] {
             assert!(text.contains(&part), "{part} is missing in:\n{text}");
         }
@@ -238,7 +238,7 @@ mod tests {
         schedule.faults.clear();
         let mut report = Report::new(&campaign(), schedule.seed, &failed(failure.clone()));
         report.shrink(&schedule, &failure, 12, directory.path()).expect("nothing is written");
-        assert!(report.text().contains("it did not fail"), "{}", report.text());
+        assert!(report.text().contains("did not reproduce"), "{}", report.text());
         assert_eq!(fs::read_dir(directory.path()).expect("a directory").count(), 0);
     }
 
@@ -246,9 +246,9 @@ mod tests {
     fn a_directory_that_is_none_is_named_and_the_failure_is_told_all_the_same() {
         let (schedule, failure) = stale();
         let mut report = Report::new(&campaign(), schedule.seed, &failed(failure.clone()));
-        let error = report.shrink(&schedule, &failure, 1, Path::new("no/such/place"));
-        let error = format!("{:#}", error.expect_err("there is no such place"));
-        assert!(error.contains("no/such/place/failure-lease-drift-"), "{error}");
+        let error = report.shrink(&schedule, &failure, 1, Path::new("no/such/dir"));
+        let error = format!("{:#}", error.expect_err("the directory is missing"));
+        assert!(error.contains("no/such/dir/failure-lease-drift-"), "{error}");
         assert!(error.contains("cannot be written: No such file"), "{error}");
     }
 
@@ -272,12 +272,12 @@ mod tests {
             said += text;
             Ok(())
         };
-        let reports = report(&campaign(), &failures, None, say).expect("it can be said");
+        let reports = report(&campaign(), &failures, None, say).expect("printing succeeds");
         assert_eq!(
             said,
             "\
 seed 3 failed: determinism
-  two runs of this seed are the same up to event 256, and part after it; they end after 10 and 12 \
+  two runs of this seed are identical up to event 256 and then diverge; they end after 10 and 12 \
 events, with hashes 000000000000000b and 000000000000000d
   to run it again: quorate sim run --seed 3 --profile standard --seconds 7 --trace seed-3.trace
 

@@ -4,9 +4,9 @@
 //! run failed. Invalid input and I/O errors cause exit status 2.
 
 mod failure;
-mod play;
 mod profiles;
 mod progress;
+mod replay;
 mod run;
 mod summary;
 
@@ -27,16 +27,16 @@ const UNUSABLE: u8 = 2;
 /// Test clusters under simulated faults
 #[derive(Args, Debug)]
 #[command(after_help = "\
-Everything that happens in a run is decided by its seed: what clients ask for, which messages are
-lost, who crashes when, and what the disks keep. So a run that fails fails again, event by event.
+The seed determines the whole run: client requests, lost messages, crashes and disk faults. A
+failure can therefore be reproduced exactly.
 
 Examples:
-  quorate sim run --seeds 1000                 a thousand seeds on all cores
-  quorate sim run --seed 17 --trace run.txt    one seed, with a line for each event
-  quorate sim play failure-standard-17.toml    a run that failed, shrunk to what matters
-  quorate sim profiles                         which faults there are, and who looks for bugs
+  quorate sim run --seeds 1000                   run 1000 seeds on all cores
+  quorate sim run --seed 17 --trace run.txt      run one seed and trace every event
+  quorate sim replay failure-standard-17.toml    replay the shrunk schedule of a failure
+  quorate sim profiles                           list the profiles, faults and checkers
 
-Exit status: 0 if all is well, 1 if a run failed, 2 for wrong usage or unusable files.")]
+Exit status: 0 if all runs passed, 1 if a run failed, 2 for a usage or file error.")]
 pub(crate) struct Sim {
     #[command(subcommand)]
     command: Command,
@@ -45,7 +45,7 @@ pub(crate) struct Sim {
 #[derive(Debug, Subcommand)]
 enum Command {
     Run(run::Run),
-    Play(play::Play),
+    Replay(replay::Replay),
     /// Show the profiles, the kinds of faults and the checkers
     Profiles,
 }
@@ -55,7 +55,7 @@ impl Sim {
     pub(crate) fn run(self) -> ExitCode {
         let outcome = match self.command {
             Command::Run(run) => run.run(),
-            Command::Play(play) => play.run(),
+            Command::Replay(replay) => replay.run(),
             Command::Profiles => {
                 let printed = output::print(&profiles::text()).context(UNPRINTABLE);
                 printed.map(|()| ExitCode::SUCCESS)
@@ -69,7 +69,7 @@ impl Sim {
 }
 
 /// The error context for a failed write to standard output.
-const UNPRINTABLE: &str = "the output cannot be written";
+const UNPRINTABLE: &str = "cannot write the output";
 
 /// Prints an error on one line of standard error.
 fn complain(error: &anyhow::Error) {

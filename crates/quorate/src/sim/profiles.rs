@@ -3,8 +3,8 @@
 use quorate_sim::{Checker, Kind, Profile};
 
 const HEAD: &str = "\
-Profiles, for quorate sim run --profile NAME. Those named after a kind of fault have that kind only,
-as frequent as it may be.
+Profiles, for quorate sim run --profile NAME. Each fault kind is also a profile, which injects only
+that kind, at the maximum rate.
 
 ";
 
@@ -26,7 +26,7 @@ pub(super) fn text() -> String {
     for kind in Kind::ALL {
         text += &line(kind.name(), kind.about());
     }
-    text += "\nCheckers, which end a run that breaks what they look after:\n\n";
+    text += "\nCheckers (a run fails at the first violation):\n\n";
     for checker in Checker::ALL {
         text += &line(checker.name(), checker.about());
     }
@@ -39,12 +39,12 @@ fn line(name: &str, about: &str) -> String {
 
 const fn about(profile: Profile) -> &'static str {
     match profile {
-        Profile::Standard => "five members, any kinds of faults, each at any strength",
-        Profile::Mixed => "one to seven members, else as standard",
+        Profile::Standard => "five members, random fault kinds at random rates",
+        Profile::Mixed => "like standard, with one to seven members",
         Profile::Calm => "no faults at all",
-        Profile::Storm => "all kinds of faults, all as frequent as they may be",
-        Profile::Leases => "reads by leases, and clocks as wrong as they may be with them",
-        Profile::LeaseDrift => "the same, and clocks more wrong than that: reads are stale",
+        Profile::Storm => "all fault kinds at their maximum rates",
+        Profile::Leases => "lease reads, with clock drift up to the configured limit",
+        Profile::LeaseDrift => "lease reads, with drift above the limit; causes stale reads",
         Profile::Only(kind) => kind.about(),
     }
 }

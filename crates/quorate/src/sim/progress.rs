@@ -38,8 +38,9 @@ impl CampaignBar {
         let elapsed = self.started.elapsed();
         let each = tenths(seeds.saturating_mul(1_000_000), elapsed, 1);
         let times = tenths(simulated, elapsed, jobs);
-        self.bar
-            .set_message(format!("{each} seeds/s, {times} times real time a job, {failed} failed"));
+        self.bar.set_message(format!(
+            "{each} seeds/s, {times} times real time per job, {failed} failed"
+        ));
         self.bar.inc(1);
     }
 
@@ -85,7 +86,7 @@ fn begin(length: u64, template: &str) -> ProgressBar {
         return ProgressBar::hidden();
     }
     let bar = ProgressBar::with_draw_target(Some(length), ProgressDrawTarget::stderr());
-    let style = ProgressStyle::with_template(template).expect("the template is right");
+    let style = ProgressStyle::with_template(template).expect("the template is valid");
     bar.set_style(style.progress_chars("=> "));
     bar.enable_steady_tick(TICK);
     bar

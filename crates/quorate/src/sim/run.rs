@@ -24,17 +24,17 @@ const SECONDS_MAX: u64 = 360_000;
 /// Run seeds, each of which simulates a cluster under random faults
 #[derive(Args, Debug)]
 #[command(after_help = "\
-A campaign ends with the first seed that fails, unless --keep-going is given. Of a failure you get
-the command that runs it again, and a file with a schedule that was shrunk to what matters: with
---keep-going, for the first seed of each checker.
+The command stops at the first failed seed, unless --keep-going is set. For each failure it prints
+the command that reproduces it. It also shrinks the first failure of each checker to a minimal
+schedule, and saves that to a file.
 
 Examples:
   quorate sim run --seeds 1000
   quorate sim run --profile storm --seconds 600 --jobs 4 --keep-going
-  quorate sim run --seed 17 --trace run.txt     a line for each event; - is standard output
-  quorate sim run --seeds 200 --twice           are two runs of a seed the same?
+  quorate sim run --seed 17 --trace run.txt     print one line per event; - is standard output
+  quorate sim run --seeds 200 --twice           check that the runs are deterministic
 
-Exit status: 0 if all seeds passed, 1 if one failed, 2 for wrong usage or unusable files.")]
+Exit status: 0 if all seeds passed, 1 if one failed, 2 for a usage or file error.")]
 pub(crate) struct Run {
     /// Number of seeds
     #[arg(long, value_name = "N", default_value_t = 100,
@@ -96,7 +96,7 @@ impl Run {
         if is_shrinking {
             // Detect an unusable directory now, not after an hour of runs.
             fs::create_dir_all(&self.output)
-                .with_context(|| format!("--output {} cannot be made", self.output.display()))?;
+                .with_context(|| format!("cannot create --output {}", self.output.display()))?;
         }
         let trace = self.trace.as_deref().map(Trace::to);
         let (summary, elapsed, traced) = match &trace {

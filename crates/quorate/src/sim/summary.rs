@@ -32,7 +32,7 @@ impl Done<'_> {
         let jobs = self.jobs();
         let took = format!("{}.{:03} s", elapsed.as_secs(), elapsed.subsec_millis());
         let times = tenths(*simulated, elapsed, jobs);
-        let share = if jobs == 1 { "" } else { " for each" };
+        let share = if jobs == 1 { "" } else { " per job" };
         let of = if self.is_single { "the run" } else { "all runs" };
         let mut text = self.head();
         text += &format!(
@@ -57,8 +57,8 @@ impl Done<'_> {
             0 => format!("{} passed", count(*seeds, "seed")),
             number => format!("{number} of {} failed", count(*seeds, "seed")),
         };
-        let begun = if seeds < asked { format!("; {asked} were to run") } else { String::new() };
-        format!("{outcome} (profile {profile}, from seed {first} on{begun})\n")
+        let begun = if seeds < asked { format!("; {asked} requested") } else { String::new() };
+        format!("{outcome} (profile {profile}, first seed {first}{begun})\n")
     }
 
     /// Describes the coverage. Uncovered situations are listed only if there are few, because a
@@ -66,22 +66,22 @@ impl Done<'_> {
     fn situations(&self) -> String {
         let missing: Vec<_> = self.summary.marks.missing().collect();
         let all = Mark::ALL.len();
-        let mut text = format!("  situations   {} of {all} met", all - missing.len());
+        let mut text = format!("  situations   {} of {all} covered", all - missing.len());
         if !self.is_single && LISTED_MAX < missing.len() {
-            text += "; more seeds meet more, and --json lists them all";
+            text += "; more seeds cover more, and --json lists them all";
         }
         text.push('\n');
         if self.is_single || missing.is_empty() || LISTED_MAX < missing.len() {
             return text;
         }
         text += match self.campaign.profile {
-            Profile::Standard => "warning: never met, so what they test was not tested:\n",
+            Profile::Standard => "warning: these situations were not covered:\n",
             Profile::Mixed
             | Profile::Calm
             | Profile::Storm
             | Profile::Leases
             | Profile::LeaseDrift
-            | Profile::Only(_) => "never met:\n",
+            | Profile::Only(_) => "not covered:\n",
         };
         for mark in missing {
             text += &format!("  {}\n", mark.name());

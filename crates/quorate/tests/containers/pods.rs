@@ -117,7 +117,7 @@ impl<'a> Pods<'a> {
             if deadline < Instant::now() {
                 let log = |pod| format!("quorate-{pod}:\n{}", self.log(pod));
                 let logs: Vec<_> = (0..self.ports.len()).map(log).collect();
-                panic!("not so in time: {what}\n{}", logs.join("\n"));
+                panic!("timed out waiting until {what}\n{}", logs.join("\n"));
             }
             std::thread::sleep(PAUSE);
         }

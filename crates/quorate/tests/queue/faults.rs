@@ -76,7 +76,7 @@ async fn produce(client: Client, producer: u64, count: u64, progress: watch::Sen
         let batch = (next..count).take(usize::try_from(next % 4 + 1).unwrap());
         let batch: Vec<_> = batch.map(|number| format!("{producer}:{number}")).collect();
         let appended = u64::try_from(batch.len()).unwrap();
-        let id = client.append(TOPIC, batch).await.expect("it is answered");
+        let id = client.append(TOPIC, batch).await.expect("the request succeeds");
         assert!(last_id < id, "the answer of another request: {last_id}, {id}");
         (last_id, next) = (id, next + appended);
         progress.send_modify(|done| *done += appended);
@@ -94,7 +94,7 @@ async fn consume(client: Client, left: Arc<AtomicU64>, progress: watch::Sender<u
             break;
         }
         let wait = Some(Duration::from_millis(500));
-        let messages = client.take_wait(TOPIC, *max, wait).await.expect("it is answered");
+        let messages = client.take_wait(TOPIC, *max, wait).await.expect("the request succeeds");
         let count = u64::try_from(messages.len()).unwrap();
         for message in messages {
             let body = std::str::from_utf8(&message.body).unwrap();
@@ -115,7 +115,7 @@ async fn consume(client: Client, left: Arc<AtomicU64>, progress: watch::Sender<u
 fn judge(taken: &[Taken], total: u64) -> Result<(), String> {
     let is_in_order = |one: &Taken| one.is_sorted_by(|one, other| one.0 < other.0);
     if !taken.iter().all(is_in_order) {
-        return Err("a consumer was given an earlier message later".to_owned());
+        return Err("a consumer received messages out of order".to_owned());
     }
     let mut all: Vec<_> = taken.iter().flatten().copied().collect();
     all.sort_unstable();
@@ -171,5 +171,5 @@ fn what_is_taken_twice_lost_or_out_of_order_is_noticed() {
     let turned = wrong(&[vec![(1, 0, 1), (2, 0, 0)]], 2);
     assert_eq!(turned, "message 1 is 1 of 0, next was 0");
     let late = wrong(&[vec![(2, 0, 1), (1, 0, 0)]], 2);
-    assert_eq!(late, "a consumer was given an earlier message later");
+    assert_eq!(late, "a consumer received messages out of order");
 }

@@ -22,7 +22,7 @@ async fn queue(member: &Member) -> QueueClient<tonic::transport::Channel> {
 async fn take(member: &Member, number: &'static str) -> Vec<Message> {
     let request = TakeRequest { topic: "t".into(), max: 1 };
     let taken = queue(member).await.take(stamped(request, number)).await;
-    taken.expect("it is answered").into_inner().messages
+    taken.expect("the request succeeds").into_inner().messages
 }
 
 async fn take_wait(
@@ -66,7 +66,7 @@ fn a_take_that_is_asked_again_has_the_same_message_after_all_members_died() {
             assert_eq!(take(member, FIRST).await, first);
             // The retry does not wait, because its reply is stored.
             assert_eq!(take_wait(member, LONG, SECOND).await.unwrap(), second);
-            assert_eq!(take(member, THIRD).await, third, "that there was none is an answer, too");
+            assert_eq!(take(member, THIRD).await, third, "an empty reply is stored too");
         });
     };
     ask(&cluster, other);

@@ -52,7 +52,7 @@ fn topics_come_with_snapshots() {
     cluster.start_all();
     holds(&cluster);
     let last = runtime.block_on(client(&cluster, away).append("later", ["x"])).unwrap();
-    assert_eq!(last, 101, "numbers go on where they were");
+    assert_eq!(last, 101, "message ids continue after the snapshot");
 }
 
 /// A backup contains the topics, and a restored cluster has them.

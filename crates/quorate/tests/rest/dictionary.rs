@@ -57,7 +57,7 @@ fn a_listing_is_of_one_moment_and_comes_in_pages() {
     let removed = ask(ports[1], "DELETE", "/kv?prefix=b/", None);
     assert_eq!(removed.said(), (200, r#"{"success":true,"deleted":4}"#));
     assert_eq!(ask(ports[1], "GET", "/kv", None).json()["count"], 2);
-    assert_eq!(ask(ports[1], "DELETE", "/kv", None).status, 400, "all keys need a word for it");
+    assert_eq!(ask(ports[1], "DELETE", "/kv", None).status, 400, "a prefix is required");
     assert_eq!(ask(ports[1], "DELETE", "/kv?prefix=", None).json()["deleted"], 2);
     for bad in ["limit=0", "limit=x", "page=%25", "after=a&page=AAAAAAAAAAE", "keys_only=7"] {
         assert_eq!(ask(ports[0], "GET", &format!("/kv?{bad}"), None).status, 400, "{bad}");
@@ -72,14 +72,14 @@ fn a_change_is_made_only_under_its_condition() {
         let body = format!(r#"{{"value":{value}}}"#);
         send(port, &Request::new("PUT", "/kv/k").header(name, condition).body(body))
     };
-    assert_eq!(put("1", "if-match", "*").status, 412, "there is none");
+    assert_eq!(put("1", "if-match", "*").status, 412, "the key does not exist");
     let first = put("1", "if-none-match", "*");
     assert_eq!(first.said(), DONE);
     let refused = put("2", "if-none-match", "*");
     assert_eq!((refused.status, tag(&refused)), (412, tag(&first)));
     let reason = "the key is there already, and nothing was changed";
     let expected = json!({"success": false, "error": reason, "key": "k", "value": 1});
-    assert_eq!(refused.json(), expected, "with what is there");
+    assert_eq!(refused.json(), expected, "the error includes the current value");
     let second = put("2", "if-match", &tag(&first));
     assert_eq!(second.said(), DONE);
     assert_eq!(put("3", "if-match", &tag(&first)).status, 412);
@@ -157,7 +157,7 @@ impl Watch {
     /// Returns the next line that is not a progress notification.
     fn change(&mut self) -> Value {
         loop {
-            let line = self.next().expect("the stream goes on");
+            let line = self.next().expect("the stream is open");
             if line["type"] != "progress" {
                 return line;
             }

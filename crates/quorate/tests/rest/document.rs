@@ -21,13 +21,13 @@ fn each_path_has_the_methods_that_the_document_says_and_no_others() {
             item.as_object().unwrap().keys().map(|method| method.to_uppercase()).collect();
         let real = path.replace(['{', '}'], "");
         for method in METHODS.map(str::to_uppercase) {
-            let answer = Request::new(&method, &real).send(port).expect("it is answered");
+            let answer = Request::new(&method, &real).send(port).expect("the request succeeds");
             // Every GET without side effects also supports HEAD.
             let is_look = method == "HEAD" && path != "/message/{topic}";
             let is_there = documented.contains(&method) || is_look && documented.contains("GET");
             assert_eq!(answer.status != 405, is_there, "{method} {path}: {answer:?}");
             if answer.status == 405 {
-                let allowed = answer.header("allow").expect("it says what is").to_owned();
+                let allowed = answer.header("allow").expect("a 405 has an Allow header").to_owned();
                 let allowed: BTreeSet<_> = allowed.split(',').map(str::trim).collect();
                 for method in &documented {
                     assert!(allowed.contains(method.as_str()), "{path}: {allowed:?}");

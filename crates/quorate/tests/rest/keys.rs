@@ -106,7 +106,7 @@ fn requests_that_die_with_a_leader_are_done_once_and_in_order() {
 fn twice(cluster: &mut Cluster, number: usize, leader_dies: bool, request: &Request) -> Answer {
     if leader_dies {
         let leader = leader(cluster);
-        request.abandon(cluster.members[leader].client_port).expect("it takes it");
+        request.abandon(cluster.members[leader].client_port).expect("the request is sent");
         cluster.members[leader].kill();
     }
     let ports = ports(cluster);

@@ -112,7 +112,7 @@ fn requests_that_are_too_large() {
     let put = |bytes: usize| format!(r#"{{"value":"{}"}}"#, "v".repeat(bytes));
     says(port, "PUT /kv/k", Some(&put(9_900)), DONE);
     let refused = |body: String| {
-        let answer = Request::new("PUT", "/kv/k").body(body).send(port).expect("it is told");
+        let answer = Request::new("PUT", "/kv/k").body(body).send(port).expect("a response");
         assert_eq!(answer.status, 413, "{answer:?}");
         assert_eq!(answer.json()["success"], false);
     };

@@ -136,7 +136,7 @@ impl Browser {
 
     pub(crate) fn text(&mut self, expression: &str) -> String {
         let value = self.value(expression);
-        value.as_str().unwrap_or_else(|| panic!("{expression} is no text: {value}")).to_owned()
+        value.as_str().unwrap_or_else(|| panic!("{expression} is not a string: {value}")).to_owned()
     }
 
     /// Waits until an expression is true. It is evaluated after each change of the page.
@@ -146,11 +146,11 @@ impl Browser {
                 const look = () => {{
                     if (!({expression})) return;
                     observer.disconnect();
-                    clearTimeout(patience);
+                    clearTimeout(timer);
                     done('seen');
                 }};
                 const observer = new MutationObserver(look);
-                const patience = setTimeout(() => done(document.body.innerText), {});
+                const timer = setTimeout(() => done(document.body.innerText), {});
                 const whole =
                     {{ subtree: true, childList: true, characterData: true, attributes: true }};
                 observer.observe(document, whole);
@@ -278,7 +278,7 @@ fn base64(text: &str) -> Vec<u8> {
             b'0'..=b'9' => letter - b'0' + 52,
             b'+' => 62,
             b'/' => 63,
-            other => panic!("{other} is no digit"),
+            other => panic!("{other} is not a base64 digit"),
         };
         u32::from(place)
     };

@@ -192,14 +192,14 @@ impl Writes {
         let Deed::Read { key, seen, revision } = &event.deed else { return };
         let written = match *seen {
             Some((value, written)) => {
-                assert!(written <= *revision, "a read sees its future: {event:?}");
+                assert!(written <= *revision, "a read returned a later write: {event:?}");
                 match self.acked.get(&written) {
                     Some(write) => {
                         assert_eq!(*write, (key.clone(), value), "not what was written: {event:?}");
                     }
                     None => assert!(
                         self.unknown.contains(&(key.clone(), value)),
-                        "nobody wrote that, or it was refused: {event:?}"
+                        "the value was never written, or its write failed: {event:?}"
                     ),
                 }
                 written
@@ -234,7 +234,10 @@ fn check_order(events: &[Event]) {
             true => before.revision() < event.revision(),
             false => before.revision() <= event.revision(),
         };
-        assert!(in_order, "{event:#?}\nbegan after the end of\n{before:#?}\nbut stands before it");
+        assert!(
+            in_order,
+            "{event:#?}\nbegan after the end of\n{before:#?}\nbut is ordered before it"
+        );
     }
 }
 

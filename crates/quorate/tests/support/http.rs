@@ -121,7 +121,7 @@ pub(crate) fn connect(port: u16, patience: Duration) -> io::Result<TcpStream> {
 
 /// Reads one response. `is_bare` means that it has no body, as for HEAD.
 pub(crate) fn read_answer(stream: &mut impl Read, is_bare: bool) -> io::Result<Answer> {
-    let other = |what: &str| io::Error::other(format!("no answer of HTTP: {what}"));
+    let other = |what: &str| io::Error::other(format!("invalid HTTP response: {what}"));
     let mut reader = BufReader::new(stream);
     let mut line = String::new();
     reader.read_line(&mut line)?;
@@ -138,6 +138,6 @@ pub(crate) fn read_answer(stream: &mut impl Read, is_bare: bool) -> io::Result<A
     let length = length.and_then(|(_, length)| length.parse().ok()).filter(|_| !is_bare);
     let mut body = vec![0; length.unwrap_or(0)];
     reader.read_exact(&mut body)?;
-    let body = String::from_utf8(body).map_err(|_| other("its body is no text"))?;
+    let body = String::from_utf8(body).map_err(|_| other("the body is not UTF-8"))?;
     Ok(Answer { status, headers, body })
 }

@@ -1,9 +1,9 @@
 //! Shared code of the end-to-end tests: processes, clusters, clients and histories.
 #![allow(
     clippy::allow_attributes,
-    reason = "the next line cannot expect: each test binary uses another part"
+    reason = "`expect(dead_code)` would fail in a binary that uses everything"
 )]
-#![allow(dead_code, reason = "each test binary uses another part")]
+#![allow(dead_code, reason = "each test binary uses a different subset")]
 
 pub(crate) mod browser;
 pub(crate) mod cluster;

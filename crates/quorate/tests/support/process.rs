@@ -99,7 +99,7 @@ impl Process {
     /// Waits until the process exits.
     pub(crate) fn wait(&mut self, patience: Duration) -> ExitStatus {
         let ended = self.stderr.wait_for_end(patience) && self.stdout.wait_for_end(patience);
-        assert!(ended, "still running after {patience:?}; it said:\n{}", self.stderr.text());
+        assert!(ended, "still running after {patience:?}; stderr:\n{}", self.stderr.text());
         self.child.wait().unwrap()
     }
 }
@@ -168,7 +168,7 @@ impl Lines {
         let count = |said: &Said| said.lines.iter().filter(|line| line.contains(text)).count();
         let said = self.wait_until(PATIENCE, |said| said.ended || times <= count(said));
         let count = count(&said.lock().unwrap());
-        assert!(times <= count, "{text:?} was said {count} times:\n{}", self.text());
+        assert!(times <= count, "{text:?} was printed only {count} times:\n{}", self.text());
     }
 
     /// Waits for a line with one of `texts` in it, and returns it.
@@ -180,7 +180,7 @@ impl Lines {
         let until = |said: &Said| said.ended || find(said).is_some();
         let said = self.wait_until(PATIENCE, until);
         let found = find(&said.lock().unwrap());
-        found.unwrap_or_else(|| panic!("{texts:?} was not said, but:\n{}", self.text()))
+        found.unwrap_or_else(|| panic!("{texts:?} was not found in:\n{}", self.text()))
     }
 
     fn wait_for_end(&self, patience: Duration) -> bool {

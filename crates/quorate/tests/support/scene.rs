@@ -144,7 +144,7 @@ impl Scene {
             if same_revision.len() == 3 {
                 return contents.into_iter().next().unwrap();
             }
-            assert!(begun.elapsed() < PATIENCE, "the members do not come to one revision");
+            assert!(begun.elapsed() < PATIENCE, "the members did not converge on one revision");
         }
     }
 

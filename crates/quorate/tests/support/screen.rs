@@ -89,7 +89,7 @@ impl Screen {
         let is_shown = |shown: &Shown| is_so(&shown.parser.screen().contents());
         let is_seen = self.wait_until(|shown| shown.has_ended || is_shown(shown));
         let text = self.text();
-        assert!(is_seen && is_so(&text), "{what} was not seen, but:\n{text}");
+        assert!(is_seen && is_so(&text), "{what} was not found in:\n{text}");
     }
 
     /// Waits for the exit, and asserts that the terminal was restored.
@@ -97,8 +97,8 @@ impl Screen {
         assert!(self.wait_until(|shown| shown.has_ended), "still running:\n{}", self.text());
         let shown = self.shown.0.lock().unwrap();
         let screen = shown.parser.screen();
-        assert!(!screen.alternate_screen(), "the screen was not given back");
-        assert!(!screen.hide_cursor(), "the cursor was not given back");
+        assert!(!screen.alternate_screen(), "the screen was not restored");
+        assert!(!screen.hide_cursor(), "the cursor was not restored");
         drop(shown);
         self.child.wait().unwrap()
     }

@@ -191,7 +191,7 @@ pub(crate) fn without_settings(command: &mut Command) {
 pub(crate) fn find(variable: &str, name: &str) -> Option<PathBuf> {
     if let Some(path) = std::env::var_os(variable) {
         let path = PathBuf::from(path);
-        assert!(path.is_file(), "{variable} is {}, where no program is", path.display());
+        assert!(path.is_file(), "{variable} is {}, which is not a file", path.display());
         return Some(path);
     }
     on_path(name)

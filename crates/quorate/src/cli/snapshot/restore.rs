@@ -14,19 +14,18 @@ use super::super::output::{Report, Style, Table, line};
 
 const EXAMPLES: &str = "\
 Examples:
-  A cluster of one:
+  A single-member cluster:
     quorate snapshot restore backup.snap --data-dir new --initial-cluster-token new
     quorate serve --data-dir new --initial-cluster-token new
 
   The first of three members; run the same with n2 and n3, each with the same file:
     quorate snapshot restore backup.snap --name n1 --data-dir /var/lib/quorate \\
-      --initial-cluster-token after-the-fire \\
+      --initial-cluster-token restored-1 \\
       --initial-cluster n1=http://10.0.0.1:2380,n2=http://10.0.0.2:2380,n3=http://10.0.0.3:2380
 
-Then start `quorate serve` with the same name, directory, cluster and token. The cluster is a new
-one: members of the old one cannot speak to it. The revision is moved forward and the history before
-it compacted, so that no client takes a new change for one that it has seen. Nothing is written
-unless every byte of the file is right.";
+Then start `quorate serve` with the same name, directory, cluster and token. The result is a new
+cluster, which rejects members of the old one. The revision is increased and the earlier history is
+compacted, so that clients never see a revision reused. If the file is damaged, nothing is written.";
 
 /// Restore a backup into a data directory for a new cluster
 #[derive(Args, Debug)]
@@ -68,7 +67,7 @@ impl Restore {
     pub(super) fn run(self, session: &Session) -> Result<(), Failure> {
         let failure = |error: &dyn std::error::Error| Failure::new(error.to_string());
         if self.mark_compacted && self.bump_revision == 0 {
-            let text = "--mark-compacted needs a --bump-revision above 0; leave one of them out";
+            let text = "--mark-compacted requires a --bump-revision above 0; remove one of them";
             return Err(Failure::new(text));
         }
         let cluster = Cluster::parse(&self.initial_cluster, &self.initial_cluster_token)

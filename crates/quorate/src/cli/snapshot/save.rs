@@ -26,9 +26,9 @@ Examples:
   quorate snapshot save --force --endpoints 10.0.0.2:2379 /var/backups/quorate.snap
   quorate snapshot status backup.snap
 
-The first of the endpoints that answers is asked, and gives what it has applied; it needs no quorum
-for that. Nobody waits for it: writes go on meanwhile, and are not in the file. The file has all
-keys in clear; it is readable for its owner only.";
+The first reachable endpoint sends the state that it has applied, which needs no quorum. Writes
+continue during the backup and are not included. The file is not encrypted, and only its owner can
+read it.";
 
 /// Save all keys and their history to a file
 #[derive(Args, Debug)]
@@ -56,7 +56,7 @@ impl Save {
             )));
         }
         let mut name = file.file_name().map(ToOwned::to_owned).ok_or_else(|| {
-            Failure::new(format!("{} is no name of a file; give one", file.display()))
+            Failure::new(format!("{} does not end in a file name", file.display()))
         })?;
         name.push(".part");
         let part = file.with_file_name(name);
@@ -93,7 +93,7 @@ async fn begin(session: &Session) -> Result<Snapshot, Failure> {
 async fn keep(mut snapshot: Snapshot, part: &Path, file: &Path) -> Result<Saved, Failure> {
     let failed = |error: io::Error| {
         let part = part.display();
-        Failure::new(format!("{part} cannot be written ({error}); check the path and the disk"))
+        Failure::new(format!("cannot write {part}: {error}; check the path and the disk"))
     };
     let mut options = File::options();
     options.write(true).create(true).truncate(true).mode(0o600);
@@ -113,8 +113,8 @@ async fn keep(mut snapshot: Snapshot, part: &Path, file: &Path) -> Result<Saved,
     let Some(sha256) = sum.check() else {
         let endpoint = snapshot.endpoint();
         return Err(Failure::new(format!(
-            "{endpoint}: what came is not whole: its {bytes} bytes do not end with their SHA-256; \
-             try again"
+            "{endpoint}: the snapshot is incomplete or corrupt (SHA-256 mismatch after {bytes} \
+             bytes); retry the command"
         )));
     };
     out.sync_all().map_err(failed)?;

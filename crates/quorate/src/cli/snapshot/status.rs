@@ -17,11 +17,11 @@ Examples:
   quorate snapshot status backup.snap
   quorate snapshot status backup.snap -w table
 
-The whole file is read and every byte checked; that takes as much memory as a member with these
-keys. The line has: hash, revision, live keys, size of the file, cluster. The hash is that which
-`etcdctl endpoint hashkv --rev REVISION` shows of the members that are compacted alike.
+Reads and verifies the whole file, which needs as much memory as a member with the same data. The
+output fields are: hash, revision, live keys, file size, cluster id. The hash matches that of
+`etcdctl endpoint hashkv --rev REVISION` on members with the same compacted revision.
 
-Exit status: 0 if the file is sound, 1 if not; one line says what is wrong with it.";
+Exit status: 0 if the file is valid, 1 if it is not.";
 
 /// Verify a backup file and summarize its contents
 #[derive(Args, Debug)]

@@ -219,7 +219,7 @@ impl Model {
     /// Returns the health of the cluster and the text of the banner.
     pub(super) fn health(&self) -> (Health, String) {
         let Some(cluster) = self.cluster.as_ref().filter(|_| self.failure.is_none()) else {
-            let cause = self.failure.as_deref().unwrap_or("nobody was asked yet");
+            let cause = self.failure.as_deref().unwrap_or("waiting for the first poll");
             return (Health::Lost, format!("No member answers: {cause}"));
         };
         let silent: Vec<_> =
@@ -235,8 +235,8 @@ impl Model {
                 (count + 1, answering + usize::from(member.status.is_some()))
             });
             let what = match answering * 2 > count {
-                true => "The others elect a new one.",
-                false => "A majority of the voters must run.",
+                true => "An election is in progress.",
+                false => "Start a majority of the voters.",
             };
             return (Health::Lost, format!("No leader.{missing} {what}"));
         };

@@ -40,10 +40,10 @@ pub(in crate::cli) async fn run(
     interval: Duration,
 ) -> Result<(), Failure> {
     if !io::stdout().is_terminal() {
-        let text = "--watch draws on a terminal, and the output is none; leave it out for one look";
+        let text = "--watch draws a live display and needs a terminal; omit it to print once";
         return Err(Failure::new(text));
     }
-    let fail = |error: io::Error| Failure::new(format!("the terminal cannot be used: {error}"));
+    let fail = |error: io::Error| Failure::new(format!("cannot use the terminal: {error}"));
     let mut terminal = ratatui::try_init().map_err(|error| {
         ratatui::restore();
         fail(error)
@@ -93,7 +93,7 @@ enum Wish {
     Quit,
 }
 
-#[expect(clippy::wildcard_enum_match_arm, reason = "keyboards have more keys than we have uses")]
+#[expect(clippy::wildcard_enum_match_arm, reason = "most keys have no binding")]
 fn on_key(model: &mut Model, key: KeyEvent) -> Wish {
     match key.code {
         KeyCode::Char('q') | KeyCode::Esc => return Wish::Quit,
@@ -186,7 +186,7 @@ impl Asker {
 async fn look(url: &str) -> Result<Cluster, String> {
     let body = fetch(&format!("{url}/cluster"), PATIENCE).await.map_err(|e| e.to_string())?;
     serde_json::from_slice(&body)
-        .map_err(|error| format!("{url} is no member that this program understands: {error}"))
+        .map_err(|error| format!("{url} did not return a valid cluster status: {error}"))
 }
 
 #[cfg(test)]

@@ -9,6 +9,7 @@ pub(super) struct Cluster {
     #[serde(rename = "cluster")]
     pub(super) id: String,
     /// The id of the member that was polled.
+    #[serde(rename = "asked")]
     pub(super) asked: String,
     pub(super) members: Vec<Member>,
 }

@@ -29,7 +29,7 @@ const LINES_BELOW: u16 = 1;
 pub(super) fn draw(frame: &mut Frame<'_>, model: &Model, now: Duration) {
     let area = frame.area();
     if area.width < WIDTH_MIN || area.height < HEIGHT_MIN {
-        let text = format!("The terminal is too small: {WIDTH_MIN} x {HEIGHT_MIN} is the least.");
+        let text = format!("Terminal too small: need at least {WIDTH_MIN} × {HEIGHT_MIN}.");
         frame.render_widget(Paragraph::new(text), area);
         return;
     }
@@ -85,7 +85,7 @@ fn head(model: &Model, now: Duration, width: u16) -> Vec<Line<'static>> {
             let (id, asked) = (&cluster.id, cluster.name(&cluster.asked));
             format!("  cluster {id}, seen by {asked} ({endpoint})")
         }
-        None => "  asking…".to_owned(),
+        None => "  connecting…".to_owned(),
     };
     let mut title = Line::from(vec![name, facts.into()]);
     if model.is_paused {
@@ -112,8 +112,8 @@ fn keys(model: &Model) -> Line<'static> {
     let pairs = [
         ("q", "quit"),
         ("↑ ↓", "member"),
-        ("Enter", if model.is_alone { "whole cluster" } else { "this member alone" }),
-        ("p", if model.is_paused { "go on" } else { "pause" }),
+        ("Enter", if model.is_alone { "whole cluster" } else { "only this member" }),
+        ("p", if model.is_paused { "resume" } else { "pause" }),
     ];
     let mut line = Line::default();
     for (key, what) in pairs {

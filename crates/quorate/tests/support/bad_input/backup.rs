@@ -65,11 +65,11 @@ async fn a_backup_is_whole_or_refused() {
     let missing = directory.path().join("no/such/place");
     is_refused(
         &["snapshot", "save", missing.to_str().unwrap(), "--endpoints", endpoint],
-        &["cannot be written", "check the path"],
+        &["cannot write", "check the path"],
     );
     let nobody = ["snapshot", "save", path, "--force", "--endpoints", "127.0.0.1:1"];
     is_refused(&nobody, &["cannot connect to any endpoint"]);
-    assert_eq!(fs::read(&file).unwrap(), sound, "what was there stays");
+    assert_eq!(fs::read(&file).unwrap(), sound, "the existing file is kept");
     assert_eq!(names(directory.path()), ["backup"]);
     assert_eq!(run(&[&save[..], &["--force"]].concat()).code, Some(0));
 

@@ -95,7 +95,7 @@ fn that_is_full() {
         said += &member.process().stderr.text();
         assert!(member.stop().success());
     }
-    assert!(said.contains("the disk is full"), "nobody was told: {said}");
+    assert!(said.contains("the disk is full"), "the full disk was not logged: {said}");
     drop(cluster);
     drop(disks);
 }
@@ -137,7 +137,7 @@ async fn is_refused(client: &Client) {
 
 async fn reads(client: &Client, kept: usize) {
     let options = RangeOptions::new().prefix().count_only();
-    let answer = client.get("fill", options).await.expect("reads go on");
+    let answer = client.get("fill", options).await.expect("reads still work");
     assert_eq!(usize::try_from(answer.count).unwrap(), kept);
 }
 

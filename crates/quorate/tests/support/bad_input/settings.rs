@@ -161,14 +161,14 @@ fn initial_clusters() {
     member("n2=http://a:1,n3=http://b:1")
         .is_refused(&["'n1' is not in the initial cluster", "n2, n3"]);
     member("n1=http://elsewhere:1").is_refused(&[
-        "--initial-cluster says that n1 is at http://elsewhere:1",
-        "--initial-advertise-peer-urls says http://127.0.0.1:",
+        "--initial-cluster lists n1 at http://elsewhere:1",
+        "--initial-advertise-peer-urls is http://127.0.0.1:",
         "set both to",
     ]);
     Settings::sound().with("--initial-cluster-state", "existing").is_refused(&[
         "--initial-cluster-state is existing",
         "is empty",
-        "name members that run",
+        "list running members",
     ]);
 }
 
@@ -182,7 +182,7 @@ fn timers_and_limits() {
     with("--heartbeat-interval", "0").is_refused(&["--heartbeat-interval is 0", "at least 1 ms"]);
     with("--heartbeat-interval", "400").is_refused(&["less than three times --heartbeat-interval"]);
     with("--lease-duration", "999").is_refused(&["must be below --election-timeout"]);
-    with("--clock-drift-max", "5").is_refused(&["give --lease-duration too"]);
+    with("--clock-drift-max", "5").is_refused(&["set --lease-duration too"]);
 }
 
 #[test]

@@ -165,7 +165,7 @@ fn requests_that_are_sent_by_half() {
         }
         serves(&cluster);
     }
-    assert!(http2::wait_for_end_of_stream(&mut connections[0], 1), "it still has its room");
+    assert!(http2::wait_for_end_of_stream(&mut connections[0], 1), "the call is still open");
     drop(connections);
     assert!(cluster.members[0].stop().success());
 }
@@ -177,7 +177,7 @@ fn a_call_that_falls_silent() {
     let mut connection = connect(cluster.members[0].client_port);
     http2::open(&mut connection);
     connection.write_all(&half_a_put(1)).unwrap();
-    assert!(http2::wait_for_end_of_stream(&mut connection, 1), "it is still waited for");
+    assert!(http2::wait_for_end_of_stream(&mut connection, 1), "the call did not time out");
 }
 
 /// etcd clients send these invalid authorities, and etcd ignores them.
@@ -219,7 +219,7 @@ fn more_silent_connections_than_there_are_places() {
             silent.push(connection);
         }
         let probe = Request::new("GET", "/livez").patience(Duration::from_secs(5)).send(port);
-        assert_eq!(probe.expect("probes have a place").status, 200);
+        assert_eq!(probe.expect("a probe is admitted").status, 200);
         serves(&cluster);
     }
 }

@@ -89,7 +89,7 @@ fn the_death_of_a_leader_is_told() {
     assert_eq!(health, Health::Degraded);
     assert_eq!(why, "Degraded: n3 leads in term 8. n2 does not answer.");
     assert_eq!(model.lag(&"2".repeat(16)), Some(103 - 90), "the dead one falls behind");
-    assert_eq!(model.lag(&"3".repeat(16)), None, "the leader is behind nobody");
+    assert_eq!(model.lag(&"3".repeat(16)), None, "the leader has no lag");
     let at = Duration::from_secs(2);
     model.take(at, Ok((String::new(), cluster(WELL.map(|_| Some("Follower")), 8, 101))));
     assert_eq!(events(&model).last(), Some(&"n2 answers again"));
@@ -100,10 +100,10 @@ fn without_a_majority_nobody_is_elected() {
     let one = [Some("Candidate"), None, None];
     let (health, why) = model(&[cluster(WELL, 7, 100), cluster(one, 9, 100)]).health();
     assert_eq!(health, Health::Lost);
-    assert_eq!(why, "No leader. n2, n3 do not answer. A majority of the voters must run.");
+    assert_eq!(why, "No leader. n2, n3 do not answer. Start a majority of the voters.");
     let (health, why) = model(&[cluster(LEADER_DEAD, 8, 100)]).health();
     assert_eq!(health, Health::Lost);
-    assert_eq!(why, "No leader. n2 does not answer. The others elect a new one.");
+    assert_eq!(why, "No leader. n2 does not answer. An election is in progress.");
 }
 
 #[test]
@@ -135,7 +135,7 @@ fn what_was_known_stays_when_nobody_answers() {
 fn the_selection_goes_round_and_survives_who_leaves() {
     let mut model = model(&[cluster(WELL, 7, 100)]);
     let name = |model: &Model| model.selected().unwrap().name().to_owned();
-    assert_eq!(name(&model), "n1", "who was asked");
+    assert_eq!(name(&model), "n1", "the polled member is the default");
     model.select(Way::Up);
     assert_eq!(name(&model), "n3");
     model.select(Way::Down);

@@ -31,8 +31,8 @@ pub(super) fn throughput(frame: &mut Frame<'_>, area: Rect, model: &Model) {
     let most = shown.iter().flatten().max().copied().unwrap_or(0);
     let now = model.rates().next_back().flatten();
     let text = match now {
-        Some(rate) => format!("{rate} entries/s, at most {most}"),
-        None => "not known yet".to_owned(),
+        Some(rate) => format!("{rate} entries/s, peak {most}"),
+        None => "no data yet".to_owned(),
     };
     frame.render_widget(Paragraph::new(text.bold()), words);
     let sparkline = Sparkline::default().data(shown).max(most.max(1)).cyan();
@@ -74,7 +74,7 @@ fn follower<'a>(
         let columns = width.saturating_sub(taken).saturating_sub(10).min(30);
         format!("{} {words}", bar(timer.elapsed_ms, timer.limit_ms, columns))
     });
-    let leader = status.leader.as_deref().map_or("none is known", |id| cluster.name(id));
+    let leader = status.leader.as_deref().map_or("unknown", |id| cluster.name(id));
     let mut lines = vec![fact("timer", timer), log_ends(status), fact("leader", leader.to_owned())];
     if model.is_alone {
         lines.extend(numbers(status));
@@ -111,11 +111,11 @@ fn silent<'a>(
     member: &'a Member,
     known: Option<(&'a Known, Duration)>,
 ) -> Vec<Line<'a>> {
-    let cause = model.failure().or(member.error.as_deref()).unwrap_or("no cause is known");
-    let mut lines = vec![Line::from(format!("It does not answer: {cause}"))];
+    let cause = model.failure().or(member.error.as_deref()).unwrap_or("unknown cause");
+    let mut lines = vec![Line::from(format!("Unreachable: {cause}"))];
     if let Some((known, now)) = known {
         let age = age(now.saturating_sub(known.at));
-        lines.push(Line::from(format!("What it said {age} ago:")).style(quiet()));
+        lines.push(Line::from(format!("Last status, {age} ago:")).style(quiet()));
         lines.push(log_ends(&known.status));
     }
     lines
@@ -123,7 +123,7 @@ fn silent<'a>(
 
 fn log_ends(status: &Status) -> Line<'static> {
     let Status { last_index, durable_index, snapshot_index, .. } = status;
-    let text = format!("to {last_index}, durable {durable_index}, snapshot {snapshot_index}");
+    let text = format!("last {last_index}, durable {durable_index}, snapshot {snapshot_index}");
     fact("log", text)
 }
 
@@ -134,7 +134,7 @@ fn fact(name: &str, text: String) -> Line<'static> {
 /// Draws the latest log entries of the selected member, newest last.
 pub(super) fn log(frame: &mut Frame<'_>, area: Rect, model: &Model) {
     let Some(member) = model.selected() else { return };
-    let block = pane(&format!("Log of {}, * is committed", member.name()));
+    let block = pane(&format!("Latest log entries on {} (* = committed)", member.name()));
     let inner = block.inner(area);
     let entries = model.known(&member.id).map_or(&[][..], |(known, _)| &known.status.log[..]);
     let width = entries.last().map_or(1, |entry| entry.index.to_string().len());
@@ -161,6 +161,6 @@ pub(super) fn changes(frame: &mut Frame<'_>, area: Rect, model: &Model, now: Dur
         Line::from(vec![Span::styled(format!("{age:>6} ago  "), quiet()), text.to_owned().into()])
     };
     let lines: Vec<_> = model.events().map(line).collect();
-    let changes = Paragraph::new(lines).wrap(Wrap { trim: false }).block(pane("Changes"));
+    let changes = Paragraph::new(lines).wrap(Wrap { trim: false }).block(pane("Events"));
     frame.render_widget(changes, area);
 }

@@ -43,12 +43,12 @@ fn a_healthy_cluster_in_the_smallest_usual_terminal() {
 │  n3       ● Follower       7 n2             350        350       2 ██░░░░░░░░│
 └──────────────────────────────────────────────────────────────────────────────┘
 ┌ Throughput ────────────────────┐┌ n1 ──────────────────────────── ● Follower ┐
-│200 entries/s, at most 200      ││timer    █████░░░░░░░░░░░░░░░ 335 of 1340 ms│
-│                              ▂█││log      to 352, durable 352, snapshot 50   │
+│200 entries/s, peak 200         ││timer    █████░░░░░░░░░░░░░░░ 335 of 1340 ms│
+│                              ▂█││log      last 352, durable 352, snapshot 50 │
 │                              ██││leader   n2                                 │
 │                              ██││                                            │
 └────────────────────────────────┘└────────────────────────────────────────────┘
-┌ Log of n1, * is committed ───────────────────────────────────────────────────┐
+┌ Latest log entries on n1 (* = committed) ────────────────────────────────────┐
 │* 347  term 7  put "k347"                                                     │
 │* 348  term 7  put "k348"                                                     │
 │* 349  term 7  put "k349"                                                     │
@@ -56,7 +56,7 @@ fn a_healthy_cluster_in_the_smallest_usual_terminal() {
 │  351  term 7  put "k351"                                                     │
 │  352  term 7  put "k352"                                                     │
 └──────────────────────────────────────────────────────────────────────────────┘
- q  quit   ↑ ↓  member   Enter  this member alone   p  pause
+ q  quit   ↑ ↓  member   Enter  only this member   p  pause
 "#,
     );
 }
@@ -70,7 +70,7 @@ fn a_dead_leader_before_the_next_is_elected() {
         (80, 24),
         r#"
  quorate   cluster cdf818194e3a8c32, seen by n1 (10.0.0.1:2379)
- ✕ No leader. n2 does not answer. The others elect a new one.
+ ✕ No leader. n2 does not answer. An election is in progress.
    4 s ago: n2 does not answer
 ┌ Members ─────────────────────────────────────────────────────────────────────┐
 │  MEMBER   ROLE          TERM VOTE     COMMITTED    APPLIED  BEHIND TIMER     │
@@ -79,12 +79,12 @@ fn a_dead_leader_before_the_next_is_elected() {
 │  n3       ▲ Candidate      8 –              100        100       – ██░░░░░░░░│
 └──────────────────────────────────────────────────────────────────────────────┘
 ┌ Throughput ────────────────────┐┌ n2 ──────────────────────────────── ✕ Down ┐
-│not known yet                   ││It does not answer: connection refused      │
-│                                ││What it said 5 s ago:                       │
-│                                ││log      to 102, durable 102, snapshot 50   │
+│no data yet                     ││Unreachable: connection refused             │
+│                                ││Last status, 5 s ago:                       │
+│                                ││log      last 102, durable 102, snapshot 50 │
 │                                ││                                            │
 └────────────────────────────────┘└────────────────────────────────────────────┘
-┌ Log of n2, * is committed ───────────────────────────────────────────────────┐
+┌ Latest log entries on n2 (* = committed) ────────────────────────────────────┐
 │*  97  term 7  put "k97"                                                      │
 │*  98  term 7  put "k98"                                                      │
 │*  99  term 7  put "k99"                                                      │
@@ -92,7 +92,7 @@ fn a_dead_leader_before_the_next_is_elected() {
 │  101  term 7  put "k101"                                                     │
 │  102  term 7  put "k102"                                                     │
 └──────────────────────────────────────────────────────────────────────────────┘
- q  quit   ↑ ↓  member   Enter  this member alone   p  pause
+ q  quit   ↑ ↓  member   Enter  only this member   p  pause
 "#,
     );
 }
@@ -112,12 +112,12 @@ fn a_new_leader_alone_on_a_wide_screen() {
  ▲ Degraded: n3 leads in term 8. n2 does not answer.
    4 s ago: n3 leads in term 8, after less than 1.0 s without a leader
 ┌ Throughput ────────────────────────────┐┌ n3 ────────────────────────────────────────── ◆ Leader ┐
-│3 entries/s, at most 3                  ││log      to 105, durable 105, snapshot 50               │
+│3 entries/s, peak 3                     ││log      last 105, durable 105, snapshot 50             │
 │                                       █││term     8, committed 103, applied 103                  │
 │                                       █││n1       replicate, 2 behind, heard 20 ms ago           │
 │                                       █││n2       replicate, 15 behind, heard 20 ms ago          │
 └────────────────────────────────────────┘└────────────────────────────────────────────────────────┘
-┌ Log of n3, * is committed ─────────────────────┐┌ Changes ───────────────────────────────────────┐
+┌ Latest log entries on n3 (* = committed) ──────┐┌ Events ────────────────────────────────────────┐
 │*  96  term 8  put "k96"                        ││   4 s ago  n3 leads in term 8, after less than │
 │*  97  term 8  put "k97"                        ││1.0 s without a leader                          │
 │*  98  term 8  put "k98"                        ││   4 s ago  n2 does not answer                  │
@@ -131,7 +131,7 @@ fn a_new_leader_alone_on_a_wide_screen() {
 │                                                ││                                                │
 │                                                ││                                                │
 └────────────────────────────────────────────────┘└────────────────────────────────────────────────┘
- q  quit   ↑ ↓  member   Enter  whole cluster   p  go on
+ q  quit   ↑ ↓  member   Enter  whole cluster   p  resume
 "#,
     );
 }
@@ -139,7 +139,7 @@ fn a_new_leader_alone_on_a_wide_screen() {
 #[test]
 fn before_the_first_answer_and_without_any() {
     let mut model = Model::default();
-    assert!(screen(&model, 80, 24).contains("asking…"));
+    assert!(screen(&model, 80, 24).contains("connecting…"));
     model.take(Duration::from_secs(1), Err("127.0.0.1:2379: Connection refused".to_owned()));
     let screen = screen(&model, 80, 24);
     assert!(screen.contains("No member answers: 127.0.0.1:2379: Connection refused"), "{screen}");

@@ -13,15 +13,15 @@ use super::{Trace, check_trace, count, indented, say, seconds};
 /// Replay a schedule from a file
 #[derive(Args, Debug)]
 #[command(after_help = "\
-A schedule that a failure left says how its run went. If the code has changed since, the run may be
-another: then you are told from which event on.
+The schedule of a failure includes a recording of its run. If the code has changed since then, the
+run may differ, and the command reports the events between which it diverges.
 
 Examples:
-  quorate sim play failure-standard-17.toml
-  quorate sim play failure-standard-17.toml --trace -    a line for each event
+  quorate sim replay failure-standard-17.toml
+  quorate sim replay failure-standard-17.toml --trace -    print one line per event
 
-Exit status: 0 if the run passed, 1 if it failed, 2 for wrong usage or unusable files.")]
-pub(crate) struct Play {
+Exit status: 0 if the run passed, 1 if it failed, 2 for a usage or file error.")]
+pub(crate) struct Replay {
     /// The schedule file
     file: PathBuf,
 
@@ -30,7 +30,7 @@ pub(crate) struct Play {
     trace: Option<PathBuf>,
 }
 
-impl Play {
+impl Replay {
     /// Runs the schedule, and returns success if it passes.
     pub(super) fn run(self) -> Result<ExitCode> {
         let name = self.file.display();
@@ -74,19 +74,19 @@ fn text_of(schedule: &Schedule, outcome: &Outcome) -> String {
 /// Describes whether the run matches the recording.
 fn comparison(recording: &Recording, outcome: &Outcome) -> String {
     let Some((first, last)) = parted(recording, &outcome.hashes, outcome.events) else {
-        return "the run is the same as the recorded one\n".to_owned();
+        return "the run matches the recording\n".to_owned();
     };
     let before = match &*recording.failure {
         "" => "passed".to_owned(),
         failure => format!("failed: {failure}"),
     };
     let mut text = format!(
-        "note: the run is not the recorded one: they part between events {first} and {last}\n\
-         the recorded one {}",
+        "note: the run differs from the recording: they diverge between events {first} and {last}\n\
+         the recorded run {}",
         indented(&before).trim_start(),
     );
     if outcome.failure.is_none() && !recording.failure.is_empty() {
-        text += "that it passed now may be luck: draw it anew from its seed to be sure\n";
+        text += "this pass may be luck: rerun the original seed to confirm the fix\n";
     }
     text
 }
@@ -102,7 +102,7 @@ mod tests {
         let (recorded, outcome) = record(&schedule);
         let text = text_of(&recorded, &outcome);
         assert!(text.starts_with("passed: "), "{text}");
-        assert!(text.ends_with("\nthe run is the same as the recorded one\n"), "{text}");
+        assert!(text.ends_with("\nthe run matches the recording\n"), "{text}");
         assert!(!text_of(&schedule, &outcome).contains("recorded"), "there is no recording");
 
         let mut other = recorded.recording.expect("it is recorded");
@@ -110,8 +110,8 @@ mod tests {
         other.failure = "liveness: two\nlines".to_owned();
         let (first, last) = (other.every + 1, other.every * 2);
         let text = comparison(&other, &outcome);
-        assert!(text.contains(&format!("part between events {first} and {last}\n")), "{text}");
-        assert!(text.contains("the recorded one failed: liveness: two\n  lines\n"), "{text}");
+        assert!(text.contains(&format!("diverge between events {first} and {last}\n")), "{text}");
+        assert!(text.contains("the recorded run failed: liveness: two\n  lines\n"), "{text}");
         assert!(text.contains("may be luck"), "{text}");
     }
 }
