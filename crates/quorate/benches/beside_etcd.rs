@@ -13,7 +13,7 @@ mod support;
 use std::time::Duration;
 
 use support::load::{Figure, Work, load, measure, median};
-use support::{Cluster, Outcome, Server, number, say, servers};
+use support::{Cluster, Outcome, Server, number, print_line, servers};
 
 const WARM_UP: Duration = Duration::from_secs(1);
 const WORKLOADS: [(Work, usize); 4] =
@@ -44,7 +44,10 @@ async fn run() -> Outcome<()> {
             for (which, &(work, clients)) in workloads.iter().enumerate() {
                 let figure = measure(&cluster, work, clients, (WARM_UP, duration)).await?;
                 let (name, ops) = (servers[server].name(), figure.ops);
-                say(&format!("round {round}: {name} {} {clients}: {ops:.0}/s", work.name()))?;
+                print_line(&format!(
+                    "round {round}: {name} {} {clients}: {ops:.0}/s",
+                    work.name()
+                ))?;
                 figures[which][server].push(figure);
             }
         }
@@ -57,8 +60,8 @@ fn report(
     servers: &[Server],
     figures: &[Vec<Vec<Figure>>],
 ) -> Outcome<()> {
-    say("\n| workload | clients | server | ops/s | p50 ms | p99 ms | CPU us/op |")?;
-    say("|---|---|---|---|---|---|---|")?;
+    print_line("\n| workload | clients | server | ops/s | p50 ms | p99 ms | CPU us/op |")?;
+    print_line("|---|---|---|---|---|---|---|")?;
     let mut ratios = String::new();
     for (&(work, clients), by_server) in workloads.iter().zip(figures) {
         let medians: Vec<_> = by_server.iter().map(|figures| median(figures)).collect();
@@ -66,7 +69,7 @@ fn report(
         for (server, figure) in servers.iter().zip(&medians) {
             let Figure { ops, p50, p99, cpu } = figure;
             let name = server.name();
-            say(&format!(
+            print_line(&format!(
                 "| {work} | {clients} | {name} | {ops:.0} | {p50:.2} | {p99:.2} | {cpu:.1} |"
             ))?;
         }
@@ -80,10 +83,10 @@ fn report(
         }
     }
     if !ratios.is_empty() {
-        say(
+        print_line(
             "\nquorate / etcd\n\n| workload | clients | ops/s | p50 | CPU |\n|---|---|---|---|---|",
         )?;
-        say(ratios.trim_end())?;
+        print_line(ratios.trim_end())?;
     }
     Ok(())
 }

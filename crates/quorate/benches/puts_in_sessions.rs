@@ -12,7 +12,7 @@ mod support;
 use std::time::Duration;
 
 use support::load::{Figure, Work, load, measure};
-use support::{Cluster, Outcome, Server, number, say};
+use support::{Cluster, Outcome, Server, number, print_line};
 
 /// The warm-up time and the measured time of each run.
 const TURN: (Duration, Duration) = (Duration::from_millis(250), Duration::from_secs(1));
@@ -25,8 +25,8 @@ fn main() -> Outcome<()> {
 async fn run() -> Outcome<()> {
     let pairs = number("BENCH_PAIRS", 20)?;
     let only = number("BENCH_CLIENTS", 0)?;
-    say("with sessions / without: the median of the pairs, and the quartiles\n")?;
-    say("| clients | ops/s | p50 | CPU |\n|---|---|---|---|")?;
+    print_line("with sessions / without: the median of the pairs, and the quartiles\n")?;
+    print_line("| clients | ops/s | p50 | CPU |\n|---|---|---|---|")?;
     for clients in [1, 256, 1000] {
         if only != 0 && only != clients {
             continue;
@@ -47,7 +47,7 @@ async fn run() -> Outcome<()> {
             }
         }
         let columns = ratios.map(spread).join(" | ");
-        say(&format!("| {clients} | {columns} |"))?;
+        print_line(&format!("| {clients} | {columns} |"))?;
     }
     Ok(())
 }

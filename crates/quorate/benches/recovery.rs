@@ -18,7 +18,7 @@ use std::time::{Duration, Instant};
 
 use quorate_proto::etcdserverpb::kv_client::KvClient;
 use quorate_proto::etcdserverpb::{RequestOp, TxnRequest, request_op};
-use support::{Cluster, Outcome, Server, number, put, say, servers};
+use support::{Cluster, Outcome, Server, number, print_line, put, servers};
 use tokio::task::JoinSet;
 
 /// The keys per transaction and the number of concurrent transactions while loading.
@@ -76,7 +76,7 @@ async fn failover(server: &Server, kills: u64) -> Outcome<Vec<f64>> {
         cluster.kill(leader);
         cluster.wait_for_put(&others).await?;
         took.push(died.elapsed().as_secs_f64() * 1e3);
-        say(&format!("{}: kill {kill}: {:.1} ms", server.name(), took[took.len() - 1]))?;
+        print_line(&format!("{}: kill {kill}: {:.1} ms", server.name(), took[took.len() - 1]))?;
         cluster.start_again(leader)?;
         cluster.wait_for_put(&[leader]).await?;
     }
@@ -89,7 +89,7 @@ async fn recovery(server: &Server, keys: u64, restarts: u64, table: &mut Table) 
     let (cpu, begun) = (cluster.cpu_seconds()?, Instant::now());
     load(&cluster, keys).await?;
     let per_key = |seconds: f64| seconds * 1e6 / keys as f64;
-    say(&format!("{name}: {keys} keys loaded in {:.1} s", begun.elapsed().as_secs_f64()))?;
+    print_line(&format!("{name}: {keys} keys loaded in {:.1} s", begun.elapsed().as_secs_f64()))?;
     table.add("load, us a key", server, &[per_key(begun.elapsed().as_secs_f64())]);
     table.add("processor time, us a key", server, &[per_key(cluster.cpu_seconds()? - cpu)]);
     let mb = |bytes: u64| bytes as f64 / 1e6;
@@ -98,7 +98,7 @@ async fn recovery(server: &Server, keys: u64, restarts: u64, table: &mut Table) 
     let mut took = Vec::new();
     for restart in 0..restarts {
         took.push(cluster.restart().await?.as_secs_f64() * 1e3);
-        say(&format!("{name}: restart {restart}: {:.0} ms", took[took.len() - 1]))?;
+        print_line(&format!("{name}: restart {restart}: {:.0} ms", took[took.len() - 1]))?;
         // Wait until every member has caught up.
         for member in 0..3 {
             cluster.wait_for_put(&[member]).await?;
@@ -145,12 +145,12 @@ async fn snapshots(keys: u64) -> Outcome<()> {
             load(&cluster, keys).await?;
             tokio::time::sleep(SETTLE).await;
             let p99 = puts_at_a_rate(&cluster, keys, duration).await?;
-            say(&format!("round {round}: {}: put p99 {p99:.2} ms", flags[1]))?;
+            print_line(&format!("round {round}: {}: put p99 {p99:.2} ms", flags[1]))?;
             worst[which].push(p99);
         }
     }
     let [without, with] = worst.map(|figures| median(&figures));
-    say(&format!(
+    print_line(&format!(
         "\n| snapshots with {keys} keys | put p99 ms |\n|---|---|\n| none | {without:.2} |\n\
          | one after another | {with:.2} |\n| ratio | {:.2} |",
         with / without
@@ -223,15 +223,15 @@ impl Table {
         if self.rows.is_empty() {
             return Ok(());
         }
-        say(&format!("\n| median | {} | ratio |", self.servers.join(" | ")))?;
-        say(&format!("|---|{}---|", "---|".repeat(self.servers.len())))?;
+        print_line(&format!("\n| median | {} | ratio |", self.servers.join(" | ")))?;
+        print_line(&format!("|---|{}---|", "---|".repeat(self.servers.len())))?;
         for (what, figures) in &self.rows {
             let columns: Vec<_> = figures.iter().map(|figure| format!("{figure:.1}")).collect();
             let ratio = match figures[..] {
                 [etcd, quorate] => format!("{:.3}", quorate / etcd),
                 _ => String::new(),
             };
-            say(&format!("| {what} | {} | {ratio} |", columns.join(" | ")))?;
+            print_line(&format!("| {what} | {} | {ratio} |", columns.join(" | ")))?;
         }
         Ok(())
     }

@@ -90,7 +90,7 @@ impl Report {
         let first = &plans[0];
         let member = |plan: &Plan| Member {
             name: plan.name.clone(),
-            id: format!("{:x}", plan.cluster.seat(&plan.name).map_or(0, |seat| seat.id)),
+            id: format!("{:x}", plan.cluster.seat(&plan.name).map_or(0, |member| member.id)),
             client_urls: plan.client_urls.clone(),
             peer_urls: plan.peer_urls.clone(),
             data_dir: plan.data_dir.display().to_string(),

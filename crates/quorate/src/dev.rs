@@ -52,7 +52,7 @@ pub(crate) struct Dev {
 }
 
 /// The name and addresses of one member.
-struct Place {
+struct Member {
     name: String,
     /// The client port. The peer port is one higher.
     port: u16,
@@ -64,13 +64,13 @@ impl Dev {
     /// Runs the cluster until a shutdown signal arrives.
     pub(crate) async fn run(self) -> Result<()> {
         let begun = Instant::now();
-        let places = self.places()?;
-        let pairs: Vec<_> = places.iter().map(|p| format!("{}={}", p.name, p.peer_url)).collect();
+        let members = self.members()?;
+        let pairs: Vec<_> = members.iter().map(|p| format!("{}={}", p.name, p.peer_url)).collect();
         let cluster = Cluster::parse(&pairs.join(","), "quorate-dev")?;
         // Bind all ports first, so that nothing is written if one is in use.
         let mut configs = Vec::new();
-        for place in &places {
-            configs.push(self.config(place, &places, &cluster)?);
+        for member in &members {
+            configs.push(self.config(member, &members, &cluster)?);
         }
         let mut servers = Vec::new();
         for config in configs {
@@ -79,8 +79,8 @@ impl Dev {
             servers
                 .push(server.with_context(|| format!("cannot start the member in {directory}"))?);
         }
-        output::print(&self.table(&places, &servers))?;
-        let signal = serve(&places, &servers, begun).await?;
+        output::print(&self.table(&members, &servers))?;
+        let signal = serve(&members, &servers, begun).await?;
         tracing::info!(signal, "stopping");
         supervisor::notify("STOPPING=1");
         stop(servers).await?;
@@ -89,7 +89,7 @@ impl Dev {
         Ok(output::print(&format!("\nstopped; data kept in {data_dir}\n"))?)
     }
 
-    fn places(&self) -> Result<Vec<Place>> {
+    fn members(&self) -> Result<Vec<Member>> {
         let ports: Vec<u16> = if self.client_ports.is_empty() {
             let port = |i| if i == 0 { 2379 } else { (i + 1) * 10_000 + 2379 };
             (0..self.members).map(port).collect()
@@ -110,29 +110,29 @@ impl Dev {
                  choose client ports that are at least 2 apart",
             );
         }
-        let place = |(i, port): (usize, u16)| {
+        let member = |(i, port): (usize, u16)| {
             let peer = port.checked_add(1).context("a client port must be below 65535")?;
-            Ok(Place {
+            Ok(Member {
                 name: format!("dev{}", i + 1),
                 port,
                 client_url: format!("http://127.0.0.1:{port}"),
                 peer_url: format!("http://127.0.0.1:{peer}"),
             })
         };
-        ports.into_iter().enumerate().map(place).collect()
+        ports.into_iter().enumerate().map(member).collect()
     }
 
-    fn config(&self, place: &Place, all: &[Place], cluster: &Cluster) -> Result<ServerConfig> {
+    fn config(&self, member: &Member, all: &[Member], cluster: &Cluster) -> Result<ServerConfig> {
         Ok(ServerConfig {
-            name: place.name.clone(),
+            name: member.name.clone(),
             cluster: cluster.clone(),
             joins: false,
             force_new_cluster: false,
-            data_dir: self.data_dir.join(&place.name),
-            client_listeners: vec![bind(place.port, all)?],
-            advertise_client_urls: vec![place.client_url.clone()],
-            advertise_peer_urls: vec![place.peer_url.clone()],
-            peer_listeners: vec![bind(place.port + 1, all)?],
+            data_dir: self.data_dir.join(&member.name),
+            client_listeners: vec![bind(member.port, all)?],
+            advertise_client_urls: vec![member.client_url.clone()],
+            advertise_peer_urls: vec![member.peer_url.clone()],
+            peer_listeners: vec![bind(member.port + 1, all)?],
             timing: Timing::default(),
             snapshots: SnapshotPolicy::default(),
             lease: None,
@@ -144,17 +144,21 @@ impl Dev {
         })
     }
 
-    fn table(&self, places: &[Place], servers: &[Server]) -> String {
+    fn table(&self, members: &[Member], servers: &[Server]) -> String {
         let mut text = format!(
             "quorate dev: {} in this process, data in {}\n\n  {:<8} {:<24} {:<24} id\n",
-            if places.len() == 1 { "1 member".into() } else { format!("{} members", places.len()) },
+            if members.len() == 1 {
+                "1 member".into()
+            } else {
+                format!("{} members", members.len())
+            },
             self.data_dir.display(),
             "member",
             "clients",
             "peers",
         );
-        for (place, server) in places.iter().zip(servers) {
-            let Place { name, client_url, peer_url, .. } = place;
+        for (member, server) in members.iter().zip(servers) {
+            let Member { name, client_url, peer_url, .. } = member;
             let id = server.id();
             text += &format!("  {name:<8} {client_url:<24} {peer_url:<24} {id:x}\n");
         }
@@ -162,12 +166,12 @@ impl Dev {
     }
 }
 
-fn advice(places: &[Place], servers: &[Server], took: Duration) -> String {
-    let leader = places.iter().zip(servers).find(|(_, server)| server.is_leader());
-    let leader = leader.map_or("a member", |(place, _)| &place.name);
+fn advice(members: &[Member], servers: &[Server], took: Duration) -> String {
+    let leader = members.iter().zip(servers).find(|(_, server)| server.is_leader());
+    let leader = leader.map_or("a member", |(member, _)| &member.name);
     let program = std::env::args().next().unwrap_or_else(|| "quorate".into());
     let all: Vec<_> =
-        places.iter().map(|place| place.client_url.trim_start_matches("http://")).collect();
+        members.iter().map(|member| member.client_url.trim_start_matches("http://")).collect();
     let first = all.first().unwrap_or(&"127.0.0.1:2379");
     let last = all.last().unwrap_or(&"127.0.0.1:2379");
     format!(
@@ -197,7 +201,7 @@ async fn first_to_stop(servers: &[Server]) -> Halted {
 }
 
 /// Serves until a signal arrives, and returns the name of the signal.
-async fn serve(places: &[Place], servers: &[Server], begun: Instant) -> Result<&'static str> {
+async fn serve(members: &[Member], servers: &[Server], begun: Instant) -> Result<&'static str> {
     let ready = async {
         for server in servers {
             if !server.ready().await {
@@ -206,7 +210,7 @@ async fn serve(places: &[Place], servers: &[Server], begun: Instant) -> Result<&
             }
         }
         supervisor::notify("READY=1");
-        match output::print(&advice(places, servers, begun.elapsed())) {
+        match output::print(&advice(members, servers, begun.elapsed())) {
             Ok(()) => pending().await,
             Err(error) => error,
         }
@@ -230,12 +234,12 @@ async fn stop(mut servers: Vec<Server>) -> Result<()> {
 }
 
 /// Binds a port of a member. If the port is in use, the error suggests other ports.
-fn bind(port: u16, all: &[Place]) -> Result<TcpListener> {
+fn bind(port: u16, all: &[Member]) -> Result<TcpListener> {
     listen(&format!("http://127.0.0.1:{port}")).map_err(|error| {
         if error.kind() != ErrorKind::AddrInUse {
             return anyhow!("cannot listen on port {port}: {error}; see --client-ports");
         }
-        let others: Vec<_> = all.iter().map(|place| another(place.port).to_string()).collect();
+        let others: Vec<_> = all.iter().map(|member| another(member.port).to_string()).collect();
         let others = others.join(",");
         anyhow!(
             "port {port} is already in use; stop the process that uses it (another 'quorate \

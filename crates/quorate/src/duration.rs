@@ -74,7 +74,7 @@ mod tests {
     }
 
     #[test]
-    fn the_limits_of_milliseconds_are_the_callers() {
+    fn parse_millis_does_not_check_the_range() {
         assert_eq!(parse_millis("0"), Ok(0));
         assert_eq!(parse_millis("18446744073709551615"), Ok(u64::MAX));
         assert!(parse_millis("18446744073709551616").is_err());

@@ -107,7 +107,7 @@ fn serve(
     command: impl Future<Output = Result<()>>,
 ) -> Result<ExitCode> {
     logging.start(level)?;
-    die_of_panics();
+    abort_on_panic();
     // Each connection needs a file descriptor, and the soft limit is usually far below the hard
     // one.
     let limit = getrlimit(Resource::Nofile);
@@ -131,7 +131,7 @@ fn serve(
 ///
 /// A member that has lost a thread may look alive but serve nothing. After an abort, the cluster
 /// fails over and the member recovers as from any crash.
-fn die_of_panics() {
+fn abort_on_panic() {
     let report = panic::take_hook();
     panic::set_hook(Box::new(move |info| {
         report(info);
@@ -151,7 +151,7 @@ mod tests {
     #[test]
     fn a_panic_of_any_thread_ends_a_server() {
         if env::var_os(VICTIM).is_some() {
-            super::die_of_panics();
+            super::abort_on_panic();
             // Without the hook, this panic would be ignored.
             drop(thread::spawn(|| panic!("the thread is lost")).join());
             return;

@@ -12,7 +12,7 @@ use quorate_client::{Client, MemberListOptions, Options, PutOptions, RangeOption
 use tempfile::TempDir;
 
 use support::cluster::READY;
-use support::process::{Outcome, PATIENCE, Process, quorate, run};
+use support::process::{Outcome, Process, WAIT_MAX, quorate, run};
 
 /// Starts a member from a file, in the file's directory.
 fn serve(file: &Path, member: &str) -> Process {
@@ -21,7 +21,7 @@ fn serve(file: &Path, member: &str) -> Process {
 }
 
 fn client(port: u16) -> Client {
-    let options = Options::new().request_timeout(PATIENCE);
+    let options = Options::new().request_timeout(WAIT_MAX);
     Client::connect([format!("127.0.0.1:{port}")], options).expect("the endpoint is valid")
 }
 
@@ -50,10 +50,10 @@ async fn three_members_come_from_one_toml_file() {
     let dir = tempfile::tempdir().unwrap();
     let clients: [u16; 3] = std::array::from_fn(|_| quorate_ports::free());
     let mut text = String::from("token = 'orders'\n");
-    for (place, client) in clients.iter().enumerate() {
+    for (index, client) in clients.iter().enumerate() {
         let peer = quorate_ports::free();
         text += &format!(
-            "[[member]]\nname = 'n{place}'\npeer = '127.0.0.1:{peer}'\n\
+            "[[member]]\nname = 'n{index}'\npeer = '127.0.0.1:{peer}'\n\
              client = '127.0.0.1:{client}'\n"
         );
     }
@@ -108,9 +108,9 @@ async fn the_only_member_leads_without_waiting_for_an_election() {
 }
 
 /// Asserts that a listen URL set by `configure` overrides the file.
-async fn comes_before_the_file(say: impl Fn(&mut Command, &str)) {
+async fn comes_before_the_file(configure: impl Fn(&mut Command, &str)) {
     let dir = tempfile::tempdir().expect("the directory is writable");
-    let [in_file, said, peer] = std::array::from_fn(|_| quorate_ports::free());
+    let [in_file, overridden, peer] = std::array::from_fn(|_| quorate_ports::free());
     let file = dir.path().join("cluster.toml");
     let text = format!(
         "[[member]]\nname = 'a'\npeer = '127.0.0.1:{peer}'\nclient = '127.0.0.1:{in_file}'\n"
@@ -118,10 +118,10 @@ async fn comes_before_the_file(say: impl Fn(&mut Command, &str)) {
     fs::write(&file, text).expect("the directory is writable");
     let mut command = quorate(&["serve", "--member", "0", "--config"]);
     command.arg(&file).current_dir(dir.path());
-    say(&mut command, &format!("http://127.0.0.1:{said}"));
+    configure(&mut command, &format!("http://127.0.0.1:{overridden}"));
     let process = Process::spawn(&mut command);
     process.stderr.wait_for(READY);
-    client(said).put("a", "b", PutOptions::new()).await.expect("the member responds");
+    client(overridden).put("a", "b", PutOptions::new()).await.expect("the member responds");
 }
 
 #[tokio::test]
@@ -155,7 +155,7 @@ fn a_file_is_checked_without_starting_anything() {
 }
 
 #[test]
-fn what_is_wrong_with_a_file_is_one_line() {
+fn a_file_error_is_one_line() {
     let dir = tempfile::tempdir().unwrap();
     let file = dir.path().join("cluster.toml");
     let path = file.to_str().unwrap();

@@ -19,17 +19,17 @@ use std::process::Command;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use containers::engine::{Engine, deploy, find_base, run, say};
+use containers::engine::{Engine, deploy, find_base, print_line, run};
 use containers::pods::{FOUNDERS, Pods};
 use quorate_client::message::RangeResponse;
 use quorate_client::{Client, Options, PutOptions, RangeOptions};
-use support::history::{Deed, History};
+use support::history::{Action, History};
 use support::load::{self, Load};
-use support::process::PATIENCE;
+use support::process::WAIT_MAX;
 use tokio::runtime::{Builder, Runtime};
 
 /// The request timeout of the load clients.
-const CLIENT_PATIENCE: Duration = Duration::from_secs(3);
+const CLIENT_TIMEOUT: Duration = Duration::from_secs(3);
 /// Acknowledged writes between two events.
 const ACKS_BETWEEN: u64 = 200;
 /// The timeout of one `docker-compose` command.
@@ -40,7 +40,7 @@ fn members_in_containers() {
     let base = match find_base() {
         Ok(base) => base,
         Err(why) => {
-            say(&format!("skipped: members in containers: {why}"));
+            print_line(&format!("skipped: members in containers: {why}"));
             return;
         }
     };
@@ -51,27 +51,27 @@ fn members_in_containers() {
 }
 
 /// A load on the pods, and its recorded history.
-struct Story<'a> {
+struct Workload<'a> {
     runtime: &'a Runtime,
     history: Arc<History>,
     load: Load,
 }
 
-impl<'a> Story<'a> {
+impl<'a> Workload<'a> {
     fn begin(runtime: &'a Runtime, pods: &Pods<'_>) -> Self {
         let history = Arc::new(History::new());
         let load = runtime.block_on(async {
             let clients: Vec<_> =
-                (0..FOUNDERS).map(|pod| pods.client(pod, CLIENT_PATIENCE)).collect();
+                (0..FOUNDERS).map(|pod| pods.client(pod, CLIENT_TIMEOUT)).collect();
             Load::start(&clients, &history, 1)
         });
         Self { runtime, history, load }
     }
 
     /// Asserts that more writes are acknowledged.
-    fn goes_on(&self, after: &str) {
+    fn assert_progress(&self, after: &str) {
         let acks =
-            async { tokio::time::timeout(PATIENCE, self.history.more_acks(ACKS_BETWEEN)).await };
+            async { tokio::time::timeout(WAIT_MAX, self.history.more_acks(ACKS_BETWEEN)).await };
         assert!(self.runtime.block_on(acks).is_ok(), "the cluster serves after {after}");
     }
 
@@ -79,7 +79,7 @@ impl<'a> Story<'a> {
     fn end(self, pods: &Pods<'_>, all: &[usize]) {
         self.runtime.block_on(self.load.stop());
         let read = |pod: usize| -> Option<RangeResponse> {
-            let client = pods.client(pod, CLIENT_PATIENCE);
+            let client = pods.client(pod, CLIENT_TIMEOUT);
             self.runtime.block_on(client.get("\0", RangeOptions::new().from_key())).ok()
         };
         let contents =
@@ -99,12 +99,12 @@ impl<'a> Story<'a> {
         let content = load::content(&contents[0]);
         for key in self.history.keys() {
             let seen = content.get(&key).copied();
-            let deed = Deed::Read { key, seen, revision: revision(&contents[0]) };
-            self.history.note(0, Instant::now(), deed);
+            let action = Action::Read { key, seen, revision: revision(&contents[0]) };
+            self.history.record(0, Instant::now(), action);
         }
         self.history.check();
         let summary = self.history.summary();
-        say(&format!(
+        print_line(&format!(
             "  writes: {} acknowledged, {} unknown, {} failed; reads: {}, {} unanswered",
             summary.acked, summary.unknown, summary.failed, summary.reads, summary.unanswered
         ));
@@ -113,64 +113,65 @@ impl<'a> Story<'a> {
 
 fn pods_come_and_go(engine: &Engine, runtime: &Runtime) {
     let begun = Instant::now();
-    let say = |what: &str| say(&format!("{:>4} s: {what}", begun.elapsed().as_secs()));
+    let print_line =
+        |what: &str| print_line(&format!("{:>4} s: {what}", begun.elapsed().as_secs()));
     let founders: Vec<_> = (0..FOUNDERS).collect();
     let mut pods = Pods::new(engine, runtime, FOUNDERS + 1);
     founders.iter().for_each(|pod| pods.start(*pod));
     founders.iter().for_each(|pod| pods.wait_until_ready(*pod));
-    let story = Story::begin(runtime, &pods);
-    story.goes_on("its founding");
-    say("founded");
+    let story = Workload::begin(runtime, &pods);
+    story.assert_progress("its founding");
+    print_line("founded");
 
     one_is_cut_off(&pods, runtime, &story, &founders);
-    say("a member was cut off, and is back with another address");
+    print_line("a member was cut off, and is back with another address");
 
     let killed = pods.leader(&founders);
     pods.kill(killed);
-    story.goes_on("the loss of a member");
+    story.assert_progress("the loss of a member");
     pods.start(killed);
     pods.wait_until_ready(killed);
-    say("a member was killed, and is back in a new container");
+    print_line("a member was killed, and is back in a new container");
 
     for pod in &founders {
         pods.stop(*pod);
-        story.goes_on("the shutdown of a member");
+        story.assert_progress("the shutdown of a member");
         pods.start(*pod);
         pods.wait_until_ready(*pod);
     }
-    say("all were restarted, one after the other");
+    print_line("all were restarted, one after the other");
 
     joins(&pods, FOUNDERS);
-    say("a fourth one has joined");
+    print_line("a fourth one has joined");
 
     pods.lose(1);
     pods.start(1);
     votes(&pods, 1);
-    story.goes_on("the loss of a volume");
-    say("a member lost its volume, and votes again");
+    story.assert_progress("the loss of a volume");
+    print_line("a member lost its volume, and votes again");
 
     let removed = pods.exec(0, &["member", "remove", &Pods::name(2)]);
     assert!(removed.is_success, "{}", removed.stderr);
     pods.lose(2);
     pods.joined = "2".to_owned();
     joins(&pods, 2);
-    story.goes_on("a replacement");
-    say("a member was removed, and added again");
+    story.assert_progress("a replacement");
+    print_line("a member was removed, and added again");
     story.end(&pods, &[0, 1, 2, 3]);
 }
 
 /// Partitions the leader from its peers, but not from its clients.
-fn one_is_cut_off(pods: &Pods<'_>, runtime: &Runtime, story: &Story<'_>, founders: &[usize]) {
+fn one_is_cut_off(pods: &Pods<'_>, runtime: &Runtime, story: &Workload<'_>, founders: &[usize]) {
     let cut = pods.leader(founders);
     let others: Vec<_> = founders.iter().copied().filter(|pod| *pod != cut).collect();
     let before = pods.status(cut).expect("the member responds");
     let address = pods.cut_off(cut);
     let leader = pods.leader(&others);
     assert_ne!(leader, cut);
-    story.goes_on("a member was cut off");
+    story.assert_progress("a member was cut off");
     let knows_none = || pods.status(cut).is_some_and(|status| status.leader == 0);
     pods.wait_until("the partitioned leader steps down", knows_none);
-    let client = pods.client(cut, CLIENT_PATIENCE);
+    let client = pods.client(cut, CLIENT_TIMEOUT);
     let read = runtime.block_on(client.get("any", RangeOptions::new()));
     read.expect_err("a partitioned member must not serve reads");
     // Pre-vote keeps the term of a partitioned member from growing.
@@ -180,7 +181,7 @@ fn one_is_cut_off(pods: &Pods<'_>, runtime: &Runtime, story: &Story<'_>, founder
     pods.connect(cut);
     assert_ne!(pods.address(cut), address, "another container has the old address");
     pods.wait_until_ready(cut);
-    story.goes_on("it came back");
+    story.assert_progress("it came back");
     let after = pods.status(cut).expect("the member responds").raft_term;
     assert!(after <= term + 2, "its return causes no elections: {term}, then {after}");
 }
@@ -204,17 +205,17 @@ fn votes(pods: &Pods<'_>, pod: usize) {
 /// Asserts that the compose file starts a working three-member cluster.
 fn composed(engine: &Engine, runtime: &Runtime) {
     if Command::new("docker-compose").arg("version").output().is_err() {
-        say("skipped: the compose file: there is no program 'docker-compose'");
+        print_line("skipped: the compose file: there is no program 'docker-compose'");
         return;
     }
     let project = Project::new(engine);
     project.must(&["up", "--detach", "--no-build"]);
     let urls = project.ports.iter().map(|port| format!("http://127.0.0.1:{port}"));
-    let options = Options::new().connect_timeout(PATIENCE).request_timeout(2 * PATIENCE);
+    let options = Options::new().connect_timeout(WAIT_MAX).request_timeout(2 * WAIT_MAX);
     let client = Client::connect(urls, options).unwrap();
     runtime.block_on(async {
         client.put("greeting", "hello", PutOptions::new()).await.expect("three members serve");
-        let names = tokio::time::timeout(PATIENCE, names_of_all(&client)).await;
+        let names = tokio::time::timeout(WAIT_MAX, names_of_all(&client)).await;
         assert_eq!(names.expect("all have started"), ["n1", "n2", "n3"]);
     });
 }
@@ -250,8 +251,8 @@ impl Project {
         command.arg("--file").arg(deploy().join("compose.yaml"));
         command.args(["--project-name", &self.name]).args(arguments);
         command.env("QUORATE_IMAGE", &self.image);
-        for (place, port) in self.ports.iter().enumerate() {
-            command.env(format!("QUORATE_PORT_{}", place + 1), port.to_string());
+        for (index, port) in self.ports.iter().enumerate() {
+            command.env(format!("QUORATE_PORT_{}", index + 1), port.to_string());
         }
         command
     }
@@ -267,7 +268,7 @@ impl Drop for Project {
         let down = ["down", "--volumes", "--timeout", "30"];
         let ended = run(&mut self.command(&down), COMPOSE_MAX);
         if !ended.is_success {
-            say(&format!("docker-compose {down:?}: {}", ended.stderr));
+            print_line(&format!("docker-compose {down:?}: {}", ended.stderr));
         }
     }
 }

@@ -9,10 +9,10 @@ use std::time::{Duration, Instant};
 
 use rustix::process::Signal;
 use serde_json::Value;
-use support::browser::{Album, Browser};
+use support::browser::{Browser, Screenshots};
 use support::cluster::{Cluster, Member};
 use support::http::Request;
-use support::process::PATIENCE;
+use support::process::WAIT_MAX;
 use support::writer::Writer;
 use tokio::runtime::Runtime;
 
@@ -44,11 +44,11 @@ fn the_page_is_served_with_its_headers() {
 }
 
 /// Waits until a member knows the names and URLs of all members. Each publishes its own when ready.
-fn until_introduced(member: &Member) {
+fn wait_for_names(member: &Member) {
     let begun = Instant::now();
     let is_known = |member: &Value| member["name"] != "" && !member["status"].is_null();
     while !cluster_at(member)["members"].as_array().unwrap().iter().all(is_known) {
-        assert!(begun.elapsed() < PATIENCE, "{}", cluster_at(member));
+        assert!(begun.elapsed() < WAIT_MAX, "{}", cluster_at(member));
         std::thread::sleep(Duration::from_millis(20));
     }
 }
@@ -62,17 +62,17 @@ fn cluster_at(member: &Member) -> Value {
 }
 
 #[test]
-fn a_member_gathers_what_all_members_say() {
+fn a_member_collects_the_status_of_all_members() {
     let mut cluster = Cluster::start(3);
-    until_introduced(&cluster.members[0]);
+    wait_for_names(&cluster.members[0]);
     let seen = cluster_at(&cluster.members[0]);
     let members = seen["members"].as_array().unwrap();
     let names: Vec<_> = members.iter().map(|member| member["name"].as_str().unwrap()).collect();
     assert_eq!(names, ["n1", "n2", "n3"]);
     assert_eq!(seen["asked"], members[0]["id"]);
-    for (member, place) in members.iter().zip(0..) {
+    for (member, index) in members.iter().zip(0..) {
         assert_eq!(member["status"]["id"], member["id"], "{member}");
-        assert_eq!(member["client_urls"][0], cluster.members[place].client_url());
+        assert_eq!(member["client_urls"][0], cluster.members[index].client_url());
         assert!(member.get("error").is_none(), "{member}");
     }
     let leaders = members.iter().filter(|member| member["status"]["role"] == "Leader").count();
@@ -86,7 +86,7 @@ fn a_member_gathers_what_all_members_say() {
     while !seen["members"][1]["status"].is_null() || !seen["members"][2]["status"].is_null() {
         seen = cluster_at(&cluster.members[0]);
     }
-    let cause = |place: usize| seen["members"][place]["error"].as_str().unwrap();
+    let cause = |index: usize| seen["members"][index]["error"].as_str().unwrap();
     assert!(cause(1).contains("Connection refused"), "{seen}");
     assert!(cause(2).contains("did not answer within 1s"), "{seen}");
     assert_eq!(seen["members"][0]["status"]["name"], "n1");
@@ -95,9 +95,9 @@ fn a_member_gathers_what_all_members_say() {
 
 /// The status includes keys from the log, so other origins must not read it.
 #[test]
-fn only_pages_of_members_may_read_what_members_say() {
+fn only_member_origins_may_read_the_status() {
     let cluster = Cluster::start(3);
-    until_introduced(&cluster.members[0]);
+    wait_for_names(&cluster.members[0]);
     let port = cluster.members[0].client_port;
     for path in ["/cluster", "/status", "/health"] {
         let allowed = |origin: &str| {
@@ -128,13 +128,13 @@ fn the_page_follows_the_death_of_a_leader() {
     };
     let runtime = Runtime::new().unwrap();
     let mut cluster = Cluster::start_slow(3);
-    until_introduced(&cluster.members[0]);
+    wait_for_names(&cluster.members[0]);
     let leader = runtime.block_on(cluster.leader());
-    let (asked, other) = ((leader + 1) % 3, (leader + 2) % 3);
+    let (queried, other) = ((leader + 1) % 3, (leader + 2) % 3);
     let writer = Writer::start(&runtime, &cluster);
-    let album = Album::open();
+    let screenshots = Screenshots::open();
     browser.size(1200, 1450);
-    browser.open(&format!("{}/", cluster.members[asked].client_url()));
+    browser.open(&format!("{}/", cluster.members[queried].client_url()));
 
     browser.wait_for(&format!(
         "{ROLES}.length === 3 && {ROLES}.filter((role) => role === 'leader').length === 1 \
@@ -148,15 +148,15 @@ fn the_page_follows_the_death_of_a_leader() {
         browser.wait_for(&format!("parseFloat({}) > 0", text_of(&format!("{plot}-now"))));
     }
     is_usable_by_keyboard(&mut browser);
-    album.settle(50);
-    pictures(&album, &mut browser, "before");
+    screenshots.settle(50);
+    pictures(&screenshots, &mut browser, "before");
 
     // Pause the leader first. After a kill, the failover would be too fast to observe.
     cluster.members[leader].process().signal(Signal::STOP);
     browser.wait_for(&format!("{ROLES}[{leader}] === 'down'"));
     browser.wait_for(&format!("{} === 'No leader'", text_of("health-word")));
-    album.settle(1);
-    pictures(&album, &mut browser, "during");
+    screenshots.settle(1);
+    pictures(&screenshots, &mut browser, "during");
     cluster.members[leader].kill();
     browser.wait_for(&format!(
         "{ROLES}.filter((role) => role === 'leader').length === 1 && {ROLES}[{leader}] === 'down'"
@@ -168,11 +168,11 @@ fn the_page_follows_the_death_of_a_leader() {
     // The event is also announced to screen readers.
     let news = browser.text(&text_of("news"));
     assert!(news.contains("leads in term"), "{news}");
-    album.settle(8);
-    pictures(&album, &mut browser, "after");
+    screenshots.settle(8);
+    pictures(&screenshots, &mut browser, "after");
 
     // If the member that served the page dies, the page polls the remaining member.
-    cluster.members[asked].kill();
+    cluster.members[queried].kill();
     browser.wait_for(&format!(
         "{}.startsWith('seen by {},')",
         text_of("seen-from"),
@@ -181,7 +181,7 @@ fn the_page_follows_the_death_of_a_leader() {
     browser.wait_for(&format!("{} === 'No leader'", text_of("health-word")));
     cluster.members[other].kill();
     browser.wait_for(&format!("{} === 'No member answers'", text_of("health-word")));
-    assert_eq!(browser.complaints(), [""; 0]);
+    assert_eq!(browser.errors(), [""; 0]);
     writer.stop(&runtime);
 }
 
@@ -224,13 +224,13 @@ fn is_usable_by_keyboard(browser: &mut Browser) {
 }
 
 /// Saves light and dark screenshots of the page, if they are enabled.
-fn pictures(album: &Album, browser: &mut Browser, moment: &str) {
-    if album.folder().is_none() {
+fn pictures(screenshots: &Screenshots, browser: &mut Browser, moment: &str) {
+    if screenshots.folder().is_none() {
         return;
     }
     for colours in ["light", "dark"] {
         browser.colours(colours);
-        album.keep(browser, &format!("dashboard-{moment}-{colours}"));
+        screenshots.keep(browser, &format!("dashboard-{moment}-{colours}"));
     }
     browser.colours("light");
 }

@@ -9,7 +9,7 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use rustix::process::Signal;
-use support::process::{Outcome, PATIENCE, Process, quorate, run};
+use support::process::{Outcome, Process, WAIT_MAX, quorate, run};
 
 /// The maximum time from the start until the cluster is ready.
 const READY_MAX: Duration = Duration::from_secs(3);
@@ -56,7 +56,7 @@ impl Dev {
     fn stop(mut self) {
         let begun = Instant::now();
         self.process.signal(Signal::INT);
-        let status = self.process.wait(PATIENCE);
+        let status = self.process.wait(WAIT_MAX);
         let took = begun.elapsed();
         assert!(status.success(), "{status}: {}", self.process.stderr.text());
         assert!(took <= STOP_MAX, "it took {took:?} to stop");
@@ -70,7 +70,7 @@ fn three_ports() -> Vec<u16> {
 }
 
 #[test]
-fn the_first_day() {
+fn keys_are_replicated_and_survive_a_restart() {
     let directory = tempfile::tempdir().unwrap();
     let ports = three_ports();
     let dev = Dev::start(&ports, directory.path());
@@ -103,7 +103,7 @@ fn the_first_day() {
 }
 
 #[test]
-fn a_look_around() {
+fn status_commands_and_common_errors() {
     let directory = tempfile::tempdir().unwrap();
     let dev = Dev::start(&three_ports(), directory.path());
     let all = dev.endpoints.join(",");
@@ -114,8 +114,8 @@ fn a_look_around() {
     let cluster = dev.prints(2, &["status", "--cluster"]);
     assert_eq!(cluster.lines().count(), 3, "{cluster}");
     let members = dev.prints(1, &["member", "list"]);
-    for (place, endpoint) in dev.endpoints.iter().enumerate() {
-        let line = members.lines().find(|line| line.contains(&format!("dev{}", place + 1)));
+    for (index, endpoint) in dev.endpoints.iter().enumerate() {
+        let line = members.lines().find(|line| line.contains(&format!("dev{}", index + 1)));
         assert!(line.is_some_and(|line| line.contains(endpoint)), "{members}");
     }
 
@@ -161,7 +161,7 @@ fn another(port: u16) -> u16 {
 }
 
 #[test]
-fn what_cannot_start() {
+fn invalid_ports_are_rejected() {
     let directory = tempfile::tempdir().unwrap();
     let data_dir = directory.path().join("data").display().to_string();
     let dev = |arguments: &[&str]| {
@@ -198,7 +198,7 @@ fn one_member() {
     assert_eq!((outcome.code, outcome.stderr.lines().count()), (Some(1), 1), "{outcome:?}");
     assert!(outcome.stderr.contains("in use by another process"), "{outcome:?}");
     process.signal(Signal::TERM);
-    assert!(process.wait(PATIENCE).success());
+    assert!(process.wait(WAIT_MAX).success());
 }
 
 /// The client port also serves plain HTTP.

@@ -13,6 +13,7 @@
 mod support_etcd;
 mod differential {
     pub(crate) mod build;
+    pub(crate) mod comparison;
     pub(crate) mod hashes;
     pub(crate) mod random;
     pub(crate) mod ranges;
@@ -21,17 +22,16 @@ mod differential {
     pub(crate) mod target;
     pub(crate) mod txn_checks;
     pub(crate) mod txns;
-    pub(crate) mod verdict;
     pub(crate) mod writes;
 }
 
-use differential::random::{Generator, Place};
+use differential::random::{Generator, Revisions};
 use differential::session::Session;
 use differential::{hashes, ranges, rest, txn_checks, txns, writes};
 
 /// Hand-written cases for every rule of the KV service.
 #[tokio::test]
-async fn the_rules_are_etcds() {
+async fn hand_written_requests_match_etcd() {
     let Some(mut session) = Session::start().await else { return };
     // The first cases need an empty store.
     rest::members(&mut session).await;
@@ -61,7 +61,7 @@ async fn the_rules_are_etcds() {
 
 /// Random requests. `QUORATE_DIFF_SEED` and `QUORATE_DIFF_STEPS` set their seed and number.
 #[tokio::test]
-async fn random_requests_are_answered_as_by_etcd() {
+async fn random_requests_match_etcd() {
     let number = |variable, default| match std::env::var(variable) {
         Ok(text) => text.parse().unwrap_or_else(|_| panic!("{variable} is not a number: {text}")),
         Err(_) => default,
@@ -70,8 +70,8 @@ async fn random_requests_are_answered_as_by_etcd() {
     let Some(mut session) = Session::start().await else { return };
     let mut generator = Generator::new(seed);
     for _ in 0..steps {
-        let place = Place { revision: session.revision(), compacted: session.compacted() };
-        session.ask(generator.request(place)).await;
+        let revisions = Revisions { revision: session.revision(), compacted: session.compacted() };
+        session.send(generator.request(revisions)).await;
         if session.is_over() {
             break;
         }

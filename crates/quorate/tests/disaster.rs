@@ -10,7 +10,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 use quorate_client::{Client, PutOptions, RangeOptions};
 use support::cluster::{Cluster, Member};
-use support::process::{PATIENCE, quorate, run_command};
+use support::process::{WAIT_MAX, quorate, run_command};
 use tokio::runtime::{Builder, Runtime};
 
 /// The number of keys written before the backup starts.
@@ -23,7 +23,7 @@ fn runtime() -> Runtime {
 }
 
 /// Runs a command that must succeed, and returns its output.
-fn says(arguments: &[&str]) -> String {
+fn succeeds(arguments: &[&str]) -> String {
     let outcome = run_command(&mut quorate(arguments));
     assert_eq!(outcome.code, Some(0), "{arguments:?}: {}", outcome.stderr);
     outcome.stdout
@@ -39,7 +39,7 @@ type Known = (String, String, i64, i64, i64);
 
 /// Reads all keys with a prefix linearizably from `member`. Also returns the revision.
 async fn all(member: &Member, prefix: &str) -> (i64, Vec<Known>) {
-    let answer = member.client(PATIENCE).get(prefix.to_owned(), RangeOptions::new().prefix()).await;
+    let answer = member.client(WAIT_MAX).get(prefix.to_owned(), RangeOptions::new().prefix()).await;
     let answer = answer.expect("a quorum is available");
     let text = |bytes: &[u8]| String::from_utf8(bytes.to_vec()).unwrap();
     let known = answer.kvs.iter().map(|kv| {
@@ -56,7 +56,7 @@ async fn cluster_id(member: &Member) -> u64 {
 fn restore(file: &Path, member: &Member) -> String {
     let bump = BUMP.to_string();
     let data_dir = member.data_dir.to_str().unwrap();
-    says(&[
+    succeeds(&[
         "snapshot",
         "restore",
         file.to_str().unwrap(),
@@ -80,8 +80,8 @@ fn save_under_writes(
     file: &Path,
     runtime: &Runtime,
 ) -> (Vec<Known>, [usize; 2]) {
-    let (writer, asked) = (&cluster.members[0], &cluster.members[1]);
-    let client = writer.client(PATIENCE);
+    let (writer, queried) = (&cluster.members[0], &cluster.members[1]);
+    let client = writer.client(WAIT_MAX);
     let before = runtime.block_on(async {
         for number in 0..KEYS {
             put(&client, &format!("before/{number:03}"), "first").await;
@@ -108,8 +108,8 @@ fn save_under_writes(
             std::thread::yield_now();
         }
         let at_least = written.load(Ordering::Relaxed);
-        let endpoint = asked.client_url();
-        says(&["snapshot", "save", file.to_str().unwrap(), "--endpoints", &endpoint]);
+        let endpoint = queried.client_url();
+        succeeds(&["snapshot", "save", file.to_str().unwrap(), "--endpoints", &endpoint]);
         is_over.store(1, Ordering::Relaxed);
         writing.join().unwrap();
         [at_least, written.load(Ordering::Relaxed)]
@@ -130,19 +130,19 @@ fn a_backup_of_a_running_cluster_becomes_another_cluster() {
 
     // Two new members reuse the peer ports of old members. The third old member keeps running.
     let mut new = Cluster::new_in(directory.path(), 3);
-    for place in [1, 2] {
-        old.members[place].kill();
-        let port = old.members[place].peer_port;
-        new.members[place].peer_port = port;
-        new.members[place].peer_listener_port = port;
+    for index in [1, 2] {
+        old.members[index].kill();
+        let port = old.members[index].peer_port;
+        new.members[index].peer_port = port;
+        new.members[index].peer_listener_port = port;
     }
     let pairs: Vec<_> =
         new.members.iter().map(|m| format!("{}={}", m.name, m.peer_url())).collect();
     for member in &mut new.members {
         member.initial_cluster = pairs.join(",");
         member.token = "after the fire".into();
-        let said = restore(&file, member);
-        assert!(said.contains("Snapshot restored to"), "{said}");
+        let output = restore(&file, member);
+        assert!(output.contains("Snapshot restored to"), "{output}");
     }
     new.start_all();
 
@@ -165,20 +165,20 @@ fn a_backup_of_a_running_cluster_becomes_another_cluster() {
 
     // The new cluster accepts writes on every member and survives the loss of one.
     let revision = runtime.block_on(all(&new.members[0], "before/")).0;
-    for (place, member) in new.members.iter().enumerate() {
-        let client = member.client(PATIENCE);
-        let at = runtime.block_on(put(&client, &format!("after/{place}"), "third"));
+    for (index, member) in new.members.iter().enumerate() {
+        let client = member.client(WAIT_MAX);
+        let at = runtime.block_on(put(&client, &format!("after/{index}"), "third"));
         assert!(revision < at, "{at} is not after {revision}");
     }
     new.members[2].kill();
-    runtime.block_on(put(&new.members[0].client(PATIENCE), "after/3", "without one"));
+    runtime.block_on(put(&new.members[0].client(WAIT_MAX), "after/3", "without one"));
     new.members[2].start();
     new.members[2].wait_until_ready();
     assert_eq!(runtime.block_on(all(&new.members[2], "after/")).1.len(), 4);
 
     // The remaining old member connects to the reused ports and is rejected.
-    let said = &old.members[0].process().stderr;
-    said.wait_for("cluster id");
+    let output = &old.members[0].process().stderr;
+    output.wait_for("cluster id");
     old.members[0].kill();
     for member in &mut new.members {
         assert!(member.stop().success());
@@ -193,7 +193,7 @@ fn a_member_that_lost_its_disk_comes_back_under_its_name() {
     let mut cluster = Cluster::start(3);
     let leader = runtime.block_on(cluster.leader());
     let [wiped, other] = [(leader + 1) % 3, (leader + 2) % 3];
-    let client = cluster.members[leader].client(PATIENCE);
+    let client = cluster.members[leader].client(WAIT_MAX);
     runtime.block_on(put(&client, "early", "1"));
     // The next writes reach only two disks, one of which will be lost.
     cluster.members[other].kill();
@@ -205,9 +205,9 @@ fn a_member_that_lost_its_disk_comes_back_under_its_name() {
     std::fs::remove_dir_all(&cluster.members[wiped].data_dir).unwrap();
     cluster.members[wiped].start();
     cluster.members[other].start();
-    let said = cluster.members[wiped].process().stderr.clone();
-    said.wait_for("waiting for a leader");
-    assert!(!said.text().contains("became leader"), "{}", said.text());
+    let output = cluster.members[wiped].process().stderr.clone();
+    output.wait_for("waiting for a leader");
+    assert!(!output.text().contains("became leader"), "{}", output.text());
     cluster.members[leader].start();
     for member in &cluster.members {
         member.wait_until_ready();
@@ -217,7 +217,7 @@ fn a_member_that_lost_its_disk_comes_back_under_its_name() {
     // Without the old leader, the other two members now form a quorum.
     runtime.block_on(cluster.members[wiped].votes());
     cluster.members[leader].kill();
-    let client = cluster.members[wiped].client(PATIENCE);
+    let client = cluster.members[wiped].client(WAIT_MAX);
     runtime.block_on(put(&client, "together", "1"));
     assert_eq!(runtime.block_on(all(&cluster.members[other], "late/")).1.len(), 30);
 }
@@ -230,12 +230,12 @@ fn files(directory: &Path) -> Vec<PathBuf> {
 }
 
 #[test]
-fn a_member_whose_log_is_damaged_is_brought_up_by_the_others() {
+fn a_member_with_a_damaged_log_recovers_from_its_peers() {
     let runtime = runtime();
     let mut cluster = Cluster::start(3);
     let leader = runtime.block_on(cluster.leader());
     let [damaged, other] = [(leader + 1) % 3, (leader + 2) % 3];
-    let client = cluster.members[leader].client(PATIENCE);
+    let client = cluster.members[leader].client(WAIT_MAX);
     runtime.block_on(put(&client, "early", "1"));
     cluster.members[damaged].kill();
     let log = files(&cluster.members[damaged].data_dir);
@@ -251,7 +251,7 @@ fn a_member_whose_log_is_damaged_is_brought_up_by_the_others() {
     // The recovered member forms a quorum with the other follower and has all keys.
     runtime.block_on(cluster.members[damaged].votes());
     cluster.members[leader].kill();
-    let client = cluster.members[damaged].client(PATIENCE);
+    let client = cluster.members[damaged].client(WAIT_MAX);
     runtime.block_on(put(&client, "later", "1"));
     for member in [damaged, other] {
         let (_, found) = runtime.block_on(all(&cluster.members[member], ""));

@@ -18,10 +18,10 @@ use std::path::PathBuf;
 
 use etcdctl::ctl::Ctl;
 use etcdctl::{cluster, keys, maintenance};
-use support_etcd::{Servers, find, on_path, say};
+use support_etcd::{Servers, find, on_path, print_line};
 
 #[tokio::test]
-async fn the_named_etcdctl_finds_an_etcd() {
+async fn the_configured_etcdctl_works() {
     match std::env::var_os("QUORATE_TEST_ETCDCTL") {
         Some(path) => against_quorate(path.into()).await,
         None => skip(
@@ -34,7 +34,7 @@ async fn the_named_etcdctl_finds_an_etcd() {
 }
 
 #[tokio::test]
-async fn the_etcdctl_on_the_path_finds_an_etcd() {
+async fn the_etcdctl_on_the_path_works() {
     match on_path("etcdctl") {
         Some(program) => against_quorate(program).await,
         None => skip("no etcdctl is on the path. To get one: apt-get install etcd-client"),
@@ -85,5 +85,5 @@ fn try_all(program: PathBuf, servers: &Servers, is_ours: bool) {
 }
 
 fn skip(why: &str) {
-    say(&format!("SKIPPED: {why}"));
+    print_line(&format!("SKIPPED: {why}"));
 }

@@ -20,7 +20,7 @@ use quorate_proto::etcdserverpb::maintenance_client::MaintenanceClient;
 use quorate_proto::etcdserverpb::{AlarmMember, AlarmRequest, AlarmType};
 use support::cluster::{Cluster, Member};
 use support::http::{Answer, Request};
-use support::process::PATIENCE;
+use support::process::WAIT_MAX;
 use tokio::runtime::Builder;
 use tokio::time::sleep;
 use tonic::transport::Endpoint;
@@ -40,12 +40,12 @@ fn get(member: &Member, path: &str) -> Answer {
 
 /// Polls until the closure returns a value.
 async fn wait_for<T>(what: &str, mut look: impl AsyncFnMut() -> Option<T>) -> T {
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + WAIT_MAX;
     loop {
         if let Some(found) = look().await {
             return found;
         }
-        assert!(Instant::now() < deadline, "condition not met in {PATIENCE:?}: {what}");
+        assert!(Instant::now() < deadline, "condition not met in {WAIT_MAX:?}: {what}");
         sleep(Duration::from_millis(20)).await;
     }
 }
@@ -59,7 +59,7 @@ async fn alarms(member: &Member, action: AlarmAction) -> Vec<AlarmMember> {
 
 /// Writes one megabyte, and returns true if the cluster accepted it.
 async fn put(member: &Member) -> bool {
-    let client = member.client(PATIENCE);
+    let client = member.client(WAIT_MAX);
     client.put("key", vec![b'x'; 1_000_000], PutOptions::new()).await.is_ok()
 }
 
@@ -93,7 +93,7 @@ async fn fill_and_free(full: &Member, other: &Member, ballast: &Path) {
         put(other).await;
     }
     let health = get(full, "/health");
-    assert_eq!(health.said(), (503, r#"{"health":"false","reason":"ALARM NOSPACE"}"#));
+    assert_eq!(health.parts(), (503, r#"{"health":"false","reason":"ALARM NOSPACE"}"#));
     assert_eq!(get(full, "/health?exclude=NOSPACE&serializable=true").status, 200);
     let ready = get(full, "/readyz");
     assert!(ready.status == 503 && ready.body.contains("[-]space failed"), "{ready:?}");

@@ -13,7 +13,7 @@ fn move_leader(member: &Member, arguments: &[&str]) -> Outcome {
 }
 
 #[test]
-fn only_the_member_that_leads_hands_over_and_another_takes_it() {
+fn from_transfers_only_if_the_member_is_the_leader() {
     let cluster = Cluster::start(3);
     let runtime = Builder::new_current_thread().enable_all().build().expect("a runtime");
     let leader = runtime.block_on(cluster.leader());
@@ -35,7 +35,7 @@ fn only_the_member_that_leads_hands_over_and_another_takes_it() {
 }
 
 #[test]
-fn a_member_that_is_alone_has_nobody_to_hand_over_to() {
+fn a_single_voter_has_nothing_to_transfer() {
     let cluster = Cluster::start(1);
     let outcome = move_leader(&cluster.members[0], &["--from", "n1"]);
     assert_eq!(outcome.code, Some(0), "{outcome:?}");

@@ -17,7 +17,7 @@ const OVERLAYS: [(&str, usize); 3] = [("one", 1), ("three", 3), ("five", 5)];
 const VERSIONS: [&str; 2] = ["1.27.0", "1.37.0"];
 
 /// Prints a line that the test harness does not capture.
-fn say(text: &str) {
+fn print_line(text: &str) {
     writeln!(io::stderr().lock(), "{text}").unwrap();
 }
 
@@ -29,12 +29,12 @@ fn base() -> PathBuf {
 fn rendered(overlay: &str) -> Option<String> {
     let directory = base().join("overlays").join(overlay);
     let Ok(output) = Command::new("kubectl").arg("kustomize").arg(&directory).output() else {
-        say("skipped: the manifests: there is no kubectl");
+        print_line("skipped: the manifests: there is no kubectl");
         return None;
     };
     // Before 1.27, the built-in kustomize lacks features that the overlays use.
     if !output.status.success() && is_too_old() {
-        say("skipped: the manifests: this kubectl is older than 1.27");
+        print_line("skipped: the manifests: this kubectl is older than 1.27");
         return None;
     }
     assert!(output.status.success(), "{overlay}: {}", text(&output.stderr));
@@ -63,7 +63,7 @@ fn validate(manifest: &str, version: &str) -> Option<Output> {
     command.args(["--strict", "--kubernetes-version", version]).arg(file.path());
     let output = command.output();
     if output.is_err() {
-        say(&format!(
+        print_line(&format!(
             "skipped: the manifests against Kubernetes' schemas: there is no {}. To get one:\n  \
              pip install kubernetes-validate",
             program.display()
@@ -73,7 +73,7 @@ fn validate(manifest: &str, version: &str) -> Option<Output> {
 }
 
 #[test]
-fn every_overlay_is_what_kubernetes_takes() {
+fn every_overlay_matches_the_schemas() {
     for (overlay, members) in OVERLAYS {
         let Some(manifest) = rendered(overlay) else { return };
         let kinds = ["StatefulSet", "PodDisruptionBudget", "NetworkPolicy", "ConfigMap", "Service"];
@@ -84,18 +84,18 @@ fn every_overlay_is_what_kubernetes_takes() {
         assert!(manifest.contains(&format!("founders: \"{members}\"\n")), "{overlay}");
         for version in VERSIONS {
             let Some(judgement) = validate(&manifest, version) else { return };
-            let said = text(&judgement.stdout) + &text(&judgement.stderr);
-            assert!(judgement.status.success(), "{overlay}, Kubernetes {version}: {said}");
-            let passed = said.lines().filter(|line| line.contains(" passed ")).count();
+            let output = text(&judgement.stdout) + &text(&judgement.stderr);
+            assert!(judgement.status.success(), "{overlay}, Kubernetes {version}: {output}");
+            let passed = output.lines().filter(|line| line.contains(" passed ")).count();
             let objects = manifest.matches("\nkind: ").count();
-            assert_eq!(passed, objects, "{overlay}, Kubernetes {version}: {said}");
+            assert_eq!(passed, objects, "{overlay}, Kubernetes {version}: {output}");
         }
     }
 }
 
 /// Proves that the validator detects errors.
 #[test]
-fn a_wrong_manifest_is_refused() {
+fn a_wrong_manifest_is_rejected() {
     let Some(manifest) = rendered("three") else { return };
     let wrong = manifest.replace("podManagementPolicy", "podManagementPolitics");
     assert_ne!(manifest, wrong);

@@ -13,54 +13,54 @@ mod support;
 use std::time::Duration;
 
 use support::load::Random;
-use support::scene::{ACKS_BETWEEN, Scene, rounds};
+use support::scenario::{ACKS_BETWEEN, Scenario, rounds};
 
 /// The number of data directories lost after the founding.
 const LOSSES: usize = 4;
 
 /// Kills a member, deletes its data directory, and restarts it after `down` milliseconds.
-fn lose(scene: &mut Scene, place: usize, down: usize) {
-    let member = &mut scene.cluster.members[place];
+fn lose(scenario: &mut Scenario, index: usize, down: usize) {
+    let member = &mut scenario.cluster.members[index];
     member.kill();
     // The member may not have created the directory yet.
     std::fs::remove_dir_all(&member.data_dir).ok();
-    pause(scene, down);
-    scene.cluster.members[place].start();
+    pause(scenario, down);
+    scenario.cluster.members[index].start();
 }
 
 /// Sleeps to randomize the time of a fault, not to wait for a condition.
-fn pause(scene: &Scene, millis: usize) {
+fn pause(scenario: &Scenario, millis: usize) {
     let millis = u64::try_from(millis).expect("it is short");
-    scene.runtime.block_on(async { tokio::time::sleep(Duration::from_millis(millis)).await });
+    scenario.runtime.block_on(async { tokio::time::sleep(Duration::from_millis(millis)).await });
 }
 
 /// Runs a cluster of three, one of which starts up to two seconds late.
 fn run(seed: u64) {
     let mut random = Random(seed.wrapping_mul(0x9e37_79b9_7f4a_7c15) | 1);
-    let mut scene = Scene::before_founding(seed);
+    let mut scenario = Scenario::before_founding(seed);
     let late = random.below(3);
-    for place in (0..3).filter(|place| *place != late) {
-        scene.cluster.members[place].start();
+    for index in (0..3).filter(|index| *index != late) {
+        scenario.cluster.members[index].start();
     }
-    pause(&scene, random.below(1000));
+    pause(&scenario, random.below(1000));
     let down = random.below(500);
-    lose(&mut scene, (late + 1 + random.below(2)) % 3, down);
-    pause(&scene, random.below(1000));
-    scene.cluster.members[late].start();
+    lose(&mut scenario, (late + 1 + random.below(2)) % 3, down);
+    pause(&scenario, random.below(1000));
+    scenario.cluster.members[late].start();
     for _ in 0..LOSSES {
-        for member in &scene.cluster.members {
-            scene.runtime.block_on(member.votes());
+        for member in &scenario.cluster.members {
+            scenario.runtime.block_on(member.votes());
         }
         let acks = u64::try_from(random.below(20)).expect("it is small");
-        scene.work(acks);
-        let (place, down) = (random.below(3), random.below(1000));
-        lose(&mut scene, place, down);
+        scenario.work(acks);
+        let (index, down) = (random.below(3), random.below(1000));
+        lose(&mut scenario, index, down);
     }
-    for member in &scene.cluster.members {
-        scene.runtime.block_on(member.votes());
+    for member in &scenario.cluster.members {
+        scenario.runtime.block_on(member.votes());
     }
-    scene.work(ACKS_BETWEEN);
-    scene.end(&format!("seed {seed}: {} data directories lost", LOSSES + 1));
+    scenario.work(ACKS_BETWEEN);
+    scenario.end(&format!("seed {seed}: {} data directories lost", LOSSES + 1));
 }
 
 #[test]

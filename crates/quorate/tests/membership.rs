@@ -7,8 +7,8 @@ mod support;
 
 use quorate_client::MemberListOptions;
 use support::cluster::{Cluster, Member};
-use support::process::{self, Outcome, PATIENCE};
-use support::scene::{ACKS_BETWEEN, Scene};
+use support::process::{self, Outcome, WAIT_MAX};
+use support::scenario::{ACKS_BETWEEN, Scenario};
 use tokio::runtime::{Builder, Runtime};
 
 fn endpoints(members: &[Member]) -> String {
@@ -21,7 +21,7 @@ fn quorate(members: &[Member], arguments: &[&str]) -> Outcome {
 }
 
 /// Runs a command that must succeed, and returns its output.
-fn says(members: &[Member], arguments: &[&str]) -> String {
+fn succeeds(members: &[Member], arguments: &[&str]) -> String {
     let outcome = quorate(members, arguments);
     assert_eq!(outcome.code, Some(0), "{arguments:?}: {}", outcome.stderr);
     outcome.stdout
@@ -53,11 +53,11 @@ fn newcomer(name: &str, old: &Member) -> Member {
 
 /// Adds a member and starts it with the settings that the command prints.
 fn add(members: &[Member], new: &mut Member) {
-    let said = says(members, &["member", "add", &new.name, "--peer-urls", &new.peer_url()]);
+    let output = succeeds(members, &["member", "add", &new.name, "--peer-urls", &new.peer_url()]);
     let setting = |name: &str| {
         let start = format!("QUORATE_{name}=\"");
-        let line = said.lines().find_map(|line| line.strip_prefix(&start)?.strip_suffix('"'));
-        line.unwrap_or_else(|| panic!("no {name} in {said}")).to_owned()
+        let line = output.lines().find_map(|line| line.strip_prefix(&start)?.strip_suffix('"'));
+        line.unwrap_or_else(|| panic!("no {name} in {output}")).to_owned()
     };
     assert_eq!(setting("NAME"), new.name);
     assert_eq!(setting("INITIAL_CLUSTER_STATE"), "existing");
@@ -76,20 +76,20 @@ fn runtime() -> Runtime {
 /// No acknowledged write is lost and no read is stale while the members are replaced in turn.
 #[test]
 fn all_members_are_replaced_under_load() {
-    let mut scene = Scene::begin(11);
-    for place in 0..3 {
-        let old = &scene.cluster.members[place];
+    let mut scenario = Scenario::begin(11);
+    for index in 0..3 {
+        let old = &scenario.cluster.members[index];
         let (old_name, old_port) = (old.name.clone(), old.client_port);
-        let mut new = newcomer(&format!("n{}", place + 4), old);
-        add(&scene.cluster.members, &mut new);
-        scene.runtime.block_on(new.votes());
-        scene.work(ACKS_BETWEEN / 4);
-        let others: Vec<_> = (0..3).filter(|other| *other != place).collect();
-        let asked = &scene.cluster.members[others[0]..=others[0]];
-        says(asked, &["member", "remove", &old_name]);
-        let process = scene.cluster.members[place].process();
+        let mut new = newcomer(&format!("n{}", index + 4), old);
+        add(&scenario.cluster.members, &mut new);
+        scenario.runtime.block_on(new.votes());
+        scenario.work(ACKS_BETWEEN / 4);
+        let others: Vec<_> = (0..3).filter(|other| *other != index).collect();
+        let queried = &scenario.cluster.members[others[0]..=others[0]];
+        succeeds(queried, &["member", "remove", &old_name]);
+        let process = scenario.cluster.members[index].process();
         let stderr = process.stderr.clone();
-        let status = scene.cluster.members[place].ended();
+        let status = scenario.cluster.members[index].ended();
         assert!(status.success(), "a removed member exits cleanly: {}", stderr.text());
         assert!(stderr.text().contains("removed from the cluster"), "{}", stderr.text());
         // Restart the new member on the client port of the old one, which the load uses.
@@ -97,15 +97,15 @@ fn all_members_are_replaced_under_load() {
         new.client_port = old_port;
         new.start();
         new.wait_until_ready();
-        scene.cluster.members[place] = new;
-        scene.work(ACKS_BETWEEN);
+        scenario.cluster.members[index] = new;
+        scenario.work(ACKS_BETWEEN);
     }
-    let text = says(&scene.cluster.members, &["member", "list"]);
+    let text = succeeds(&scenario.cluster.members, &["member", "list"]);
     for name in ["n4", "n5", "n6"] {
         assert!(text.contains(&format!(", started, {name}, ")), "{text}");
     }
     assert_eq!(text.lines().count(), 3, "{text}");
-    scene.end("all members replaced");
+    scenario.end("all members replaced");
 }
 
 /// A follower that lost its data directory regains its vote automatically. A later start with the
@@ -114,50 +114,50 @@ fn all_members_are_replaced_under_load() {
 fn a_lost_data_directory_is_replaced() {
     let mut cluster = Cluster::start(3);
     let leader = runtime().block_on(cluster.leader());
-    let (place, other) = ((leader + 1) % 3, (leader + 2) % 3);
-    says(&cluster.members, &["put", "a", "1"]);
-    cluster.members[place].kill();
-    let data_dir = cluster.members[place].data_dir.clone();
+    let (index, other) = ((leader + 1) % 3, (leader + 2) % 3);
+    succeeds(&cluster.members, &["put", "a", "1"]);
+    cluster.members[index].kill();
+    let data_dir = cluster.members[index].data_dir.clone();
     let lost = data_dir.with_file_name("lost");
     std::fs::rename(&data_dir, &lost).unwrap();
     // Imitate a newly formatted volume.
     std::fs::create_dir_all(data_dir.join("lost+found")).unwrap();
-    cluster.members[place].start();
-    runtime().block_on(cluster.members[place].votes());
-    let list = says(&cluster.members, &["member", "list"]);
+    cluster.members[index].start();
+    runtime().block_on(cluster.members[index].votes());
+    let list = succeeds(&cluster.members, &["member", "list"]);
     assert_eq!(list.matches(", false").count(), 3, "{list}");
     cluster.members[other].kill();
-    says(&cluster.members[place..=place], &["put", "b", "2"]);
+    succeeds(&cluster.members[index..=index], &["put", "b", "2"]);
     cluster.members[other].start();
     cluster.members[other].wait_until_ready();
 
-    cluster.members[place].kill();
-    cluster.members[place].data_dir.clone_from(&lost);
-    cluster.members[place].start();
-    let stderr = cluster.members[place].process().stderr.clone();
-    assert_eq!(cluster.members[place].ended().code(), Some(1), "{}", stderr.text());
+    cluster.members[index].kill();
+    cluster.members[index].data_dir.clone_from(&lost);
+    cluster.members[index].start();
+    let stderr = cluster.members[index].process().stderr.clone();
+    assert_eq!(cluster.members[index].ended().code(), Some(1), "{}", stderr.text());
     assert!(stderr.text().contains("came back with another data directory"), "{}", stderr.text());
-    cluster.members[place].data_dir = data_dir;
-    cluster.members[place].start();
-    cluster.members[place].wait_until_ready();
-    let keys = says(&cluster.members[place..=place], &["get", "", "--prefix", "--keys-only"]);
+    cluster.members[index].data_dir = data_dir;
+    cluster.members[index].start();
+    cluster.members[index].wait_until_ready();
+    let keys = succeeds(&cluster.members[index..=index], &["get", "", "--prefix", "--keys-only"]);
     assert_eq!(keys.split_whitespace().collect::<Vec<_>>(), ["a", "b"]);
 }
 
 /// The member is still configured with the cluster state `new`. The failed start must leave the
 /// directory empty, or the corrected start would fail too.
 #[test]
-fn a_removed_member_that_was_added_again_is_told_how_to_join() {
+fn a_member_that_was_added_again_must_start_as_existing() {
     let mut cluster = Cluster::start(3);
     let mut again = cluster.members.remove(2);
-    says(&cluster.members, &["member", "remove", "n3"]);
+    succeeds(&cluster.members, &["member", "remove", "n3"]);
     assert!(again.ended().success());
     std::fs::remove_dir_all(&again.data_dir).unwrap();
-    says(&cluster.members, &["member", "add", "n3", "--peer-urls", &again.peer_url()]);
-    let refused = process::run_command(&mut again.command());
-    assert_eq!(refused.code, Some(1), "{}", refused.stderr);
-    let mend = "start it with '--initial-cluster-state existing'";
-    assert!(refused.stderr.contains(mend), "{}", refused.stderr);
+    succeeds(&cluster.members, &["member", "add", "n3", "--peer-urls", &again.peer_url()]);
+    let rejected = process::run_command(&mut again.command());
+    assert_eq!(rejected.code, Some(1), "{}", rejected.stderr);
+    let hint = "start it with '--initial-cluster-state existing'";
+    assert!(rejected.stderr.contains(hint), "{}", rejected.stderr);
     assert!(quorate_node::is_vacant(&again.data_dir));
     again.flags = vec!["--initial-cluster-state".into(), "existing".into()];
     again.start();
@@ -166,7 +166,7 @@ fn a_removed_member_that_was_added_again_is_told_how_to_join() {
 
 /// Once a member has data, the peer URL in the membership overrides its founding settings.
 #[test]
-fn a_member_that_moved_may_say_so_in_its_settings() {
+fn a_moved_member_keeps_its_id_with_updated_settings() {
     let mut cluster = Cluster::start(3);
     let id = runtime().block_on(cluster.members[2].status()).unwrap().header.unwrap().member_id;
     assert!(cluster.members[2].stop().success());
@@ -176,16 +176,19 @@ fn a_member_that_moved_may_say_so_in_its_settings() {
     member.peer_listener_port = member.peer_port;
     let moved = member.peer_url();
     member.initial_cluster = member.initial_cluster.replace(&former, &moved);
-    says(&cluster.members[..2], &["member", "update", &format!("{id:x}"), "--peer-urls", &moved]);
+    succeeds(
+        &cluster.members[..2],
+        &["member", "update", &format!("{id:x}"), "--peer-urls", &moved],
+    );
     cluster.members[2].start();
     cluster.members[2].wait_until_ready();
     let now = runtime().block_on(cluster.members[2].status()).unwrap().header.unwrap().member_id;
     assert_eq!(now, id);
-    says(&cluster.members[2..], &["put", "a", "b"]);
+    succeeds(&cluster.members[2..], &["put", "a", "b"]);
 }
 
 #[test]
-fn wrong_changes_are_refused() {
+fn wrong_changes_are_rejected() {
     let cluster = Cluster::start(3);
     let members = &cluster.members;
     let taken = members[0].peer_url();
@@ -197,26 +200,26 @@ fn wrong_changes_are_refused() {
     assert!(error.contains("there is no member 'abc'"), "{error}");
     let error = fails(members, &["member", "promote", "n1"]);
     assert!(error.contains("can only promote a learner member"), "{error}");
-    let (runtime, client) = (runtime(), members[1].client(PATIENCE));
+    let (runtime, client) = (runtime(), members[1].client(WAIT_MAX));
     let error = runtime.block_on(client.member_remove(0xabc)).unwrap_err().to_string();
     assert!(error.contains("etcdserver: member not found"), "{error}");
     // Add a learner that never starts.
     let url = format!("http://127.0.0.1:{}", quorate_ports::free());
-    let said = says(members, &["member", "add", "n4", "--peer-urls", &url, "--learner"]);
-    assert!(said.contains(&format!("n4={url}")), "{said}");
+    let output = succeeds(members, &["member", "add", "n4", "--peer-urls", &url, "--learner"]);
+    assert!(output.contains(&format!("n4={url}")), "{output}");
     let listed = runtime.block_on(client.member_list(MemberListOptions::new())).unwrap();
     let learner = listed.members.iter().find(|member| member.is_learner).unwrap();
     let id = format!("{:x}", learner.id);
     let error = fails(members, &["member", "promote", &id]);
     assert!(error.contains("which is in sync with leader"), "{error}");
     let moved = format!("http://127.0.0.1:{}", quorate_ports::free());
-    says(members, &["member", "update", &id, "--peer-urls", &moved]);
-    let text = says(members, &["member", "list"]);
+    succeeds(members, &["member", "update", &id, "--peer-urls", &moved]);
+    let text = succeeds(members, &["member", "list"]);
     assert!(text.contains(&format!("{id}, unstarted, , {moved}, , true")), "{text}");
     let error = fails(members, &["member", "remove", "n4"]);
     assert!(error.contains(&format!("{id} at {moved} (not started)")), "{error}");
-    says(members, &["member", "remove", &moved]);
-    assert_eq!(says(members, &["member", "list"]).lines().count(), 3);
+    succeeds(members, &["member", "remove", &moved]);
+    assert_eq!(succeeds(members, &["member", "list"]).lines().count(), 3);
 }
 
 /// After `member update`, the peers connect to the new address.
@@ -224,24 +227,24 @@ fn wrong_changes_are_refused() {
 fn a_member_moves() {
     let mut cluster = Cluster::start(3);
     let leader = runtime().block_on(cluster.leader());
-    let place = (leader + 1) % 3;
-    let id = runtime().block_on(cluster.members[place].status()).unwrap();
+    let index = (leader + 1) % 3;
+    let id = runtime().block_on(cluster.members[index].status()).unwrap();
     let id = format!("{:x}", id.header.unwrap().member_id);
-    assert!(cluster.members[place].stop().success());
+    assert!(cluster.members[index].stop().success());
     // The member listens on a new port, but its other settings still have the old one.
-    cluster.members[place].peer_listener_port = quorate_ports::free();
-    let moved = format!("http://127.0.0.1:{}", cluster.members[place].peer_listener_port);
-    says(&cluster.members[leader..=leader], &["member", "update", &id, "--peer-urls", &moved]);
-    cluster.members[place].start();
-    cluster.members[place].wait_until_ready();
-    says(&cluster.members[place..=place], &["put", "a", "b"]);
-    let text = says(&cluster.members[leader..=leader], &["member", "list"]);
+    cluster.members[index].peer_listener_port = quorate_ports::free();
+    let moved = format!("http://127.0.0.1:{}", cluster.members[index].peer_listener_port);
+    succeeds(&cluster.members[leader..=leader], &["member", "update", &id, "--peer-urls", &moved]);
+    cluster.members[index].start();
+    cluster.members[index].wait_until_ready();
+    succeeds(&cluster.members[index..=index], &["put", "a", "b"]);
+    let text = succeeds(&cluster.members[leader..=leader], &["member", "list"]);
     assert!(text.contains(&moved), "{text}");
 }
 
 /// Waits until a member has logged twice that a peer forced a new cluster. It retries every five
 /// seconds, so the second line proves that the first rejection did not stop it.
-fn says_fork(member: &Member) {
+fn wait_for_fork_warning(member: &Member) {
     let stderr = &member.process.as_ref().expect("it runs").stderr;
     stderr.wait_for_times("which began when a member of the caller's cluster", 2);
 }
@@ -249,13 +252,13 @@ fn says_fork(member: &Member) {
 /// After two of three members are lost, the survivor keeps all acknowledged writes and can grow
 /// again. If the lost members return, it rejects them.
 #[test]
-fn the_last_member_goes_on_alone() {
+fn the_last_survivor_forces_a_new_cluster() {
     let mut cluster = Cluster::start(3);
     for number in 0..30 {
-        let asked = &cluster.members[number % 3..=number % 3];
-        says(asked, &["put", &format!("key/{number:02}"), &number.to_string()]);
+        let queried = &cluster.members[number % 3..=number % 3];
+        succeeds(queried, &["put", &format!("key/{number:02}"), &number.to_string()]);
     }
-    let keys = says(&cluster.members[2..], &["get", "key/", "--prefix"]);
+    let keys = succeeds(&cluster.members[2..], &["get", "key/", "--prefix"]);
     assert_eq!(keys.lines().count(), 60, "{keys}");
     for member in &mut cluster.members {
         member.kill();
@@ -265,12 +268,12 @@ fn the_last_member_goes_on_alone() {
     members[0].flags = vec!["--force-new-cluster".into()];
     members[0].start();
     members[0].wait_until_ready();
-    let said = members[0].process().stderr.text();
-    assert!(said.contains("remove this flag before the next start"), "{said}");
-    assert!(said.contains("this member is the only one of its cluster now"), "{said}");
-    assert_eq!(says(members, &["get", "key/", "--prefix"]), keys);
-    assert_eq!(says(members, &["member", "list"]).lines().count(), 1);
-    says(members, &["put", "alone", "1"]);
+    let output = members[0].process().stderr.text();
+    assert!(output.contains("remove this flag before the next start"), "{output}");
+    assert!(output.contains("this member is the only one of its cluster now"), "{output}");
+    assert_eq!(succeeds(members, &["get", "key/", "--prefix"]), keys);
+    assert_eq!(succeeds(members, &["member", "list"]).lines().count(), 1);
+    succeeds(members, &["put", "alone", "1"]);
 
     // The lost members are a majority of the old cluster, so they continue as that cluster.
     for member in &mut lost {
@@ -278,9 +281,9 @@ fn the_last_member_goes_on_alone() {
     }
     for member in &lost {
         member.wait_until_ready();
-        says_fork(member);
+        wait_for_fork_warning(member);
     }
-    says(members, &["put", "undisturbed", "1"]);
+    succeeds(members, &["put", "undisturbed", "1"]);
     for member in &mut lost {
         assert!(member.stop().success());
     }
@@ -295,10 +298,10 @@ fn the_last_member_goes_on_alone() {
         members[0].flags = flags;
         members[0].start();
         members[0].wait_until_ready();
-        assert_eq!(says(members, &["member", "list"]).lines().count(), 2);
-        says(members, &["put", "together", "1"]);
+        assert_eq!(succeeds(members, &["member", "list"]).lines().count(), 2);
+        succeeds(members, &["put", "together", "1"]);
     }
-    assert_eq!(says(&members[1..], &["get", "key/", "--prefix"]), keys);
+    assert_eq!(succeeds(&members[1..], &["get", "key/", "--prefix"]), keys);
     for member in members {
         assert!(member.stop().success());
     }
@@ -307,28 +310,28 @@ fn the_last_member_goes_on_alone() {
 /// An operator forces a new cluster on a stale member while the others still run. The others keep
 /// serving with all acknowledged writes, and both sides log the conflict.
 #[test]
-fn a_stale_member_that_goes_on_alone_stops_nobody() {
+fn forcing_a_new_cluster_does_not_stop_the_old_one() {
     let mut cluster = Cluster::start(3);
-    says(&cluster.members, &["put", "key/00", "0"]);
+    succeeds(&cluster.members, &["put", "key/00", "0"]);
     let mut stale = cluster.members.remove(0);
     assert!(stale.stop().success());
     let others = &mut cluster.members;
     for number in 1..10 {
-        says(others, &["put", &format!("key/{number:02}"), "1"]);
+        succeeds(others, &["put", &format!("key/{number:02}"), "1"]);
     }
     stale.flags = vec!["--force-new-cluster".into()];
     stale.start();
     stale.wait_until_ready();
-    others.iter().for_each(says_fork);
+    others.iter().for_each(wait_for_fork_warning);
     stale.process().stderr.wait_for("a caller at the peer URL was refused");
     for member in others.iter_mut() {
         assert_eq!(member.process().has_ended(), None, "{}", member.name);
-        let keys = says(std::slice::from_ref(member), &["get", "key/", "--prefix"]);
+        let keys = succeeds(std::slice::from_ref(member), &["get", "key/", "--prefix"]);
         assert_eq!(keys.lines().count(), 20, "{keys}");
     }
-    says(others, &["put", "after", "1"]);
+    succeeds(others, &["put", "after", "1"]);
     let stale = std::slice::from_ref(&stale);
-    assert_eq!(says(stale, &["get", "key/", "--prefix"]).lines().count(), 2);
+    assert_eq!(succeeds(stale, &["get", "key/", "--prefix"]).lines().count(), 2);
     let cluster_of = |member: &Member| {
         let status = runtime().block_on(member.status()).unwrap();
         status.header.unwrap().cluster_id
@@ -339,32 +342,32 @@ fn a_stale_member_that_goes_on_alone_stops_nobody() {
 
 /// A member that was removed while it was down exits with an error, which its supervisor reports.
 #[test]
-fn who_was_removed_before_it_started_says_so_and_fails() {
+fn a_member_removed_while_down_fails_to_start() {
     let mut cluster = Cluster::start(3);
     let mut removed = cluster.members.remove(2);
     assert!(removed.stop().success());
-    says(&cluster.members, &["member", "remove", "n3"]);
+    succeeds(&cluster.members, &["member", "remove", "n3"]);
     removed.start();
     let stderr = removed.process().stderr.clone();
     assert_eq!(removed.ended().code(), Some(1));
-    let said = stderr.text();
-    assert!(said.contains("this member was removed from the cluster"), "{said}");
-    assert!(said.contains("quorate member add"), "{said}");
+    let output = stderr.text();
+    assert!(output.contains("this member was removed from the cluster"), "{output}");
+    assert!(output.contains("quorate member add"), "{output}");
 }
 
 /// Forcing a new cluster from an empty directory would silently lose all data.
 #[test]
-fn nobody_goes_on_alone_without_data() {
+fn forcing_a_new_cluster_requires_data() {
     let mut cluster = Cluster::new(1);
     let member = &mut cluster.members[0];
     member.flags = vec!["--force-new-cluster".into()];
     for state in [None, Some("existing")] {
         let state = state.map(|state| format!("--initial-cluster-state={state}"));
         member.flags.extend(state);
-        let refused = process::run_command(&mut member.command());
-        assert_eq!(refused.code, Some(1), "{}", refused.stderr);
-        assert!(refused.stderr.contains("has no data"), "{}", refused.stderr);
-        assert_eq!(refused.stderr.lines().count(), 1, "{}", refused.stderr);
+        let rejected = process::run_command(&mut member.command());
+        assert_eq!(rejected.code, Some(1), "{}", rejected.stderr);
+        assert!(rejected.stderr.contains("has no data"), "{}", rejected.stderr);
+        assert_eq!(rejected.stderr.lines().count(), 1, "{}", rejected.stderr);
         assert!(!member.data_dir.exists());
     }
 }

@@ -14,7 +14,7 @@ use std::time::Duration;
 
 use quorate_client::{PutOptions, RangeOptions};
 use support::cluster::{Cluster, Member};
-use support::process::PATIENCE;
+use support::process::WAIT_MAX;
 use tokio::runtime::{Builder, Runtime};
 use tokio::time::{Instant, sleep};
 
@@ -30,7 +30,7 @@ struct Page {
 impl Page {
     fn of(member: &Member) -> Self {
         let mut stream = TcpStream::connect(("127.0.0.1", member.client_port)).unwrap();
-        stream.set_read_timeout(Some(PATIENCE)).unwrap();
+        stream.set_read_timeout(Some(WAIT_MAX)).unwrap();
         let head = "GET /metrics HTTP/1.1\r\nhost: member\r\nconnection: close\r\n\r\n";
         stream.write_all(head.as_bytes()).unwrap();
         let mut answer = String::new();
@@ -92,35 +92,35 @@ fn runtime() -> Runtime {
 }
 
 async fn put(member: &Member, count: usize) {
-    let client = member.client(PATIENCE);
+    let client = member.client(WAIT_MAX);
     for number in 0..count {
         client.put(format!("key{number}"), "value", PutOptions::new()).await.unwrap();
     }
 }
 
 /// Polls the metrics of a member until a condition holds.
-async fn page_where(member: &Member, what: &str, is_so: impl Fn(&Page) -> bool) -> Page {
-    let deadline = Instant::now() + PATIENCE;
+async fn page_where(member: &Member, what: &str, condition: impl Fn(&Page) -> bool) -> Page {
+    let deadline = Instant::now() + WAIT_MAX;
     loop {
         let page = Page::of(member);
-        if is_so(&page) {
+        if condition(&page) {
             return page;
         }
-        assert!(Instant::now() < deadline, "condition not met in {PATIENCE:?}: {what}: {page:?}");
+        assert!(Instant::now() < deadline, "condition not met in {WAIT_MAX:?}: {what}: {page:?}");
         sleep(Duration::from_millis(20)).await;
     }
 }
 
 #[test]
-fn the_numbers_follow_what_happens() {
+fn metrics_reflect_roles_and_writes() {
     let mut cluster = Cluster::start(3);
     runtime().block_on(async {
         let leader = cluster.leader().await;
         let before: Vec<_> = cluster.members.iter().map(Page::of).collect();
-        for (place, page) in before.iter().enumerate() {
+        for (index, page) in before.iter().enumerate() {
             assert_eq!(page.value("etcd_server_has_leader"), 1.0);
-            let leads = if place == leader { 1.0 } else { 0.0 };
-            assert_eq!(page.value("etcd_server_is_leader"), leads, "member {place}");
+            let leads = if index == leader { 1.0 } else { 0.0 };
+            assert_eq!(page.value("etcd_server_is_leader"), leads, "member {index}");
             assert_eq!(page.value("etcd_server_is_learner"), 0.0);
             assert_eq!(page.value("quorate_member_stopped"), 0.0);
             assert!(page.value("etcd_server_leader_changes_seen_total") >= 1.0);
@@ -162,16 +162,16 @@ fn the_numbers_follow_what_happens() {
         let follower = Page::of(&cluster.members[(leader + 1) % 3]);
         assert!(!follower.kinds.contains_key("quorate_peer_match_index"), "only a leader knows");
     });
-    for place in 0..3 {
-        assert!(cluster.members[place].stop().success());
+    for index in 0..3 {
+        assert!(cluster.members[index].stop().success());
     }
 }
 
 #[test]
 fn a_member_without_a_majority_shows_it() {
     let mut cluster = Cluster::start(3);
-    for place in [1, 2] {
-        cluster.members[place].kill();
+    for index in [1, 2] {
+        cluster.members[index].kill();
     }
     let member = &cluster.members[0];
     runtime().block_on(async {
@@ -214,7 +214,7 @@ fn documented() -> BTreeMap<String, String> {
 }
 
 #[test]
-fn the_list_of_metrics_is_whole() {
+fn every_metric_is_documented() {
     let cluster = Cluster::start(3);
     runtime().block_on(async {
         let leader = cluster.leader().await;
@@ -252,7 +252,7 @@ fn queries(value: &serde_json::Value, found: &mut Vec<String>) {
 }
 
 #[test]
-fn the_dashboard_asks_for_metrics_that_there_are() {
+fn the_dashboard_uses_only_existing_metrics() {
     let text = fs::read_to_string(root().join("deploy/grafana/quorate.json")).unwrap();
     let mut found = Vec::new();
     queries(&serde_json::from_str(&text).unwrap(), &mut found);
@@ -271,7 +271,7 @@ fn the_dashboard_asks_for_metrics_that_there_are() {
 }
 
 #[test]
-fn every_alarm_of_the_guide_asks_for_metrics_that_there_are() {
+fn the_documented_alerts_use_only_existing_metrics() {
     let text = fs::read_to_string(root().join("docs/operations.md")).unwrap();
     let documented = documented();
     let queries = text.lines().filter_map(|line| line.trim().strip_prefix("expr: "));

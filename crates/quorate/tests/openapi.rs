@@ -15,13 +15,13 @@ use support::cluster::Cluster;
 use support::http::Request;
 
 #[test]
-fn what_the_document_allows_is_answered_as_it_says() {
+fn fuzzed_responses_match_the_document() {
     let program = env::var_os("QUORATE_TEST_SCHEMATHESIS").unwrap_or_else(|| "schemathesis".into());
     let version = Command::new(&program).arg("--version").stdin(Stdio::null()).output();
     let Ok(version) = version.as_ref().map(|output| String::from_utf8_lossy(&output.stdout)) else {
-        let said = "SKIPPED: no schemathesis, so nothing was fuzzed; install it with pip, or name \
+        let output = "SKIPPED: no schemathesis, so nothing was fuzzed; install it with pip, or name \
                     it in QUORATE_TEST_SCHEMATHESIS\n";
-        std::io::stderr().write_all(said.as_bytes()).unwrap();
+        std::io::stderr().write_all(output.as_bytes()).unwrap();
         return;
     };
     let cluster = Cluster::start(3);
@@ -38,11 +38,11 @@ fn what_the_document_allows_is_answered_as_it_says() {
         .stdin(Stdio::null())
         .output()
         .expect("schemathesis starts");
-    let said = String::from_utf8_lossy(&fuzzed.stdout);
+    let output = String::from_utf8_lossy(&fuzzed.stdout);
     let complaint = String::from_utf8_lossy(&fuzzed.stderr);
-    assert!(fuzzed.status.success(), "{version}{said}{complaint}");
-    let sent = said.lines().find_map(|line| line.trim().split_once(" generated")?.0.parse().ok());
-    assert!(sent.is_some_and(|sent: u32| sent >= 100), "nothing was sent: {said}");
+    assert!(fuzzed.status.success(), "{version}{output}{complaint}");
+    let sent = output.lines().find_map(|line| line.trim().split_once(" generated")?.0.parse().ok());
+    assert!(sent.is_some_and(|sent: u32| sent >= 100), "nothing was sent: {output}");
     for member in &cluster.members {
         let answer = Request::new("PUT", "/kv/after").body(r#"{"value":1}"#);
         assert_eq!(answer.send(member.client_port).unwrap().status, 200, "it serves");

@@ -23,11 +23,11 @@ use std::time::Duration;
 use quorate_client::message::Message;
 use quorate_client::{Client, Options};
 use support::cluster::Cluster;
-use support::process::PATIENCE;
+use support::process::WAIT_MAX;
 use tokio::runtime::{Builder, Runtime};
 
 /// Members of several clusters side by side would starve each other.
-fn alone() -> MutexGuard<'static, ()> {
+fn exclusive() -> MutexGuard<'static, ()> {
     static ONE_AT_A_TIME: Mutex<()> = Mutex::new(());
     ONE_AT_A_TIME.lock().unwrap_or_else(PoisonError::into_inner)
 }
@@ -40,7 +40,7 @@ fn runtime() -> Runtime {
 fn client(cluster: &Cluster, first: usize) -> Client {
     let count = cluster.members.len();
     let endpoints = (0..count).map(|n| cluster.members[(first + n) % count].client_url());
-    let options = Options::new().connect_timeout(Duration::from_secs(1)).request_timeout(PATIENCE);
+    let options = Options::new().connect_timeout(Duration::from_secs(1)).request_timeout(WAIT_MAX);
     Client::connect(endpoints, options).unwrap()
 }
 

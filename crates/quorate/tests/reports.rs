@@ -7,7 +7,7 @@ use std::os::unix::net::UnixDatagram;
 
 use rustix::process::Signal;
 use support::cluster::{Cluster, READY};
-use support::process::{PATIENCE, Process, quorate};
+use support::process::{Process, WAIT_MAX, quorate};
 use support::screen::Screen;
 use tokio::runtime::Runtime;
 
@@ -40,11 +40,11 @@ fn a_lost_quorum_is_in_the_log() {
 
 /// systemd needs these notifications for `Type=notify`.
 #[test]
-fn a_supervisor_hears_when_a_member_serves_and_when_it_stops() {
+fn the_supervisor_is_notified_of_readiness_and_shutdown() {
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path().join("notify");
     let supervisor = UnixDatagram::bind(&path).unwrap();
-    supervisor.set_read_timeout(Some(PATIENCE)).unwrap();
+    supervisor.set_read_timeout(Some(WAIT_MAX)).unwrap();
     let hear = || {
         let mut buffer = [0; 64];
         let length = supervisor.recv(&mut buffer).unwrap();
@@ -64,7 +64,7 @@ fn a_supervisor_hears_when_a_member_serves_and_when_it_stops() {
         assert_eq!(hear(), "READY=1", "{arguments:?}");
         process.signal(Signal::TERM);
         assert_eq!(hear(), "STOPPING=1", "{arguments:?}");
-        assert!(process.wait(PATIENCE).success());
+        assert!(process.wait(WAIT_MAX).success());
     }
 }
 
@@ -96,8 +96,8 @@ fn an_empty_variable_is_not_set() {
 
 /// On a terminal, lists are tables and a missing key is reported.
 #[test]
-fn people_at_a_terminal_get_more_than_scripts() {
-    if !Screen::can_be_had() {
+fn a_terminal_gets_tables_and_hints() {
+    if !Screen::is_available() {
         println!("skipped: there is no terminal without util-linux's script; install bsdutils");
         return;
     }

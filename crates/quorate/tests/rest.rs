@@ -34,7 +34,7 @@ mod leaders;
 
 #[cfg(test)]
 #[path = "rest/refused.rs"]
-mod refused;
+mod rejected;
 
 #[cfg(test)]
 #[path = "rest/repl.rs"]

@@ -15,8 +15,8 @@ use quorate_client::{Client, Error, Operation, Options, PutOptions, RangeOptions
 use quorate_proto::etcdserverpb::kv_client::KvClient;
 use quorate_proto::etcdserverpb::{PutRequest, PutResponse};
 use support::cluster::{Cluster, Member};
-use support::process::PATIENCE;
-use support::scene::rounds;
+use support::process::WAIT_MAX;
+use support::scenario::rounds;
 use tokio::runtime::{Builder, Runtime};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
@@ -30,7 +30,7 @@ const WRITERS: usize = 8;
 const ANSWERS_BETWEEN: u64 = 200;
 
 /// Members of several clusters side by side would starve each other.
-fn alone() -> MutexGuard<'static, ()> {
+fn exclusive() -> MutexGuard<'static, ()> {
     static ONE_AT_A_TIME: Mutex<()> = Mutex::new(());
     ONE_AT_A_TIME.lock().unwrap_or_else(PoisonError::into_inner)
 }
@@ -43,7 +43,7 @@ fn runtime() -> Runtime {
 fn client(cluster: &Cluster, first: usize, options: Options) -> Client {
     let count = cluster.members.len();
     let endpoints = (0..count).map(|n| cluster.members[(first + n) % count].client_url());
-    let options = options.connect_timeout(Duration::from_secs(1)).request_timeout(PATIENCE);
+    let options = options.connect_timeout(Duration::from_secs(1)).request_timeout(WAIT_MAX);
     Client::connect(endpoints, options).expect("the setup succeeds")
 }
 
@@ -83,7 +83,7 @@ async fn write(
 
 #[test]
 fn leaders_die_and_each_request_is_applied_once_and_answered() {
-    let (_alone, runtime) = (alone(), runtime());
+    let (_guard, runtime) = (exclusive(), runtime());
     let mut cluster = Cluster::start(3);
     let stopping = Arc::new(AtomicBool::new(false));
     let (answered, mut answers) = watch::channel(0_u64);
@@ -102,7 +102,7 @@ fn leaders_die_and_each_request_is_applied_once_and_answered() {
     let mut work = || {
         let goal = *answers.borrow() + ANSWERS_BETWEEN;
         let waited = runtime.block_on(async {
-            tokio::time::timeout(PATIENCE, answers.wait_for(|count| *count >= goal)).await.is_ok()
+            tokio::time::timeout(WAIT_MAX, answers.wait_for(|count| *count >= goal)).await.is_ok()
         });
         assert!(waited, "the cluster serves");
     };
@@ -146,11 +146,11 @@ fn set(key: &'static str) -> PutRequest {
 
 #[test]
 fn the_first_reply_outlives_all_members() {
-    let (_alone, runtime) = (alone(), runtime());
+    let (_guard, runtime) = (exclusive(), runtime());
     let mut cluster = Cluster::start(3);
     let first = Some("00c0ffee-1");
-    let ask = |cluster: &Cluster, place: usize, request: PutRequest, number| {
-        runtime.block_on(put(&cluster.members[place], request, number))
+    let ask = |cluster: &Cluster, index: usize, request: PutRequest, number| {
+        runtime.block_on(put(&cluster.members[index], request, number))
     };
     let revision = |answer: Result<Response<PutResponse>, Status>| {
         let answer = answer.expect("the request succeeds").into_inner();
@@ -158,27 +158,27 @@ fn the_first_reply_outlives_all_members() {
         answer.header.expect("a response has a header").revision
     };
     let leader = runtime.block_on(cluster.leader());
-    let told = revision(ask(&cluster, leader, set("once"), first));
+    let stored = revision(ask(&cluster, leader, set("once"), first));
     // A rejection that depends on the state is stored like any other reply.
     let keep = || PutRequest { ignore_value: true, value: "".into(), ..set("missing") };
     let second = Some("00c0ffee-2");
-    let refused = ask(&cluster, leader, keep(), second).unwrap_err();
-    assert_eq!(refused.code(), Code::InvalidArgument);
-    assert_eq!(refused.metadata().get("quorate-session").unwrap(), "decided");
+    let rejected = ask(&cluster, leader, keep(), second).unwrap_err();
+    assert_eq!(rejected.code(), Code::InvalidArgument);
+    assert_eq!(rejected.metadata().get("quorate-session").unwrap(), "decided");
     ask(&cluster, leader, set("missing"), None).unwrap();
-    let same = |cluster: &Cluster, place: usize| {
-        assert_eq!(revision(ask(cluster, place, set("once"), first)), told);
-        let again = ask(cluster, place, keep(), second).unwrap_err();
-        assert_eq!(again.message(), refused.message());
+    let same = |cluster: &Cluster, index: usize| {
+        assert_eq!(revision(ask(cluster, index, set("once"), first)), stored);
+        let again = ask(cluster, index, keep(), second).unwrap_err();
+        assert_eq!(again.message(), rejected.message());
     };
-    (0..3).for_each(|place| same(&cluster, place));
+    (0..3).for_each(|index| same(&cluster, index));
     cluster.members[leader].kill();
     same(&cluster, (leader + 1) % 3);
     for other in [(leader + 1) % 3, (leader + 2) % 3] {
         cluster.members[other].kill();
     }
     cluster.start_all();
-    (0..3).for_each(|place| same(&cluster, place));
+    (0..3).for_each(|index| same(&cluster, index));
     let reader = client(&cluster, 0, Options::new());
     let answer = runtime.block_on(reader.get("once", RangeOptions::new())).unwrap();
     assert_eq!(answer.kvs[0].version, 1);

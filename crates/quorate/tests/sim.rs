@@ -50,9 +50,9 @@ fn stale() -> (Schedule, Failure) {
 }
 
 #[test]
-fn a_campaign_is_summed_up_and_does_not_depend_on_its_jobs() {
-    let campaign = ["sim", "run", "--seeds", "3", "--first", "5", "--seconds", "1"];
-    let with = |more: &[&str]| prints(&[&campaign, more].concat());
+fn a_batch_summary_does_not_depend_on_the_job_count() {
+    let batch = ["sim", "run", "--seeds", "3", "--first", "5", "--seconds", "1"];
+    let with = |more: &[&str]| prints(&[&batch, more].concat());
     let one = with(&["--jobs", "1"]);
     assert!(one.starts_with("3 seeds passed (profile standard, first seed 5)\n"), "{one}");
     assert!(value(&one, "simulated").contains(" s on 1 job: "), "{one}");
@@ -109,7 +109,7 @@ fn a_seed_is_the_same_run_however_it_is_run() {
 }
 
 #[test]
-fn a_schedule_that_fails_is_played_and_recognised() {
+fn a_replayed_failure_matches_its_recording() {
     let directory = tempfile::tempdir().unwrap();
     let (schedule, failure) = stale();
     let file = write(&directory, &schedule);
@@ -130,8 +130,8 @@ fn a_schedule_that_fails_is_played_and_recognised() {
     assert!(last.contains(&format!(" FAILED {}: ", failure.checker)), "{last}");
 
     // Without the fault, the schedule passes. A difference from the recording is not an error.
-    let mended = Schedule { faults: Vec::new(), ..schedule };
-    let stdout = prints(&["sim", "replay", &write(&directory, &mended)]);
+    let fixed = Schedule { faults: Vec::new(), ..schedule };
+    let stdout = prints(&["sim", "replay", &write(&directory, &fixed)]);
     assert!(stdout.starts_with("passed: "), "{stdout}");
     assert!(
         stdout.contains("\nnote: the run differs from the recording: they diverge"),
@@ -188,25 +188,25 @@ fn wrong_usage_is_explained_with_status_2() {
 }
 
 #[test]
-fn places_that_cannot_be_written_are_named_with_status_2() {
+fn unwritable_paths_are_reported_with_status_2() {
     let here = tempfile::tempdir().unwrap();
     let file = here.path().join("file");
     fs::write(&file, "precious").unwrap();
     let below = file.join("below").display().to_string();
-    let with = |option, place| ["sim", "run", "--seed", "1", "--seconds", "1", option, place];
+    let with = |option, path| ["sim", "run", "--seed", "1", "--seconds", "1", option, path];
     is_unusable(&with("--trace", &below), &[&below, "cannot be written: Not a directory"]);
     is_unusable(&with("--output", &below), &["--output", &below, "Not a directory"]);
     if Path::new("/dev/full").exists() {
         let outcome = run_command(&mut quorate(&with("--trace", "/dev/full")));
         assert_eq!(outcome.code, Some(2), "{outcome:?}");
-        let said = "Error: the trace cannot be written: No space left on device (os error 28)\n";
-        assert_eq!(outcome.stderr, said);
+        let output = "Error: the trace cannot be written: No space left on device (os error 28)\n";
+        assert_eq!(outcome.stderr, output);
     }
     assert_eq!(fs::read(&file).unwrap(), b"precious");
 }
 
 #[test]
-fn schedules_that_cannot_be_run_are_refused_with_status_2() {
+fn schedules_that_cannot_be_run_are_rejected_with_status_2() {
     let directory = tempfile::tempdir().unwrap();
     let replay = |text: &[u8], texts: &[&str]| {
         let path = directory.path().join("schedule.toml");
@@ -214,16 +214,16 @@ fn schedules_that_cannot_be_run_are_refused_with_status_2() {
         let path = path.display().to_string();
         is_unusable(&["sim", "replay", &path], &[&["Error: ", &*path], texts].concat());
     };
-    let sound = Schedule::draw(&Profile::Standard, 1, Some(1_000_000)).to_text();
+    let valid = Schedule::draw(&Profile::Standard, 1, Some(1_000_000)).to_text();
     let edited = |from: &str, to: &str| {
-        assert_eq!(sound.matches(from).count(), 1, "{from} in:\n{sound}");
-        sound.replace(from, to).into_bytes()
+        assert_eq!(valid.matches(from).count(), 1, "{from} in:\n{valid}");
+        valid.replace(from, to).into_bytes()
     };
     replay(&edited("version = 6\n", "version = 99\n"), &["is of version 99", "draw it anew"]);
     replay(b"version = 99\nwhatever = 1\n", &["is of version 99"]);
     replay(&edited("version = 6\n", ""), &["the schedule is damaged", "missing field `version`"]);
     replay(b"", &["the schedule is damaged"]);
-    replay(&sound.as_bytes()[..sound.len() / 3], &["the schedule is damaged"]);
+    replay(&valid.as_bytes()[..valid.len() / 3], &["the schedule is damaged"]);
     replay(&edited("[rates]", "[rats]"), &["the schedule is damaged", "unknown field `rats`"]);
     replay(&edited("seed = \"0x1\"", "seed = 1"), &["the schedule is damaged"]);
     replay(&edited("members = 5", "members = 50"), &["settings.members is 50; it may be 1 to 7"]);

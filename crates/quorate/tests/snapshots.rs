@@ -10,7 +10,7 @@ use std::path::Path;
 
 use quorate_client::{Client, CompactOptions, PutOptions, RangeOptions};
 use support::cluster::{Cluster, Member};
-use support::process::PATIENCE;
+use support::process::WAIT_MAX;
 use tokio::runtime::{Builder, Runtime};
 
 /// A few dozen values of this size fill a log segment.
@@ -46,7 +46,7 @@ async fn write(client: &Client, from: usize, count: usize) {
 
 /// Asserts that the local state of `member` has the last four writes.
 async fn holds(member: &Member, last: usize) {
-    let client = member.client(PATIENCE);
+    let client = member.client(WAIT_MAX);
     let answer = client.get("key", RangeOptions::new().prefix().serializable()).await.unwrap();
     let numbers: Vec<usize> = answer
         .kvs
@@ -66,21 +66,21 @@ fn bytes_of(directory: &Path) -> u64 {
 /// A member that is behind the compacted log catches up from a snapshot. The whole cluster also
 /// restarts from its snapshots after a crash.
 #[test]
-fn who_was_away_for_long_comes_back_by_itself() {
+fn a_lagging_member_catches_up_from_a_snapshot() {
     let mut cluster = eager(3);
     cluster.start_all();
     let runtime = runtime();
     let leader = runtime.block_on(cluster.leader());
     let away = (leader + 1) % 3;
-    let client = cluster.members[leader].client(PATIENCE);
+    let client = cluster.members[leader].client(WAIT_MAX);
     runtime.block_on(write(&client, 0, 8));
     cluster.members[away].kill();
     runtime.block_on(write(&client, 8, 112));
     let held = bytes_of(&cluster.members[leader].data_dir);
     assert!(held < 100 << 20, "120 MiB were written, and {held} bytes are still there");
     cluster.members[away].start();
-    let said = &cluster.members[away].process().stderr;
-    said.wait_for("took in another member's snapshot");
+    let output = &cluster.members[away].process().stderr;
+    output.wait_for("took in another member's snapshot");
     cluster.members[away].wait_until_ready();
     runtime.block_on(holds(&cluster.members[away], 119));
     // The member replicates again, and can restart from the installed snapshot.

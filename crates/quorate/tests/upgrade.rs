@@ -20,7 +20,7 @@ use quorate_proto::etcdserverpb::{PutRequest, RequestOp, TxnRequest};
 use rustix::process::Signal;
 use support::cluster::Cluster;
 use support::http;
-use support::process::{PATIENCE, PROGRAM};
+use support::process::{PROGRAM, WAIT_MAX};
 use tokio::runtime::{Builder, Runtime};
 use tonic::metadata::MetadataValue;
 use tonic::transport::{Channel, Endpoint};
@@ -76,40 +76,40 @@ impl Members {
     }
 
     /// Returns a plain gRPC client.
-    fn kv(&self, place: usize) -> KvClient<Channel> {
-        let endpoint = Endpoint::from_shared(self.cluster.members[place].client_url()).unwrap();
+    fn kv(&self, index: usize) -> KvClient<Channel> {
+        let endpoint = Endpoint::from_shared(self.cluster.members[index].client_url()).unwrap();
         KvClient::new(self.runtime.block_on(endpoint.connect()).unwrap())
     }
 
     /// Sets `numbered` as the first request of a session. Returns the revision of the reply.
-    fn put_in_session(&self, place: usize) -> i64 {
+    fn put_in_session(&self, index: usize) -> i64 {
         let put = PutRequest { key: "numbered".into(), value: "1".into(), ..Default::default() };
-        let answer = self.runtime.block_on(self.kv(place).put(in_session(put, "5e55-1")));
+        let answer = self.runtime.block_on(self.kv(index).put(in_session(put, "5e55-1")));
         answer.unwrap().into_inner().header.unwrap().revision
     }
 
     /// Appends a message under an `Idempotency-Key`.
-    fn append_with_key(&self, place: usize) {
+    fn append_with_key(&self, index: usize) {
         let request = http::Request::new("PUT", "/message")
             .header("content-type", "application/json")
             .header("idempotency-key", "7d6f1a52")
             .body(r#"{"topic":"jobs","message":"once"}"#);
-        let answer = request.send(self.cluster.members[place].client_port).unwrap();
-        assert_eq!(answer.said(), (200, r#"{"success":true}"#));
+        let answer = request.send(self.cluster.members[index].client_port).unwrap();
+        assert_eq!(answer.parts(), (200, r#"{"success":true}"#));
     }
 
     /// Sends a transaction nested `levels` deep, in a session. Returns the error.
-    fn nest(&self, place: usize, levels: usize) -> Status {
+    fn nest(&self, index: usize, levels: usize) -> Status {
         let put = PutRequest { key: "deep".into(), value: "1".into(), ..Default::default() };
         let innermost = of_one(Operation::RequestPut(put));
         let txn = (1..levels).fold(innermost, |txn, _| of_one(Operation::RequestTxn(txn)));
-        self.runtime.block_on(self.kv(place).txn(in_session(txn, "ff-1"))).unwrap_err()
+        self.runtime.block_on(self.kv(index).txn(in_session(txn, "ff-1"))).unwrap_err()
     }
 
     /// Checks that every member has the data and the stored replies of [`fill`].
     fn check(&self) {
-        for (place, member) in self.cluster.members.iter().enumerate() {
-            let client = member.client(PATIENCE);
+        for (index, member) in self.cluster.members.iter().enumerate() {
+            let client = member.client(WAIT_MAX);
             let get = async |options| client.get("k", options).await.unwrap().kvs[0].clone();
             self.runtime.block_on(async {
                 let newest = get(RangeOptions::new()).await;
@@ -119,8 +119,8 @@ impl Members {
                 let gone = client.get("gone", RangeOptions::new()).await.unwrap();
                 assert_eq!(gone.kvs, []);
             });
-            let revision = self.put_in_session(place);
-            self.append_with_key(place);
+            let revision = self.put_in_session(index);
+            self.append_with_key(index);
             self.runtime.block_on(async {
                 let numbered = client.get("numbered", RangeOptions::new()).await.unwrap();
                 let numbered = &numbered.kvs[0];
@@ -133,12 +133,12 @@ impl Members {
     }
 
     /// Checks that the members accept a write and keep it across a restart.
-    fn go_on(&mut self) {
-        let client = self.cluster.members[1].client(PATIENCE);
+    fn check_writes(&mut self) {
+        let client = self.cluster.members[1].client(WAIT_MAX);
         self.runtime.block_on(client.put("new", "1", PutOptions::new())).unwrap();
         self.restart();
         self.check();
-        let client = self.cluster.members[2].client(PATIENCE);
+        let client = self.cluster.members[2].client(WAIT_MAX);
         let new = self.runtime.block_on(client.get("new", RangeOptions::new())).unwrap();
         assert_eq!(new.kvs[0].version, 1);
     }
@@ -162,14 +162,14 @@ fn fixture_path(name: &str) -> PathBuf {
 fn a_log_of_0_1_0_without_a_snapshot_is_opened() {
     let mut members = Members::of("0.1.0/log.packed");
     members.check();
-    members.go_on();
+    members.check_writes();
 }
 
 #[test]
 fn a_snapshot_of_0_1_0_is_opened() {
     let mut members = Members::of("0.1.0/snapshot.packed");
     members.check();
-    members.go_on();
+    members.check_writes();
 }
 
 /// Version 0.1.0 saved a reply that it could not read again. Then no member could read any
@@ -180,21 +180,21 @@ fn a_cluster_with_an_unreadable_snapshot_of_0_1_0_recovers() {
     members.check();
     // In 0.1.0, a retry of this request crashed the member that received it.
     for levels in [50, 60] {
-        for place in 0..3 {
-            let error = members.nest(place, levels);
+        for index in 0..3 {
+            let error = members.nest(index, levels);
             assert_eq!(error.code(), Code::InvalidArgument, "{error}");
             assert!(error.message().contains("32 levels"), "{error}");
         }
     }
-    members.go_on();
-    let client = members.cluster.members[0].client(PATIENCE);
+    members.check_writes();
+    let client = members.cluster.members[0].client(WAIT_MAX);
     let deep = members.runtime.block_on(client.get("deep", RangeOptions::new())).unwrap();
     assert_eq!(deep.kvs[0].version, 1);
 }
 
 /// Writes the data that [`Members::check`] expects, and enough to trigger a consistency check.
 fn fill(members: &Members) {
-    let client = members.cluster.members[0].client(PATIENCE);
+    let client = members.cluster.members[0].client(WAIT_MAX);
     members.runtime.block_on(async {
         client.put("gone", "1", PutOptions::new()).await.unwrap();
         client.delete("gone", DeleteOptions::new()).await.unwrap();
@@ -225,7 +225,7 @@ async fn put_zeros(client: &quorate_client::Client, times: usize) {
 /// Writes zeros until each member has a snapshot that covers all earlier writes.
 fn await_snapshot(members: &Members) {
     let member = &members.cluster.members[0];
-    let client = member.client(PATIENCE);
+    let client = member.client(WAIT_MAX);
     let applied = members.runtime.block_on(member.status()).unwrap().raft_applied_index;
     let has_snapshot = |directory: &Path| {
         let names = fs::read_dir(directory).unwrap().map(|file| file.unwrap().file_name());
@@ -253,7 +253,7 @@ const RECIPES: [Recipe; 3] = [
     ("unreadable-snapshot", &SNAPSHOTS, |members| {
         members.nest(0, 50);
         // Compaction removes only whole log segments of 32 MiB.
-        let client = members.cluster.members[0].client(PATIENCE);
+        let client = members.cluster.members[0].client(WAIT_MAX);
         members.runtime.block_on(put_zeros(&client, 40));
         fill(members);
         await_snapshot(members);
@@ -286,7 +286,7 @@ fn make(program: &str, flags: &[&str], write: fn(&Members)) -> Vec<u8> {
 /// If `QUORATE_FIXTURES` names the program of an earlier version, this test also saves its fixtures
 /// under `QUORATE_FIXTURES_VERSION`.
 #[test]
-fn what_a_cluster_wrote_is_opened_again() {
+fn packed_data_directories_reopen() {
     let old = std::env::var("QUORATE_FIXTURES").ok();
     for (name, flags, write) in RECIPES {
         let packed = make(old.as_deref().unwrap_or(PROGRAM), flags, write);

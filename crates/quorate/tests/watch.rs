@@ -10,7 +10,7 @@
 mod support;
 
 use rustix::process::Signal;
-use support::browser::{Album, Browser};
+use support::browser::{Browser, Screenshots};
 use support::cluster::{Cluster, Member};
 use support::process::run;
 use support::screen::{Palette, Screen};
@@ -19,7 +19,7 @@ use tokio::runtime::Runtime;
 
 /// Starts the program on a terminal. Returns `None` if no pseudo-terminal is available.
 fn screen(arguments: &[&str], columns: u16, rows: u16) -> Option<Screen> {
-    let is_possible = Screen::can_be_had();
+    let is_possible = Screen::is_available();
     if !is_possible {
         println!("skipped: there is no terminal without util-linux's script; install bsdutils");
     }
@@ -45,9 +45,9 @@ fn the_screen_follows_the_death_of_a_leader() {
     let runtime = Runtime::new().unwrap();
     let mut cluster = Cluster::start_slow(3);
     let leader = runtime.block_on(cluster.leader());
-    let (asked, other) = ((leader + 1) % 3, (leader + 2) % 3);
+    let (queried, other) = ((leader + 1) % 3, (leader + 2) % 3);
     let writer = Writer::start(&runtime, &cluster);
-    let endpoint = format!("127.0.0.1:{}", cluster.members[asked].client_port);
+    let endpoint = format!("127.0.0.1:{}", cluster.members[queried].client_port);
     let arguments = ["status", "--watch", "--interval", "100ms", "--endpoints", &endpoint];
     let Some(mut screen) = screen(&arguments, 80, 24) else { return };
 
@@ -60,32 +60,32 @@ fn the_screen_follows_the_death_of_a_leader() {
             && roles[leader]
     });
     screen.wait_for("entries that are committed", |text| {
-        let log = format!("Latest log entries on {}", cluster.members[asked].name);
+        let log = format!("Latest log entries on {}", cluster.members[queried].name);
         text.contains(&log)
             && text.lines().any(|line| line.starts_with("│* ") && line.contains("put"))
     });
     screen.wait_for("a throughput", |text| text.contains(" entries/s"));
-    let album = Album::open();
-    album.settle(25);
-    keep(&album, &screen, "before");
+    let screenshots = Screenshots::open();
+    screenshots.settle(25);
+    keep(&screenshots, &screen, "before");
 
     // Pause the leader first. After a kill, the failover would be too fast to observe.
     cluster.members[leader].process().signal(Signal::STOP);
     screen.wait_for("the dead leader", |text| {
         is(text, &cluster.members[leader], "Down") && text.contains("No leader.")
     });
-    album.settle(1);
-    keep(&album, &screen, "during");
+    screenshots.settle(1);
+    keep(&screenshots, &screen, "during");
     cluster.members[leader].kill();
     screen.wait_for("another leader", |text| {
-        let leads = |place: usize| is(text, &cluster.members[place], "Leader");
-        (leads(asked) || leads(other)) && text.contains("Degraded:")
+        let leads = |index: usize| is(text, &cluster.members[index], "Leader");
+        (leads(queried) || leads(other)) && text.contains("Degraded:")
     });
-    album.settle(5);
-    keep(&album, &screen, "after");
+    screenshots.settle(5);
+    keep(&screenshots, &screen, "after");
 
     // If the polled member also dies, the display fails over to the last one, which has no leader.
-    cluster.members[asked].kill();
+    cluster.members[queried].kill();
     screen.wait_for("the last member's view", |text| {
         text.contains(&format!("seen by {}", cluster.members[other].name))
             && text.contains("Start a majority of the voters.")
@@ -98,8 +98,8 @@ fn the_screen_follows_the_death_of_a_leader() {
 }
 
 /// Saves screenshots, if they are enabled.
-fn keep(album: &Album, screen: &Screen, moment: &str) {
-    if album.folder().is_none() {
+fn keep(screenshots: &Screenshots, screen: &Screen, moment: &str) {
+    if screenshots.folder().is_none() {
         return;
     }
     let pages = [Palette::DARK, Palette::LIGHT].map(|palette| (screen.html(&palette), palette));
@@ -110,14 +110,14 @@ fn keep(album: &Album, screen: &Screen, moment: &str) {
         let size = browser.value(
             "(({ offsetWidth: x, offsetHeight: y }) => [x, y])(document.querySelector('pre'))",
         );
-        let side = |place: usize| u32::try_from(size[place].as_u64().unwrap()).unwrap();
+        let side = |index: usize| u32::try_from(size[index].as_u64().unwrap()).unwrap();
         browser.size(side(0), side(1));
-        album.keep(&mut browser, &format!("watch-{moment}-{}", palette.name));
+        screenshots.keep(&mut browser, &format!("watch-{moment}-{}", palette.name));
     }
 }
 
 #[test]
-fn nobody_there_is_shown_and_the_terminal_given_back() {
+fn an_unreachable_cluster_is_shown_and_the_terminal_restored() {
     let endpoint = format!("127.0.0.1:{}", quorate_ports::free());
     let Some(mut screen) = screen(&["status", "--watch", "--endpoints", &endpoint], 100, 30) else {
         return;
@@ -131,7 +131,7 @@ fn nobody_there_is_shown_and_the_terminal_given_back() {
 }
 
 #[test]
-fn without_a_terminal_it_says_so_in_a_line() {
+fn watch_requires_a_terminal() {
     for arguments in [&["status", "--watch"][..], &["status", "--watch", "-w", "json"]] {
         let outcome = run(arguments);
         assert_eq!((outcome.code, &*outcome.stdout), (Some(1), ""), "{outcome:?}");

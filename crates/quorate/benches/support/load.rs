@@ -14,7 +14,7 @@ use super::{Cluster, Outcome, key_bytes, put};
 
 const KEYS: u64 = 100_000;
 /// The number of clients that share a connection.
-const CLIENTS_A_CONNECTION: usize = 16;
+const CLIENTS_PER_CONNECTION: usize = 16;
 
 /// The kind of request that the clients send.
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -87,7 +87,7 @@ pub(crate) async fn measure(
         1 => vec![cluster.urls[cluster.leader().await?].clone()],
         _ => cluster.urls.clone(),
     };
-    let connections = clients.div_ceil(CLIENTS_A_CONNECTION).next_multiple_of(urls.len());
+    let connections = clients.div_ceil(CLIENTS_PER_CONNECTION).next_multiple_of(urls.len());
     let mut channels = Vec::new();
     for i in 0..connections {
         let endpoint = Endpoint::from_shared(urls[i % urls.len()].clone())?.tcp_nodelay(true);

@@ -26,9 +26,9 @@ const TICKS: f64 = 100.0;
 /// The maximum time until a cluster serves requests.
 const START_MAX: Duration = Duration::from_secs(180);
 /// The pause between two readiness probes.
-const LOOK_PAUSE: Duration = Duration::from_millis(2);
+const PROBE_PAUSE: Duration = Duration::from_millis(2);
 
-pub(crate) fn say(line: &str) -> Outcome<()> {
+pub(crate) fn print_line(line: &str) -> Outcome<()> {
     Ok(writeln!(std::io::stdout().lock(), "{line}")?)
 }
 
@@ -42,7 +42,7 @@ pub(crate) fn servers() -> Outcome<Vec<Server>> {
     let mut servers = vec![Server::Quorate];
     match std::env::var_os("QUORATE_TEST_ETCD") {
         Some(path) => servers.insert(0, Server::Etcd(path.into())),
-        None => say("QUORATE_TEST_ETCD is not set: measuring only quorate")?,
+        None => print_line("QUORATE_TEST_ETCD is not set: measuring only quorate")?,
     }
     Ok(servers)
 }
@@ -172,7 +172,7 @@ impl Cluster {
                     Err(_) => {}
                 }
             }
-            tokio::time::sleep(LOOK_PAUSE).await;
+            tokio::time::sleep(PROBE_PAUSE).await;
         }
     }
 

@@ -34,15 +34,15 @@ impl From<Error> for Failure {
                  client port (2379 by default)"
             ));
         }
-        Self::new(match mend(&error) {
-            Some(mend) => format!("{error}; {mend}"),
+        Self::new(match hint(&error) {
+            Some(hint) => format!("{error}; {hint}"),
             None => error.to_string(),
         })
     }
 }
 
 /// Returns a suggested fix for an error whose message does not include one.
-fn mend(error: &Error) -> Option<&'static str> {
+fn hint(error: &Error) -> Option<&'static str> {
     match error {
         Error::Endpoint(_) => None,
         Error::NotConnected { .. } => Some(
@@ -55,11 +55,11 @@ fn mend(error: &Error) -> Option<&'static str> {
             "is a majority of the members running? Check with 'quorate status --cluster', or raise \
              --command-timeout",
         ),
-        Error::Refused { code, message, .. } => refusal(*code, message),
+        Error::Refused { code, message, .. } => hint_for_rejection(*code, message),
     }
 }
 
-fn refusal(code: Code, message: &str) -> Option<&'static str> {
+fn hint_for_rejection(code: Code, message: &str) -> Option<&'static str> {
     let has = |text| message.ends_with(text);
     if has("required revision has been compacted") {
         Some("use a later revision")
@@ -103,7 +103,7 @@ mod tests {
     }
 
     #[test]
-    fn a_failure_is_one_line_with_a_mend() {
+    fn a_failure_is_one_line_with_a_hint() {
         let error = Error::Refused {
             endpoint: "127.0.0.1:2379".parse().unwrap(),
             code: Code::OutOfRange,

@@ -309,7 +309,7 @@ mod tests {
     }
 
     #[test]
-    fn a_table_has_a_row_a_pair() {
+    fn a_table_has_one_row_per_pair() {
         let table = rendered(Show::Pairs, Format::Table, Style::Plain);
         assert!(table.contains("| a   | \\n    | 28      | 28       | 1       |\n"), "{table}");
     }

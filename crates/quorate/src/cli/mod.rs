@@ -173,7 +173,7 @@ mod tests {
     }
 
     #[test]
-    fn options_stand_before_and_behind_the_command() {
+    fn options_may_precede_or_follow_the_command() {
         for line in [
             "--endpoints n1:1,n2:2 get a",
             "get a --endpoints n1:1,n2:2",
@@ -186,7 +186,7 @@ mod tests {
     }
 
     #[test]
-    fn what_etcdctl_takes_is_taken() {
+    fn etcdctl_syntax_is_accepted() {
         for line in [
             "put k v",
             "put k",
@@ -222,7 +222,7 @@ mod tests {
     }
 
     #[test]
-    fn wrong_usage_is_refused() {
+    fn wrong_usage_is_rejected() {
         for (line, kind) in [
             ("get", ErrorKind::MissingRequiredArgument),
             ("get a b --prefix", ErrorKind::ArgumentConflict),

@@ -12,7 +12,7 @@ use super::Session;
 use super::failure::Failure;
 use super::options::ClientOptions;
 use super::output::{Report, Style, Table, line};
-use super::status::{ask, endpoints_of};
+use super::status::{endpoints_of, fetch_statuses};
 
 const EXAMPLES: &str = "\
 Examples:
@@ -53,7 +53,7 @@ impl MoveLeader {
         if only_from.is_some_and(|only_from| only_from != from) {
             return session.print(&Outcome::NotNeeded("The member is not the leader"));
         }
-        let Some(to) = wanted.or_else(|| furthest(&members, &states, from)) else {
+        let Some(to) = wanted.or_else(|| most_up_to_date(&members, &states, from)) else {
             let voters = members.iter().filter(|member| !member.is_learner).count();
             if voters <= 1 {
                 return session.print(&Outcome::NotNeeded("There is no other voter"));
@@ -104,7 +104,7 @@ impl State {
 async fn states(session: &Session, members: &[Member]) -> Result<Vec<State>, Failure> {
     let mut endpoints: Vec<Endpoint> = session.client.endpoints().cloned().collect();
     endpoints.extend(endpoints_of(members)?);
-    let answers = ask(session, endpoints).await.into_iter();
+    let answers = fetch_statuses(session, endpoints).await.into_iter();
     Ok(answers.map(|(endpoint, status)| State { endpoint, status: status.ok() }).collect())
 }
 
@@ -125,7 +125,7 @@ fn leader(states: &[State]) -> Result<(u64, &Endpoint), Failure> {
 
 /// Returns the responding voter with the highest applied index, excluding the leader. This voter
 /// needs the least time to catch up.
-fn furthest(members: &[Member], states: &[State], leader: u64) -> Option<u64> {
+fn most_up_to_date(members: &[Member], states: &[State], leader: u64) -> Option<u64> {
     let is_voter = |id| members.iter().any(|member| member.id == id && !member.is_learner);
     let others = states.iter().filter(|state| state.id() != leader && is_voter(state.id()));
     let applied = |state: &&State| state.status.as_ref().map(|status| status.raft_applied_index);
@@ -187,14 +187,14 @@ mod tests {
     }
 
     #[test]
-    fn the_leadership_goes_to_the_voter_that_is_furthest() {
+    fn the_default_target_is_the_most_up_to_date_voter() {
         let learner = Member { is_learner: true, ..member(4, "n4") };
         let members = [member(1, "n1"), member(2, "n2"), member(3, "n3"), learner];
         let silent = State { endpoint: "127.0.0.1:9".parse().unwrap(), status: None };
         let states = [silent, state(1, 1, 9), state(2, 1, 5), state(3, 1, 7), state(4, 1, 9)];
         assert_eq!(leader(&states).map(|(id, _)| id).ok(), Some(1));
-        assert_eq!(furthest(&members, &states, 1), Some(3));
-        assert_eq!(furthest(&members, &states[..2], 1), None);
+        assert_eq!(most_up_to_date(&members, &states, 1), Some(3));
+        assert_eq!(most_up_to_date(&members, &states[..2], 1), None);
         assert!(leader(&states[2..]).is_err(), "the leader does not answer");
     }
 

@@ -117,14 +117,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_stands_behind_the_command_wins() {
-        let behind = ClientOptions { endpoints: Some("b:1".into()), ..Default::default() };
+    fn options_after_the_command_win() {
+        let after = ClientOptions { endpoints: Some("b:1".into()), ..Default::default() };
         let before = ClientOptions {
             endpoints: Some("a:1".into()),
             format: Some(FormatName::Json),
             ..Default::default()
         };
-        let settings = behind.or(before).resolve_with(Some("c:1".into()));
+        let settings = after.or(before).resolve_with(Some("c:1".into()));
         assert_eq!(settings.endpoints, ["b:1"]);
         assert_eq!(settings.format, Some(Format::Json));
     }

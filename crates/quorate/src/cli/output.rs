@@ -47,9 +47,9 @@ pub(super) trait Report {
 }
 
 /// Returns the requested format, or the default.
-pub(super) fn choose<R: Report>(asked: Option<Format>, is_terminal: bool) -> Format {
+pub(super) fn choose<R: Report>(requested: Option<Format>, is_terminal: bool) -> Format {
     let is_table = R::IS_TABLE_ON_TERMINAL && is_terminal;
-    asked.unwrap_or(if is_table { Format::Table } else { Format::Simple })
+    requested.unwrap_or(if is_table { Format::Table } else { Format::Simple })
 }
 
 pub(super) fn render(

@@ -80,8 +80,8 @@ fn value_from_stdin() -> Result<Bytes, Failure> {
     let value = stdin("the value")?;
     if value.is_empty() {
         let cause = "no value was specified, and standard input is empty";
-        let mend = "to store an empty value, run: quorate put KEY ''";
-        return Err(Failure::new(format!("{cause}; {mend}")));
+        let hint = "to store an empty value, run: quorate put KEY ''";
+        return Err(Failure::new(format!("{cause}; {hint}")));
     }
     Ok(value.into())
 }
@@ -111,8 +111,8 @@ async fn put_all(session: &Session, json: String) -> Result<(), Failure> {
 /// Parses a JSON object into the key-value pairs to store, in order.
 fn parse(json: &[u8]) -> Result<Vec<(String, String)>, Failure> {
     let fail = |cause: JsonError| {
-        let mend = "use an object, such as '{\"y\": 7, \"name\": \"Ada\"}'";
-        Failure::new(format!("--json: {cause}; {mend}"))
+        let hint = "use an object, such as '{\"y\": 7, \"name\": \"Ada\"}'";
+        Failure::new(format!("--json: {cause}; {hint}"))
     };
     let pairs = json::pairs(json).map_err(fail)?;
     pairs.into_iter().map(|(key, raw)| Ok((key, json::stored(&raw).map_err(fail)?))).collect()
@@ -221,7 +221,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_no_object_of_pairs_is_refused_with_an_example() {
+    fn invalid_json_is_rejected_with_an_example() {
         let pairs = parse(br#"{"n": 7, "s": "a\nb"}"#).unwrap();
         assert_eq!(pairs, [("n".to_owned(), "7".to_owned()), ("s".to_owned(), "a\nb".to_owned())]);
         let cause = |json: &str| parse(json.as_bytes()).unwrap_err().to_string();

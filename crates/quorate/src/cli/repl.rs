@@ -51,16 +51,16 @@ impl Repl {
                 Err(error) => return Err(Failure::new(error.to_string())),
             };
             number += 1;
-            match meaning(&line) {
-                Meaning::Nothing => continue,
-                Meaning::End => break,
-                Meaning::Command => {}
+            match classify(&line) {
+                LineKind::Blank => continue,
+                LineKind::Quit => break,
+                LineKind::Command => {}
             }
             if let Err(failure) = run_line(&line, &cluster).await {
                 failed += 1;
-                let place = if is_terminal { String::new() } else { format!("line {number}: ") };
+                let prefix = if is_terminal { String::new() } else { format!("line {number}: ") };
                 // A failure to write to stderr cannot be reported.
-                drop(writeln!(io::stderr().lock(), "Error: {place}{failure}"));
+                drop(writeln!(io::stderr().lock(), "Error: {prefix}{failure}"));
             }
         }
         match failed {
@@ -75,19 +75,19 @@ impl Repl {
 
 /// The kind of an input line.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Meaning {
-    Nothing,
-    End,
+enum LineKind {
+    Blank,
+    Quit,
     Command,
 }
 
-fn meaning(line: &str) -> Meaning {
+fn classify(line: &str) -> LineKind {
     let line = line.trim();
     if line.is_empty() || line.starts_with('#') {
-        return Meaning::Nothing;
+        return LineKind::Blank;
     }
     let ends = ["quit", "exit"].iter().any(|word| line.eq_ignore_ascii_case(word));
-    if ends { Meaning::End } else { Meaning::Command }
+    if ends { LineKind::Quit } else { LineKind::Command }
 }
 
 async fn run_line(line: &str, cluster: &Cluster<'_>) -> Result<(), Failure> {
@@ -151,10 +151,10 @@ impl Target for Cluster<'_> {
 }
 
 /// Returns true on success, and false if the request was rejected with the code `rejection`.
-fn unless<T>(refusal: Code, outcome: Result<T, Error>) -> Result<bool, Failure> {
+fn unless<T>(rejection: Code, outcome: Result<T, Error>) -> Result<bool, Failure> {
     match outcome {
         Ok(_) => Ok(true),
-        Err(Error::Refused { code, .. }) if code == refusal => Ok(false),
+        Err(Error::Refused { code, .. }) if code == rejection => Ok(false),
         Err(error) => Err(error.into()),
     }
 }
@@ -164,15 +164,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn lines_that_are_no_commands() {
+    fn input_lines_are_classified() {
         for line in ["", "  \t", "# SET x 1", "  #"] {
-            assert_eq!(meaning(line), Meaning::Nothing, "{line:?}");
+            assert_eq!(classify(line), LineKind::Blank, "{line:?}");
         }
         for line in ["quit", " EXIT ", "Quit"] {
-            assert_eq!(meaning(line), Meaning::End, "{line:?}");
+            assert_eq!(classify(line), LineKind::Quit, "{line:?}");
         }
         for line in ["SET x 1", "QUIT now", "'#' x"] {
-            assert_eq!(meaning(line), Meaning::Command, "{line:?}");
+            assert_eq!(classify(line), LineKind::Command, "{line:?}");
         }
     }
 }

@@ -70,7 +70,7 @@ impl Status {
         };
         let mut rows = Vec::new();
         let mut failures = Vec::new();
-        for (endpoint, answer) in ask(session, endpoints).await {
+        for (endpoint, answer) in fetch_statuses(session, endpoints).await {
             match answer {
                 Ok(status) => rows.push(Row { endpoint, status }),
                 Err(error) => failures.push(error),
@@ -116,7 +116,7 @@ pub(super) fn endpoints_of(members: &[Member]) -> Result<Vec<Endpoint>, Failure>
 }
 
 /// Requests the status of all endpoints concurrently. Returns the results in endpoint order.
-pub(super) async fn ask(
+pub(super) async fn fetch_statuses(
     session: &Session,
     endpoints: Vec<Endpoint>,
 ) -> Vec<(Endpoint, Result<StatusResponse, Error>)> {
@@ -303,7 +303,7 @@ mod tests {
 
     /// Scripts rely on the field positions of the simple format, so only the table has the column.
     #[test]
-    fn the_table_for_people_shows_the_version_of_quorate() {
+    fn only_the_table_shows_the_quorate_version() {
         let status = StatusResponse {
             version: "3.6.4".to_owned(),
             quorate_version: "0.1.0".to_owned(),

@@ -75,11 +75,11 @@ impl Take {
             true => session.client.take_wait(&topic, max, self.timeout).await?,
             false => session.client.take(&topic, max).await?,
         };
-        let mend = match self.wait {
+        let hint = match self.wait {
             true => "wait longer with --timeout",
             false => "wait for a message with --wait",
         };
-        show(session, &topic, messages, mend)
+        show(session, &topic, messages, hint)
     }
 }
 
@@ -94,10 +94,10 @@ fn show(
     session: &Session,
     topic: &str,
     messages: Vec<ApiMessage>,
-    mend: &str,
+    hint: &str,
 ) -> Result<(), Failure> {
     if messages.is_empty() {
-        return Err(Failure::new(format!("there is no message in '{topic}'; {mend}")));
+        return Err(Failure::new(format!("there is no message in '{topic}'; {hint}")));
     }
     session.print(&Messages(messages))
 }

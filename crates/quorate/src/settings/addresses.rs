@@ -33,21 +33,21 @@ const INTERNAL_PORT_OFFSET: u16 = 10_000;
 /// Parses a JSON cluster file.
 pub(super) fn read(text: &Text<'_>) -> Result<ClusterFile> {
     let file: Addresses<'_> =
-        serde_json::from_str(text.text).map_err(|error| wrong(text, 1, &error))?;
+        serde_json::from_str(text.text).map_err(|error| invalid(text, 1, &error))?;
     let mut members = Vec::new();
-    for (place, raw) in file.addresses.into_iter().enumerate() {
+    for (index, raw) in file.addresses.into_iter().enumerate() {
         // `raw` is a slice of the text, so the pointer difference is its offset in the file.
         let at = raw.get().as_ptr().addr() - text.text.as_ptr().addr();
         let line = text.line(at);
         let address: Address =
-            serde_json::from_str(raw.get()).map_err(|error| wrong(text, line, &error))?;
+            serde_json::from_str(raw.get()).map_err(|error| invalid(text, line, &error))?;
         let host = match address.ip.contains(':') {
             true => format!("[{}]", address.ip),
             false => address.ip,
         };
-        let internal_port = address.internal_port.unwrap_or(beside(address.port));
+        let internal_port = address.internal_port.unwrap_or(default_peer_port(address.port));
         members.push(Listed {
-            name: place.to_string(),
+            name: index.to_string(),
             peer: format!("http://{host}:{internal_port}"),
             client: format!("http://{host}:{}", address.port),
             data_dir: None,
@@ -57,22 +57,22 @@ pub(super) fn read(text: &Text<'_>) -> Result<ClusterFile> {
     ClusterFile::new(text, members, Settings::default())
 }
 
-fn beside(port: u16) -> u16 {
+fn default_peer_port(port: u16) -> u16 {
     port.checked_add(INTERNAL_PORT_OFFSET).unwrap_or_else(|| port - INTERNAL_PORT_OFFSET)
 }
 
 /// Converts the parse error of a fragment that begins at line `first`.
-fn wrong(text: &Text<'_>, first: usize, error: &serde_json::Error) -> Error {
+fn invalid(text: &Text<'_>, first: usize, error: &serde_json::Error) -> Error {
     let what = error.to_string();
     // Strip the position, which is relative to the fragment.
     let what = what.rsplit_once(" at line ").map_or(what.as_str(), |(what, _)| what);
     let line = first + error.line().saturating_sub(1);
-    text.wrong(line, format!("{what}; see docs/configuration.md for the format"))
+    text.invalid(line, format!("{what}; see docs/configuration.md for the format"))
 }
 
 #[cfg(test)]
 mod tests {
-    use super::super::file::tests::{refusal, settings};
+    use super::super::file::tests::{load_error, settings};
     use super::*;
 
     const THREE: &str = r#"{
@@ -84,8 +84,8 @@ mod tests {
 }"#;
 
     #[test]
-    fn the_place_in_the_list_is_the_name() {
-        let member = |place| settings("cluster.json", THREE, Some(place)).unwrap();
+    fn members_are_named_by_index() {
+        let member = |index| settings("cluster.json", THREE, Some(index)).unwrap();
         let first = member("0");
         assert_eq!(first.name.as_deref(), Some("0"));
         assert_eq!(first.listen_client_urls.as_deref(), Some("http://127.0.0.1:5000"));
@@ -96,19 +96,22 @@ mod tests {
     }
 
     #[test]
-    fn json_is_told_by_its_name_or_by_its_first_sign() {
+    fn json_is_detected_by_extension_or_first_character() {
         assert!(settings("cluster.conf", THREE, Some("1")).is_ok());
-        assert!(refusal("cluster.json", "a = 3", Some("1")).contains("line 1: expected value"));
+        assert!(load_error("cluster.json", "a = 3", Some("1")).contains("line 1: expected value"));
     }
 
     #[test]
     fn a_port_for_peers_is_found_for_every_port() {
-        assert_eq!((beside(2379), beside(55_535), beside(55_536)), (12_379, 65_535, 45_536));
+        assert_eq!(
+            (default_peer_port(2379), default_peer_port(55_535), default_peer_port(55_536)),
+            (12_379, 65_535, 45_536)
+        );
     }
 
     #[test]
-    fn what_is_wrong_is_named_with_its_line() {
-        let swap = |from: &str, to: &str| refusal("c.json", &THREE.replace(from, to), Some("0"));
+    fn errors_have_line_numbers() {
+        let swap = |from: &str, to: &str| load_error("c.json", &THREE.replace(from, to), Some("0"));
         let error = swap("\"port\": 5001", "\"port\": 5000");
         assert!(error.starts_with("c.json, line 4: 1 has the address 127.0.0.1:5000"), "{error}");
         let error = swap("\"port\": 5002", "\"port\": 70000");
@@ -119,6 +122,8 @@ mod tests {
         assert!(error.starts_with("c.json, line 5: "), "{error}");
         let error = swap("addresses", "members");
         assert!(error.starts_with("c.json, line 2: unknown field `members`"), "{error}");
-        assert!(refusal("c.json", r#"{"addresses": []}"#, Some("0")).contains("lists no members"));
+        assert!(
+            load_error("c.json", r#"{"addresses": []}"#, Some("0")).contains("lists no members")
+        );
     }
 }

@@ -88,7 +88,7 @@ enum ElectionTimeout {
 }
 
 /// The keys that are not allowed in `[settings]`, because another section or a flag sets them.
-const SAID_ELSEWHERE: [&str; 15] = [
+const RESERVED_KEYS: [&str; 15] = [
     "name",
     "listen-client-urls",
     "listen-peer-urls",
@@ -107,7 +107,7 @@ const SAID_ELSEWHERE: [&str; 15] = [
 ];
 
 /// Returns true if the table has a key that marks a cluster file.
-pub(super) fn is_one(table: &toml::Table) -> bool {
+pub(super) fn is_cluster_file(table: &toml::Table) -> bool {
     ["member", "members", "timing", "settings"].iter().any(|key| table.contains_key(*key))
 }
 
@@ -134,15 +134,15 @@ pub(super) fn read(text: &Text<'_>) -> Result<ClusterFile> {
 fn other_settings(text: &Text<'_>, settings: Spanned<toml::Table>) -> Result<Settings> {
     let line = text.line(settings.span().start);
     let table = settings.into_inner();
-    if let Some(key) = SAID_ELSEWHERE.iter().find(|key| table.contains_key(**key)) {
+    if let Some(key) = RESERVED_KEYS.iter().find(|key| table.contains_key(**key)) {
         let what = format!(
             "'{key}' is not allowed in [settings]; use [[member]], [timing], the top-level key \
              'token', or a flag"
         );
-        return Err(text.wrong(line, what));
+        return Err(text.invalid(line, what));
     }
     Settings::deserialize(table).map_err(|error| {
-        text.wrong(line, format!("in [settings]: {}; {SEE_HELP}", error.message()))
+        text.invalid(line, format!("in [settings]: {}; {SEE_HELP}", error.message()))
     })
 }
 
@@ -164,7 +164,7 @@ fn timing_settings(text: &Text<'_>, timing: Spanned<TimingToml>) -> Result<Setti
         limits::client_timeout(timing.client_timeout, timers)
     });
     // The errors name flags. In a file, the keys have no leading dashes.
-    checked.map_err(|error| text.wrong(line, error.to_string().replace("--", "")))?;
+    checked.map_err(|error| text.invalid(line, error.to_string().replace("--", "")))?;
     Ok(Settings {
         heartbeat_interval: timing.heartbeat_interval,
         election_timeout: from,
@@ -186,25 +186,27 @@ impl ClusterFile {
     /// Checks that the names and addresses are valid and unique.
     pub(super) fn new(text: &Text<'_>, members: Vec<Listed>, common: Settings) -> Result<Self> {
         if members.is_empty() {
-            return Err(text.wrong(1, "the file lists no members; add at least one"));
+            return Err(text.invalid(1, "the file lists no members; add at least one"));
         }
         let mut names = BTreeMap::new();
         let mut urls = BTreeMap::new();
         for Listed { name, peer, client, line, .. } in &members {
-            let wrong = |what: String| text.wrong(*line, what);
+            let invalid = |what: String| text.invalid(*line, what);
             if name.is_empty() || name.contains(['=', ',']) {
-                return Err(wrong(format!("invalid name '{name}': empty, or contains '=' or ','")));
+                return Err(invalid(format!(
+                    "invalid name '{name}': empty, or contains '=' or ','"
+                )));
             }
             if let Some(before) = names.insert(name, *line) {
-                return Err(wrong(format!(
+                return Err(invalid(format!(
                     "the name {name} is in use (line {before}); names must be unique"
                 )));
             }
             for url in [peer, client] {
-                check_url(url).map_err(|error| wrong(error.to_string()))?;
+                check_url(url).map_err(|error| invalid(error.to_string()))?;
                 if let Some((other, before)) = urls.insert(url, (name, *line)) {
                     let address = url.trim_start_matches("http://");
-                    return Err(wrong(if other == name {
+                    return Err(invalid(if other == name {
                         format!("{name} uses {address} for peers and for clients; use two ports")
                     } else {
                         format!(
@@ -229,8 +231,8 @@ impl ClusterFile {
                 names[0]
             );
         };
-        let by_place = || chosen.parse().ok().filter(|place| *place < names.len());
-        let Some(place) = names.iter().position(|name| *name == chosen).or_else(by_place) else {
+        let by_index = || chosen.parse().ok().filter(|index| *index < names.len());
+        let Some(index) = names.iter().position(|name| *name == chosen).or_else(by_index) else {
             bail!(
                 "{file}, line {line}: member '{chosen}' not found; choose one of {} (or 0 to {}), \
                  or add it to the file",
@@ -240,7 +242,7 @@ impl ClusterFile {
         };
         let pairs: Vec<_> =
             self.members.iter().map(|member| format!("{}={}", member.name, member.peer)).collect();
-        let member = &self.members[place];
+        let member = &self.members[index];
         let settings = Settings {
             name: Some(member.name.clone()),
             listen_client_urls: Some(member.client.clone()),
@@ -262,7 +264,7 @@ impl ClusterFile {
 
 #[cfg(test)]
 mod tests {
-    use super::super::file::tests::{refusal, settings};
+    use super::super::file::tests::{load_error, settings};
 
     const THREE: &str = "\
 token = 'orders'
@@ -284,12 +286,12 @@ peer = '10.0.0.3:2380'
 client = '10.0.0.3:2379'
 ";
 
-    fn refused(text: &str, member: Option<&str>) -> String {
-        refusal("c.toml", text, member)
+    fn rejected(text: &str, member: Option<&str>) -> String {
+        load_error("c.toml", text, member)
     }
 
     #[test]
-    fn a_member_is_chosen_by_name_or_by_place() {
+    fn a_member_is_selected_by_name_or_index() {
         for chosen in ["n2", "1"] {
             let text = format!("{THREE}\n[settings]\ndata-dir = '/srv/all'\nmax-txn-ops = 5");
             let settings = settings("c.toml", &text, Some(chosen)).unwrap();
@@ -311,7 +313,7 @@ client = '10.0.0.3:2379'
     }
 
     #[test]
-    fn timers_are_taken_and_checked() {
+    fn timers_are_parsed_and_validated() {
         let text = format!(
             "{THREE}\n[timing]\nheartbeat-interval = 30\nelection-timeout = [100, 150]\n\
              lease-duration = 80\nclient-timeout = 900"
@@ -332,7 +334,7 @@ client = '10.0.0.3:2379'
             ("client-timeout = 0", "between 10 and 3600000 ms"),
             ("heartbeats = 3", "unknown field `heartbeats`"),
         ] {
-            let error = refused(&format!("{THREE}\n[timing]\n{timing}"), Some("n1"));
+            let error = rejected(&format!("{THREE}\n[timing]\n{timing}"), Some("n1"));
             assert!(
                 error.starts_with("c.toml, line 1") || error.starts_with("c.toml, line 2"),
                 "{error}"
@@ -342,8 +344,8 @@ client = '10.0.0.3:2379'
     }
 
     #[test]
-    fn what_is_wrong_with_a_list_is_named_with_its_line() {
-        let swap = |from: &str, to: &str| refused(&THREE.replace(from, to), Some("n1"));
+    fn member_errors_have_line_numbers() {
+        let swap = |from: &str, to: &str| rejected(&THREE.replace(from, to), Some("n1"));
         let error = swap("10.0.0.3:2379", "10.0.0.1:2379");
         let expected = "c.toml, line 14: n3 has the address 10.0.0.1:2379, which n1 already uses \
                         (line 3); addresses must be unique";
@@ -360,21 +362,21 @@ client = '10.0.0.3:2379'
     }
 
     #[test]
-    fn a_member_must_be_chosen_and_be_there() {
-        let error = refused(THREE, None);
+    fn a_listed_member_must_be_selected() {
+        let error = rejected(THREE, None);
         let expected = "c.toml, line 3: the file lists n1, n2, n3; select one, for example with \
                         --member n1";
         assert_eq!(error, expected);
-        let error = refused(THREE, Some("n9"));
+        let error = rejected(THREE, Some("n9"));
         assert!(error.starts_with("c.toml, line 3: member 'n9' not found"), "{error}");
-        assert!(refused(THREE, Some("3")).contains("(or 0 to 2)"));
+        assert!(rejected(THREE, Some("3")).contains("(or 0 to 2)"));
     }
 
     #[test]
-    fn what_is_a_members_own_is_no_setting_of_all() {
-        let error = refused(&format!("{THREE}\n[settings]\nname = 'n1'"), Some("n1"));
+    fn shared_settings_reject_member_keys() {
+        let error = rejected(&format!("{THREE}\n[settings]\nname = 'n1'"), Some("n1"));
         assert!(error.contains("'name' is not allowed in [settings]"), "{error}");
-        let error = refused(&format!("{THREE}\n[settings]\nspeed = 3"), Some("n1"));
+        let error = rejected(&format!("{THREE}\n[settings]\nspeed = 3"), Some("n1"));
         assert!(error.contains("unknown field `speed`"), "{error}");
     }
 }

@@ -40,7 +40,7 @@ impl File {
             return addresses::read(&text).map(Self::Cluster);
         }
         let table: toml::Table = text.toml(SEE_HELP)?;
-        if cluster_file::is_one(&table) {
+        if cluster_file::is_cluster_file(&table) {
             return cluster_file::read(&text).map(Self::Cluster);
         }
         text.toml(SEE_HELP).map(Self::Member)
@@ -69,11 +69,11 @@ impl Settings {
             }
             File::Cluster(cluster) => {
                 let rest = cluster.settings(path, member.or(self.name.as_deref()))?;
-                let (asked, found) = (self.name.as_deref(), rest.name.as_deref());
+                let (requested, found) = (self.name.as_deref(), rest.name.as_deref());
                 ensure!(
-                    member.is_none() || asked.is_none() || asked == found,
+                    member.is_none() || requested.is_none() || requested == found,
                     "--name is {}, but --member selects {} from {}; remove one of the flags",
-                    asked.unwrap_or_default(),
+                    requested.unwrap_or_default(),
                     found.unwrap_or_default(),
                     path.display()
                 );
@@ -104,7 +104,7 @@ impl Text<'_> {
     }
 
     /// Returns an error that is prefixed with the path and the line number.
-    pub(super) fn wrong(&self, line: usize, what: impl std::fmt::Display) -> Error {
+    pub(super) fn invalid(&self, line: usize, what: impl std::fmt::Display) -> Error {
         anyhow!("{}, line {line}: {what}", self.path.display())
     }
 
@@ -112,7 +112,7 @@ impl Text<'_> {
     pub(super) fn toml<T: DeserializeOwned>(&self, help: &str) -> Result<T> {
         toml::from_str(self.text).map_err(|error| {
             let line = error.span().map_or(1, |span| self.line(span.start));
-            self.wrong(line, format!("{}; {help}", error.message().replace('\n', " ")))
+            self.invalid(line, format!("{}; {help}", error.message().replace('\n', " ")))
         })
     }
 }
@@ -130,7 +130,7 @@ pub(super) mod tests {
     }
 
     /// Returns the one-line error for an invalid file, without the directory of the path.
-    pub(crate) fn refusal(name: &str, text: &str, member: Option<&str>) -> String {
+    pub(crate) fn load_error(name: &str, text: &str, member: Option<&str>) -> String {
         let error = format!("{:#}", settings(name, text, member).unwrap_err());
         assert_eq!(error.lines().count(), 1, "{error}");
         error[error.find(name).unwrap()..].to_owned()
@@ -148,18 +148,18 @@ pub(super) mod tests {
 
     #[test]
     fn an_unknown_key_is_named_with_its_line() {
-        let error = refusal("q.toml", "name = 'a'\nelection-time = 3", None);
+        let error = load_error("q.toml", "name = 'a'\nelection-time = 3", None);
         assert!(error.starts_with("q.toml, line 2: unknown field `election-time`"), "{error}");
     }
 
     #[test]
-    fn what_is_no_toml_is_named_with_its_line() {
-        let error = refusal("q.toml", "name = 'a'\n\nelection timeout = 3", None);
+    fn syntax_errors_have_line_numbers() {
+        let error = load_error("q.toml", "name = 'a'\n\nelection timeout = 3", None);
         assert!(error.starts_with("q.toml, line 3: "), "{error}");
     }
 
     #[test]
-    fn a_file_of_one_member_has_none_to_choose() {
+    fn the_member_flag_requires_a_cluster_file() {
         let error = settings("q.toml", "name = 'a'", Some("0")).unwrap_err().to_string();
         assert!(error.contains("list the members under [[member]], or use --name"), "{error}");
     }

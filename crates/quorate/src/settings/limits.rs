@@ -159,7 +159,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn timers_that_contradict_each_other_are_refused() {
+    fn timers_that_contradict_each_other_are_rejected() {
         let of = |heartbeat_interval, election_timeout, election_timeout_max| {
             timing(Timers { heartbeat_interval, election_timeout, election_timeout_max })
         };
@@ -198,7 +198,7 @@ mod tests {
     }
 
     #[test]
-    fn leases_are_off_unless_asked_for_and_bounded_by_the_election_timeout() {
+    fn leases_are_off_by_default_and_bounded_by_the_election_timeout() {
         let lease = |duration, drift| lease(duration, drift, Timing::default());
         assert_eq!(lease(None, None).unwrap(), None);
         let expected = LeaseConfig { duration: Duration::from_millis(800), clock_drift_max: 100 };

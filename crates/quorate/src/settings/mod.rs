@@ -247,7 +247,7 @@ impl Settings {
              --data-dir, or restore a backup ('quorate snapshot restore')",
             data_dir.display()
         );
-        if joins && empty && cluster.seats.iter().all(|seat| seat.name == name) {
+        if joins && empty && cluster.seats.iter().all(|member| member.name == name) {
             bail!(
                 "--initial-cluster-state is existing, but --initial-cluster lists no other member \
                  and {} is empty; list running members, as printed by 'quorate member add', or use \
@@ -312,14 +312,14 @@ fn check_directory(data_dir: &Path) -> Result<()> {
 /// Checks that the advertised peer URLs match `--initial-cluster`, because the member id is derived
 /// from them.
 fn check_advertised(cluster: &Cluster, name: &str, advertise_peer: &str) -> Result<()> {
-    let Some(seat) = cluster.seat(name) else { return Ok(()) };
+    let Some(member) = cluster.seat(name) else { return Ok(()) };
     let mut advertised = urls(advertise_peer);
     advertised.sort();
     ensure!(
-        seat.peer_urls == advertised,
+        member.peer_urls == advertised,
         "--initial-cluster lists {name} at {}, but --initial-advertise-peer-urls is {}; set both \
          to the URL at which the other members reach this member",
-        seat.peer_urls.join(","),
+        member.peer_urls.join(","),
         advertised.join(","),
     );
     Ok(())

@@ -35,7 +35,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn lists_are_read_and_what_is_no_host_or_origin_is_refused() {
+    fn hosts_and_origins_are_parsed_and_validated() {
         let access = web_access(Some("q.example.com, *"), Some("https://Example.com/,*")).unwrap();
         assert_eq!(access.hosts, ["q.example.com", "*"]);
         assert_eq!(access.origins, ["https://example.com", "*"]);

@@ -40,14 +40,14 @@ struct Saved {
     /// The number of the failing event.
     event: u64,
     #[serde(skip)]
-    story: String,
+    description: String,
 }
 
 /// The checker name that is reported if two runs of a seed differ.
 const DETERMINISM: &str = "determinism";
 
 impl Report {
-    pub(super) fn new(campaign: &Campaign, seed: u64, trouble: &Trouble) -> Self {
+    pub(super) fn new(batch: &Campaign, seed: u64, trouble: &Trouble) -> Self {
         let (checker, message, at_us, event) = match trouble {
             Trouble::Failed(Failure { checker, message, at, event }) => {
                 (checker.name(), message.clone(), Some(*at), Some(*event))
@@ -61,7 +61,7 @@ impl Report {
                 (DETERMINISM, message, None, None)
             }
         };
-        let replay = replay(campaign, seed);
+        let replay = replay(batch, seed);
         Self { seed, checker, message, at_us, event, replay, shrunk: None }
     }
 
@@ -87,7 +87,7 @@ impl Report {
         fs::write(&file, shrunk.schedule.to_text())
             .with_context(|| format!("{} cannot be written", file.display()))?;
         let (faults, runs) = (shrunk.schedule.faults.len(), shrunk.runs);
-        let story = format!(
+        let description = format!(
             "shrunk from {} and {} events to {} and {}, in {}",
             count_faults(schedule),
             failure.event,
@@ -96,7 +96,7 @@ impl Report {
             count(u64::from(runs), "run")
         );
         let play = format!("quorate sim replay {}", file.display());
-        self.shrunk = Some(Saved { file, play, faults, event: left.event, story });
+        self.shrunk = Some(Saved { file, play, faults, event: left.event, description });
         Ok(())
     }
 
@@ -109,8 +109,8 @@ impl Report {
         text += "\n";
         text += &indented(&self.message);
         text += &format!("  to run it again: {}\n", self.replay);
-        if let Some(Saved { play, story, .. }) = &self.shrunk {
-            text += &format!("  {story}\n  to replay that:  {play}\n");
+        if let Some(Saved { play, description, .. }) = &self.shrunk {
+            text += &format!("  {description}\n  to replay that:  {play}\n");
         }
         text + "\n"
     }
@@ -125,26 +125,26 @@ impl Report {
 /// Reports all failures of a batch. If `directory` is set, the first failure of each checker is
 /// shrunk and saved there. Later failures of that checker probably have the same cause.
 pub(super) fn report(
-    campaign: &Campaign,
+    batch: &Campaign,
     failures: &[(u64, Trouble)],
     directory: Option<&Path>,
-    mut say: impl FnMut(&str) -> Result<()>,
+    mut print: impl FnMut(&str) -> Result<()>,
 ) -> Result<Vec<Report>> {
     let mut shrunk: BTreeSet<Checker> = BTreeSet::new();
     let mut reports = Vec::new();
     for (seed, trouble) in failures {
-        let mut report = Report::new(campaign, *seed, trouble);
+        let mut report = Report::new(batch, *seed, trouble);
         if let (Trouble::Failed(failure), Some(directory)) = (trouble, directory)
             && shrunk.insert(failure.checker)
         {
-            let schedule = Schedule::draw(&campaign.profile, *seed, campaign.duration);
+            let schedule = Schedule::draw(&batch.profile, *seed, batch.duration);
             if let Err(error) = report.shrink(&schedule, failure, SHRINK_BUDGET, directory) {
                 // Print the failure even if its schedule cannot be saved.
-                say(&report.text())?;
+                print(&report.text())?;
                 return Err(error);
             }
         }
-        say(&report.text())?;
+        print(&report.text())?;
         reports.push(report);
     }
     Ok(reports)
@@ -155,9 +155,9 @@ fn count_faults(schedule: &Schedule) -> String {
 }
 
 /// Returns the command that reruns a seed of a batch with a trace.
-fn replay(campaign: &Campaign, seed: u64) -> String {
-    let profile = campaign.profile.name();
-    let seconds = campaign.duration.map(|duration| format!(" --seconds {}", duration / 1_000_000));
+fn replay(batch: &Campaign, seed: u64) -> String {
+    let profile = batch.profile.name();
+    let seconds = batch.duration.map(|duration| format!(" --seconds {}", duration / 1_000_000));
     let seconds = seconds.unwrap_or_default();
     format!("quorate sim run --seed {seed} --profile {profile}{seconds} --trace seed-{seed}.trace")
 }
@@ -169,7 +169,7 @@ mod tests {
     use super::*;
     use quorate_sim::{Fault, Profile, What, run};
 
-    fn campaign() -> Campaign {
+    fn batch() -> Campaign {
         Campaign {
             profile: Profile::Standard,
             first: 1,
@@ -202,10 +202,10 @@ mod tests {
     }
 
     #[test]
-    fn a_failure_is_shrunk_kept_and_told() {
+    fn a_failure_is_shrunk_saved_and_reported() {
         let directory = tempfile::tempdir().expect("a directory");
         let (schedule, failure) = stale();
-        let mut report = Report::new(&campaign(), schedule.seed, &failed(failure.clone()));
+        let mut report = Report::new(&batch(), schedule.seed, &failed(failure.clone()));
         report.shrink(&schedule, &failure, 12, directory.path()).expect("it can be written");
         let file = directory.path().join(format!("failure-lease-drift-{}.toml", schedule.seed));
         let kept = Schedule::parse(&fs::read_to_string(&file).expect("it is there"));
@@ -232,20 +232,20 @@ mod tests {
     }
 
     #[test]
-    fn what_does_not_fail_again_is_not_kept() {
+    fn an_unreproducible_failure_is_not_saved() {
         let directory = tempfile::tempdir().expect("a directory");
         let (mut schedule, failure) = stale();
         schedule.faults.clear();
-        let mut report = Report::new(&campaign(), schedule.seed, &failed(failure.clone()));
+        let mut report = Report::new(&batch(), schedule.seed, &failed(failure.clone()));
         report.shrink(&schedule, &failure, 12, directory.path()).expect("nothing is written");
         assert!(report.text().contains("did not reproduce"), "{}", report.text());
         assert_eq!(fs::read_dir(directory.path()).expect("a directory").count(), 0);
     }
 
     #[test]
-    fn a_directory_that_is_none_is_named_and_the_failure_is_told_all_the_same() {
+    fn a_write_error_names_the_file() {
         let (schedule, failure) = stale();
-        let mut report = Report::new(&campaign(), schedule.seed, &failed(failure.clone()));
+        let mut report = Report::new(&batch(), schedule.seed, &failed(failure.clone()));
         let error = report.shrink(&schedule, &failure, 1, Path::new("no/such/dir"));
         let error = format!("{:#}", error.expect_err("the directory is missing"));
         assert!(error.contains("no/such/dir/failure-lease-drift-"), "{error}");
@@ -253,7 +253,7 @@ mod tests {
     }
 
     #[test]
-    fn each_failure_is_told_once() {
+    fn each_failure_is_reported_once() {
         let runs = [(10, 11), (12, 13)];
         let failures = [
             (3, Trouble::NotDeterministic { same: 256, runs }),
@@ -267,14 +267,14 @@ mod tests {
                 }),
             ),
         ];
-        let mut said = String::new();
-        let say = |text: &str| {
-            said += text;
+        let mut printed = String::new();
+        let print = |text: &str| {
+            printed += text;
             Ok(())
         };
-        let reports = report(&campaign(), &failures, None, say).expect("printing succeeds");
+        let reports = report(&batch(), &failures, None, print).expect("printing succeeds");
         assert_eq!(
-            said,
+            printed,
             "\
 seed 3 failed: determinism
   two runs of this seed are identical up to event 256 and then diverge; they end after 10 and 12 \

@@ -22,7 +22,7 @@ use quorate_sim::Outcome;
 use crate::output;
 
 /// The exit status for invalid input and I/O errors.
-const UNUSABLE: u8 = 2;
+const EXIT_USAGE: u8 = 2;
 
 /// Test clusters under simulated faults
 #[derive(Args, Debug)]
@@ -57,22 +57,22 @@ impl Sim {
             Command::Run(run) => run.run(),
             Command::Replay(replay) => replay.run(),
             Command::Profiles => {
-                let printed = output::print(&profiles::text()).context(UNPRINTABLE);
+                let printed = output::print(&profiles::text()).context(OUTPUT_ERROR);
                 printed.map(|()| ExitCode::SUCCESS)
             }
         };
         outcome.unwrap_or_else(|error| {
-            complain(&error);
-            ExitCode::from(UNUSABLE)
+            print_error(&error);
+            ExitCode::from(EXIT_USAGE)
         })
     }
 }
 
 /// The error context for a failed write to standard output.
-const UNPRINTABLE: &str = "cannot write the output";
+const OUTPUT_ERROR: &str = "cannot write the output";
 
 /// Prints an error on one line of standard error.
-fn complain(error: &anyhow::Error) {
+fn print_error(error: &anyhow::Error) {
     // A failure to write to stderr cannot be reported.
     drop(writeln!(io::stderr().lock(), "Error: {error:#}"));
 }
@@ -113,13 +113,13 @@ fn check_trace(outcome: &mut Outcome) -> Result<()> {
 }
 
 /// Prints text. Callers set `on_stderr` if standard output carries a trace or JSON.
-fn say(text: &str, on_stderr: bool) -> Result<()> {
+fn print(text: &str, on_stderr: bool) -> Result<()> {
     if on_stderr {
         // A failure to write to stderr cannot be reported.
         drop(io::stderr().lock().write_all(text.as_bytes()));
         return Ok(());
     }
-    output::print(text).context(UNPRINTABLE)
+    output::print(text).context(OUTPUT_ERROR)
 }
 
 /// Formats microseconds as seconds.

@@ -54,7 +54,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_name_that_is_taken_is_shown() {
+    fn every_profile_is_listed() {
         let text = text();
         for name in Profile::names() {
             assert!(text.contains(&format!("\n  {name} ")), "{name} is missing in:\n{text}");

@@ -13,7 +13,7 @@ const TICK: Duration = Duration::from_millis(500);
 
 /// The progress bar of a batch.
 #[derive(Debug)]
-pub(super) struct CampaignBar {
+pub(super) struct BatchBar {
     bar: ProgressBar,
     started: Instant,
     jobs: u64,
@@ -22,7 +22,7 @@ pub(super) struct CampaignBar {
     failed: u64,
 }
 
-impl CampaignBar {
+impl BatchBar {
     pub(super) fn new(seeds: u64, jobs: u64) -> Self {
         let bar = begin(seeds, "{bar:24} {pos} of {len} seeds, {msg}, {eta} left");
         bar.set_message("0 failed");
@@ -45,7 +45,7 @@ impl CampaignBar {
     }
 
     /// Prints a line above the bar immediately.
-    pub(super) fn say(&self, line: &str) {
+    pub(super) fn print(&self, line: &str) {
         // A write error is ignored, because the final report repeats the line.
         self.bar.suspend(|| drop(writeln!(io::stderr().lock(), "{line}")));
     }
@@ -104,7 +104,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn rates_have_one_digit_behind_the_point() {
+    fn rates_have_one_decimal() {
         let second = Duration::from_secs(1);
         assert_eq!(tenths(1_000_000, second, 1), "1.0");
         assert_eq!(tenths(123_456_789, second * 2, 3), "20.5");

@@ -8,7 +8,7 @@ use anyhow::{Context, Result};
 use clap::Args;
 use quorate_sim::{Outcome, Recording, Schedule, parted, run_traced};
 
-use super::{Trace, check_trace, count, indented, say, seconds};
+use super::{Trace, check_trace, count, indented, print, seconds};
 
 /// Replay a schedule from a file
 #[derive(Args, Debug)]
@@ -42,11 +42,11 @@ impl Replay {
         let every = schedule.recording.as_ref().map_or(0, |recording| recording.every);
         let mut outcome = run_traced(&schedule, lines, every);
         let text = text_of(&schedule, &outcome);
-        say(&text, matches!(trace, Some(Trace::Stdout)))?;
+        print(&text, matches!(trace, Some(Trace::Stdout)))?;
         let traced = check_trace(&mut outcome);
         if outcome.failure.is_some() {
             if let Err(error) = traced {
-                super::complain(&error);
+                super::print_error(&error);
             }
             return Ok(ExitCode::FAILURE);
         }

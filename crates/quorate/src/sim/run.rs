@@ -14,9 +14,9 @@ use clap::{Args, value_parser};
 use quorate_sim::{Campaign, Profile, Schedule, Summary, Trouble, run_traced};
 
 use super::failure::{self, Report};
-use super::progress::CampaignBar;
-use super::summary::Done;
-use super::{Trace, check_trace, say};
+use super::progress::BatchBar;
+use super::summary::BatchReport;
+use super::{Trace, check_trace, print};
 
 /// The maximum of `--seconds`: 100 hours.
 const SECONDS_MAX: u64 = 360_000;
@@ -91,7 +91,7 @@ pub(crate) struct Run {
 impl Run {
     /// Runs the seeds, and returns success if all of them pass.
     pub(super) fn run(self) -> Result<ExitCode> {
-        let campaign = self.campaign();
+        let batch = self.batch();
         let is_shrinking = !self.no_shrink && self.trace.is_none();
         if is_shrinking {
             // Detect an unusable directory now, not after an hour of runs.
@@ -100,35 +100,35 @@ impl Run {
         }
         let trace = self.trace.as_deref().map(Trace::to);
         let (summary, elapsed, traced) = match &trace {
-            Some(trace) => run_one(&campaign, trace)?,
-            None => self.run_all(&campaign),
+            Some(trace) => run_one(&batch, trace)?,
+            None => self.run_all(&batch),
         };
         let on_stderr = self.json || matches!(trace, Some(Trace::Stdout));
         let directory = is_shrinking.then_some(self.output.as_path());
         let reports =
-            failure::report(&campaign, &summary.failures, directory, |text| say(text, on_stderr))?;
-        let done = Done {
-            campaign: &campaign,
+            failure::report(&batch, &summary.failures, directory, |text| print(text, on_stderr))?;
+        let done = BatchReport {
+            batch: &batch,
             summary: &summary,
             is_single: self.seed.is_some(),
             elapsed,
             reports: &reports,
         };
         if self.json {
-            say(&(done.json()? + "\n"), false)?;
+            print(&(done.json()? + "\n"), false)?;
         } else {
-            say(&done.text(), on_stderr)?;
+            print(&done.text(), on_stderr)?;
         }
         if !summary.failures.is_empty() {
             if let Err(error) = traced {
-                super::complain(&error);
+                super::print_error(&error);
             }
             return Ok(ExitCode::FAILURE);
         }
         traced.map(|()| ExitCode::SUCCESS)
     }
 
-    fn campaign(&self) -> Campaign {
+    fn batch(&self) -> Campaign {
         let (first, seeds) = match self.seed {
             Some(seed) => (seed, 1),
             None => (self.first, self.seeds),
@@ -150,17 +150,17 @@ impl Run {
         }
     }
 
-    fn run_all(&self, campaign: &Campaign) -> (Summary, Duration, Result<()>) {
-        let jobs = u64::try_from(campaign.jobs.get()).unwrap_or(u64::MAX).min(campaign.seeds);
-        let mut bar = CampaignBar::new(campaign.seeds, jobs);
+    fn run_all(&self, batch: &Campaign) -> (Summary, Duration, Result<()>) {
+        let jobs = u64::try_from(batch.jobs.get()).unwrap_or(u64::MAX).min(batch.seeds);
+        let mut bar = BatchBar::new(batch.seeds, jobs);
         let mut hash = 0;
-        let mut summary = campaign.run(&mut |finished| {
+        let mut summary = batch.run(&mut |finished| {
             bar.on_finished(finished);
             hash = finished.outcome.hash;
             if let Some(trouble) = &finished.trouble
-                && campaign.keep_going
+                && batch.keep_going
             {
-                bar.say(&Report::new(campaign, finished.seed, trouble).line());
+                bar.print(&Report::new(batch, finished.seed, trouble).line());
             }
             ControlFlow::Continue(())
         });
@@ -173,8 +173,8 @@ impl Run {
 }
 
 /// Runs one seed with a trace. The inner result is an error if the trace is incomplete.
-fn run_one(campaign: &Campaign, trace: &Trace) -> Result<(Summary, Duration, Result<()>)> {
-    let schedule = Schedule::draw(&campaign.profile, campaign.first, campaign.duration);
+fn run_one(batch: &Campaign, trace: &Trace) -> Result<(Summary, Duration, Result<()>)> {
+    let schedule = Schedule::draw(&batch.profile, batch.first, batch.duration);
     let lines = trace.open()?;
     let started = Instant::now();
     let mut outcome = run_traced(&schedule, Some(lines), 0);

@@ -15,8 +15,8 @@ const LISTED_MAX: usize = 20;
 
 /// A batch and its results.
 #[derive(Debug)]
-pub(super) struct Done<'a> {
-    pub(super) campaign: &'a Campaign,
+pub(super) struct BatchReport<'a> {
+    pub(super) batch: &'a Campaign,
     pub(super) summary: &'a Summary,
     /// True if the user selected one seed with `--seed`.
     pub(super) is_single: bool,
@@ -24,7 +24,7 @@ pub(super) struct Done<'a> {
     pub(super) reports: &'a [Report],
 }
 
-impl Done<'_> {
+impl BatchReport<'_> {
     /// Returns the summary as text.
     pub(super) fn text(&self) -> String {
         let Summary { simulated, events, operations, hash, .. } = self.summary;
@@ -46,7 +46,7 @@ impl Done<'_> {
     }
 
     fn head(&self) -> String {
-        let Campaign { profile, first, seeds: asked, .. } = self.campaign;
+        let Campaign { profile, first, seeds: requested, .. } = self.batch;
         let Summary { seeds, failures, .. } = self.summary;
         let profile = profile.name();
         if self.is_single {
@@ -57,7 +57,8 @@ impl Done<'_> {
             0 => format!("{} passed", count(*seeds, "seed")),
             number => format!("{number} of {} failed", count(*seeds, "seed")),
         };
-        let begun = if seeds < asked { format!("; {asked} requested") } else { String::new() };
+        let begun =
+            if seeds < requested { format!("; {requested} requested") } else { String::new() };
         format!("{outcome} (profile {profile}, first seed {first}{begun})\n")
     }
 
@@ -74,7 +75,7 @@ impl Done<'_> {
         if self.is_single || missing.is_empty() || LISTED_MAX < missing.len() {
             return text;
         }
-        text += match self.campaign.profile {
+        text += match self.batch.profile {
             Profile::Standard => "warning: these situations were not covered:\n",
             Profile::Mixed
             | Profile::Calm
@@ -91,18 +92,18 @@ impl Done<'_> {
 
     /// Returns the number of parallel runs.
     fn jobs(&self) -> u64 {
-        let jobs = u64::try_from(self.campaign.jobs.get()).unwrap_or(u64::MAX);
-        jobs.min(self.campaign.seeds)
+        let jobs = u64::try_from(self.batch.jobs.get()).unwrap_or(u64::MAX);
+        jobs.min(self.batch.seeds)
     }
 
     /// Returns the summary as a JSON object.
     pub(super) fn json(&self) -> serde_json::Result<String> {
         let Summary { seeds, simulated, events, operations, marks, hash, .. } = self.summary;
         let json = Json {
-            profile: self.campaign.profile.name(),
-            first: self.campaign.first,
+            profile: self.batch.profile.name(),
+            first: self.batch.first,
             seeds: *seeds,
-            seconds: self.campaign.duration.map(|duration| duration / 1_000_000),
+            seconds: self.batch.duration.map(|duration| duration / 1_000_000),
             failed: self.reports.len(),
             failures: self.reports,
             simulated_us: *simulated,

@@ -12,14 +12,14 @@ const STEP_MAX: Duration = Duration::from_secs(120);
 /// The timeout of an image build.
 const BUILD_MAX: Duration = Duration::from_secs(600);
 /// The timeout for detecting the engine and its images.
-const LOOK_MAX: Duration = Duration::from_secs(20);
+const PROBE_MAX: Duration = Duration::from_secs(20);
 
 /// The default base images.
 const BASES: [&str; 2] = ["debian:bookworm-slim", "quorate-test-base:bookworm"];
 const BASE_VARIABLE: &str = "QUORATE_TEST_BASE";
 
 /// Prints a line that the test harness does not capture.
-pub(crate) fn say(text: &str) {
+pub(crate) fn print_line(text: &str) {
     writeln!(io::stderr().lock(), "{text}").unwrap();
 }
 
@@ -32,9 +32,9 @@ pub(crate) struct Ended {
 }
 
 /// Runs a command to completion.
-pub(crate) fn run(command: &mut Command, patience: Duration) -> Ended {
+pub(crate) fn run(command: &mut Command, timeout: Duration) -> Ended {
     let mut process = Process::spawn(command);
-    let status = process.wait(patience);
+    let status = process.wait(timeout);
     Ended {
         is_success: status.success(),
         stdout: process.stdout.text(),
@@ -54,14 +54,14 @@ pub(crate) fn find_base() -> Result<String, String> {
     if Command::new("docker").arg("--version").output().is_err() {
         return Err("there is no program 'docker'".to_owned());
     }
-    let answer = run(&mut docker(&["version", "--format", "{{.Server.Version}}"]), LOOK_MAX);
+    let answer = run(&mut docker(&["version", "--format", "{{.Server.Version}}"]), PROBE_MAX);
     if !answer.is_success {
         return Err(format!("the container engine does not answer: {}", answer.stderr.trim()));
     }
     let wanted = std::env::var(BASE_VARIABLE).ok();
     let bases = wanted.map_or(BASES.map(str::to_owned).to_vec(), |base| vec![base]);
     let is_there =
-        |base: &&String| run(&mut docker(&["image", "inspect", base]), LOOK_MAX).is_success;
+        |base: &&String| run(&mut docker(&["image", "inspect", base]), PROBE_MAX).is_success;
     bases.iter().find(is_there).cloned().ok_or_else(|| {
         format!(
             "the container engine has none of the images {}. To make one:\n  debootstrap \
@@ -151,7 +151,7 @@ impl Drop for Engine {
             for thing in self.all(list) {
                 let removed = self.try_to(&[remove, &[thing.as_str()][..]].concat());
                 if !removed.is_success {
-                    say(&format!("docker {remove:?} {thing}: {}", removed.stderr.trim()));
+                    print_line(&format!("docker {remove:?} {thing}: {}", removed.stderr.trim()));
                 }
             }
         }

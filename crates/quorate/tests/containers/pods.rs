@@ -7,7 +7,7 @@ use quorate_client::message::StatusResponse;
 use quorate_client::{Client, Endpoint, Options, RangeOptions};
 use tokio::runtime::Runtime;
 
-use super::super::support::process::PATIENCE;
+use super::super::support::process::WAIT_MAX;
 use super::engine::{Ended, Engine, deploy};
 
 /// The number of founding members. Later pods join the cluster.
@@ -103,13 +103,13 @@ impl<'a> Pods<'a> {
         self.wait_until(&format!("quorate-{pod} serves"), reads);
     }
 
-    pub(crate) fn wait_until(&self, what: &str, is_so: impl Fn() -> bool) {
-        self.wait_for(what, || is_so().then_some(()));
+    pub(crate) fn wait_until(&self, what: &str, condition: impl Fn() -> bool) {
+        self.wait_for(what, || condition().then_some(()));
     }
 
     /// Polls until the closure returns a value.
     fn wait_for<T>(&self, what: &str, look: impl Fn() -> Option<T>) -> T {
-        let deadline = Instant::now() + 2 * PATIENCE;
+        let deadline = Instant::now() + 2 * WAIT_MAX;
         loop {
             if let Some(seen) = look() {
                 return seen;
@@ -182,8 +182,8 @@ impl<'a> Pods<'a> {
     }
 
     /// Returns a client that connects only to this member.
-    pub(crate) fn client(&self, pod: usize, patience: Duration) -> Client {
-        let options = Options::new().connect_timeout(patience).request_timeout(patience);
+    pub(crate) fn client(&self, pod: usize, timeout: Duration) -> Client {
+        let options = Options::new().connect_timeout(timeout).request_timeout(timeout);
         Client::connect([format!("http://{}", self.endpoint(pod))], options).unwrap()
     }
 
@@ -208,7 +208,7 @@ impl<'a> Pods<'a> {
             let is_leader = |state: &StatusResponse| {
                 state.header.as_ref().is_some_and(|header| header.member_id == leader)
             };
-            states.iter().position(is_leader).filter(|_| agree).map(|place| pods[place])
+            states.iter().position(is_leader).filter(|_| agree).map(|index| pods[index])
         })
     }
 }

@@ -10,7 +10,7 @@ use super::session::Session;
 use crate::support_etcd::{Servers, channel};
 
 /// The current and compacted revisions of a response, or its error.
-type Said = Result<(i64, i64), (Code, String)>;
+type Reply = Result<(i64, i64), (Code, String)>;
 
 /// Hashes around the compacted and the current revision.
 pub(crate) async fn revisions(s: &mut Session) {
@@ -22,9 +22,9 @@ pub(crate) async fn revisions(s: &mut Session) {
     let now = s.revision();
     s.accepted(compact(now - 3)).await;
     // The compacted revision is left out: etcd 3.5 rejects it, while 3.6 and quorate accept it.
-    let asked = [0, now, now - 1, now - 2, now - 4, 1, now + 1, i64::MAX];
+    let requested = [0, now, now - 1, now - 2, now - 4, 1, now + 1, i64::MAX];
     let mut hashes = Vec::new();
-    for revision in asked {
+    for revision in requested {
         let (_, theirs) = hash_kv(&s.etcd, revision).await;
         let (hash, ours) = hash_kv(&s.single, revision).await;
         assert_eq!(ours, theirs, "the hash at {revision}, with {now} the current one");
@@ -41,7 +41,7 @@ pub(crate) async fn revisions(s: &mut Session) {
     }
 }
 
-async fn hash_kv(servers: &Servers, revision: i64) -> (u32, Said) {
+async fn hash_kv(servers: &Servers, revision: i64) -> (u32, Reply) {
     let mut client = MaintenanceClient::new(channel(&servers.urls[0]).await.unwrap());
     match client.hash_kv(HashKvRequest { revision }).await {
         Ok(answer) => {

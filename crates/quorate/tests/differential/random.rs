@@ -19,7 +19,7 @@ const DEPTH_MAX: usize = 3;
 
 /// The current and compacted revisions of the servers.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Place {
+pub(crate) struct Revisions {
     pub(crate) revision: i64,
     pub(crate) compacted: i64,
 }
@@ -34,25 +34,25 @@ impl Generator {
         Self { state: seed }
     }
 
-    pub(crate) fn request(&mut self, place: Place) -> Request {
+    pub(crate) fn request(&mut self, revisions: Revisions) -> Request {
         match self.below(100) {
-            0..30 => self.range(place).into(),
+            0..30 => self.range(revisions).into(),
             30..56 => self.put().into(),
             56..63 => self.delete_range().into(),
-            63..98 => self.outer_txn(place).into(),
-            _ => self.compaction(place).into(),
+            63..98 => self.outer_txn(revisions).into(),
+            _ => self.compaction(revisions).into(),
         }
     }
 
-    fn range(&mut self, place: Place) -> RangeRequest {
+    fn range(&mut self, revisions: Revisions) -> RangeRequest {
         let (key, range_end) = self.span();
-        let mut bound = || if self.chance(8) { self.revision(place) } else { 0 };
+        let mut bound = || if self.chance(8) { self.revision(revisions) } else { 0 };
         let bounds = [bound(), bound(), bound(), bound()];
         RangeRequest {
             key,
             range_end,
             limit: if self.chance(40) { self.pick(&[1, 2, 3, 5, -1, i64::MAX]) } else { 0 },
-            revision: if self.chance(35) { self.revision(place) } else { 0 },
+            revision: if self.chance(35) { self.revision(revisions) } else { 0 },
             sort_order: self.sorting(2, 50),
             sort_target: self.sorting(4, 40),
             serializable: self.chance(20),
@@ -84,45 +84,45 @@ impl Generator {
         DeleteRangeRequest { key, range_end, prev_kv: self.chance(50) }
     }
 
-    fn compaction(&mut self, place: Place) -> CompactionRequest {
-        let recent = place.compacted.max(place.revision - 20);
+    fn compaction(&mut self, revisions: Revisions) -> CompactionRequest {
+        let recent = revisions.compacted.max(revisions.revision - 20);
         let revision = match self.below(4) {
-            0 => self.revision(place),
+            0 => self.revision(revisions),
             _ => recent + 1,
         };
         CompactionRequest { revision, physical: self.chance(30) }
     }
 
-    fn outer_txn(&mut self, place: Place) -> TxnRequest {
-        let mut txn = self.txn(place, DEPTH_MAX);
+    fn outer_txn(&mut self, revisions: Revisions) -> TxnRequest {
+        let mut txn = self.txn(revisions, DEPTH_MAX);
         if self.chance(2) {
-            let compare = self.compare(place);
+            let compare = self.compare(revisions);
             txn.compare = vec![compare; self.pick(&[127, 128, 129])];
         }
         txn
     }
 
-    fn txn(&mut self, place: Place, depth: usize) -> TxnRequest {
+    fn txn(&mut self, revisions: Revisions, depth: usize) -> TxnRequest {
         TxnRequest {
-            compare: (0..self.below(3)).map(|_| self.compare(place)).collect(),
-            success: (0..self.below(4)).map(|_| self.op(place, depth)).collect(),
-            failure: (0..self.below(4)).map(|_| self.op(place, depth)).collect(),
+            compare: (0..self.below(3)).map(|_| self.compare(revisions)).collect(),
+            success: (0..self.below(4)).map(|_| self.op(revisions, depth)).collect(),
+            failure: (0..self.below(4)).map(|_| self.op(revisions, depth)).collect(),
         }
     }
 
-    fn op(&mut self, place: Place, depth: usize) -> RequestOp {
+    fn op(&mut self, revisions: Revisions, depth: usize) -> RequestOp {
         match self.below(100) {
             0 => nothing(),
-            1..40 => op(self.range(place)),
+            1..40 => op(self.range(revisions)),
             40..70 => op(self.put()),
             70..82 => op(self.delete_range()),
-            _ if depth > 0 => op(self.txn(place, depth - 1)),
-            _ => op(self.range(place)),
+            _ if depth > 0 => op(self.txn(revisions, depth - 1)),
+            _ => op(self.range(revisions)),
         }
     }
 
-    fn compare(&mut self, place: Place) -> Compare {
-        let revision = self.revision(place);
+    fn compare(&mut self, revisions: Revisions) -> Compare {
+        let revision = self.revision(revisions);
         let operand = match self.below(11) {
             0 | 1 => Some(TargetUnion::Version(self.pick(&[0, 1, 2, 3]))),
             2 | 3 => Some(TargetUnion::CreateRevision(revision)),
@@ -170,8 +170,8 @@ impl Generator {
     }
 
     /// Returns a revision that is usually readable.
-    fn revision(&mut self, place: Place) -> i64 {
-        let Place { revision, compacted } = place;
+    fn revision(&mut self, revisions: Revisions) -> i64 {
+        let Revisions { revision, compacted } = revisions;
         match self.below(20) {
             0 => self.pick(&[-1, -2, i64::MIN, 0]),
             1 => revision + 1,

@@ -11,8 +11,8 @@ const FUTURE: &str = "mvcc: required revision is a future revision";
 
 /// Every form of range, with and without values, linearizable and serializable.
 pub(crate) async fn forms(s: &mut Session) {
-    s.refused(get(""), Code::InvalidArgument, "key is not provided").await;
-    s.refused(range("", "\0"), Code::InvalidArgument, "key is not provided").await;
+    s.rejected(get(""), Code::InvalidArgument, "key is not provided").await;
+    s.rejected(range("", "\0"), Code::InvalidArgument, "key is not provided").await;
     fill(s).await;
     let forms: [(&[u8], &[u8]); 16] = [
         (b"r1", b""),
@@ -75,9 +75,9 @@ pub(crate) async fn sortings(s: &mut Session) {
     }
     for (sort_order, sort_target) in [(3, 0), (7, 0), (-1, 1), (0, 5), (1, 9), (2, -1), (7, 7)] {
         let request = RangeRequest { sort_order, sort_target, ..range("r", "s") };
-        s.ask(request).await;
-        s.ask(RangeRequest { sort_order, sort_target, ..range("", "s") }).await;
-        s.ask(RangeRequest { sort_order, sort_target, revision: i64::MAX, ..get("r") }).await;
+        s.send(request).await;
+        s.send(RangeRequest { sort_order, sort_target, ..range("", "s") }).await;
+        s.send(RangeRequest { sort_order, sort_target, revision: i64::MAX, ..get("r") }).await;
     }
 }
 
@@ -103,16 +103,16 @@ pub(crate) async fn revisions(s: &mut Session) {
     }
     for revision in [last + 1, last + 2, i64::MAX] {
         let request = RangeRequest { revision, ..get("h") };
-        s.refused(request.clone(), Code::OutOfRange, FUTURE).await;
-        s.refused(RangeRequest { count_only: true, ..request }, Code::OutOfRange, FUTURE).await;
+        s.rejected(request.clone(), Code::OutOfRange, FUTURE).await;
+        s.rejected(RangeRequest { count_only: true, ..request }, Code::OutOfRange, FUTURE).await;
     }
     s.accepted(compact(first + 1)).await;
     for revision in [1, 2, first] {
         let request = RangeRequest { revision, ..range("h", "i") };
-        s.refused(request.clone(), Code::OutOfRange, COMPACTED).await;
-        s.refused(RangeRequest { count_only: true, ..request }, Code::OutOfRange, COMPACTED).await;
+        s.rejected(request.clone(), Code::OutOfRange, COMPACTED).await;
+        s.rejected(RangeRequest { count_only: true, ..request }, Code::OutOfRange, COMPACTED).await;
         let own = RangeRequest { revision, serializable: true, ..get("missing") };
-        s.refused(own, Code::OutOfRange, COMPACTED).await;
+        s.rejected(own, Code::OutOfRange, COMPACTED).await;
     }
     for revision in [-1, first + 1, first + 2, first + 3, last] {
         s.accepted(RangeRequest { revision, ..range("h", "i") }).await;

@@ -10,8 +10,8 @@ use quorate_proto::etcdserverpb::{
 use tonic::Code;
 
 use super::build::{all, compact, delete, get, op, put, range};
+use super::comparison::REQUEST_BYTES_MAX;
 use super::session::Session;
-use super::verdict::REQUEST_BYTES_MAX;
 use crate::support_etcd::{FIRST_NAME, Servers, channel};
 
 const COMPACTED: &str = "mvcc: required revision has been compacted";
@@ -24,20 +24,20 @@ pub(crate) async fn an_empty_store(s: &mut Session) {
     for revision in [1, -1, -2] {
         s.accepted(RangeRequest { revision, ..range("\0", "\0") }).await;
     }
-    s.refused(RangeRequest { revision: 2, ..get("k") }, Code::OutOfRange, FUTURE).await;
+    s.rejected(RangeRequest { revision: 2, ..get("k") }, Code::OutOfRange, FUTURE).await;
     let within = |revision| all([op(RangeRequest { revision, ..get("k") }), op(delete("k"))]);
     s.accepted(within(1)).await;
     s.accepted(within(-1)).await;
-    s.refused(within(-2), Code::OutOfRange, COMPACTED).await;
-    s.refused(within(2), Code::OutOfRange, FUTURE).await;
+    s.rejected(within(-2), Code::OutOfRange, COMPACTED).await;
+    s.rejected(within(2), Code::OutOfRange, FUTURE).await;
     s.accepted(delete("k")).await;
     s.accepted(all([])).await;
-    s.refused(compact(-1), Code::OutOfRange, COMPACTED).await;
-    s.refused(compact(2), Code::OutOfRange, FUTURE).await;
+    s.rejected(compact(-1), Code::OutOfRange, COMPACTED).await;
+    s.rejected(compact(2), Code::OutOfRange, FUTURE).await;
     s.accepted(compact(0)).await;
-    s.refused(compact(0), Code::OutOfRange, COMPACTED).await;
+    s.rejected(compact(0), Code::OutOfRange, COMPACTED).await;
     s.accepted(within(0)).await;
-    s.refused(within(-1), Code::OutOfRange, COMPACTED).await;
+    s.rejected(within(-1), Code::OutOfRange, COMPACTED).await;
     s.accepted(compact(1)).await;
     s.accepted(within(1)).await;
     s.accepted(RangeRequest { revision: 1, ..get("k") }).await;
@@ -54,18 +54,18 @@ pub(crate) async fn compactions(s: &mut Session) {
     s.accepted(put("a2", "3")).await;
     let now = s.revision();
     for revision in [0, -1, 1, i64::MIN, s.compacted()] {
-        s.refused(compact(revision), Code::OutOfRange, COMPACTED).await;
+        s.rejected(compact(revision), Code::OutOfRange, COMPACTED).await;
     }
     for revision in [now + 1, i64::MAX] {
-        s.refused(compact(revision), Code::OutOfRange, FUTURE).await;
+        s.rejected(compact(revision), Code::OutOfRange, FUTURE).await;
     }
     for (revision, physical) in [(now - 4, false), (now - 2, true), (now - 1, false), (now, true)] {
         s.accepted(CompactionRequest { revision, physical }).await;
-        s.refused(CompactionRequest { revision, physical }, Code::OutOfRange, COMPACTED).await;
+        s.rejected(CompactionRequest { revision, physical }, Code::OutOfRange, COMPACTED).await;
         for read in now - 5..=now + 1 {
-            s.ask(RangeRequest { revision: read, ..range("a", "b") }).await;
-            s.ask(RangeRequest { revision: read, ..get("a2") }).await;
-            s.ask(all([op(RangeRequest { revision: read, ..get("a1") })])).await;
+            s.send(RangeRequest { revision: read, ..range("a", "b") }).await;
+            s.send(RangeRequest { revision: read, ..get("a2") }).await;
+            s.send(all([op(RangeRequest { revision: read, ..get("a1") })])).await;
         }
     }
     s.accepted(PutRequest { prev_kv: true, ..put("a2", "4") }).await;
@@ -84,23 +84,23 @@ pub(crate) async fn sizes(s: &mut Session) {
             s.accepted(inside).await;
             s.accepted(range("big", "bih")).await;
         } else if bytes > REQUEST_BYTES_MAX {
-            s.refused(big.clone(), Code::InvalidArgument, text).await;
-            s.refused(all([op(big)]), Code::InvalidArgument, text).await;
+            s.rejected(big.clone(), Code::InvalidArgument, text).await;
+            s.rejected(all([op(big)]), Code::InvalidArgument, text).await;
         } else {
-            s.ask(big).await;
+            s.send(big).await;
         }
     }
     let key = vec![b'x'; REQUEST_BYTES_MAX + 100];
-    s.refused(delete(&key), Code::InvalidArgument, text).await;
+    s.rejected(delete(&key), Code::InvalidArgument, text).await;
     s.accepted(get(&key)).await;
     s.accepted(all([op(get(&key))])).await;
-    s.refused(all([op(get(&key)), op(put("k", ""))]), Code::InvalidArgument, text).await;
+    s.rejected(all([op(get(&key)), op(put("k", ""))]), Code::InvalidArgument, text).await;
     // Other validation errors have priority over the size.
     let keyless = PutRequest { key: "".into(), ..put_of(REQUEST_BYTES_MAX + 100) };
-    s.refused(keyless, Code::InvalidArgument, "key is not provided").await;
+    s.rejected(keyless, Code::InvalidArgument, "key is not provided").await;
     for bytes in [2 * 1024 * 1024, 2 * 1024 * 1024 + 1, 3_000_000] {
-        s.ask(put_of(bytes)).await;
-        s.ask(get(vec![b'x'; bytes - 5])).await;
+        s.send(put_of(bytes)).await;
+        s.send(get(vec![b'x'; bytes - 5])).await;
     }
     s.accepted(delete("big")).await;
 }

@@ -92,7 +92,7 @@ impl Target {
     }
 
     /// Sends a request to the next member.
-    pub(crate) async fn ask(&mut self, request: &Request) -> Answer {
+    pub(crate) async fn send(&mut self, request: &Request) -> Answer {
         self.turn = (self.turn + 1) % self.clients.len();
         if self.clients.len() > 1 && request.is_serializable() {
             // A linearizable read first brings the member's local state up to date.
@@ -113,7 +113,7 @@ impl Target {
 }
 
 /// Converts a gRPC result and masks its headers.
-fn answer<R: Heads>(answer: Result<Response<R>, Status>, kind: fn(R) -> Answer) -> Answer {
+fn answer<R: Headers>(answer: Result<Response<R>, Status>, kind: fn(R) -> Answer) -> Answer {
     match answer {
         Ok(response) => {
             let mut response = response.into_inner();
@@ -125,12 +125,12 @@ fn answer<R: Heads>(answer: Result<Response<R>, Status>, kind: fn(R) -> Answer) 
 }
 
 /// A response with headers.
-trait Heads {
+trait Headers {
     /// Reduces the ids and the term in all headers, including nested ones, to zero or one.
     fn mask(&mut self);
 }
 
-impl Heads for Option<ResponseHeader> {
+impl Headers for Option<ResponseHeader> {
     fn mask(&mut self) {
         if let Some(header) = self {
             let is_there = |number| u64::from(number != 0);
@@ -141,9 +141,9 @@ impl Heads for Option<ResponseHeader> {
     }
 }
 
-macro_rules! heads {
+macro_rules! headers {
     ($($response:ty),*) => {
-        $(impl Heads for $response {
+        $(impl Headers for $response {
             fn mask(&mut self) {
                 self.header.mask();
             }
@@ -151,9 +151,9 @@ macro_rules! heads {
     };
 }
 
-heads!(RangeResponse, PutResponse, DeleteRangeResponse, CompactionResponse);
+headers!(RangeResponse, PutResponse, DeleteRangeResponse, CompactionResponse);
 
-impl Heads for TxnResponse {
+impl Headers for TxnResponse {
     fn mask(&mut self) {
         self.header.mask();
         for response in self.responses.iter_mut().filter_map(|op| op.response.as_mut()) {

@@ -30,13 +30,13 @@ pub(crate) async fn operations(s: &mut Session) {
             all([op(get("c1")), op(all([wrong()]))]),
             all([op(txn([], [], [op(txn([], [], [wrong()]))]))]),
         ] {
-            s.refused(request, Code::InvalidArgument, text).await;
+            s.rejected(request, Code::InvalidArgument, text).await;
         }
     }
     for (sort_order, sort_target) in [(7, 0), (0, 9)] {
         let unsorted = RangeRequest { sort_order, sort_target, ..range("c", "d") };
-        s.ask(all([op(unsorted.clone())])).await;
-        s.ask(txn([exists("c1")], [op(put("good", ""))], [op(unsorted)])).await;
+        s.send(all([op(unsorted.clone())])).await;
+        s.send(txn([exists("c1")], [op(put("good", ""))], [op(unsorted)])).await;
     }
 }
 
@@ -77,7 +77,7 @@ pub(crate) async fn counts(s: &mut Session) {
         // The remainder depends on the longest of the three lists, not on the enclosing one.
         TxnRequest { failure: vec![op(all(puts(1)))], ..compares(128) },
     ] {
-        s.refused(request, Code::InvalidArgument, TOO_MANY).await;
+        s.rejected(request, Code::InvalidArgument, TOO_MANY).await;
     }
 }
 
@@ -108,9 +108,9 @@ pub(crate) async fn duplicates(s: &mut Session) {
         vec![inner(vec![op(delete("k"))], vec![]), inner(vec![], vec![set()])],
     ];
     for ops in duplicates {
-        s.refused(all(ops.clone()), Code::InvalidArgument, DUPLICATE).await;
+        s.rejected(all(ops.clone()), Code::InvalidArgument, DUPLICATE).await;
         let request = TxnRequest { failure: ops, ..TxnRequest::default() };
-        s.refused(request, Code::InvalidArgument, DUPLICATE).await;
+        s.rejected(request, Code::InvalidArgument, DUPLICATE).await;
     }
     let allowed: [Vec<RequestOp>; 11] = [
         vec![set(), op(put("k\0", ""))],
@@ -172,7 +172,7 @@ pub(crate) async fn the_first_error(s: &mut Session) {
         all([future(), op(all([leased()]))]),
         all([op(put("k2", "")), future(), op(all([op(all([both()]))]))]),
     ] {
-        s.ask(request).await;
+        s.send(request).await;
     }
     s.accepted(range("k", "l")).await;
 }

@@ -48,7 +48,7 @@ pub(crate) async fn conditions(s: &mut Session) {
         s.accepted(txn(two, [], [op(get("c0"))])).await;
     }
     let no_key = compare("", CompareResult::Equal, TargetUnion::Version(0));
-    s.refused(txn([no_key], [], []), Code::InvalidArgument, "key is not provided").await;
+    s.rejected(txn([no_key], [], []), Code::InvalidArgument, "key is not provided").await;
 }
 
 /// Conditions that every key of a range must meet, and ranges without keys.
@@ -132,11 +132,11 @@ pub(crate) async fn effects(s: &mut Session) {
     let keeps = PutRequest { ignore_value: true, ignore_lease: true, ..put("c1", "") };
     s.accepted(all([op(keeps.clone()), op(get("c1"))])).await;
     let keeps_none = PutRequest { key: "missing".into(), ..keeps };
-    let refused = all([op(put("e5", "5")), op(keeps_none)]);
-    s.refused(refused, Code::InvalidArgument, "key not found").await;
+    let rejected = all([op(put("e5", "5")), op(keeps_none)]);
+    s.rejected(rejected, Code::InvalidArgument, "key not found").await;
     let leased = PutRequest { lease: 9, ..put("e6", "6") };
-    let refused = all([op(put("e5", "5")), op(leased)]);
-    s.refused(refused, Code::NotFound, "requested lease not found").await;
+    let rejected = all([op(put("e5", "5")), op(leased)]);
+    s.rejected(rejected, Code::NotFound, "requested lease not found").await;
     // The branch that does not run is not checked against the state.
     let leased = PutRequest { lease: 9, ..put("e6", "6") };
     s.accepted(txn([exists("c1")], [op(put("e5", "5"))], [op(leased)])).await;
@@ -222,7 +222,7 @@ pub(crate) async fn reads_at_revisions(s: &mut Session) {
                 _ => all([write, op(all([read]))]),
             };
             match error {
-                Some(text) => s.refused(request, Code::OutOfRange, text).await,
+                Some(text) => s.rejected(request, Code::OutOfRange, text).await,
                 None => drop(s.accepted(request).await),
             }
         }

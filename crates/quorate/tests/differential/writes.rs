@@ -8,7 +8,7 @@ use super::session::Session;
 
 /// Every option of a put, and every error.
 pub(crate) async fn puts(s: &mut Session) {
-    s.refused(put("", "v"), Code::InvalidArgument, "key is not provided").await;
+    s.rejected(put("", "v"), Code::InvalidArgument, "key is not provided").await;
     s.accepted(put("k", "1")).await;
     s.accepted(put("k", "1")).await;
     s.accepted(PutRequest { prev_kv: true, ..put("k", "2") }).await;
@@ -28,30 +28,30 @@ pub(crate) async fn puts(s: &mut Session) {
     s.accepted(get("k")).await;
     s.accepted(keep_value("new")).await;
     let missing = "key not found";
-    s.refused(keep_value("missing"), Code::InvalidArgument, missing).await;
+    s.rejected(keep_value("missing"), Code::InvalidArgument, missing).await;
     let both = PutRequest { ignore_value: true, ..put("k", "v") };
-    s.refused(both, Code::InvalidArgument, "value is provided").await;
+    s.rejected(both, Code::InvalidArgument, "value is provided").await;
     let both = PutRequest { ignore_value: true, ..put("", "v") };
-    s.refused(both, Code::InvalidArgument, "key is not provided").await;
+    s.rejected(both, Code::InvalidArgument, "key is not provided").await;
 
     let keep_lease = |key, value| PutRequest { ignore_lease: true, ..put(key, value) };
     s.accepted(keep_lease("k", "3")).await;
     s.accepted(keep_lease("k", "")).await;
-    s.refused(keep_lease("missing", "3"), Code::InvalidArgument, missing).await;
+    s.rejected(keep_lease("missing", "3"), Code::InvalidArgument, missing).await;
     let both = PutRequest { lease: 5, ..keep_lease("k", "3") };
-    s.refused(both.clone(), Code::InvalidArgument, "lease is provided").await;
+    s.rejected(both.clone(), Code::InvalidArgument, "lease is provided").await;
     let all = PutRequest { ignore_value: true, ..both };
-    s.refused(all, Code::InvalidArgument, "value is provided").await;
+    s.rejected(all, Code::InvalidArgument, "value is provided").await;
     let neither = PutRequest { ignore_lease: true, ..keep_value("k") };
     s.accepted(neither.clone()).await;
     let neither = PutRequest { key: "missing".into(), ..neither };
-    s.refused(neither, Code::InvalidArgument, missing).await;
+    s.rejected(neither, Code::InvalidArgument, missing).await;
 
     for lease in [1, -1, i64::MAX, i64::MIN] {
         let leased = PutRequest { lease, ..put("k", "4") };
-        s.refused(leased.clone(), Code::NotFound, "requested lease not found").await;
+        s.rejected(leased.clone(), Code::NotFound, "requested lease not found").await;
         let kept = PutRequest { ignore_value: true, lease, ..put("missing", "") };
-        s.refused(kept, Code::NotFound, "requested lease not found").await;
+        s.rejected(kept, Code::NotFound, "requested lease not found").await;
     }
     // The rejected requests changed nothing.
     s.accepted(range("\0", "\0")).await;
@@ -59,8 +59,8 @@ pub(crate) async fn puts(s: &mut Session) {
 
 /// Every form of deletion.
 pub(crate) async fn removals(s: &mut Session) {
-    s.refused(delete(""), Code::InvalidArgument, "key is not provided").await;
-    s.refused(delete_range("", "z"), Code::InvalidArgument, "key is not provided").await;
+    s.rejected(delete(""), Code::InvalidArgument, "key is not provided").await;
+    s.rejected(delete_range("", "z"), Code::InvalidArgument, "key is not provided").await;
     s.accepted(delete("missing")).await;
     s.accepted(delete_range("l", "m")).await;
     fill(s).await;

@@ -8,7 +8,7 @@ use crate::support_etcd::{FIRST_NAME, Servers};
 /// `member list` in every output format.
 pub(crate) fn members(ctl: &Ctl, servers: &Servers) {
     let count = servers.urls.len();
-    let text = ctl.says(&["member", "list"]);
+    let text = ctl.stdout(&["member", "list"]);
     assert_eq!(text.lines().count(), count, "{text}");
     let mut ids = Vec::new();
     for (number, url) in servers.urls.iter().enumerate() {
@@ -37,7 +37,7 @@ pub(crate) fn status(ctl: &Ctl, servers: &Servers) {
     let count = servers.urls.len();
     let hosts: Vec<_> =
         servers.urls.iter().map(|url| url.trim_start_matches("http://").to_owned()).collect();
-    let text = ctl.says(&["endpoint", "status"]);
+    let text = ctl.stdout(&["endpoint", "status"]);
     let lines: Vec<Vec<&str>> = text.lines().map(|line| line.split(", ").collect()).collect();
     assert_eq!(lines.iter().map(|line| line[0]).collect::<Vec<_>>(), hosts, "{text}");
     assert_eq!(lines.iter().filter(|line| line[4] == "true").count(), 1, "{text}");
@@ -66,7 +66,7 @@ pub(crate) fn status(ctl: &Ctl, servers: &Servers) {
     assert!(rows[1..].iter().all(|row| row.last().is_some_and(String::is_empty)), "{rows:?}");
     // `--cluster` is skipped for etcdctl 3.4, which sends the whole URL from the member list as the
     // HTTP/2 `:authority`. Go's server ignores that field, but the h2 crate rejects an invalid one.
-    if !ctl.says(&["version"]).contains("etcdctl version: 3.4.") {
+    if !ctl.stdout(&["version"]).contains("etcdctl version: 3.4.") {
         let found = ctl.json(&["endpoint", "status", "--cluster"]);
         assert_eq!(found.as_array().map(Vec::len), Some(count));
     }
@@ -79,7 +79,7 @@ pub(crate) fn move_leader(ctl: &Ctl, servers: &Servers) {
     let ids: Vec<u64> = states.as_array().unwrap().iter().map(id_of).collect();
     assert_eq!(ids.len(), servers.urls.len());
     let to = *ids.iter().find(|id| **id != leader).unwrap();
-    let text = ctl.says(&["move-leader", &format!("{to:x}")]);
+    let text = ctl.stdout(&["move-leader", &format!("{to:x}")]);
     assert_eq!(text.trim(), format!("Leadership transferred from {leader:x} to {to:x}"));
     let states = ctl.json(&["endpoint", "status"]);
     assert!(states.as_array().unwrap().iter().all(|one| one["Status"]["leader"] == to), "{states}");
@@ -96,7 +96,7 @@ pub(crate) fn move_leader(ctl: &Ctl, servers: &Servers) {
 pub(crate) fn membership(ctl: &Ctl) {
     let url = "http://127.0.0.1:1";
     let add = ["member", "add", "late", "--learner", "--peer-urls=http://127.0.0.1:1"];
-    let text = ctl.says(&add);
+    let text = ctl.stdout(&add);
     assert!(text.contains(" added to cluster "), "{text}");
     assert!(text.contains("ETCD_NAME=\"late\""), "{text}");
     assert!(text.contains("ETCD_INITIAL_CLUSTER_STATE=\"existing\""), "{text}");
@@ -115,12 +115,12 @@ pub(crate) fn membership(ctl: &Ctl) {
     assert!(error.contains(in_sync), "{error}");
     let error = ctl.fails(&["member", "promote", &voter]);
     assert!(error.contains("etcdserver: can only promote a learner member"), "{error}");
-    let text = ctl.says(&["member", "update", &id, "--peer-urls=http://127.0.0.1:2"]);
+    let text = ctl.stdout(&["member", "update", &id, "--peer-urls=http://127.0.0.1:2"]);
     assert!(text.contains(&format!("{id} updated in cluster ")), "{text}");
-    let text = ctl.says(&["member", "list"]);
+    let text = ctl.stdout(&["member", "list"]);
     // Some etcd releases lose the learner flag after an update.
     assert!(text.contains(&format!("{id}, unstarted, , http://127.0.0.1:2, , ")), "{text}");
-    let text = ctl.says(&["member", "remove", &id]);
+    let text = ctl.stdout(&["member", "remove", &id]);
     assert!(text.contains(&format!("{id} removed from cluster ")), "{text}");
     let error = ctl.fails(&["member", "remove", &id]);
     assert!(error.contains("etcdserver: member not found"), "{error}");
@@ -133,7 +133,7 @@ fn id_of(state: &serde_json::Value) -> u64 {
 /// `endpoint health` in every output format.
 pub(crate) fn health(ctl: &Ctl, servers: &Servers) {
     let count = servers.urls.len();
-    let text = ctl.says_anywhere(&["endpoint", "health"]);
+    let text = ctl.output(&["endpoint", "health"]);
     let well = "is healthy: successfully committed proposal: took = ";
     assert_eq!(text.matches(well).count(), count, "{text}");
     let answer = ctl.json(&["endpoint", "health"]);
@@ -143,6 +143,6 @@ pub(crate) fn health(ctl: &Ctl, servers: &Servers) {
     let rows = ctl.table(&["endpoint", "health"]);
     assert_eq!(rows.len(), 1 + count);
     assert!(rows[1..].iter().all(|row| row[1] == "true" && row[3].is_empty()), "{rows:?}");
-    let text = ctl.says_anywhere(&["endpoint", "health", "--cluster"]);
+    let text = ctl.output(&["endpoint", "health", "--cluster"]);
     assert_eq!(text.matches(well).count(), count, "{text}");
 }

@@ -32,20 +32,20 @@ impl Ctl {
     }
 
     /// Runs a command that must succeed, and returns its standard output.
-    pub(crate) fn says(&self, arguments: &[&str]) -> String {
-        self.answers(arguments, "")
+    pub(crate) fn stdout(&self, arguments: &[&str]) -> String {
+        self.stdout_with_input(arguments, "")
     }
 
     /// Runs a command that must succeed, and returns both streams. Releases differ in which they
     /// use.
-    pub(crate) fn says_anywhere(&self, arguments: &[&str]) -> String {
+    pub(crate) fn output(&self, arguments: &[&str]) -> String {
         let Outcome { succeeded, stdout, stderr } = self.run(arguments, "");
         assert!(succeeded, "etcdctl {}: {stdout}{stderr}", arguments.join(" "));
         stdout + &stderr
     }
 
     /// Runs a command with standard input, and returns its standard output.
-    pub(crate) fn answers(&self, arguments: &[&str], input: &str) -> String {
+    pub(crate) fn stdout_with_input(&self, arguments: &[&str], input: &str) -> String {
         let Outcome { succeeded, stdout, stderr } = self.run(arguments, input);
         assert!(succeeded, "etcdctl {}: {stdout}{stderr}", arguments.join(" "));
         stdout
@@ -53,13 +53,13 @@ impl Ctl {
 
     /// Runs a command with JSON output and parses it.
     pub(crate) fn json(&self, arguments: &[&str]) -> Value {
-        let text = self.says(&[arguments, &["--write-out", "json"]].concat());
+        let text = self.stdout(&[arguments, &["--write-out", "json"]].concat());
         serde_json::from_str(&text).unwrap_or_else(|error| panic!("{error}: {text}"))
     }
 
     /// Runs a command with table output. Returns the trimmed cells, starting with the heading.
     pub(crate) fn table(&self, arguments: &[&str]) -> Vec<Vec<String>> {
-        let text = self.says(&[arguments, &["--write-out", "table"]].concat());
+        let text = self.stdout(&[arguments, &["--write-out", "table"]].concat());
         let rows = text.lines().filter_map(|line| line.strip_prefix('|')?.strip_suffix('|'));
         rows.map(|row| row.split('|').map(|cell| cell.trim().to_owned()).collect()).collect()
     }

@@ -10,12 +10,12 @@ use crate::support_etcd::{Servers, without_settings};
 
 /// All members must return the same hash for a revision.
 pub(crate) fn hashes(ctl: &Ctl, servers: &Servers) {
-    assert_eq!(ctl.says(&["put", "hashed", "1"]), "OK\n");
+    assert_eq!(ctl.stdout(&["put", "hashed", "1"]), "OK\n");
     let revision = ctl.json(&["get", "hashed"])["header"]["revision"].as_i64().unwrap();
-    assert_eq!(ctl.says(&["put", "hashed", "2"]), "OK\n");
+    assert_eq!(ctl.stdout(&["put", "hashed", "2"]), "OK\n");
     // A lagging member would report a future revision. A read makes it catch up first.
     for url in &servers.urls {
-        assert_eq!(ctl.at(url).says(&["get", "hashed"]), "hashed\n2\n");
+        assert_eq!(ctl.at(url).stdout(&["get", "hashed"]), "hashed\n2\n");
     }
     let at = |revision: i64| {
         let answer = ctl.json(&["endpoint", "hashkv", "--rev", &revision.to_string()]);
@@ -32,7 +32,7 @@ pub(crate) fn hashes(ctl: &Ctl, servers: &Servers) {
     let (before, after) = (at(revision), at(revision + 1));
     assert_ne!(before, after);
     assert_eq!((at(revision), at(0)), (before, after));
-    let text = ctl.says(&["endpoint", "hashkv"]);
+    let text = ctl.stdout(&["endpoint", "hashkv"]);
     assert_eq!(text.lines().count(), servers.urls.len(), "{text}");
     let one = ctl.at(&servers.urls[0]);
     let error = one.fails(&["endpoint", "hashkv", "--rev", &(revision + 2).to_string()]);
@@ -46,11 +46,11 @@ fn first_revision(hash: &Value) -> i64 {
 /// Saves a snapshot from each member. `quorate snapshot status` must accept those of quorate.
 pub(crate) fn snapshots(ctl: &Ctl, servers: &Servers, is_ours: bool) {
     let directory = tempfile::tempdir().unwrap();
-    assert_eq!(ctl.says(&["put", "kept", &"v".repeat(100_000)]), "OK\n");
+    assert_eq!(ctl.stdout(&["put", "kept", &"v".repeat(100_000)]), "OK\n");
     for (number, url) in servers.urls.iter().enumerate() {
         let file = directory.path().join(number.to_string());
         let path = file.to_str().unwrap();
-        let text = ctl.at(url).says_anywhere(&["snapshot", "save", path]);
+        let text = ctl.at(url).output(&["snapshot", "save", path]);
         assert!(text.contains(&format!("Snapshot saved at {path}")), "{text}");
         assert!(fs::metadata(&file).unwrap().len() % 512 == 32);
         if is_ours {
@@ -71,7 +71,7 @@ pub(crate) fn snapshots(ctl: &Ctl, servers: &Servers, is_ours: bool) {
 
 /// `defrag` succeeds, although it is a no-op in quorate.
 pub(crate) fn defragmentation(ctl: &Ctl, servers: &Servers) {
-    let text = ctl.says_anywhere(&["defrag"]);
+    let text = ctl.output(&["defrag"]);
     let done = "Finished defragmenting etcd member";
     assert_eq!(text.matches(done).count(), servers.urls.len(), "{text}");
 }

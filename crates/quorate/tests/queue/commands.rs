@@ -3,7 +3,7 @@
 use std::io::Write;
 use std::process::Stdio;
 
-use crate::alone;
+use crate::exclusive;
 use crate::support::cluster::Cluster;
 use crate::support::process::{Outcome, Process, quorate, run};
 
@@ -36,8 +36,8 @@ impl Shell {
 }
 
 #[test]
-fn a_day_with_topics() {
-    let _alone = alone();
+fn topic_commands_and_their_errors() {
+    let _guard = exclusive();
     let shell = Shell { cluster: Cluster::start(3) };
     shell.prints(0, &["topic", "list"], "");
     shell.prints(0, &["topic", "create", "jobs"], "OK\n");
@@ -80,8 +80,8 @@ fn a_day_with_topics() {
 }
 
 #[test]
-fn a_message_may_come_from_the_standard_input_and_one_who_waits_gets_it() {
-    let _alone = alone();
+fn a_message_from_stdin_reaches_a_waiting_consumer() {
+    let _guard = exclusive();
     let shell = Shell { cluster: Cluster::start(1) };
     let endpoint = shell.cluster.members[0].client_url();
     shell.prints(0, &["topic", "create", "t"], "OK\n");

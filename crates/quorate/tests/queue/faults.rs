@@ -11,8 +11,8 @@ use tokio::sync::watch;
 use tokio::task::JoinSet;
 
 use crate::support::cluster::Cluster;
-use crate::support::process::PATIENCE;
-use crate::{alone, client, runtime};
+use crate::support::process::WAIT_MAX;
+use crate::{client, exclusive, runtime};
 
 const TOPIC: &str = "load";
 
@@ -44,7 +44,7 @@ pub(crate) fn kill_leaders(
     let mut deaths = 0;
     let mut work = |goal: u64| {
         let waited = runtime.block_on(async {
-            tokio::time::timeout(PATIENCE, done.wait_for(|done| *done >= goal)).await.is_ok()
+            tokio::time::timeout(WAIT_MAX, done.wait_for(|done| *done >= goal)).await.is_ok()
         });
         assert!(waited, "the cluster serves");
         *done.borrow()
@@ -112,7 +112,7 @@ async fn consume(client: Client, left: Arc<AtomicU64>, progress: watch::Sender<u
 }
 
 /// Checks that each message was delivered exactly once and in order.
-fn judge(taken: &[Taken], total: u64) -> Result<(), String> {
+fn check(taken: &[Taken], total: u64) -> Result<(), String> {
     let is_in_order = |one: &Taken| one.is_sorted_by(|one, other| one.0 < other.0);
     if !taken.iter().all(is_in_order) {
         return Err("a consumer received messages out of order".to_owned());
@@ -135,7 +135,7 @@ fn judge(taken: &[Taken], total: u64) -> Result<(), String> {
 
 #[test]
 fn leaders_die_and_each_message_is_taken_once_and_in_order() {
-    let (_alone, runtime) = (alone(), runtime());
+    let (_guard, runtime) = (exclusive(), runtime());
     let mut cluster = Cluster::start(3);
     let total = messages();
     runtime.block_on(client(&cluster, 0).create_topic(TOPIC)).unwrap();
@@ -156,14 +156,14 @@ fn leaders_die_and_each_message_is_taken_once_and_in_order() {
     let (_, taken) =
         runtime.block_on(async { (producers.join_all().await, consumers.join_all().await) });
     println!("{total} messages, {deaths} leaders died, in {:.1?}", begun.elapsed());
-    assert_eq!(judge(&taken, total), Ok(()));
+    assert_eq!(check(&taken, total), Ok(()));
     let client = client(&cluster, 1);
     assert_eq!(runtime.block_on(client.topic_length(TOPIC)).unwrap(), 0);
 }
 
 #[test]
-fn what_is_taken_twice_lost_or_out_of_order_is_noticed() {
-    let wrong = |taken: &[Taken], total| judge(taken, total).unwrap_err();
+fn the_check_detects_duplicates_losses_and_reordering() {
+    let wrong = |taken: &[Taken], total| check(taken, total).unwrap_err();
     let twice = wrong(&[vec![(1, 0, 0), (2, 0, 1)], vec![(2, 0, 1)]], 2);
     assert_eq!(twice, "3 messages were taken of 2, or one twice");
     let lost = wrong(&[vec![(1, 0, 0)], vec![(3, 0, 2)]], 3);

@@ -9,8 +9,8 @@ use tokio::sync::watch;
 
 use super::faults::{CONSUMERS, PRODUCERS, kill_leaders, messages};
 use crate::support::cluster::Cluster;
-use crate::support::http::{Request, insist};
-use crate::{alone, client, runtime};
+use crate::support::http::{Request, retry};
+use crate::{client, exclusive, runtime};
 
 const TOPIC: &str = "load";
 
@@ -24,7 +24,7 @@ fn produce(ports: &[u16], producer: u64, count: u64, progress: &watch::Sender<u6
         let body = format!(r#"{{"topic":"{TOPIC}","message":[{producer},{number}]}}"#);
         let append = keyed("PUT", "/message", &format!("producer-{producer}"), number).body(body);
         let first = usize::try_from(producer + number).unwrap();
-        assert_eq!(insist(ports, first, &append).said(), (200, r#"{"success":true}"#));
+        assert_eq!(retry(ports, first, &append).parts(), (200, r#"{"success":true}"#));
         progress.send_modify(|done| *done += 1);
     }
 }
@@ -44,13 +44,13 @@ fn consume(
         if left.load(Ordering::Relaxed) == 0 {
             break;
         }
-        let answer = insist(ports, consumer, &keyed("GET", &path, &who, number));
+        let answer = retry(ports, consumer, &keyed("GET", &path, &who, number));
         if answer.status == 404 {
             continue;
         }
         assert_eq!(answer.status, 200, "{answer:?}");
         let json = answer.json();
-        let [producer, number] = [0, 1].map(|place| json["message"][place].as_u64().unwrap());
+        let [producer, number] = [0, 1].map(|index| json["message"][index].as_u64().unwrap());
         taken.push((producer, number));
         // Saturate, because a duplicate would cause an underflow. The final check reports it.
         left.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |left| {
@@ -63,7 +63,7 @@ fn consume(
 }
 
 /// Checks that each message was delivered once, and that each consumer saw the producers' order.
-fn judge(taken: &[Taken], total: u64) -> Result<(), String> {
+fn check(taken: &[Taken], total: u64) -> Result<(), String> {
     for one in taken {
         let mut latest = BTreeMap::new();
         for &(producer, number) in one {
@@ -84,8 +84,8 @@ fn judge(taken: &[Taken], total: u64) -> Result<(), String> {
 }
 
 #[test]
-fn a_key_is_all_that_a_client_needs_while_leaders_die() {
-    let (_alone, runtime) = (alone(), runtime());
+fn idempotency_keys_ensure_exactly_once_during_failovers() {
+    let (_guard, runtime) = (exclusive(), runtime());
     let mut cluster = Cluster::start(3);
     runtime.block_on(client(&cluster, 0).create_topic(TOPIC)).unwrap();
     let ports: Vec<_> = cluster.members.iter().map(|member| member.client_port).collect();
@@ -104,15 +104,15 @@ fn a_key_is_all_that_a_client_needs_while_leaders_die() {
         (deaths, taken.collect::<Vec<_>>())
     });
     println!("{total} messages over HTTP, {deaths} leaders died");
-    assert_eq!(judge(&taken, total), Ok(()));
+    assert_eq!(check(&taken, total), Ok(()));
 }
 
 #[test]
-fn what_is_wrong_with_messages_over_http_is_noticed() {
+fn the_check_detects_duplicates_and_reordering() {
     let all = |order: [u64; 2]| (0..PRODUCERS).flat_map(move |p| order.map(|n| (p, n))).collect();
     let total = 2 * PRODUCERS;
-    assert_eq!(judge(&[all([0, 1])], total), Ok(()));
-    assert_eq!(judge(&[all([1, 0])], total).unwrap_err(), "0 of 0 came late");
-    let twice = judge(&[all([0, 1]), vec![(3, 1)]], total).unwrap_err();
+    assert_eq!(check(&[all([0, 1])], total), Ok(()));
+    assert_eq!(check(&[all([1, 0])], total).unwrap_err(), "0 of 0 came late");
+    let twice = check(&[all([0, 1]), vec![(3, 1)]], total).unwrap_err();
     assert_eq!(twice, "33 messages were taken of 32, or one twice");
 }

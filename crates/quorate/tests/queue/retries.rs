@@ -6,7 +6,7 @@ use tonic::transport::Endpoint;
 use tonic::{Code, Request, Response, Status};
 
 use crate::support::cluster::{Cluster, Member};
-use crate::{alone, client, runtime};
+use crate::{client, exclusive, runtime};
 
 fn stamped<T>(request: T, number: &'static str) -> Request<T> {
     let mut request = Request::new(request);
@@ -43,8 +43,8 @@ const THIRD: &str = "00c0ffee-3";
 const LONG: u64 = 3_600_000;
 
 #[test]
-fn a_take_that_is_asked_again_has_the_same_message_after_all_members_died() {
-    let (_alone, runtime) = (alone(), runtime());
+fn a_retried_take_returns_the_same_message_after_a_full_restart() {
+    let (_guard, runtime) = (exclusive(), runtime());
     let mut cluster = Cluster::start(3);
     let leader = runtime.block_on(cluster.leader());
     let other = (leader + 1) % 3;
@@ -60,9 +60,9 @@ fn a_take_that_is_asked_again_has_the_same_message_after_all_members_died() {
     });
     assert_eq!((&first[0].body[..], &second[0].body[..]), (&b"one"[..], &b"two"[..]));
     assert_eq!(third, [], "there was nothing left");
-    let ask = |cluster: &Cluster, place: usize| {
+    let ask = |cluster: &Cluster, index: usize| {
         runtime.block_on(async {
-            let member = &cluster.members[place];
+            let member = &cluster.members[index];
             assert_eq!(take(member, FIRST).await, first);
             // The retry does not wait, because its reply is stored.
             assert_eq!(take_wait(member, LONG, SECOND).await.unwrap(), second);
@@ -72,18 +72,18 @@ fn a_take_that_is_asked_again_has_the_same_message_after_all_members_died() {
     ask(&cluster, other);
     cluster.members[leader].kill();
     ask(&cluster, other);
-    for place in [other, (leader + 2) % 3] {
-        cluster.members[place].kill();
+    for index in [other, (leader + 2) % 3] {
+        cluster.members[index].kill();
     }
     cluster.start_all();
-    (0..3).for_each(|place| ask(&cluster, place));
+    (0..3).for_each(|index| ask(&cluster, index));
     let left = runtime.block_on(client(&cluster, 0).take("t", 9)).unwrap();
     assert_eq!(crate::bodies(&left), ["three"]);
 }
 
 #[test]
-fn a_wait_whose_time_was_up_takes_nothing_later() {
-    let (_alone, runtime) = (alone(), runtime());
+fn a_retry_of_an_expired_wait_consumes_nothing() {
+    let (_guard, runtime) = (exclusive(), runtime());
     let cluster = Cluster::start(1);
     let member = &cluster.members[0];
     runtime.block_on(async {

@@ -1,8 +1,8 @@
 //! Topics in snapshots and backups.
 
 use crate::support::cluster::Cluster;
-use crate::support::process::{PATIENCE, run};
-use crate::{alone, bodies, client, runtime};
+use crate::support::process::{WAIT_MAX, run};
+use crate::{bodies, client, exclusive, runtime};
 
 /// A few dozen messages of this size fill a log segment.
 const MESSAGE_BYTES: usize = 900_000;
@@ -10,7 +10,7 @@ const MESSAGE_BYTES: usize = 900_000;
 /// Topics survive the installation of a peer's snapshot and a restart from a snapshot.
 #[test]
 fn topics_come_with_snapshots() {
-    let (_alone, runtime) = (alone(), runtime());
+    let (_guard, runtime) = (exclusive(), runtime());
     let mut cluster = Cluster::new(3);
     for member in &mut cluster.members {
         let settings = ["--snapshot-log-bytes", "8000000", "--snapshot-trailing-bytes", "0"];
@@ -38,7 +38,7 @@ fn topics_come_with_snapshots() {
     cluster.members[away].wait_until_ready();
     let holds = |cluster: &Cluster| {
         runtime.block_on(async {
-            let client = cluster.members[away].client(PATIENCE);
+            let client = cluster.members[away].client(WAIT_MAX);
             let topics = client.topics().await.unwrap();
             let names: Vec<_> = topics.iter().map(|topic| (&*topic.name, topic.length)).collect();
             assert_eq!(names, [("later", 0), ("early", 2)]);
@@ -58,7 +58,7 @@ fn topics_come_with_snapshots() {
 /// A backup contains the topics, and a restored cluster has them.
 #[test]
 fn topics_come_with_backups() {
-    let (_alone, runtime) = (alone(), runtime());
+    let (_guard, runtime) = (exclusive(), runtime());
     let directory = tempfile::tempdir().unwrap();
     let file = directory.path().join("backup");
     let file = file.to_str().unwrap();

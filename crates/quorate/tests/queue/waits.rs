@@ -6,8 +6,8 @@ use quorate_client::Error;
 use tokio::task::JoinHandle;
 
 use crate::support::cluster::Cluster;
-use crate::support::process::PATIENCE;
-use crate::{alone, bodies, client, runtime};
+use crate::support::process::WAIT_MAX;
+use crate::{bodies, client, exclusive, runtime};
 
 /// A task that waits for messages.
 type Waiter = JoinHandle<Result<Vec<String>, Error>>;
@@ -21,22 +21,22 @@ fn wait(cluster: &Cluster, member: usize, wait: Duration) -> Waiter {
 }
 
 async fn ended(waiter: Waiter) -> Result<Vec<String>, Error> {
-    tokio::time::timeout(PATIENCE, waiter).await.expect("it ends").unwrap()
+    tokio::time::timeout(WAIT_MAX, waiter).await.expect("it ends").unwrap()
 }
 
 #[test]
-fn whoever_waits_is_woken_at_whichever_member_and_each_message_wakes_one() {
-    let (_alone, runtime) = (alone(), runtime());
+fn each_message_wakes_one_waiter_on_any_member() {
+    let (_guard, runtime) = (exclusive(), runtime());
     let cluster = Cluster::start(3);
     runtime.block_on(async {
         let client = client(&cluster, 0);
         client.create_topic("t").await.unwrap();
         let waiters: Vec<_> =
-            (0..9).map(|place| wait(&cluster, place % 3, Duration::from_secs(600))).collect();
+            (0..9).map(|index| wait(&cluster, index % 3, Duration::from_secs(600))).collect();
         // Append single messages and batches through all members.
-        for (place, count) in [(0, 1), (1, 1), (2, 3), (0, 4)] {
-            let messages = (0..count).map(|number| format!("{place}/{count}/{number}"));
-            crate::client(&cluster, place).append("t", messages).await.unwrap();
+        for (index, count) in [(0, 1), (1, 1), (2, 3), (0, 4)] {
+            let messages = (0..count).map(|number| format!("{index}/{count}/{number}"));
+            crate::client(&cluster, index).append("t", messages).await.unwrap();
         }
         let mut given = Vec::new();
         for waiter in waiters {
@@ -51,8 +51,8 @@ fn whoever_waits_is_woken_at_whichever_member_and_each_message_wakes_one() {
 }
 
 #[test]
-fn a_wait_ends_with_its_time_its_topic_or_its_member_and_takes_nothing_with_it() {
-    let (_alone, runtime) = (alone(), runtime());
+fn a_wait_handles_timeout_topic_deletion_and_member_loss() {
+    let (_guard, runtime) = (exclusive(), runtime());
     let mut cluster = Cluster::start(3);
     runtime.block_on(async {
         let client = client(&cluster, 0);

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use crate::support::cluster::Cluster;
 use crate::support::http::{Answer, Request};
-use crate::support::process::PATIENCE;
+use crate::support::process::WAIT_MAX;
 
 /// Sends a well-formed HTTP request and returns the response.
 #[track_caller]
@@ -19,10 +19,10 @@ pub(crate) fn ask(port: u16, method: &str, path: &str, body: Option<&str>) -> An
 
 /// Asserts the status and the exact body of a response.
 #[track_caller]
-pub(crate) fn says(port: u16, call: &str, body: Option<&str>, expected: (u16, &str)) {
+pub(crate) fn check(port: u16, call: &str, body: Option<&str>, expected: (u16, &str)) {
     let (method, path) = call.split_once(' ').expect("a method and a path");
     let answer = ask(port, method, path, body);
-    assert_eq!(answer.said(), expected, "{call} {body:?}");
+    assert_eq!(answer.parts(), expected, "{call} {body:?}");
     // Queue clients compare exact bytes. Other responses end with a newline for terminal users.
     let is_exact = path.starts_with("/topic") || path.starts_with("/message");
     assert_eq!(answer.body.ends_with('\n'), !is_exact, "{call}");
@@ -41,14 +41,14 @@ pub(crate) fn ports(cluster: &Cluster) -> Vec<u16> {
 pub(crate) fn leader(cluster: &Cluster) -> usize {
     let begun = Instant::now();
     loop {
-        for (place, member) in cluster.members.iter().enumerate() {
+        for (index, member) in cluster.members.iter().enumerate() {
             if member.process.is_some()
                 && ask(member.client_port, "GET", "/status", None).json()["role"] == "Leader"
             {
-                return place;
+                return index;
             }
         }
-        assert!(begun.elapsed() < PATIENCE, "no leader");
+        assert!(begun.elapsed() < WAIT_MAX, "no leader");
         thread::sleep(Duration::from_millis(10));
     }
 }

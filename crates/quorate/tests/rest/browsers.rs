@@ -2,10 +2,10 @@
 
 use std::io::Write;
 
-use crate::ask::{DONE, ask, says};
+use crate::ask::{DONE, ask, check};
 use crate::support::cluster::Cluster;
 use crate::support::http::{Answer, Request, connect, read_answer};
-use crate::support::process::PATIENCE;
+use crate::support::process::WAIT_MAX;
 
 /// Returns a cross-site request that a browser sends without a preflight.
 fn of_a_page(method: &str, path: &str, host: &str) -> Request {
@@ -20,36 +20,36 @@ fn command(port: u16, request: Request, line: &str) -> Answer {
 }
 
 #[test]
-fn pages_of_strangers_neither_change_nor_take_nor_read_anything() {
+fn cross_site_requests_are_rejected() {
     let cluster = Cluster::start(1);
     let port = cluster.members[0].client_port;
     let host = format!("localhost:{port}");
-    says(port, "PUT /kv/k", Some(r#"{"value":1}"#), DONE);
-    says(port, "PUT /topic", Some(r#"{"topic":"jobs"}"#), DONE);
-    says(port, "PUT /message", Some(r#"{"topic":"jobs","message":"first"}"#), DONE);
+    check(port, "PUT /kv/k", Some(r#"{"value":1}"#), DONE);
+    check(port, "PUT /topic", Some(r#"{"topic":"jobs"}"#), DONE);
+    check(port, "PUT /message", Some(r#"{"topic":"jobs","message":"first"}"#), DONE);
 
     // A gRPC path alone does not make a request a gRPC call.
     let put = b"\0\0\0\0\x0c\n\x05owned\x12\x03yes";
     for kind in ["text/plain", "application/grpc"] {
         let request = Request::to(&host, "POST", "/etcdserverpb.KV/Put");
-        let refused = request.header("content-type", kind).body(*put).send(port).unwrap();
-        assert_eq!(refused.status, 404, "{refused:?}");
+        let rejected = request.header("content-type", kind).body(*put).send(port).unwrap();
+        assert_eq!(rejected.status, 404, "{rejected:?}");
     }
-    let refused = command(port, of_a_page("POST", "/executeCommand", &host), "SET owned yes");
-    assert_eq!(refused.status, 403, "{refused:?}");
-    assert!(refused.body.contains("http://evil.example") && refused.body.contains("--cors"));
+    let rejected = command(port, of_a_page("POST", "/executeCommand", &host), "SET owned yes");
+    assert_eq!(rejected.status, 403, "{rejected:?}");
+    assert!(rejected.body.contains("http://evil.example") && rejected.body.contains("--cors"));
     assert_eq!(of_a_page("GET", "/message/jobs", &host).send(port).unwrap().status, 403);
     // DNS rebinding: the attacker's host name now resolves to this member.
     let rebound = format!("evil.example:{port}");
     for (method, path) in [("GET", "/kv/k"), ("DELETE", "/kv?prefix="), ("GET", "/status")] {
-        let refused = Request::to(&rebound, method, path).send(port).unwrap();
-        assert_eq!(refused.status, 421, "{refused:?}");
-        assert!(refused.body.contains("--host-whitelist=evil.example"), "{refused:?}");
+        let rejected = Request::to(&rebound, method, path).send(port).unwrap();
+        assert_eq!(rejected.status, 421, "{rejected:?}");
+        assert!(rejected.body.contains("--host-whitelist=evil.example"), "{rejected:?}");
     }
 
     assert_eq!(ask(port, "GET", "/kv/owned", None).status, 404);
     assert_eq!(ask(port, "GET", "/kv/k", None).status, 200);
-    says(port, "GET /message/jobs", None, (200, r#"{"success":true,"message":"first"}"#));
+    check(port, "GET /message/jobs", None, (200, r#"{"success":true,"message":"first"}"#));
 }
 
 /// The README and other programs send requests like these.
@@ -61,7 +61,7 @@ fn curl_needs_no_headers() {
     for host in ["localhost", "127.0.0.1", "[::1]", "n1", "host.docker.internal"] {
         let request = Request::to(&format!("{host}:{port}"), "POST", "/executeCommand");
         let done = command(port, request.header("content-type", form), "SET x 1");
-        assert_eq!(done.said(), (200, r#"{"success":true,"result":"OK"}"#), "{host}");
+        assert_eq!(done.parts(), (200, r#"{"success":true,"result":"OK"}"#), "{host}");
     }
 }
 
@@ -96,7 +96,7 @@ fn load_balancers_may_ask_with_options() {
     let cluster = Cluster::start(1);
     let port = cluster.members[0].client_port;
     for path in ["/", "/health", "/nowhere", "*"] {
-        let mut stream = connect(port, PATIENCE).unwrap();
+        let mut stream = connect(port, WAIT_MAX).unwrap();
         write!(stream, "OPTIONS {path} HTTP/1.0\r\n\r\n").unwrap();
         assert_eq!(read_answer(&mut stream, false).unwrap().status, 200, "{path}");
     }

@@ -4,23 +4,23 @@ use std::cell::Cell;
 
 use serde_json::{Value, json};
 
-use crate::ask::{DONE, ask, leader, ports, says};
+use crate::ask::{DONE, ask, check, leader, ports};
 use crate::support::cluster::Cluster;
 use crate::support::http::{Answer, Request};
 
 #[test]
 fn with_one_member() {
-    tour(&Cluster::start(1));
+    call_everything(&Cluster::start(1));
 }
 
 #[test]
 fn with_three_members() {
-    tour(&Cluster::start(3));
+    call_everything(&Cluster::start(3));
 }
 
 #[test]
 fn with_five_members() {
-    tour(&Cluster::start(5));
+    call_everything(&Cluster::start(5));
 }
 
 /// A round-robin client of all members.
@@ -37,19 +37,19 @@ impl Round {
     }
 
     #[track_caller]
-    fn says(&self, call: &str, body: impl Into<Option<&'static str>>, expected: (u16, &str)) {
-        says(self.port(), call, body.into(), expected);
+    fn check(&self, call: &str, body: impl Into<Option<&'static str>>, expected: (u16, &str)) {
+        check(self.port(), call, body.into(), expected);
     }
 
     /// Asserts that a call fails with this status and error text.
     #[track_caller]
-    fn refuses(&self, call: &str, body: impl Into<Option<&'static str>>, status: u16, error: &str) {
+    fn rejects(&self, call: &str, body: impl Into<Option<&'static str>>, status: u16, error: &str) {
         let (method, path) = call.split_once(' ').unwrap();
         let answer = ask(self.port(), method, path, body.into());
         assert_eq!(answer.status, status, "{call}: {answer:?}");
-        let said = answer.json();
-        assert_eq!(said["success"], false);
-        let text = said["error"].as_str().expect("a reason");
+        let output = answer.json();
+        assert_eq!(output["success"], false);
+        let text = output["error"].as_str().expect("a reason");
         assert!(text.contains(error), "{call}: {text}");
     }
 
@@ -58,7 +58,7 @@ impl Round {
     }
 }
 
-fn tour(cluster: &Cluster) {
+fn call_everything(cluster: &Cluster) {
     let round = Round { ports: ports(cluster), next: Cell::new(0) };
     topics(&round);
     messages(&round);
@@ -69,22 +69,22 @@ fn tour(cluster: &Cluster) {
     status(cluster, &round);
 }
 
-const REFUSED: &str = r#"{"success":false}"#;
+const REJECTED: &str = r#"{"success":false}"#;
 
 fn topics(round: &Round) {
-    round.says("GET /topic", None, (200, r#"{"success":true,"topics":[]}"#));
-    round.says("PUT /topic", r#"{"topic":"zeta"}"#, DONE);
-    round.says("PUT /topic", r#"{"topic":"zeta"}"#, (409, REFUSED));
-    round.says("PUT /topic", r#"{"topic":"alpha and more"}"#, DONE);
-    round.says("PUT /topic", r#"{"topic":"ключ/1"}"#, DONE);
+    round.check("GET /topic", None, (200, r#"{"success":true,"topics":[]}"#));
+    round.check("PUT /topic", r#"{"topic":"zeta"}"#, DONE);
+    round.check("PUT /topic", r#"{"topic":"zeta"}"#, (409, REJECTED));
+    round.check("PUT /topic", r#"{"topic":"alpha and more"}"#, DONE);
+    round.check("PUT /topic", r#"{"topic":"ключ/1"}"#, DONE);
     let all = r#"{"success":true,"topics":["zeta","alpha and more","ключ/1"]}"#;
-    round.says("GET /topic", None, (200, all));
+    round.check("GET /topic", None, (200, all));
 }
 
 fn messages(round: &Round) {
-    round.says("PUT /message", r#"{"topic":"none","message":"m"}"#, (404, REFUSED));
-    round.says("GET /message/none", None, (404, REFUSED));
-    round.says("GET /message/zeta", None, (404, REFUSED));
+    round.check("PUT /message", r#"{"topic":"none","message":"m"}"#, (404, REJECTED));
+    round.check("GET /message/none", None, (404, REJECTED));
+    round.check("GET /message/zeta", None, (404, REJECTED));
     // Any JSON value is returned unchanged.
     let messages = [
         r#""hello""#,
@@ -98,26 +98,26 @@ fn messages(round: &Round) {
     ];
     for message in messages {
         let body = format!(r#"{{"topic":"zeta","message":{message}}}"#);
-        says(round.port(), "PUT /message", Some(&body), DONE);
+        check(round.port(), "PUT /message", Some(&body), DONE);
     }
-    round.says("PUT /message", r#"{"message":"other","topic":"ключ/1"}"#, DONE);
+    round.check("PUT /message", r#"{"message":"other","topic":"ключ/1"}"#, DONE);
     for message in messages {
         let taken = format!(r#"{{"success":true,"message":{message}}}"#);
-        round.says("GET /message/zeta", None, (200, &taken));
+        round.check("GET /message/zeta", None, (200, &taken));
     }
-    round.says("GET /message/zeta", None, (404, REFUSED));
+    round.check("GET /message/zeta", None, (404, REJECTED));
     let other = (200, r#"{"success":true,"message":"other"}"#);
-    round.says("GET /message/%D0%BA%D0%BB%D1%8E%D1%87/1", None, other);
+    round.check("GET /message/%D0%BA%D0%BB%D1%8E%D1%87/1", None, other);
     // A HEAD request must not consume a message.
-    round.says("PUT /message", r#"{"topic":"zeta","message":"kept"}"#, DONE);
+    round.check("PUT /message", r#"{"topic":"zeta","message":"kept"}"#, DONE);
     let looked = Request::new("HEAD", "/message/zeta").send(round.port()).unwrap();
     assert_eq!((looked.status, looked.header("allow")), (405, Some("GET")));
-    round.says("GET /message/zeta", None, (200, r#"{"success":true,"message":"kept"}"#));
+    round.check("GET /message/zeta", None, (200, r#"{"success":true,"message":"kept"}"#));
 }
 
 fn keys(round: &Round) {
     let pairs = r#"{"y":7,"name":"Ada","o":{"a": [1, 2.50]},"t":true,"z":null,"e":""}"#;
-    round.says("PUT /kv", pairs, DONE);
+    round.check("PUT /kv", pairs, DONE);
     for (key, value) in [
         ("y", "7"),
         ("name", r#""Ada""#),
@@ -127,34 +127,34 @@ fn keys(round: &Round) {
         ("e", r#""""#),
     ] {
         let found = format!(r#"{{"success":true,"key":"{key}","value":{value}}}"#);
-        round.says(&format!("GET /kv/{key}"), None, (200, &found));
+        round.check(&format!("GET /kv/{key}"), None, (200, &found));
     }
-    round.says("PUT /kv/y", r#"{"value":[8]}"#, DONE);
-    round.says("GET /kv/y", None, (200, r#"{"success":true,"key":"y","value":[8]}"#));
+    round.check("PUT /kv/y", r#"{"value":[8]}"#, DONE);
+    round.check("GET /kv/y", None, (200, r#"{"success":true,"key":"y","value":[8]}"#));
     // Keys may contain slashes and percent-encoded characters.
-    round.says("PUT /kv/a/b%20c", r#"{"value":"d"}"#, DONE);
+    round.check("PUT /kv/a/b%20c", r#"{"value":"d"}"#, DONE);
     let found = (200, r#"{"success":true,"key":"a/b c","value":"d"}"#);
-    round.says("GET /kv/a%2Fb%20c", None, found);
-    round.says("DELETE /kv/a/b%20c", None, DONE);
-    round.refuses("DELETE /kv/a/b%20c", None, 404, "there is no key \"a/b c\"");
-    round.refuses("GET /kv/a/b%20c", None, 404, "there is no key");
+    round.check("GET /kv/a%2Fb%20c", None, found);
+    round.check("DELETE /kv/a/b%20c", None, DONE);
+    round.rejects("DELETE /kv/a/b%20c", None, 404, "there is no key \"a/b c\"");
+    round.rejects("GET /kv/a/b%20c", None, 404, "there is no key");
     // A multi-key put is atomic.
-    round.refuses("PUT /kv", r#"{"all":1,"":2}"#, 400, "a key is empty");
-    round.refuses("GET /kv/all", None, 404, "there is no key");
+    round.rejects("PUT /kv", r#"{"all":1,"":2}"#, 400, "a key is empty");
+    round.rejects("GET /kv/all", None, 404, "there is no key");
 }
 
 fn encodings(round: &Round) {
     // The stored bytes do not depend on the encoding of the request.
-    round.says("PUT /kv/seven", r#"{"value":"7"}"#, DONE);
-    round.says("GET /kv/seven", None, (200, r#"{"success":true,"key":"seven","value":7}"#));
+    round.check("PUT /kv/seven", r#"{"value":"7"}"#, DONE);
+    round.check("GET /kv/seven", None, (200, r#"{"success":true,"key":"seven","value":7}"#));
     let text = (200, r#"{"success":true,"key":"seven","value":"7"}"#);
-    round.says("GET /kv/seven?encoding=text", None, text);
-    round.says("PUT /kv/bytes?encoding=base64", r#"{"value":"AP8="}"#, DONE);
+    round.check("GET /kv/seven?encoding=text", None, text);
+    round.check("PUT /kv/bytes?encoding=base64", r#"{"value":"AP8="}"#, DONE);
     let base64 = (200, r#"{"success":true,"key":"bytes","value":"AP8="}"#);
-    round.says("GET /kv/bytes?encoding=base64", None, base64);
-    round.refuses("GET /kv/bytes", None, 406, "?encoding=base64");
-    round.refuses("GET /kv/bytes?encoding=hex", None, 400, "encoding=json, text or base64");
-    round.refuses("PUT /kv?encoding=base64", r#"{"a":"QQ==","b":7}"#, 400, "must be a string");
+    round.check("GET /kv/bytes?encoding=base64", None, base64);
+    round.rejects("GET /kv/bytes", None, 406, "?encoding=base64");
+    round.rejects("GET /kv/bytes?encoding=hex", None, 400, "encoding=json, text or base64");
+    round.rejects("PUT /kv?encoding=base64", r#"{"a":"QQ==","b":7}"#, 400, "must be a string");
 }
 
 fn commands(round: &Round) {
@@ -174,37 +174,37 @@ fn commands(round: &Round) {
     ] {
         let body = format!(r#"{{"command":"{command}"}}"#);
         let (status, result) = ran(result);
-        says(round.port(), "POST /executeCommand", Some(&body), (status, &result));
+        check(round.port(), "POST /executeCommand", Some(&body), (status, &result));
     }
-    round.says("GET /kv/x", None, (200, r#"{"success":true,"key":"x","value":1}"#));
+    round.check("GET /kv/x", None, (200, r#"{"success":true,"key":"x","value":1}"#));
     let call = "POST /executeCommand";
-    round.refuses(call, r#"{"command":"GET nothing"}"#, 404, "there is no key \"nothing\"");
-    round.refuses(call, r#"{"command":"POP jobs"}"#, 404, "there is no message");
-    round.refuses(call, r#"{"command":"POP none"}"#, 404, "there is no message");
-    round.refuses(call, r#"{"command":"APPEND none m"}"#, 404, "make it with CREATE");
-    round.refuses(call, r#"{"command":"CREATE jobs"}"#, 409, "already");
-    round.refuses(call, r#"{"command":"GET bytes"}"#, 406, "no text");
-    round.refuses(call, r#"{"command":"FLY"}"#, 400, "type HELP for a list");
-    round.refuses(call, r#"{"command":"SET x"}"#, 400, "write SET KEY VALUE");
+    round.rejects(call, r#"{"command":"GET nothing"}"#, 404, "there is no key \"nothing\"");
+    round.rejects(call, r#"{"command":"POP jobs"}"#, 404, "there is no message");
+    round.rejects(call, r#"{"command":"POP none"}"#, 404, "there is no message");
+    round.rejects(call, r#"{"command":"APPEND none m"}"#, 404, "make it with CREATE");
+    round.rejects(call, r#"{"command":"CREATE jobs"}"#, 409, "already");
+    round.rejects(call, r#"{"command":"GET bytes"}"#, 406, "no text");
+    round.rejects(call, r#"{"command":"FLY"}"#, 400, "type HELP for a list");
+    round.rejects(call, r#"{"command":"SET x"}"#, 400, "write SET KEY VALUE");
 }
 
 fn probes(round: &Round) {
     assert_eq!(round.get("/version").json()["etcdserver"], "3.6.4");
     assert_eq!(round.get("/health").json(), json!({ "health": "true", "reason": "" }));
-    assert_eq!(round.get("/livez").said(), (200, "ok"));
-    assert_eq!(round.get("/readyz").said(), (200, "ok"));
+    assert_eq!(round.get("/livez").parts(), (200, "ok"));
+    assert_eq!(round.get("/readyz").parts(), (200, "ok"));
     let verbose = (200, "[+]running ok\n[+]leader ok\n[+]caught_up ok\n[+]space ok\nok");
-    assert_eq!(round.get("/readyz?verbose").said(), verbose);
+    assert_eq!(round.get("/readyz?verbose").parts(), verbose);
 }
 
 fn status(cluster: &Cluster, round: &Round) {
     let count = cluster.members.len();
     let leader = leader(cluster);
     // Every member must report this last entry as committed and applied.
-    round.says("PUT /kv/last", r#"{"value":1}"#, DONE);
-    let of = |place: usize| -> Value {
+    round.check("PUT /kv/last", r#"{"value":1}"#, DONE);
+    let of = |index: usize| -> Value {
         // A linearizable read ensures that the member has applied the entry.
-        let port = cluster.members[place].client_port;
+        let port = cluster.members[index].client_port;
         assert_eq!(ask(port, "GET", "/kv/last", None).status, 200);
         ask(port, "GET", "/status", None).json()
     };
@@ -216,8 +216,8 @@ fn status(cluster: &Cluster, round: &Round) {
     for peer in peers {
         assert!(peer["match_index"].as_u64() < peer["next_index"].as_u64(), "{peer}");
     }
-    for (place, member) in cluster.members.iter().enumerate() {
-        let status = of(place);
+    for (index, member) in cluster.members.iter().enumerate() {
+        let status = of(index);
         assert_eq!(status["name"], member.name.as_str());
         assert_eq!(status["leader"], leading["id"]);
         assert_eq!((&status["term"], &status["cluster"]), (&leading["term"], &leading["cluster"]));
@@ -234,7 +234,7 @@ fn status(cluster: &Cluster, round: &Round) {
             { "topic": "jobs", "length": 0 },
         ]);
         assert_eq!(status["topics"], topics);
-        if place != leader {
+        if index != leader {
             assert_eq!((&status["role"], &status["peers"]), (&json!("Follower"), &json!([])));
             let timer = &status["election_timer"];
             assert!(timer["elapsed_ms"].as_u64() <= timer["limit_ms"].as_u64(), "{timer}");

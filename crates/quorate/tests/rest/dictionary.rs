@@ -7,10 +7,10 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 
-use crate::ask::{DONE, ask, leader, ports, says};
+use crate::ask::{DONE, ask, check, leader, ports};
 use crate::support::cluster::Cluster;
 use crate::support::http::{Answer, Request, connect};
-use crate::support::process::PATIENCE;
+use crate::support::process::WAIT_MAX;
 
 fn tag(answer: &Answer) -> String {
     answer.header("etag").unwrap_or_else(|| panic!("no ETag: {answer:?}")).to_owned()
@@ -21,11 +21,11 @@ fn send(port: u16, request: &Request) -> Answer {
 }
 
 #[test]
-fn a_listing_is_of_one_moment_and_comes_in_pages() {
+fn all_pages_of_a_listing_have_the_same_revision() {
     let cluster = Cluster::start(3);
     let ports = ports(&cluster);
     let pairs = r#"{"a":1,"b/1":"one","b/2":{"x":2},"b/3":"","c":4}"#;
-    says(ports[0], "PUT /kv", Some(pairs), DONE);
+    check(ports[0], "PUT /kv", Some(pairs), DONE);
     let first = ask(ports[1], "GET", "/kv?prefix=b/&limit=2", None);
     let listed = first.json();
     let revision = listed["revision"].clone();
@@ -38,7 +38,7 @@ fn a_listing_is_of_one_moment_and_comes_in_pages() {
     assert_eq!(listed["pairs"], expected);
 
     // A write between two pages is not visible in the second page.
-    says(ports[2], "PUT /kv", Some(r#"{"b/3":"new","b/4":"new"}"#), DONE);
+    check(ports[2], "PUT /kv", Some(r#"{"b/3":"new","b/4":"new"}"#), DONE);
     let next = listed["next"].as_str().expect("there is more");
     let last = ask(ports[2], "GET", &format!("/kv?prefix=b/&limit=2&page={next}"), None).json();
     let expected = json!({
@@ -55,7 +55,7 @@ fn a_listing_is_of_one_moment_and_comes_in_pages() {
     assert_eq!((&counted["count"], counted.get("pairs")), (&json!(4), None));
 
     let removed = ask(ports[1], "DELETE", "/kv?prefix=b/", None);
-    assert_eq!(removed.said(), (200, r#"{"success":true,"deleted":4}"#));
+    assert_eq!(removed.parts(), (200, r#"{"success":true,"deleted":4}"#));
     assert_eq!(ask(ports[1], "GET", "/kv", None).json()["count"], 2);
     assert_eq!(ask(ports[1], "DELETE", "/kv", None).status, 400, "a prefix is required");
     assert_eq!(ask(ports[1], "DELETE", "/kv?prefix=", None).json()["deleted"], 2);
@@ -74,14 +74,14 @@ fn a_change_is_made_only_under_its_condition() {
     };
     assert_eq!(put("1", "if-match", "*").status, 412, "the key does not exist");
     let first = put("1", "if-none-match", "*");
-    assert_eq!(first.said(), DONE);
-    let refused = put("2", "if-none-match", "*");
-    assert_eq!((refused.status, tag(&refused)), (412, tag(&first)));
+    assert_eq!(first.parts(), DONE);
+    let rejected = put("2", "if-none-match", "*");
+    assert_eq!((rejected.status, tag(&rejected)), (412, tag(&first)));
     let reason = "the key is there already, and nothing was changed";
     let expected = json!({"success": false, "error": reason, "key": "k", "value": 1});
-    assert_eq!(refused.json(), expected, "the error includes the current value");
+    assert_eq!(rejected.json(), expected, "the error includes the current value");
     let second = put("2", "if-match", &tag(&first));
-    assert_eq!(second.said(), DONE);
+    assert_eq!(second.parts(), DONE);
     assert_eq!(put("3", "if-match", &tag(&first)).status, 412);
     let read = ask(port, "GET", "/kv/k", None);
     assert_eq!((read.json()["value"].clone(), tag(&read)), (json!(2), tag(&second)));
@@ -94,11 +94,11 @@ fn a_change_is_made_only_under_its_condition() {
     };
     assert_eq!(delete("/kv/k", Some(&tag(&first))).status, 412);
     let gone = delete("/kv/k?previous=true", Some(&tag(&second)));
-    assert_eq!(gone.said(), (200, r#"{"success":true,"key":"k","value":2}"#));
+    assert_eq!(gone.parts(), (200, r#"{"success":true,"key":"k","value":2}"#));
     assert_eq!(delete("/kv/k?previous=true", None).status, 404);
-    says(port, "PUT /kv/k?encoding=base64", Some(r#"{"value":"AP8="}"#), DONE);
+    check(port, "PUT /kv/k?encoding=base64", Some(r#"{"value":"AP8="}"#), DONE);
     let binary = delete("/kv/k?previous=true&encoding=text", None);
-    assert_eq!(binary.said(), (200, r#"{"success":true,"key":"k","value_base64":"AP8="}"#));
+    assert_eq!(binary.parts(), (200, r#"{"success":true,"key":"k","value_base64":"AP8="}"#));
 }
 
 /// Session headers work as they do over gRPC.
@@ -113,12 +113,12 @@ fn a_numbered_request_is_done_once() {
     };
     let put = numbered("PUT", "/kv/k", 1, 0).header("if-none-match", "*").body(r#"{"value":1}"#);
     let first = send(ports[0], &put);
-    assert_eq!(first.said(), DONE);
+    assert_eq!(first.parts(), DONE);
     let again = send(ports[1], &put);
-    assert_eq!((again.said(), tag(&again)), (DONE, tag(&first)), "the first answer again");
+    assert_eq!((again.parts(), tag(&again)), (DONE, tag(&first)), "the first answer again");
     let other = numbered("PUT", "/kv/k", 1, 0).body(r#"{"value":2}"#);
     assert_eq!(send(ports[2], &other).header("quorate-session"), Some("reused"));
-    assert_eq!(send(ports[2], &numbered("DELETE", "/kv/k", 2, 1)).said(), DONE);
+    assert_eq!(send(ports[2], &numbered("DELETE", "/kv/k", 2, 1)).parts(), DONE);
     let late = send(ports[0], &put);
     assert_eq!((late.status, late.header("quorate-session")), (409, Some("went-back")));
     let both = numbered("DELETE", "/kv/k", 3, 1).header("idempotency-key", "k");
@@ -132,7 +132,7 @@ struct Watch(BufReader<TcpStream>);
 
 impl Watch {
     fn begin(port: u16, query: &str) -> Self {
-        let mut stream = connect(port, PATIENCE).expect("the member runs");
+        let mut stream = connect(port, WAIT_MAX).expect("the member runs");
         let head =
             format!("GET /watch?{query} HTTP/1.1\r\nhost: test\r\nconnection: close\r\n\r\n");
         stream.write_all(head.as_bytes()).unwrap();
@@ -210,15 +210,15 @@ fn a_watch_sees_every_change_in_order() {
 
 /// A client that resumes from its last seen revision misses no event.
 #[test]
-fn a_watch_goes_on_at_another_member() {
+fn a_watch_resumes_at_another_member() {
     let mut cluster = Cluster::start(3);
-    let place = leader(&cluster);
-    let mut watch = Watch::begin(cluster.members[place].client_port, "heartbeat_ms=100");
+    let index = leader(&cluster);
+    let mut watch = Watch::begin(cluster.members[index].client_port, "heartbeat_ms=100");
     watch.next().expect("it has begun");
-    let other = cluster.members[(place + 1) % 3].client_port;
+    let other = cluster.members[(index + 1) % 3].client_port;
     let set = ask(other, "PUT", "/kv/k", Some(r#"{"value":1}"#));
     assert_eq!(watch.change()["value"], 1);
-    cluster.members[place].kill();
+    cluster.members[index].kill();
     while watch.next().is_some() {}
     let from = tag(&set).trim_matches('"').to_owned();
     ask(other, "PUT", "/kv/k", Some(r#"{"value":2}"#));
@@ -228,7 +228,7 @@ fn a_watch_goes_on_at_another_member() {
 
 /// An isolated member receives no more changes, so it must end the stream.
 #[test]
-fn a_watch_ends_when_nobody_confirms_the_member() {
+fn a_watch_ends_without_a_quorum() {
     let mut cluster = Cluster::start(3);
     let port = cluster.members[0].client_port;
     let mut watch = Watch::begin(port, "heartbeat_ms=100");
@@ -240,12 +240,12 @@ fn a_watch_ends_when_nobody_confirms_the_member() {
         last = line;
     }
     assert_eq!(last["type"], "error", "{last}");
-    let late = Request::new("GET", "/watch").patience(Duration::from_secs(30));
+    let late = Request::new("GET", "/watch").timeout(Duration::from_secs(30));
     assert_eq!(send(port, &late).status, 503);
 }
 
 #[test]
-fn a_watch_of_what_is_compacted_is_refused() {
+fn a_watch_of_a_compacted_revision_is_rejected() {
     let cluster = Cluster::start(1);
     let port = cluster.members[0].client_port;
     for value in 1..=3 {
@@ -271,19 +271,19 @@ fn compact(port: u16, revision: i64) {
 fn a_take_waits_for_a_message() {
     let cluster = Cluster::start(3);
     let ports = ports(&cluster);
-    says(ports[0], "PUT /topic", Some(r#"{"topic":"t"}"#), DONE);
+    check(ports[0], "PUT /topic", Some(r#"{"topic":"t"}"#), DONE);
     let empty = r#"{"success":true,"topic":"t","length":0}"#;
-    says(ports[1], "GET /topic/t", None, (200, empty));
+    check(ports[1], "GET /topic/t", None, (200, empty));
     assert_eq!(ask(ports[1], "GET", "/topic/none", None).status, 404);
     for port in &ports {
         std::thread::scope(|scope| {
             let taken = scope.spawn(|| ask(*port, "GET", "/message/t?wait_ms=60000", None));
-            says(ports[0], "PUT /message", Some(r#"{"topic":"t","message":[1]}"#), DONE);
-            assert_eq!(taken.join().unwrap().said(), (200, r#"{"success":true,"message":[1]}"#));
+            check(ports[0], "PUT /message", Some(r#"{"topic":"t","message":[1]}"#), DONE);
+            assert_eq!(taken.join().unwrap().parts(), (200, r#"{"success":true,"message":[1]}"#));
         });
     }
-    says(ports[2], "GET /message/t?wait_ms=1", None, (404, r#"{"success":false}"#));
-    says(ports[2], "GET /message/none?wait_ms=60000", None, (404, r#"{"success":false}"#));
+    check(ports[2], "GET /message/t?wait_ms=1", None, (404, r#"{"success":false}"#));
+    check(ports[2], "GET /message/none?wait_ms=60000", None, (404, r#"{"success":false}"#));
     for bad in ["wait_ms=60001", "wait_ms=-1", "wait_ms=x"] {
         assert_eq!(ask(ports[0], "GET", &format!("/message/t?{bad}"), None).status, 400, "{bad}");
     }

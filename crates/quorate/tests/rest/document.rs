@@ -10,7 +10,7 @@ use crate::support::http::Request;
 const METHODS: [&str; 7] = ["get", "head", "put", "post", "delete", "patch", "trace"];
 
 #[test]
-fn each_path_has_the_methods_that_the_document_says_and_no_others() {
+fn each_path_has_exactly_the_documented_methods() {
     let cluster = Cluster::start(1);
     let port = cluster.members[0].client_port;
     let document = ask(port, "GET", "/openapi.json", None).json();

@@ -1,8 +1,8 @@
 //! A request with an `Idempotency-Key` is applied exactly once.
 
-use crate::ask::{DONE, ask, leader, ports, says};
+use crate::ask::{DONE, ask, check, leader, ports};
 use crate::support::cluster::Cluster;
-use crate::support::http::{Answer, Request, insist};
+use crate::support::http::{Answer, Request, retry};
 
 fn with_key(method: &str, path: &str, key: &str, body: &str) -> Request {
     let request = Request::new(method, path).header("idempotency-key", key);
@@ -17,31 +17,31 @@ fn send(port: u16, request: &Request) -> Answer {
 fn a_key_repeats_the_first_answer_at_any_member() {
     let mut cluster = Cluster::start(3);
     let ports = ports(&cluster);
-    let all_say = |request: &Request, status: u16, body: &str| {
+    let check_all = |request: &Request, status: u16, body: &str| {
         for port in &ports {
-            assert_eq!(send(*port, request).said(), (status, body), "{request:?}");
+            assert_eq!(send(*port, request).parts(), (status, body), "{request:?}");
         }
     };
-    let (done, refused) = (DONE.1, r#"{"success":false}"#);
-    all_say(&with_key("PUT", "/topic", "k1", r#"{"topic":"t"}"#), 200, done);
+    let (done, rejected) = (DONE.1, r#"{"success":false}"#);
+    check_all(&with_key("PUT", "/topic", "k1", r#"{"topic":"t"}"#), 200, done);
     // A rejection is also stored, and is repeated even after the topic is created.
     let early = with_key("PUT", "/message", "k2", r#"{"topic":"later","message":1}"#);
-    all_say(&early, 404, refused);
-    says(ports[0], "PUT /topic", Some(r#"{"topic":"later"}"#), DONE);
-    all_say(&early, 404, refused);
+    check_all(&early, 404, rejected);
+    check(ports[0], "PUT /topic", Some(r#"{"topic":"later"}"#), DONE);
+    check_all(&early, 404, rejected);
     for (key, message) in [("k3", "1"), ("k4", "1"), ("k5", "2")] {
         let body = format!(r#"{{"topic":"t","message":{message}}}"#);
-        all_say(&with_key("PUT", "/message", key, &body), 200, done);
+        check_all(&with_key("PUT", "/message", key, &body), 200, done);
     }
     let first = r#"{"success":true,"message":1}"#;
-    all_say(&with_key("GET", "/message/t", "k6", ""), 200, first);
+    check_all(&with_key("GET", "/message/t", "k6", ""), 200, first);
     let pop = with_key("POST", "/executeCommand", "k7", r#"{"command":"POP t"}"#);
-    all_say(&pop, 200, r#"{"success":true,"result":"1"}"#);
-    all_say(&with_key("PUT", "/kv", "k8", r#"{"a":1,"b":2}"#), 200, done);
-    all_say(&with_key("DELETE", "/kv/a", "k9", ""), 200, done);
+    check_all(&pop, 200, r#"{"success":true,"result":"1"}"#);
+    check_all(&with_key("PUT", "/kv", "k8", r#"{"a":1,"b":2}"#), 200, done);
+    check_all(&with_key("DELETE", "/kv/a", "k9", ""), 200, done);
     // Each request was applied once, so exactly one message remains.
-    says(ports[1], "GET /message/t", None, (200, r#"{"success":true,"message":2}"#));
-    says(ports[2], "GET /message/t", None, (404, refused));
+    check(ports[1], "GET /message/t", None, (200, r#"{"success":true,"message":2}"#));
+    check(ports[2], "GET /message/t", None, (404, rejected));
 
     // A different request with the same key is rejected and has no effect.
     let other = with_key("PUT", "/kv", "k8", r#"{"a":1,"b":3}"#);
@@ -50,20 +50,20 @@ fn a_key_repeats_the_first_answer_at_any_member() {
         assert_eq!(answer.status, 422, "{answer:?}");
         assert!(answer.body.contains("this Idempotency-Key was another request's"), "{answer:?}");
     }
-    says(ports[0], "GET /kv/b", None, (200, r#"{"success":true,"key":"b","value":2}"#));
+    check(ports[0], "GET /kv/b", None, (200, r#"{"success":true,"key":"b","value":2}"#));
 
     // The stored replies survive a restart of all members.
     for member in &mut cluster.members {
         member.kill();
     }
     cluster.start_all();
-    all_say(&with_key("GET", "/message/t", "k6", ""), 200, first);
-    all_say(&early, 404, refused);
+    check_all(&with_key("GET", "/message/t", "k6", ""), 200, first);
+    check_all(&early, 404, rejected);
     assert_eq!(send(ports[0], &other).status, 422);
 }
 
 #[test]
-fn what_is_no_key_is_refused_before_anything_is_done() {
+fn an_invalid_idempotency_key_is_rejected() {
     let cluster = Cluster::start(1);
     let port = cluster.members[0].client_port;
     let long = "k".repeat(256);
@@ -83,22 +83,22 @@ fn what_is_no_key_is_refused_before_anything_is_done() {
 fn requests_that_die_with_a_leader_are_done_once_and_in_order() {
     const MESSAGES: usize = 20;
     let mut cluster = Cluster::start(5);
-    says(cluster.members[0].client_port, "PUT /topic", Some(r#"{"topic":"t"}"#), DONE);
+    check(cluster.members[0].client_port, "PUT /topic", Some(r#"{"topic":"t"}"#), DONE);
     for number in 0..MESSAGES {
         let body = format!(r#"{{"topic":"t","message":{number}}}"#);
         let append = with_key("PUT", "/message", &format!("append-{number}"), &body);
         let answer = twice(&mut cluster, number, number == MESSAGES / 2, &append);
-        assert_eq!(answer.said(), DONE, "message {number}");
+        assert_eq!(answer.parts(), DONE, "message {number}");
     }
     for number in 0..MESSAGES {
         let take = with_key("GET", "/message/t", &format!("take-{number}"), "");
         let answer = twice(&mut cluster, number, number == MESSAGES / 2, &take);
         let expected = format!(r#"{{"success":true,"message":{number}}}"#);
-        assert_eq!(answer.said(), (200, expected.as_str()));
+        assert_eq!(answer.parts(), (200, expected.as_str()));
     }
     let left = ports(&cluster);
     assert_eq!(left.len(), 3);
-    says(left[0], "GET /message/t", None, (404, r#"{"success":false}"#));
+    check(left[0], "GET /message/t", None, (404, r#"{"success":false}"#));
 }
 
 /// Sends a request twice and asserts equal responses. If `leader_dies` is set, first sends it to
@@ -110,7 +110,7 @@ fn twice(cluster: &mut Cluster, number: usize, leader_dies: bool, request: &Requ
         cluster.members[leader].kill();
     }
     let ports = ports(cluster);
-    let answer = insist(&ports, number, request);
-    assert_eq!(insist(&ports, number + 1, request).said(), answer.said());
+    let answer = retry(&ports, number, request);
+    assert_eq!(retry(&ports, number + 1, request).parts(), answer.parts());
     answer
 }

@@ -7,10 +7,10 @@ use std::sync::{Arc, Condvar, Mutex};
 use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
-use crate::ask::{DONE, ask, leader, ports, says};
+use crate::ask::{DONE, ask, check, leader, ports};
 use crate::support::cluster::{Cluster, ELECTION_MS};
-use crate::support::http::{Request, insist};
-use crate::support::process::PATIENCE;
+use crate::support::http::{Request, retry};
+use crate::support::process::WAIT_MAX;
 
 /// The members that claimed to be the leader, by term.
 type Leaders = BTreeMap<u64, BTreeSet<String>>;
@@ -26,9 +26,9 @@ impl Watcher {
     fn start(ports: Vec<u16>) -> Self {
         let stopping = Arc::new(AtomicBool::new(false));
         let leaders = Arc::new((Mutex::new(Leaders::new()), Condvar::new()));
-        let (told, seen) = (stopping.clone(), leaders.clone());
+        let (stop, seen) = (stopping.clone(), leaders.clone());
         let thread = thread::spawn(move || {
-            while !told.load(Ordering::Relaxed) {
+            while !stop.load(Ordering::Relaxed) {
                 for (term, id) in ports.iter().filter_map(|port| claim(*port)) {
                     seen.0.lock().unwrap().entry(term).or_default().insert(id);
                     seen.1.notify_all();
@@ -44,7 +44,7 @@ impl Watcher {
         let leaders = self.leaders.0.lock().unwrap();
         let lacks = |leaders: &mut Leaders| leaders.len() < terms;
         let (leaders, outcome) =
-            self.leaders.1.wait_timeout_while(leaders, PATIENCE, lacks).unwrap();
+            self.leaders.1.wait_timeout_while(leaders, WAIT_MAX, lacks).unwrap();
         assert!(!outcome.timed_out(), "not {terms} terms: {leaders:?}");
     }
 
@@ -57,7 +57,7 @@ impl Watcher {
 
 /// Returns the term and id of a member if it responds and claims to be the leader.
 fn claim(port: u16) -> Option<(u64, String)> {
-    let request = Request::new("GET", "/status").patience(Duration::from_secs(1));
+    let request = Request::new("GET", "/status").timeout(Duration::from_secs(1));
     let answer = request.send(port).ok().filter(|answer| answer.status == 200)?;
     let status = answer.json();
     let (term, id) = (status["term"].as_u64(), status["id"].as_str());
@@ -80,12 +80,12 @@ fn lose_two_leaders(members: usize) {
     let mut cluster = Cluster::start(members);
     let mut lost: Option<usize> = None;
     let watcher = Watcher::start(ports(&cluster));
-    says(cluster.members[0].client_port, "PUT /topic", Some(r#"{"topic":"t"}"#), DONE);
+    check(cluster.members[0].client_port, "PUT /topic", Some(r#"{"topic":"t"}"#), DONE);
     for loss in 0..3 {
         let append = Request::new("PUT", "/message")
             .header("idempotency-key", &format!("loss-{loss}"))
             .body(format!(r#"{{"topic":"t","message":{loss}}}"#));
-        insist(&ports(&cluster), loss, &append);
+        retry(&ports(&cluster), loss, &append);
         watcher.wait_for_terms(loss + 1);
         if members == 3
             && let Some(lost) = lost.take()
@@ -105,7 +105,7 @@ fn lose_two_leaders(members: usize) {
     // Each remaining member serves the next message, and no message is delivered twice.
     for (number, port) in left.iter().enumerate() {
         let taken = format!(r#"{{"success":true,"message":{number}}}"#);
-        says(*port, "GET /message/t", None, (200, &taken));
+        check(*port, "GET /message/t", None, (200, &taken));
     }
     for (term, led) in &watcher.end() {
         assert_eq!(led.len(), 1, "two leaders in term {term}: {led:?}");
@@ -113,15 +113,15 @@ fn lose_two_leaders(members: usize) {
 }
 
 #[test]
-fn without_a_quorum_word_comes_in_time_and_the_member_can_still_be_looked_at() {
+fn without_a_quorum_requests_fail_in_time_and_status_works() {
     let mut cluster = Cluster::start(3);
     let port = cluster.members[0].client_port;
-    says(port, "PUT /kv", Some(r#"{"before":1}"#), DONE);
+    check(port, "PUT /kv", Some(r#"{"before":1}"#), DONE);
     for member in &mut cluster.members[1..] {
         member.kill();
     }
     // Allow the default client timeout, plus a margin for a busy machine.
-    let patience = Duration::from_secs(5) + Duration::from_millis(2 * ELECTION_MS);
+    let timeout = Duration::from_secs(5) + Duration::from_millis(2 * ELECTION_MS);
     let margin = Duration::from_secs(5);
     let calls = [
         ("PUT /kv", Some(r#"{"after":1}"#)),
@@ -130,25 +130,25 @@ fn without_a_quorum_word_comes_in_time_and_the_member_can_still_be_looked_at() {
         ("GET /message/t", None),
         ("POST /executeCommand", Some(r#"{"command":"SET after 1"}"#)),
     ];
-    let asked = calls.map(|(call, body)| {
+    let pending = calls.map(|(call, body)| {
         thread::spawn(move || {
             let begun = Instant::now();
             let (method, path) = call.split_once(' ').unwrap();
             (call, ask(port, method, path, body), begun.elapsed())
         })
     });
-    for asked in asked {
-        let (call, answer, took) = asked.join().unwrap();
+    for pending in pending {
+        let (call, answer, took) = pending.join().unwrap();
         assert_eq!(answer.status, 503, "{call}: {answer:?}");
         assert_eq!(answer.json()["success"], false);
-        assert!(took < patience + margin, "{call}: {took:?}");
+        assert!(took < timeout + margin, "{call}: {took:?}");
     }
     let status = ask(port, "GET", "/status", None).json();
     assert_ne!(status["role"], "Leader");
     assert_eq!(status["leader"], serde_json::Value::Null);
-    assert_eq!(ask(port, "GET", "/livez", None).said(), (200, "ok"));
+    assert_eq!(ask(port, "GET", "/livez", None).parts(), (200, "ok"));
     let unready = "[+]running ok\n[-]leader failed: no leader is known\n[+]caught_up ok\n\
                    [+]space ok";
-    assert_eq!(ask(port, "GET", "/readyz", None).said(), (503, unready));
+    assert_eq!(ask(port, "GET", "/readyz", None).parts(), (503, unready));
     assert_eq!(ask(port, "GET", "/health", None).status, 503);
 }

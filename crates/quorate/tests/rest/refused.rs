@@ -6,7 +6,7 @@ use std::net::Shutdown;
 use std::thread;
 use std::time::{Duration, Instant};
 
-use crate::ask::{DONE, ask, leader, says};
+use crate::ask::{DONE, ask, check, leader};
 use crate::support::cluster::Cluster;
 use crate::support::http::{Request, connect, read_answer};
 
@@ -82,24 +82,24 @@ fn content(port: u16) -> (u16, String, serde_json::Value) {
 }
 
 #[test]
-fn requests_that_are_wrong_by_themselves() {
+fn invalid_requests() {
     let cluster = Cluster::start(3);
     let leader = leader(&cluster);
-    for place in [leader, (leader + 1) % 3] {
-        let port = cluster.members[place].client_port;
+    for index in [leader, (leader + 1) % 3] {
+        let port = cluster.members[index].client_port;
         let before = content(port);
         for (call, body, status, reason) in CASES {
             let (method, path) = call.split_once(' ').unwrap();
             let answer = ask(port, method, path, (!body.is_empty()).then_some(body));
             assert_eq!(answer.status, status, "{call} {body}: {answer:?}");
-            let said = answer.json();
-            assert_eq!(said["success"], false, "{call} {body}");
-            let error = said["error"].as_str().expect("a reason");
+            let output = answer.json();
+            assert_eq!(output["success"], false, "{call} {body}");
+            let error = output["error"].as_str().expect("a reason");
             assert!(error.contains(reason), "{call} {body}: {error}");
             assert_eq!(answer.header("allow").is_some(), status == 405, "{call}");
         }
         assert_eq!(content(port), before, "nothing was applied");
-        says(port, "PUT /kv/after", Some(r#"{"value":1}"#), DONE);
+        check(port, "PUT /kv/after", Some(r#"{"value":1}"#), DONE);
     }
 }
 
@@ -110,15 +110,15 @@ fn requests_that_are_too_large() {
     cluster.start_all();
     let port = cluster.members[0].client_port;
     let put = |bytes: usize| format!(r#"{{"value":"{}"}}"#, "v".repeat(bytes));
-    says(port, "PUT /kv/k", Some(&put(9_900)), DONE);
-    let refused = |body: String| {
+    check(port, "PUT /kv/k", Some(&put(9_900)), DONE);
+    let rejected = |body: String| {
         let answer = Request::new("PUT", "/kv/k").body(body).send(port).expect("a response");
         assert_eq!(answer.status, 413, "{answer:?}");
         assert_eq!(answer.json()["success"], false);
     };
     // The first body exceeds the request limit, and the second also exceeds the read limit.
-    refused(put(10_100));
-    refused(put(100_000));
+    rejected(put(10_100));
+    rejected(put(100_000));
     // The limit also applies to a chunked body.
     let mut stream = connect(port, Duration::from_secs(60)).unwrap();
     stream
@@ -133,10 +133,10 @@ fn requests_that_are_too_large() {
     }
     assert_eq!(read_answer(&mut stream, false).unwrap().status, 413);
     let message = |bytes: usize| format!(r#"{{"topic":"t","message":"{}"}}"#, "m".repeat(bytes));
-    says(port, "PUT /topic", Some(r#"{"topic":"t"}"#), DONE);
+    check(port, "PUT /topic", Some(r#"{"topic":"t"}"#), DONE);
     let answer = ask(port, "PUT", "/message", Some(&message(10_100)));
     assert_eq!(answer.status, 413, "{answer:?}");
-    says(port, "PUT /message", Some(&message(9_900)), DONE);
+    check(port, "PUT /message", Some(&message(9_900)), DONE);
     let many = (0..129).map(|key| format!(r#""k{key}":{key}"#)).collect::<Vec<_>>().join(",");
     let answer = ask(port, "PUT", "/kv", Some(&format!("{{{many}}}")));
     assert_eq!(answer.status, 400, "{answer:?}");
@@ -158,7 +158,7 @@ fn answer_to(port: u16, bytes: &[u8], ends: bool) -> Vec<u8> {
 }
 
 #[test]
-fn lengths_that_are_lies() {
+fn wrong_content_lengths() {
     let cluster = Cluster::start(1);
     let port = cluster.members[0].client_port;
     let head = "PUT /kv/lie HTTP/1.1\r\nhost: x\r\ncontent-length: ";
@@ -173,16 +173,16 @@ fn lengths_that_are_lies() {
     for length in ["99999999999", "-1", "one", "18446744073709551616"] {
         let request = format!("{head}{length}\r\n\r\n{{\"value\":1}}");
         let answer = text(answer_to(port, request.as_bytes(), true));
-        let is_refused =
+        let is_rejected =
             ["HTTP/1.1 400 ", "HTTP/1.1 413 "].iter().any(|line| answer.starts_with(line));
-        assert!(is_refused, "{length}: {answer}");
+        assert!(is_rejected, "{length}: {answer}");
     }
     assert_eq!(ask(port, "GET", "/kv/lie", None).status, 404, "nothing was applied");
 }
 
 /// An incomplete body times out.
 #[test]
-fn senders_that_fall_silent() {
+fn stalled_bodies_time_out() {
     let cluster = Cluster::start(1);
     let port = cluster.members[0].client_port;
     let calls = ["PUT /kv", "PUT /topic", "PUT /message", "POST /executeCommand"];
@@ -194,7 +194,7 @@ fn senders_that_fall_silent() {
         })
     });
     // Meanwhile others are served.
-    says(port, "PUT /kv/meanwhile", Some(r#"{"value":1}"#), DONE);
+    check(port, "PUT /kv/meanwhile", Some(r#"{"value":1}"#), DONE);
     for slow in slow {
         let (call, answer, took) = slow.join().unwrap();
         let answer = String::from_utf8_lossy(&answer).into_owned();

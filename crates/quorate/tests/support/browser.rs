@@ -13,7 +13,7 @@ use std::thread;
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
-use super::process::PATIENCE;
+use super::process::WAIT_MAX;
 
 /// The variable that overrides the search for [`NAMES`].
 const VARIABLE: &str = "QUORATE_TEST_CHROMIUM";
@@ -113,7 +113,7 @@ impl Browser {
         bytes.push(0);
         self.to.write_all(&bytes).unwrap();
         loop {
-            let answer = self.from.recv_timeout(PATIENCE);
+            let answer = self.from.recv_timeout(WAIT_MAX);
             let mut answer = answer.unwrap_or_else(|_| panic!("no answer to {message}"));
             if answer["id"] == self.count {
                 assert!(answer.get("error").is_none(), "{message} failed: {answer}");
@@ -156,7 +156,7 @@ impl Browser {
                 observer.observe(document, whole);
                 look();
             }})",
-            PATIENCE.as_millis() / 2
+            WAIT_MAX.as_millis() / 2
         );
         let outcome = self.text(&promise);
         assert_eq!(outcome, "seen", "{expression} was never true");
@@ -213,7 +213,7 @@ impl Browser {
 
     /// Returns the page's exceptions, console output and policy violations. Network errors are
     /// excluded, because the tests kill members on purpose.
-    pub(crate) fn complaints(&mut self) -> Vec<String> {
+    pub(crate) fn errors(&mut self) -> Vec<String> {
         // This round trip collects all earlier events.
         self.value("null");
         let is_complaint = |event: &&Value| match event["method"].as_str() {
@@ -229,7 +229,7 @@ impl Drop for Browser {
     fn drop(&mut self) {
         // A graceful close also ends the child processes. The browser may already have exited.
         drop(self.to.write_all(b"{\"id\":0,\"method\":\"Browser.close\"}\0"));
-        while self.from.recv_timeout(PATIENCE / 6).is_ok() {}
+        while self.from.recv_timeout(WAIT_MAX / 6).is_ok() {}
         drop(self.child.kill());
         drop(self.child.wait());
     }
@@ -237,11 +237,11 @@ impl Drop for Browser {
 
 /// Screenshots for the documentation. `QUORATE_TEST_PICTURES` enables them and names their folder.
 #[derive(Debug)]
-pub(crate) struct Album {
+pub(crate) struct Screenshots {
     folder: Option<PathBuf>,
 }
 
-impl Album {
+impl Screenshots {
     pub(crate) fn open() -> Self {
         Self { folder: env::var_os("QUORATE_TEST_PICTURES").map(PathBuf::from) }
     }
@@ -272,7 +272,7 @@ impl Album {
 /// Decodes base64 that has no line breaks.
 fn base64(text: &str) -> Vec<u8> {
     let digit = |letter: u8| -> u32 {
-        let place = match letter {
+        let index = match letter {
             b'A'..=b'Z' => letter - b'A',
             b'a'..=b'z' => letter - b'a' + 26,
             b'0'..=b'9' => letter - b'0' + 52,
@@ -280,7 +280,7 @@ fn base64(text: &str) -> Vec<u8> {
             b'/' => 63,
             other => panic!("{other} is not a base64 digit"),
         };
-        u32::from(place)
+        u32::from(index)
     };
     let digits: Vec<_> = text.trim_end_matches('=').bytes().map(digit).collect();
     let group = |digits: &[u32]| {

@@ -10,7 +10,7 @@ use quorate_client::{Client, Endpoint, Error, Options};
 use rustix::process::Signal;
 use tempfile::TempDir;
 
-use super::process::{PATIENCE, PROGRAM, Process, quorate};
+use super::process::{PROGRAM, Process, WAIT_MAX, quorate};
 
 /// The log message of a member that is ready.
 pub(crate) const READY: &str = "ready to serve client requests";
@@ -58,16 +58,16 @@ impl Cluster {
     pub(crate) fn new_in(directory: &Path, count: usize) -> Self {
         let ports: Vec<_> =
             (0..count).map(|_| (quorate_ports::free(), quorate_ports::free())).collect();
-        let name = |place: usize| format!("n{}", place + 1);
+        let name = |index: usize| format!("n{}", index + 1);
         let pairs: Vec<_> = (ports.iter().enumerate())
-            .map(|(place, (_, peer))| format!("{}=http://127.0.0.1:{peer}", name(place)))
+            .map(|(index, (_, peer))| format!("{}=http://127.0.0.1:{peer}", name(index)))
             .collect();
-        let member = |(place, &(client_port, peer_port))| Member {
-            name: name(place),
+        let member = |(index, &(client_port, peer_port))| Member {
+            name: name(index),
             client_port,
             peer_port,
             peer_listener_port: peer_port,
-            data_dir: directory.join(name(place)),
+            data_dir: directory.join(name(index)),
             initial_cluster: pairs.join(","),
             token: "fault-tests".into(),
             process: None,
@@ -116,13 +116,13 @@ impl Cluster {
     }
 
     /// Returns one single-endpoint client per member.
-    pub(crate) fn clients(&self, patience: Duration) -> Vec<Client> {
-        self.members.iter().map(|member| member.client(patience)).collect()
+    pub(crate) fn clients(&self, timeout: Duration) -> Vec<Client> {
+        self.members.iter().map(|member| member.client(timeout)).collect()
     }
 
     /// Waits until the running members agree that one of them is the leader, and returns its index.
     pub(crate) async fn leader(&self) -> usize {
-        let deadline = tokio::time::Instant::now() + PATIENCE;
+        let deadline = tokio::time::Instant::now() + WAIT_MAX;
         loop {
             let mut states = Vec::new();
             for member in &self.members {
@@ -134,22 +134,22 @@ impl Cluster {
                 && first.leader != 0
                 && states.iter().flatten().filter(|state| state.leader == first.leader).count()
                     == states.len()
-                && let Some(place) = self.place_of(first.leader).await
+                && let Some(index) = self.index_of(first.leader).await
             {
-                return place;
+                return index;
             }
-            assert!(tokio::time::Instant::now() < deadline, "no leader after {PATIENCE:?}");
+            assert!(tokio::time::Instant::now() < deadline, "no leader after {WAIT_MAX:?}");
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
     }
 
-    async fn place_of(&self, id: u64) -> Option<usize> {
-        for (place, member) in self.members.iter().enumerate() {
+    async fn index_of(&self, id: u64) -> Option<usize> {
+        for (index, member) in self.members.iter().enumerate() {
             if member.process.is_some()
                 && let Ok(state) = member.status().await
                 && state.header.is_some_and(|header| header.member_id == id)
             {
-                return Some(place);
+                return Some(index);
             }
         }
         None
@@ -233,19 +233,19 @@ impl Member {
 
     /// Waits until the process exits.
     pub(crate) fn ended(&mut self) -> ExitStatus {
-        self.process.take().expect("the member runs").wait(PATIENCE)
+        self.process.take().expect("the member runs").wait(WAIT_MAX)
     }
 
     /// Returns a client that connects only to this member.
-    pub(crate) fn client(&self, patience: Duration) -> Client {
-        let options = Options::new().connect_timeout(patience).request_timeout(patience);
+    pub(crate) fn client(&self, timeout: Duration) -> Client {
+        let options = Options::new().connect_timeout(timeout).request_timeout(timeout);
         Client::connect([self.client_url()], options).unwrap()
     }
 
     /// Waits until the member is a voter and no membership change is in progress. This includes
     /// regaining the vote after the loss of the data directory.
     pub(crate) async fn votes(&self) {
-        let client = self.client(PATIENCE);
+        let client = self.client(WAIT_MAX);
         let voting = async {
             loop {
                 if let Ok(status) = self.status().await
@@ -259,7 +259,7 @@ impl Member {
                 tokio::time::sleep(Duration::from_millis(20)).await;
             }
         };
-        tokio::time::timeout(PATIENCE, voting).await.expect("it gets its vote");
+        tokio::time::timeout(WAIT_MAX, voting).await.expect("it gets its vote");
     }
 
     pub(crate) async fn status(&self) -> Result<StatusResponse, Error> {

@@ -23,7 +23,7 @@ pub(crate) enum Outcome {
 
 /// A client operation and its result.
 #[derive(Clone, Debug)]
-pub(crate) enum Deed {
+pub(crate) enum Action {
     /// A write.
     Write { key: String, value: u64, outcome: Outcome },
     /// A linearizable read at `revision`. `seen` has the value and its mod revision.
@@ -38,16 +38,16 @@ pub(crate) struct Event {
     pub(crate) member: usize,
     pub(crate) begun: Instant,
     pub(crate) ended: Instant,
-    pub(crate) deed: Deed,
+    pub(crate) action: Action,
 }
 
 impl Event {
     /// Returns the position of the event in the store's order, if known.
     fn revision(&self) -> Option<i64> {
-        match self.deed {
-            Deed::Write { outcome: Outcome::Acked(revision), .. } => Some(revision),
-            Deed::Read { revision, .. } => Some(revision),
-            Deed::Write { .. } | Deed::Unanswered => None,
+        match self.action {
+            Action::Write { outcome: Outcome::Acked(revision), .. } => Some(revision),
+            Action::Read { revision, .. } => Some(revision),
+            Action::Write { .. } | Action::Unanswered => None,
         }
     }
 }
@@ -75,14 +75,14 @@ impl History {
     }
 
     /// Records an action that has just ended.
-    pub(crate) fn note(&self, member: usize, begun: Instant, deed: Deed) {
-        self.note_at(member, begun, Instant::now(), deed);
+    pub(crate) fn record(&self, member: usize, begun: Instant, action: Action) {
+        self.record_at(member, begun, Instant::now(), action);
     }
 
     /// Records an action with an explicit end time.
-    pub(crate) fn note_at(&self, member: usize, begun: Instant, ended: Instant, deed: Deed) {
-        let acked = matches!(deed, Deed::Write { outcome: Outcome::Acked(_), .. });
-        self.events.lock().unwrap().push(Event { member, begun, ended, deed });
+    pub(crate) fn record_at(&self, member: usize, begun: Instant, ended: Instant, action: Action) {
+        let acked = matches!(action, Action::Write { outcome: Outcome::Acked(_), .. });
+        self.events.lock().unwrap().push(Event { member, begun, ended, action });
         if acked {
             self.acked.send_modify(|count| *count += 1);
         }
@@ -97,24 +97,24 @@ impl History {
 
     /// Returns the keys of the definitely failed writes that match `is_wanted`.
     pub(crate) fn failed_writes(&self, is_wanted: impl Fn(&str) -> bool) -> Vec<String> {
-        let failed = |deed: &Deed| match deed {
-            Deed::Write { key, outcome: Outcome::Failed, .. } if is_wanted(key) => {
+        let failed = |action: &Action| match action {
+            Action::Write { key, outcome: Outcome::Failed, .. } if is_wanted(key) => {
                 Some(key.clone())
             }
-            Deed::Write { .. } | Deed::Read { .. } | Deed::Unanswered => None,
+            Action::Write { .. } | Action::Read { .. } | Action::Unanswered => None,
         };
-        self.events.lock().unwrap().iter().filter_map(|event| failed(&event.deed)).collect()
+        self.events.lock().unwrap().iter().filter_map(|event| failed(&event.action)).collect()
     }
 
     pub(crate) fn summary(&self) -> Summary {
         let mut summary = Summary::default();
         for event in &*self.events.lock().unwrap() {
-            match event.deed {
-                Deed::Write { outcome: Outcome::Acked(_), .. } => summary.acked += 1,
-                Deed::Write { outcome: Outcome::Failed, .. } => summary.failed += 1,
-                Deed::Write { outcome: Outcome::Unknown, .. } => summary.unknown += 1,
-                Deed::Read { .. } => summary.reads += 1,
-                Deed::Unanswered => summary.unanswered += 1,
+            match event.action {
+                Action::Write { outcome: Outcome::Acked(_), .. } => summary.acked += 1,
+                Action::Write { outcome: Outcome::Failed, .. } => summary.failed += 1,
+                Action::Write { outcome: Outcome::Unknown, .. } => summary.unknown += 1,
+                Action::Read { .. } => summary.reads += 1,
+                Action::Unanswered => summary.unanswered += 1,
             }
         }
         summary
@@ -122,9 +122,9 @@ impl History {
 
     /// Returns the keys of all attempted writes.
     pub(crate) fn keys(&self) -> BTreeSet<String> {
-        let key = |event: &Event| match &event.deed {
-            Deed::Write { key, .. } => Some(key.clone()),
-            Deed::Read { .. } | Deed::Unanswered => None,
+        let key = |event: &Event| match &event.action {
+            Action::Write { key, .. } => Some(key.clone()),
+            Action::Read { .. } | Action::Unanswered => None,
         };
         self.events.lock().unwrap().iter().filter_map(key).collect()
     }
@@ -133,10 +133,10 @@ impl History {
     pub(crate) fn writes_of(&self, key: &str) -> (u64, u64) {
         let (mut acked, mut unknown) = (0, 0);
         for event in &*self.events.lock().unwrap() {
-            match &event.deed {
-                Deed::Write { key: k, outcome: Outcome::Acked(_), .. } if k == key => acked += 1,
-                Deed::Write { key: k, outcome: Outcome::Unknown, .. } if k == key => unknown += 1,
-                Deed::Write { .. } | Deed::Read { .. } | Deed::Unanswered => {}
+            match &event.action {
+                Action::Write { key: k, outcome: Outcome::Acked(_), .. } if k == key => acked += 1,
+                Action::Write { key: k, outcome: Outcome::Unknown, .. } if k == key => unknown += 1,
+                Action::Write { .. } | Action::Read { .. } | Action::Unanswered => {}
             }
         }
         (acked, unknown)
@@ -168,7 +168,7 @@ impl Writes {
     fn of(events: &[Event]) -> Self {
         let mut writes = Self::default();
         for event in events {
-            let Deed::Write { key, value, outcome } = &event.deed else { continue };
+            let Action::Write { key, value, outcome } = &event.action else { continue };
             match outcome {
                 Outcome::Acked(revision) => {
                     let before = writes.acked.insert(*revision, (key.clone(), *value));
@@ -189,7 +189,7 @@ impl Writes {
 
     /// Checks that a read returned the latest write at its revision.
     fn check_read(&self, event: &Event) {
-        let Deed::Read { key, seen, revision } = &event.deed else { return };
+        let Action::Read { key, seen, revision } = &event.action else { return };
         let written = match *seen {
             Some((value, written)) => {
                 assert!(written <= *revision, "a read returned a later write: {event:?}");
@@ -215,10 +215,10 @@ impl Writes {
 
 /// Checks that the order of revisions respects real time.
 fn check_order(events: &[Event]) {
-    let placed = || events.iter().filter(|event| event.revision().is_some());
-    let mut begun: Vec<_> = placed().collect();
+    let ordered = || events.iter().filter(|event| event.revision().is_some());
+    let mut begun: Vec<_> = ordered().collect();
     begun.sort_by_key(|event| event.begun);
-    let mut ended: Vec<_> = placed().collect();
+    let mut ended: Vec<_> = ordered().collect();
     ended.sort_by_key(|event| event.ended);
     let mut ended = ended.into_iter().peekable();
     let mut latest: Option<&Event> = None;
@@ -229,7 +229,7 @@ fn check_order(events: &[Event]) {
             }
         }
         let Some(before) = latest else { continue };
-        let is_write = matches!(event.deed, Deed::Write { .. });
+        let is_write = matches!(event.action, Action::Write { .. });
         let in_order = match is_write {
             true => before.revision() < event.revision(),
             false => before.revision() <= event.revision(),

@@ -21,7 +21,7 @@ impl Answer {
     }
 
     /// Returns the status and the body without its trailing newline.
-    pub(crate) fn said(&self) -> (u16, &str) {
+    pub(crate) fn parts(&self) -> (u16, &str) {
         (self.status, self.body.strip_suffix('\n').unwrap_or(&self.body))
     }
 
@@ -37,11 +37,11 @@ impl Answer {
 pub(crate) struct Request {
     head: String,
     body: Option<Vec<u8>>,
-    patience: Duration,
+    timeout: Duration,
 }
 
 /// The default response timeout.
-const PATIENCE: Duration = Duration::from_secs(60);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(60);
 
 impl Request {
     pub(crate) fn new(method: &str, path: &str) -> Self {
@@ -51,7 +51,7 @@ impl Request {
     /// Creates a request with this `Host` header.
     pub(crate) fn to(host: &str, method: &str, path: &str) -> Self {
         let head = format!("{method} {path} HTTP/1.1\r\nhost: {host}\r\nconnection: close\r\n");
-        Self { head, body: None, patience: PATIENCE }
+        Self { head, body: None, timeout: RESPONSE_TIMEOUT }
     }
 
     pub(crate) fn header(mut self, name: &str, value: &str) -> Self {
@@ -64,14 +64,14 @@ impl Request {
         self
     }
 
-    pub(crate) fn patience(mut self, patience: Duration) -> Self {
-        self.patience = patience;
+    pub(crate) fn timeout(mut self, timeout: Duration) -> Self {
+        self.timeout = timeout;
         self
     }
 
     /// Sends the request to a local port.
     pub(crate) fn send(&self, port: u16) -> io::Result<Answer> {
-        let mut stream = connect(port, self.patience)?;
+        let mut stream = connect(port, self.timeout)?;
         // The server may reject a large body and close the connection before the write ends.
         let sent = stream.write_all(&self.bytes());
         let answer = read_answer(&mut stream, self.head.starts_with("HEAD "));
@@ -80,7 +80,7 @@ impl Request {
 
     /// Sends the request without waiting for a response.
     pub(crate) fn abandon(&self, port: u16) -> io::Result<()> {
-        connect(port, self.patience)?.write_all(&self.bytes())
+        connect(port, self.timeout)?.write_all(&self.bytes())
     }
 
     fn bytes(&self) -> Vec<u8> {
@@ -95,9 +95,9 @@ impl Request {
 }
 
 /// Retries an idempotent request on each member in turn until it gets a final response.
-pub(crate) fn insist(ports: &[u16], first: usize, request: &Request) -> Answer {
+pub(crate) fn retry(ports: &[u16], first: usize, request: &Request) -> Answer {
     // The timeout is shorter than an election, so a retry can overtake the previous attempt.
-    let request = request.clone().patience(Duration::from_millis(150));
+    let request = request.clone().timeout(Duration::from_millis(150));
     let begun = Instant::now();
     for attempt in 0.. {
         let port = ports[(first + attempt) % ports.len()];
@@ -105,17 +105,17 @@ pub(crate) fn insist(ports: &[u16], first: usize, request: &Request) -> Answer {
             Ok(answer) if answer.status < 429 => return answer,
             Ok(_) | Err(_) => {}
         }
-        assert!(begun.elapsed() < super::process::PATIENCE, "no answer to {request:?}");
+        assert!(begun.elapsed() < super::process::WAIT_MAX, "no answer to {request:?}");
         // Avoid a busy loop: connecting to a dead member fails immediately.
         thread::sleep(Duration::from_millis(5));
     }
     unreachable!("attempts have no end")
 }
 
-pub(crate) fn connect(port: u16, patience: Duration) -> io::Result<TcpStream> {
+pub(crate) fn connect(port: u16, timeout: Duration) -> io::Result<TcpStream> {
     let stream = TcpStream::connect(("127.0.0.1", port))?;
-    stream.set_read_timeout(Some(patience))?;
-    stream.set_write_timeout(Some(patience))?;
+    stream.set_read_timeout(Some(timeout))?;
+    stream.set_write_timeout(Some(timeout))?;
     Ok(stream)
 }
 

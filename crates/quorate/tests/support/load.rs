@@ -9,7 +9,7 @@ use quorate_client::{Client, Condition, Error, Operation, PutOptions, RangeOptio
 use tokio::task::JoinSet;
 use tokio::time::{MissedTickBehavior, interval};
 
-use super::history::{Content, Deed, History, Outcome};
+use super::history::{Action, Content, History, Outcome};
 
 /// The interval between a client's operations. It keeps the members busy without starving the
 /// elections of a debug build.
@@ -128,10 +128,10 @@ impl Worker {
                 Ok(_) => Outcome::Failed,
                 Err(error) => outcome_of(&error),
             };
-            self.history.note(
+            self.history.record(
                 member,
                 begun,
-                Deed::Write { key: key.clone(), value: value + 1, outcome },
+                Action::Write { key: key.clone(), value: value + 1, outcome },
             );
         }
     }
@@ -150,7 +150,7 @@ pub(crate) async fn put(
         Ok(answer) => Outcome::Acked(answer.header.unwrap().revision),
         Err(error) => outcome_of(&error),
     };
-    history.note(member, begun, Deed::Write { key: key.to_owned(), value, outcome });
+    history.record(member, begun, Action::Write { key: key.to_owned(), value, outcome });
     outcome
 }
 
@@ -164,12 +164,12 @@ pub(crate) async fn get(
     let begun = Instant::now();
     let answer = client.get(key.to_owned(), RangeOptions::new()).await;
     let Ok(answer) = answer else {
-        history.note(member, begun, Deed::Unanswered);
+        history.record(member, begun, Action::Unanswered);
         return None;
     };
     let revision = answer.header.as_ref().unwrap().revision;
     let seen = content(&answer).remove(key);
-    history.note(member, begun, Deed::Read { key: key.to_owned(), seen, revision });
+    history.record(member, begun, Action::Read { key: key.to_owned(), seen, revision });
     Some(seen)
 }
 

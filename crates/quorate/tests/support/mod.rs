@@ -14,6 +14,6 @@ pub(crate) mod http2;
 pub(crate) mod load;
 pub(crate) mod process;
 pub(crate) mod records;
-pub(crate) mod scene;
+pub(crate) mod scenario;
 pub(crate) mod screen;
 pub(crate) mod writer;

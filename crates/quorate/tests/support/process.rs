@@ -12,7 +12,7 @@ use rustix::process::{Pid, Signal, kill_process};
 pub(crate) const PROGRAM: &str = env!("CARGO_BIN_EXE_quorate");
 
 /// The timeout for steps whose duration is not under test. It is generous even on a busy machine.
-pub(crate) const PATIENCE: Duration = Duration::from_secs(60);
+pub(crate) const WAIT_MAX: Duration = Duration::from_secs(60);
 
 /// Returns a command for the program under test, without inherited `QUORATE_` variables.
 pub(crate) fn quorate(arguments: &[&str]) -> Command {
@@ -97,9 +97,9 @@ impl Process {
     }
 
     /// Waits until the process exits.
-    pub(crate) fn wait(&mut self, patience: Duration) -> ExitStatus {
-        let ended = self.stderr.wait_for_end(patience) && self.stdout.wait_for_end(patience);
-        assert!(ended, "still running after {patience:?}; stderr:\n{}", self.stderr.text());
+    pub(crate) fn wait(&mut self, timeout: Duration) -> ExitStatus {
+        let ended = self.stderr.wait_for_end(timeout) && self.stdout.wait_for_end(timeout);
+        assert!(ended, "still running after {timeout:?}; stderr:\n{}", self.stderr.text());
         self.child.wait().unwrap()
     }
 }
@@ -115,32 +115,32 @@ impl Drop for Process {
 /// An output stream of a process, collected line by line in the background.
 #[derive(Clone, Debug)]
 pub(crate) struct Lines {
-    inner: Arc<(Mutex<Said>, Condvar)>,
+    inner: Arc<(Mutex<Captured>, Condvar)>,
 }
 
 #[derive(Debug, Default)]
-struct Said {
+struct Captured {
     lines: Vec<String>,
     ended: bool,
 }
 
 impl Lines {
     fn of(stream: impl Read + Send + 'static) -> Self {
-        let inner = Arc::new((Mutex::new(Said::default()), Condvar::new()));
+        let inner = Arc::new((Mutex::new(Captured::default()), Condvar::new()));
         let lines = Self { inner: inner.clone() };
         thread::spawn(move || {
             let mut reader = BufReader::new(stream);
             loop {
                 let mut line = Vec::new();
                 let read = reader.read_until(b'\n', &mut line).unwrap_or(0);
-                let mut said = inner.0.lock().unwrap();
+                let mut output = inner.0.lock().unwrap();
                 if read == 0 {
-                    said.ended = true;
+                    output.ended = true;
                 } else {
-                    said.lines.push(String::from_utf8_lossy(&line).into_owned());
+                    output.lines.push(String::from_utf8_lossy(&line).into_owned());
                 }
                 inner.1.notify_all();
-                if said.ended {
+                if output.ended {
                     break;
                 }
             }
@@ -165,41 +165,46 @@ impl Lines {
 
     /// Waits until `times` lines contain `text`.
     pub(crate) fn wait_for_times(&self, text: &str, times: usize) {
-        let count = |said: &Said| said.lines.iter().filter(|line| line.contains(text)).count();
-        let said = self.wait_until(PATIENCE, |said| said.ended || times <= count(said));
-        let count = count(&said.lock().unwrap());
+        let count =
+            |output: &Captured| output.lines.iter().filter(|line| line.contains(text)).count();
+        let output = self.wait_until(WAIT_MAX, |output| output.ended || times <= count(output));
+        let count = count(&output.lock().unwrap());
         assert!(times <= count, "{text:?} was printed only {count} times:\n{}", self.text());
     }
 
     /// Waits for a line with one of `texts` in it, and returns it.
     pub(crate) fn wait_for_any(&self, texts: &[&str]) -> String {
-        let find = |said: &Said| {
+        let find = |output: &Captured| {
             let has = |line: &&String| texts.iter().any(|text| line.contains(text));
-            said.lines.iter().find(has).cloned()
+            output.lines.iter().find(has).cloned()
         };
-        let until = |said: &Said| said.ended || find(said).is_some();
-        let said = self.wait_until(PATIENCE, until);
-        let found = find(&said.lock().unwrap());
+        let until = |output: &Captured| output.ended || find(output).is_some();
+        let output = self.wait_until(WAIT_MAX, until);
+        let found = find(&output.lock().unwrap());
         found.unwrap_or_else(|| panic!("{texts:?} was not found in:\n{}", self.text()))
     }
 
-    fn wait_for_end(&self, patience: Duration) -> bool {
-        self.wait_until(patience, |said| said.ended).lock().unwrap().ended
+    fn wait_for_end(&self, timeout: Duration) -> bool {
+        self.wait_until(timeout, |output| output.ended).lock().unwrap().ended
     }
 
     /// Waits until a condition holds or the timeout expires.
-    fn wait_until(&self, patience: Duration, is_so: impl Fn(&Said) -> bool) -> &Mutex<Said> {
-        let (said, changed) = &*self.inner;
+    fn wait_until(
+        &self,
+        timeout: Duration,
+        condition: impl Fn(&Captured) -> bool,
+    ) -> &Mutex<Captured> {
+        let (output, changed) = &*self.inner;
         let begun = Instant::now();
-        let mut guard = said.lock().unwrap();
-        while !is_so(&guard) {
-            let left = patience.saturating_sub(begun.elapsed());
+        let mut guard = output.lock().unwrap();
+        while !condition(&guard) {
+            let left = timeout.saturating_sub(begun.elapsed());
             if left.is_zero() {
                 break;
             }
             guard = changed.wait_timeout(guard, left).unwrap().0;
         }
         drop(guard);
-        said
+        output
     }
 }

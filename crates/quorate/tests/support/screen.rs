@@ -9,7 +9,7 @@ use std::time::Instant;
 
 use vt100::{Color, Parser};
 
-use super::process::{PATIENCE, PROGRAM};
+use super::process::{PROGRAM, WAIT_MAX};
 
 /// A running program and its screen.
 #[derive(Debug)]
@@ -32,7 +32,7 @@ impl std::fmt::Debug for Shown {
 
 impl Screen {
     /// Returns true if `script` is installed.
-    pub(crate) fn can_be_had() -> bool {
+    pub(crate) fn is_available() -> bool {
         let known = Command::new("script").arg("--version").stdout(Stdio::null()).status();
         known.is_ok_and(|status| status.success())
     }
@@ -85,11 +85,11 @@ impl Screen {
     }
 
     /// Waits until the text on the screen satisfies a condition.
-    pub(crate) fn wait_for(&self, what: &str, is_so: impl Fn(&str) -> bool) {
-        let is_shown = |shown: &Shown| is_so(&shown.parser.screen().contents());
+    pub(crate) fn wait_for(&self, what: &str, condition: impl Fn(&str) -> bool) {
+        let is_shown = |shown: &Shown| condition(&shown.parser.screen().contents());
         let is_seen = self.wait_until(|shown| shown.has_ended || is_shown(shown));
         let text = self.text();
-        assert!(is_seen && is_so(&text), "{what} was not found in:\n{text}");
+        assert!(is_seen && condition(&text), "{what} was not found in:\n{text}");
     }
 
     /// Waits for the exit, and asserts that the terminal was restored.
@@ -103,12 +103,12 @@ impl Screen {
         self.child.wait().unwrap()
     }
 
-    fn wait_until(&self, is_so: impl Fn(&Shown) -> bool) -> bool {
+    fn wait_until(&self, condition: impl Fn(&Shown) -> bool) -> bool {
         let (shown, changed) = &*self.shown;
         let begun = Instant::now();
         let mut guard = shown.lock().unwrap();
-        while !is_so(&guard) {
-            let left = PATIENCE.saturating_sub(begun.elapsed());
+        while !condition(&guard) {
+            let left = WAIT_MAX.saturating_sub(begun.elapsed());
             if left.is_zero() {
                 return false;
             }

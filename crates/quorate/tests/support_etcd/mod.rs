@@ -33,12 +33,12 @@ pub(crate) struct Servers {
 impl Servers {
     /// Starts a quorate cluster and waits until every member is ready.
     pub(crate) async fn quorate(count: usize) -> Self {
-        let servers = Self::start("quorate", count, |place, cluster| {
+        let servers = Self::start("quorate", count, |member, cluster| {
             let mut command = Command::new(env!("CARGO_BIN_EXE_quorate"));
             command.args(["--log-level", "warn", "serve"]);
             // Long timeouts prevent spurious elections on a machine with few cores.
             command.args(["--heartbeat-interval", "200", "--election-timeout", "2000"]);
-            place.arguments(&mut command, cluster);
+            member.arguments(&mut command, cluster);
             command
         });
         servers.ready().await
@@ -46,35 +46,35 @@ impl Servers {
 
     /// Starts one etcd member and waits until it is ready.
     pub(crate) async fn etcd(program: &Path) -> Self {
-        let servers = Self::start("etcd", 1, |place, cluster| {
+        let servers = Self::start("etcd", 1, |member, cluster| {
             let mut command = Command::new(program);
             command.args(["--log-level", "error", "--logger", "zap"]);
-            place.arguments(&mut command, cluster);
+            member.arguments(&mut command, cluster);
             command
         });
         servers.ready().await
     }
 
-    fn start(what: &str, count: usize, command: impl Fn(&Place, &str) -> Command) -> Self {
+    fn start(what: &str, count: usize, command: impl Fn(&Member, &str) -> Command) -> Self {
         let directory = directory();
         let url = || format!("http://{}", quorate_ports::free_address());
-        let places: Vec<_> = (1..=count)
-            .map(|number| Place {
+        let members: Vec<_> = (1..=count)
+            .map(|number| Member {
                 name: format!("m{number}"),
                 client_url: url(),
                 peer_url: url(),
                 data: directory.path().join(format!("m{number}")),
             })
             .collect();
-        let pairs: Vec<_> = places.iter().map(|p| format!("{}={}", p.name, p.peer_url)).collect();
-        let processes = places.iter().map(|place| {
-            let name = format!("{what}-{}", place.name);
-            Process::start(directory.path(), name, command(place, &pairs.join(",")))
+        let pairs: Vec<_> = members.iter().map(|p| format!("{}={}", p.name, p.peer_url)).collect();
+        let processes = members.iter().map(|member| {
+            let name = format!("{what}-{}", member.name);
+            Process::start(directory.path(), name, command(member, &pairs.join(",")))
         });
         Self {
             processes: processes.collect(),
-            urls: places.iter().map(|place| place.client_url.clone()).collect(),
-            peer_urls: places.into_iter().map(|place| place.peer_url).collect(),
+            urls: members.iter().map(|member| member.client_url.clone()).collect(),
+            peer_urls: members.into_iter().map(|member| member.peer_url).collect(),
             _directory: directory,
         }
     }
@@ -119,14 +119,14 @@ async fn probe(url: &str) -> Result<(), String> {
 }
 
 /// One member's settings.
-struct Place {
+struct Member {
     name: String,
     client_url: String,
     peer_url: String,
     data: PathBuf,
 }
 
-impl Place {
+impl Member {
     /// Adds the flags, which are the same for etcd and quorate.
     fn arguments(&self, command: &mut Command, cluster: &str) {
         command.args(["--name", &self.name, "--initial-cluster", cluster]);
@@ -204,7 +204,7 @@ pub(crate) fn on_path(name: &str) -> Option<PathBuf> {
 }
 
 /// Prints a line that the test harness does not capture.
-pub(crate) fn say(text: &str) {
+pub(crate) fn print_line(text: &str) {
     writeln!(io::stderr().lock(), "{text}").unwrap();
 }
 

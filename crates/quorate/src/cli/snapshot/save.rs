@@ -60,8 +60,8 @@ impl Save {
         })?;
         name.push(".part");
         let part = file.with_file_name(name);
-        let snapshot = begin(session).await?;
-        let saved = keep(snapshot, &part, &file).await;
+        let snapshot = request_snapshot(session).await?;
+        let saved = download(snapshot, &part, &file).await;
         if saved.is_err() {
             // The partial file is useless. If the removal fails, the original error matters more.
             fs::remove_file(&part).ok();
@@ -71,7 +71,7 @@ impl Save {
 }
 
 /// Requests a snapshot from the first endpoint that accepts a connection.
-async fn begin(session: &Session) -> Result<Snapshot, Failure> {
+async fn request_snapshot(session: &Session) -> Result<Snapshot, Failure> {
     let endpoints: Vec<Endpoint> = session.client.endpoints().cloned().collect();
     let mut unconnected = Vec::new();
     for endpoint in &endpoints {
@@ -90,7 +90,7 @@ async fn begin(session: &Session) -> Result<Snapshot, Failure> {
 }
 
 /// Downloads the snapshot to `part`, verifies it, and renames it to `file`.
-async fn keep(mut snapshot: Snapshot, part: &Path, file: &Path) -> Result<Saved, Failure> {
+async fn download(mut snapshot: Snapshot, part: &Path, file: &Path) -> Result<Saved, Failure> {
     let failed = |error: io::Error| {
         let part = part.display();
         Failure::new(format!("cannot write {part}: {error}; check the path and the disk"))
@@ -99,7 +99,7 @@ async fn keep(mut snapshot: Snapshot, part: &Path, file: &Path) -> Result<Saved,
     options.write(true).create(true).truncate(true).mode(0o600);
     let mut out = options.open(part).map_err(failed)?;
     let bar = bar();
-    let mut sum = Sum::default();
+    let mut sum = Checksum::default();
     let mut revision = 0;
     while let Some(piece) = snapshot.next().await? {
         revision = piece.header.as_ref().map_or(revision, |header| header.revision);
@@ -142,13 +142,13 @@ const SHA_BYTES: usize = 32;
 
 /// A verifier for a stream that ends with the SHA-256 of all preceding bytes.
 #[derive(Default)]
-struct Sum {
+struct Checksum {
     sum: Sha256,
     last: Vec<u8>,
     bytes: u64,
 }
 
-impl Sum {
+impl Checksum {
     fn update(&mut self, bytes: &[u8]) {
         self.bytes += u64::try_from(bytes.len()).unwrap_or(u64::MAX);
         self.last.extend_from_slice(bytes);
@@ -212,17 +212,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_sum_at_the_end_is_that_of_all_before_however_it_comes() {
+    fn the_checksum_is_verified_for_any_chunk_size() {
         let mut bytes = vec![7; 1000];
         bytes.extend_from_slice(&Sha256::digest(&bytes));
         for piece in [1, 31, 32, 33, 500, 2000] {
-            let mut sum = Sum::default();
+            let mut sum = Checksum::default();
             bytes.chunks(piece).for_each(|piece| sum.update(piece));
             assert_eq!(sum.bytes, 1032);
             assert!(sum.check().is_some(), "pieces of {piece}");
         }
         for cut in [0, 31, 1000, 1031] {
-            let mut sum = Sum::default();
+            let mut sum = Checksum::default();
             sum.update(&bytes[..cut]);
             assert!(sum.check().is_none(), "{cut} bytes");
         }

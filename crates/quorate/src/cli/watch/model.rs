@@ -28,7 +28,7 @@ pub(super) struct Model {
     /// The error of the latest poll, if it failed.
     failure: Option<String>,
     /// The last status of each member, by id.
-    last: BTreeMap<String, Known>,
+    last: BTreeMap<String, LastStatus>,
     /// Recent commit indexes, each with the time of its sample.
     commits: VecDeque<(Duration, u64)>,
     /// Committed entries per second, or `None` if unknown.
@@ -42,13 +42,13 @@ pub(super) struct Model {
     /// The id of the member that the user selected.
     chosen: Option<String>,
     /// True if only the selected member is shown.
-    pub(super) is_alone: bool,
+    pub(super) is_zoomed: bool,
     pub(super) is_paused: bool,
 }
 
 /// The last status that a member reported.
 #[derive(Clone, Debug)]
-pub(super) struct Known {
+pub(super) struct LastStatus {
     pub(super) at: Duration,
     pub(super) status: Status,
 }
@@ -57,7 +57,7 @@ pub(super) struct Known {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Health {
     /// There is a leader, and all members respond.
-    Well,
+    Healthy,
     /// There is a leader, but some members do not respond.
     Degraded,
     /// There is no leader.
@@ -66,7 +66,7 @@ pub(super) enum Health {
 
 impl Model {
     /// Records the result of a poll, unless the display is paused.
-    pub(super) fn take(&mut self, at: Duration, answer: Result<(String, Cluster), String>) {
+    pub(super) fn record(&mut self, at: Duration, answer: Result<(String, Cluster), String>) {
         if self.is_paused {
             return;
         }
@@ -74,7 +74,7 @@ impl Model {
             Ok((endpoint, cluster)) => self.on_answer(at, endpoint, cluster),
             Err(cause) => {
                 if self.failure.replace(cause).is_none() {
-                    self.note(at, "no member answers".to_owned());
+                    self.push_event(at, "no member answers".to_owned());
                 }
                 self.lose_leader();
                 self.push_rate(None);
@@ -89,7 +89,7 @@ impl Model {
         self.compare_leaders(at, &cluster);
         for member in &cluster.members {
             if let Some(status) = &member.status {
-                self.last.insert(member.id.clone(), Known { at, status: status.clone() });
+                self.last.insert(member.id.clone(), LastStatus { at, status: status.clone() });
             }
         }
         self.last.retain(|id, _| cluster.member(id).is_some());
@@ -105,14 +105,14 @@ impl Model {
         for member in &now.members {
             let name = member.name();
             match before.member(&member.id).map(|old| (old.status.is_some(), &member.status)) {
-                None => self.note(at, format!("{name} is a member now")),
-                Some((true, None)) => self.note(at, format!("{name} does not answer")),
-                Some((false, Some(_))) => self.note(at, format!("{name} answers again")),
+                None => self.push_event(at, format!("{name} is a member now")),
+                Some((true, None)) => self.push_event(at, format!("{name} does not answer")),
+                Some((false, Some(_))) => self.push_event(at, format!("{name} answers again")),
                 Some((true, Some(_)) | (false, None)) => {}
             }
         }
         for gone in before.members.iter().filter(|old| now.member(&old.id).is_none()) {
-            self.note(at, format!("{} is no longer a member", gone.name()));
+            self.push_event(at, format!("{} is no longer a member", gone.name()));
         }
     }
 
@@ -125,7 +125,7 @@ impl Model {
                 // The time is measured between samples, so it is an upper bound.
                 format!(", after less than {pause:.1} s without a leader")
             });
-            self.note(at, format!("{} leads in term {}{pause}", leader.name(), status.term));
+            self.push_event(at, format!("{} leads in term {}{pause}", leader.name(), status.term));
         }
         self.leader = Some(now);
         self.leader_lost_at = None;
@@ -138,7 +138,7 @@ impl Model {
         }
     }
 
-    fn note(&mut self, at: Duration, text: String) {
+    fn push_event(&mut self, at: Duration, text: String) {
         self.events.push_front((at, text));
         self.events.truncate(EVENTS_MAX);
     }
@@ -182,7 +182,7 @@ impl Model {
     }
 
     /// Returns the last status of a member, and whether it is from the latest poll.
-    pub(super) fn known(&self, id: &str) -> Option<(&Known, bool)> {
+    pub(super) fn known(&self, id: &str) -> Option<(&LastStatus, bool)> {
         let known = self.last.get(id)?;
         Some((known, self.failure.is_none() && known.at == self.seen_at))
     }
@@ -201,7 +201,7 @@ impl Model {
     pub(super) fn selected(&self) -> Option<&Member> {
         let cluster = self.cluster.as_ref()?;
         let chosen = self.chosen.as_deref().and_then(|id| cluster.member(id));
-        chosen.or_else(|| cluster.member(&cluster.asked)).or_else(|| cluster.members.first())
+        chosen.or_else(|| cluster.member(&cluster.polled)).or_else(|| cluster.members.first())
     }
 
     /// Returns the number of entries by which a member lags behind the leader. If the leader has no
@@ -209,11 +209,11 @@ impl Model {
     pub(super) fn lag(&self, id: &str) -> Option<u64> {
         let (_, leader) = self.cluster.as_ref().filter(|_| self.failure.is_none())?.leader()?;
         let peer = leader.peers.iter().find(|peer| peer.id == id)?;
-        let matched = match peer.match_index {
+        let match_index = match peer.match_index {
             0 => self.last.get(id)?.status.last_index,
-            matched => matched,
+            match_index => match_index,
         };
-        Some(leader.last_index.saturating_sub(matched))
+        Some(leader.last_index.saturating_sub(match_index))
     }
 
     /// Returns the health of the cluster and the text of the banner.
@@ -243,35 +243,35 @@ impl Model {
         let leads = format!("{} leads in term {}.", leader.name(), status.term);
         match (silent.is_empty(), cluster.members.len()) {
             (false, _) => (Health::Degraded, format!("Degraded: {leads}{missing}")),
-            (true, 1) => (Health::Well, format!("Healthy: {leads}")),
-            (true, all) => (Health::Well, format!("Healthy: {leads} All {all} members answer.")),
+            (true, 1) => (Health::Healthy, format!("Healthy: {leads}")),
+            (true, all) => (Health::Healthy, format!("Healthy: {leads} All {all} members answer.")),
         }
     }
 
     /// Selects the next or previous member.
-    pub(super) fn select(&mut self, way: Way) {
+    pub(super) fn select(&mut self, direction: Direction) {
         let Some(cluster) = &self.cluster else { return };
         let selected = self.selected().map(|member| &member.id);
         let count = cluster.members.len();
-        let place = cluster.members.iter().position(|member| Some(&member.id) == selected);
-        let place = match (place, way) {
-            (None, Way::Down | Way::Up) => 0,
-            (Some(place), Way::Down) => (place + 1) % count,
-            (Some(place), Way::Up) => (place + count - 1) % count,
+        let index = cluster.members.iter().position(|member| Some(&member.id) == selected);
+        let index = match (index, direction) {
+            (None, Direction::Down | Direction::Up) => 0,
+            (Some(index), Direction::Down) => (index + 1) % count,
+            (Some(index), Direction::Up) => (index + count - 1) % count,
         };
-        self.chosen = cluster.members.get(place).map(|member| member.id.clone());
+        self.chosen = cluster.members.get(index).map(|member| member.id.clone());
     }
 }
 
 /// A direction in the member list.
 #[derive(Clone, Copy, Debug)]
-pub(super) enum Way {
+pub(super) enum Direction {
     Up,
     Down,
 }
 
 /// Returns the label of a role. `None` stands for a member that does not respond.
-pub(super) fn word(role: Option<Role>) -> &'static str {
+pub(super) fn role_label(role: Option<Role>) -> &'static str {
     match role {
         Some(Role::Leader) => "Leader",
         Some(Role::Follower) => "Follower",

@@ -12,26 +12,26 @@ use quorate_server::fetch;
 use ratatui::crossterm::event::{self, Event, KeyCode, KeyEvent, KeyEventKind, KeyModifiers};
 use tokio::sync::mpsc::{Receiver, Sender, channel};
 
-use super::model::{Model, Way};
+use super::model::{Direction, Model};
 use super::sample::Cluster;
 use super::view;
 use crate::cli::failure::Failure;
 use crate::shutdown;
 
 /// The timeout of a poll. The polled member uses a shorter timeout to query the other members.
-const PATIENCE: Duration = Duration::from_secs(3);
+const POLL_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The capacity of the input queue.
 const QUEUE_LENGTH: usize = 16;
 
 /// An input of the event loop.
-enum Happening {
+enum Input {
     /// A sample and the endpoint that sent it, or the error of the poll.
     Sample(Result<(String, Cluster), String>),
     /// A key press or a resize.
     Terminal(Event),
     /// Reading from the terminal failed.
-    Gone(io::Error),
+    Closed(io::Error),
 }
 
 /// Shows the display until the user quits or a signal arrives.
@@ -49,12 +49,12 @@ pub(in crate::cli) async fn run(
         fail(error)
     })?;
     let begun = Instant::now();
-    let (sender, happenings) = channel(QUEUE_LENGTH);
+    let (sender, inputs) = channel(QUEUE_LENGTH);
     let keys = sender.clone();
     thread::spawn(move || send_keys(&keys));
     let samples = tokio::spawn(send_samples(endpoints, interval, sender));
     let outcome = tokio::select! {
-        outcome = show(&mut terminal, happenings, begun) => outcome,
+        outcome = show(&mut terminal, inputs, begun) => outcome,
         // Catch signals, so that the terminal is restored.
         signal = shutdown::signal() => signal.map(|_| ()).map_err(io::Error::other),
     };
@@ -65,22 +65,22 @@ pub(in crate::cli) async fn run(
 
 async fn show(
     terminal: &mut ratatui::DefaultTerminal,
-    mut happenings: Receiver<Happening>,
+    mut inputs: Receiver<Input>,
     begun: Instant,
 ) -> io::Result<()> {
     let mut model = Model::default();
     loop {
         terminal.draw(|frame| view::draw(frame, &model, begun.elapsed()))?;
-        match happenings.recv().await {
-            Some(Happening::Sample(answer)) => model.take(begun.elapsed(), answer),
+        match inputs.recv().await {
+            Some(Input::Sample(answer)) => model.record(begun.elapsed(), answer),
             // Only presses and repeats trigger an action. Every event causes a redraw.
-            Some(Happening::Terminal(Event::Key(key))) if key.kind != KeyEventKind::Release => {
-                if on_key(&mut model, key) == Wish::Quit {
+            Some(Input::Terminal(Event::Key(key))) if key.kind != KeyEventKind::Release => {
+                if on_key(&mut model, key) == Flow::Quit {
                     return Ok(());
                 }
             }
-            Some(Happening::Terminal(_)) => {}
-            Some(Happening::Gone(error)) => return Err(error),
+            Some(Input::Terminal(_)) => {}
+            Some(Input::Closed(error)) => return Err(error),
             None => return Ok(()),
         }
     }
@@ -88,53 +88,53 @@ async fn show(
 
 /// The effect of a key on the event loop.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Wish {
-    GoOn,
+enum Flow {
+    Continue,
     Quit,
 }
 
 #[expect(clippy::wildcard_enum_match_arm, reason = "most keys have no binding")]
-fn on_key(model: &mut Model, key: KeyEvent) -> Wish {
+fn on_key(model: &mut Model, key: KeyEvent) -> Flow {
     match key.code {
-        KeyCode::Char('q') | KeyCode::Esc => return Wish::Quit,
-        KeyCode::Char('c') if key.modifiers.contains(KeyModifiers::CONTROL) => return Wish::Quit,
+        KeyCode::Char('q') | KeyCode::Esc => return Flow::Quit,
+        KeyCode::Char('c') if key.modifiers.contains(KeyModifiers::CONTROL) => return Flow::Quit,
         KeyCode::Down | KeyCode::Right | KeyCode::Tab | KeyCode::Char('j') => {
-            model.select(Way::Down);
+            model.select(Direction::Down);
         }
         KeyCode::Up | KeyCode::Left | KeyCode::BackTab | KeyCode::Char('k') => {
-            model.select(Way::Up);
+            model.select(Direction::Up);
         }
-        KeyCode::Enter => model.is_alone = !model.is_alone,
+        KeyCode::Enter => model.is_zoomed = !model.is_zoomed,
         KeyCode::Char('p' | ' ') => model.is_paused = !model.is_paused,
         _ => {}
     }
-    Wish::GoOn
+    Flow::Continue
 }
 
 /// Forwards terminal events until the receiver is dropped. The blocking read cannot be interrupted,
 /// so the thread may live until the process exits.
-fn send_keys(to: &Sender<Happening>) {
+fn send_keys(to: &Sender<Input>) {
     loop {
-        let happening = match event::read() {
-            Ok(event) => Happening::Terminal(event),
-            Err(error) => Happening::Gone(error),
+        let input = match event::read() {
+            Ok(event) => Input::Terminal(event),
+            Err(error) => Input::Closed(error),
         };
-        let is_over = matches!(happening, Happening::Gone(_));
-        if to.blocking_send(happening).is_err() || is_over {
+        let is_over = matches!(input, Input::Closed(_));
+        if to.blocking_send(input).is_err() || is_over {
             return;
         }
     }
 }
 
 /// Polls the cluster until the receiver is dropped.
-async fn send_samples(given: Vec<Endpoint>, interval: Duration, to: Sender<Happening>) {
-    let mut asker = Asker::new(given.iter().map(Endpoint::url).collect());
+async fn send_samples(configured: Vec<Endpoint>, interval: Duration, to: Sender<Input>) {
+    let mut poller = Poller::new(configured.iter().map(Endpoint::url).collect());
     let mut ticks = tokio::time::interval(interval);
     ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     loop {
         ticks.tick().await;
-        let sample = asker.ask().await;
-        if to.send(Happening::Sample(sample)).await.is_err() {
+        let sample = poller.poll().await;
+        if to.send(Input::Sample(sample)).await.is_err() {
             return;
         }
     }
@@ -142,26 +142,27 @@ async fn send_samples(given: Vec<Endpoint>, interval: Duration, to: Sender<Happe
 
 /// A poller that fails over, first to the configured endpoints and then to the members of the
 /// latest sample.
-struct Asker {
-    given: Vec<String>,
-    heard: Vec<String>,
+struct Poller {
+    configured: Vec<String>,
+    discovered: Vec<String>,
     /// The URL that responded last.
     current: String,
 }
 
-impl Asker {
-    fn new(given: Vec<String>) -> Self {
-        let current = given.first().cloned().unwrap_or_default();
-        Self { given, heard: Vec::new(), current }
+impl Poller {
+    fn new(configured: Vec<String>) -> Self {
+        let current = configured.first().cloned().unwrap_or_default();
+        Self { configured, discovered: Vec::new(), current }
     }
 
-    async fn ask(&mut self) -> Result<(String, Cluster), String> {
+    async fn poll(&mut self) -> Result<(String, Cluster), String> {
         let mut causes = Vec::new();
         for url in self.order() {
-            match look(&url).await {
+            match fetch_cluster(&url).await {
                 Ok(cluster) => {
                     let urls = cluster.members.iter().flat_map(|member| &member.client_urls);
-                    self.heard = urls.map(|url| url.trim_end_matches('/').to_owned()).collect();
+                    self.discovered =
+                        urls.map(|url| url.trim_end_matches('/').to_owned()).collect();
                     self.current.clone_from(&url);
                     return Ok((url.trim_start_matches("http://").to_owned(), cluster));
                 }
@@ -174,7 +175,7 @@ impl Asker {
     /// Returns the URLs to try, without duplicates.
     fn order(&self) -> Vec<String> {
         let mut order = vec![self.current.clone()];
-        for url in self.given.iter().chain(&self.heard) {
+        for url in self.configured.iter().chain(&self.discovered) {
             if !order.contains(url) {
                 order.push(url.clone());
             }
@@ -183,8 +184,8 @@ impl Asker {
     }
 }
 
-async fn look(url: &str) -> Result<Cluster, String> {
-    let body = fetch(&format!("{url}/cluster"), PATIENCE).await.map_err(|e| e.to_string())?;
+async fn fetch_cluster(url: &str) -> Result<Cluster, String> {
+    let body = fetch(&format!("{url}/cluster"), POLL_TIMEOUT).await.map_err(|e| e.to_string())?;
     serde_json::from_slice(&body)
         .map_err(|error| format!("{url} did not return a valid cluster status: {error}"))
 }
@@ -192,15 +193,15 @@ async fn look(url: &str) -> Result<Cluster, String> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::cli::watch::model::tests::{WELL, cluster, model};
+    use crate::cli::watch::model::tests::{HEALTHY, cluster, model};
 
-    fn press(model: &mut Model, code: KeyCode) -> Wish {
+    fn press(model: &mut Model, code: KeyCode) -> Flow {
         on_key(model, KeyEvent::from(code))
     }
 
     #[test]
-    fn keys_do_what_the_last_line_says() {
-        let mut model = model(&[cluster(WELL, 7, 100)]);
+    fn key_bindings_match_the_footer() {
+        let mut model = model(&[cluster(HEALTHY, 7, 100)]);
         let name = |model: &Model| model.selected().unwrap().name().to_owned();
         for (key, expected) in [
             (KeyCode::Down, "n2"),
@@ -208,30 +209,30 @@ mod tests {
             (KeyCode::Up, "n2"),
             (KeyCode::BackTab, "n1"),
         ] {
-            assert_eq!(press(&mut model, key), Wish::GoOn);
+            assert_eq!(press(&mut model, key), Flow::Continue);
             assert_eq!(name(&model), expected, "{key:?}");
         }
         press(&mut model, KeyCode::Enter);
         press(&mut model, KeyCode::Char('p'));
-        assert!(model.is_alone && model.is_paused);
+        assert!(model.is_zoomed && model.is_paused);
         press(&mut model, KeyCode::Enter);
         press(&mut model, KeyCode::Char('p'));
-        assert!(!model.is_alone && !model.is_paused);
-        assert_eq!(press(&mut model, KeyCode::Char('c')), Wish::GoOn);
+        assert!(!model.is_zoomed && !model.is_paused);
+        assert_eq!(press(&mut model, KeyCode::Char('c')), Flow::Continue);
         for key in [KeyCode::Char('q'), KeyCode::Esc] {
-            assert_eq!(press(&mut model, key), Wish::Quit, "{key:?}");
+            assert_eq!(press(&mut model, key), Flow::Quit, "{key:?}");
         }
         let interrupt = KeyEvent::new(KeyCode::Char('c'), KeyModifiers::CONTROL);
-        assert_eq!(on_key(&mut model, interrupt), Wish::Quit);
+        assert_eq!(on_key(&mut model, interrupt), Flow::Quit);
     }
 
     #[tokio::test]
-    async fn whoever_answered_last_is_asked_first_and_nobody_twice() {
+    async fn the_last_working_url_is_tried_first_and_only_once() {
         let url = |port| format!("http://127.0.0.1:{port}");
-        let mut asker = Asker::new(vec![url(1), url(2)]);
-        asker.heard = vec![url(2), url(3)];
-        assert_eq!(asker.order(), [url(1), url(2), url(3)]);
-        asker.current = url(3);
-        assert_eq!(asker.order(), [url(3), url(1), url(2)]);
+        let mut poller = Poller::new(vec![url(1), url(2)]);
+        poller.discovered = vec![url(2), url(3)];
+        assert_eq!(poller.order(), [url(1), url(2), url(3)]);
+        poller.current = url(3);
+        assert_eq!(poller.order(), [url(3), url(1), url(2)]);
     }
 }

@@ -10,7 +10,7 @@ pub(super) struct Cluster {
     pub(super) id: String,
     /// The id of the member that was polled.
     #[serde(rename = "asked")]
-    pub(super) asked: String,
+    pub(super) polled: String,
     pub(super) members: Vec<Member>,
 }
 

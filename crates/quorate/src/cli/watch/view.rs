@@ -44,36 +44,36 @@ pub(super) fn draw(frame: &mut Frame<'_>, model: &Model, now: Duration) {
 fn body(frame: &mut Frame<'_>, area: Rect, model: &Model, now: Duration) {
     let Some((cluster, _)) = model.cluster() else { return };
     let count = u16::try_from(cluster.members.len()).unwrap_or(u16::MAX);
-    let table = match model.is_alone {
+    let table = match model.is_zoomed {
         true => 0,
         false => members::height(count),
     };
     let rows =
         [Constraint::Length(table), Constraint::Length(panes::height(count)), Constraint::Fill(1)];
     let [table, middle, bottom] = Layout::vertical(rows).areas(area);
-    if !model.is_alone {
+    if !model.is_zoomed {
         members::draw(frame, table, model);
     }
     let halves = [Constraint::Percentage(42), Constraint::Fill(1)];
     let [left, right] = Layout::horizontal(halves).areas(middle);
     panes::throughput(frame, left, model);
     panes::details(frame, right, model, now);
-    let (log, changes) = match (area.width < WIDTH_WIDE, model.is_alone) {
+    let (log, events) = match (area.width < WIDTH_WIDE, model.is_zoomed) {
         (true, false) => (bottom, None),
         (true, true) => {
             let rows = [Constraint::Length(12), Constraint::Fill(1)];
-            let [log, changes] = Layout::vertical(rows).areas(bottom);
-            (log, Some(changes))
+            let [log, events] = Layout::vertical(rows).areas(bottom);
+            (log, Some(events))
         }
         (false, _) => {
             let columns = [Constraint::Fill(1), Constraint::Fill(1)];
-            let [log, changes] = Layout::horizontal(columns).areas(bottom);
-            (log, Some(changes))
+            let [log, events] = Layout::horizontal(columns).areas(bottom);
+            (log, Some(events))
         }
     };
     panes::log(frame, log, model);
-    if let Some(changes) = changes {
-        panes::changes(frame, changes, model, now);
+    if let Some(events) = events {
+        panes::events(frame, events, model, now);
     }
 }
 
@@ -82,8 +82,8 @@ fn head(model: &Model, now: Duration, width: u16) -> Vec<Line<'static>> {
     let name = Span::from(" quorate ").bold().reversed();
     let facts = match model.cluster() {
         Some((cluster, endpoint)) => {
-            let (id, asked) = (&cluster.id, cluster.name(&cluster.asked));
-            format!("  cluster {id}, seen by {asked} ({endpoint})")
+            let (id, polled) = (&cluster.id, cluster.name(&cluster.polled));
+            format!("  cluster {id}, seen by {polled} ({endpoint})")
         }
         None => "  connecting…".to_owned(),
     };
@@ -96,7 +96,7 @@ fn head(model: &Model, now: Duration, width: u16) -> Vec<Line<'static>> {
     }
     let (health, text) = model.health();
     let (sign, colour) = match health {
-        Health::Well => ("●", Color::Green),
+        Health::Healthy => ("●", Color::Green),
         Health::Degraded => ("▲", Color::Yellow),
         Health::Lost => ("✕", Color::Red),
     };
@@ -112,7 +112,7 @@ fn keys(model: &Model) -> Line<'static> {
     let pairs = [
         ("q", "quit"),
         ("↑ ↓", "member"),
-        ("Enter", if model.is_alone { "whole cluster" } else { "only this member" }),
+        ("Enter", if model.is_zoomed { "whole cluster" } else { "only this member" }),
         ("p", if model.is_paused { "resume" } else { "pause" }),
     ];
     let mut line = Line::default();
@@ -133,7 +133,7 @@ fn quiet() -> Style {
 }
 
 /// Returns the symbol and style of a role. `None` stands for a member that does not respond.
-fn look(role: Option<Role>) -> (&'static str, Style) {
+fn role_style(role: Option<Role>) -> (&'static str, Style) {
     match role {
         Some(Role::Leader) => ("◆", Style::new().fg(Color::Magenta).bold()),
         Some(Role::Follower) => ("●", Style::new().fg(Color::Green)),

@@ -18,7 +18,7 @@ fn run(arguments: &[&str]) -> Outcome {
 
 /// Asserts that a command fails with one line that contains all of `texts`.
 #[track_caller]
-fn is_refused(arguments: &[&str], texts: &[&str]) {
+fn is_rejected(arguments: &[&str], texts: &[&str]) {
     let Outcome { code, stdout, stderr } = run(arguments);
     assert_eq!((code, stdout.as_str()), (Some(1), ""), "{stderr}");
     assert!(stderr.starts_with("Error: ") && stderr.lines().count() == 1, "{stderr}");
@@ -36,7 +36,7 @@ fn names(directory: &Path) -> Vec<String> {
 }
 
 #[tokio::test]
-async fn a_backup_is_whole_or_refused() {
+async fn backups_are_verified_and_not_overwritten() {
     let cluster = tokio::task::spawn_blocking(|| Cluster::start(1)).await.unwrap();
     cluster.leader().await;
     let url = cluster.members[0].client_url();
@@ -55,40 +55,40 @@ async fn a_backup_is_whole_or_refused() {
     assert_eq!(code, Some(0), "{stderr}");
     assert!(stdout.starts_with(&format!("Snapshot saved at {path}\n")), "{stdout}");
     assert_eq!(names(directory.path()), ["backup"]);
-    let sound = fs::read(&file).unwrap();
+    let valid = fs::read(&file).unwrap();
     let status = run(&["snapshot", "status", path]).stdout;
     assert!(status.contains(", 101, 100, "), "revision and keys: {status}");
     let table = run(&["snapshot", "status", path, "-w", "table"]).stdout;
     assert!(table.contains("| TOTAL KEYS |"), "{table}");
 
-    is_refused(&save, &["already exists", "--force"]);
+    is_rejected(&save, &["already exists", "--force"]);
     let missing = directory.path().join("no/such/place");
-    is_refused(
+    is_rejected(
         &["snapshot", "save", missing.to_str().unwrap(), "--endpoints", endpoint],
         &["cannot write", "check the path"],
     );
     let nobody = ["snapshot", "save", path, "--force", "--endpoints", "127.0.0.1:1"];
-    is_refused(&nobody, &["cannot connect to any endpoint"]);
-    assert_eq!(fs::read(&file).unwrap(), sound, "the existing file is kept");
+    is_rejected(&nobody, &["cannot connect to any endpoint"]);
+    assert_eq!(fs::read(&file).unwrap(), valid, "the existing file is kept");
     assert_eq!(names(directory.path()), ["backup"]);
     assert_eq!(run(&[&save[..], &["--force"]].concat()).code, Some(0));
 
-    let is_refused_as = |bytes: &[u8], text: &str| {
+    let is_rejected_as = |bytes: &[u8], text: &str| {
         fs::write(&file, bytes).unwrap();
-        is_refused(&["snapshot", "status", path], &[path, text, "; "]);
+        is_rejected(&["snapshot", "status", path], &[path, text, "; "]);
         assert_eq!(fs::read(&file).unwrap(), bytes);
     };
-    is_refused_as(&sound[..sound.len() - 512], "is cut off");
-    is_refused_as(b"something else", "is no backup");
-    let mut damaged = sound.clone();
+    is_rejected_as(&valid[..valid.len() - 512], "is cut off");
+    is_rejected_as(b"something else", "is no backup");
+    let mut damaged = valid.clone();
     damaged[70_000] ^= 1;
-    is_refused_as(&damaged, "is damaged at offset ");
-    is_refused(&["snapshot", "status", "/nowhere"], &["/nowhere cannot be read"]);
+    is_rejected_as(&damaged, "is damaged at offset ");
+    is_rejected(&["snapshot", "status", "/nowhere"], &["/nowhere cannot be read"]);
 }
 
 /// A read above the response size limit is rejected, and the error suggests a fix.
 #[tokio::test]
-async fn an_answer_that_is_too_large_is_refused() {
+async fn an_answer_that_is_too_large_is_rejected() {
     let cluster = tokio::task::spawn_blocking(|| Cluster::start(1)).await.unwrap();
     cluster.leader().await;
     let endpoint = Endpoint::from_shared(cluster.members[0].client_url()).unwrap();

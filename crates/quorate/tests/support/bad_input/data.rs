@@ -7,7 +7,7 @@ use std::time::Instant;
 
 use crate::support::cluster::Cluster;
 use crate::support::directory::{content, difference, newest_segment};
-use crate::support::process::{Outcome, PATIENCE, Process, quorate, run, run_command};
+use crate::support::process::{Outcome, Process, WAIT_MAX, quorate, run, run_command};
 use crate::support::records::{self, Kind};
 
 /// Returns a single-member cluster that stored twenty keys and was then killed.
@@ -30,12 +30,12 @@ fn recovers(cluster: &mut Cluster, line: &str) {
     let endpoint = format!("127.0.0.1:{}", member.client_port);
     let keys = run(&["get", "key", "--prefix", "--keys-only", "--endpoints", &endpoint]);
     assert_eq!(keys.stdout.matches("key").count(), 20, "{keys:?}");
-    let said = member.process().stderr.text();
-    assert_eq!(said.lines().filter(|said| said.contains(line)).count(), 1, "{said}");
+    let output = member.process().stderr.text();
+    assert_eq!(output.lines().filter(|output| output.contains(line)).count(), 1, "{output}");
 }
 
 /// Asserts that the start fails with a one-line error and changes no file.
-fn refuses(cluster: &Cluster, texts: &[&str]) {
+fn rejects(cluster: &Cluster, texts: &[&str]) {
     let member = &cluster.members[0];
     let before = content(&member.data_dir);
     let Outcome { code, stdout, stderr } = run_command(&mut member.command());
@@ -59,8 +59,8 @@ fn of_another_member() {
     }
     cluster.members[0].data_dir = cluster.members[1].data_dir.clone();
     let identity = cluster.members[0].data_dir.join("identity").display().to_string();
-    let mend = "correct the configured directory or identity";
-    refuses(&cluster, &[&identity, "belongs to member", "not to member", mend]);
+    let hint = "correct the configured directory or identity";
+    rejects(&cluster, &[&identity, "belongs to member", "not to member", hint]);
 }
 
 /// As in etcd, the data directory overrides the founding settings.
@@ -84,7 +84,7 @@ fn of_a_newer_version() {
     bytes[8..12].copy_from_slice(&crc.to_le_bytes());
     fs::write(&file, bytes).unwrap();
     let file = file.display().to_string();
-    refuses(
+    rejects(
         &cluster,
         &[&file, "later version (format version 2)", "start that version or a later one"],
     );
@@ -124,7 +124,7 @@ fn settle(cluster: &Cluster) {
     let begun = Instant::now();
     while !run(&["member", "list", "--endpoints", &endpoint]).stdout.contains(&member.client_url())
     {
-        assert!(begun.elapsed() < PATIENCE, "the member never names its client URL");
+        assert!(begun.elapsed() < WAIT_MAX, "the member never names its client URL");
     }
     assert_eq!(run(&["put", "last", "v", "--endpoints", &endpoint]).code, Some(0));
 }
@@ -172,22 +172,22 @@ fn with_damage_before_the_end() {
         bytes[record.offset + if is_in_header { 40 } else { records::HEADER + 3 }] ^= 0x10;
         fs::write(&segment, bytes).unwrap();
         let file = segment.display().to_string();
-        let place = format!("is damaged at offset {}", record.offset);
-        refuses(
+        let offset = format!("is damaged at offset {}", record.offset);
+        rejects(
             &cluster,
-            &[&file, &place, "a checksum is wrong", "restore the file from a backup"],
+            &[&file, &offset, "a checksum is wrong", "restore the file from a backup"],
         );
     }
 }
 
 #[test]
-fn a_stop_by_signal_leaves_nothing_to_say() {
+fn a_start_after_a_clean_shutdown_logs_no_warning() {
     let mut cluster = Cluster::start(1);
     assert!(cluster.members[0].stop().success());
     let mut process = Process::spawn(&mut cluster.members[0].command());
     process.stderr.wait_for("ready to serve");
-    let said = process.stderr.text();
-    assert!(!said.contains("dropped") && !said.contains("WARN"), "{said}");
+    let output = process.stderr.text();
+    assert!(!output.contains("dropped") && !output.contains("WARN"), "{output}");
     process.signal(rustix::process::Signal::INT);
-    assert!(process.wait(PATIENCE).success());
+    assert!(process.wait(WAIT_MAX).success());
 }

@@ -14,7 +14,7 @@ use tokio::runtime::{Builder, Runtime};
 use tokio::task::JoinSet;
 
 use crate::support::cluster::Cluster;
-use crate::support::process::{PATIENCE, run_command};
+use crate::support::process::{WAIT_MAX, run_command};
 
 fn runtime() -> Runtime {
     Builder::new_current_thread().enable_all().build().unwrap()
@@ -74,7 +74,7 @@ fn that_is_full() {
         let leader = cluster.leader().await;
         let kept = fill(&clients[leader]).await;
         for client in &clients {
-            is_refused(client).await;
+            is_rejected(client).await;
             reads(client, kept).await;
         }
         let mut errors = Vec::new();
@@ -90,12 +90,12 @@ fn that_is_full() {
             reads(client, kept).await;
         }
     });
-    let mut said = String::new();
+    let mut output = String::new();
     for member in &mut cluster.members {
-        said += &member.process().stderr.text();
+        output += &member.process().stderr.text();
         assert!(member.stop().success());
     }
-    assert!(said.contains("the disk is full"), "the full disk was not logged: {said}");
+    assert!(output.contains("the disk is full"), "the full disk was not logged: {output}");
     drop(cluster);
     drop(disks);
 }
@@ -125,7 +125,7 @@ fn is_unknown(error: &Error) -> bool {
 
 /// Asserts that writes are rejected. The first may time out instead, if a follower forwards it
 /// before learning that the leader's disk is full.
-async fn is_refused(client: &Client) {
+async fn is_rejected(client: &Client) {
     let value = vec![b'v'; 512 * 1024];
     let put = || client.put("one more", value.clone(), PutOptions::new());
     let mut error = put().await.expect_err("there is no space");
@@ -160,10 +160,10 @@ async fn writes_again(client: &Client, value: Vec<u8>) {
 
 /// If only the leader's disk fills up, another member becomes the leader and writes continue.
 #[test]
-fn that_is_full_at_the_leader_alone() {
+fn that_is_full_only_on_the_leader() {
     let Some(disks) = (0..3).map(|_| SmallDisk::mount(96)).collect::<Option<Vec<_>>>() else {
         println!(
-            "SKIPPED that_is_full_at_the_leader_alone: a small ext4 cannot be mounted here (root, \
+            "SKIPPED that_is_full_only_on_the_leader: a small ext4 cannot be mounted here (root, \
              loop devices)"
         );
         return;
@@ -189,11 +189,9 @@ fn that_is_full_at_the_leader_alone() {
 /// Writes that were accepted before the disk filled up wait for space. They are unacknowledged, so
 /// a shutdown does not wait for them.
 #[test]
-fn that_is_full_when_the_member_is_to_stop() {
+fn that_is_full_during_shutdown() {
     let Some(disk) = SmallDisk::mount(24) else {
-        println!(
-            "SKIPPED that_is_full_when_the_member_is_to_stop: a small ext4 cannot be mounted here"
-        );
+        println!("SKIPPED that_is_full_during_shutdown: a small ext4 cannot be mounted here");
         return;
     };
     let mut cluster = Cluster::new_in(&disk.mount, 1);
@@ -245,10 +243,10 @@ fn that_fails_to_sync() {
         acked
     });
     let mut process = member.process.take().unwrap();
-    let status = process.wait(PATIENCE);
-    let said = process.stderr.text();
-    assert_eq!(status.code(), Some(1), "{said}");
-    let last = said.lines().last().unwrap_or_default();
+    let status = process.wait(WAIT_MAX);
+    let output = process.stderr.text();
+    assert_eq!(status.code(), Some(1), "{output}");
+    let last = output.lines().last().unwrap_or_default();
     let segment = member.data_dir.join("log-0000000000000001.seg").display().to_string();
     for text in
         ["Error: ", &segment, "could not be made durable", "Input/output error", "check the disk"]
@@ -259,7 +257,7 @@ fn that_fails_to_sync() {
     member.start();
     member.wait_until_ready();
     let keys = runtime().block_on(async {
-        let client = member.client(PATIENCE);
+        let client = member.client(WAIT_MAX);
         client.get("key", RangeOptions::new().prefix().count_only()).await.unwrap().count
     });
     // The failed write was not acknowledged, so it may or may not be present.

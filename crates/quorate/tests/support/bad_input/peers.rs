@@ -15,11 +15,11 @@ fn of_two_clusters() {
     }
     for member in &mut cluster.members {
         let stderr = &member.process().stderr;
-        let refused = stderr.wait_for("a caller at the peer URL was refused");
-        assert!(refused.contains("ERROR") && refused.contains("cluster id "), "{refused}");
-        let refused = stderr.wait_for("a peer refused this member");
+        let rejected = stderr.wait_for("a caller at the peer URL was refused");
+        assert!(rejected.contains("ERROR") && rejected.contains("cluster id "), "{rejected}");
+        let rejected = stderr.wait_for("a peer refused this member");
         for text in ["ERROR", "cluster id ", "--initial-cluster-token differs"] {
-            assert!(refused.contains(text), "'{text}' is missing: {refused}");
+            assert!(rejected.contains(text), "'{text}' is missing: {rejected}");
         }
     }
     neither_serves(&mut cluster);
@@ -37,13 +37,13 @@ fn with_swapped_urls() {
     }
     for member in &mut cluster.members {
         let stderr = &member.process().stderr;
-        let refused = stderr.wait_for("a caller at the peer URL was refused");
-        assert!(refused.contains("ERROR") && refused.contains("this is member "), "{refused}");
-        let refused = stderr.wait_for("a peer refused this member");
+        let rejected = stderr.wait_for("a caller at the peer URL was refused");
+        assert!(rejected.contains("ERROR") && rejected.contains("this is member "), "{rejected}");
+        let rejected = stderr.wait_for("a peer refused this member");
         for text in
             ["ERROR", "this is member ", "a peer URL in --initial-cluster leads to the wrong"]
         {
-            assert!(refused.contains(text), "'{text}' is missing: {refused}");
+            assert!(rejected.contains(text), "'{text}' is missing: {rejected}");
         }
     }
     neither_serves(&mut cluster);

@@ -14,7 +14,7 @@ struct Settings {
 }
 
 impl Settings {
-    fn sound() -> Self {
+    fn valid() -> Self {
         let (client, peer) = (quorate_ports::free(), quorate_ports::free());
         let flags = vec![
             ("--name", "n1".into()),
@@ -46,7 +46,7 @@ impl Settings {
     }
 
     /// Asserts that the start writes nothing and fails with one line that contains all of `texts`.
-    fn is_refused(&self, texts: &[&str]) {
+    fn is_rejected(&self, texts: &[&str]) {
         let Outcome { code, stdout, stderr } = self.run();
         let case = format!("{:?}: {stderr}", self.flags);
         assert_eq!(code, Some(1), "{case}");
@@ -83,7 +83,7 @@ fn wrong_usage_is_explained_with_status_2() {
 }
 
 #[test]
-fn a_variable_is_judged_as_its_flag_is() {
+fn a_variable_is_validated_like_its_flag() {
     let directory = tempfile::tempdir().unwrap();
     let mut command = quorate(&["serve"]);
     command.current_dir(directory.path()).env("QUORATE_ELECTION_TIMEOUT", "soon");
@@ -107,32 +107,32 @@ fn urls_to_listen_on() {
             ("http://192.0.2.1:2379", "cannot listen there"),
         ] {
             // The advertised URL defaults to the listen URL, so set a valid one explicitly.
-            let settings = Settings::sound();
+            let settings = Settings::valid();
             let advertised = settings.value("--listen-peer-urls");
             let settings = settings.with("--initial-advertise-peer-urls", advertised);
-            settings.with(flag, url).is_refused(&[flag, url, reason]);
+            settings.with(flag, url).is_rejected(&[flag, url, reason]);
         }
     }
-    Settings::sound()
+    Settings::valid()
         .with("--listen-client-urls", "")
-        .is_refused(&["--listen-client-urls is empty"]);
+        .is_rejected(&["--listen-client-urls is empty"]);
 }
 
 #[test]
-fn urls_to_be_reached_at() {
+fn advertised_urls() {
     for (url, reason) in [
         ("127.0.0.1:2380", "it does not begin with http://"),
         ("http://127.0.0.1", "it has no port"),
         ("http://127.0.0.1:x", "its port is no number up to 65535"),
         ("https://127.0.0.1:2380", "TLS is not supported yet"),
     ] {
-        let settings = Settings::sound().with("--initial-advertise-peer-urls", url);
-        settings.is_refused(&[url, reason, "write http://host:port"]);
+        let settings = Settings::valid().with("--initial-advertise-peer-urls", url);
+        settings.is_rejected(&[url, reason, "write http://host:port"]);
     }
     for url in ["nonsense", "127.0.0.1:2379", "https://127.0.0.1:2379", "http://127.0.0.1"] {
         // Clients must be able to connect to an advertised URL.
-        let settings = Settings::sound().with("--advertise-client-urls", url);
-        settings.is_refused(&["--advertise-client-urls", url, "write http://host:port"]);
+        let settings = Settings::valid().with("--advertise-client-urls", url);
+        settings.is_rejected(&["--advertise-client-urls", url, "write http://host:port"]);
     }
 }
 
@@ -141,31 +141,31 @@ fn ports_in_use() {
     let taken = TcpListener::bind("127.0.0.1:0").unwrap();
     let url = format!("http://{}", taken.local_addr().unwrap());
     for flag in ["--listen-client-urls", "--listen-peer-urls"] {
-        let settings = Settings::sound().with(flag, &url);
-        settings.is_refused(&[flag, &url, "the port is already in use", "choose another"]);
+        let settings = Settings::valid().with(flag, &url);
+        settings.is_rejected(&[flag, &url, "the port is already in use", "choose another"]);
     }
     // Clients and peers cannot share a port.
-    let settings = Settings::sound();
+    let settings = Settings::valid();
     let own = settings.value("--listen-peer-urls");
-    settings.with("--listen-client-urls", &own).is_refused(&[&own, "the port is already in use"]);
+    settings.with("--listen-client-urls", &own).is_rejected(&[&own, "the port is already in use"]);
 }
 
 #[test]
 fn initial_clusters() {
-    let member = |text: &str| Settings::sound().with("--initial-cluster", text);
-    member("n1").is_refused(&["'n1' in the initial cluster is not name=URL"]);
-    member("=http://a:1").is_refused(&["is not name=URL"]);
-    member(",").is_refused(&["the initial cluster has no members"]);
-    member("n1=http://a:1,n2=http://a:1").is_refused(&["http://a:1 stands twice"]);
-    member("n1=https://a:1").is_refused(&["https://a:1", "TLS is not supported yet"]);
+    let member = |text: &str| Settings::valid().with("--initial-cluster", text);
+    member("n1").is_rejected(&["'n1' in the initial cluster is not name=URL"]);
+    member("=http://a:1").is_rejected(&["is not name=URL"]);
+    member(",").is_rejected(&["the initial cluster has no members"]);
+    member("n1=http://a:1,n2=http://a:1").is_rejected(&["http://a:1 stands twice"]);
+    member("n1=https://a:1").is_rejected(&["https://a:1", "TLS is not supported yet"]);
     member("n2=http://a:1,n3=http://b:1")
-        .is_refused(&["'n1' is not in the initial cluster", "n2, n3"]);
-    member("n1=http://elsewhere:1").is_refused(&[
+        .is_rejected(&["'n1' is not in the initial cluster", "n2, n3"]);
+    member("n1=http://elsewhere:1").is_rejected(&[
         "--initial-cluster lists n1 at http://elsewhere:1",
         "--initial-advertise-peer-urls is http://127.0.0.1:",
         "set both to",
     ]);
-    Settings::sound().with("--initial-cluster-state", "existing").is_refused(&[
+    Settings::valid().with("--initial-cluster-state", "existing").is_rejected(&[
         "--initial-cluster-state is existing",
         "is empty",
         "list running members",
@@ -174,39 +174,40 @@ fn initial_clusters() {
 
 #[test]
 fn timers_and_limits() {
-    let with = |flag, value: &str| Settings::sound().with(flag, value);
+    let with = |flag, value: &str| Settings::valid().with(flag, value);
     with("--election-timeout", "9")
-        .is_refused(&["--election-timeout is 9 ms", "between 10 and 50000"]);
-    with("--election-timeout", "1m").is_refused(&["--election-timeout is 60000 ms"]);
-    with("--election-timeout", "50001").is_refused(&["between 10 and 50000"]);
-    with("--heartbeat-interval", "0").is_refused(&["--heartbeat-interval is 0", "at least 1 ms"]);
-    with("--heartbeat-interval", "400").is_refused(&["less than three times --heartbeat-interval"]);
-    with("--lease-duration", "999").is_refused(&["must be below --election-timeout"]);
-    with("--clock-drift-max", "5").is_refused(&["set --lease-duration too"]);
+        .is_rejected(&["--election-timeout is 9 ms", "between 10 and 50000"]);
+    with("--election-timeout", "1m").is_rejected(&["--election-timeout is 60000 ms"]);
+    with("--election-timeout", "50001").is_rejected(&["between 10 and 50000"]);
+    with("--heartbeat-interval", "0").is_rejected(&["--heartbeat-interval is 0", "at least 1 ms"]);
+    with("--heartbeat-interval", "400")
+        .is_rejected(&["less than three times --heartbeat-interval"]);
+    with("--lease-duration", "999").is_rejected(&["must be below --election-timeout"]);
+    with("--clock-drift-max", "5").is_rejected(&["set --lease-duration too"]);
 }
 
 #[test]
-fn numbers_beyond_all_bounds() {
+fn numbers_out_of_range() {
     let most = u64::MAX.to_string();
-    Settings::sound().with("--heartbeat-interval", &most).is_refused(&["--heartbeat-interval"]);
+    Settings::valid().with("--heartbeat-interval", &most).is_rejected(&["--heartbeat-interval"]);
     // A request that exceeds the size of a peer message could never be replicated.
-    Settings::sound().with("--max-request-bytes", &most).is_refused(&["--max-request-bytes"]);
-    Settings::sound()
+    Settings::valid().with("--max-request-bytes", &most).is_rejected(&["--max-request-bytes"]);
+    Settings::valid()
         .with("--max-request-bytes", "1000000000")
-        .is_refused(&["--max-request-bytes"]);
+        .is_rejected(&["--max-request-bytes"]);
     for bytes in ["0", "1000", "2147483648"] {
         let bounds = "it must be between 1048576 and 2000000000";
-        Settings::sound().with("--max-range-bytes", bytes).is_refused(&[bytes, bounds]);
+        Settings::valid().with("--max-range-bytes", bytes).is_rejected(&[bytes, bounds]);
     }
 }
 
 #[test]
 fn configuration_files() {
-    let settings = Settings::sound();
+    let settings = Settings::valid();
     let file = settings.directory.path().join("quorate.toml");
     let path = file.display().to_string();
     let settings = settings.with("--config", &path);
-    settings.is_refused(&[&path, "cannot be read", "No such file"]);
+    settings.is_rejected(&[&path, "cannot be read", "No such file"]);
     for (text, reason) in [
         ("election-timeout = 500\nno-such-key = 1", "line 2: unknown field `no-such-key`"),
         ("election-timeout = 500\nname = [", "line 2: "),
@@ -214,17 +215,17 @@ fn configuration_files() {
         ("initial-cluster-state = 'old'", "line 1: unknown variant `old`"),
     ] {
         fs::write(&file, text).unwrap();
-        settings.is_refused(&[&path, reason, "see 'quorate serve --help' for the keys"]);
+        settings.is_rejected(&[&path, reason, "see 'quorate serve --help' for the keys"]);
     }
     fs::write(&file, [0xff, 0xfe]).unwrap();
-    settings.is_refused(&[&path, "cannot be read"]);
+    settings.is_rejected(&[&path, "cannot be read"]);
     // Values from a file are validated like flags.
     fs::write(&file, "election-timeout = 5").unwrap();
-    settings.is_refused(&["--election-timeout is 5 ms"]);
+    settings.is_rejected(&["--election-timeout is 5 ms"]);
 }
 
 #[test]
-fn data_directories_that_are_none() {
+fn data_directories_that_are_files() {
     let directory = tempfile::tempdir().unwrap();
     let file = directory.path().join("file");
     fs::write(&file, "precious").unwrap();

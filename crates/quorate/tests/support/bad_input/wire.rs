@@ -11,7 +11,7 @@ use quorate_client::{PutOptions, RangeOptions};
 use crate::support::cluster::Cluster;
 use crate::support::http::Request;
 use crate::support::http2::{self, PREFACE};
-use crate::support::process::PATIENCE;
+use crate::support::process::WAIT_MAX;
 
 /// The member's timeout for the start of a request, plus a margin for a busy machine.
 const BEGIN_MAX: Duration = Duration::from_secs(25);
@@ -31,7 +31,7 @@ fn survives(attack: impl Fn(u16)) {
 fn serves(cluster: &Cluster) {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
     runtime.block_on(async {
-        let client = cluster.members[0].client(PATIENCE);
+        let client = cluster.members[0].client(WAIT_MAX);
         client.put("after", "all", PutOptions::new()).await.expect("it serves");
         let answer = client.get("after", RangeOptions::new()).await.expect("it serves");
         assert_eq!(answer.kvs[0].value, "all");
@@ -99,7 +99,7 @@ fn a_preface_and_then_noise() {
 }
 
 #[test]
-fn a_head_without_end() {
+fn endless_headers() {
     survives(|port| {
         let mut bytes = b"GET / HTTP/1.1\r\nhost: x\r\nlong: ".to_vec();
         bytes.extend(vec![b'a'; 4 * 1024 * 1024]);
@@ -127,7 +127,7 @@ fn a_message_of_four_gigabytes() {
 }
 
 #[test]
-fn a_message_that_is_none() {
+fn an_undecodable_message() {
     for path in ["/etcdserverpb.KV/Put", "/etcdserverpb.KV/Txn", "/etcdserverpb.KV/Range"] {
         ends_the_call(path, &[0, 0, 0, 0, 4, 0xff, 0xff, 0xff, 0xff]);
     }
@@ -150,7 +150,7 @@ fn ends_the_call(path: &str, message: &[u8]) {
 /// Incomplete requests must not exhaust memory or block other clients. The oldest are cancelled
 /// when the memory limit is reached.
 #[test]
-fn requests_that_are_sent_by_half() {
+fn many_incomplete_requests() {
     let mut cluster = Cluster::new(1);
     let flags = ["--max-request-bytes=1000", "--max-range-bytes=1048576"];
     cluster.members[0].flags = flags.map(str::to_owned).to_vec();
@@ -172,7 +172,7 @@ fn requests_that_are_sent_by_half() {
 
 /// An incomplete request times out even below the memory limit.
 #[test]
-fn a_call_that_falls_silent() {
+fn a_stalled_call_times_out() {
     let cluster = Cluster::start(1);
     let mut connection = connect(cluster.members[0].client_port);
     http2::open(&mut connection);
@@ -182,7 +182,7 @@ fn a_call_that_falls_silent() {
 
 /// etcd clients send these invalid authorities, and etcd ignores them.
 #[test]
-fn calls_to_an_authority_that_is_none() {
+fn an_invalid_authority_is_ignored() {
     let cluster = Cluster::start(1);
     let port = cluster.members[0].client_port;
     let authorities =
@@ -204,7 +204,7 @@ fn calls_to_an_authority_that_is_none() {
 
 /// At the connection limit, idle connections are closed to admit clients and probes.
 #[test]
-fn more_silent_connections_than_there_are_places() {
+fn idle_connections_above_the_limit() {
     let mut cluster = Cluster::new(1);
     // A member needs only a few descriptors in addition to its connections.
     let few_files = ["sh", "-c", "ulimit -n 300; exec \"$@\"", "sh"];
@@ -218,7 +218,7 @@ fn more_silent_connections_than_there_are_places() {
             connection.write_all(&http2::opening()).unwrap();
             silent.push(connection);
         }
-        let probe = Request::new("GET", "/livez").patience(Duration::from_secs(5)).send(port);
+        let probe = Request::new("GET", "/livez").timeout(Duration::from_secs(5)).send(port);
         assert_eq!(probe.expect("a probe is admitted").status, 200);
         serves(&cluster);
     }
@@ -238,7 +238,7 @@ fn half_a_put(stream: u32) -> Vec<u8> {
 
 /// Connections that never complete a request are closed, because their number is limited.
 #[test]
-fn clients_that_never_come_to_the_point() {
+fn slow_clients_are_disconnected() {
     let cluster = Cluster::start(1);
     let port = cluster.members[0].client_port;
     let slow = |bytes: Vec<u8>| {

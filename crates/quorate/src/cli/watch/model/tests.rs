@@ -3,10 +3,10 @@ use super::*;
 /// Returns a sample of three members. A member without a role does not respond.
 pub(in super::super) fn cluster(roles: [Option<&str>; 3], term: u64, commit: u64) -> Cluster {
     let leader = roles.iter().position(|role| *role == Some("Leader"));
-    let id = |place: usize| format!("{}", place + 1).repeat(16);
-    let member = |(place, role): (usize, &Option<&str>)| {
+    let id = |index: usize| format!("{}", index + 1).repeat(16);
+    let member = |(index, role): (usize, &Option<&str>)| {
         let peers: Vec<_> =
-            (0..3).filter(|other| role == &Some("Leader") && *other != place).collect();
+            (0..3).filter(|other| role == &Some("Leader") && *other != index).collect();
         let peer = |other: usize| {
             serde_json::json!({
                 "id": id(other), "state": "replicate", "next_index": commit + 1, "silent_ms": 20,
@@ -22,7 +22,7 @@ pub(in super::super) fn cluster(roles: [Option<&str>; 3], term: u64, commit: u64
         let timer = serde_json::json!({ "elapsed_ms": 335, "limit_ms": 1340 });
         let status = role.map(|role| {
             serde_json::json!({
-                "role": role, "term": term, "id": id(place), "name": format!("n{}", place + 1),
+                "role": role, "term": term, "id": id(index), "name": format!("n{}", index + 1),
                 "voted_for": leader.map(id), "leader": leader.map(id), "commit_index": commit,
                 "applied_index": commit, "durable_index": commit + 2, "last_index": commit + 2,
                 "snapshot_index": 50, "revision": commit, "version": "0.1.0",
@@ -32,9 +32,9 @@ pub(in super::super) fn cluster(roles: [Option<&str>; 3], term: u64, commit: u64
             })
         });
         serde_json::json!({
-            "id": id(place), "name": format!("n{}", place + 1), "is_learner": false,
-            "client_urls": [format!("http://10.0.0.{}:2379", place + 1)],
-            "peer_urls": [format!("http://10.0.0.{}:2380", place + 1)],
+            "id": id(index), "name": format!("n{}", index + 1), "is_learner": false,
+            "client_urls": [format!("http://10.0.0.{}:2379", index + 1)],
+            "peer_urls": [format!("http://10.0.0.{}:2380", index + 1)],
             "error": if role.is_none() { Some("connection refused") } else { None },
             "status": status,
         })
@@ -46,7 +46,7 @@ pub(in super::super) fn cluster(roles: [Option<&str>; 3], term: u64, commit: u64
     serde_json::from_value(cluster).unwrap()
 }
 
-pub(in super::super) const WELL: [Option<&str>; 3] =
+pub(in super::super) const HEALTHY: [Option<&str>; 3] =
     [Some("Follower"), Some("Leader"), Some("Follower")];
 pub(in super::super) const LEADER_DEAD: [Option<&str>; 3] =
     [Some("Follower"), None, Some("Candidate")];
@@ -57,7 +57,7 @@ pub(in super::super) fn model(samples: &[Cluster]) -> Model {
     let mut model = Model::default();
     for (sample, half_seconds) in samples.iter().zip(0u32..) {
         let at = half_seconds * Duration::from_millis(500);
-        model.take(at, Ok(("10.0.0.1:2379".to_owned(), sample.clone())));
+        model.record(at, Ok(("10.0.0.1:2379".to_owned(), sample.clone())));
     }
     model
 }
@@ -69,9 +69,9 @@ fn events(model: &Model) -> Vec<&str> {
 }
 
 #[test]
-fn the_death_of_a_leader_is_told() {
+fn a_failover_is_recorded_as_events() {
     let mut model = model(&[
-        cluster(WELL, 7, 100),
+        cluster(HEALTHY, 7, 100),
         cluster(LEADER_DEAD, 8, 100),
         cluster(LEADER_DEAD, 8, 100),
         cluster(NEW_LEADER, 8, 101),
@@ -91,14 +91,14 @@ fn the_death_of_a_leader_is_told() {
     assert_eq!(model.lag(&"2".repeat(16)), Some(103 - 90), "the dead one falls behind");
     assert_eq!(model.lag(&"3".repeat(16)), None, "the leader has no lag");
     let at = Duration::from_secs(2);
-    model.take(at, Ok((String::new(), cluster(WELL.map(|_| Some("Follower")), 8, 101))));
+    model.record(at, Ok((String::new(), cluster(HEALTHY.map(|_| Some("Follower")), 8, 101))));
     assert_eq!(events(&model).last(), Some(&"n2 answers again"));
 }
 
 #[test]
 fn without_a_majority_nobody_is_elected() {
     let one = [Some("Candidate"), None, None];
-    let (health, why) = model(&[cluster(WELL, 7, 100), cluster(one, 9, 100)]).health();
+    let (health, why) = model(&[cluster(HEALTHY, 7, 100), cluster(one, 9, 100)]).health();
     assert_eq!(health, Health::Lost);
     assert_eq!(why, "No leader. n2, n3 do not answer. Start a majority of the voters.");
     let (health, why) = model(&[cluster(LEADER_DEAD, 8, 100)]).health();
@@ -107,22 +107,22 @@ fn without_a_majority_nobody_is_elected() {
 }
 
 #[test]
-fn rates_are_of_what_is_committed_and_have_gaps() {
-    let samples = [100, 150, 250, 350, 340].map(|commit| cluster(WELL, 7, commit));
+fn rates_follow_the_commit_index_and_skip_gaps() {
+    let samples = [100, 150, 250, 350, 340].map(|commit| cluster(HEALTHY, 7, commit));
     let mut model = model(&samples);
     // The window is one second. The lower commit index of the last sample is ignored.
     let expected = [None, None, Some(150), Some(200), Some(100)];
     assert_eq!(model.rates().collect::<Vec<_>>(), expected);
-    model.take(Duration::from_secs(3), Err("refused".to_owned()));
+    model.record(Duration::from_secs(3), Err("refused".to_owned()));
     let later = Duration::from_secs(60);
-    model.take(later, Ok((String::new(), cluster(WELL, 7, 9000))));
+    model.record(later, Ok((String::new(), cluster(HEALTHY, 7, 9000))));
     assert_eq!(model.rates().rev().take(2).collect::<Vec<_>>(), [None, None]);
 }
 
 #[test]
-fn what_was_known_stays_when_nobody_answers() {
-    let mut model = model(&[cluster(WELL, 7, 100)]);
-    model.take(Duration::from_secs(1), Err("connection refused".to_owned()));
+fn the_last_status_is_kept_after_a_failed_poll() {
+    let mut model = model(&[cluster(HEALTHY, 7, 100)]);
+    model.record(Duration::from_secs(1), Err("connection refused".to_owned()));
     assert_eq!(model.failure(), Some("connection refused"));
     assert_eq!(model.health(), (Health::Lost, "No member answers: connection refused".into()));
     let (known, is_new) = model.known(&"2".repeat(16)).unwrap();
@@ -132,29 +132,29 @@ fn what_was_known_stays_when_nobody_answers() {
 }
 
 #[test]
-fn the_selection_goes_round_and_survives_who_leaves() {
-    let mut model = model(&[cluster(WELL, 7, 100)]);
+fn the_selection_wraps_and_survives_a_removal() {
+    let mut model = model(&[cluster(HEALTHY, 7, 100)]);
     let name = |model: &Model| model.selected().unwrap().name().to_owned();
     assert_eq!(name(&model), "n1", "the polled member is the default");
-    model.select(Way::Up);
+    model.select(Direction::Up);
     assert_eq!(name(&model), "n3");
-    model.select(Way::Down);
-    model.select(Way::Down);
+    model.select(Direction::Down);
+    model.select(Direction::Down);
     assert_eq!(name(&model), "n2");
-    let mut fewer = cluster(WELL, 7, 101);
+    let mut fewer = cluster(HEALTHY, 7, 101);
     fewer.members.remove(1);
-    model.take(Duration::from_secs(1), Ok((String::new(), fewer)));
+    model.record(Duration::from_secs(1), Ok((String::new(), fewer)));
     assert_eq!(name(&model), "n1");
     assert!(events(&model).contains(&"n2 is no longer a member"));
     let mut nobody = Model::default();
-    nobody.select(Way::Down);
+    nobody.select(Direction::Down);
     assert!(nobody.selected().is_none());
 }
 
 #[test]
-fn a_screen_that_stands_still_takes_nothing() {
-    let mut model = model(&[cluster(WELL, 7, 100)]);
+fn a_paused_display_ignores_samples() {
+    let mut model = model(&[cluster(HEALTHY, 7, 100)]);
     model.is_paused = true;
-    model.take(Duration::from_secs(1), Ok((String::new(), cluster(NEW_LEADER, 8, 200))));
+    model.record(Duration::from_secs(1), Ok((String::new(), cluster(NEW_LEADER, 8, 200))));
     assert_eq!(events(&model), ["n2 leads in term 7"]);
 }

@@ -6,8 +6,8 @@ use ratatui::style::Stylize;
 use ratatui::text::{Line, Text};
 use ratatui::widgets::{Cell, Row, Table};
 
-use super::{bar, look, pane, quiet};
-use crate::cli::watch::model::{Model, word};
+use super::{bar, pane, quiet, role_style};
+use crate::cli::watch::model::{Model, role_label};
 use crate::cli::watch::sample::{Cluster, Member, Role};
 
 const WIDTHS: [Constraint; 8] = [
@@ -60,10 +60,10 @@ fn row<'a>(
     let role = known.filter(|(_, is_new)| *is_new).map(|(known, _)| known.status.role);
     let status = known.map(|(known, _)| &known.status);
     let number = |value: Option<u64>| right(value.map_or("–".to_owned(), |v| v.to_string()));
-    let (sign, style) = look(role);
+    let (sign, style) = role_style(role);
     let what = match (role, member.is_learner) {
         (Some(Role::Follower), true) => "Learner",
-        (role, _) => word(role),
+        (role, _) => role_label(role),
     };
     let vote = status.and_then(|status| status.voted_for.as_deref());
     let timer = status.and_then(|status| status.election_timer).filter(|_| role.is_some());

@@ -8,8 +8,8 @@ use ratatui::style::Stylize;
 use ratatui::text::{Line, Span};
 use ratatui::widgets::{Paragraph, Sparkline, Wrap};
 
-use super::{age, bar, look, pane, quiet};
-use crate::cli::watch::model::{Known, Model, word};
+use super::{age, bar, pane, quiet, role_style};
+use crate::cli::watch::model::{LastStatus, Model, role_label};
 use crate::cli::watch::sample::{Cluster, Entry, Member, Role, Status};
 
 /// Returns the height of the throughput and details panes. A leader needs one line per peer and one
@@ -44,15 +44,16 @@ pub(super) fn details(frame: &mut Frame<'_>, area: Rect, model: &Model, now: Dur
     let (Some((cluster, _)), Some(member)) = (model.cluster(), model.selected()) else { return };
     let known = model.known(&member.id);
     let role = known.filter(|(_, is_new)| *is_new).map(|(known, _)| known.status.role);
-    let (sign, style) = look(role);
+    let (sign, style) = role_style(role);
     // The title would otherwise inherit the dim style of the border.
     let style = style.not_dim();
-    let block = pane(member.name())
-        .title(Line::from(Span::styled(format!(" {sign} {} ", word(role)), style)).right_aligned());
+    let block = pane(member.name()).title(
+        Line::from(Span::styled(format!(" {sign} {} ", role_label(role)), style)).right_aligned(),
+    );
     let inner = block.inner(area);
     frame.render_widget(block, area);
     let lines = match known {
-        Some((Known { status, .. }, true)) => match status.role {
+        Some((LastStatus { status, .. }, true)) => match status.role {
             Role::Leader => leader(model, cluster, status),
             Role::Follower | Role::Candidate => follower(model, cluster, status, inner.width),
         },
@@ -75,8 +76,9 @@ fn follower<'a>(
         format!("{} {words}", bar(timer.elapsed_ms, timer.limit_ms, columns))
     });
     let leader = status.leader.as_deref().map_or("unknown", |id| cluster.name(id));
-    let mut lines = vec![fact("timer", timer), log_ends(status), fact("leader", leader.to_owned())];
-    if model.is_alone {
+    let mut lines =
+        vec![fact("timer", timer), log_indexes(status), fact("leader", leader.to_owned())];
+    if model.is_zoomed {
         lines.extend(numbers(status));
     }
     lines
@@ -84,8 +86,8 @@ fn follower<'a>(
 
 /// Returns the detail lines of a leader, with the progress of each peer.
 fn leader<'a>(model: &'a Model, cluster: &'a Cluster, status: &'a Status) -> Vec<Line<'a>> {
-    let mut lines = vec![log_ends(status)];
-    if model.is_alone {
+    let mut lines = vec![log_indexes(status)];
+    if model.is_zoomed {
         lines.extend(numbers(status));
     }
     lines.extend(status.peers.iter().map(|peer| {
@@ -109,19 +111,19 @@ fn numbers(status: &Status) -> [Line<'static>; 1] {
 fn silent<'a>(
     model: &'a Model,
     member: &'a Member,
-    known: Option<(&'a Known, Duration)>,
+    known: Option<(&'a LastStatus, Duration)>,
 ) -> Vec<Line<'a>> {
     let cause = model.failure().or(member.error.as_deref()).unwrap_or("unknown cause");
     let mut lines = vec![Line::from(format!("Unreachable: {cause}"))];
     if let Some((known, now)) = known {
         let age = age(now.saturating_sub(known.at));
         lines.push(Line::from(format!("Last status, {age} ago:")).style(quiet()));
-        lines.push(log_ends(&known.status));
+        lines.push(log_indexes(&known.status));
     }
     lines
 }
 
-fn log_ends(status: &Status) -> Line<'static> {
+fn log_indexes(status: &Status) -> Line<'static> {
     let Status { last_index, durable_index, snapshot_index, .. } = status;
     let text = format!("last {last_index}, durable {durable_index}, snapshot {snapshot_index}");
     fact("log", text)
@@ -155,12 +157,12 @@ fn entry_line(entry: &Entry, width: usize) -> Line<'_> {
 }
 
 /// Draws the events, newest first.
-pub(super) fn changes(frame: &mut Frame<'_>, area: Rect, model: &Model, now: Duration) {
+pub(super) fn events(frame: &mut Frame<'_>, area: Rect, model: &Model, now: Duration) {
     let line = |(at, text): (Duration, &str)| {
         let age = age(now.saturating_sub(at));
         Line::from(vec![Span::styled(format!("{age:>6} ago  "), quiet()), text.to_owned().into()])
     };
     let lines: Vec<_> = model.events().map(line).collect();
-    let changes = Paragraph::new(lines).wrap(Wrap { trim: false }).block(pane("Events"));
-    frame.render_widget(changes, area);
+    let events = Paragraph::new(lines).wrap(Wrap { trim: false }).block(pane("Events"));
+    frame.render_widget(events, area);
 }

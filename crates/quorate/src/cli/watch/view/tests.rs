@@ -2,8 +2,8 @@ use ratatui::Terminal;
 use ratatui::backend::TestBackend;
 
 use super::*;
-use crate::cli::watch::model::Way;
-use crate::cli::watch::model::tests::{LEADER_DEAD, NEW_LEADER, WELL, cluster, model};
+use crate::cli::watch::model::Direction;
+use crate::cli::watch::model::tests::{HEALTHY, LEADER_DEAD, NEW_LEADER, cluster, model};
 
 /// Renders the screen as text, without trailing spaces.
 fn screen(model: &Model, columns: u16, rows: u16) -> String {
@@ -28,7 +28,7 @@ fn shows(model: &Model, (columns, rows): (u16, u16), expected: &str) {
 
 #[test]
 fn a_healthy_cluster_in_the_smallest_usual_terminal() {
-    let samples = [100, 150, 250, 350].map(|commit| cluster(WELL, 7, commit));
+    let samples = [100, 150, 250, 350].map(|commit| cluster(HEALTHY, 7, commit));
     shows(
         &model(&samples),
         (80, 24),
@@ -63,8 +63,8 @@ fn a_healthy_cluster_in_the_smallest_usual_terminal() {
 
 #[test]
 fn a_dead_leader_before_the_next_is_elected() {
-    let mut model = model(&[cluster(WELL, 7, 100), cluster(LEADER_DEAD, 8, 100)]);
-    model.select(Way::Down);
+    let mut model = model(&[cluster(HEALTHY, 7, 100), cluster(LEADER_DEAD, 8, 100)]);
+    model.select(Direction::Down);
     shows(
         &model,
         (80, 24),
@@ -98,11 +98,14 @@ fn a_dead_leader_before_the_next_is_elected() {
 }
 
 #[test]
-fn a_new_leader_alone_on_a_wide_screen() {
-    let mut model =
-        model(&[cluster(WELL, 7, 100), cluster(LEADER_DEAD, 8, 100), cluster(NEW_LEADER, 8, 103)]);
-    model.select(Way::Up);
-    model.is_alone = true;
+fn a_new_leader_in_the_single_member_view() {
+    let mut model = model(&[
+        cluster(HEALTHY, 7, 100),
+        cluster(LEADER_DEAD, 8, 100),
+        cluster(NEW_LEADER, 8, 103),
+    ]);
+    model.select(Direction::Up);
+    model.is_zoomed = true;
     model.is_paused = true;
     shows(
         &model,
@@ -140,7 +143,7 @@ fn a_new_leader_alone_on_a_wide_screen() {
 fn before_the_first_answer_and_without_any() {
     let mut model = Model::default();
     assert!(screen(&model, 80, 24).contains("connecting…"));
-    model.take(Duration::from_secs(1), Err("127.0.0.1:2379: Connection refused".to_owned()));
+    model.record(Duration::from_secs(1), Err("127.0.0.1:2379: Connection refused".to_owned()));
     let screen = screen(&model, 80, 24);
     assert!(screen.contains("No member answers: 127.0.0.1:2379: Connection refused"), "{screen}");
 }
@@ -148,10 +151,10 @@ fn before_the_first_answer_and_without_any() {
 /// Drawing stays within the terminal at every size.
 #[test]
 fn every_size_can_be_drawn() {
-    let mut model = model(&[cluster(WELL, 7, 100), cluster(LEADER_DEAD, 8, 100)]);
+    let mut model = model(&[cluster(HEALTHY, 7, 100), cluster(LEADER_DEAD, 8, 100)]);
     for columns in [1, 20, 59, 60, 61, 80, 99, 100, 300] {
         for rows in [1, 15, 16, 17, 24, 80] {
-            model.is_alone = !model.is_alone;
+            model.is_zoomed = !model.is_zoomed;
             let screen = screen(&model, columns, rows);
             let is_small = columns < WIDTH_MIN || rows < HEIGHT_MIN;
             assert_eq!(screen.contains(" quit"), !is_small, "{columns} x {rows}:\n{screen}");

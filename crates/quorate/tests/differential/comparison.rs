@@ -49,28 +49,28 @@ impl Exception {
 
 /// The result of comparing two responses.
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) enum Verdict {
+pub(crate) enum Comparison {
     Same,
     Excused(Exception),
     Different,
 }
 
 /// Compares etcd's response with quorate's.
-pub(crate) fn compare(request: &Request, theirs: &Answer, ours: &Answer) -> Verdict {
+pub(crate) fn compare(request: &Request, theirs: &Answer, ours: &Answer) -> Comparison {
     if theirs == ours {
-        return Verdict::Same;
+        return Comparison::Same;
     }
     let (mut theirs, mut ours) = (theirs.clone(), ours.clone());
     untie(request, &mut theirs);
     untie(request, &mut ours);
-    if theirs == ours { Verdict::Excused(Exception::Ties) } else { Verdict::Different }
+    if theirs == ours { Comparison::Excused(Exception::Ties) } else { Comparison::Different }
 }
 
 /// The default request size limit.
 pub(crate) const REQUEST_BYTES_MAX: usize = 1_572_864;
 
 /// Returns the reason to skip a request, if any.
-pub(crate) fn not_asked(request: &Request) -> Option<Exception> {
+pub(crate) fn skip_reason(request: &Request) -> Option<Exception> {
     let bytes = match request {
         Request::Range(request) => request.encoded_len(),
         Request::Put(request) => request.encoded_len(),

@@ -9,12 +9,12 @@ use tokio::runtime::{Builder, Runtime};
 use tokio::task::JoinSet;
 
 use super::cluster::{Cluster, ELECTION_MS};
-use super::history::{Content, Deed, History, Outcome};
+use super::history::{Action, Content, History, Outcome};
 use super::load::{self, COUNTERS, Load, counter};
-use super::process::PATIENCE;
+use super::process::WAIT_MAX;
 
 /// The request timeout of the load clients. It exceeds the time for which a member is paused.
-const CLIENT_PATIENCE: Duration = Duration::from_millis(1500);
+const CLIENT_TIMEOUT: Duration = Duration::from_millis(1500);
 
 /// Acknowledged writes between two faults.
 pub(crate) const ACKS_BETWEEN: u64 = 200;
@@ -27,7 +27,7 @@ const FAILOVER_USUAL: Duration = Duration::from_millis(3 * ELECTION_MS);
 const FAILOVER_WORST: Duration = Duration::from_millis(20 * ELECTION_MS);
 
 /// A cluster, its clients and their history.
-pub(crate) struct Scene {
+pub(crate) struct Scenario {
     // Declared first, so that the clients stop before the members.
     load: Option<Load>,
     pub(crate) clients: Vec<Client>,
@@ -35,10 +35,10 @@ pub(crate) struct Scene {
     pub(crate) cluster: Cluster,
     pub(crate) runtime: Runtime,
     begun: Instant,
-    _alone: MutexGuard<'static, ()>,
+    _guard: MutexGuard<'static, ()>,
 }
 
-impl Scene {
+impl Scenario {
     /// Starts the members and the load.
     pub(crate) fn begin(seed: u64) -> Self {
         Self::begin_with(seed, &[])
@@ -46,9 +46,9 @@ impl Scene {
 
     /// Starts the members with additional flags, and the load.
     pub(crate) fn begin_with(seed: u64, flags: &[&str]) -> Self {
-        let scene = Self::prepare(seed, flags, Cluster::start_all);
-        scene.work(ACKS_BETWEEN);
-        scene
+        let scenario = Self::prepare(seed, flags, Cluster::start_all);
+        scenario.work(ACKS_BETWEEN);
+        scenario
     }
 
     /// Starts the load before any member runs.
@@ -59,7 +59,7 @@ impl Scene {
     fn prepare(seed: u64, flags: &[&str], start: impl FnOnce(&mut Cluster)) -> Self {
         // Members of several clusters side by side would starve each other.
         static ONE_AT_A_TIME: Mutex<()> = Mutex::new(());
-        let alone = ONE_AT_A_TIME.lock().unwrap_or_else(PoisonError::into_inner);
+        let exclusive = ONE_AT_A_TIME.lock().unwrap_or_else(PoisonError::into_inner);
         let begun = Instant::now();
         let runtime = Builder::new_multi_thread().worker_threads(2).enable_all().build().unwrap();
         let mut cluster = Cluster::new(3);
@@ -69,11 +69,11 @@ impl Scene {
         start(&mut cluster);
         let history = Arc::new(History::new());
         let (clients, load) = runtime.block_on(async {
-            let clients = cluster.clients(CLIENT_PATIENCE);
+            let clients = cluster.clients(CLIENT_TIMEOUT);
             let load = Load::start(&clients, &history, seed);
             (clients, load)
         });
-        Self { load: Some(load), clients, history, cluster, runtime, begun, _alone: alone }
+        Self { load: Some(load), clients, history, cluster, runtime, begun, _guard: exclusive }
     }
 
     pub(crate) fn leader(&self) -> usize {
@@ -83,7 +83,7 @@ impl Scene {
     /// Waits until `acks` more writes are acknowledged.
     pub(crate) fn work(&self, acks: u64) {
         self.runtime.block_on(async {
-            let acks = tokio::time::timeout(PATIENCE, self.history.more_acks(acks));
+            let acks = tokio::time::timeout(WAIT_MAX, self.history.more_acks(acks));
             acks.await.expect("the cluster serves");
         });
     }
@@ -93,7 +93,7 @@ impl Scene {
         let begun = Instant::now();
         let mut writes = JoinSet::new();
         for survivor in (0..3).filter(|survivor| *survivor != dead) {
-            let client = self.cluster.members[survivor].client(PATIENCE);
+            let client = self.cluster.members[survivor].client(WAIT_MAX);
             let history = self.history.clone();
             let key = format!("failover/{round}/{survivor}");
             let write = async move { load::put(&history, &client, survivor, &key, 1).await };
@@ -116,7 +116,7 @@ impl Scene {
         let (revision, content) = self.converge();
         for key in self.history.keys() {
             let seen = content.get(&key).copied();
-            self.history.note(0, Instant::now(), Deed::Read { key, seen, revision });
+            self.history.record(0, Instant::now(), Action::Read { key, seen, revision });
         }
         self.history.check();
         for key in (0..COUNTERS).map(counter) {
@@ -144,13 +144,13 @@ impl Scene {
             if same_revision.len() == 3 {
                 return contents.into_iter().next().unwrap();
             }
-            assert!(begun.elapsed() < PATIENCE, "the members did not converge on one revision");
+            assert!(begun.elapsed() < WAIT_MAX, "the members did not converge on one revision");
         }
     }
 
     /// Returns the revision and data of a member after it has caught up.
     fn content_of(&self, member: usize) -> (i64, Content) {
-        let client = self.cluster.members[member].client(PATIENCE);
+        let client = self.cluster.members[member].client(WAIT_MAX);
         self.runtime.block_on(async {
             client.get("any", RangeOptions::new()).await.expect("the member serves");
             let everything = RangeOptions::new().from_key().serializable();
@@ -173,12 +173,12 @@ impl Scene {
 }
 
 /// Statistics of failover times.
-pub(crate) struct Takeovers {
+pub(crate) struct Failovers {
     median: Duration,
     worst: Duration,
 }
 
-impl Takeovers {
+impl Failovers {
     pub(crate) fn of(all: &[Duration]) -> Self {
         let mut all = all.to_vec();
         all.sort();
@@ -191,7 +191,7 @@ impl Takeovers {
     }
 }
 
-impl fmt::Display for Takeovers {
+impl fmt::Display for Failovers {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { median, worst } = self;
         write!(f, "a survivor writes after {median:.0?} (median), {worst:.0?} (worst)")
