@@ -2,7 +2,7 @@
 
 use std::io::Write;
 
-use crate::ask::{DONE, ask, check};
+use crate::client::{DONE, ask, check};
 use crate::support::cluster::Cluster;
 use crate::support::http::{Answer, Request, connect, read_answer};
 use crate::support::process::WAIT_MAX;

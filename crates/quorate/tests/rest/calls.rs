@@ -4,7 +4,7 @@ use std::cell::Cell;
 
 use serde_json::{Value, json};
 
-use crate::ask::{DONE, ask, check, leader, ports};
+use crate::client::{DONE, ask, check, leader, ports};
 use crate::support::cluster::Cluster;
 use crate::support::http::{Answer, Request};
 

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 
-use crate::ask::{DONE, ask, check, leader, ports};
+use crate::client::{DONE, ask, check, leader, ports};
 use crate::support::cluster::Cluster;
 use crate::support::http::{Answer, Request, connect};
 use crate::support::process::WAIT_MAX;

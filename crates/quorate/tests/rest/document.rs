@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use crate::ask::ask;
+use crate::client::ask;
 use crate::support::cluster::Cluster;
 use crate::support::http::Request;
 

@@ -1,6 +1,6 @@
 //! A request with an `Idempotency-Key` is applied exactly once.
 
-use crate::ask::{DONE, ask, check, leader, ports};
+use crate::client::{DONE, ask, check, leader, ports};
 use crate::support::cluster::Cluster;
 use crate::support::http::{Answer, Request, retry};
 

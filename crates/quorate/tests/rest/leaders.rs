@@ -7,7 +7,7 @@ use std::sync::{Arc, Condvar, Mutex};
 use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
-use crate::ask::{DONE, ask, check, leader, ports};
+use crate::client::{DONE, ask, check, leader, ports};
 use crate::support::cluster::{Cluster, ELECTION_MS};
 use crate::support::http::{Request, retry};
 use crate::support::process::WAIT_MAX;

@@ -2,7 +2,7 @@
 
 use std::process::Stdio;
 
-use crate::ask::ask;
+use crate::client::ask;
 use crate::support::cluster::Cluster;
 use crate::support::process::{Outcome, quorate, run_command};
 

@@ -10,10 +10,17 @@ pub(crate) mod cluster;
 pub(crate) mod directory;
 pub(crate) mod history;
 pub(crate) mod http;
-pub(crate) mod http2;
 pub(crate) mod load;
 pub(crate) mod process;
-pub(crate) mod records;
 pub(crate) mod scenario;
 pub(crate) mod screen;
 pub(crate) mod writer;
+
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
+/// Blocks until no other test of this binary holds the guard. Several clusters under load would
+/// starve each other.
+pub(crate) fn exclusive() -> MutexGuard<'static, ()> {
+    static LOCK: Mutex<()> = Mutex::new(());
+    LOCK.lock().unwrap_or_else(PoisonError::into_inner)
+}

@@ -1,7 +1,7 @@
 //! A cluster under load, with the setup and final checks of the fault tests.
 
 use std::fmt::{self, Write};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, MutexGuard};
 use std::time::{Duration, Instant};
 
 use quorate_client::{Client, RangeOptions};
@@ -57,9 +57,7 @@ impl Scenario {
     }
 
     fn prepare(seed: u64, flags: &[&str], start: impl FnOnce(&mut Cluster)) -> Self {
-        // Members of several clusters side by side would starve each other.
-        static ONE_AT_A_TIME: Mutex<()> = Mutex::new(());
-        let exclusive = ONE_AT_A_TIME.lock().unwrap_or_else(PoisonError::into_inner);
+        let guard = super::exclusive();
         let begun = Instant::now();
         let runtime = Builder::new_multi_thread().worker_threads(2).enable_all().build().unwrap();
         let mut cluster = Cluster::new(3);
@@ -73,7 +71,7 @@ impl Scenario {
             let load = Load::start(&clients, &history, seed);
             (clients, load)
         });
-        Self { load: Some(load), clients, history, cluster, runtime, begun, _guard: exclusive }
+        Self { load: Some(load), clients, history, cluster, runtime, begun, _guard: guard }
     }
 
     pub(crate) fn leader(&self) -> usize {

@@ -1,0 +1,19 @@
+//! Bad input: invalid settings, data directories, bytes and requests, full or failing disks, and
+//! peers from another cluster.
+//!
+//! In every case no data is lost or changed, and other clients are still served. A one-line error
+//! states the cause and the fix.
+
+#![cfg(test)]
+
+mod backup;
+mod data;
+mod disk;
+mod http2;
+mod peers;
+mod records;
+mod requests;
+mod settings;
+#[path = "../support/mod.rs"]
+mod support;
+mod wire;

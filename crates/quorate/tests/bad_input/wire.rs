@@ -1,0 +1,277 @@
+//! Malformed bytes on the client port or the peer port close the connection, and the member keeps
+//! serving.
+
+use std::io::{ErrorKind, Read, Write};
+use std::net::TcpStream;
+use std::thread;
+use std::time::{Duration, Instant};
+
+use quorate_client::{PutOptions, RangeOptions};
+
+use crate::http2::{self, PREFACE};
+use crate::support::cluster::Cluster;
+use crate::support::http::Request;
+use crate::support::process::WAIT_MAX;
+
+/// The member's timeout for the start of a request, plus a margin for a busy machine.
+const BEGIN_MAX: Duration = Duration::from_secs(25);
+
+/// Runs an attack against both ports of a member, and asserts that it still serves.
+fn survives(attack: impl Fn(u16)) {
+    let mut cluster = Cluster::start(1);
+    let member = &cluster.members[0];
+    for port in [member.client_port, member.peer_port] {
+        attack(port);
+        serves(&cluster);
+    }
+    assert!(cluster.members[0].stop().success());
+}
+
+/// Asserts that a write and a read succeed.
+fn serves(cluster: &Cluster) {
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
+    runtime.block_on(async {
+        let client = cluster.members[0].client(WAIT_MAX);
+        client.put("after", "all", PutOptions::new()).await.expect("it serves");
+        let answer = client.get("after", RangeOptions::new()).await.expect("it serves");
+        assert_eq!(answer.kvs[0].value, "all");
+    });
+}
+
+fn connect(port: u16) -> TcpStream {
+    let stream = TcpStream::connect(("127.0.0.1", port)).unwrap();
+    stream.set_read_timeout(Some(BEGIN_MAX)).unwrap();
+    stream
+}
+
+/// Sends bytes, and returns everything received until the connection closes.
+fn exchange(port: u16, bytes: &[u8]) -> Vec<u8> {
+    let mut stream = connect(port);
+    // The server may close the connection early.
+    let sent = stream.write_all(bytes);
+    let mut answer = Vec::new();
+    match stream.read_to_end(&mut answer) {
+        Ok(_) => {}
+        Err(error) => assert_ne!(error.kind(), ErrorKind::WouldBlock, "still open; sent: {sent:?}"),
+    }
+    answer
+}
+
+#[test]
+fn noise() {
+    survives(|port| {
+        for seed in 1..20_u32 {
+            let mut state = seed;
+            let noise = std::iter::repeat_with(|| {
+                state = state.wrapping_mul(1_664_525).wrapping_add(1_013_904_223);
+                state.to_be_bytes()[0]
+            });
+            let mut noise: Vec<u8> = noise.take(65_536).collect();
+            // End with a blank line, so that an HTTP/1 parser does not wait for one.
+            noise.extend(b"\r\n\r\n");
+            exchange(port, &noise);
+        }
+    });
+}
+
+#[test]
+fn http1_to_a_wrong_path() {
+    let cluster = Cluster::start(1);
+    let request = b"GET /no/such/path HTTP/1.1\r\nhost: x\r\nconnection: close\r\n\r\n";
+    let answer = exchange(cluster.members[0].client_port, request);
+    assert!(answer.starts_with(b"HTTP/1.1 404 "), "{}", String::from_utf8_lossy(&answer));
+    exchange(cluster.members[0].peer_port, request);
+    serves(&cluster);
+}
+
+#[test]
+fn a_preface_and_then_noise() {
+    survives(|port| {
+        let mut bytes = PREFACE.to_vec();
+        bytes.extend([0xff; 4096]);
+        exchange(port, &bytes);
+        // Send a valid preface and then an oversized frame.
+        let mut bytes = http2::opening();
+        bytes.extend([0xff, 0xff, 0xff, 0x0, 0x0, 0, 0, 0, 1]);
+        bytes.extend([0; 4096]);
+        exchange(port, &bytes);
+    });
+}
+
+#[test]
+fn endless_headers() {
+    survives(|port| {
+        let mut bytes = b"GET / HTTP/1.1\r\nhost: x\r\nlong: ".to_vec();
+        bytes.extend(vec![b'a'; 4 * 1024 * 1024]);
+        exchange(port, &bytes);
+        let mut bytes = http2::opening();
+        bytes.extend(http2::head(1, "/etcdserverpb.KV/Put", &[("long", &"a".repeat(15_000))]));
+        for _ in 0..200 {
+            // No frame has the END_HEADERS flag.
+            bytes.extend(http2::frame(
+                http2::CONTINUATION,
+                0,
+                1,
+                &http2::field("more", &"a".repeat(15_000)),
+            ));
+        }
+        exchange(port, &bytes);
+    });
+}
+
+#[test]
+fn a_message_of_four_gigabytes() {
+    for path in ["/etcdserverpb.KV/Put", "/quorate.peer.v1.Raft/AppendEntries"] {
+        ends_the_call(path, &[0, 0xff, 0xff, 0xff, 0xff, 1, 2, 3]);
+    }
+}
+
+#[test]
+fn an_undecodable_message() {
+    for path in ["/etcdserverpb.KV/Put", "/etcdserverpb.KV/Txn", "/etcdserverpb.KV/Range"] {
+        ends_the_call(path, &[0, 0, 0, 0, 4, 0xff, 0xff, 0xff, 0xff]);
+    }
+    // The message is marked as compressed, but no compression was negotiated.
+    ends_the_call("/etcdserverpb.KV/Put", &[1, 0, 0, 0, 4, 1, 2, 3, 4]);
+}
+
+/// Asserts that the server ends a call that carries this message.
+fn ends_the_call(path: &str, message: &[u8]) {
+    survives(|port| {
+        let mut stream = connect(port);
+        let mut bytes = http2::opening();
+        bytes.extend(http2::whole_head(1, path));
+        bytes.extend(http2::frame(http2::DATA, http2::END_STREAM, 1, message));
+        stream.write_all(&bytes).unwrap();
+        assert!(http2::wait_for_end_of_stream(&mut stream, 1), "{path} is not answered");
+    });
+}
+
+/// Incomplete requests must not exhaust memory or block other clients. The oldest are cancelled
+/// when the memory limit is reached.
+#[test]
+fn many_incomplete_requests() {
+    let mut cluster = Cluster::new(1);
+    let flags = ["--max-request-bytes=1000", "--max-range-bytes=1048576"];
+    cluster.members[0].flags = flags.map(str::to_owned).to_vec();
+    cluster.start_all();
+    let port = cluster.members[0].client_port;
+    // The data sent per connection and per call stays within the flow-control windows.
+    let mut connections: Vec<_> = (0..12).map(|_| connect(port)).collect();
+    for connection in &mut connections {
+        http2::open(connection);
+        for stream in [1, 3, 5, 7, 9, 11, 13] {
+            connection.write_all(&half_a_put(stream)).unwrap();
+        }
+        serves(&cluster);
+    }
+    assert!(http2::wait_for_end_of_stream(&mut connections[0], 1), "the call is still open");
+    drop(connections);
+    assert!(cluster.members[0].stop().success());
+}
+
+/// An incomplete request times out even below the memory limit.
+#[test]
+fn a_stalled_call_times_out() {
+    let cluster = Cluster::start(1);
+    let mut connection = connect(cluster.members[0].client_port);
+    http2::open(&mut connection);
+    connection.write_all(&half_a_put(1)).unwrap();
+    assert!(http2::wait_for_end_of_stream(&mut connection, 1), "the call did not time out");
+}
+
+/// etcd clients send these invalid authorities, and etcd ignores them.
+#[test]
+fn an_invalid_authority_is_ignored() {
+    let cluster = Cluster::start(1);
+    let port = cluster.members[0].client_port;
+    let authorities =
+        ["#initially=[http://127.0.0.1:2379]", "127.0.0.1:2379,127.0.0.1:22379", "", "/run/q.sock"];
+    let mut connection = connect(port);
+    http2::open(&mut connection);
+    for (authority, stream) in authorities.into_iter().zip([1, 3, 5, 7]) {
+        let mut call = http2::head_to(stream, "/etcdserverpb.KV/Range", authority);
+        call.extend(http2::frame(
+            http2::DATA,
+            http2::END_STREAM,
+            stream,
+            &[0, 0, 0, 0, 3, 0x0a, 1, b'k'],
+        ));
+        connection.write_all(&call).unwrap();
+        assert!(http2::has_answer(&mut connection, stream), "{authority:?}");
+    }
+}
+
+/// At the connection limit, idle connections are closed to admit clients and probes.
+#[test]
+fn idle_connections_above_the_limit() {
+    let mut cluster = Cluster::new(1);
+    // A member needs only a few descriptors in addition to its connections.
+    let few_files = ["sh", "-c", "ulimit -n 300; exec \"$@\"", "sh"];
+    cluster.members[0].wrapper = few_files.map(str::to_owned).to_vec();
+    cluster.start_all();
+    let port = cluster.members[0].client_port;
+    let mut silent = Vec::new();
+    for _ in 0..4 {
+        for _ in 0..100 {
+            let mut connection = connect(port);
+            connection.write_all(&http2::opening()).unwrap();
+            silent.push(connection);
+        }
+        let probe = Request::new("GET", "/livez").timeout(Duration::from_secs(5)).send(port);
+        assert_eq!(probe.expect("a probe is admitted").status, 200);
+        serves(&cluster);
+    }
+}
+
+/// Returns the headers of a put and nearly all of its 500 kB message.
+fn half_a_put(stream: u32) -> Vec<u8> {
+    let mut bytes = http2::whole_head(stream, "/etcdserverpb.KV/Put");
+    let mut message = vec![0];
+    message.extend(500_000_u32.to_be_bytes());
+    message.resize(499_000, b'x');
+    for part in message.chunks(16_000) {
+        bytes.extend(http2::frame(http2::DATA, 0, stream, part));
+    }
+    bytes
+}
+
+/// Connections that never complete a request are closed, because their number is limited.
+#[test]
+fn slow_clients_are_disconnected() {
+    let cluster = Cluster::start(1);
+    let port = cluster.members[0].client_port;
+    let slow = |bytes: Vec<u8>| {
+        thread::spawn(move || {
+            let mut stream = connect(port);
+            stream.set_read_timeout(Some(Duration::from_secs(1))).unwrap();
+            let begun = Instant::now();
+            let mut bytes = bytes.into_iter();
+            while begun.elapsed() < BEGIN_MAX {
+                if let Some(byte) = bytes.next()
+                    && stream.write_all(&[byte]).is_err()
+                {
+                    return true;
+                }
+                match stream.read(&mut [0; 64]) {
+                    Ok(0) => return true,
+                    Ok(_) => {}
+                    Err(error) if error.kind() == ErrorKind::WouldBlock => {}
+                    Err(_) => return true,
+                }
+            }
+            false
+        })
+    };
+    let cases = [
+        ("an HTTP/1 head", slow(b"GET /version HTTP/1.1\r\nhost: aaaaaaaaaaaaaaaaaaa".to_vec())),
+        ("nothing at all", slow(Vec::new())),
+        ("a third of a preface", slow(PREFACE[..8].to_vec())),
+    ];
+    // An HTTP/2 connection without a call is also closed.
+    exchange(port, &http2::opening());
+    let ends = cases.map(|(name, case)| (name, case.join().unwrap()));
+    serves(&cluster);
+    let open: Vec<_> = ends.iter().filter(|(_, ended)| !ended).map(|(name, _)| name).collect();
+    assert!(open.is_empty(), "still open after {BEGIN_MAX:?}: those that send {open:?}");
+}

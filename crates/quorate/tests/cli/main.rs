@@ -1,0 +1,15 @@
+//! End-to-end tests of the commands and of operating a cluster. They may run in parallel.
+
+#![cfg(test)]
+
+mod configuration;
+mod dev;
+mod disaster;
+mod membership;
+mod metrics;
+mod move_leader;
+mod reports;
+mod sim;
+#[path = "../support/mod.rs"]
+mod support;
+mod watch;

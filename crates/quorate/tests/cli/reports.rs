@@ -1,0 +1,116 @@
+//! Log lines, supervisor notifications and terminal output.
+
+use std::os::unix::net::UnixDatagram;
+
+use rustix::process::Signal;
+use tokio::runtime::Runtime;
+
+use crate::support::cluster::{Cluster, READY};
+use crate::support::process::{Process, WAIT_MAX, quorate};
+use crate::support::screen::Screen;
+
+/// The survivor of three members logs the loss of the quorum and its recovery.
+#[test]
+fn a_lost_quorum_is_in_the_log() {
+    let runtime = Runtime::new().unwrap();
+    let mut cluster = Cluster::start(3);
+    let leader = runtime.block_on(cluster.leader());
+    let (survivor, other) = ((leader + 1) % 3, (leader + 2) % 3);
+    let lost = cluster.members[leader].name.clone();
+    let log = cluster.members[survivor].process().stderr.clone();
+    log.wait_for(&format!("following {lost}"));
+
+    cluster.members[other].kill();
+    let dead = format!("peer={}", cluster.members[other].name);
+    let line = log.wait_for("lost the connection to a peer");
+    assert!(line.contains(&dead), "{line}");
+    cluster.members[leader].kill();
+    let line = log.wait_for("lost the leader");
+    assert!(line.contains("WARN") && line.contains(&format!("lost the leader {lost}")), "{line}");
+    let line = log.wait_for("no leader for");
+    let reach = "1 of 3 voters reachable, 2 needed; writes and linearizable reads time out";
+    assert!(line.contains("WARN") && line.contains(reach), "{line}");
+
+    cluster.members[other].start();
+    let line = log.wait_for("without a leader");
+    assert!(line.contains("INFO") && line.contains(" leads, after "), "{line}");
+}
+
+/// systemd needs these notifications for `Type=notify`.
+#[test]
+fn the_supervisor_is_notified_of_readiness_and_shutdown() {
+    let directory = tempfile::tempdir().unwrap();
+    let path = directory.path().join("notify");
+    let supervisor = UnixDatagram::bind(&path).unwrap();
+    supervisor.set_read_timeout(Some(WAIT_MAX)).unwrap();
+    let hear = || {
+        let mut buffer = [0; 64];
+        let length = supervisor.recv(&mut buffer).unwrap();
+        String::from_utf8_lossy(&buffer[..length]).into_owned()
+    };
+    let port = quorate_ports::free_pair();
+    let (client, peer) =
+        (format!("http://127.0.0.1:{port}"), format!("http://127.0.0.1:{}", port + 1));
+    let ports = port.to_string();
+    for arguments in [
+        &["serve", "--listen-client-urls", &client, "--listen-peer-urls", &peer][..],
+        &["dev", "--members", "1", "--client-ports", &ports],
+    ] {
+        let mut command = quorate(arguments);
+        let mut process =
+            Process::spawn(command.env("NOTIFY_SOCKET", &path).current_dir(directory.path()));
+        assert_eq!(hear(), "READY=1", "{arguments:?}");
+        process.signal(Signal::TERM);
+        assert_eq!(hear(), "STOPPING=1", "{arguments:?}");
+        assert!(process.wait(WAIT_MAX).success());
+    }
+}
+
+/// Container platforms often set variables to the empty string.
+#[test]
+fn an_empty_variable_is_not_set() {
+    let help = crate::support::process::run(&["serve", "--help"]).stdout;
+    // Undo the line wrapping.
+    let help = help.split_whitespace().collect::<Vec<_>>().join(" ");
+    let variables = help.split("[env: ").skip(1).map(|rest| rest.split('=').next().unwrap());
+    let variables: Vec<_> = variables.collect();
+    assert!(20 < variables.len() && variables.contains(&"QUORATE_MEMBER"), "{variables:?}");
+    let directory = tempfile::tempdir().unwrap();
+    let port = quorate_ports::free_pair();
+    let mut command = quorate(&["serve"]);
+    command.arg(format!("--listen-client-urls=http://127.0.0.1:{port}"));
+    command.arg(format!("--listen-peer-urls=http://127.0.0.1:{}", port + 1));
+    command.envs(variables.iter().map(|variable| (variable, "")));
+    let process = Process::spawn(command.current_dir(directory.path()));
+    let line = process.stderr.wait_for(READY);
+    assert!(line.contains(&format!("urls=\"http://127.0.0.1:{port}\"")), "{line}");
+    assert!(directory.path().join("default.quorate").exists());
+
+    let endpoint = format!("--endpoints=127.0.0.1:{port}");
+    let mut client = quorate(&["put", "k", "v", &endpoint]);
+    client.envs(["QUORATE_LOG_LEVEL", "QUORATE_LOG_FORMAT"].map(|variable| (variable, "")));
+    assert_eq!(crate::support::process::run_command(&mut client).stdout, "OK\n");
+}
+
+/// On a terminal, lists are tables and a missing key is reported.
+#[test]
+fn a_terminal_gets_tables_and_hints() {
+    if !Screen::is_available() {
+        println!("skipped: there is no terminal without util-linux's script; install bsdutils");
+        return;
+    }
+    let cluster = Cluster::start(1);
+    let endpoint = format!("127.0.0.1:{}", cluster.members[0].client_port);
+    let shows = |arguments: &[&str], texts: &[&str]| {
+        let screen = Screen::start(&[arguments, &["--endpoints", &endpoint]].concat(), 150, 24);
+        for text in texts {
+            screen.wait_for(text, |shown| shown.contains(text));
+        }
+        assert!(screen.end().success(), "{arguments:?}");
+    };
+    shows(&["status"], &["| ENDPOINT ", "| QUORATE | ETCD API |", env!("CARGO_PKG_VERSION")]);
+    shows(&["member", "list"], &["| PEER ADDRS ", "| n1 "]);
+    shows(&["get", "nokey"], &["key not found"]);
+    shows(&["get", "nokey", "--prefix"], &["no keys found"]);
+    shows(&["status", "-w", "simple"], &[&format!("{endpoint}, ")]);
+}

@@ -1,0 +1,239 @@
+//! End-to-end tests of `quorate sim`.
+
+use std::fs;
+use std::path::Path;
+
+use quorate_sim::{Failure, Fault, Profile, Schedule, What, record};
+use tempfile::TempDir;
+
+use crate::support::process::{Outcome, quorate, run, run_command};
+
+/// Runs a command that must succeed without diagnostics, and returns its output.
+#[track_caller]
+fn prints(arguments: &[&str]) -> String {
+    let outcome = run(arguments);
+    assert_eq!((outcome.code, &*outcome.stderr), (Some(0), ""), "{arguments:?}: {outcome:?}");
+    outcome.stdout
+}
+
+/// Returns the value of a named line in a summary.
+#[track_caller]
+fn value<'a>(text: &'a str, name: &str) -> &'a str {
+    let values: Vec<_> =
+        text.lines().filter_map(|line| line.trim_start().strip_prefix(name)).collect();
+    assert_eq!(values.len(), 1, "{name} in:\n{text}");
+    values[0].trim()
+}
+
+fn write(directory: &TempDir, schedule: &Schedule) -> String {
+    let path = directory.path().join("schedule.toml");
+    fs::write(&path, schedule.to_text()).unwrap();
+    path.display().to_string()
+}
+
+/// Returns a schedule that fails with a stale read. A leader with a lease is partitioned while its
+/// clock is stopped.
+fn stale() -> (Schedule, Failure) {
+    let fails = |seed| {
+        let mut schedule = Schedule::draw(&Profile::LeaseDrift, seed, Some(10_000_000));
+        let (deaf, dumb, late, stopped) = (true, true, false, true);
+        let what = What::CutLeader { deaf, dumb, late, stopped, lasting: 10_000_000 };
+        schedule.faults = vec![Fault { at: 4_000_000, what }];
+        let (schedule, outcome) = record(&schedule);
+        outcome.failure.map(|failure| (schedule, failure))
+    };
+    (1..).find_map(fails).expect("some seed fails")
+}
+
+#[test]
+fn a_batch_summary_does_not_depend_on_the_job_count() {
+    let batch = ["sim", "run", "--seeds", "3", "--first", "5", "--seconds", "1"];
+    let with = |more: &[&str]| prints(&[&batch, more].concat());
+    let one = with(&["--jobs", "1"]);
+    assert!(one.starts_with("3 seeds passed (profile standard, first seed 5)\n"), "{one}");
+    assert!(value(&one, "simulated").contains(" s on 1 job: "), "{one}");
+    assert!(value(&one, "hash").ends_with(" of all runs"), "{one}");
+    assert!(
+        value(&one, "situations").contains(" covered; more seeds cover more, and --json"),
+        "{one}"
+    );
+    for other in [with(&["--jobs", "3"]), with(&["--twice", "--keep-going"])] {
+        for name in ["hash", "events", "operations", "situations"] {
+            assert_eq!(value(&one, name), value(&other, name));
+        }
+    }
+    let calm = prints(&["sim", "run", "--seeds", "2", "--seconds", "1", "--profile", "calm"]);
+    assert!(!calm.contains("not covered"), "few seeds need no list: {calm}");
+}
+
+#[test]
+fn json_is_one_object() {
+    let text = prints(&["sim", "run", "--seeds", "2", "--seconds", "1", "--json"]);
+    assert_eq!(text.lines().count(), 1, "{text}");
+    let json: serde_json::Value = serde_json::from_str(&text).unwrap();
+    assert_eq!((&json["profile"], &json["seeds"]), (&"standard".into(), &2.into()));
+    assert_eq!((&json["seconds"], &json["failed"]), (&1.into(), &0.into()));
+    assert_eq!(json["failures"], serde_json::json!([]));
+    assert_eq!(json["hash"].as_str().map(str::len), Some(16));
+    let situations = json["situations"].as_object().unwrap();
+    assert!(situations["a leader was elected"].as_u64() > Some(0), "{text}");
+}
+
+#[test]
+fn a_seed_is_the_same_run_however_it_is_run() {
+    let directory = tempfile::tempdir().unwrap();
+    let seed = ["sim", "run", "--seed", "0x11", "--seconds", "1"];
+    let bare = prints(&seed);
+    assert!(bare.starts_with("seed 17 of profile standard passed\n"), "{bare}");
+    assert!(!bare.contains("not covered"), "{bare}");
+    let hash = value(&bare, "hash").strip_suffix(" of the run").unwrap();
+    let events: usize = value(&bare, "events").parse().unwrap();
+
+    let trace = directory.path().join("trace.txt").display().to_string();
+    let traced = prints(&[&seed[..], &["--trace", &trace]].concat());
+    assert_eq!(value(&traced, "hash"), value(&bare, "hash"));
+    assert_eq!(fs::read_to_string(&trace).unwrap().lines().count(), events);
+
+    let Outcome { code, stdout, stderr } = run(&[&seed[..], &["--trace", "-"]].concat());
+    assert_eq!((code, stdout), (Some(0), fs::read_to_string(&trace).unwrap()));
+    assert_eq!(value(&stderr, "hash"), value(&bare, "hash"));
+
+    let schedule = Schedule::draw(&Profile::Standard, 17, Some(1_000_000));
+    let played = prints(&["sim", "replay", &write(&directory, &schedule)]);
+    assert!(played.starts_with("passed: "), "{played}");
+    assert_eq!(value(&played, "hash"), hash);
+}
+
+#[test]
+fn a_replayed_failure_matches_its_recording() {
+    let directory = tempfile::tempdir().unwrap();
+    let (schedule, failure) = stale();
+    let file = write(&directory, &schedule);
+    let Outcome { code, stdout, stderr } = run(&["sim", "replay", &file]);
+    assert_eq!((code, &*stderr), (Some(1), ""), "{stdout}");
+    let seconds = failure.at / 1_000_000;
+    let first = format!("failed: {}, after {seconds}.", failure.checker);
+    assert!(stdout.starts_with(&first), "{stdout}");
+    assert!(stdout.contains(&failure.message), "{stdout}");
+    assert!(stdout.contains("\nthe run matches the recording\n"), "{stdout}");
+
+    // The last event of the trace is the failure.
+    let trace = directory.path().join("trace.txt").display().to_string();
+    let traced = run(&["sim", "replay", &file, "--trace", &trace]);
+    assert_eq!((traced.code, traced.stdout), (Some(1), stdout));
+    let lines = fs::read_to_string(&trace).unwrap();
+    let last = lines.lines().next_back().unwrap();
+    assert!(last.contains(&format!(" FAILED {}: ", failure.checker)), "{last}");
+
+    // Without the fault, the schedule passes. A difference from the recording is not an error.
+    let fixed = Schedule { faults: Vec::new(), ..schedule };
+    let stdout = prints(&["sim", "replay", &write(&directory, &fixed)]);
+    assert!(stdout.starts_with("passed: "), "{stdout}");
+    assert!(
+        stdout.contains("\nnote: the run differs from the recording: they diverge"),
+        "{stdout}"
+    );
+    assert!(
+        stdout.contains(&format!("\nthe recorded run failed: {}", failure.checker)),
+        "{stdout}"
+    );
+}
+
+/// Asserts exit status 2 and an error line that contains all of `texts`.
+#[track_caller]
+fn is_unusable(arguments: &[&str], texts: &[&str]) {
+    let directory = tempfile::tempdir().unwrap();
+    let outcome = run_command(quorate(arguments).current_dir(directory.path()));
+    let Outcome { code, stdout, stderr } = &outcome;
+    assert_eq!((*code, &**stdout), (Some(2), ""), "{arguments:?}: {outcome:?}");
+    let first = stderr.lines().next().unwrap_or_default();
+    for text in texts {
+        assert!(first.contains(text), "'{text}' is missing: {arguments:?}: {stderr}");
+    }
+    // Errors from clap end with a hint. All other errors are one line.
+    let is_usage = first.starts_with("error: ") && stderr.contains("try '--help'");
+    assert!(is_usage || stderr.lines().count() == 1, "{arguments:?}: {stderr}");
+    assert_eq!(fs::read_dir(directory.path()).unwrap().count(), 0, "{arguments:?}");
+}
+
+#[test]
+fn wrong_usage_is_explained_with_status_2() {
+    let with = |more: &[&str], texts: &[&str]| {
+        is_unusable(&[&["sim", "run"], more].concat(), texts);
+    };
+    with(&["--profile", "none"], &["there is no profile \"none\"", "standard, mixed", "crash-all"]);
+    for seed in ["x", "-3", "18446744073709551616", "0xg", ""] {
+        with(
+            &["--seed", seed],
+            &["'--seed <S>'", "a seed is a number from 0 to 18446744073709551615"],
+        );
+    }
+    with(&["--first", "1.5"], &["'1.5' for '--first <S>': a seed is a number"]);
+    for option in [&["--seeds", "7"][..], &["--first", "1"], &["--jobs", "1"], &["--keep-going"]] {
+        let more = [&["--seed", "1"], option].concat();
+        with(&more, &["'--seed <S>' cannot be used with", option[0]]);
+    }
+    with(&["--seeds", "0"], &["'0' for '--seeds <N>'"]);
+    with(&["--jobs", "0"], &["'0' for '--jobs <J>'"]);
+    with(&["--seconds", "0"], &["'0' for '--seconds <T>': 0 is not in 1..=360000"]);
+    with(&["--seconds", "99999999999"], &["--seconds <T>"]);
+    with(&["--seed", "1", "--twice", "--trace", "t"], &["'--twice' cannot be used with '--trace"]);
+    with(&["--trace", "t"], &["required arguments were not provided"]);
+    is_unusable(&["sim", "replay"], &["required arguments were not provided"]);
+    is_unusable(&["sim", "rum"], &["unrecognized subcommand 'rum'"]);
+}
+
+#[test]
+fn unwritable_paths_are_reported_with_status_2() {
+    let here = tempfile::tempdir().unwrap();
+    let file = here.path().join("file");
+    fs::write(&file, "precious").unwrap();
+    let below = file.join("below").display().to_string();
+    let with = |option, path| ["sim", "run", "--seed", "1", "--seconds", "1", option, path];
+    is_unusable(&with("--trace", &below), &[&below, "cannot be written: Not a directory"]);
+    is_unusable(&with("--output", &below), &["--output", &below, "Not a directory"]);
+    if Path::new("/dev/full").exists() {
+        let outcome = run_command(&mut quorate(&with("--trace", "/dev/full")));
+        assert_eq!(outcome.code, Some(2), "{outcome:?}");
+        let output = "Error: the trace cannot be written: No space left on device (os error 28)\n";
+        assert_eq!(outcome.stderr, output);
+    }
+    assert_eq!(fs::read(&file).unwrap(), b"precious");
+}
+
+#[test]
+fn schedules_that_cannot_be_run_are_rejected_with_status_2() {
+    let directory = tempfile::tempdir().unwrap();
+    let replay = |text: &[u8], texts: &[&str]| {
+        let path = directory.path().join("schedule.toml");
+        fs::write(&path, text).unwrap();
+        let path = path.display().to_string();
+        is_unusable(&["sim", "replay", &path], &[&["Error: ", &*path], texts].concat());
+    };
+    let valid = Schedule::draw(&Profile::Standard, 1, Some(1_000_000)).to_text();
+    let edited = |from: &str, to: &str| {
+        assert_eq!(valid.matches(from).count(), 1, "{from} in:\n{valid}");
+        valid.replace(from, to).into_bytes()
+    };
+    replay(&edited("version = 6\n", "version = 99\n"), &["is of version 99", "draw it anew"]);
+    replay(b"version = 99\nwhatever = 1\n", &["is of version 99"]);
+    replay(&edited("version = 6\n", ""), &["the schedule is damaged", "missing field `version`"]);
+    replay(b"", &["the schedule is damaged"]);
+    replay(&valid.as_bytes()[..valid.len() / 3], &["the schedule is damaged"]);
+    replay(&edited("[rates]", "[rats]"), &["the schedule is damaged", "unknown field `rats`"]);
+    replay(&edited("seed = \"0x1\"", "seed = 1"), &["the schedule is damaged"]);
+    replay(&edited("members = 5", "members = 50"), &["settings.members is 50; it may be 1 to 7"]);
+    replay(b"\xff\xfe", &["cannot be read"]);
+    let missing = directory.path().join("missing.toml").display().to_string();
+    is_unusable(&["sim", "replay", &missing], &[&missing, "cannot be read: No such file"]);
+    let folder = directory.path().display().to_string();
+    is_unusable(&["sim", "replay", &folder], &[&folder, "cannot be read: Is a directory"]);
+}
+
+#[test]
+fn profiles_kinds_and_checkers_are_shown() {
+    let text = prints(&["sim", "profiles"]);
+    for part in ["\n  storm ", "\n  crash-all ", "all members crash at once", "linearizability"] {
+        assert!(text.contains(part), "{part} is missing in:\n{text}");
+    }
+}

@@ -1,0 +1,16 @@
+//! End-to-end tests of the REST API and the command language: every call on every member, errors,
+//! failovers and the OpenAPI document.
+
+#![cfg(test)]
+
+mod browsers;
+mod calls;
+mod client;
+mod dictionary;
+mod document;
+mod keys;
+mod leaders;
+mod rejected;
+mod repl;
+#[path = "../support/mod.rs"]
+mod support;

@@ -1,0 +1,205 @@
+//! Invalid requests are rejected with the right status and a reason. They change nothing and do not
+//! affect other clients.
+
+use std::io::{Read, Write};
+use std::net::Shutdown;
+use std::thread;
+use std::time::{Duration, Instant};
+
+use crate::client::{DONE, ask, check, leader};
+use crate::support::cluster::Cluster;
+use crate::support::http::{Request, connect, read_answer};
+
+/// Invalid requests, each as call, body, expected status and a fragment of the error.
+const CASES: [(&str, &str, u16, &str); 50] = [
+    ("GET /nowhere", "", 404, "/openapi.json"),
+    ("GET /no/such/path", "", 404, "nothing at this path"),
+    ("GET /kv/", "", 404, "nothing at this path"),
+    ("GET /topics", "", 404, "nothing at this path"),
+    ("POST /topic", r#"{"topic":"t"}"#, 405, "Allow"),
+    ("DELETE /topic", "", 405, "Allow"),
+    ("PATCH /kv/k", "{}", 405, "Allow"),
+    ("GET /executeCommand", "", 405, "Allow"),
+    ("POST /message/t", "", 405, "Allow"),
+    ("BREW /kv", "{}", 405, "Allow"),
+    ("PUT /topic", "", 400, "EOF"),
+    ("PUT /topic", "topic", 400, r#"write {"topic":"jobs"}"#),
+    ("PUT /topic", "{\"topic\":\"t\"", 400, "EOF"),
+    ("PUT /topic", "{\"topic\":\"t\"} and more", 400, "trailing"),
+    ("PUT /topic", "{}", 400, "missing field `topic`"),
+    ("PUT /topic", r#"{"topic":7}"#, 400, "expected a string"),
+    ("PUT /topic", r#"{"topic":null}"#, 400, "expected a string"),
+    ("PUT /topic", r#"{"topic":"a","topic":"b"}"#, 400, "duplicate field"),
+    ("PUT /topic", r#""t""#, 400, "invalid type"),
+    ("PUT /topic", r#"["t"]"#, 400, r#"it is an array; write {"topic":"jobs"}"#),
+    ("PUT /topic", r#"{"topic":""}"#, 400, "1 to 255 bytes"),
+    ("PUT /topic", LONG_TOPIC, 400, "1 to 255 bytes"),
+    ("PUT /topic", "{\"topic\":\"\\ud800\"}", 400, "hex escape"),
+    ("PUT /message", r#"{"topic":"t"}"#, 400, "missing field `message`"),
+    ("PUT /message", r#"{"message":"m"}"#, 400, "missing field `topic`"),
+    ("PUT /message", r#"{"topic":["t"],"message":"m"}"#, 400, "expected a string"),
+    ("PUT /message", r#"{"topic":"","message":"m"}"#, 400, "1 to 255 bytes"),
+    ("GET /message/%FF", "", 400, "UTF-8"),
+    ("PUT /kv", "{}", 400, "no pairs"),
+    ("PUT /kv", "[1]", 400, "expected a JSON object"),
+    ("PUT /kv", r#"{"a":1,"a":2}"#, 400, "twice"),
+    ("PUT /kv", r#"{"":1}"#, 400, "a key is empty"),
+    ("PUT /kv", "NaN", 400, "write an object"),
+    ("PUT /kv/k", "7", 400, r#"write {"value":7}"#),
+    ("PUT /kv/k", " [7]", 400, r#"it is an array; write {"value":7}"#),
+    ("POST /executeCommand", r#"["SET x 1"]"#, 400, "it is an array"),
+    ("PUT /kv/k", r#"{"Value":7}"#, 400, "missing field `value`"),
+    ("PUT /kv/k?encoding=base64", r#"{"value":"*"}"#, 400, "no base64"),
+    ("PUT /kv/k?encoding=text", r#"{"value":7}"#, 400, "must be a string"),
+    ("PUT /kv/k?encoding=hex", r#"{"value":7}"#, 400, "write encoding"),
+    ("GET /kv?limit=0", "", 400, "from 1 to 10000"),
+    ("GET /kv?page=x", "", 400, "page: write"),
+    ("DELETE /kv", "", 400, "name what is to go"),
+    ("GET /watch?heartbeat_ms=1", "", 400, "from 100 to 60000"),
+    ("GET /message/t?wait_ms=60001", "", 400, "60000 at most"),
+    ("GET /topic/none", "", 404, "no topic"),
+    ("PUT /kv/%ff", r#"{"value":7}"#, 400, "UTF-8"),
+    ("POST /executeCommand", r#"{"command":["SET","x","1"]}"#, 400, "expected a string"),
+    ("POST /executeCommand", r#"{"command":""}"#, 400, "type HELP"),
+    ("POST /executeCommand", r#"{"command":"SET x 'a"}"#, 400, "not closed"),
+];
+
+const LONG_TOPIC: &str = concat!(
+    r#"{"topic":""#,
+    "0123456789012345678901234567890123456789012345678901234567890123",
+    "0123456789012345678901234567890123456789012345678901234567890123",
+    "0123456789012345678901234567890123456789012345678901234567890123",
+    "0123456789012345678901234567890123456789012345678901234567890123",
+    r#""}"#
+);
+
+/// Returns the topics and the revision, for detecting changes.
+fn content(port: u16) -> (u16, String, serde_json::Value) {
+    // This read is linearizable, so the status that follows is at least as recent.
+    let topics = ask(port, "GET", "/topic", None);
+    let revision = ask(port, "GET", "/status", None).json()["revision"].clone();
+    (topics.status, topics.body, revision)
+}
+
+#[test]
+fn invalid_requests() {
+    let cluster = Cluster::start(3);
+    let leader = leader(&cluster);
+    for index in [leader, (leader + 1) % 3] {
+        let port = cluster.members[index].client_port;
+        let before = content(port);
+        for (call, body, status, reason) in CASES {
+            let (method, path) = call.split_once(' ').unwrap();
+            let answer = ask(port, method, path, (!body.is_empty()).then_some(body));
+            assert_eq!(answer.status, status, "{call} {body}: {answer:?}");
+            let output = answer.json();
+            assert_eq!(output["success"], false, "{call} {body}");
+            let error = output["error"].as_str().expect("a reason");
+            assert!(error.contains(reason), "{call} {body}: {error}");
+            assert_eq!(answer.header("allow").is_some(), status == 405, "{call}");
+        }
+        assert_eq!(content(port), before, "nothing was applied");
+        check(port, "PUT /kv/after", Some(r#"{"value":1}"#), DONE);
+    }
+}
+
+#[test]
+fn requests_that_are_too_large() {
+    let mut cluster = Cluster::new(1);
+    cluster.members[0].flags = vec!["--max-request-bytes=10000".into()];
+    cluster.start_all();
+    let port = cluster.members[0].client_port;
+    let put = |bytes: usize| format!(r#"{{"value":"{}"}}"#, "v".repeat(bytes));
+    check(port, "PUT /kv/k", Some(&put(9_900)), DONE);
+    let rejected = |body: String| {
+        let answer = Request::new("PUT", "/kv/k").body(body).send(port).expect("a response");
+        assert_eq!(answer.status, 413, "{answer:?}");
+        assert_eq!(answer.json()["success"], false);
+    };
+    // The first body exceeds the request limit, and the second also exceeds the read limit.
+    rejected(put(10_100));
+    rejected(put(100_000));
+    // The limit also applies to a chunked body.
+    let mut stream = connect(port, Duration::from_secs(60)).unwrap();
+    stream
+        .write_all(b"PUT /kv/k HTTP/1.1\r\nhost: x\r\ntransfer-encoding: chunked\r\n\r\n")
+        .unwrap();
+    let chunk = format!("{:x}\r\n{}\r\n", 10_000, "v".repeat(10_000));
+    for _ in 0..12 {
+        // The server may close the connection early.
+        if stream.write_all(chunk.as_bytes()).is_err() {
+            break;
+        }
+    }
+    assert_eq!(read_answer(&mut stream, false).unwrap().status, 413);
+    let message = |bytes: usize| format!(r#"{{"topic":"t","message":"{}"}}"#, "m".repeat(bytes));
+    check(port, "PUT /topic", Some(r#"{"topic":"t"}"#), DONE);
+    let answer = ask(port, "PUT", "/message", Some(&message(10_100)));
+    assert_eq!(answer.status, 413, "{answer:?}");
+    check(port, "PUT /message", Some(&message(9_900)), DONE);
+    let many = (0..129).map(|key| format!(r#""k{key}":{key}"#)).collect::<Vec<_>>().join(",");
+    let answer = ask(port, "PUT", "/kv", Some(&format!("{{{many}}}")));
+    assert_eq!(answer.status, 400, "{answer:?}");
+    assert!(answer.body.contains("128 is the limit"), "{answer:?}");
+    assert_eq!(ask(port, "GET", "/kv/k0", None).status, 404);
+}
+
+/// Sends raw bytes and returns the response. If `ends` is set, closes the sending side first.
+fn answer_to(port: u16, bytes: &[u8], ends: bool) -> Vec<u8> {
+    let mut stream = connect(port, Duration::from_secs(60)).unwrap();
+    stream.write_all(bytes).unwrap();
+    if ends {
+        stream.shutdown(Shutdown::Write).unwrap();
+    }
+    let mut answer = Vec::new();
+    // A connection reset also ends the response.
+    drop(stream.read_to_end(&mut answer));
+    answer
+}
+
+#[test]
+fn wrong_content_lengths() {
+    let cluster = Cluster::start(1);
+    let port = cluster.members[0].client_port;
+    let head = "PUT /kv/lie HTTP/1.1\r\nhost: x\r\ncontent-length: ";
+    let text = |answer: Vec<u8>| String::from_utf8_lossy(&answer).into_owned();
+    // The body is shorter than its content length.
+    let answer =
+        text(answer_to(port, format!("{head}100\r\n\r\n{{\"value\":1}}").as_bytes(), true));
+    assert!(answer.is_empty() || answer.starts_with("HTTP/1.1 400 "), "{answer}");
+    // The body is longer than its content length, so it is truncated.
+    let answer = text(answer_to(port, format!("{head}5\r\n\r\n{{\"value\":1}}").as_bytes(), true));
+    assert!(answer.starts_with("HTTP/1.1 400 "), "{answer}");
+    for length in ["99999999999", "-1", "one", "18446744073709551616"] {
+        let request = format!("{head}{length}\r\n\r\n{{\"value\":1}}");
+        let answer = text(answer_to(port, request.as_bytes(), true));
+        let is_rejected =
+            ["HTTP/1.1 400 ", "HTTP/1.1 413 "].iter().any(|line| answer.starts_with(line));
+        assert!(is_rejected, "{length}: {answer}");
+    }
+    assert_eq!(ask(port, "GET", "/kv/lie", None).status, 404, "nothing was applied");
+}
+
+/// An incomplete body times out.
+#[test]
+fn stalled_bodies_time_out() {
+    let cluster = Cluster::start(1);
+    let port = cluster.members[0].client_port;
+    let calls = ["PUT /kv", "PUT /topic", "PUT /message", "POST /executeCommand"];
+    let slow = calls.map(|call| {
+        thread::spawn(move || {
+            let head = format!("{call} HTTP/1.1\r\nhost: x\r\ncontent-length: 100\r\n\r\n{{");
+            let begun = Instant::now();
+            (call, answer_to(port, head.as_bytes(), false), begun.elapsed())
+        })
+    });
+    // Meanwhile others are served.
+    check(port, "PUT /kv/meanwhile", Some(r#"{"value":1}"#), DONE);
+    for slow in slow {
+        let (call, answer, took) = slow.join().unwrap();
+        let answer = String::from_utf8_lossy(&answer).into_owned();
+        assert!(answer.starts_with("HTTP/1.1 408 "), "{call}: {answer}");
+        assert!(answer.contains(r#"{"success":false,"error":"#), "{call}: {answer}");
+        assert!(took < Duration::from_secs(20), "{call}: {took:?}");
+    }
+}

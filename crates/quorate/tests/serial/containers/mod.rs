@@ -1,0 +1,270 @@
+//! Tests of the image, the compose file and the pod start script in a container engine.
+//!
+//! Three members run under load on a private network. The test partitions one, kills one, restarts
+//! all in turn, adds a fourth and replaces a lost volume, following docs/operations.md.
+//!
+//! The test is skipped, with a message, if no container engine or base image is available.
+
+mod engine;
+mod pods;
+
+use std::process::Command;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use quorate_client::message::RangeResponse;
+use quorate_client::{Client, Options, PutOptions, RangeOptions};
+use tokio::runtime::{Builder, Runtime};
+
+use self::engine::{Engine, deploy, find_base, print_line, run};
+use self::pods::{FOUNDERS, Pods};
+use crate::support::exclusive;
+use crate::support::history::{Action, History};
+use crate::support::load::{self, Load};
+use crate::support::process::WAIT_MAX;
+
+/// The request timeout of the load clients.
+const CLIENT_TIMEOUT: Duration = Duration::from_secs(3);
+/// Acknowledged writes between two events.
+const ACKS_BETWEEN: u64 = 200;
+/// The timeout of one `docker-compose` command.
+const COMPOSE_MAX: Duration = Duration::from_secs(180);
+
+#[test]
+fn members_in_containers() {
+    let _guard = exclusive();
+    let base = match find_base() {
+        Ok(base) => base,
+        Err(why) => {
+            print_line(&format!("skipped: members in containers: {why}"));
+            return;
+        }
+    };
+    let engine = Engine::with_image(&base);
+    let runtime = Builder::new_multi_thread().worker_threads(2).enable_all().build().unwrap();
+    pods_come_and_go(&engine, &runtime);
+    composed(&engine, &runtime);
+}
+
+/// A load on the pods, and its recorded history.
+struct Workload<'a> {
+    runtime: &'a Runtime,
+    history: Arc<History>,
+    load: Load,
+}
+
+impl<'a> Workload<'a> {
+    fn begin(runtime: &'a Runtime, pods: &Pods<'_>) -> Self {
+        let history = Arc::new(History::new());
+        let load = runtime.block_on(async {
+            let clients: Vec<_> =
+                (0..FOUNDERS).map(|pod| pods.client(pod, CLIENT_TIMEOUT)).collect();
+            Load::start(&clients, &history, 1)
+        });
+        Self { runtime, history, load }
+    }
+
+    /// Asserts that more writes are acknowledged.
+    fn assert_progress(&self, after: &str) {
+        let acks =
+            async { tokio::time::timeout(WAIT_MAX, self.history.more_acks(ACKS_BETWEEN)).await };
+        assert!(self.runtime.block_on(acks).is_ok(), "the cluster serves after {after}");
+    }
+
+    /// Stops the load and checks its history against the data of all members.
+    fn end(self, pods: &Pods<'_>, all: &[usize]) {
+        self.runtime.block_on(self.load.stop());
+        let read = |pod: usize| -> Option<RangeResponse> {
+            let client = pods.client(pod, CLIENT_TIMEOUT);
+            self.runtime.block_on(client.get("\0", RangeOptions::new().from_key())).ok()
+        };
+        let contents =
+            || -> Option<Vec<RangeResponse>> { all.iter().map(|pod| read(*pod)).collect() };
+        let revision = |answer: &RangeResponse| answer.header.as_ref().unwrap().revision;
+        let are_one = || {
+            contents().is_some_and(|contents| {
+                contents.iter().all(|content| revision(content) == revision(&contents[0]))
+            })
+        };
+        // Writes that timed out may still be applied for a while.
+        pods.wait_until("all members are at one revision", are_one);
+        let contents = contents().unwrap();
+        for content in &contents {
+            assert_eq!(load::content(content), load::content(&contents[0]), "members differ");
+        }
+        let content = load::content(&contents[0]);
+        for key in self.history.keys() {
+            let seen = content.get(&key).copied();
+            let action = Action::Read { key, seen, revision: revision(&contents[0]) };
+            self.history.record(0, Instant::now(), action);
+        }
+        self.history.check();
+        let summary = self.history.summary();
+        print_line(&format!(
+            "  writes: {} acknowledged, {} unknown, {} failed; reads: {}, {} unanswered",
+            summary.acked, summary.unknown, summary.failed, summary.reads, summary.unanswered
+        ));
+    }
+}
+
+fn pods_come_and_go(engine: &Engine, runtime: &Runtime) {
+    let begun = Instant::now();
+    let print_line =
+        |what: &str| print_line(&format!("{:>4} s: {what}", begun.elapsed().as_secs()));
+    let founders: Vec<_> = (0..FOUNDERS).collect();
+    let mut pods = Pods::new(engine, runtime, FOUNDERS + 1);
+    founders.iter().for_each(|pod| pods.start(*pod));
+    founders.iter().for_each(|pod| pods.wait_until_ready(*pod));
+    let story = Workload::begin(runtime, &pods);
+    story.assert_progress("its founding");
+    print_line("founded");
+
+    one_is_cut_off(&pods, runtime, &story, &founders);
+    print_line("a member was cut off, and is back with another address");
+
+    let killed = pods.leader(&founders);
+    pods.kill(killed);
+    story.assert_progress("the loss of a member");
+    pods.start(killed);
+    pods.wait_until_ready(killed);
+    print_line("a member was killed, and is back in a new container");
+
+    for pod in &founders {
+        pods.stop(*pod);
+        story.assert_progress("the shutdown of a member");
+        pods.start(*pod);
+        pods.wait_until_ready(*pod);
+    }
+    print_line("all were restarted, one after the other");
+
+    joins(&pods, FOUNDERS);
+    print_line("a fourth one has joined");
+
+    pods.lose(1);
+    pods.start(1);
+    votes(&pods, 1);
+    story.assert_progress("the loss of a volume");
+    print_line("a member lost its volume, and votes again");
+
+    let removed = pods.exec(0, &["member", "remove", &Pods::name(2)]);
+    assert!(removed.is_success, "{}", removed.stderr);
+    pods.lose(2);
+    pods.joined = "2".to_owned();
+    joins(&pods, 2);
+    story.assert_progress("a replacement");
+    print_line("a member was removed, and added again");
+    story.end(&pods, &[0, 1, 2, 3]);
+}
+
+/// Partitions the leader from its peers, but not from its clients.
+fn one_is_cut_off(pods: &Pods<'_>, runtime: &Runtime, story: &Workload<'_>, founders: &[usize]) {
+    let cut = pods.leader(founders);
+    let others: Vec<_> = founders.iter().copied().filter(|pod| *pod != cut).collect();
+    let before = pods.status(cut).expect("the member responds");
+    let address = pods.cut_off(cut);
+    let leader = pods.leader(&others);
+    assert_ne!(leader, cut);
+    story.assert_progress("a member was cut off");
+    let knows_none = || pods.status(cut).is_some_and(|status| status.leader == 0);
+    pods.wait_until("the partitioned leader steps down", knows_none);
+    let client = pods.client(cut, CLIENT_TIMEOUT);
+    let read = runtime.block_on(client.get("any", RangeOptions::new()));
+    read.expect_err("a partitioned member must not serve reads");
+    // Pre-vote keeps the term of a partitioned member from growing.
+    assert_eq!(pods.status(cut).expect("the member responds").raft_term, before.raft_term);
+
+    let term = pods.status(leader).expect("the member responds").raft_term;
+    pods.connect(cut);
+    assert_ne!(pods.address(cut), address, "another container has the old address");
+    pods.wait_until_ready(cut);
+    story.assert_progress("it came back");
+    let after = pods.status(cut).expect("the member responds").raft_term;
+    assert!(after <= term + 2, "its return causes no elections: {term}, then {after}");
+}
+
+/// Adds and starts a pod, and waits until it is a voter.
+fn joins(pods: &Pods<'_>, pod: usize) {
+    let (name, url) = (Pods::name(pod), Pods::peer_url(pod));
+    let added = pods.exec(0, &["member", "add", &name, "--peer-urls", &url]);
+    assert!(added.is_success, "{}", added.stderr);
+    pods.start(pod);
+    votes(pods, pod);
+}
+
+/// Waits until a pod is ready and is a voter.
+fn votes(pods: &Pods<'_>, pod: usize) {
+    pods.wait_until_ready(pod);
+    let votes = || pods.status(pod).is_some_and(|status| !status.is_learner);
+    pods.wait_until(&format!("{} has a vote", Pods::name(pod)), votes);
+}
+
+/// Asserts that the compose file starts a working three-member cluster.
+fn composed(engine: &Engine, runtime: &Runtime) {
+    if Command::new("docker-compose").arg("version").output().is_err() {
+        print_line("skipped: the compose file: there is no program 'docker-compose'");
+        return;
+    }
+    let project = Project::new(engine);
+    project.must(&["up", "--detach", "--no-build"]);
+    let urls = project.ports.iter().map(|port| format!("http://127.0.0.1:{port}"));
+    let options = Options::new().connect_timeout(WAIT_MAX).request_timeout(2 * WAIT_MAX);
+    let client = Client::connect(urls, options).unwrap();
+    runtime.block_on(async {
+        client.put("greeting", "hello", PutOptions::new()).await.expect("three members serve");
+        let names = tokio::time::timeout(WAIT_MAX, names_of_all(&client)).await;
+        assert_eq!(names.expect("all have started"), ["n1", "n2", "n3"]);
+    });
+}
+
+/// Returns the member names once all have been published. The cluster may serve before that.
+async fn names_of_all(client: &Client) -> Vec<String> {
+    loop {
+        let members = client.member_list(Default::default()).await.expect("they know each other");
+        let mut names: Vec<_> = members.members.into_iter().map(|member| member.name).collect();
+        names.sort();
+        if !names.iter().any(String::is_empty) {
+            return names;
+        }
+        tokio::time::sleep(Duration::from_millis(50)).await;
+    }
+}
+
+/// A compose project, which is removed on drop.
+struct Project {
+    name: String,
+    image: String,
+    ports: Vec<u16>,
+}
+
+impl Project {
+    fn new(engine: &Engine) -> Self {
+        let ports = (0..3).map(|_| quorate_ports::free()).collect();
+        Self { name: format!("{}-compose", engine.prefix), image: engine.image.clone(), ports }
+    }
+
+    fn command(&self, arguments: &[&str]) -> Command {
+        let mut command = Command::new("docker-compose");
+        command.arg("--file").arg(deploy().join("compose.yaml"));
+        command.args(["--project-name", &self.name]).args(arguments);
+        command.env("QUORATE_IMAGE", &self.image);
+        for (index, port) in self.ports.iter().enumerate() {
+            command.env(format!("QUORATE_PORT_{}", index + 1), port.to_string());
+        }
+        command
+    }
+
+    fn must(&self, arguments: &[&str]) {
+        let ended = run(&mut self.command(arguments), COMPOSE_MAX);
+        assert!(ended.is_success, "docker-compose {arguments:?}: {}", ended.stderr);
+    }
+}
+
+impl Drop for Project {
+    fn drop(&mut self) {
+        let down = ["down", "--volumes", "--timeout", "30"];
+        let ended = run(&mut self.command(&down), COMPOSE_MAX);
+        if !ended.is_success {
+            print_line(&format!("docker-compose {down:?}: {}", ended.stderr));
+        }
+    }
+}

@@ -1,0 +1,237 @@
+//! The dashboard at `/`: its HTTP responses, and its behaviour in a real browser during a failover.
+
+use std::time::{Duration, Instant};
+
+use rustix::process::Signal;
+use serde_json::Value;
+use tokio::runtime::Runtime;
+
+use crate::support::browser::{Browser, Screenshots};
+use crate::support::cluster::{Cluster, Member};
+use crate::support::exclusive;
+use crate::support::http::Request;
+use crate::support::process::WAIT_MAX;
+use crate::support::writer::Writer;
+
+#[test]
+fn the_page_is_served_with_its_headers() {
+    let _guard = exclusive();
+    let cluster = Cluster::start(1);
+    let port = cluster.members[0].client_port;
+    for (path, kind) in [
+        ("/", "text/html; charset=utf-8"),
+        ("/dashboard/app.js", "text/javascript; charset=utf-8"),
+        ("/dashboard/model.js", "text/javascript; charset=utf-8"),
+        ("/dashboard/charts.js", "text/javascript; charset=utf-8"),
+        ("/dashboard/style.css", "text/css; charset=utf-8"),
+        ("/dashboard/icon.svg", "image/svg+xml"),
+    ] {
+        let answer = Request::new("GET", path).send(port).unwrap();
+        assert_eq!(answer.status, 200, "{path}");
+        assert_eq!(answer.header("content-type"), Some(kind), "{path}");
+        assert_eq!(answer.header("cache-control"), Some("no-cache"), "{path}");
+        assert_eq!(answer.header("x-content-type-options"), Some("nosniff"), "{path}");
+        let policy = answer.header("content-security-policy").unwrap();
+        assert!(policy.starts_with("default-src 'none'; script-src 'self';"), "{policy}");
+        assert!(policy.contains("frame-ancestors 'none'"), "{policy}");
+    }
+    let post = Request::new("POST", "/").body("").send(port).unwrap();
+    assert_eq!(post.status, 405);
+    let missing = Request::new("GET", "/dashboard/none.js").send(port).unwrap();
+    assert_eq!(missing.status, 404);
+}
+
+/// Waits until a member knows the names and URLs of all members. Each publishes its own when ready.
+fn wait_for_names(member: &Member) {
+    let begun = Instant::now();
+    let is_known = |member: &Value| member["name"] != "" && !member["status"].is_null();
+    while !cluster_at(member)["members"].as_array().unwrap().iter().all(is_known) {
+        assert!(begun.elapsed() < WAIT_MAX, "{}", cluster_at(member));
+        std::thread::sleep(Duration::from_millis(20));
+    }
+}
+
+/// Returns a member's response to `GET /cluster`.
+fn cluster_at(member: &Member) -> Value {
+    let answer = Request::new("GET", "/cluster").send(member.client_port).unwrap();
+    assert_eq!(answer.status, 200, "{answer:?}");
+    assert_eq!(answer.header("content-type"), Some("application/json"));
+    answer.json()
+}
+
+#[test]
+fn a_member_collects_the_status_of_all_members() {
+    let _guard = exclusive();
+    let mut cluster = Cluster::start(3);
+    wait_for_names(&cluster.members[0]);
+    let seen = cluster_at(&cluster.members[0]);
+    let members = seen["members"].as_array().unwrap();
+    let names: Vec<_> = members.iter().map(|member| member["name"].as_str().unwrap()).collect();
+    assert_eq!(names, ["n1", "n2", "n3"]);
+    assert_eq!(seen["asked"], members[0]["id"]);
+    for (member, index) in members.iter().zip(0..) {
+        assert_eq!(member["status"]["id"], member["id"], "{member}");
+        assert_eq!(member["client_urls"][0], cluster.members[index].client_url());
+        assert!(member.get("error").is_none(), "{member}");
+    }
+    let leaders = members.iter().filter(|member| member["status"]["role"] == "Leader").count();
+    assert_eq!(leaders, 1, "{seen}");
+
+    // One member is killed and one hangs. The third must report both promptly.
+    cluster.members[1].kill();
+    cluster.members[2].process().signal(Signal::STOP);
+    let mut seen = cluster_at(&cluster.members[0]);
+    // The previous result is cached briefly.
+    while !seen["members"][1]["status"].is_null() || !seen["members"][2]["status"].is_null() {
+        seen = cluster_at(&cluster.members[0]);
+    }
+    let cause = |index: usize| seen["members"][index]["error"].as_str().unwrap();
+    assert!(cause(1).contains("Connection refused"), "{seen}");
+    assert!(cause(2).contains("did not answer within 1s"), "{seen}");
+    assert_eq!(seen["members"][0]["status"]["name"], "n1");
+    cluster.members[2].process().signal(Signal::CONT);
+}
+
+/// The status includes keys from the log, so other origins must not read it.
+#[test]
+fn only_member_origins_may_read_the_status() {
+    let _guard = exclusive();
+    let cluster = Cluster::start(3);
+    wait_for_names(&cluster.members[0]);
+    let port = cluster.members[0].client_port;
+    for path in ["/cluster", "/status", "/health"] {
+        let allowed = |origin: &str| {
+            let answer = Request::new("GET", path).header("origin", origin).send(port).unwrap();
+            assert_eq!(answer.header("vary"), Some("origin"), "{path}");
+            answer.header("access-control-allow-origin").map(str::to_owned)
+        };
+        let sibling = cluster.members[2].client_url();
+        assert_eq!(allowed(&sibling), Some(sibling), "{path}");
+        assert_eq!(allowed("http://elsewhere.example"), None, "{path}");
+    }
+}
+
+/// A JavaScript expression for the roles in the table, in member order.
+const ROLES: &str = "[...document.querySelectorAll('#member-table tbody tr')] \
+                     .map((line) => line.dataset.role)";
+
+/// Returns a JavaScript expression for the text of an element.
+fn text_of(id: &str) -> String {
+    format!("document.getElementById('{id}').textContent")
+}
+
+#[test]
+fn the_page_follows_the_death_of_a_leader() {
+    let _guard = exclusive();
+    let Some(mut browser) = Browser::start() else {
+        println!("skipped: there is no Chromium; install it, or name it in QUORATE_TEST_CHROMIUM");
+        return;
+    };
+    let runtime = Runtime::new().unwrap();
+    let mut cluster = Cluster::start_slow(3);
+    wait_for_names(&cluster.members[0]);
+    let leader = runtime.block_on(cluster.leader());
+    let (queried, other) = ((leader + 1) % 3, (leader + 2) % 3);
+    let writer = Writer::start(&runtime, &cluster);
+    let screenshots = Screenshots::open();
+    browser.size(1200, 1450);
+    browser.open(&format!("{}/", cluster.members[queried].client_url()));
+
+    browser.wait_for(&format!(
+        "{ROLES}.length === 3 && {ROLES}.filter((role) => role === 'leader').length === 1 \
+         && {ROLES}[{leader}] === 'leader'"
+    ));
+    browser.wait_for(&format!("{} === 'Healthy'", text_of("health-word")));
+    browser
+        .wait_for("document.querySelector('#log-table tr[data-committed] td').textContent === '*'");
+    for plot in ["throughput", "latency"] {
+        browser.wait_for(&format!("document.querySelector('#{plot} .line')"));
+        browser.wait_for(&format!("parseFloat({}) > 0", text_of(&format!("{plot}-now"))));
+    }
+    is_usable_by_keyboard(&mut browser);
+    screenshots.settle(50);
+    pictures(&screenshots, &mut browser, "before");
+
+    // Pause the leader first. After a kill, the failover would be too fast to observe.
+    cluster.members[leader].process().signal(Signal::STOP);
+    browser.wait_for(&format!("{ROLES}[{leader}] === 'down'"));
+    browser.wait_for(&format!("{} === 'No leader'", text_of("health-word")));
+    screenshots.settle(1);
+    pictures(&screenshots, &mut browser, "during");
+    cluster.members[leader].kill();
+    browser.wait_for(&format!(
+        "{ROLES}.filter((role) => role === 'leader').length === 1 && {ROLES}[{leader}] === 'down'"
+    ));
+    browser.wait_for(&format!("{} === 'Degraded'", text_of("health-word")));
+    let events = browser.text(&text_of("elections"));
+    assert!(events.contains("does not answer."), "{events}");
+    assert!(events.contains("without a leader."), "{events}");
+    // The event is also announced to screen readers.
+    let news = browser.text(&text_of("news"));
+    assert!(news.contains("leads in term"), "{news}");
+    screenshots.settle(8);
+    pictures(&screenshots, &mut browser, "after");
+
+    // If the member that served the page dies, the page polls the remaining member.
+    cluster.members[queried].kill();
+    browser.wait_for(&format!(
+        "{}.startsWith('seen by {},')",
+        text_of("seen-from"),
+        cluster.members[other].name
+    ));
+    browser.wait_for(&format!("{} === 'No leader'", text_of("health-word")));
+    cluster.members[other].kill();
+    browser.wait_for(&format!("{} === 'No member answers'", text_of("health-word")));
+    assert_eq!(browser.errors(), [""; 0]);
+    writer.stop(&runtime);
+}
+
+/// Asserts that the keyboard reaches every control in a logical order, with a visible focus.
+fn is_usable_by_keyboard(browser: &mut Browser) {
+    let mut path = Vec::new();
+    for _ in 0..9 {
+        browser.press("Tab");
+        let focused = "document.activeElement.id || document.activeElement.textContent";
+        path.push(browser.text(focused));
+    }
+    let expected = [
+        "Skip to the members",
+        "pause",
+        "n1",
+        "n2",
+        "n3",
+        "elections",
+        "throughput",
+        "latency",
+        "/cluster",
+    ];
+    assert_eq!(path, expected);
+    let outline = "getComputedStyle(document.activeElement).outlineStyle";
+    assert_eq!(browser.text(outline), "solid", "the focus can be seen");
+
+    browser.value("document.querySelector('#member-table button').focus()");
+    for (key, name) in [("ArrowDown", "n2"), ("ArrowUp", "n1"), ("ArrowUp", "n3")] {
+        browser.press(key);
+        assert_eq!(browser.text("document.activeElement.textContent"), name, "{key}");
+        let title = browser.text(&text_of("log-title"));
+        assert_eq!(title, format!("Latest log entries on {name}"));
+    }
+    browser.value("document.getElementById('pause').focus()");
+    browser.press("Enter");
+    assert_eq!(browser.text(&text_of("pause")), "Go on");
+    browser.press("Enter");
+    browser.wait_for(&format!("{} === 'Pause'", text_of("pause")));
+    browser.value("document.activeElement.blur()");
+}
+
+/// Saves light and dark screenshots of the page, if they are enabled.
+fn pictures(screenshots: &Screenshots, browser: &mut Browser, moment: &str) {
+    if screenshots.folder().is_none() {
+        return;
+    }
+    for colours in ["light", "dark"] {
+        browser.colours(colours);
+        screenshots.keep(browser, &format!("dashboard-{moment}-{colours}"));
+    }
+    browser.colours("light");
+}

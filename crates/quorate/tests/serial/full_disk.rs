@@ -1,0 +1,126 @@
+//! All members report the alarm of a member with a full disk until space is freed.
+//!
+//! That member's data directory is on a small private file system. The test is skipped, with a
+//! message, if it cannot mount one.
+
+use std::fs;
+use std::io::{self, Write};
+use std::path::Path;
+use std::process::Command;
+use std::time::{Duration, Instant};
+
+use quorate_client::PutOptions;
+use quorate_proto::etcdserverpb::alarm_request::AlarmAction;
+use quorate_proto::etcdserverpb::maintenance_client::MaintenanceClient;
+use quorate_proto::etcdserverpb::{AlarmMember, AlarmRequest, AlarmType};
+use tokio::runtime::Builder;
+use tokio::time::sleep;
+use tonic::transport::Endpoint;
+
+use crate::support::cluster::{Cluster, Member};
+use crate::support::exclusive;
+use crate::support::http::{Answer, Request};
+use crate::support::process::WAIT_MAX;
+
+/// A script that mounts 64 MB at `$0`, fills most of it, and runs the remaining arguments.
+const ON_SMALL_DISK: &str = r#"
+    mkdir -p "$0" && mount -t tmpfs -o size=64m tmpfs "$0" &&
+    head -c 40000000 /dev/zero > "$0/ballast" && exec "$@"
+"#;
+
+/// The number of 1 MB puts that is sure to fill the rest.
+const PUTS_MAX: usize = 60;
+
+fn get(member: &Member, path: &str) -> Answer {
+    Request::new("GET", path).send(member.client_port).unwrap()
+}
+
+/// Polls until the closure returns a value.
+async fn wait_for<T>(what: &str, mut look: impl AsyncFnMut() -> Option<T>) -> T {
+    let deadline = Instant::now() + WAIT_MAX;
+    loop {
+        if let Some(found) = look().await {
+            return found;
+        }
+        assert!(Instant::now() < deadline, "condition not met in {WAIT_MAX:?}: {what}");
+        sleep(Duration::from_millis(20)).await;
+    }
+}
+
+async fn alarms(member: &Member, action: AlarmAction) -> Vec<AlarmMember> {
+    let endpoint = Endpoint::from_shared(member.client_url()).unwrap();
+    let mut client = MaintenanceClient::new(endpoint.connect().await.unwrap());
+    let request = AlarmRequest { action: action.into(), ..AlarmRequest::default() };
+    client.alarm(request).await.unwrap().into_inner().alarms
+}
+
+/// Writes one megabyte, and returns true if the cluster accepted it.
+async fn put(member: &Member) -> bool {
+    let client = member.client(WAIT_MAX);
+    client.put("key", vec![b'x'; 1_000_000], PutOptions::new()).await.is_ok()
+}
+
+#[test]
+fn a_full_disk_shows_until_there_is_space_again() {
+    let _guard = exclusive();
+    let mount = ["-rm", "mount", "-t", "tmpfs", "tmpfs", "/mnt"];
+    let mounted = Command::new("unshare").args(mount).output();
+    if !mounted.is_ok_and(|output| output.status.success()) {
+        let text = "skipped: a full disk: this process may not mount a file system";
+        writeln!(io::stderr().lock(), "{text}").unwrap();
+        return;
+    }
+    let mut cluster = Cluster::new(3);
+    let volume = cluster.members[0].data_dir.with_file_name("volume");
+    let small = &mut cluster.members[0];
+    small.data_dir = volume.join("n1");
+    let wrapper = ["unshare", "-rm", "sh", "-c", ON_SMALL_DISK, volume.to_str().unwrap()];
+    small.wrapper = wrapper.map(str::to_owned).to_vec();
+    cluster.start_all();
+    let process = cluster.members[0].process().id();
+    let ballast = format!("/proc/{process}/root{}/ballast", volume.display());
+    let runtime = Builder::new_current_thread().enable_all().build().unwrap();
+    runtime.block_on(fill_and_free(&cluster.members[0], &cluster.members[1], Path::new(&ballast)));
+}
+
+async fn fill_and_free(full: &Member, other: &Member, ballast: &Path) {
+    for _ in 0..PUTS_MAX {
+        if get(full, "/health").status != 200 {
+            break;
+        }
+        put(other).await;
+    }
+    let health = get(full, "/health");
+    assert_eq!(health.parts(), (503, r#"{"health":"false","reason":"ALARM NOSPACE"}"#));
+    assert_eq!(get(full, "/health?exclude=NOSPACE&serializable=true").status, 200);
+    let ready = get(full, "/readyz");
+    assert!(ready.status == 503 && ready.body.contains("[-]space failed"), "{ready:?}");
+    assert!(!put(full).await, "the full member refuses writes");
+
+    // The other members accept writes, even if the full member was the leader.
+    wait_for("the others take writes", async || put(other).await.then_some(())).await;
+    wait_for("the other is healthy", async || (get(other, "/health").status == 200).then_some(()))
+        .await;
+    let member_id = full.status().await.unwrap().header.unwrap().member_id;
+    let alarm = AlarmMember { member_id, alarm: AlarmType::Nospace.into() };
+    for member in [full, other] {
+        wait_for("the alarm is listed", async || {
+            (alarms(member, AlarmAction::Get).await == [alarm]).then_some(())
+        })
+        .await;
+        let errors = member.status().await.unwrap().errors;
+        assert_eq!(errors, [format!("memberID:{member_id} alarm:NOSPACE")]);
+    }
+    assert_eq!(alarms(full, AlarmAction::Deactivate).await, [], "it lasts as long as its cause");
+    assert_eq!(alarms(full, AlarmAction::Get).await, [alarm]);
+
+    fs::remove_file(ballast).unwrap();
+    for member in [full, other] {
+        wait_for("no alarm is left", async || {
+            (alarms(member, AlarmAction::Get).await.is_empty()).then_some(())
+        })
+        .await;
+    }
+    assert_eq!(get(full, "/health").status, 200);
+    assert!(put(full).await, "there is space again");
+}

@@ -1,0 +1,53 @@
+//! Fuzzes a cluster with valid and invalid requests derived from `/openapi.json`. Every response
+//! must match the document, and none may be a server error.
+//!
+//! The fuzzer is schemathesis, from `QUORATE_TEST_SCHEMATHESIS` or the path. Without it the test is
+//! skipped with a message. `QUORATE_FUZZ_EXAMPLES` sets the number of requests per operation.
+
+use std::env;
+use std::io::Write;
+use std::process::{Command, Stdio};
+
+use crate::support::cluster::Cluster;
+use crate::support::exclusive;
+use crate::support::http::Request;
+
+#[test]
+fn fuzzed_responses_match_the_document() {
+    let _guard = exclusive();
+    let program = env::var_os("QUORATE_TEST_SCHEMATHESIS").unwrap_or_else(|| "schemathesis".into());
+    let version = Command::new(&program).arg("--version").stdin(Stdio::null()).output();
+    let Ok(version) = version.as_ref().map(|output| String::from_utf8_lossy(&output.stdout)) else {
+        let output = "SKIPPED: no schemathesis, so nothing was fuzzed; install it with pip, or name \
+                    it in QUORATE_TEST_SCHEMATHESIS\n";
+        std::io::stderr().write_all(output.as_bytes()).unwrap();
+        return;
+    };
+    let cluster = Cluster::start(3);
+    let port = cluster.members[1].client_port;
+    let examples = env::var("QUORATE_FUZZ_EXAMPLES").unwrap_or_else(|_| "10".into());
+    let directory = tempfile::tempdir().unwrap();
+    let fuzzed = Command::new(&program)
+        .current_dir(directory.path())
+        .args(["run", &format!("http://127.0.0.1:{port}/openapi.json")])
+        .args(["--checks", CHECKS, "--phases", "examples,coverage,fuzzing"])
+        // A watch stream never ends.
+        .args(["--exclude-path", "/watch"])
+        .args(["--max-examples", &examples, "--seed", "1", "--no-color"])
+        .stdin(Stdio::null())
+        .output()
+        .expect("schemathesis starts");
+    let output = String::from_utf8_lossy(&fuzzed.stdout);
+    let complaint = String::from_utf8_lossy(&fuzzed.stderr);
+    assert!(fuzzed.status.success(), "{version}{output}{complaint}");
+    let sent = output.lines().find_map(|line| line.trim().split_once(" generated")?.0.parse().ok());
+    assert!(sent.is_some_and(|sent: u32| sent >= 100), "nothing was sent: {output}");
+    for member in &cluster.members {
+        let answer = Request::new("PUT", "/kv/after").body(r#"{"value":1}"#);
+        assert_eq!(answer.send(member.client_port).unwrap().status, 200, "it serves");
+    }
+}
+
+/// The checks for each response. A 503 fails them, because a healthy cluster never sends one.
+const CHECKS: &str = "not_a_server_error,status_code_conformance,content_type_conformance,\
+                      response_schema_conformance,response_headers_conformance";

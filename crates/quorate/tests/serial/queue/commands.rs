@@ -1,0 +1,97 @@
+//! Topics on the command line.
+
+use std::io::Write;
+use std::process::Stdio;
+
+use super::exclusive;
+use crate::support::cluster::Cluster;
+use crate::support::process::{Outcome, Process, quorate, run};
+
+struct Shell {
+    cluster: Cluster,
+}
+
+impl Shell {
+    fn at(&self, member: usize, arguments: &[&str]) -> Outcome {
+        let endpoint = self.cluster.members[member].client_url();
+        run(&[arguments, &["--endpoints", &endpoint]].concat())
+    }
+
+    /// Asserts that a command succeeds with this output.
+    #[track_caller]
+    fn prints(&self, member: usize, arguments: &[&str], expected: &str) {
+        let outcome = self.at(member, arguments);
+        assert_eq!((outcome.code, &*outcome.stderr), (Some(0), ""), "{arguments:?}: {outcome:?}");
+        assert_eq!(outcome.stdout, expected, "{arguments:?}");
+    }
+
+    /// Asserts that a command fails with one error line that contains `text`.
+    #[track_caller]
+    fn fails(&self, arguments: &[&str], text: &str) {
+        let Outcome { code, stdout, stderr } = self.at(1, arguments);
+        assert_eq!((code, &*stdout), (Some(1), ""), "{arguments:?}: {stderr}");
+        assert!(stderr.starts_with("Error: ") && stderr.lines().count() == 1, "{stderr}");
+        assert!(stderr.contains(text), "{arguments:?}: {stderr}");
+    }
+}
+
+#[test]
+fn topic_commands_and_their_errors() {
+    let _guard = exclusive();
+    let shell = Shell { cluster: Cluster::start(3) };
+    shell.prints(0, &["topic", "list"], "");
+    shell.prints(0, &["topic", "create", "jobs"], "OK\n");
+    shell.prints(1, &["topic", "create", "a", "-w", "json"], "{\"created\":2}\n");
+    shell.prints(2, &["topic", "list"], "jobs\na\n");
+    shell.fails(&["topic", "create", "jobs"], "the topic exists already (AlreadyExists); use it");
+    shell.fails(&["topic", "create", ""], "a topic needs a name; give one of 1 to 255 bytes");
+    shell.fails(&["topic", "create", &"x".repeat(256)], "the topic's name is too long");
+    shell.fails(&["send", "other", "m"], "topic not found; create it first (NotFound)");
+    shell.fails(&["take", "other"], "topic not found");
+    shell.fails(&["peek", "other"], "topic not found");
+    shell.fails(&["topic", "len", "other"], "topic not found");
+    shell.fails(&["topic", "delete", "other"], "topic not found");
+    shell.fails(&["take", "jobs"], "there is no message in 'jobs'; wait for a message with --wait");
+    shell.fails(&["peek", "jobs"], "there is no message in 'jobs'");
+
+    shell.prints(0, &["send", "jobs", "first"], "1\n");
+    shell.prints(1, &["send", "jobs", "second", "", "fourth"], "2\n3\n4\n");
+    shell.prints(2, &["topic", "len", "jobs"], "4\n");
+    let table = "\
+        +-------+----------+-------+---------+\n\
+        | TOPIC | MESSAGES | BYTES | CREATED |\n\
+        +-------+----------+-------+---------+\n\
+        | jobs  | 4        | 17    | 1       |\n\
+        | a     | 0        | 0     | 2       |\n\
+        +-------+----------+-------+---------+\n";
+    shell.prints(2, &["topic", "list", "-w", "table"], table);
+    shell.prints(2, &["peek", "jobs"], "first\n");
+    shell.prints(2, &["take", "jobs"], "first\n");
+    let json = "{\"messages\":[{\"id\":2,\"body\":\"c2Vjb25k\"},{\"id\":3,\"body\":\"\"}]}\n";
+    shell.prints(0, &["take", "jobs", "--max", "2", "-w", "json"], json);
+    shell.prints(1, &["take", "jobs", "--wait", "--max", "9"], "fourth\n");
+    shell.fails(&["take", "jobs", "--wait", "--timeout", "50ms"], "wait longer with --timeout");
+
+    shell.prints(0, &["send", "jobs", "left"], "5\n");
+    shell.prints(1, &["topic", "delete", "jobs"], "1\n");
+    shell.prints(1, &["topic", "create", "jobs"], "OK\n");
+    shell.prints(1, &["topic", "list"], "a\njobs\n");
+    shell.prints(1, &["topic", "len", "jobs"], "0\n");
+}
+
+#[test]
+fn a_message_from_stdin_reaches_a_waiting_consumer() {
+    let _guard = exclusive();
+    let shell = Shell { cluster: Cluster::start(1) };
+    let endpoint = shell.cluster.members[0].client_url();
+    shell.prints(0, &["topic", "create", "t"], "OK\n");
+    let take = ["take", "t", "--wait", "--timeout", "1m", "--endpoints", &endpoint];
+    let mut waits = Process::spawn(&mut quorate(&take));
+    let mut command = quorate(&["send", "t", "--endpoints", &endpoint]);
+    let mut send = command.stdin(Stdio::piped()).stdout(Stdio::null()).spawn().unwrap();
+    send.stdin.take().unwrap().write_all(b"two\nlines").unwrap();
+    assert!(send.wait().unwrap().success());
+    waits.stdout.wait_for("lines");
+    assert!(waits.wait(std::time::Duration::from_secs(20)).success());
+    assert_eq!(waits.stdout.text(), "two\nlines\n");
+}

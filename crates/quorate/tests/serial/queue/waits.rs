@@ -1,0 +1,77 @@
+//! Consumers that wait for a message.
+
+use std::time::Duration;
+
+use quorate_client::Error;
+use tokio::task::JoinHandle;
+
+use super::{bodies, client, exclusive, runtime};
+use crate::support::cluster::Cluster;
+use crate::support::process::WAIT_MAX;
+
+/// A task that waits for messages.
+type Waiter = JoinHandle<Result<Vec<String>, Error>>;
+
+/// Starts a consumer that waits for a message at a member.
+fn wait(cluster: &Cluster, member: usize, wait: Duration) -> Waiter {
+    let client = client(cluster, member);
+    tokio::spawn(async move {
+        client.take_wait("t", 1, Some(wait)).await.map(|messages| bodies(&messages))
+    })
+}
+
+async fn ended(waiter: Waiter) -> Result<Vec<String>, Error> {
+    tokio::time::timeout(WAIT_MAX, waiter).await.expect("it ends").unwrap()
+}
+
+#[test]
+fn each_message_wakes_one_waiter_on_any_member() {
+    let (_guard, runtime) = (exclusive(), runtime());
+    let cluster = Cluster::start(3);
+    runtime.block_on(async {
+        let client = client(&cluster, 0);
+        client.create_topic("t").await.unwrap();
+        let waiters: Vec<_> =
+            (0..9).map(|index| wait(&cluster, index % 3, Duration::from_secs(600))).collect();
+        // Append single messages and batches through all members.
+        for (index, count) in [(0, 1), (1, 1), (2, 3), (0, 4)] {
+            let messages = (0..count).map(|number| format!("{index}/{count}/{number}"));
+            super::client(&cluster, index).append("t", messages).await.unwrap();
+        }
+        let mut given = Vec::new();
+        for waiter in waiters {
+            given.extend(ended(waiter).await.unwrap());
+        }
+        given.sort();
+        let mut expected = given.clone();
+        expected.dedup();
+        assert_eq!((given.len(), expected.len()), (9, 9), "{given:?}");
+        assert_eq!(client.topic_length("t").await.unwrap(), 0);
+    });
+}
+
+#[test]
+fn a_wait_handles_timeout_topic_deletion_and_member_loss() {
+    let (_guard, runtime) = (exclusive(), runtime());
+    let mut cluster = Cluster::start(3);
+    runtime.block_on(async {
+        let client = client(&cluster, 0);
+        client.create_topic("t").await.unwrap();
+        let short = wait(&cluster, 0, Duration::from_millis(100));
+        assert_eq!(ended(short).await, Ok(vec![]));
+        let stays = wait(&cluster, 1, Duration::from_secs(600));
+        client.delete_topic("t").await.unwrap();
+        let error = ended(stays).await.unwrap_err();
+        assert_eq!(error.message(), Some("quorate: topic not found; create it first"));
+    });
+    // If its member dies, the consumer resumes waiting at another.
+    runtime.block_on(client(&cluster, 0).create_topic("t")).unwrap();
+    let inside = runtime.enter();
+    let waiter = wait(&cluster, 2, Duration::from_secs(600));
+    drop(inside);
+    cluster.members[2].kill();
+    runtime.block_on(async {
+        client(&cluster, 0).append("t", ["late"]).await.unwrap();
+        assert_eq!(ended(waiter).await, Ok(vec!["late".to_owned()]));
+    });
+}
