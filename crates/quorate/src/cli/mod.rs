@@ -8,23 +8,16 @@
 //! and calls [`run`].
 
 mod base64;
-mod compact;
-mod delete;
+mod cluster;
 mod failure;
-mod get;
-mod key;
-mod member;
-mod message;
-mod move_leader;
+mod kv;
 mod options;
 mod output;
-mod put;
+mod queue;
 mod repl;
 mod send;
 mod snapshot;
-mod status;
 mod take;
-mod topic;
 mod watch;
 
 use std::io::{self, IsTerminal, Write};
@@ -33,7 +26,9 @@ use std::process::ExitCode;
 use clap::Subcommand;
 use quorate_client::Client;
 
+use cluster::{member, move_leader, status};
 use failure::Failure;
+use kv::{compact, delete, get, put};
 pub(crate) use options::ClientOptions;
 use options::Settings;
 use output::Report;
@@ -50,7 +45,7 @@ pub(crate) enum ClientCommand {
     /// Discard history before a revision
     Compact(compact::Compact),
     /// Create, list and delete topics (message queues)
-    Topic(topic::Topic),
+    Topic(queue::Topic),
     /// Append messages to a topic
     Send(send::Send),
     /// Remove and print the oldest message of a topic

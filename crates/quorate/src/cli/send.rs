@@ -9,7 +9,7 @@ use serde::Serialize;
 use super::failure::Failure;
 use super::options::ClientOptions;
 use super::output::{Report, Style, Table, line};
-use super::{Session, key, put};
+use super::{Session, kv, put};
 
 const EXAMPLES: &str = "\
 Examples:
@@ -40,7 +40,7 @@ impl Send {
     pub(super) async fn run(self, session: &Session) -> Result<(), Failure> {
         let messages: Vec<Bytes> = match self.messages.is_empty() {
             true => vec![put::stdin("the message")?.into()],
-            false => self.messages.into_iter().map(key::bytes).collect(),
+            false => self.messages.into_iter().map(kv::bytes).collect(),
         };
         let ids = u64::try_from(messages.len()).map_err(|error| Failure::new(error.to_string()))?;
         let first = session.client.append(self.topic, messages).await?;

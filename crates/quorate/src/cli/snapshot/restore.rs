@@ -7,10 +7,10 @@ use quorate_server::Cluster;
 use quorate_server::backup::{self, Backup, RestoreOptions};
 use serde::Serialize;
 
-use super::super::Session;
-use super::super::failure::Failure;
-use super::super::options::ClientOptions;
-use super::super::output::{Report, Style, Table, line};
+use crate::cli::Session;
+use crate::cli::failure::Failure;
+use crate::cli::options::ClientOptions;
+use crate::cli::output::{Report, Style, Table, line};
 
 const EXAMPLES: &str = "\
 Examples:

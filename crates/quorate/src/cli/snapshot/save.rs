@@ -14,11 +14,11 @@ use quorate_client::{Endpoint, Error, Snapshot};
 use serde::Serialize;
 use sha2::{Digest, Sha256};
 
-use super::super::Session;
-use super::super::failure::Failure;
-use super::super::options::ClientOptions;
-use super::super::output::{Report, Style, Table, line};
-use super::super::status::size;
+use crate::cli::Session;
+use crate::cli::cluster::status::size;
+use crate::cli::failure::Failure;
+use crate::cli::options::ClientOptions;
+use crate::cli::output::{Report, Style, Table, line};
 
 const EXAMPLES: &str = "\
 Examples:

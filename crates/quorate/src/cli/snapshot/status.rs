@@ -6,11 +6,11 @@ use clap::Args;
 use quorate_server::backup::Backup;
 use serde::Serialize;
 
-use super::super::Session;
-use super::super::failure::Failure;
-use super::super::options::ClientOptions;
-use super::super::output::{Report, Style, Table, line};
-use super::super::status::size;
+use crate::cli::Session;
+use crate::cli::cluster::status::size;
+use crate::cli::failure::Failure;
+use crate::cli::options::ClientOptions;
+use crate::cli::output::{Report, Style, Table, line};
 
 const EXAMPLES: &str = "\
 Examples:

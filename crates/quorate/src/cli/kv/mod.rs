@@ -1,4 +1,9 @@
-//! Keys and values on the command line: any bytes, not only UTF-8.
+//! The key-value commands.
+
+pub(super) mod compact;
+pub(super) mod delete;
+pub(super) mod get;
+pub(super) mod put;
 
 use std::ffi::OsString;
 

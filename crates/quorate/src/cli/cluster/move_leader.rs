@@ -8,11 +8,11 @@ use quorate_client::message::{Member, StatusResponse};
 use quorate_client::{Endpoint, MemberListOptions};
 use serde::Serialize;
 
-use super::Session;
-use super::failure::Failure;
-use super::options::ClientOptions;
-use super::output::{Report, Style, Table, line};
 use super::status::{endpoints_of, fetch_statuses};
+use crate::cli::Session;
+use crate::cli::failure::Failure;
+use crate::cli::options::ClientOptions;
+use crate::cli::output::{Report, Style, Table, line};
 
 const EXAMPLES: &str = "\
 Examples:
@@ -38,11 +38,11 @@ pub(crate) struct MoveLeader {
     from: Option<String>,
 
     #[command(flatten)]
-    pub(super) options: ClientOptions,
+    pub(in crate::cli) options: ClientOptions,
 }
 
 impl MoveLeader {
-    pub(super) async fn run(self, session: &Session) -> Result<(), Failure> {
+    pub(in crate::cli) async fn run(self, session: &Session) -> Result<(), Failure> {
         // A stale member list is good enough, because the leader validates the target.
         let options = MemberListOptions::new().serializable();
         let members = session.client.member_list(options).await?.members;

@@ -9,11 +9,11 @@ use quorate_client::message::RangeResponse;
 use quorate_client::{RangeOptions, SortBy, SortOrder};
 use serde::Serialize;
 
-use super::failure::Failure;
-use super::message::{Header, Pair, is_zero};
-use super::options::ClientOptions;
-use super::output::{Report, Style, Table, line, pair, pairs_table};
-use super::{Session, key};
+use crate::cli::failure::Failure;
+use crate::cli::options::ClientOptions;
+use crate::cli::output::json::{Header, Pair, is_zero};
+use crate::cli::output::{Report, Style, Table, line, pair, pairs_table};
+use crate::cli::{Session, kv};
 use crate::duration;
 
 const EXAMPLES: &str = "\
@@ -93,7 +93,7 @@ pub(crate) struct Get {
     consistency: Option<Consistency>,
 
     #[command(flatten)]
-    pub(super) options: ClientOptions,
+    pub(in crate::cli) options: ClientOptions,
 }
 
 /// The values of `--order`.
@@ -132,10 +132,10 @@ enum Consistency {
 }
 
 impl Get {
-    pub(super) async fn run(self, session: &Session) -> Result<(), Failure> {
+    pub(in crate::cli) async fn run(self, session: &Session) -> Result<(), Failure> {
         let options = self.range_options();
         let is_range = self.end.is_some() || self.prefix || self.from_key;
-        let response = session.client.get(key::bytes(self.key), options).await?;
+        let response = session.client.get(kv::bytes(self.key), options).await?;
         let show = match (self.count_only, self.print_value_only) {
             (true, _) => Show::Count,
             (false, true) => Show::Values,
@@ -152,7 +152,7 @@ impl Get {
     fn range_options(&self) -> RangeOptions {
         let mut options = RangeOptions::new().revision(self.rev).limit(self.limit);
         if let Some(end) = &self.end {
-            options = options.until(key::bytes(end.clone()));
+            options = options.until(kv::bytes(end.clone()));
         }
         if self.prefix {
             options = options.prefix();
@@ -260,8 +260,8 @@ impl Report for Found {
 mod tests {
     use quorate_client::message::{KeyValue, ResponseHeader};
 
-    use super::super::output::{Format, render};
     use super::*;
+    use crate::cli::output::{Format, render};
 
     /// Returns a response with the first of two pairs and a cluster id above `i64::MAX`.
     fn found(show: Show) -> Found {

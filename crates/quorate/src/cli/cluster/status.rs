@@ -12,12 +12,12 @@ use quorate_client::{Endpoint, Error, MemberListOptions};
 use serde::Serialize;
 use tokio::task::JoinSet;
 
-use super::Session;
-use super::failure::Failure;
-use super::message::{Header, Id, is_zero};
-use super::options::ClientOptions;
-use super::output::{Format, Report, Style, Table, line};
-use super::watch;
+use crate::cli::Session;
+use crate::cli::failure::Failure;
+use crate::cli::options::ClientOptions;
+use crate::cli::output::json::{Header, Id, is_zero};
+use crate::cli::output::{Format, Report, Style, Table, line};
+use crate::cli::watch;
 use crate::duration;
 
 const EXAMPLES: &str = "\
@@ -52,11 +52,11 @@ pub(crate) struct Status {
     interval: Duration,
 
     #[command(flatten)]
-    pub(super) options: ClientOptions,
+    pub(in crate::cli) options: ClientOptions,
 }
 
 impl Status {
-    pub(super) async fn run(self, session: &Session) -> Result<(), Failure> {
+    pub(in crate::cli) async fn run(self, session: &Session) -> Result<(), Failure> {
         if self.watch {
             if session.settings.format.is_some_and(|format| format != Format::Simple) {
                 let text = "--watch draws a live display and cannot use -w; remove one of them";
@@ -274,7 +274,7 @@ impl Report for Rows {
 }
 
 /// Formats a size in powers of 1000, as etcdctl does: `25 kB`, `2.1 MB`.
-pub(super) fn size(bytes: i64) -> String {
+pub(in crate::cli) fn size(bytes: i64) -> String {
     const UNITS: [&str; 7] = ["B", "kB", "MB", "GB", "TB", "PB", "EB"];
     let bytes = bytes.unsigned_abs();
     let mut scale: u64 = 1;
@@ -298,8 +298,8 @@ pub(super) fn size(bytes: i64) -> String {
 mod tests {
     use quorate_client::message::StatusResponse;
 
-    use super::super::output::{Format, Style, choose, render};
     use super::{Row, Rows, size};
+    use crate::cli::output::{Format, Style, choose, render};
 
     /// Scripts rely on the field positions of the simple format, so only the table has the column.
     #[test]

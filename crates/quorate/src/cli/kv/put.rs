@@ -10,11 +10,11 @@ use quorate_client::{Operation, PutOptions, Txn};
 use quorate_command::json::{self, JsonError};
 use serde::Serialize;
 
-use super::failure::Failure;
-use super::message::{Header, Pair};
-use super::options::ClientOptions;
-use super::output::{Report, Style, Table, line, pair, pairs_table};
-use super::{Session, key};
+use crate::cli::failure::Failure;
+use crate::cli::options::ClientOptions;
+use crate::cli::output::json::{Header, Pair};
+use crate::cli::output::{Report, Style, Table, line, pair, pairs_table};
+use crate::cli::{Session, kv};
 
 const EXAMPLES: &str = "\
 Examples:
@@ -50,20 +50,20 @@ pub(crate) struct Put {
     prev_kv: bool,
 
     #[command(flatten)]
-    pub(super) options: ClientOptions,
+    pub(in crate::cli) options: ClientOptions,
 }
 
 impl Put {
-    pub(super) async fn run(self, session: &Session) -> Result<(), Failure> {
+    pub(in crate::cli) async fn run(self, session: &Session) -> Result<(), Failure> {
         if let Some(json) = self.json {
             return put_all(session, json).await;
         }
-        let key = key::bytes(self.key.unwrap_or_default());
+        let key = kv::bytes(self.key.unwrap_or_default());
         if key.is_empty() {
             return Err(Failure::new("the key is empty; use a key of at least one byte"));
         }
         let value = match self.value {
-            Some(value) => key::bytes(value),
+            Some(value) => kv::bytes(value),
             None => value_from_stdin()?,
         };
         let options = match self.prev_kv {
@@ -87,7 +87,7 @@ fn value_from_stdin() -> Result<Bytes, Failure> {
 }
 
 /// Reads all of standard input, including a trailing newline.
-pub(super) fn stdin(what: &str) -> Result<Vec<u8>, Failure> {
+pub(in crate::cli) fn stdin(what: &str) -> Result<Vec<u8>, Failure> {
     if io::stdin().is_terminal() {
         // The prompt is optional, so a write error is ignored.
         drop(writeln!(io::stderr().lock(), "Type {what}, then press Ctrl-D."));

@@ -7,11 +7,11 @@ use quorate_client::DeleteOptions;
 use quorate_client::message::DeleteRangeResponse;
 use serde::Serialize;
 
-use super::failure::Failure;
-use super::message::{Header, Pair, is_zero};
-use super::options::ClientOptions;
-use super::output::{Report, Style, Table, line, pair, pairs_table};
-use super::{Session, key};
+use crate::cli::failure::Failure;
+use crate::cli::options::ClientOptions;
+use crate::cli::output::json::{Header, Pair, is_zero};
+use crate::cli::output::{Report, Style, Table, line, pair, pairs_table};
+use crate::cli::{Session, kv};
 
 const EXAMPLES: &str = "\
 Examples:
@@ -47,14 +47,14 @@ pub(crate) struct Delete {
     prev_kv: bool,
 
     #[command(flatten)]
-    pub(super) options: ClientOptions,
+    pub(in crate::cli) options: ClientOptions,
 }
 
 impl Delete {
-    pub(super) async fn run(self, session: &Session) -> Result<(), Failure> {
+    pub(in crate::cli) async fn run(self, session: &Session) -> Result<(), Failure> {
         let mut options = DeleteOptions::new();
         if let Some(end) = self.end {
-            options = options.until(key::bytes(end));
+            options = options.until(kv::bytes(end));
         }
         if self.prefix {
             options = options.prefix();
@@ -65,7 +65,7 @@ impl Delete {
         if self.prev_kv {
             options = options.prev_kv();
         }
-        let response = session.client.delete(key::bytes(self.key), options).await?;
+        let response = session.client.delete(kv::bytes(self.key), options).await?;
         session.print(&Deleted { response })
     }
 }

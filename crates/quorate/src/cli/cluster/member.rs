@@ -5,12 +5,12 @@ use quorate_client::MemberListOptions;
 use quorate_client::message::{Member as ApiMember, MemberListResponse, ResponseHeader};
 use serde::Serialize;
 
-use super::Session;
-use super::failure::Failure;
-use super::message::{Header, Id, is_zero};
 use super::move_leader::find;
-use super::options::ClientOptions;
-use super::output::{Report, Style, Table, line};
+use crate::cli::Session;
+use crate::cli::failure::Failure;
+use crate::cli::options::ClientOptions;
+use crate::cli::output::json::{Header, Id, is_zero};
+use crate::cli::output::{Report, Style, Table, line};
 
 const EXAMPLES: &str = "\
 Examples:
@@ -124,7 +124,7 @@ enum MemberCommand {
 }
 
 impl Member {
-    pub(super) fn options(&self) -> ClientOptions {
+    pub(in crate::cli) fn options(&self) -> ClientOptions {
         let (MemberCommand::List { options }
         | MemberCommand::Add { options, .. }
         | MemberCommand::Remove { options, .. }
@@ -133,7 +133,7 @@ impl Member {
         options.clone().or(self.options.clone())
     }
 
-    pub(super) async fn run(self, session: &Session) -> Result<(), Failure> {
+    pub(in crate::cli) async fn run(self, session: &Session) -> Result<(), Failure> {
         let client = &session.client;
         match self.command {
             MemberCommand::List { .. } => {

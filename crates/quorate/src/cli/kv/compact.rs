@@ -5,11 +5,11 @@ use quorate_client::CompactOptions;
 use quorate_client::message::CompactionResponse;
 use serde::Serialize;
 
-use super::Session;
-use super::failure::Failure;
-use super::message::Header;
-use super::options::ClientOptions;
-use super::output::{Report, Style, Table, line};
+use crate::cli::Session;
+use crate::cli::failure::Failure;
+use crate::cli::options::ClientOptions;
+use crate::cli::output::json::Header;
+use crate::cli::output::{Report, Style, Table, line};
 
 const EXAMPLES: &str = "\
 Examples:
@@ -31,11 +31,11 @@ pub(crate) struct Compact {
     physical: bool,
 
     #[command(flatten)]
-    pub(super) options: ClientOptions,
+    pub(in crate::cli) options: ClientOptions,
 }
 
 impl Compact {
-    pub(super) async fn run(self, session: &Session) -> Result<(), Failure> {
+    pub(in crate::cli) async fn run(self, session: &Session) -> Result<(), Failure> {
         let options = match self.physical {
             true => CompactOptions::new().physical(),
             false => CompactOptions::new(),

@@ -3,10 +3,12 @@
 //! The result of each command implements [`Report`]. Reports are rendered in memory, so that tests
 //! can inspect them.
 
+pub(super) mod json;
+
+use quorate_client::message::KeyValue;
 use serde::Serialize;
 
 use super::failure::Failure;
-use super::message::KeyValue;
 
 /// An output format.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

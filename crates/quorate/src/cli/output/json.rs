@@ -2,17 +2,15 @@
 //!
 //! Fields that are zero, empty or false are omitted. Bytes are encoded as base64.
 
-use quorate_client::message as api;
+use quorate_client::message::{self as api, KeyValue};
 use serde::{Serialize, Serializer};
 
-use super::base64;
-use super::output::Style;
-
-pub(super) use api::KeyValue;
+use super::Style;
+use crate::cli::base64;
 
 /// etcd's `ResponseHeader`.
 #[derive(Serialize)]
-pub(super) struct Header {
+pub(in crate::cli) struct Header {
     #[serde(skip_serializing_if = "is_zero")]
     cluster_id: Id,
     #[serde(skip_serializing_if = "is_zero")]
@@ -25,7 +23,7 @@ pub(super) struct Header {
 
 impl Header {
     /// Converts a response header. etcd omits the header from some responses.
-    pub(super) fn of(header: Option<&api::ResponseHeader>, style: Style) -> Option<Self> {
+    pub(in crate::cli) fn of(header: Option<&api::ResponseHeader>, style: Style) -> Option<Self> {
         header.map(|header| Self {
             cluster_id: Id::of(header.cluster_id, style),
             member_id: Id::of(header.member_id, style),
@@ -37,7 +35,7 @@ impl Header {
 
 /// etcd's `KeyValue`.
 #[derive(Serialize)]
-pub(super) struct Pair {
+pub(in crate::cli) struct Pair {
     #[serde(skip_serializing_if = "str::is_empty")]
     key: String,
     #[serde(skip_serializing_if = "is_zero")]
@@ -53,7 +51,7 @@ pub(super) struct Pair {
 }
 
 impl Pair {
-    pub(super) fn of(kv: &KeyValue) -> Self {
+    pub(in crate::cli) fn of(kv: &KeyValue) -> Self {
         Self {
             key: base64::encode(&kv.key),
             create_revision: kv.create_revision,
@@ -64,20 +62,20 @@ impl Pair {
         }
     }
 
-    pub(super) fn all(kvs: &[KeyValue]) -> Vec<Self> {
+    pub(in crate::cli) fn all(kvs: &[KeyValue]) -> Vec<Self> {
         kvs.iter().map(Self::of).collect()
     }
 }
 
 /// An id, serialized as a number or, with `--hex`, as a hexadecimal string.
 #[derive(Clone, Copy)]
-pub(super) enum Id {
+pub(in crate::cli) enum Id {
     Number(u64),
     Hex(u64),
 }
 
 impl Id {
-    pub(super) fn of(id: u64, style: Style) -> Self {
+    pub(in crate::cli) fn of(id: u64, style: Style) -> Self {
         match style {
             Style::Plain => Self::Number(id),
             Style::Hex => Self::Hex(id),
@@ -95,7 +93,7 @@ impl Serialize for Id {
 }
 
 /// A type whose zero value is omitted from JSON.
-pub(super) trait Zero {
+pub(in crate::cli) trait Zero {
     fn is_zero(&self) -> bool;
 }
 
@@ -124,6 +122,6 @@ impl Zero for bool {
 }
 
 /// Returns true for a zero value. Used with `skip_serializing_if`.
-pub(super) fn is_zero(value: &impl Zero) -> bool {
+pub(in crate::cli) fn is_zero(value: &impl Zero) -> bool {
     value.is_zero()
 }
