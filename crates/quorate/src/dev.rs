@@ -13,7 +13,7 @@ use quorate_server::{Cluster, Server, ServerConfig};
 use tokio::task::JoinSet;
 
 use crate::settings::{listen, web_access};
-use crate::{output, shutdown, supervisor};
+use crate::{output, supervisor};
 
 /// Run a durable cluster in this process.
 #[derive(Args, Debug)]
@@ -218,7 +218,7 @@ async fn serve(members: &[Member], servers: &[Server], begun: Instant) -> Result
     tokio::select! {
         error = ready => Err(error.into()),
         halted = first_to_stop(servers) => bail!("a member stopped: {halted}"),
-        signal = shutdown::signal() => Ok(signal?),
+        signal = supervisor::shutdown_signal() => Ok(signal?),
     }
 }
 

@@ -4,11 +4,9 @@ mod cli;
 mod config;
 mod dev;
 mod duration;
-mod logging;
 mod output;
 mod serve;
 mod settings;
-mod shutdown;
 mod sim;
 mod supervisor;
 
@@ -40,7 +38,7 @@ Examples:
 )]
 struct Arguments {
     #[command(flatten)]
-    logging: logging::Logging,
+    logging: output::Logging,
 
     #[command(flatten)]
     client: cli::ClientOptions,
@@ -102,7 +100,7 @@ fn without_empty_variables(command: clap::Command) -> clap::Command {
 /// Runs a server command. The client runtime gets one thread per two cores, because the members'
 /// own threads need the rest. On two cores, a second runtime thread lowers performance.
 fn serve(
-    logging: &logging::Logging,
+    logging: &output::Logging,
     level: &str,
     command: impl Future<Output = Result<()>>,
 ) -> Result<ExitCode> {

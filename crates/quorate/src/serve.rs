@@ -9,7 +9,7 @@ use quorate_node::Halted;
 use quorate_server::Server;
 
 use crate::settings::Settings;
-use crate::{shutdown, supervisor};
+use crate::supervisor;
 
 /// Run one member of a cluster.
 #[derive(Args, Debug)]
@@ -86,7 +86,7 @@ impl Serve {
         tokio::select! {
             () = ready => {}
             halted = server.stopped() => return ended(&halted, was_ready.get()),
-            signal = shutdown::signal() => tracing::info!(signal = signal?, "stopping"),
+            signal = supervisor::shutdown_signal() => tracing::info!(signal = signal?, "stopping"),
         }
         supervisor::notify("STOPPING=1");
         server.hand_over().await;

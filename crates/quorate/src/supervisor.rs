@@ -7,6 +7,8 @@ use std::os::linux::net::SocketAddrExt;
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::net::{SocketAddr, UnixDatagram};
 
+use tokio::signal::unix::{SignalKind, signal};
+
 /// The variable in which a supervisor passes the path of its socket.
 const SOCKET: &str = "NOTIFY_SOCKET";
 
@@ -25,6 +27,16 @@ fn send(socket: &OsStr, state: &str) -> io::Result<()> {
         None => SocketAddr::from_pathname(socket)?,
     };
     UnixDatagram::unbound()?.send_to_addr(state.as_bytes(), &address).map(drop)
+}
+
+/// Waits for SIGINT or SIGTERM, and returns the name of the signal.
+pub(crate) async fn shutdown_signal() -> io::Result<&'static str> {
+    let mut interrupt = signal(SignalKind::interrupt())?;
+    let mut terminate = signal(SignalKind::terminate())?;
+    Ok(tokio::select! {
+        _ = interrupt.recv() => "interrupt",
+        _ = terminate.recv() => "terminate",
+    })
 }
 
 #[cfg(test)]

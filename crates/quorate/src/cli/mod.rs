@@ -7,7 +7,6 @@
 //! `main` flattens [`ClientOptions`] into its arguments and [`ClientCommand`] into its subcommands,
 //! and calls [`run`].
 
-mod base64;
 mod cluster;
 mod failure;
 mod kv;
@@ -15,9 +14,7 @@ mod options;
 mod output;
 mod queue;
 mod repl;
-mod send;
 mod snapshot;
-mod take;
 mod watch;
 
 use std::io::{self, IsTerminal, Write};
@@ -47,11 +44,11 @@ pub(crate) enum ClientCommand {
     /// Create, list and delete topics (message queues)
     Topic(queue::Topic),
     /// Append messages to a topic
-    Send(send::Send),
+    Send(queue::Send),
     /// Remove and print the oldest message of a topic
-    Take(take::Take),
+    Take(queue::Take),
     /// Print the oldest message of a topic without removing it
-    Peek(take::Peek),
+    Peek(queue::Peek),
     Repl(repl::Repl),
     /// Show the status of each endpoint
     Status(status::Status),

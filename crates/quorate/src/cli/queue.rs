@@ -1,13 +1,20 @@
-//! `topic`: creates, lists and deletes topics, and shows their length.
+//! The queue commands: `topic`, `send`, `take` and `peek`.
 
+use std::ffi::OsString;
+use std::time::Duration;
+
+use bytes::Bytes;
 use clap::{Args, Subcommand};
-use quorate_client::message::Topic as ApiTopic;
+use quorate_client::message::{Message as ApiMessage, Topic as ApiTopic};
 use serde::Serialize;
 
 use super::Session;
 use super::failure::Failure;
+use super::kv::{self, put};
 use super::options::ClientOptions;
+use super::output::json::base64;
 use super::output::{Report, Style, Table, cell, line};
+use crate::duration;
 
 const CREATE_EXAMPLES: &str = "\
 Examples:
@@ -223,6 +230,193 @@ impl Report for Length {
     fn table(&self, _: Style) -> Option<Table> {
         let mut table = Table::new(["MESSAGES"]);
         table.row([self.0.length.to_string()]);
+        Some(table)
+    }
+}
+
+const SEND_EXAMPLES: &str = "\
+Examples:
+  quorate send jobs 'build main'      prints the id of the message
+  quorate send jobs one two three     append three messages atomically, in this order
+  quorate send jobs < file            send the exact contents of the file
+  quorate send jobs -- -x             use -- before an argument that begins with a dash
+
+Fails if the topic does not exist; create it with `quorate topic create jobs`. The maximum size of
+a message is 1,000,000 bytes.";
+
+/// Append messages to a topic
+#[derive(Args, Debug)]
+#[command(after_help = SEND_EXAMPLES)]
+pub(crate) struct Send {
+    /// The topic
+    topic: String,
+
+    /// One or more messages; read from standard input if omitted
+    #[arg(value_name = "MESSAGE", allow_negative_numbers = true)]
+    messages: Vec<OsString>,
+
+    #[command(flatten)]
+    pub(super) options: ClientOptions,
+}
+
+impl Send {
+    pub(super) async fn run(self, session: &Session) -> Result<(), Failure> {
+        let messages: Vec<Bytes> = match self.messages.is_empty() {
+            true => vec![put::stdin("the message")?.into()],
+            false => self.messages.into_iter().map(kv::bytes).collect(),
+        };
+        let ids = u64::try_from(messages.len()).map_err(|error| Failure::new(error.to_string()))?;
+        let first = session.client.append(self.topic, messages).await?;
+        session.print(&Sent { ids: (first..first + ids).collect() })
+    }
+}
+
+/// The result of `send`.
+#[derive(Clone, Serialize)]
+pub(super) struct Sent {
+    ids: Vec<u64>,
+}
+
+impl Report for Sent {
+    type Json = Self;
+
+    fn simple(&self, _: Style, out: &mut Vec<u8>) {
+        self.ids.iter().for_each(|id| line(out, id.to_string().as_bytes(), Style::Plain));
+    }
+
+    fn json(&self, _: Style) -> Self {
+        self.clone()
+    }
+
+    fn table(&self, _: Style) -> Option<Table> {
+        let mut table = Table::new(["ID"]);
+        self.ids.iter().for_each(|id| table.row([id.to_string()]));
+        Some(table)
+    }
+}
+
+const TAKE_EXAMPLES: &str = "\
+Examples:
+  quorate take jobs                       the oldest message; no other consumer receives it
+  quorate take jobs --wait                wait if the topic is empty
+  quorate take jobs --wait --timeout 30s  wait for at most 30 seconds
+  quorate take jobs --max 100             up to 100 messages, oldest first
+
+If the topic is empty, nothing is printed to standard output and the exit status is 1.";
+
+const PEEK_EXAMPLES: &str = "\
+Examples:
+  quorate peek jobs                       the oldest message
+  quorate peek jobs --max 10 -w table     the ten oldest, with their ids
+
+If the topic is empty, nothing is printed to standard output and the exit status is 1.";
+
+/// Remove and print the oldest message of a topic
+#[derive(Args, Debug)]
+#[command(after_help = TAKE_EXAMPLES)]
+pub(crate) struct Take {
+    /// The topic
+    topic: String,
+
+    /// Wait until a message is available
+    #[arg(long)]
+    wait: bool,
+
+    /// Maximum time to wait, such as 30s
+    #[arg(long, value_name = "DURATION", value_parser = duration::parse, requires = "wait")]
+    timeout: Option<Duration>,
+
+    /// Maximum number of messages
+    #[arg(long, value_name = "COUNT", default_value_t = 1)]
+    #[arg(value_parser = clap::value_parser!(u32).range(1..=10_000))]
+    max: u32,
+
+    #[command(flatten)]
+    pub(super) options: ClientOptions,
+}
+
+/// Print the oldest message of a topic without removing it
+#[derive(Args, Debug)]
+#[command(after_help = PEEK_EXAMPLES)]
+pub(crate) struct Peek {
+    /// The topic
+    topic: String,
+
+    /// Maximum number of messages
+    #[arg(long, value_name = "COUNT", default_value_t = 1)]
+    #[arg(value_parser = clap::value_parser!(u32).range(1..=10_000))]
+    max: u32,
+
+    #[command(flatten)]
+    pub(super) options: ClientOptions,
+}
+
+impl Take {
+    pub(super) async fn run(self, session: &Session) -> Result<(), Failure> {
+        let Self { topic, max, .. } = self;
+        let messages = match self.wait {
+            true => session.client.take_wait(&topic, max, self.timeout).await?,
+            false => session.client.take(&topic, max).await?,
+        };
+        let hint = match self.wait {
+            true => "wait longer with --timeout",
+            false => "wait for a message with --wait",
+        };
+        show(session, &topic, messages, hint)
+    }
+}
+
+impl Peek {
+    pub(super) async fn run(self, session: &Session) -> Result<(), Failure> {
+        let messages = session.client.peek(&self.topic, self.max).await?;
+        show(session, &self.topic, messages, "add one with `quorate send`")
+    }
+}
+
+fn show(
+    session: &Session,
+    topic: &str,
+    messages: Vec<ApiMessage>,
+    hint: &str,
+) -> Result<(), Failure> {
+    if messages.is_empty() {
+        return Err(Failure::new(format!("there is no message in '{topic}'; {hint}")));
+    }
+    session.print(&Messages(messages))
+}
+
+/// The result of `take` or `peek`.
+struct Messages(Vec<ApiMessage>);
+
+#[derive(Serialize)]
+struct MessagesJson {
+    messages: Vec<MessageJson>,
+}
+
+#[derive(Serialize)]
+struct MessageJson {
+    id: u64,
+    body: String,
+}
+
+impl Report for Messages {
+    type Json = MessagesJson;
+
+    fn simple(&self, style: Style, out: &mut Vec<u8>) {
+        self.0.iter().for_each(|message| line(out, &message.body, style));
+    }
+
+    fn json(&self, _: Style) -> MessagesJson {
+        let message =
+            |message: &ApiMessage| MessageJson { id: message.id, body: base64(&message.body) };
+        MessagesJson { messages: self.0.iter().map(message).collect() }
+    }
+
+    fn table(&self, style: Style) -> Option<Table> {
+        let mut table = Table::new(["ID", "MESSAGE"]);
+        for message in &self.0 {
+            table.row([message.id.to_string(), cell(&message.body, style)]);
+        }
         Some(table)
     }
 }

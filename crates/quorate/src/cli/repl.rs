@@ -101,13 +101,8 @@ async fn run_line(line: &str, cluster: &Cluster<'_>) -> Result<(), Failure> {
 
 /// Prints text unchanged. A closed pipe, as with `| head`, is not an error.
 fn print(text: &str) -> Result<(), Failure> {
-    let mut stdout = io::stdout().lock();
-    match stdout.write_all(text.as_bytes()).and_then(|()| stdout.flush()) {
-        Err(error) if error.kind() != io::ErrorKind::BrokenPipe => {
-            Err(Failure::new(format!("cannot write the output: {error}")))
-        }
-        Ok(()) | Err(_) => Ok(()),
-    }
+    crate::output::print(text)
+        .map_err(|error| Failure::new(format!("cannot write the output: {error}")))
 }
 
 /// A command target that sends requests through a client.

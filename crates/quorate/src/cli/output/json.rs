@@ -6,7 +6,6 @@ use quorate_client::message::{self as api, KeyValue};
 use serde::{Serialize, Serializer};
 
 use super::Style;
-use crate::cli::base64;
 
 /// etcd's `ResponseHeader`.
 #[derive(Serialize)]
@@ -53,11 +52,11 @@ pub(in crate::cli) struct Pair {
 impl Pair {
     pub(in crate::cli) fn of(kv: &KeyValue) -> Self {
         Self {
-            key: base64::encode(&kv.key),
+            key: base64(&kv.key),
             create_revision: kv.create_revision,
             mod_revision: kv.mod_revision,
             version: kv.version,
-            value: base64::encode(&kv.value),
+            value: base64(&kv.value),
             lease: kv.lease,
         }
     }
@@ -124,4 +123,47 @@ impl Zero for bool {
 /// Returns true for a zero value. Used with `skip_serializing_if`.
 pub(in crate::cli) fn is_zero(value: &impl Zero) -> bool {
     value.is_zero()
+}
+
+const BASE64_ALPHABET: &[u8; 64] =
+    b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789+/";
+
+/// Encodes bytes as base64 with padding (RFC 4648 §4).
+pub(in crate::cli) fn base64(bytes: &[u8]) -> String {
+    let mut text = String::with_capacity(bytes.len().div_ceil(3) * 4);
+    for chunk in bytes.chunks(3) {
+        let byte = |at: usize| usize::from(chunk.get(at).copied().unwrap_or(0));
+        let group = byte(0) << 16 | byte(1) << 8 | byte(2);
+        for position in 0..4 {
+            if position <= chunk.len() {
+                let letter = group >> (18 - 6 * position) & 0x3f;
+                text.push(char::from(BASE64_ALPHABET[letter]));
+            } else {
+                text.push('=');
+            }
+        }
+    }
+    text
+}
+
+#[cfg(test)]
+mod tests {
+    use super::base64;
+
+    #[test]
+    fn base64_matches_the_rfc_vectors() {
+        let vectors = [
+            ("", ""),
+            ("f", "Zg=="),
+            ("fo", "Zm8="),
+            ("foo", "Zm9v"),
+            ("foob", "Zm9vYg=="),
+            ("fooba", "Zm9vYmE="),
+            ("foobar", "Zm9vYmFy"),
+        ];
+        for (plain, encoded) in vectors {
+            assert_eq!(base64(plain.as_bytes()), encoded);
+        }
+        assert_eq!(base64(&[0xfb, 0xff, 0xfe]), "+//+");
+    }
 }

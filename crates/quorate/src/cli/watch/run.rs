@@ -16,7 +16,7 @@ use super::model::{Direction, Model};
 use super::sample::Cluster;
 use super::view;
 use crate::cli::failure::Failure;
-use crate::shutdown;
+use crate::supervisor;
 
 /// The timeout of a poll. The polled member uses a shorter timeout to query the other members.
 const POLL_TIMEOUT: Duration = Duration::from_secs(3);
@@ -56,7 +56,7 @@ pub(in crate::cli) async fn run(
     let outcome = tokio::select! {
         outcome = show(&mut terminal, inputs, begun) => outcome,
         // Catch signals, so that the terminal is restored.
-        signal = shutdown::signal() => signal.map(|_| ()).map_err(io::Error::other),
+        signal = supervisor::shutdown_signal() => signal.map(|_| ()).map_err(io::Error::other),
     };
     samples.abort();
     ratatui::restore();
