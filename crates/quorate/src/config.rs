@@ -129,8 +129,7 @@ impl Report {
         write!(
             text,
             "\n  heartbeat {} ms, election timeout {from} to {to} ms, lease {lease}, client \
-             timeout \
-             {} ms\n",
+             timeout {} ms\n",
             self.heartbeat_interval_ms, self.client_timeout_ms
         )
         .expect("writing to a String cannot fail");

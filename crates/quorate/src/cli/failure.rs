@@ -47,8 +47,7 @@ fn hint(error: &Error) -> Option<&'static str> {
         Error::Endpoint(_) => None,
         Error::NotConnected { .. } => Some(
             "is a member running there? Set other endpoints with --endpoints or QUORATE_ENDPOINTS, \
-             or \
-                 start a cluster with 'quorate dev'",
+             or start a cluster with 'quorate dev'",
         ),
         Error::OutcomeUnknown { .. } => Some("read the data back before you retry"),
         Error::NoAnswer { .. } => Some(

@@ -103,7 +103,7 @@ mod tests {
         let text = text_of(&recorded, &outcome);
         assert!(text.starts_with("passed: "), "{text}");
         assert!(text.ends_with("\nthe run matches the recording\n"), "{text}");
-        assert!(!text_of(&schedule, &outcome).contains("recorded"), "there is no recording");
+        assert!(!text_of(&schedule, &outcome).contains("record"), "there is no recording");
 
         let mut other = recorded.recording.expect("it is recorded");
         other.hashes[1] = "0".repeat(16);

@@ -62,7 +62,7 @@ async fn backups_are_verified_and_not_overwritten() {
     assert!(table.contains("| TOTAL KEYS |"), "{table}");
 
     is_rejected(&save, &["already exists", "--force"]);
-    let missing = directory.path().join("no/such/place");
+    let missing = directory.path().join("no/such/dir");
     is_rejected(
         &["snapshot", "save", missing.to_str().unwrap(), "--endpoints", endpoint],
         &["cannot write", "check the path"],

@@ -148,7 +148,7 @@ fn a_backup_of_a_running_cluster_becomes_another_cluster() {
         let (revision, kept) = runtime.block_on(all(member, "before/"));
         assert_eq!(kept, before, "{}", member.name);
         let newest = kept.iter().map(|known| known.4).max().unwrap();
-        assert!(newest + BUMP <= revision, "{newest} + {BUMP} is beyond {revision}");
+        assert!(newest + BUMP <= revision, "{newest} + {BUMP} exceeds {revision}");
         let (_, during) = runtime.block_on(all(member, "during/"));
         assert!((least..=most).contains(&during.len()), "{} of {least} to {most}", during.len());
         for (number, known) in during.iter().enumerate() {

@@ -83,7 +83,7 @@ fn the_screen_follows_the_death_of_a_leader() {
             && text.contains("Start a majority of the voters.")
     });
     screen.press("\r");
-    screen.wait_for("one member alone", |text| text.contains("Events") && !text.contains("ROLE"));
+    screen.wait_for("the member view", |text| text.contains("Events") && !text.contains("ROLE"));
     screen.press("q");
     assert!(screen.end().success());
     writer.stop(&runtime);

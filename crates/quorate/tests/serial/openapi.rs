@@ -18,7 +18,7 @@ fn fuzzed_responses_match_the_document() {
     let program = env::var_os("QUORATE_TEST_SCHEMATHESIS").unwrap_or_else(|| "schemathesis".into());
     let version = Command::new(&program).arg("--version").stdin(Stdio::null()).output();
     let Ok(version) = version.as_ref().map(|output| String::from_utf8_lossy(&output.stdout)) else {
-        let output = "SKIPPED: no schemathesis, so nothing was fuzzed; install it with pip, or name \
+        let output = "SKIPPED: schemathesis is missing; install it with pip, or name \
                     it in QUORATE_TEST_SCHEMATHESIS\n";
         std::io::stderr().write_all(output.as_bytes()).unwrap();
         return;

@@ -25,7 +25,7 @@ Examples:
 
 Then start `quorate serve` with the same name, directory, cluster and token. The result is a new
 cluster, which rejects members of the old one. The revision is increased and the earlier history is
-compacted, so that clients never see a revision reused. If the file is damaged, nothing is written.";
+compacted, so clients never see a revision reused. If the file is damaged, nothing is written.";
 
 /// Restore a backup into a data directory for a new cluster
 #[derive(Args, Debug)]

@@ -293,7 +293,8 @@ pub(super) mod tests {
                 (0..3).filter(|other| role == &Some("Leader") && *other != index).collect();
             let peer = |other: usize| {
                 serde_json::json!({
-                    "id": id(other), "state": "replicate", "next_index": commit + 1, "silent_ms": 20,
+                    "id": id(other), "state": "replicate", "next_index": commit + 1,
+                    "silent_ms": 20,
                     "match_index": if roles[other].is_some() { commit } else { 90 },
                 })
             };
@@ -310,7 +311,7 @@ pub(super) mod tests {
                     "voted_for": leader.map(id), "leader": leader.map(id), "commit_index": commit,
                     "applied_index": commit, "durable_index": commit + 2, "last_index": commit + 2,
                     "snapshot_index": 50, "revision": commit, "version": "0.1.0",
-                    "election_timer": if role == "Leader" { serde_json::Value::Null } else { timer },
+                    "election_timer": if role == "Leader" { None } else { Some(timer) },
                     "peers": peers.into_iter().map(peer).collect::<Vec<_>>(),
                     "log": (commit - 7..=commit + 2).map(entry).collect::<Vec<_>>(),
                 })

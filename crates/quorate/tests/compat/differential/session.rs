@@ -88,7 +88,7 @@ impl Session {
         self.steps += 1;
         if let Some(exception) = skip_reason(&request) {
             self.excuse(exception);
-            return Answer::Error(Code::Unknown, "not asked".to_owned());
+            return Answer::Error(Code::Unknown, "skipped".to_owned());
         }
         let [single, cluster] = &mut self.ours;
         let (theirs, answers) = if has_unknown_sorting(&request) && !self.rejects_unknown_sorting {
