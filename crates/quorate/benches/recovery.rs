@@ -1,13 +1,16 @@
-//! What a crash costs three members of quorate and of etcd, in turn: the death of a leader, and a
-//! restart with much data; and what taking snapshots costs quorate's clients.
+//! Compares quorate and etcd on leader failover and on a restart with a large data set. Also
+//! measures the effect of snapshots on quorate's latency.
 //!
 //!     QUORATE_TEST_ETCD=/path/to/etcd cargo bench -p quorate --bench recovery
 //!
-//! Without that variable only quorate is measured. Both have their default timers (heartbeat 100
-//! ms, election timeout 1 s). `BENCH_KEYS` (1,000,000) keys of 256 bytes are loaded, 100 in a
-//! transaction; `BENCH_KILLS` (20) leaders die by SIGKILL, and `BENCH_RESTARTS` (3) times all
-//! members. `BENCH_ONLY` is `failover`, `recovery` or `snapshots`; all three if it is not set. The
-//! data lies in the target directory, which must be on a real disk.
+//! Without that variable, only quorate is measured. Both servers use their default timers
+//! (heartbeat 100 ms, election timeout 1 s). The data is stored in the target directory, which must
+//! be on a real disk.
+//!
+//! - `BENCH_KEYS` (1,000,000): the number of keys, each with a value of 256 bytes.
+//! - `BENCH_KILLS` (20): the number of leaders to kill with SIGKILL.
+//! - `BENCH_RESTARTS` (3): the number of restarts of all members.
+//! - `BENCH_ONLY`: `failover`, `recovery` or `snapshots`. The default is all three.
 
 mod support;
 
@@ -15,14 +18,14 @@ use std::time::{Duration, Instant};
 
 use quorate_proto::etcdserverpb::kv_client::KvClient;
 use quorate_proto::etcdserverpb::{RequestOp, TxnRequest, request_op};
-use support::{Cluster, Outcome, Server, number, put, say, servers};
+use support::{Cluster, Outcome, Server, number, print_line, put, servers};
 use tokio::task::JoinSet;
 
-/// Keys in a transaction of the load, and transactions at a time.
+/// The keys per transaction and the number of concurrent transactions while loading.
 const TXN_KEYS: u64 = 100;
 const LOADERS: u64 = 8;
 
-/// Between two deaths of a leader: all members are there again, and at rest.
+/// The pause between faults, in which the cluster becomes idle.
 const SETTLE: Duration = Duration::from_millis(1500);
 
 fn main() -> Outcome<()> {
@@ -56,8 +59,8 @@ async fn run() -> Outcome<()> {
     Ok(())
 }
 
-/// Kills leaders, one after another. Gives the time of each from its death until a put that began
-/// after it is acknowledged by another member, in milliseconds.
+/// Kills the leader repeatedly. Returns the milliseconds from each kill until another member
+/// acknowledges a new put.
 async fn failover(server: &Server, kills: u64) -> Outcome<Vec<f64>> {
     let mut cluster = Cluster::start(server, &[]).await?;
     let mut took = Vec::new();
@@ -65,7 +68,7 @@ async fn failover(server: &Server, kills: u64) -> Outcome<Vec<f64>> {
         tokio::time::sleep(SETTLE + Duration::from_millis(130) * (u32::try_from(kill)? % 8)).await;
         let leader = cluster.leader().await?;
         let others: Vec<_> = (0..3).filter(|member| *member != leader).collect();
-        // Their connections are there before the leader dies.
+        // Make sure that the followers are connected before the leader is killed.
         for other in &others {
             cluster.wait_for_put(&[*other]).await?;
         }
@@ -73,7 +76,7 @@ async fn failover(server: &Server, kills: u64) -> Outcome<Vec<f64>> {
         cluster.kill(leader);
         cluster.wait_for_put(&others).await?;
         took.push(died.elapsed().as_secs_f64() * 1e3);
-        say(&format!("{}: kill {kill}: {:.1} ms", server.name(), took[took.len() - 1]))?;
+        print_line(&format!("{}: kill {kill}: {:.1} ms", server.name(), took[took.len() - 1]))?;
         cluster.start_again(leader)?;
         cluster.wait_for_put(&[leader]).await?;
     }
@@ -86,7 +89,7 @@ async fn recovery(server: &Server, keys: u64, restarts: u64, table: &mut Table) 
     let (cpu, begun) = (cluster.cpu_seconds()?, Instant::now());
     load(&cluster, keys).await?;
     let per_key = |seconds: f64| seconds * 1e6 / keys as f64;
-    say(&format!("{name}: {keys} keys loaded in {:.1} s", begun.elapsed().as_secs_f64()))?;
+    print_line(&format!("{name}: {keys} keys loaded in {:.1} s", begun.elapsed().as_secs_f64()))?;
     table.add("load, us a key", server, &[per_key(begun.elapsed().as_secs_f64())]);
     table.add("processor time, us a key", server, &[per_key(cluster.cpu_seconds()? - cpu)]);
     let mb = |bytes: u64| bytes as f64 / 1e6;
@@ -95,8 +98,8 @@ async fn recovery(server: &Server, keys: u64, restarts: u64, table: &mut Table) 
     let mut took = Vec::new();
     for restart in 0..restarts {
         took.push(cluster.restart().await?.as_secs_f64() * 1e3);
-        say(&format!("{name}: restart {restart}: {:.0} ms", took[took.len() - 1]))?;
-        // Until the last of them has caught up.
+        print_line(&format!("{name}: restart {restart}: {:.0} ms", took[took.len() - 1]))?;
+        // Wait until every member has caught up.
         for member in 0..3 {
             cluster.wait_for_put(&[member]).await?;
         }
@@ -129,7 +132,7 @@ async fn load(cluster: &Cluster, keys: u64) -> Outcome<()> {
     Ok(())
 }
 
-/// Puts at a steady rate while no snapshot is taken, and while they are taken one after another.
+/// Compares put latency at a fixed rate without snapshots and with continuous snapshots.
 async fn snapshots(keys: u64) -> Outcome<()> {
     const RARELY: [&str; 2] = ["--snapshot-log-bytes", "1000000000000"];
     const OFTEN: [&str; 2] = ["--snapshot-log-bytes", "4096"];
@@ -142,20 +145,20 @@ async fn snapshots(keys: u64) -> Outcome<()> {
             load(&cluster, keys).await?;
             tokio::time::sleep(SETTLE).await;
             let p99 = puts_at_a_rate(&cluster, keys, duration).await?;
-            say(&format!("round {round}: {}: put p99 {p99:.2} ms", flags[1]))?;
+            print_line(&format!("round {round}: {}: put p99 {p99:.2} ms", flags[1]))?;
             worst[which].push(p99);
         }
     }
     let [without, with] = worst.map(|figures| median(&figures));
-    say(&format!(
+    print_line(&format!(
         "\n| snapshots with {keys} keys | put p99 ms |\n|---|---|\n| none | {without:.2} |\n\
          | one after another | {with:.2} |\n| ratio | {:.2} |",
         with / without
     ))
 }
 
-/// Clients that together begin so many puts a second, whatever the last ones took: what waits is
-/// part of the latency. Gives the 99th percentile in milliseconds.
+/// Sends `BENCH_RATE` puts per second and returns the 99th latency percentile in milliseconds.
+/// Latency is measured from the scheduled time, so it includes queueing.
 async fn puts_at_a_rate(cluster: &Cluster, keys: u64, duration: Duration) -> Outcome<f64> {
     const CLIENTS: u64 = 32;
     let rate = number("BENCH_RATE", 2000)?;
@@ -193,7 +196,7 @@ fn median(figures: &[f64]) -> f64 {
     sorted.get(sorted.len() / 2).copied().unwrap_or(f64::NAN)
 }
 
-/// Medians, one row for each thing that was measured.
+/// A table of medians, with one row per measurement.
 struct Table {
     servers: Vec<&'static str>,
     rows: Vec<(&'static str, Vec<f64>)>,
@@ -220,15 +223,15 @@ impl Table {
         if self.rows.is_empty() {
             return Ok(());
         }
-        say(&format!("\n| median | {} | ratio |", self.servers.join(" | ")))?;
-        say(&format!("|---|{}---|", "---|".repeat(self.servers.len())))?;
+        print_line(&format!("\n| median | {} | ratio |", self.servers.join(" | ")))?;
+        print_line(&format!("|---|{}---|", "---|".repeat(self.servers.len())))?;
         for (what, figures) in &self.rows {
             let columns: Vec<_> = figures.iter().map(|figure| format!("{figure:.1}")).collect();
             let ratio = match figures[..] {
                 [etcd, quorate] => format!("{:.3}", quorate / etcd),
                 _ => String::new(),
             };
-            say(&format!("| {what} | {} | {ratio} |", columns.join(" | ")))?;
+            print_line(&format!("| {what} | {} | {ratio} |", columns.join(" | ")))?;
         }
         Ok(())
     }

@@ -1,4 +1,4 @@
-//! `quorate config`: looks at configuration files without starting anything.
+//! `quorate config`: validates configuration files without starting a member.
 
 use std::fmt::Write;
 use std::path::{Path, PathBuf};
@@ -10,7 +10,7 @@ use serde::Serialize;
 use crate::output;
 use crate::settings::{File, Plan, Settings};
 
-/// Look at configuration files.
+/// Validate configuration files.
 #[derive(Args, Debug)]
 pub(crate) struct Config {
     #[command(subcommand)]
@@ -19,22 +19,22 @@ pub(crate) struct Config {
 
 #[derive(Debug, Subcommand)]
 enum ConfigCommand {
-    /// Check a file for 'quorate serve --config', and print what members it makes
+    /// Validate a file for 'quorate serve --config' and print the members that it defines
     #[command(after_help = "\
-Nothing is started, bound or written. Flags and the environment, which come before a file, count
-for nothing here.
+Does not start a member, bind a port or write a file. Flags and environment variables, which would
+override the file, are ignored.
 
 Examples:
   quorate config check cluster.toml
   quorate config check cluster.json --json | jq '.members[].client_urls'
 
-Exit status: 0 if the file is valid, 1 if it is not, 2 for wrong usage.")]
+Exit status: 0 if the file is valid, 1 if it is not, 2 for a usage error.")]
     Check(Check),
 }
 
 #[derive(Args, Debug)]
 struct Check {
-    /// The file: TOML with the settings of one member or with a cluster, or a cluster as JSON
+    /// A TOML file for one member or a cluster, or a JSON file for a cluster
     file: PathBuf,
 
     /// Print JSON
@@ -52,7 +52,7 @@ impl Config {
     }
 }
 
-/// What each member would be started with.
+/// Returns the validated settings of each member in the file.
 fn plans(path: &Path) -> Result<Vec<Plan>> {
     let names: Vec<_> = match File::read(path)? {
         File::Member(settings) => return Ok(vec![settings.plan()?]),
@@ -62,13 +62,13 @@ fn plans(path: &Path) -> Result<Vec<Plan>> {
     names.iter().map(plan).collect()
 }
 
-/// What a file comes to.
+/// The result of `config check`.
 #[derive(Debug, Serialize)]
 struct Report {
     file: String,
     cluster_id: String,
     members: Vec<Member>,
-    /// The same for all.
+    /// The timers are the same for all members.
     heartbeat_interval_ms: u128,
     election_timeout_ms: [u128; 2],
     lease_duration_ms: Option<u128>,
@@ -85,12 +85,12 @@ struct Member {
 }
 
 impl Report {
-    /// Of the plans of at least one member.
+    /// Builds the report. `plans` must not be empty.
     fn new(file: &Path, plans: &[Plan]) -> Self {
         let first = &plans[0];
         let member = |plan: &Plan| Member {
             name: plan.name.clone(),
-            id: format!("{:x}", plan.cluster.seat(&plan.name).map_or(0, |seat| seat.id)),
+            id: format!("{:x}", plan.cluster.seat(&plan.name).map_or(0, |member| member.id)),
             client_urls: plan.client_urls.clone(),
             peer_urls: plan.peer_urls.clone(),
             data_dir: plan.data_dir.display().to_string(),
@@ -128,11 +128,11 @@ impl Report {
         };
         write!(
             text,
-            "\n  heartbeat {} ms, elections after {from} to {to} ms, lease {lease}, client timeout \
-             {} ms\n",
+            "\n  heartbeat {} ms, election timeout {from} to {to} ms, lease {lease}, client \
+             timeout {} ms\n",
             self.heartbeat_interval_ms, self.client_timeout_ms
         )
-        .expect("a text takes all");
+        .expect("writing to a String cannot fail");
         text
     }
 }

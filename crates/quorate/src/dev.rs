@@ -1,4 +1,4 @@
-//! `quorate dev`: a durable cluster in one process, to try things out and to develop against.
+//! `quorate dev`: a durable cluster in one process, for experiments and development.
 
 use std::future::pending;
 use std::io::ErrorKind;
@@ -13,83 +13,83 @@ use quorate_server::{Cluster, Server, ServerConfig};
 use tokio::task::JoinSet;
 
 use crate::settings::{listen, web_access};
-use crate::{output, shutdown, supervisor};
+use crate::{output, supervisor};
 
 /// Run a durable cluster in this process.
 #[derive(Args, Debug)]
 #[command(after_help = "\
-Members listen for clients on 127.0.0.1:2379, :22379, :32379, … and for each other one port above.
-The data stays when the cluster is stopped, and is there again at the next start.
+The members listen for clients on 127.0.0.1:2379, :22379, :32379, … Each peer port is one higher.
+The data is kept across restarts.
 
 Examples:
   quorate dev
   quorate dev --members 1 --data-dir /tmp/scratch
 
-Exit status: 0 after Ctrl-C, 1 if a member cannot start or go on, 2 for wrong usage.")]
+Exit status: 0 after Ctrl-C, 1 if a member fails, 2 for a usage error.")]
 pub(crate) struct Dev {
-    /// How many members
+    /// Number of members
     #[arg(long, value_name = "N", default_value_t = 3,
           value_parser = clap::value_parser!(u16).range(1..=6))]
     members: u16,
 
-    /// Where the data is kept
+    /// Data directory; created if missing
     #[arg(long, value_name = "DIR", default_value = "quorate-dev", env = "QUORATE_DATA_DIR")]
     data_dir: PathBuf,
 
-    /// The ports for clients, one for each member; the other members use the next port up
+    /// Client ports, one per member; each member's peer port is its client port plus one
     #[arg(long, value_name = "PORTS", value_delimiter = ',')]
     client_ports: Vec<u16>,
 
-    /// Names by which browsers reach the members over HTTP, comma-separated, beside IP addresses
-    /// and private names; * allows all
+    /// Host names allowed in HTTP requests, comma-separated; * allows all. IP addresses and private
+    /// names are always allowed
     #[arg(long, value_name = "HOSTS", env = "QUORATE_HOST_WHITELIST")]
     host_whitelist: Option<String>,
 
-    /// Web pages that may use the members over HTTP, as a comma-separated list of origins such as
-    /// http://localhost:3000; * allows all [default: none but the dashboard]
+    /// Origins allowed to send cross-origin HTTP requests, comma-separated, such as
+    /// http://localhost:3000; * allows all [default: none]
     #[arg(long, value_name = "ORIGINS", env = "QUORATE_CORS")]
     cors: Option<String>,
 }
 
-/// One member's place.
-struct Place {
+/// The name and addresses of one member.
+struct Member {
     name: String,
-    /// The port for clients; the other members use the next one.
+    /// The client port. The peer port is one higher.
     port: u16,
     client_url: String,
     peer_url: String,
 }
 
 impl Dev {
-    /// Runs the cluster until it is told to stop.
+    /// Runs the cluster until a shutdown signal arrives.
     pub(crate) async fn run(self) -> Result<()> {
         let begun = Instant::now();
-        let places = self.places()?;
-        let pairs: Vec<_> = places.iter().map(|p| format!("{}={}", p.name, p.peer_url)).collect();
+        let members = self.members()?;
+        let pairs: Vec<_> = members.iter().map(|p| format!("{}={}", p.name, p.peer_url)).collect();
         let cluster = Cluster::parse(&pairs.join(","), "quorate-dev")?;
-        // All ports first, so that nothing is written when one is taken.
+        // Bind all ports first, so that nothing is written if one is in use.
         let mut configs = Vec::new();
-        for place in &places {
-            configs.push(self.config(place, &places, &cluster)?);
+        for member in &members {
+            configs.push(self.config(member, &members, &cluster)?);
         }
         let mut servers = Vec::new();
         for config in configs {
             let directory = config.data_dir.display().to_string();
             let server = Server::start(config).await;
             servers
-                .push(server.with_context(|| format!("the member in {directory} cannot start"))?);
+                .push(server.with_context(|| format!("cannot start the member in {directory}"))?);
         }
-        output::print(&self.table(&places, &servers))?;
-        let signal = serve(&places, &servers, begun).await?;
+        output::print(&self.table(&members, &servers))?;
+        let signal = serve(&members, &servers, begun).await?;
         tracing::info!(signal, "stopping");
         supervisor::notify("STOPPING=1");
         stop(servers).await?;
-        // Behind the `^C` that a terminal shows.
+        // The leading newline ends the line on which the terminal echoed `^C`.
         let data_dir = self.data_dir.display();
         Ok(output::print(&format!("\nstopped; data kept in {data_dir}\n"))?)
     }
 
-    fn places(&self) -> Result<Vec<Place>> {
+    fn members(&self) -> Result<Vec<Member>> {
         let ports: Vec<u16> = if self.client_ports.is_empty() {
             let port = |i| if i == 0 { 2379 } else { (i + 1) * 10_000 + 2379 };
             (0..self.members).map(port).collect()
@@ -98,7 +98,7 @@ impl Dev {
         };
         ensure!(
             ports.len() == usize::from(self.members),
-            "--client-ports names {} ports for {} members; give one a member",
+            "--client-ports lists {} ports for {} members; specify one per member",
             ports.len(),
             self.members,
         );
@@ -106,33 +106,33 @@ impl Dev {
             let peer = port.saturating_add(1);
             ensure!(
                 !ports.contains(&peer) && ports.iter().filter(|other| *other == port).count() == 1,
-                "--client-ports: {port} and {peer} are one member's ports, for clients and peers; \
-                 leave at least one port between any two",
+                "--client-ports: {port} and {peer} are the client and peer ports of one member; \
+                 choose client ports that are at least 2 apart",
             );
         }
-        let place = |(i, port): (usize, u16)| {
+        let member = |(i, port): (usize, u16)| {
             let peer = port.checked_add(1).context("a client port must be below 65535")?;
-            Ok(Place {
+            Ok(Member {
                 name: format!("dev{}", i + 1),
                 port,
                 client_url: format!("http://127.0.0.1:{port}"),
                 peer_url: format!("http://127.0.0.1:{peer}"),
             })
         };
-        ports.into_iter().enumerate().map(place).collect()
+        ports.into_iter().enumerate().map(member).collect()
     }
 
-    fn config(&self, place: &Place, all: &[Place], cluster: &Cluster) -> Result<ServerConfig> {
+    fn config(&self, member: &Member, all: &[Member], cluster: &Cluster) -> Result<ServerConfig> {
         Ok(ServerConfig {
-            name: place.name.clone(),
+            name: member.name.clone(),
             cluster: cluster.clone(),
             joins: false,
             force_new_cluster: false,
-            data_dir: self.data_dir.join(&place.name),
-            client_listeners: vec![bind(place.port, all)?],
-            advertise_client_urls: vec![place.client_url.clone()],
-            advertise_peer_urls: vec![place.peer_url.clone()],
-            peer_listeners: vec![bind(place.port + 1, all)?],
+            data_dir: self.data_dir.join(&member.name),
+            client_listeners: vec![bind(member.port, all)?],
+            advertise_client_urls: vec![member.client_url.clone()],
+            advertise_peer_urls: vec![member.peer_url.clone()],
+            peer_listeners: vec![bind(member.port + 1, all)?],
             timing: Timing::default(),
             snapshots: SnapshotPolicy::default(),
             lease: None,
@@ -144,17 +144,21 @@ impl Dev {
         })
     }
 
-    fn table(&self, places: &[Place], servers: &[Server]) -> String {
+    fn table(&self, members: &[Member], servers: &[Server]) -> String {
         let mut text = format!(
             "quorate dev: {} in this process, data in {}\n\n  {:<8} {:<24} {:<24} id\n",
-            if places.len() == 1 { "1 member".into() } else { format!("{} members", places.len()) },
+            if members.len() == 1 {
+                "1 member".into()
+            } else {
+                format!("{} members", members.len())
+            },
             self.data_dir.display(),
             "member",
             "clients",
             "peers",
         );
-        for (place, server) in places.iter().zip(servers) {
-            let Place { name, client_url, peer_url, .. } = place;
+        for (member, server) in members.iter().zip(servers) {
+            let Member { name, client_url, peer_url, .. } = member;
             let id = server.id();
             text += &format!("  {name:<8} {client_url:<24} {peer_url:<24} {id:x}\n");
         }
@@ -162,28 +166,28 @@ impl Dev {
     }
 }
 
-fn advice(places: &[Place], servers: &[Server], took: Duration) -> String {
-    let leader = places.iter().zip(servers).find(|(_, server)| server.is_leader());
-    let leader = leader.map_or("a member", |(place, _)| &place.name);
+fn advice(members: &[Member], servers: &[Server], took: Duration) -> String {
+    let leader = members.iter().zip(servers).find(|(_, server)| server.is_leader());
+    let leader = leader.map_or("a member", |(member, _)| &member.name);
     let program = std::env::args().next().unwrap_or_else(|| "quorate".into());
     let all: Vec<_> =
-        places.iter().map(|place| place.client_url.trim_start_matches("http://")).collect();
+        members.iter().map(|member| member.client_url.trim_start_matches("http://")).collect();
     let first = all.first().unwrap_or(&"127.0.0.1:2379");
     let last = all.last().unwrap_or(&"127.0.0.1:2379");
     format!(
-        "\nready after {:.2} s; {leader} leads. In another terminal:\n\n  \
+        "\nready after {:.2} s; {leader} is the leader. In another terminal:\n\n  \
          {program} put greeting hello\n  \
          {program} get greeting --endpoints {last}\n  \
          {program} status --endpoints {}\n\n\
-         To watch it: http://{first}/ in a browser, or\n  \
+         To monitor the cluster, open http://{first}/ in a browser, or run\n  \
          {program} status --watch --endpoints {first}\n\n\
-         Ctrl-C stops the cluster; its data stays.\n",
+         Press Ctrl-C to stop the cluster. Its data is kept.\n",
         took.as_secs_f64(),
         all.join(","),
     )
 }
 
-/// Waits until a member stops by itself, which none should.
+/// Waits until any member stops unexpectedly.
 async fn first_to_stop(servers: &[Server]) -> Halted {
     let mut stops = JoinSet::new();
     for server in servers {
@@ -196,17 +200,17 @@ async fn first_to_stop(servers: &[Server]) -> Halted {
     }
 }
 
-/// Serves until a signal comes, and returns its name.
-async fn serve(places: &[Place], servers: &[Server], begun: Instant) -> Result<&'static str> {
+/// Serves until a signal arrives, and returns the name of the signal.
+async fn serve(members: &[Member], servers: &[Server], begun: Instant) -> Result<&'static str> {
     let ready = async {
         for server in servers {
             if !server.ready().await {
-                // It has stopped, which is reported below.
+                // The member has stopped, which `first_to_stop` reports below.
                 return pending().await;
             }
         }
         supervisor::notify("READY=1");
-        match output::print(&advice(places, servers, begun.elapsed())) {
+        match output::print(&advice(members, servers, begun.elapsed())) {
             Ok(()) => pending().await,
             Err(error) => error,
         }
@@ -214,11 +218,11 @@ async fn serve(places: &[Place], servers: &[Server], begun: Instant) -> Result<&
     tokio::select! {
         error = ready => Err(error.into()),
         halted = first_to_stop(servers) => bail!("a member stopped: {halted}"),
-        signal = shutdown::signal() => Ok(signal?),
+        signal = supervisor::shutdown_signal() => Ok(signal?),
     }
 }
 
-/// Stops the members, the leader last: the others would report its loss.
+/// Stops the members. The leader stops last, so that the followers do not log its loss.
 async fn stop(mut servers: Vec<Server>) -> Result<()> {
     servers.sort_by_key(Server::is_leader);
     for server in servers {
@@ -229,13 +233,13 @@ async fn stop(mut servers: Vec<Server>) -> Result<()> {
     Ok(())
 }
 
-/// Listens at a port of a member. If it is in use, the error names the flag for other ports.
-fn bind(port: u16, all: &[Place]) -> Result<TcpListener> {
+/// Binds a port of a member. If the port is in use, the error suggests other ports.
+fn bind(port: u16, all: &[Member]) -> Result<TcpListener> {
     listen(&format!("http://127.0.0.1:{port}")).map_err(|error| {
         if error.kind() != ErrorKind::AddrInUse {
             return anyhow!("cannot listen on port {port}: {error}; see --client-ports");
         }
-        let others: Vec<_> = all.iter().map(|place| another(place.port).to_string()).collect();
+        let others: Vec<_> = all.iter().map(|member| another(member.port).to_string()).collect();
         let others = others.join(",");
         anyhow!(
             "port {port} is already in use; stop the process that uses it (another 'quorate \
@@ -244,7 +248,7 @@ fn bind(port: u16, all: &[Place]) -> Result<TcpListener> {
     })
 }
 
-/// Returns a port that may be free where `port` is not.
+/// Returns an alternative to suggest for `port`.
 fn another(port: u16) -> u16 {
     const DISTANCE: u16 = 1000;
     if port < u16::MAX - DISTANCE { port + DISTANCE } else { port - DISTANCE }

@@ -4,11 +4,9 @@ mod cli;
 mod config;
 mod dev;
 mod duration;
-mod logging;
 mod output;
 mod serve;
 mod settings;
-mod shutdown;
 mod sim;
 mod supervisor;
 
@@ -32,15 +30,15 @@ use tokio::runtime::{Builder, Runtime};
     long_version = concat!(env!("CARGO_PKG_VERSION"), "\netcd Version: 3.6.4"),
     after_help = "\
 Examples:
-  quorate dev                        a durable three-member cluster, right here
+  quorate dev                        run a durable three-member cluster locally
   quorate put greeting hello         then: quorate get greeting
-  quorate status --watch             the members, their terms and logs, live on the screen
-  quorate serve --help               one member of a cluster over several hosts
+  quorate status --watch             show the members, terms and logs in a live display
+  quorate serve --help               run one member of a multi-host cluster
   quorate sim run                    test clusters under simulated faults"
 )]
 struct Arguments {
     #[command(flatten)]
-    logging: logging::Logging,
+    logging: output::Logging,
 
     #[command(flatten)]
     client: cli::ClientOptions,
@@ -75,7 +73,7 @@ fn main() -> ExitCode {
         Command::Sim(sim) => logging.start("warn").map(|()| sim.run()),
     };
     outcome.unwrap_or_else(|error| {
-        // Nobody is left to be told if this fails, too.
+        // A failure to write to stderr cannot be reported.
         drop(writeln!(io::stderr().lock(), "Error: {error:#}"));
         ExitCode::FAILURE
     })
@@ -88,8 +86,8 @@ fn arguments() -> Arguments {
         .unwrap_or_else(|error| error.format(&mut Arguments::command()).exit())
 }
 
-/// Takes the empty variables from a command and its subcommands: an empty variable is one that is
-/// not set, as in etcd. Container platforms set variables to nothing.
+/// Makes a command and its subcommands treat empty environment variables as unset, as etcd does.
+/// Container platforms often set variables to the empty string.
 fn without_empty_variables(command: clap::Command) -> clap::Command {
     let command = command.mut_args(|argument| {
         let value = argument.get_env().and_then(env::var_os);
@@ -99,19 +97,20 @@ fn without_empty_variables(command: clap::Command) -> clap::Command {
     command.mut_subcommands(without_empty_variables)
 }
 
-/// Runs a server command. Its clients get a thread for each two processors, since the members' own
-/// threads need the others; with two processors a second thread costs more than it brings.
+/// Runs a server command. The client runtime gets one thread per two cores, because the members'
+/// own threads need the rest. On two cores, a second runtime thread lowers performance.
 fn serve(
-    logging: &logging::Logging,
+    logging: &output::Logging,
     level: &str,
     command: impl Future<Output = Result<()>>,
 ) -> Result<ExitCode> {
     logging.start(level)?;
-    die_of_panics();
-    // Connections need descriptors; the usual soft limit is far below what is allowed.
+    abort_on_panic();
+    // Each connection needs a file descriptor, and the soft limit is usually far below the hard
+    // one.
     let limit = getrlimit(Resource::Nofile);
     if let Err(error) = setrlimit(Resource::Nofile, Rlimit { current: limit.maximum, ..limit }) {
-        tracing::warn!(%error, "the limit on open files cannot be raised");
+        tracing::warn!(%error, "cannot raise the limit on open files");
     }
     let threads = available_parallelism().map_or(1, NonZero::get).div_ceil(2);
     let mut builder = match threads {
@@ -126,10 +125,11 @@ fn serve(
     Ok(ExitCode::SUCCESS)
 }
 
-/// From here on a panic of any thread ends the process, after it was reported. A member that has
-/// lost a thread may look alive and serve nothing; one that is dead is replaced by the others, and
-/// its disk is as good as after any crash.
-fn die_of_panics() {
+/// Installs a hook that reports a panic in any thread and then aborts the process.
+///
+/// A member that has lost a thread may look alive but serve nothing. After an abort, the cluster
+/// fails over and the member recovers as from any crash.
+fn abort_on_panic() {
     let report = panic::take_hook();
     panic::set_hook(Box::new(move |info| {
         report(info);
@@ -143,22 +143,22 @@ mod tests {
     use std::process::Command;
     use std::thread;
 
-    /// Set in the process that is to die.
+    /// The variable that marks the child process, which must abort.
     const VICTIM: &str = "QUORATE_TEST_PANICS";
 
     #[test]
     fn a_panic_of_any_thread_ends_a_server() {
         if env::var_os(VICTIM).is_some() {
-            super::die_of_panics();
-            // A thread whose panic nobody would notice.
+            super::abort_on_panic();
+            // Without the hook, this panic would be ignored.
             drop(thread::spawn(|| panic!("the thread is lost")).join());
             return;
         }
-        let mut command = Command::new(env::current_exe().expect("tests know where they are"));
+        let mut command = Command::new(env::current_exe().expect("the test binary has a path"));
         command.args(["--exact", "tests::a_panic_of_any_thread_ends_a_server", "--nocapture"]);
         let outcome = command.env(VICTIM, "1").output().expect("it can be run");
         let stderr = String::from_utf8_lossy(&outcome.stderr);
-        // By a signal: no code.
+        // A process that was killed by a signal has no exit code.
         assert_eq!(outcome.status.code(), None, "{}: {stderr}", outcome.status);
         assert!(stderr.contains("the thread is lost"), "{stderr}");
     }

@@ -9,13 +9,13 @@ use quorate_node::Halted;
 use quorate_server::Server;
 
 use crate::settings::Settings;
-use crate::{shutdown, supervisor};
+use crate::supervisor;
 
 /// Run one member of a cluster.
 #[derive(Args, Debug)]
 #[command(after_help = "\
 Examples:
-  A cluster of one, for a first look; its data is in ./default.quorate:
+  A single-member cluster, with its data in ./default.quorate:
     quorate serve
 
   The first of three members (run the same with n2 and n3, each on its own host):
@@ -23,31 +23,31 @@ Examples:
       --listen-client-urls http://10.0.0.1:2379 --listen-peer-urls http://10.0.0.1:2380 \\
       --initial-cluster n1=http://10.0.0.1:2380,n2=http://10.0.0.2:2380,n3=http://10.0.0.3:2380
 
-  A fourth one, which was added before with 'quorate member add n4 --peer-urls …':
+  A fourth member, after 'quorate member add n4 --peer-urls …':
     quorate serve --name n4 --data-dir /var/lib/quorate \\
       --listen-client-urls http://10.0.0.4:2379 --listen-peer-urls http://10.0.0.4:2380 \\
       --initial-cluster n1=http://10.0.0.1:2380,n4=http://10.0.0.4:2380 \\
       --initial-cluster-state existing
 
-  After a disaster that left this member alone; its data is kept, the others are removed:
+  After the permanent loss of all other members; keeps this member's data:
     quorate serve --name n1 --data-dir /var/lib/quorate --initial-cluster … --force-new-cluster
 
-  The same from a file, whose keys are the names of the flags:
+  With a configuration file, whose keys are the flag names:
     quorate serve --config quorate.toml
 
-  From a file that lists all members, the same on each host (docs/configuration.md):
+  With a cluster file that all hosts share (docs/configuration.md):
     quorate serve --config cluster.toml --member n1
 
-Exit status: 0 after a stop by signal or a removal from the cluster, 1 if the member cannot start
-or go on, or was removed before it started, 2 for wrong usage.")]
+Exit status: 0 after a shutdown by signal or a removal from the cluster, 1 if the member fails or
+was removed before it started, 2 for a usage error.")]
 pub(crate) struct Serve {
-    /// A file with the settings of this member, or with the whole cluster; flags and the
-    /// environment come before it. 'quorate config check FILE' looks at it
+    /// Configuration file for this member or the whole cluster; flags and environment variables
+    /// override it. Validate it with 'quorate config check FILE'
     #[arg(long, value_name = "FILE", env = "QUORATE_CONFIG")]
     config: Option<PathBuf>,
 
-    /// Which member of the cluster in the file this is: its name, or its place from 0
-    #[arg(long, value_name = "NAME|PLACE", env = "QUORATE_MEMBER", requires = "config")]
+    /// The member of the cluster file to run, by name or by zero-based index
+    #[arg(long, value_name = "NAME|INDEX", env = "QUORATE_MEMBER", requires = "config")]
     member: Option<String>,
 
     #[command(flatten)]
@@ -55,7 +55,7 @@ pub(crate) struct Serve {
 }
 
 impl Serve {
-    /// Runs the member until it is told to stop.
+    /// Runs the member until a shutdown signal arrives.
     pub(crate) async fn run(self) -> Result<()> {
         let member = self.member.as_deref();
         let settings = match &self.config {
@@ -86,7 +86,7 @@ impl Serve {
         tokio::select! {
             () = ready => {}
             halted = server.stopped() => return ended(&halted, was_ready.get()),
-            signal = shutdown::signal() => tracing::info!(signal = signal?, "stopping"),
+            signal = supervisor::shutdown_signal() => tracing::info!(signal = signal?, "stopping"),
         }
         supervisor::notify("STOPPING=1");
         server.hand_over().await;
@@ -100,8 +100,7 @@ impl Serve {
     }
 }
 
-/// Warns of advertised URLs that mean "every address of this host": on other hosts clients cannot
-/// connect to them.
+/// Warns if an advertised URL has a wildcard address, which clients on other hosts cannot use.
 fn warn_of_unspecified(urls: &[String]) {
     let is_unspecified = |url: &&String| {
         let host = url.trim_start_matches("http://").rsplit_once(':').map_or("", |(host, _)| host);
@@ -109,14 +108,14 @@ fn warn_of_unspecified(urls: &[String]) {
     };
     if let Some(url) = urls.iter().find(is_unspecified) {
         tracing::warn!(
-            "clients are told to connect to {url}, which works on this host only; set \
-             --advertise-client-urls to the address that clients reach"
+            "the advertised client URL {url} works only on this host; set --advertise-client-urls \
+             to an address that clients can reach"
         );
     }
 }
 
-/// The member stopped by itself. One that was removed while it served has done its work: whoever
-/// watches it is not to start it again. One that was removed before it started has never served.
+/// Returns the result for a member that stopped by itself. A removal while serving is a success, so
+/// that a supervisor does not restart the member. A removal before the start is an error.
 fn ended(halted: &Halted, was_ready: bool) -> Result<()> {
     match halted {
         Halted::Removed if was_ready => {

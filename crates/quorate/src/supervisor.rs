@@ -1,4 +1,4 @@
-//! Messages to the supervisor that started this process, such as systemd with `Type=notify`.
+//! Shutdown signals, and notifications to a supervisor such as systemd with `Type=notify`.
 
 use std::env;
 use std::ffi::OsStr;
@@ -7,10 +7,12 @@ use std::os::linux::net::SocketAddrExt;
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::net::{SocketAddr, UnixDatagram};
 
+use tokio::signal::unix::{SignalKind, signal};
+
 /// The variable in which a supervisor passes the path of its socket.
 const SOCKET: &str = "NOTIFY_SOCKET";
 
-/// Sends a state, such as `READY=1`, if there is a supervisor that waits for it.
+/// Sends a state, such as `READY=1`, to the supervisor if there is one.
 pub(crate) fn notify(state: &str) {
     let Some(socket) = env::var_os(SOCKET).filter(|socket| !socket.is_empty()) else { return };
     if let Err(error) = send(&socket, state) {
@@ -25,6 +27,16 @@ fn send(socket: &OsStr, state: &str) -> io::Result<()> {
         None => SocketAddr::from_pathname(socket)?,
     };
     UnixDatagram::unbound()?.send_to_addr(state.as_bytes(), &address).map(drop)
+}
+
+/// Waits for SIGINT or SIGTERM, and returns the name of the signal.
+pub(crate) async fn shutdown_signal() -> io::Result<&'static str> {
+    let mut interrupt = signal(SignalKind::interrupt())?;
+    let mut terminate = signal(SignalKind::terminate())?;
+    Ok(tokio::select! {
+        _ = interrupt.recv() => "interrupt",
+        _ = terminate.recv() => "terminate",
+    })
 }
 
 #[cfg(test)]

@@ -1,17 +1,16 @@
-//! The error of a command: one line that names the cause and what to do.
+//! Errors of client commands.
 
 use std::fmt;
 
 use quorate_client::{Code, Error};
 
-/// Why a command failed, in one line.
+/// A one-line error message with the cause and a suggested fix.
 #[derive(Debug)]
 pub(super) struct Failure {
     text: String,
 }
 
 impl Failure {
-    /// From a text that names cause and mend.
     pub(super) fn new(text: impl Into<String>) -> Self {
         Self { text: text.into() }
     }
@@ -19,7 +18,7 @@ impl Failure {
 
 impl fmt::Display for Failure {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        // A server's text may have line ends in it; scripts count on one line.
+        // Scripts expect one line, but a server's message may contain newlines.
         f.write_str(&self.text.replace('\n', " "))
     }
 }
@@ -29,58 +28,58 @@ impl From<Error> for Failure {
         if let Error::Refused { endpoint, code: Code::Unimplemented, message } = &error
             && message.is_empty()
         {
-            // The answer of a gRPC server that does not know the service at all.
+            // A gRPC server sends this response if it does not know the service at all.
             return Self::new(format!(
                 "{endpoint} does not serve clients; if it is a member's peer port, connect to its \
                  client port (2379 by default)"
             ));
         }
-        Self::new(match mend(&error) {
-            Some(mend) => format!("{error}; {mend}"),
+        Self::new(match hint(&error) {
+            Some(hint) => format!("{error}; {hint}"),
             None => error.to_string(),
         })
     }
 }
 
-/// What to do about an error, where the error itself does not say it.
-fn mend(error: &Error) -> Option<&'static str> {
+/// Returns a suggested fix for an error whose message does not include one.
+fn hint(error: &Error) -> Option<&'static str> {
     match error {
         Error::Endpoint(_) => None,
         Error::NotConnected { .. } => Some(
-            "is a member running there? Name others with --endpoints or QUORATE_ENDPOINTS, or \
-                 start a cluster with 'quorate dev'",
+            "is a member running there? Set other endpoints with --endpoints or QUORATE_ENDPOINTS, \
+             or start a cluster with 'quorate dev'",
         ),
-        Error::OutcomeUnknown { .. } => Some("read it back before you try again"),
+        Error::OutcomeUnknown { .. } => Some("read the data back before you retry"),
         Error::NoAnswer { .. } => Some(
             "is a majority of the members running? Check with 'quorate status --cluster', or raise \
              --command-timeout",
         ),
-        Error::Refused { code, message, .. } => refusal(*code, message),
+        Error::Refused { code, message, .. } => hint_for_rejection(*code, message),
     }
 }
 
-fn refusal(code: Code, message: &str) -> Option<&'static str> {
+fn hint_for_rejection(code: Code, message: &str) -> Option<&'static str> {
     let has = |text| message.ends_with(text);
     if has("required revision has been compacted") {
-        Some("ask for a later revision")
+        Some("use a later revision")
     } else if has("required revision is a future revision") {
-        Some("ask for an earlier revision")
+        Some("use an earlier revision")
     } else if has("key is not provided") {
-        Some("give a key that is not empty, or --prefix for all keys")
+        Some("specify a non-empty key, or use --prefix for all keys")
     } else if has("too many operations in txn request") {
-        Some("send fewer pairs in one step")
+        Some("send fewer pairs per request")
     } else if has("request is too large") {
-        Some("send less in one step")
+        Some("split it into smaller requests")
     } else if has("database space exceeded") {
         Some("free space on the members' disks")
     } else if has("the topic exists already") {
-        Some("use it, or give another name")
+        Some("use it, or choose another name")
     } else if has("too many requests") {
-        Some("the members are busy: try again later")
+        Some("the cluster is overloaded; retry later")
     } else if has("no leader") {
         Some("is a majority of the members running? Check with 'quorate status --cluster'")
     } else if code == Code::Unimplemented {
-        Some("the server at this endpoint does not have this call")
+        Some("the server at this endpoint does not support this call")
     } else {
         None
     }
@@ -103,7 +102,7 @@ mod tests {
     }
 
     #[test]
-    fn a_failure_is_one_line_with_a_mend() {
+    fn a_failure_is_one_line_with_a_hint() {
         let error = Error::Refused {
             endpoint: "127.0.0.1:2379".parse().unwrap(),
             code: Code::OutOfRange,
@@ -119,7 +118,7 @@ mod tests {
         assert_eq!(
             Failure::from(error).to_string(),
             "127.0.0.1:2379: etcdserver: mvcc: required revision has been compacted \
-             (OutOfRange); ask for a later revision"
+             (OutOfRange); use a later revision"
         );
     }
 }

@@ -1,30 +1,20 @@
 //! The client commands: `put`, `get`, `del`, `compact`, `topic`, `send`, `take`, `peek`, `repl`,
 //! `status`, `member`, `move-leader`, `snapshot`.
 //!
-//! Each command has its file; it asks through a [`Session`] and hands it what to print. How that
-//! looks is decided in [`output`], which etcd's users know: the three formats are etcdctl's.
+//! A command sends its requests through a [`Session`] and passes the result to [`Session::print`].
+//! The [`output`] module renders it in one of etcdctl's three formats.
 //!
-//! What `main` needs: [`ClientOptions`] flattened into its own arguments, [`ClientCommand`]
-//! flattened into its subcommands, and [`run`].
+//! `main` flattens [`ClientOptions`] into its arguments and [`ClientCommand`] into its subcommands,
+//! and calls [`run`].
 
-mod base64;
-mod compact;
-mod delete;
+mod cluster;
 mod failure;
-mod get;
-mod key;
-mod member;
-mod message;
-mod move_leader;
+mod kv;
 mod options;
 mod output;
-mod put;
+mod queue;
 mod repl;
-mod send;
 mod snapshot;
-mod status;
-mod take;
-mod topic;
 mod watch;
 
 use std::io::{self, IsTerminal, Write};
@@ -33,7 +23,9 @@ use std::process::ExitCode;
 use clap::Subcommand;
 use quorate_client::Client;
 
+use cluster::{member, move_leader, status};
 use failure::Failure;
+use kv::{compact, delete, get, put};
 pub(crate) use options::ClientOptions;
 use options::Settings;
 use output::Report;
@@ -41,35 +33,35 @@ use output::Report;
 /// The commands that talk to running members.
 #[derive(Debug, Subcommand)]
 pub(crate) enum ClientCommand {
-    /// Set a key, or several keys in one step
+    /// Set a key, or several keys atomically
     Put(put::Put),
     /// Read a key or a range of keys
     Get(get::Get),
     /// Delete a key or a range of keys
     Del(delete::Delete),
-    /// Discard the history before a revision
+    /// Discard history before a revision
     Compact(compact::Compact),
-    /// Create, list and delete topics of messages
-    Topic(topic::Topic),
-    /// Put a message at the end of a topic
-    Send(send::Send),
-    /// Take the oldest message of a topic
-    Take(take::Take),
-    /// Show the oldest message of a topic
-    Peek(take::Peek),
+    /// Create, list and delete topics (message queues)
+    Topic(queue::Topic),
+    /// Append messages to a topic
+    Send(queue::Send),
+    /// Remove and print the oldest message of a topic
+    Take(queue::Take),
+    /// Print the oldest message of a topic without removing it
+    Peek(queue::Peek),
     Repl(repl::Repl),
-    /// Show the state of each endpoint
+    /// Show the status of each endpoint
     Status(status::Status),
     /// List, add and remove members
     Member(member::Member),
-    /// Hand the leadership over to a member
+    /// Transfer leadership to another member
     MoveLeader(move_leader::MoveLeader),
     /// Back up and restore the cluster
     Snapshot(snapshot::Snapshot),
 }
 
 impl ClientCommand {
-    /// The options that stand behind the command's name.
+    /// Returns the options that follow the command name.
     fn options(&self) -> ClientOptions {
         match self {
             Self::Put(put) => put.options.clone(),
@@ -89,14 +81,14 @@ impl ClientCommand {
     }
 }
 
-/// Runs a command; `before` are the options that stand before its name.
+/// Runs a command, prints any error, and returns the exit code.
 ///
-/// Prints an error itself; the exit code is success only if the command succeeded.
+/// `before` holds the options that precede the command name.
 pub(crate) async fn run(before: ClientOptions, command: ClientCommand) -> ExitCode {
     match try_run(before, command).await {
         Ok(()) => ExitCode::SUCCESS,
         Err(failure) => {
-            // Nobody is left to be told if this fails, too.
+            // A failure to write to stderr cannot be reported.
             drop(writeln!(io::stderr().lock(), "Error: {failure}"));
             ExitCode::FAILURE
         }
@@ -124,22 +116,21 @@ async fn try_run(before: ClientOptions, command: ClientCommand) -> Result<(), Fa
     }
 }
 
-/// What a command works with.
+/// The client and settings that a command runs with.
 struct Session {
     client: Client,
     settings: Settings,
 }
 
 impl Session {
-    /// Prints a report in the format asked for. A reader that has gone away, such as `head`, has
-    /// seen enough: that is no error.
+    /// Prints a report in the requested format. A closed pipe, as with `| head`, is not an error.
     fn print<R: Report>(&self, report: &R) -> Result<(), Failure> {
         let mut stdout = io::stdout().lock();
         let format = output::choose::<R>(self.settings.format, stdout.is_terminal());
         let bytes = output::render(report, format, self.settings.style)?;
         match stdout.write_all(&bytes).and_then(|()| stdout.flush()) {
             Err(error) if error.kind() != io::ErrorKind::BrokenPipe => {
-                Err(Failure::new(format!("the output cannot be written: {error}")))
+                Err(Failure::new(format!("cannot write the output: {error}")))
             }
             Ok(()) | Err(_) => Ok(()),
         }
@@ -174,7 +165,7 @@ mod tests {
     }
 
     #[test]
-    fn options_stand_before_and_behind_the_command() {
+    fn options_may_precede_or_follow_the_command() {
         for line in [
             "--endpoints n1:1,n2:2 get a",
             "get a --endpoints n1:1,n2:2",
@@ -187,7 +178,7 @@ mod tests {
     }
 
     #[test]
-    fn what_etcdctl_takes_is_taken() {
+    fn etcdctl_syntax_is_accepted() {
         for line in [
             "put k v",
             "put k",
@@ -223,7 +214,7 @@ mod tests {
     }
 
     #[test]
-    fn wrong_usage_is_refused() {
+    fn wrong_usage_is_rejected() {
         for (line, kind) in [
             ("get", ErrorKind::MissingRequiredArgument),
             ("get a b --prefix", ErrorKind::ArgumentConflict),

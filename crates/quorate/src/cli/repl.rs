@@ -1,4 +1,4 @@
-//! `repl`: runs lines of the command language, those that `POST /executeCommand` takes too.
+//! `repl`: runs lines of the same command language as `POST /executeCommand`.
 
 use std::io::{self, IsTerminal, Write};
 
@@ -13,12 +13,12 @@ use super::options::ClientOptions;
 
 const EXAMPLES: &str = "\
 Examples:
-  quorate repl                            type HELP at its prompt; QUIT or Ctrl-D ends it
+  quorate repl                            type HELP for help, QUIT or Ctrl-D to exit
   echo 'SET x 1' | quorate repl           prints OK
-  quorate repl < commands                 one command a line; empty lines and # lines are skipped
+  quorate repl < commands                 one command per line; skips empty lines and # comments
 
-What has spaces is quoted: SET greeting 'hello world'. A command that fails is told on the standard
-error and the next one runs; the exit status is 0 only if all succeeded.";
+Quote arguments that contain spaces: SET greeting 'hello world'. If a command fails, the error is
+printed and the next command runs. A script exits with status 0 only if all its commands succeed.";
 
 const PROMPT: &str = "quorate> ";
 
@@ -39,35 +39,33 @@ impl Repl {
             if is_terminal {
                 print(PROMPT)?;
             }
-            // On a thread of its own: the connections have their turn while nobody types.
+            // Read on a separate thread, so that the connections are polled while waiting for
+            // input.
             let read = tokio::task::spawn_blocking(|| io::stdin().lines().next().transpose());
             let line = match read.await {
                 Ok(Ok(Some(line))) => line,
                 Ok(Ok(None)) => break,
                 Ok(Err(error)) => {
-                    return Err(Failure::new(format!(
-                        "line {} cannot be read: {error}",
-                        number + 1
-                    )));
+                    return Err(Failure::new(format!("cannot read line {}: {error}", number + 1)));
                 }
                 Err(error) => return Err(Failure::new(error.to_string())),
             };
             number += 1;
-            match meaning(&line) {
-                Meaning::Nothing => continue,
-                Meaning::End => break,
-                Meaning::Command => {}
+            match classify(&line) {
+                LineKind::Blank => continue,
+                LineKind::Quit => break,
+                LineKind::Command => {}
             }
             if let Err(failure) = run_line(&line, &cluster).await {
                 failed += 1;
-                let place = if is_terminal { String::new() } else { format!("line {number}: ") };
-                // Nobody is left to be told if this fails, too.
-                drop(writeln!(io::stderr().lock(), "Error: {place}{failure}"));
+                let prefix = if is_terminal { String::new() } else { format!("line {number}: ") };
+                // A failure to write to stderr cannot be reported.
+                drop(writeln!(io::stderr().lock(), "Error: {prefix}{failure}"));
             }
         }
         match failed {
             0 => Ok(()),
-            // Who types has seen them one by one.
+            // An interactive user has already seen each error.
             _ if is_terminal => Ok(()),
             1 => Err(Failure::new("one command failed")),
             _ => Err(Failure::new(format!("{failed} commands failed"))),
@@ -75,21 +73,21 @@ impl Repl {
     }
 }
 
-/// What a line is for.
+/// The kind of an input line.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Meaning {
-    Nothing,
-    End,
+enum LineKind {
+    Blank,
+    Quit,
     Command,
 }
 
-fn meaning(line: &str) -> Meaning {
+fn classify(line: &str) -> LineKind {
     let line = line.trim();
     if line.is_empty() || line.starts_with('#') {
-        return Meaning::Nothing;
+        return LineKind::Blank;
     }
     let ends = ["quit", "exit"].iter().any(|word| line.eq_ignore_ascii_case(word));
-    if ends { Meaning::End } else { Meaning::Command }
+    if ends { LineKind::Quit } else { LineKind::Command }
 }
 
 async fn run_line(line: &str, cluster: &Cluster<'_>) -> Result<(), Failure> {
@@ -101,18 +99,13 @@ async fn run_line(line: &str, cluster: &Cluster<'_>) -> Result<(), Failure> {
     }
 }
 
-/// Prints text as it is. A reader that has gone away, such as `head`, has seen enough.
+/// Prints text unchanged. A closed pipe, as with `| head`, is not an error.
 fn print(text: &str) -> Result<(), Failure> {
-    let mut stdout = io::stdout().lock();
-    match stdout.write_all(text.as_bytes()).and_then(|()| stdout.flush()) {
-        Err(error) if error.kind() != io::ErrorKind::BrokenPipe => {
-            Err(Failure::new(format!("the output cannot be written: {error}")))
-        }
-        Ok(()) | Err(_) => Ok(()),
-    }
+    crate::output::print(text)
+        .map_err(|error| Failure::new(format!("cannot write the output: {error}")))
 }
 
-/// The cluster at the other end of a client.
+/// A command target that sends requests through a client.
 struct Cluster<'a> {
     client: &'a Client,
 }
@@ -152,11 +145,11 @@ impl Target for Cluster<'_> {
     }
 }
 
-/// Whether it was done; not, if it was refused with this code.
-fn unless<T>(refusal: Code, outcome: Result<T, Error>) -> Result<bool, Failure> {
+/// Returns true on success, and false if the request was rejected with the code `rejection`.
+fn unless<T>(rejection: Code, outcome: Result<T, Error>) -> Result<bool, Failure> {
     match outcome {
         Ok(_) => Ok(true),
-        Err(Error::Refused { code, .. }) if code == refusal => Ok(false),
+        Err(Error::Refused { code, .. }) if code == rejection => Ok(false),
         Err(error) => Err(error.into()),
     }
 }
@@ -166,15 +159,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn lines_that_are_no_commands() {
+    fn input_lines_are_classified() {
         for line in ["", "  \t", "# SET x 1", "  #"] {
-            assert_eq!(meaning(line), Meaning::Nothing, "{line:?}");
+            assert_eq!(classify(line), LineKind::Blank, "{line:?}");
         }
         for line in ["quit", " EXIT ", "Quit"] {
-            assert_eq!(meaning(line), Meaning::End, "{line:?}");
+            assert_eq!(classify(line), LineKind::Quit, "{line:?}");
         }
         for line in ["SET x 1", "QUIT now", "'#' x"] {
-            assert_eq!(meaning(line), Meaning::Command, "{line:?}");
+            assert_eq!(classify(line), LineKind::Command, "{line:?}");
         }
     }
 }

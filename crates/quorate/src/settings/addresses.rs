@@ -1,7 +1,8 @@
 //! A cluster as JSON: `{"addresses": [{"ip": "10.0.0.1", "port": 80, "internal_port": 81}, …]}`.
 //!
-//! A member's name is its place in the list, from 0. `port` is for clients, `internal_port` for the
-//! other members; without one it is 10,000 above `port`, or below where that is no port.
+//! A member's name is its zero-based index in the list. `port` is the client port and
+//! `internal_port` the peer port. The peer port defaults to `port` plus 10,000, or minus 10,000 if
+//! the sum exceeds 65,535.
 
 use anyhow::{Error, Result};
 use serde::Deserialize;
@@ -26,27 +27,27 @@ struct Address {
     internal_port: Option<u16>,
 }
 
-/// How far the port for peers is from that for clients, if nothing is said.
+/// The default distance between the client port and the peer port.
 const INTERNAL_PORT_OFFSET: u16 = 10_000;
 
-/// Reads the form in JSON.
+/// Parses a JSON cluster file.
 pub(super) fn read(text: &Text<'_>) -> Result<ClusterFile> {
     let file: Addresses<'_> =
-        serde_json::from_str(text.text).map_err(|error| wrong(text, 1, &error))?;
+        serde_json::from_str(text.text).map_err(|error| invalid(text, 1, &error))?;
     let mut members = Vec::new();
-    for (place, raw) in file.addresses.into_iter().enumerate() {
-        // A slice of the text: where it begins is where it stands.
+    for (index, raw) in file.addresses.into_iter().enumerate() {
+        // `raw` is a slice of the text, so the pointer difference is its offset in the file.
         let at = raw.get().as_ptr().addr() - text.text.as_ptr().addr();
         let line = text.line(at);
         let address: Address =
-            serde_json::from_str(raw.get()).map_err(|error| wrong(text, line, &error))?;
+            serde_json::from_str(raw.get()).map_err(|error| invalid(text, line, &error))?;
         let host = match address.ip.contains(':') {
             true => format!("[{}]", address.ip),
             false => address.ip,
         };
-        let internal_port = address.internal_port.unwrap_or(beside(address.port));
+        let internal_port = address.internal_port.unwrap_or(default_peer_port(address.port));
         members.push(Listed {
-            name: place.to_string(),
+            name: index.to_string(),
             peer: format!("http://{host}:{internal_port}"),
             client: format!("http://{host}:{}", address.port),
             data_dir: None,
@@ -56,22 +57,22 @@ pub(super) fn read(text: &Text<'_>) -> Result<ClusterFile> {
     ClusterFile::new(text, members, Settings::default())
 }
 
-fn beside(port: u16) -> u16 {
+fn default_peer_port(port: u16) -> u16 {
     port.checked_add(INTERNAL_PORT_OFFSET).unwrap_or_else(|| port - INTERNAL_PORT_OFFSET)
 }
 
-/// An error of a part that begins at line `first`.
-fn wrong(text: &Text<'_>, first: usize, error: &serde_json::Error) -> Error {
+/// Converts the parse error of a fragment that begins at line `first`.
+fn invalid(text: &Text<'_>, first: usize, error: &serde_json::Error) -> Error {
     let what = error.to_string();
-    // It ends with its place in the part.
+    // Strip the position, which is relative to the fragment.
     let what = what.rsplit_once(" at line ").map_or(what.as_str(), |(what, _)| what);
     let line = first + error.line().saturating_sub(1);
-    text.wrong(line, format!("{what}; docs/configuration.md shows the form"))
+    text.invalid(line, format!("{what}; see docs/configuration.md for the format"))
 }
 
 #[cfg(test)]
 mod tests {
-    use super::super::file::tests::{refusal, settings};
+    use super::super::file::tests::{load_error, settings};
     use super::*;
 
     const THREE: &str = r#"{
@@ -83,8 +84,8 @@ mod tests {
 }"#;
 
     #[test]
-    fn the_place_in_the_list_is_the_name() {
-        let member = |place| settings("cluster.json", THREE, Some(place)).unwrap();
+    fn members_are_named_by_index() {
+        let member = |index| settings("cluster.json", THREE, Some(index)).unwrap();
         let first = member("0");
         assert_eq!(first.name.as_deref(), Some("0"));
         assert_eq!(first.listen_client_urls.as_deref(), Some("http://127.0.0.1:5000"));
@@ -95,19 +96,22 @@ mod tests {
     }
 
     #[test]
-    fn json_is_told_by_its_name_or_by_its_first_sign() {
+    fn json_is_detected_by_extension_or_first_character() {
         assert!(settings("cluster.conf", THREE, Some("1")).is_ok());
-        assert!(refusal("cluster.json", "a = 3", Some("1")).contains("line 1: expected value"));
+        assert!(load_error("cluster.json", "a = 3", Some("1")).contains("line 1: expected value"));
     }
 
     #[test]
     fn a_port_for_peers_is_found_for_every_port() {
-        assert_eq!((beside(2379), beside(55_535), beside(55_536)), (12_379, 65_535, 45_536));
+        assert_eq!(
+            (default_peer_port(2379), default_peer_port(55_535), default_peer_port(55_536)),
+            (12_379, 65_535, 45_536)
+        );
     }
 
     #[test]
-    fn what_is_wrong_is_named_with_its_line() {
-        let swap = |from: &str, to: &str| refusal("c.json", &THREE.replace(from, to), Some("0"));
+    fn errors_have_line_numbers() {
+        let swap = |from: &str, to: &str| load_error("c.json", &THREE.replace(from, to), Some("0"));
         let error = swap("\"port\": 5001", "\"port\": 5000");
         assert!(error.starts_with("c.json, line 4: 1 has the address 127.0.0.1:5000"), "{error}");
         let error = swap("\"port\": 5002", "\"port\": 70000");
@@ -118,6 +122,8 @@ mod tests {
         assert!(error.starts_with("c.json, line 5: "), "{error}");
         let error = swap("addresses", "members");
         assert!(error.starts_with("c.json, line 2: unknown field `members`"), "{error}");
-        assert!(refusal("c.json", r#"{"addresses": []}"#, Some("0")).contains("lists no members"));
+        assert!(
+            load_error("c.json", r#"{"addresses": []}"#, Some("0")).contains("lists no members")
+        );
     }
 }

@@ -1,21 +1,21 @@
-//! A file that describes a whole cluster, the same for all members; each is told which it is.
+//! A cluster file, which all members share. `--member` selects the member to run.
 //!
 //! ```toml
-//! token = "orders"                    # tells clusters apart; optional
+//! token = "orders"                    # distinguishes clusters; optional
 //!
 //! [[member]]
 //! name = "n1"
-//! peer = "10.0.0.1:2380"              # where the others reach it
-//! client = "10.0.0.1:2379"            # where clients reach it
+//! peer = "10.0.0.1:2380"              # the address for other members
+//! client = "10.0.0.1:2379"            # the address for clients
 //! data-dir = "/var/lib/quorate"       # optional
 //!
 //! [timing]                            # in milliseconds; all optional
 //! heartbeat-interval = 100
-//! election-timeout = [1000, 2000]     # from, to; or one number: from it to twice that
+//! election-timeout = [1000, 2000]     # [min, max]; a single number n means [n, 2n]
 //! lease-duration = 800
 //! client-timeout = 7000
 //!
-//! [settings]                          # what else has a flag, for all members
+//! [settings]                          # any other flag; applies to all members
 //! snapshot-log-bytes = 67108864
 //! ```
 
@@ -31,11 +31,11 @@ use super::Settings;
 use super::file::{SEE_HELP, Text};
 use super::limits::{self, Timers};
 
-/// A cluster as a file describes it: sound in itself.
+/// A validated cluster file.
 #[derive(Debug)]
 pub(crate) struct ClusterFile {
     members: Vec<Listed>,
-    /// What holds for all members.
+    /// The settings that apply to all members.
     common: Settings,
 }
 
@@ -43,12 +43,12 @@ pub(crate) struct ClusterFile {
 #[derive(Debug)]
 pub(super) struct Listed {
     pub(super) name: String,
-    /// Where the others reach it, as a URL.
+    /// The peer URL.
     pub(super) peer: String,
-    /// Where clients reach it, as a URL.
+    /// The client URL.
     pub(super) client: String,
     pub(super) data_dir: Option<PathBuf>,
-    /// Where it stands in the file.
+    /// The line at which the entry begins.
     pub(super) line: usize,
 }
 
@@ -81,14 +81,14 @@ struct TimingToml {
 }
 
 #[derive(Clone, Copy, Deserialize)]
-#[serde(untagged, expecting = "election-timeout is not [from, to] or one number, in milliseconds")]
+#[serde(untagged, expecting = "election-timeout must be [min, max] or a number, in milliseconds")]
 enum ElectionTimeout {
     From(u64),
     FromTo([u64; 2]),
 }
 
-/// What the list and `[timing]` say.
-const SAID_ELSEWHERE: [&str; 15] = [
+/// The keys that are not allowed in `[settings]`, because another section or a flag sets them.
+const RESERVED_KEYS: [&str; 15] = [
     "name",
     "listen-client-urls",
     "listen-peer-urls",
@@ -106,14 +106,14 @@ const SAID_ELSEWHERE: [&str; 15] = [
     "force-new-cluster",
 ];
 
-/// Whether a table is meant to be a cluster's.
-pub(super) fn is_one(table: &toml::Table) -> bool {
+/// Returns true if the table has a key that marks a cluster file.
+pub(super) fn is_cluster_file(table: &toml::Table) -> bool {
     ["member", "members", "timing", "settings"].iter().any(|key| table.contains_key(*key))
 }
 
-/// Reads the form in TOML.
+/// Parses a TOML cluster file.
 pub(super) fn read(text: &Text<'_>) -> Result<ClusterFile> {
-    let file: ClusterToml = text.toml("docs/configuration.md shows the form")?;
+    let file: ClusterToml = text.toml("see docs/configuration.md for the format")?;
     let mut members = Vec::new();
     for member in file.member {
         let line = text.line(member.span().start);
@@ -134,15 +134,15 @@ pub(super) fn read(text: &Text<'_>) -> Result<ClusterFile> {
 fn other_settings(text: &Text<'_>, settings: Spanned<toml::Table>) -> Result<Settings> {
     let line = text.line(settings.span().start);
     let table = settings.into_inner();
-    if let Some(key) = SAID_ELSEWHERE.iter().find(|key| table.contains_key(**key)) {
+    if let Some(key) = RESERVED_KEYS.iter().find(|key| table.contains_key(**key)) {
         let what = format!(
-            "'{key}' does not belong into [settings]; say it in [[member]] or [timing], as token, \
-             or by its flag"
+            "'{key}' is not allowed in [settings]; use [[member]], [timing], the top-level key \
+             'token', or a flag"
         );
-        return Err(text.wrong(line, what));
+        return Err(text.invalid(line, what));
     }
     Settings::deserialize(table).map_err(|error| {
-        text.wrong(line, format!("in [settings]: {}; {SEE_HELP}", error.message()))
+        text.invalid(line, format!("in [settings]: {}; {SEE_HELP}", error.message()))
     })
 }
 
@@ -163,8 +163,8 @@ fn timing_settings(text: &Text<'_>, timing: Spanned<TimingToml>) -> Result<Setti
         limits::lease(timing.lease_duration, timing.clock_drift_max, timers)?;
         limits::client_timeout(timing.client_timeout, timers)
     });
-    // The keys are the flags without their dashes.
-    checked.map_err(|error| text.wrong(line, error.to_string().replace("--", "")))?;
+    // The errors name flags. In a file, the keys have no leading dashes.
+    checked.map_err(|error| text.invalid(line, error.to_string().replace("--", "")))?;
     Ok(Settings {
         heartbeat_interval: timing.heartbeat_interval,
         election_timeout: from,
@@ -176,40 +176,42 @@ fn timing_settings(text: &Text<'_>, timing: Spanned<TimingToml>) -> Result<Setti
     })
 }
 
-/// An address as a URL, whichever it was.
+/// Converts `host:port` or a URL to a URL.
 fn url(address: &str) -> String {
     let address = address.trim_end_matches('/');
     if address.contains("://") { address.to_owned() } else { format!("http://{address}") }
 }
 
 impl ClusterFile {
-    /// Checks the members against each other.
+    /// Checks that the names and addresses are valid and unique.
     pub(super) fn new(text: &Text<'_>, members: Vec<Listed>, common: Settings) -> Result<Self> {
         if members.is_empty() {
-            return Err(text.wrong(1, "it lists no members; name at least one"));
+            return Err(text.invalid(1, "the file lists no members; add at least one"));
         }
         let mut names = BTreeMap::new();
         let mut urls = BTreeMap::new();
         for Listed { name, peer, client, line, .. } in &members {
-            let wrong = |what: String| text.wrong(*line, what);
+            let invalid = |what: String| text.invalid(*line, what);
             if name.is_empty() || name.contains(['=', ',']) {
-                return Err(wrong(format!("'{name}' is no name; write one without '=' and ','")));
+                return Err(invalid(format!(
+                    "invalid name '{name}': empty, or contains '=' or ','"
+                )));
             }
             if let Some(before) = names.insert(name, *line) {
-                return Err(wrong(format!(
-                    "the name {name} is taken (line {before}); give each member its own"
+                return Err(invalid(format!(
+                    "the name {name} is in use (line {before}); names must be unique"
                 )));
             }
             for url in [peer, client] {
-                check_url(url).map_err(|error| wrong(error.to_string()))?;
+                check_url(url).map_err(|error| invalid(error.to_string()))?;
                 if let Some((other, before)) = urls.insert(url, (name, *line)) {
                     let address = url.trim_start_matches("http://");
-                    return Err(wrong(if other == name {
-                        format!("{name} has {address} for peers and for clients; they need two")
+                    return Err(invalid(if other == name {
+                        format!("{name} uses {address} for peers and for clients; use two ports")
                     } else {
                         format!(
-                            "{name} has the address {address}, which is {other}'s (line {before}); \
-                             give each member its own"
+                            "{name} has the address {address}, which {other} already uses (line \
+                             {before}); addresses must be unique"
                         )
                     }));
                 }
@@ -218,29 +220,29 @@ impl ClusterFile {
         Ok(Self { members, common })
     }
 
-    /// The settings of the member with that name, or at that place in the list.
+    /// Returns the settings of the member whose name or index is `chosen`.
     pub(super) fn settings(self, path: &Path, chosen: Option<&str>) -> Result<Settings> {
         let names: Vec<_> = self.members.iter().map(|member| member.name.as_str()).collect();
         let (file, line) = (path.display(), self.members[0].line);
         let Some(chosen) = chosen else {
             bail!(
-                "{file}, line {line}: it lists {}; say which of them is to be started: --member {}",
+                "{file}, line {line}: the file lists {}; select one, for example with --member {}",
                 names.join(", "),
                 names[0]
             );
         };
-        let by_place = || chosen.parse().ok().filter(|place| *place < names.len());
-        let Some(place) = names.iter().position(|name| *name == chosen).or_else(by_place) else {
+        let by_index = || chosen.parse().ok().filter(|index| *index < names.len());
+        let Some(index) = names.iter().position(|name| *name == chosen).or_else(by_index) else {
             bail!(
-                "{file}, line {line}: there is no member '{chosen}', only {} (or 0 to {}); add it \
-                 to the list, or choose one of these",
+                "{file}, line {line}: member '{chosen}' not found; choose one of {} (or 0 to {}), \
+                 or add it to the file",
                 names.join(", "),
                 names.len() - 1
             );
         };
         let pairs: Vec<_> =
             self.members.iter().map(|member| format!("{}={}", member.name, member.peer)).collect();
-        let member = &self.members[place];
+        let member = &self.members[index];
         let settings = Settings {
             name: Some(member.name.clone()),
             listen_client_urls: Some(member.client.clone()),
@@ -254,7 +256,7 @@ impl ClusterFile {
         Ok(settings.or(self.common).with_data_dir(data_dir))
     }
 
-    /// The names, in the order of the list.
+    /// Returns the member names in file order.
     pub(crate) fn names(&self) -> impl Iterator<Item = &str> {
         self.members.iter().map(|member| member.name.as_str())
     }
@@ -262,7 +264,7 @@ impl ClusterFile {
 
 #[cfg(test)]
 mod tests {
-    use super::super::file::tests::{refusal, settings};
+    use super::super::file::tests::{load_error, settings};
 
     const THREE: &str = "\
 token = 'orders'
@@ -284,12 +286,12 @@ peer = '10.0.0.3:2380'
 client = '10.0.0.3:2379'
 ";
 
-    fn refused(text: &str, member: Option<&str>) -> String {
-        refusal("c.toml", text, member)
+    fn rejected(text: &str, member: Option<&str>) -> String {
+        load_error("c.toml", text, member)
     }
 
     #[test]
-    fn a_member_is_chosen_by_name_or_by_place() {
+    fn a_member_is_selected_by_name_or_index() {
         for chosen in ["n2", "1"] {
             let text = format!("{THREE}\n[settings]\ndata-dir = '/srv/all'\nmax-txn-ops = 5");
             let settings = settings("c.toml", &text, Some(chosen)).unwrap();
@@ -311,7 +313,7 @@ client = '10.0.0.3:2379'
     }
 
     #[test]
-    fn timers_are_taken_and_checked() {
+    fn timers_are_parsed_and_validated() {
         let text = format!(
             "{THREE}\n[timing]\nheartbeat-interval = 30\nelection-timeout = [100, 150]\n\
              lease-duration = 80\nclient-timeout = 900"
@@ -327,12 +329,12 @@ client = '10.0.0.3:2379'
         for (timing, reason) in [
             ("heartbeat-interval = 500", "less than three times heartbeat-interval of 500 ms"),
             ("election-timeout = [300, 300]", "split the votes"),
-            ("election-timeout = 'soon'", "is not [from, to] or one number"),
+            ("election-timeout = 'soon'", "must be [min, max] or a number"),
             ("lease-duration = 5000", "must be below election-timeout"),
             ("client-timeout = 0", "between 10 and 3600000 ms"),
             ("heartbeats = 3", "unknown field `heartbeats`"),
         ] {
-            let error = refused(&format!("{THREE}\n[timing]\n{timing}"), Some("n1"));
+            let error = rejected(&format!("{THREE}\n[timing]\n{timing}"), Some("n1"));
             assert!(
                 error.starts_with("c.toml, line 1") || error.starts_with("c.toml, line 2"),
                 "{error}"
@@ -342,39 +344,39 @@ client = '10.0.0.3:2379'
     }
 
     #[test]
-    fn what_is_wrong_with_a_list_is_named_with_its_line() {
-        let swap = |from: &str, to: &str| refused(&THREE.replace(from, to), Some("n1"));
+    fn member_errors_have_line_numbers() {
+        let swap = |from: &str, to: &str| rejected(&THREE.replace(from, to), Some("n1"));
         let error = swap("10.0.0.3:2379", "10.0.0.1:2379");
-        let expected = "c.toml, line 14: n3 has the address 10.0.0.1:2379, which is n1's (line 3); \
-                        give each member its own";
+        let expected = "c.toml, line 14: n3 has the address 10.0.0.1:2379, which n1 already uses \
+                        (line 3); addresses must be unique";
         assert_eq!(error, expected);
         assert!(swap("10.0.0.3:2379", "10.0.0.3:2380").contains("for peers and for clients"));
         let error = swap("'n3'", "'n2'");
-        assert!(error.starts_with("c.toml, line 14: the name n2 is taken (line 8)"), "{error}");
+        assert!(error.starts_with("c.toml, line 14: the name n2 is in use (line 8)"), "{error}");
         let error = swap("'host2:2379'", "'host2'");
         assert!(error.starts_with("c.toml, line 8: ") && error.contains("no port"), "{error}");
         let error = swap("data-dir", "directory");
         assert!(error.starts_with("c.toml, line 12: unknown field `directory`"), "{error}");
-        assert!(swap("'n1'", "'a=b'").contains("is no name"));
+        assert!(swap("'n1'", "'a=b'").contains("invalid name"));
         assert!(swap("name = 'n1'\n", "").contains("missing field `name`"));
     }
 
     #[test]
-    fn a_member_must_be_chosen_and_be_there() {
-        let error = refused(THREE, None);
-        let expected = "c.toml, line 3: it lists n1, n2, n3; say which of them is to be started: \
+    fn a_listed_member_must_be_selected() {
+        let error = rejected(THREE, None);
+        let expected = "c.toml, line 3: the file lists n1, n2, n3; select one, for example with \
                         --member n1";
         assert_eq!(error, expected);
-        let error = refused(THREE, Some("n9"));
-        assert!(error.starts_with("c.toml, line 3: there is no member 'n9'"), "{error}");
-        assert!(refused(THREE, Some("3")).contains("(or 0 to 2)"));
+        let error = rejected(THREE, Some("n9"));
+        assert!(error.starts_with("c.toml, line 3: member 'n9' not found"), "{error}");
+        assert!(rejected(THREE, Some("3")).contains("(or 0 to 2)"));
     }
 
     #[test]
-    fn what_is_a_members_own_is_no_setting_of_all() {
-        let error = refused(&format!("{THREE}\n[settings]\nname = 'n1'"), Some("n1"));
-        assert!(error.contains("'name' does not belong into [settings]"), "{error}");
-        let error = refused(&format!("{THREE}\n[settings]\nspeed = 3"), Some("n1"));
+    fn shared_settings_reject_member_keys() {
+        let error = rejected(&format!("{THREE}\n[settings]\nname = 'n1'"), Some("n1"));
+        assert!(error.contains("'name' is not allowed in [settings]"), "{error}");
+        let error = rejected(&format!("{THREE}\n[settings]\nspeed = 3"), Some("n1"));
         assert!(error.contains("unknown field `speed`"), "{error}");
     }
 }

@@ -1,4 +1,4 @@
-//! Files of settings: which of three forms a file has, and what in it is wrong, with its line.
+//! Configuration files: format detection, and errors with line numbers. There are three formats:
 //!
 //! - The settings of one member: TOML whose keys are the names of the flags.
 //! - A cluster: TOML with a list `[[member]]` ([`cluster_file`]).
@@ -13,10 +13,10 @@ use serde::de::DeserializeOwned;
 use super::cluster_file::{self, ClusterFile};
 use super::{Settings, addresses};
 
-/// Where to find out which keys there are.
+/// The hint for errors about keys.
 pub(super) const SEE_HELP: &str = "see 'quorate serve --help' for the keys";
 
-/// A file that was read and is sound in itself.
+/// A parsed configuration file.
 #[derive(Debug)]
 pub(crate) enum File {
     /// The settings of one member.
@@ -26,21 +26,21 @@ pub(crate) enum File {
 }
 
 impl File {
-    /// Reads a file of any form.
+    /// Reads a file in any of the formats.
     ///
     /// # Errors
-    /// What is wrong with it, in one line with its name and, but for a file that cannot be read,
-    /// the number of the line.
+    /// Fails if the file is unreadable or invalid. The one-line message has the file name and, for
+    /// an invalid file, the line number.
     pub(crate) fn read(path: &Path) -> Result<Self> {
         let text = std::fs::read_to_string(path)
             .with_context(|| format!("the configuration file {} cannot be read", path.display()))?;
         let text = Text { path, text: &text };
-        // No TOML begins so.
+        // A TOML document cannot begin with a brace.
         if text.text.trim_start().starts_with('{') || path.extension().is_some_and(is_json) {
             return addresses::read(&text).map(Self::Cluster);
         }
         let table: toml::Table = text.toml(SEE_HELP)?;
-        if cluster_file::is_one(&table) {
+        if cluster_file::is_cluster_file(&table) {
             return cluster_file::read(&text).map(Self::Cluster);
         }
         text.toml(SEE_HELP).map(Self::Member)
@@ -52,44 +52,44 @@ fn is_json(extension: &std::ffi::OsStr) -> bool {
 }
 
 impl Settings {
-    /// Fills what is not set from a file; `member` says which of a cluster's members this is.
+    /// Fills unset settings from a file. `member` selects a member of a cluster file.
     ///
     /// # Errors
-    /// As [`File::read`], and if it does not have the member.
+    /// Fails if [`File::read`] fails or the file does not list the member.
     pub(crate) fn or_file(self, path: &Path, member: Option<&str>) -> Result<Self> {
         match File::read(path)? {
             File::Member(rest) => {
                 ensure!(
                     member.is_none(),
-                    "--member chooses from the members that a file lists, and {} has the settings \
-                     of one; write them under [[member]], or use --name",
+                    "--member requires a cluster file, but {} configures a single member; list the \
+                     members under [[member]], or use --name",
                     path.display()
                 );
                 Ok(self.or(rest))
             }
             File::Cluster(cluster) => {
                 let rest = cluster.settings(path, member.or(self.name.as_deref()))?;
-                let (asked, found) = (self.name.as_deref(), rest.name.as_deref());
+                let (requested, found) = (self.name.as_deref(), rest.name.as_deref());
                 ensure!(
-                    member.is_none() || asked.is_none() || asked == found,
-                    "--name is {}, but --member chooses {} from {}; leave out one of the two",
-                    asked.unwrap_or_default(),
+                    member.is_none() || requested.is_none() || requested == found,
+                    "--name is {}, but --member selects {} from {}; remove one of the flags",
+                    requested.unwrap_or_default(),
                     found.unwrap_or_default(),
                     path.display()
                 );
-                // Without --member the name may have been a place.
+                // Use the name from the file: without --member, --name may have been an index.
                 Ok(Self { name: None, ..self }.or(rest))
             }
         }
     }
 
-    /// Where the data is, if that was said.
+    /// Overrides the data directory if `data_dir` is set.
     pub(super) fn with_data_dir(self, data_dir: Option<PathBuf>) -> Self {
         Self { data_dir: data_dir.or(self.data_dir), ..self }
     }
 }
 
-/// The text of a file, for errors that say where in it something is wrong.
+/// The path and contents of a file, for errors with line numbers.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Text<'a> {
     pub(super) path: &'a Path,
@@ -97,22 +97,22 @@ pub(super) struct Text<'a> {
 }
 
 impl Text<'_> {
-    /// The number of the line at a byte, from 1.
+    /// Returns the one-based line number of a byte offset.
     pub(super) fn line(&self, at: usize) -> usize {
         let before = self.text.as_bytes().iter().take(at);
         1 + before.filter(|byte| **byte == b'\n').count()
     }
 
-    /// That something is wrong at a line.
-    pub(super) fn wrong(&self, line: usize, what: impl std::fmt::Display) -> Error {
+    /// Returns an error that is prefixed with the path and the line number.
+    pub(super) fn invalid(&self, line: usize, what: impl std::fmt::Display) -> Error {
         anyhow!("{}, line {line}: {what}", self.path.display())
     }
 
-    /// Reads it as TOML; `help` says where to find out what is right.
+    /// Parses the text as TOML. `help` is appended to an error.
     pub(super) fn toml<T: DeserializeOwned>(&self, help: &str) -> Result<T> {
         toml::from_str(self.text).map_err(|error| {
             let line = error.span().map_or(1, |span| self.line(span.start));
-            self.wrong(line, format!("{}; {help}", error.message().replace('\n', " ")))
+            self.invalid(line, format!("{}; {help}", error.message().replace('\n', " ")))
         })
     }
 }
@@ -121,7 +121,7 @@ impl Text<'_> {
 pub(super) mod tests {
     use super::*;
 
-    /// What a file of that name and text gives a member.
+    /// Writes a file with this name and text, and loads the settings of `member` from it.
     pub(crate) fn settings(name: &str, text: &str, member: Option<&str>) -> Result<Settings> {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join(name);
@@ -129,8 +129,8 @@ pub(super) mod tests {
         Settings::default().or_file(&path, member)
     }
 
-    /// Why it gives nothing, without the name of its directory; in one line.
-    pub(crate) fn refusal(name: &str, text: &str, member: Option<&str>) -> String {
+    /// Returns the one-line error for an invalid file, without the directory of the path.
+    pub(crate) fn load_error(name: &str, text: &str, member: Option<&str>) -> String {
         let error = format!("{:#}", settings(name, text, member).unwrap_err());
         assert_eq!(error.lines().count(), 1, "{error}");
         error[error.find(name).unwrap()..].to_owned()
@@ -148,19 +148,19 @@ pub(super) mod tests {
 
     #[test]
     fn an_unknown_key_is_named_with_its_line() {
-        let error = refusal("q.toml", "name = 'a'\nelection-time = 3", None);
+        let error = load_error("q.toml", "name = 'a'\nelection-time = 3", None);
         assert!(error.starts_with("q.toml, line 2: unknown field `election-time`"), "{error}");
     }
 
     #[test]
-    fn what_is_no_toml_is_named_with_its_line() {
-        let error = refusal("q.toml", "name = 'a'\n\nelection timeout = 3", None);
+    fn syntax_errors_have_line_numbers() {
+        let error = load_error("q.toml", "name = 'a'\n\nelection timeout = 3", None);
         assert!(error.starts_with("q.toml, line 3: "), "{error}");
     }
 
     #[test]
-    fn a_file_of_one_member_has_none_to_choose() {
+    fn the_member_flag_requires_a_cluster_file() {
         let error = settings("q.toml", "name = 'a'", Some("0")).unwrap_err().to_string();
-        assert!(error.contains("write them under [[member]], or use --name"), "{error}");
+        assert!(error.contains("list the members under [[member]], or use --name"), "{error}");
     }
 }

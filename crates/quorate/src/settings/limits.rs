@@ -1,4 +1,4 @@
-//! Which numbers settings may have, and which of them go together.
+//! The valid ranges of numeric settings, and the constraints between them.
 
 use std::ops::RangeInclusive;
 use std::time::Duration;
@@ -6,28 +6,28 @@ use std::time::Duration;
 use anyhow::{Result, ensure};
 use quorate_node::{COMMAND_BYTES_MAX, LeaseConfig, SnapshotPolicy, Timing};
 
-/// The election timeout may be configured from and to these.
+/// The valid range of `--election-timeout`.
 const ELECTION_TIMEOUT_MS: RangeInclusive<u64> = 10..=50_000;
 
-/// The clock drift that leases assume if nothing is said, in thousandths: far more than quartz and
-/// slewing come to, and still short of what it costs an election.
+/// The default of `--clock-drift-max`, in thousandths. It far exceeds quartz drift plus slewing,
+/// but is too small to delay an election.
 const CLOCK_DRIFT_DEFAULT: u32 = 100;
 
-/// The largest request may be configured from and to these: what is proposed for it is a command,
-/// and a little longer.
+/// The valid range of `--max-request-bytes`. The proposed command is slightly larger than its
+/// request, so the range leaves a margin.
 pub(super) const REQUEST_BYTES: RangeInclusive<usize> = 1..=COMMAND_BYTES_MAX - 1024 * 1024;
 
-/// Snapshots may be configured to come with so much log between them, or more.
+/// The minimum of `--snapshot-log-bytes`.
 const SNAPSHOT_LOG_BYTES_MIN: u64 = 4096;
 
-/// The largest answer may be configured from and to these: any pair that can be set must fit, and
-/// etcd's clients take no answer of 2 GiB.
+/// The valid range of `--max-range-bytes`. A response must be able to hold a large key-value pair,
+/// and etcd's clients reject responses of 2 GiB.
 pub(super) const RANGE_BYTES: RangeInclusive<usize> = 1024 * 1024..=2_000_000_000;
 
-/// The client timeout may be configured from and to these: a guard against a wrong unit.
+/// The valid range of `--client-timeout`, which guards against a wrong unit.
 const CLIENT_TIMEOUT_MS: RangeInclusive<u64> = 10..=3_600_000;
 
-/// What the timers of Raft were given, in milliseconds.
+/// The configured Raft timers, in milliseconds.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Timers {
     pub(super) heartbeat_interval: Option<u64>,
@@ -35,7 +35,7 @@ pub(super) struct Timers {
     pub(super) election_timeout_max: Option<u64>,
 }
 
-/// A number of bytes that was given, or the default.
+/// Returns a configured size or its default, after checking the range.
 pub(super) fn bytes(
     flag: &str,
     given: Option<usize>,
@@ -52,7 +52,7 @@ pub(super) fn bytes(
     Ok(bytes)
 }
 
-/// How long a client's request may take: as given, or long enough for an election and the work.
+/// Returns the timeout of client requests. The default covers an election plus the request itself.
 pub(super) fn client_timeout(given: Option<u64>, timing: Timing) -> Result<Duration> {
     let Some(given) = given else {
         return Ok(Duration::from_secs(5) + timing.election_timeout_max);
@@ -87,7 +87,7 @@ pub(super) fn timing(timers: Timers) -> Result<Timing> {
     ensure!(
         election < max,
         "--election-timeout-max is {max} ms, not above --election-timeout of {election} ms; set it \
-         to twice that, or all members stand for election at once and split the votes",
+         to twice that; otherwise all members start elections at once and split the votes",
     );
     let max_limit = 2 * ELECTION_TIMEOUT_MS.end();
     ensure!(
@@ -106,7 +106,7 @@ pub(super) fn snapshots(
     ensure!(
         log_bytes >= SNAPSHOT_LOG_BYTES_MIN,
         "--snapshot-log-bytes is {log_bytes}; it must be at least {SNAPSHOT_LOG_BYTES_MIN}, or the \
-         member would do nothing but take snapshots",
+         member would create snapshots continuously",
     );
     Ok(SnapshotPolicy {
         log_bytes,
@@ -115,7 +115,8 @@ pub(super) fn snapshots(
     })
 }
 
-/// A lease, if its duration is given; checked as the core does, in terms of the flags.
+/// Returns the lease configuration, if leases are enabled. Repeats the checks of the Raft core, so
+/// that the errors can name the flags.
 pub(super) fn lease(
     duration: Option<u64>,
     drift: Option<u32>,
@@ -124,7 +125,7 @@ pub(super) fn lease(
     let Some(milliseconds) = duration else {
         ensure!(
             drift.is_none(),
-            "--clock-drift-max is for leases, which are off; give --lease-duration too, or neither"
+            "--clock-drift-max applies only to leases; set --lease-duration too, or remove it"
         );
         return Ok(None);
     };
@@ -133,19 +134,20 @@ pub(super) fn lease(
     let lease = LeaseConfig { duration, clock_drift_max };
     ensure!(
         clock_drift_max <= 1000,
-        "--clock-drift-max is {clock_drift_max} thousandths; it must be at most 1000, and leases \
-         are not for clocks that are worse",
+        "--clock-drift-max is {clock_drift_max} thousandths; it must be at most 1000; do not use \
+         leases with clocks that drift more",
     );
     ensure!(
         timing.heartbeat_interval < duration,
-        "--lease-duration is {milliseconds} ms, not above --heartbeat-interval of {:?}, so it \
-         would end before it is renewed; raise it to several of those",
+        "--lease-duration is {milliseconds} ms, not above --heartbeat-interval of {:?}, so the \
+         lease would expire before it is renewed; raise it to several heartbeat intervals",
         timing.heartbeat_interval,
     );
     ensure!(
         lease.support() < timing.election_timeout,
-        "--lease-duration is {milliseconds} ms, with {clock_drift_max} thousandths for clock drift \
-         {:?}: that must be below --election-timeout of {:?}; lower the one or raise the other",
+        "--lease-duration is {milliseconds} ms; with a clock drift of {clock_drift_max} \
+         thousandths that is {:?}, which must be below --election-timeout of {:?}; lower one or \
+         raise the other",
         lease.support(),
         timing.election_timeout,
     );
@@ -157,7 +159,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn timers_that_contradict_each_other_are_refused() {
+    fn timers_that_contradict_each_other_are_rejected() {
         let of = |heartbeat_interval, election_timeout, election_timeout_max| {
             timing(Timers { heartbeat_interval, election_timeout, election_timeout_max })
         };
@@ -196,15 +198,15 @@ mod tests {
     }
 
     #[test]
-    fn leases_are_off_unless_asked_for_and_bounded_by_the_election_timeout() {
+    fn leases_are_off_by_default_and_bounded_by_the_election_timeout() {
         let lease = |duration, drift| lease(duration, drift, Timing::default());
         assert_eq!(lease(None, None).unwrap(), None);
         let expected = LeaseConfig { duration: Duration::from_millis(800), clock_drift_max: 100 };
         assert_eq!(lease(Some(800), None).unwrap(), Some(expected));
         let reason = |duration, drift| lease(duration, drift).unwrap_err().to_string();
-        assert!(reason(None, Some(10)).contains("give --lease-duration too"));
+        assert!(reason(None, Some(10)).contains("set --lease-duration too"));
         assert!(reason(Some(800), Some(1001)).contains("at most 1000"));
         assert!(reason(Some(100), None).contains("not above --heartbeat-interval"));
-        assert!(reason(Some(910), None).contains("1.001s: that must be below --election-timeout"));
+        assert!(reason(Some(910), None).contains("1.001s, which must be below --election-timeout"));
     }
 }

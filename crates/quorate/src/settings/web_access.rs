@@ -1,4 +1,4 @@
-//! Which web pages may use a member, and by which names.
+//! The host names and origins that are allowed in HTTP requests.
 
 use anyhow::{Result, ensure};
 use quorate_server::WebAccess;
@@ -14,7 +14,7 @@ pub(crate) fn web_access(hosts: Option<&str>, origins: Option<&str>) -> Result<W
         let is_name = !host.contains(['/', ':']) || host.starts_with('[');
         ensure!(
             is_name,
-            "--host-whitelist: '{host}' is not a host; write it without scheme and port"
+            "--host-whitelist: '{host}' is not a host name; specify it without scheme and port"
         );
     }
     for origin in &mut origins {
@@ -22,9 +22,9 @@ pub(crate) fn web_access(hosts: Option<&str>, origins: Option<&str>) -> Result<W
         ensure!(
             origin == "*"
                 || address.is_some_and(|(_, host)| !host.is_empty() && !host.contains('/')),
-            "--cors: '{origin}' is not the origin of a page; write https://example.com"
+            "--cors: '{origin}' is not a valid origin; use https://example.com"
         );
-        // Browsers send it in this form.
+        // Browsers send origins in lower case and without a trailing slash.
         *origin = origin.trim_end_matches('/').to_ascii_lowercase();
     }
     Ok(WebAccess { hosts, origins })
@@ -35,16 +35,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn lists_are_read_and_what_is_no_host_or_origin_is_refused() {
+    fn hosts_and_origins_are_parsed_and_validated() {
         let access = web_access(Some("q.example.com, *"), Some("https://Example.com/,*")).unwrap();
         assert_eq!(access.hosts, ["q.example.com", "*"]);
         assert_eq!(access.origins, ["https://example.com", "*"]);
         assert!(web_access(None, Some("")).unwrap().origins.is_empty());
         let reason = |hosts, origins| web_access(hosts, origins).unwrap_err().to_string();
         assert!(reason(Some("q:2379"), None).contains("without scheme and port"));
-        assert!(reason(None, Some("example.com")).contains("write https://example.com"));
-        assert!(
-            reason(None, Some("http://example.com/page")).contains("write https://example.com")
-        );
+        assert!(reason(None, Some("example.com")).contains("use https://example.com"));
+        assert!(reason(None, Some("http://example.com/page")).contains("use https://example.com"));
     }
 }

@@ -1,4 +1,4 @@
-//! A seed with which something is wrong: what is said of it, and what is kept.
+//! Reporting and shrinking of failed seeds.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -11,20 +11,20 @@ use serde::Serialize;
 use super::progress::ShrinkBar;
 use super::{count, indented, seconds};
 
-/// What is known of a seed that failed.
+/// The report of a failed seed.
 #[derive(Debug, Serialize)]
 pub(super) struct Report {
     seed: u64,
-    /// Who saw it; `determinism` if two runs were not the same.
+    /// The checker that failed, or `determinism` if two runs differed.
     checker: &'static str,
     message: String,
-    /// When, in microseconds of simulated time.
+    /// The simulated time of the failure, in microseconds.
     #[serde(skip_serializing_if = "Option::is_none")]
     at_us: Option<u64>,
-    /// At which event.
+    /// The number of the failing event.
     #[serde(skip_serializing_if = "Option::is_none")]
     event: Option<u64>,
-    /// Runs it again, with a trace.
+    /// The command that reruns the seed with a trace.
     replay: String,
     #[serde(skip_serializing_if = "Option::is_none")]
     shrunk: Option<Saved>,
@@ -34,38 +34,38 @@ pub(super) struct Report {
 #[derive(Debug, Serialize)]
 struct Saved {
     file: PathBuf,
-    /// Runs it.
+    /// The command that replays the file.
     play: String,
     faults: usize,
-    /// The event at which it fails.
+    /// The number of the failing event.
     event: u64,
     #[serde(skip)]
-    story: String,
+    description: String,
 }
 
-/// Who saw that two runs of a seed were not the same.
+/// The checker name that is reported if two runs of a seed differ.
 const DETERMINISM: &str = "determinism";
 
 impl Report {
-    pub(super) fn new(campaign: &Campaign, seed: u64, trouble: &Trouble) -> Self {
+    pub(super) fn new(batch: &Campaign, seed: u64, trouble: &Trouble) -> Self {
         let (checker, message, at_us, event) = match trouble {
             Trouble::Failed(Failure { checker, message, at, event }) => {
                 (checker.name(), message.clone(), Some(*at), Some(*event))
             }
             Trouble::NotDeterministic { same, runs: [one, other] } => {
                 let message = format!(
-                    "two runs of this seed are the same up to event {same}, and part after it; \
-                     they end after {} and {} events, with hashes {:016x} and {:016x}",
+                    "two runs of this seed are identical up to event {same} and then diverge; they \
+                     end after {} and {} events, with hashes {:016x} and {:016x}",
                     one.0, other.0, one.1, other.1
                 );
                 (DETERMINISM, message, None, None)
             }
         };
-        let replay = replay(campaign, seed);
+        let replay = replay(batch, seed);
         Self { seed, checker, message, at_us, event, replay, shrunk: None }
     }
 
-    /// Shrinks the schedule, in `budget` runs at most, and keeps it in `directory`.
+    /// Shrinks the schedule in at most `budget` runs, and saves it in `directory`.
     fn shrink(
         &mut self,
         schedule: &Schedule,
@@ -77,8 +77,8 @@ impl Report {
         let shrunk = shrink(schedule, failure, budget, &mut |progress| bar.on_progress(progress));
         bar.finish();
         let Some(left) = shrunk.failure else {
-            self.message += "\nwhen it was run again it did not fail: something in it depends on \
-                             more than the seed; --twice looks for that";
+            self.message += "\nthe failure did not reproduce, so the run depends on more than \
+                             its seed; use --twice to find the divergence";
             return Ok(());
         };
         let name = format!("failure-{}-{}.toml", schedule.profile, self.seed);
@@ -87,7 +87,7 @@ impl Report {
         fs::write(&file, shrunk.schedule.to_text())
             .with_context(|| format!("{} cannot be written", file.display()))?;
         let (faults, runs) = (shrunk.schedule.faults.len(), shrunk.runs);
-        let story = format!(
+        let description = format!(
             "shrunk from {} and {} events to {} and {}, in {}",
             count_faults(schedule),
             failure.event,
@@ -95,12 +95,12 @@ impl Report {
             left.event,
             count(u64::from(runs), "run")
         );
-        let play = format!("quorate sim play {}", file.display());
-        self.shrunk = Some(Saved { file, play, faults, event: left.event, story });
+        let play = format!("quorate sim replay {}", file.display());
+        self.shrunk = Some(Saved { file, play, faults, event: left.event, description });
         Ok(())
     }
 
-    /// All that there is to say of it.
+    /// Returns the full report.
     pub(super) fn text(&self) -> String {
         let mut text = format!("seed {} failed: {}", self.seed, self.checker);
         if let (Some(at), Some(event)) = (self.at_us, self.event) {
@@ -109,42 +109,42 @@ impl Report {
         text += "\n";
         text += &indented(&self.message);
         text += &format!("  to run it again: {}\n", self.replay);
-        if let Some(Saved { play, story, .. }) = &self.shrunk {
-            text += &format!("  {story}\n  to run that:     {play}\n");
+        if let Some(Saved { play, description, .. }) = &self.shrunk {
+            text += &format!("  {description}\n  to replay that:  {play}\n");
         }
         text + "\n"
     }
 
-    /// The same in one line.
+    /// Returns a one-line summary.
     pub(super) fn line(&self) -> String {
         let first = self.message.lines().next().unwrap_or_default();
         format!("seed {} failed: {}: {first}", self.seed, self.checker)
     }
 }
 
-/// Reports on all failures of a campaign. The first seed that each checker saw fail is shrunk into
-/// `directory`, if there is one: the others fail of the same, more likely than not.
+/// Reports all failures of a batch. If `directory` is set, the first failure of each checker is
+/// shrunk and saved there. Later failures of that checker probably have the same cause.
 pub(super) fn report(
-    campaign: &Campaign,
+    batch: &Campaign,
     failures: &[(u64, Trouble)],
     directory: Option<&Path>,
-    mut say: impl FnMut(&str) -> Result<()>,
+    mut print: impl FnMut(&str) -> Result<()>,
 ) -> Result<Vec<Report>> {
     let mut shrunk: BTreeSet<Checker> = BTreeSet::new();
     let mut reports = Vec::new();
     for (seed, trouble) in failures {
-        let mut report = Report::new(campaign, *seed, trouble);
+        let mut report = Report::new(batch, *seed, trouble);
         if let (Trouble::Failed(failure), Some(directory)) = (trouble, directory)
             && shrunk.insert(failure.checker)
         {
-            let schedule = Schedule::draw(&campaign.profile, *seed, campaign.duration);
+            let schedule = Schedule::draw(&batch.profile, *seed, batch.duration);
             if let Err(error) = report.shrink(&schedule, failure, SHRINK_BUDGET, directory) {
-                // What was found must be said first.
-                say(&report.text())?;
+                // Print the failure even if its schedule cannot be saved.
+                print(&report.text())?;
                 return Err(error);
             }
         }
-        say(&report.text())?;
+        print(&report.text())?;
         reports.push(report);
     }
     Ok(reports)
@@ -154,10 +154,10 @@ fn count_faults(schedule: &Schedule) -> String {
     count(u64::try_from(schedule.faults.len()).unwrap_or(u64::MAX), "fault")
 }
 
-/// The command that runs a seed of a campaign again, with a trace.
-fn replay(campaign: &Campaign, seed: u64) -> String {
-    let profile = campaign.profile.name();
-    let seconds = campaign.duration.map(|duration| format!(" --seconds {}", duration / 1_000_000));
+/// Returns the command that reruns a seed of a batch with a trace.
+fn replay(batch: &Campaign, seed: u64) -> String {
+    let profile = batch.profile.name();
+    let seconds = batch.duration.map(|duration| format!(" --seconds {}", duration / 1_000_000));
     let seconds = seconds.unwrap_or_default();
     format!("quorate sim run --seed {seed} --profile {profile}{seconds} --trace seed-{seed}.trace")
 }
@@ -169,7 +169,7 @@ mod tests {
     use super::*;
     use quorate_sim::{Fault, Profile, What, run};
 
-    fn campaign() -> Campaign {
+    fn batch() -> Campaign {
         Campaign {
             profile: Profile::Standard,
             first: 1,
@@ -185,8 +185,8 @@ mod tests {
         Trouble::Failed(failure)
     }
 
-    /// A run that is bound to fail: a leader with a lease is cut off and its clock stands, so that
-    /// it answers reads from an old state.
+    /// Returns a schedule that fails with a stale read. A leader with a lease is partitioned while
+    /// its clock is stopped.
     fn stale() -> (Schedule, Failure) {
         let fails = |seed| {
             let mut schedule = Schedule::draw(&Profile::LeaseDrift, seed, Some(10_000_000));
@@ -198,14 +198,14 @@ mod tests {
             let failure = run(&schedule).failure?;
             Some((schedule, failure))
         };
-        (1..).find_map(fails).expect("there is no end of them")
+        (1..).find_map(fails).expect("some seed fails")
     }
 
     #[test]
-    fn a_failure_is_shrunk_kept_and_told() {
+    fn a_failure_is_shrunk_saved_and_reported() {
         let directory = tempfile::tempdir().expect("a directory");
         let (schedule, failure) = stale();
-        let mut report = Report::new(&campaign(), schedule.seed, &failed(failure.clone()));
+        let mut report = Report::new(&batch(), schedule.seed, &failed(failure.clone()));
         report.shrink(&schedule, &failure, 12, directory.path()).expect("it can be written");
         let file = directory.path().join(format!("failure-lease-drift-{}.toml", schedule.seed));
         let kept = Schedule::parse(&fs::read_to_string(&file).expect("it is there"));
@@ -222,7 +222,7 @@ mod tests {
             format!("at event {}\n  {}\n", failure.event, failure.message),
             format!("quorate sim run --seed {} --profile standard --seconds 7 ", schedule.seed),
             format!("shrunk from 3 faults and {} events to ", failure.event),
-            format!("quorate sim play {}\n", file.display()),
+            format!("quorate sim replay {}\n", file.display()),
         ] {
             assert!(text.contains(&part), "{part} is missing in:\n{text}");
         }
@@ -232,28 +232,28 @@ mod tests {
     }
 
     #[test]
-    fn what_does_not_fail_again_is_not_kept() {
+    fn an_unreproducible_failure_is_not_saved() {
         let directory = tempfile::tempdir().expect("a directory");
         let (mut schedule, failure) = stale();
         schedule.faults.clear();
-        let mut report = Report::new(&campaign(), schedule.seed, &failed(failure.clone()));
+        let mut report = Report::new(&batch(), schedule.seed, &failed(failure.clone()));
         report.shrink(&schedule, &failure, 12, directory.path()).expect("nothing is written");
-        assert!(report.text().contains("it did not fail"), "{}", report.text());
+        assert!(report.text().contains("did not reproduce"), "{}", report.text());
         assert_eq!(fs::read_dir(directory.path()).expect("a directory").count(), 0);
     }
 
     #[test]
-    fn a_directory_that_is_none_is_named_and_the_failure_is_told_all_the_same() {
+    fn a_write_error_names_the_file() {
         let (schedule, failure) = stale();
-        let mut report = Report::new(&campaign(), schedule.seed, &failed(failure.clone()));
-        let error = report.shrink(&schedule, &failure, 1, Path::new("no/such/place"));
-        let error = format!("{:#}", error.expect_err("there is no such place"));
-        assert!(error.contains("no/such/place/failure-lease-drift-"), "{error}");
+        let mut report = Report::new(&batch(), schedule.seed, &failed(failure.clone()));
+        let error = report.shrink(&schedule, &failure, 1, Path::new("no/such/dir"));
+        let error = format!("{:#}", error.expect_err("the directory is missing"));
+        assert!(error.contains("no/such/dir/failure-lease-drift-"), "{error}");
         assert!(error.contains("cannot be written: No such file"), "{error}");
     }
 
     #[test]
-    fn each_failure_is_told_once() {
+    fn each_failure_is_reported_once() {
         let runs = [(10, 11), (12, 13)];
         let failures = [
             (3, Trouble::NotDeterministic { same: 256, runs }),
@@ -267,17 +267,17 @@ mod tests {
                 }),
             ),
         ];
-        let mut said = String::new();
-        let say = |text: &str| {
-            said += text;
+        let mut printed = String::new();
+        let print = |text: &str| {
+            printed += text;
             Ok(())
         };
-        let reports = report(&campaign(), &failures, None, say).expect("it can be said");
+        let reports = report(&batch(), &failures, None, print).expect("printing succeeds");
         assert_eq!(
-            said,
+            printed,
             "\
 seed 3 failed: determinism
-  two runs of this seed are the same up to event 256, and part after it; they end after 10 and 12 \
+  two runs of this seed are identical up to event 256 and then diverge; they end after 10 and 12 \
 events, with hashes 000000000000000b and 000000000000000d
   to run it again: quorate sim run --seed 3 --profile standard --seconds 7 --trace seed-3.trace
 

@@ -1,13 +1,12 @@
-//! `quorate sim`: runs clusters in a simulated hostile world, from seeds.
+//! `quorate sim`: tests clusters under simulated faults.
 //!
-//! The simulator itself is the crate `quorate-sim`; here is what a person sees of it. Each command
-//! has its file. Exit status 1 means that a run failed, and nothing else does: what cannot be read,
-//! written or understood ends with 2.
+//! This module is the command line of the `quorate-sim` crate. Exit status 1 always means that a
+//! run failed. Invalid input and I/O errors cause exit status 2.
 
 mod failure;
-mod play;
 mod profiles;
 mod progress;
+mod replay;
 mod run;
 mod summary;
 
@@ -22,22 +21,22 @@ use quorate_sim::Outcome;
 
 use crate::output;
 
-/// Bad input, or a file that cannot be read or written.
-const UNUSABLE: u8 = 2;
+/// The exit status for invalid input and I/O errors.
+const EXIT_USAGE: u8 = 2;
 
 /// Test clusters under simulated faults
 #[derive(Args, Debug)]
 #[command(after_help = "\
-Everything that happens in a run is decided by its seed: what clients ask for, which messages are
-lost, who crashes when, and what the disks keep. So a run that fails fails again, event by event.
+The seed determines the whole run: client requests, lost messages, crashes and disk faults. A
+failure can therefore be reproduced exactly.
 
 Examples:
-  quorate sim run --seeds 1000                 a thousand seeds on all cores
-  quorate sim run --seed 17 --trace run.txt    one seed, with a line for each event
-  quorate sim play failure-standard-17.toml    a run that failed, shrunk to what matters
-  quorate sim profiles                         which faults there are, and who looks for bugs
+  quorate sim run --seeds 1000                   run 1000 seeds on all cores
+  quorate sim run --seed 17 --trace run.txt      run one seed and trace every event
+  quorate sim replay failure-standard-17.toml    replay the shrunk schedule of a failure
+  quorate sim profiles                           list the profiles, faults and checkers
 
-Exit status: 0 if all is well, 1 if a run failed, 2 for wrong usage or unusable files.")]
+Exit status: 0 if all runs passed, 1 if a run failed, 2 for a usage or file error.")]
 pub(crate) struct Sim {
     #[command(subcommand)]
     command: Command,
@@ -46,39 +45,39 @@ pub(crate) struct Sim {
 #[derive(Debug, Subcommand)]
 enum Command {
     Run(run::Run),
-    Play(play::Play),
+    Replay(replay::Replay),
     /// Show the profiles, the kinds of faults and the checkers
     Profiles,
 }
 
 impl Sim {
-    /// Runs the command. Prints an error itself.
+    /// Runs the command and prints any error.
     pub(crate) fn run(self) -> ExitCode {
         let outcome = match self.command {
             Command::Run(run) => run.run(),
-            Command::Play(play) => play.run(),
+            Command::Replay(replay) => replay.run(),
             Command::Profiles => {
-                let printed = output::print(&profiles::text()).context(UNPRINTABLE);
+                let printed = output::print(&profiles::text()).context(OUTPUT_ERROR);
                 printed.map(|()| ExitCode::SUCCESS)
             }
         };
         outcome.unwrap_or_else(|error| {
-            complain(&error);
-            ExitCode::from(UNUSABLE)
+            print_error(&error);
+            ExitCode::from(EXIT_USAGE)
         })
     }
 }
 
-/// What is wrong if standard output takes nothing.
-const UNPRINTABLE: &str = "the output cannot be written";
+/// The error context for a failed write to standard output.
+const OUTPUT_ERROR: &str = "cannot write the output";
 
-/// Says on standard error what is wrong, in one line.
-fn complain(error: &anyhow::Error) {
-    // Nobody is left to be told if this fails, too.
+/// Prints an error on one line of standard error.
+fn print_error(error: &anyhow::Error) {
+    // A failure to write to stderr cannot be reported.
     drop(writeln!(io::stderr().lock(), "Error: {error:#}"));
 }
 
-/// Where the lines of a trace go.
+/// The destination of a trace.
 #[derive(Clone, Debug)]
 enum Trace {
     Stdout,
@@ -103,7 +102,7 @@ impl Trace {
     }
 }
 
-/// An error if the trace of a run is not all there. That nobody reads it any more is none.
+/// Fails if the trace could not be written completely. A closed pipe is not an error.
 fn check_trace(outcome: &mut Outcome) -> Result<()> {
     match outcome.trace_error.take() {
         Some(error) if error.kind() != io::ErrorKind::BrokenPipe => {
@@ -113,28 +112,28 @@ fn check_trace(outcome: &mut Outcome) -> Result<()> {
     }
 }
 
-/// Prints what a command has to say: on standard error if standard output is for something else.
-fn say(text: &str, on_stderr: bool) -> Result<()> {
+/// Prints text. Callers set `on_stderr` if standard output carries a trace or JSON.
+fn print(text: &str, on_stderr: bool) -> Result<()> {
     if on_stderr {
-        // As with an error: nobody is left to be told.
+        // A failure to write to stderr cannot be reported.
         drop(io::stderr().lock().write_all(text.as_bytes()));
         return Ok(());
     }
-    output::print(text).context(UNPRINTABLE)
+    output::print(text).context(OUTPUT_ERROR)
 }
 
-/// Simulated time, from microseconds.
+/// Formats microseconds as seconds.
 fn seconds(time: u64) -> String {
     format!("{}.{:06} s", time / 1_000_000, time % 1_000_000)
 }
 
-/// How many there are of something.
+/// Formats a number with a noun in singular or plural.
 fn count(number: u64, one: &str) -> String {
     let many = if number == 1 { "" } else { "s" };
     format!("{number} {one}{many}")
 }
 
-/// A text of several lines, indented.
+/// Indents every line of a text.
 fn indented(text: &str) -> String {
     text.trim_end().lines().map(|line| format!("  {line}\n")).collect()
 }

@@ -1,4 +1,4 @@
-//! Bars on standard error, for somebody who waits. Without a terminal nothing is shown.
+//! Progress bars on standard error. They are hidden unless it is a terminal.
 
 use std::io::{self, IsTerminal, Write};
 use std::time::{Duration, Instant};
@@ -8,12 +8,12 @@ use quorate_sim::{Finished, Progress};
 
 use super::count;
 
-/// How often a bar is drawn anew though nothing has happened.
+/// The interval at which an idle bar is redrawn.
 const TICK: Duration = Duration::from_millis(500);
 
-/// How far a campaign is.
+/// The progress bar of a batch.
 #[derive(Debug)]
-pub(super) struct CampaignBar {
+pub(super) struct BatchBar {
     bar: ProgressBar,
     started: Instant,
     jobs: u64,
@@ -22,14 +22,14 @@ pub(super) struct CampaignBar {
     failed: u64,
 }
 
-impl CampaignBar {
+impl BatchBar {
     pub(super) fn new(seeds: u64, jobs: u64) -> Self {
         let bar = begin(seeds, "{bar:24} {pos} of {len} seeds, {msg}, {eta} left");
         bar.set_message("0 failed");
         Self { bar, started: Instant::now(), jobs, seeds: 0, simulated: 0, failed: 0 }
     }
 
-    /// A seed is done.
+    /// Records a finished seed.
     pub(super) fn on_finished(&mut self, finished: &Finished) {
         self.seeds += 1;
         self.simulated += finished.outcome.simulated;
@@ -38,25 +38,26 @@ impl CampaignBar {
         let elapsed = self.started.elapsed();
         let each = tenths(seeds.saturating_mul(1_000_000), elapsed, 1);
         let times = tenths(simulated, elapsed, jobs);
-        self.bar
-            .set_message(format!("{each} seeds/s, {times} times real time a job, {failed} failed"));
+        self.bar.set_message(format!(
+            "{each} seeds/s, {times} times real time per job, {failed} failed"
+        ));
         self.bar.inc(1);
     }
 
-    /// Says something at once, above the bar.
-    pub(super) fn say(&self, line: &str) {
-        // It will be said again at the end, on standard output.
+    /// Prints a line above the bar immediately.
+    pub(super) fn print(&self, line: &str) {
+        // A write error is ignored, because the final report repeats the line.
         self.bar.suspend(|| drop(writeln!(io::stderr().lock(), "{line}")));
     }
 
-    /// The bar goes away; how long the campaign took.
+    /// Removes the bar and returns the elapsed time.
     pub(super) fn finish(self) -> Duration {
         self.bar.finish_and_clear();
         self.started.elapsed()
     }
 }
 
-/// How far a search for a smaller schedule is.
+/// The progress bar of the shrinker.
 #[derive(Debug)]
 pub(super) struct ShrinkBar(ProgressBar);
 
@@ -85,14 +86,13 @@ fn begin(length: u64, template: &str) -> ProgressBar {
         return ProgressBar::hidden();
     }
     let bar = ProgressBar::with_draw_target(Some(length), ProgressDrawTarget::stderr());
-    let style = ProgressStyle::with_template(template).expect("the template is right");
+    let style = ProgressStyle::with_template(template).expect("the template is valid");
     bar.set_style(style.progress_chars("=> "));
     bar.enable_steady_tick(TICK);
     bar
 }
 
-/// How much of something that is counted in millionths there was in each second and job, with one
-/// digit behind the point.
+/// Formats a rate per second and job, with one decimal. The amount is in millionths of its unit.
 pub(super) fn tenths(millionths: u64, elapsed: Duration, jobs: u64) -> String {
     let each = elapsed.as_micros().max(1) * u128::from(jobs.max(1));
     let tenths = u128::from(millionths) * 10 / each;
@@ -104,7 +104,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn rates_have_one_digit_behind_the_point() {
+    fn rates_have_one_decimal() {
         let second = Duration::from_secs(1);
         assert_eq!(tenths(1_000_000, second, 1), "1.0");
         assert_eq!(tenths(123_456_789, second * 2, 3), "20.5");

@@ -1,4 +1,4 @@
-//! `quorate sim run`: seeds of a profile, on all cores, until one fails; or one seed.
+//! `quorate sim run`: runs one seed, or a batch of seeds on all cores.
 
 use std::fs;
 use std::num::NonZero;
@@ -14,29 +14,29 @@ use clap::{Args, value_parser};
 use quorate_sim::{Campaign, Profile, Schedule, Summary, Trouble, run_traced};
 
 use super::failure::{self, Report};
-use super::progress::CampaignBar;
-use super::summary::Done;
-use super::{Trace, check_trace, say};
+use super::progress::BatchBar;
+use super::summary::BatchReport;
+use super::{Trace, check_trace, print};
 
-/// The most seconds that a run may last: a hundred hours.
+/// The maximum of `--seconds`: 100 hours.
 const SECONDS_MAX: u64 = 360_000;
 
-/// Run seeds, each a cluster in a hostile world of its own
+/// Run seeds, each of which simulates a cluster under random faults
 #[derive(Args, Debug)]
 #[command(after_help = "\
-A campaign ends with the first seed that fails, unless --keep-going is given. Of a failure you get
-the command that runs it again, and a file with a schedule that was shrunk to what matters: with
---keep-going, for the first seed of each checker.
+The command stops at the first failed seed, unless --keep-going is set. For each failure it prints
+the command that reproduces it. It also shrinks the first failure of each checker to a minimal
+schedule, and saves that to a file.
 
 Examples:
   quorate sim run --seeds 1000
   quorate sim run --profile storm --seconds 600 --jobs 4 --keep-going
-  quorate sim run --seed 17 --trace run.txt     a line for each event; - is standard output
-  quorate sim run --seeds 200 --twice           are two runs of a seed the same?
+  quorate sim run --seed 17 --trace run.txt     print one line per event; - is standard output
+  quorate sim run --seeds 200 --twice           check that the runs are deterministic
 
-Exit status: 0 if all seeds passed, 1 if one failed, 2 for wrong usage or unusable files.")]
+Exit status: 0 if all seeds passed, 1 if one failed, 2 for a usage or file error.")]
 pub(crate) struct Run {
-    /// How many seeds
+    /// Number of seeds
     #[arg(long, value_name = "N", default_value_t = 100,
           value_parser = value_parser!(u64).range(1..))]
     seeds: u64,
@@ -46,32 +46,32 @@ pub(crate) struct Run {
           allow_negative_numbers = true)]
     first: u64,
 
-    /// One seed only
+    /// Run only this seed
     #[arg(long, value_name = "S", value_parser = seed, allow_negative_numbers = true,
           conflicts_with_all = ["seeds", "first", "jobs", "keep_going"])]
     seed: Option<u64>,
 
-    /// Which faults there are, and how many; see quorate sim profiles
+    /// Fault profile; see 'quorate sim profiles'
     #[arg(long, value_name = "NAME", default_value = "standard", value_parser = Profile::from_str)]
     profile: Profile,
 
-    /// How long the faults of a run go on, in simulated time; else as the profile says
+    /// Simulated seconds of faults per run [default: set by the profile]
     #[arg(long, value_name = "T", value_parser = value_parser!(u64).range(1..=SECONDS_MAX))]
     seconds: Option<u64>,
 
-    /// How many runs at the same time; else one a core
+    /// Number of parallel runs [default: one per core]
     #[arg(long, value_name = "J", value_parser = value_parser!(u16).range(1..))]
     jobs: Option<u16>,
 
-    /// Go on after a seed has failed
+    /// Continue after a seed fails
     #[arg(long)]
     keep_going: bool,
 
-    /// Run each seed twice, and see whether both runs are the same
+    /// Run each seed twice and check that the runs are identical
     #[arg(long, conflicts_with = "trace")]
     twice: bool,
 
-    /// Write a line for each event of the seed to a file; nothing is shrunk then
+    /// Write one line per event to a file; disables shrinking
     #[arg(long, value_name = "FILE", requires = "seed")]
     trace: Option<PathBuf>,
 
@@ -79,56 +79,56 @@ pub(crate) struct Run {
     #[arg(long)]
     json: bool,
 
-    /// Do not shrink what fails
+    /// Do not shrink failed runs
     #[arg(long)]
     no_shrink: bool,
 
-    /// Where the schedules of failures are written
+    /// Directory for the schedules of failed runs
     #[arg(long, value_name = "DIR", default_value = ".")]
     output: PathBuf,
 }
 
 impl Run {
-    /// Runs the seeds; success if all of them passed.
+    /// Runs the seeds, and returns success if all of them pass.
     pub(super) fn run(self) -> Result<ExitCode> {
-        let campaign = self.campaign();
+        let batch = self.batch();
         let is_shrinking = !self.no_shrink && self.trace.is_none();
         if is_shrinking {
-            // Not after an hour of runs.
+            // Detect an unusable directory now, not after an hour of runs.
             fs::create_dir_all(&self.output)
-                .with_context(|| format!("--output {} cannot be made", self.output.display()))?;
+                .with_context(|| format!("cannot create --output {}", self.output.display()))?;
         }
         let trace = self.trace.as_deref().map(Trace::to);
         let (summary, elapsed, traced) = match &trace {
-            Some(trace) => run_one(&campaign, trace)?,
-            None => self.run_all(&campaign),
+            Some(trace) => run_one(&batch, trace)?,
+            None => self.run_all(&batch),
         };
         let on_stderr = self.json || matches!(trace, Some(Trace::Stdout));
         let directory = is_shrinking.then_some(self.output.as_path());
         let reports =
-            failure::report(&campaign, &summary.failures, directory, |text| say(text, on_stderr))?;
-        let done = Done {
-            campaign: &campaign,
+            failure::report(&batch, &summary.failures, directory, |text| print(text, on_stderr))?;
+        let done = BatchReport {
+            batch: &batch,
             summary: &summary,
             is_single: self.seed.is_some(),
             elapsed,
             reports: &reports,
         };
         if self.json {
-            say(&(done.json()? + "\n"), false)?;
+            print(&(done.json()? + "\n"), false)?;
         } else {
-            say(&done.text(), on_stderr)?;
+            print(&done.text(), on_stderr)?;
         }
         if !summary.failures.is_empty() {
             if let Err(error) = traced {
-                super::complain(&error);
+                super::print_error(&error);
             }
             return Ok(ExitCode::FAILURE);
         }
         traced.map(|()| ExitCode::SUCCESS)
     }
 
-    fn campaign(&self) -> Campaign {
+    fn batch(&self) -> Campaign {
         let (first, seeds) = match self.seed {
             Some(seed) => (seed, 1),
             None => (self.first, self.seeds),
@@ -150,31 +150,31 @@ impl Run {
         }
     }
 
-    fn run_all(&self, campaign: &Campaign) -> (Summary, Duration, Result<()>) {
-        let jobs = u64::try_from(campaign.jobs.get()).unwrap_or(u64::MAX).min(campaign.seeds);
-        let mut bar = CampaignBar::new(campaign.seeds, jobs);
+    fn run_all(&self, batch: &Campaign) -> (Summary, Duration, Result<()>) {
+        let jobs = u64::try_from(batch.jobs.get()).unwrap_or(u64::MAX).min(batch.seeds);
+        let mut bar = BatchBar::new(batch.seeds, jobs);
         let mut hash = 0;
-        let mut summary = campaign.run(&mut |finished| {
+        let mut summary = batch.run(&mut |finished| {
             bar.on_finished(finished);
             hash = finished.outcome.hash;
             if let Some(trouble) = &finished.trouble
-                && campaign.keep_going
+                && batch.keep_going
             {
-                bar.say(&Report::new(campaign, finished.seed, trouble).line());
+                bar.print(&Report::new(batch, finished.seed, trouble).line());
             }
             ControlFlow::Continue(())
         });
         if self.seed.is_some() {
-            // The hash of the run itself, as playing its schedule gives it.
+            // Report the hash of the run itself, which `sim replay` also prints.
             summary.hash = hash;
         }
         (summary, bar.finish(), Ok(()))
     }
 }
 
-/// Runs one seed with a trace; also whether the trace is all there.
-fn run_one(campaign: &Campaign, trace: &Trace) -> Result<(Summary, Duration, Result<()>)> {
-    let schedule = Schedule::draw(&campaign.profile, campaign.first, campaign.duration);
+/// Runs one seed with a trace. The inner result is an error if the trace is incomplete.
+fn run_one(batch: &Campaign, trace: &Trace) -> Result<(Summary, Duration, Result<()>)> {
+    let schedule = Schedule::draw(&batch.profile, batch.first, batch.duration);
     let lines = trace.open()?;
     let started = Instant::now();
     let mut outcome = run_traced(&schedule, Some(lines), 0);
@@ -193,7 +193,7 @@ fn run_one(campaign: &Campaign, trace: &Trace) -> Result<(Summary, Duration, Res
     Ok((summary, elapsed, traced))
 }
 
-/// A seed, as it is printed, or in hexadecimal as it stands in a schedule.
+/// Parses a seed in decimal, or in hexadecimal as schedule files write it.
 fn seed(text: &str) -> Result<u64, String> {
     let parsed = match text.strip_prefix("0x") {
         Some(digits) => u64::from_str_radix(digits, 16),

@@ -1,4 +1,4 @@
-//! What a campaign came to, for people and as JSON.
+//! The summary of a batch, as text and as JSON.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -10,29 +10,29 @@ use super::failure::Report;
 use super::progress::tenths;
 use super::{count, seconds};
 
-/// The most situations that are listed because they were not met.
+/// The maximum number of uncovered situations to list.
 const LISTED_MAX: usize = 20;
 
-/// A campaign and what it came to.
+/// A batch and its results.
 #[derive(Debug)]
-pub(super) struct Done<'a> {
-    pub(super) campaign: &'a Campaign,
+pub(super) struct BatchReport<'a> {
+    pub(super) batch: &'a Campaign,
     pub(super) summary: &'a Summary,
-    /// It was one seed that was asked for, not a campaign.
+    /// True if the user selected one seed with `--seed`.
     pub(super) is_single: bool,
     pub(super) elapsed: Duration,
     pub(super) reports: &'a [Report],
 }
 
-impl Done<'_> {
-    /// For people.
+impl BatchReport<'_> {
+    /// Returns the summary as text.
     pub(super) fn text(&self) -> String {
         let Summary { simulated, events, operations, hash, .. } = self.summary;
         let elapsed = self.elapsed;
         let jobs = self.jobs();
         let took = format!("{}.{:03} s", elapsed.as_secs(), elapsed.subsec_millis());
         let times = tenths(*simulated, elapsed, jobs);
-        let share = if jobs == 1 { "" } else { " for each" };
+        let share = if jobs == 1 { "" } else { " per job" };
         let of = if self.is_single { "the run" } else { "all runs" };
         let mut text = self.head();
         text += &format!(
@@ -46,7 +46,7 @@ impl Done<'_> {
     }
 
     fn head(&self) -> String {
-        let Campaign { profile, first, seeds: asked, .. } = self.campaign;
+        let Campaign { profile, first, seeds: requested, .. } = self.batch;
         let Summary { seeds, failures, .. } = self.summary;
         let profile = profile.name();
         if self.is_single {
@@ -57,31 +57,32 @@ impl Done<'_> {
             0 => format!("{} passed", count(*seeds, "seed")),
             number => format!("{number} of {} failed", count(*seeds, "seed")),
         };
-        let begun = if seeds < asked { format!("; {asked} were to run") } else { String::new() };
-        format!("{outcome} (profile {profile}, from seed {first} on{begun})\n")
+        let begun =
+            if seeds < requested { format!("; {requested} requested") } else { String::new() };
+        format!("{outcome} (profile {profile}, first seed {first}{begun})\n")
     }
 
-    /// The situations that were met. Those that were not are listed if they are few: a short
-    /// campaign misses many, and that is no news.
+    /// Describes the coverage. Uncovered situations are listed only if there are few, because a
+    /// short batch is expected to miss many.
     fn situations(&self) -> String {
         let missing: Vec<_> = self.summary.marks.missing().collect();
         let all = Mark::ALL.len();
-        let mut text = format!("  situations   {} of {all} met", all - missing.len());
+        let mut text = format!("  situations   {} of {all} covered", all - missing.len());
         if !self.is_single && LISTED_MAX < missing.len() {
-            text += "; more seeds meet more, and --json lists them all";
+            text += "; more seeds cover more, and --json lists them all";
         }
         text.push('\n');
         if self.is_single || missing.is_empty() || LISTED_MAX < missing.len() {
             return text;
         }
-        text += match self.campaign.profile {
-            Profile::Standard => "warning: never met, so what they test was not tested:\n",
+        text += match self.batch.profile {
+            Profile::Standard => "warning: these situations were not covered:\n",
             Profile::Mixed
             | Profile::Calm
             | Profile::Storm
             | Profile::Leases
             | Profile::LeaseDrift
-            | Profile::Only(_) => "never met:\n",
+            | Profile::Only(_) => "not covered:\n",
         };
         for mark in missing {
             text += &format!("  {}\n", mark.name());
@@ -89,20 +90,20 @@ impl Done<'_> {
         text
     }
 
-    /// Runs at the same time.
+    /// Returns the number of parallel runs.
     fn jobs(&self) -> u64 {
-        let jobs = u64::try_from(self.campaign.jobs.get()).unwrap_or(u64::MAX);
-        jobs.min(self.campaign.seeds)
+        let jobs = u64::try_from(self.batch.jobs.get()).unwrap_or(u64::MAX);
+        jobs.min(self.batch.seeds)
     }
 
-    /// One object.
+    /// Returns the summary as a JSON object.
     pub(super) fn json(&self) -> serde_json::Result<String> {
         let Summary { seeds, simulated, events, operations, marks, hash, .. } = self.summary;
         let json = Json {
-            profile: self.campaign.profile.name(),
-            first: self.campaign.first,
+            profile: self.batch.profile.name(),
+            first: self.batch.first,
             seeds: *seeds,
-            seconds: self.campaign.duration.map(|duration| duration / 1_000_000),
+            seconds: self.batch.duration.map(|duration| duration / 1_000_000),
             failed: self.reports.len(),
             failures: self.reports,
             simulated_us: *simulated,
@@ -122,7 +123,7 @@ struct Json<'a> {
     profile: String,
     first: u64,
     seeds: u64,
-    /// As asked for; none: as the profile says.
+    /// The value of `--seconds`, or `None` for the default of the profile.
     seconds: Option<u64>,
     failed: usize,
     failures: &'a [Report],
@@ -132,6 +133,6 @@ struct Json<'a> {
     events: u64,
     operations: u64,
     hash: String,
-    /// How often each was met.
+    /// The number of occurrences of each situation.
     situations: BTreeMap<&'static str, u64>,
 }

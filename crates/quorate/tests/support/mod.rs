@@ -1,20 +1,26 @@
-//! What the tests of the finished program share: processes, ports, clusters, and what was read and
-//! written in them.
+//! Shared code of the end-to-end tests: processes, clusters, clients and histories.
 #![allow(
     clippy::allow_attributes,
-    reason = "the next line cannot expect: each test binary uses another part"
+    reason = "`expect(dead_code)` would fail in a binary that uses everything"
 )]
-#![allow(dead_code, reason = "each test binary uses another part")]
+#![allow(dead_code, reason = "each test binary uses a different subset")]
 
 pub(crate) mod browser;
 pub(crate) mod cluster;
 pub(crate) mod directory;
 pub(crate) mod history;
 pub(crate) mod http;
-pub(crate) mod http2;
 pub(crate) mod load;
 pub(crate) mod process;
-pub(crate) mod records;
-pub(crate) mod scene;
+pub(crate) mod scenario;
 pub(crate) mod screen;
 pub(crate) mod writer;
+
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
+/// Blocks until no other test of this binary holds the guard. Several clusters under load would
+/// starve each other.
+pub(crate) fn exclusive() -> MutexGuard<'static, ()> {
+    static LOCK: Mutex<()> = Mutex::new(());
+    LOCK.lock().unwrap_or_else(PoisonError::into_inner)
+}

@@ -1,4 +1,4 @@
-//! A run of the program: what it says, how it ends, and signals to it. It ends with the test.
+//! Child processes with captured output. They are killed on drop.
 
 use std::io::{BufRead, BufReader, Read};
 use std::process::{Child, Command, ExitStatus, Stdio};
@@ -11,11 +11,10 @@ use rustix::process::{Pid, Signal, kill_process};
 /// The program under test.
 pub(crate) const PROGRAM: &str = env!("CARGO_BIN_EXE_quorate");
 
-/// How long anything may take that is not measured: far longer than it does, even on a busy
-/// machine.
-pub(crate) const PATIENCE: Duration = Duration::from_secs(60);
+/// The timeout for steps whose duration is not under test. It is generous even on a busy machine.
+pub(crate) const WAIT_MAX: Duration = Duration::from_secs(60);
 
-/// The program with these arguments, in a surrounding that does not change what it does.
+/// Returns a command for the program under test, without inherited `QUORATE_` variables.
 pub(crate) fn quorate(arguments: &[&str]) -> Command {
     let mut command = Command::new(PROGRAM);
     command.args(arguments).stdin(Stdio::null());
@@ -28,7 +27,7 @@ pub(crate) fn quorate(arguments: &[&str]) -> Command {
     command
 }
 
-/// How a run that ends by itself went.
+/// The exit code and output of a process.
 #[derive(Debug)]
 pub(crate) struct Outcome {
     pub(crate) code: Option<i32>,
@@ -36,15 +35,15 @@ pub(crate) struct Outcome {
     pub(crate) stderr: String,
 }
 
-/// Runs the program to its end.
+/// Runs the program to completion.
 pub(crate) fn run(arguments: &[&str]) -> Outcome {
     run_command(&mut quorate(arguments))
 }
 
-/// How long a run that ends by itself may take.
+/// The timeout of [`run_command`].
 const RUN_MAX: Duration = Duration::from_secs(20);
 
-/// Runs a command to its end, which must come soon.
+/// Runs a short command to completion.
 pub(crate) fn run_command(command: &mut Command) -> Outcome {
     let mut process = Process::spawn(command);
     let status = process.wait(RUN_MAX);
@@ -82,12 +81,12 @@ impl Process {
     /// Sends a signal, unless the process has ended.
     pub(crate) fn signal(&mut self, signal: Signal) {
         if self.has_ended().is_none() {
-            // Not reaped yet, so the id is still this process's.
+            // The process has not been reaped, so its id cannot have been reused.
             kill_process(Pid::from_child(&self.child), signal).unwrap();
         }
     }
 
-    /// `kill -9`: it ends at once, with nothing written or said.
+    /// Kills the process with SIGKILL.
     pub(crate) fn kill(&mut self) {
         self.child.kill().unwrap();
         self.child.wait().unwrap();
@@ -97,51 +96,51 @@ impl Process {
         self.child.try_wait().unwrap()
     }
 
-    /// Waits for the end.
-    pub(crate) fn wait(&mut self, patience: Duration) -> ExitStatus {
-        let ended = self.stderr.wait_for_end(patience) && self.stdout.wait_for_end(patience);
-        assert!(ended, "still running after {patience:?}; it said:\n{}", self.stderr.text());
+    /// Waits until the process exits.
+    pub(crate) fn wait(&mut self, timeout: Duration) -> ExitStatus {
+        let ended = self.stderr.wait_for_end(timeout) && self.stdout.wait_for_end(timeout);
+        assert!(ended, "still running after {timeout:?}; stderr:\n{}", self.stderr.text());
         self.child.wait().unwrap()
     }
 }
 
 impl Drop for Process {
     fn drop(&mut self) {
-        // It may have ended by itself.
+        // The process may already have exited.
         drop(self.child.kill());
         drop(self.child.wait());
     }
 }
 
-/// What a process has said, line by line, as it comes.
+/// An output stream of a process, collected line by line in the background.
 #[derive(Clone, Debug)]
 pub(crate) struct Lines {
-    inner: Arc<(Mutex<Said>, Condvar)>,
+    inner: Arc<(Mutex<Captured>, Condvar)>,
 }
 
 #[derive(Debug, Default)]
-struct Said {
+struct Captured {
     lines: Vec<String>,
     ended: bool,
 }
 
 impl Lines {
     fn of(stream: impl Read + Send + 'static) -> Self {
-        let inner = Arc::new((Mutex::new(Said::default()), Condvar::new()));
+        let inner = Arc::new((Mutex::new(Captured::default()), Condvar::new()));
         let lines = Self { inner: inner.clone() };
         thread::spawn(move || {
             let mut reader = BufReader::new(stream);
             loop {
                 let mut line = Vec::new();
                 let read = reader.read_until(b'\n', &mut line).unwrap_or(0);
-                let mut said = inner.0.lock().unwrap();
+                let mut output = inner.0.lock().unwrap();
                 if read == 0 {
-                    said.ended = true;
+                    output.ended = true;
                 } else {
-                    said.lines.push(String::from_utf8_lossy(&line).into_owned());
+                    output.lines.push(String::from_utf8_lossy(&line).into_owned());
                 }
                 inner.1.notify_all();
-                if said.ended {
+                if output.ended {
                     break;
                 }
             }
@@ -149,12 +148,12 @@ impl Lines {
         lines
     }
 
-    /// All lines so far.
+    /// Returns all lines so far.
     pub(crate) fn lines(&self) -> Vec<String> {
         self.inner.0.lock().unwrap().lines.clone()
     }
 
-    /// The same in one piece.
+    /// Returns all output so far.
     pub(crate) fn text(&self) -> String {
         self.lines().concat()
     }
@@ -164,43 +163,48 @@ impl Lines {
         self.wait_for_any(&[text])
     }
 
-    /// Waits until `text` is in this number of lines.
+    /// Waits until `times` lines contain `text`.
     pub(crate) fn wait_for_times(&self, text: &str, times: usize) {
-        let count = |said: &Said| said.lines.iter().filter(|line| line.contains(text)).count();
-        let said = self.wait_until(PATIENCE, |said| said.ended || times <= count(said));
-        let count = count(&said.lock().unwrap());
-        assert!(times <= count, "{text:?} was said {count} times:\n{}", self.text());
+        let count =
+            |output: &Captured| output.lines.iter().filter(|line| line.contains(text)).count();
+        let output = self.wait_until(WAIT_MAX, |output| output.ended || times <= count(output));
+        let count = count(&output.lock().unwrap());
+        assert!(times <= count, "{text:?} was printed only {count} times:\n{}", self.text());
     }
 
     /// Waits for a line with one of `texts` in it, and returns it.
     pub(crate) fn wait_for_any(&self, texts: &[&str]) -> String {
-        let find = |said: &Said| {
+        let find = |output: &Captured| {
             let has = |line: &&String| texts.iter().any(|text| line.contains(text));
-            said.lines.iter().find(has).cloned()
+            output.lines.iter().find(has).cloned()
         };
-        let until = |said: &Said| said.ended || find(said).is_some();
-        let said = self.wait_until(PATIENCE, until);
-        let found = find(&said.lock().unwrap());
-        found.unwrap_or_else(|| panic!("{texts:?} was not said, but:\n{}", self.text()))
+        let until = |output: &Captured| output.ended || find(output).is_some();
+        let output = self.wait_until(WAIT_MAX, until);
+        let found = find(&output.lock().unwrap());
+        found.unwrap_or_else(|| panic!("{texts:?} was not found in:\n{}", self.text()))
     }
 
-    fn wait_for_end(&self, patience: Duration) -> bool {
-        self.wait_until(patience, |said| said.ended).lock().unwrap().ended
+    fn wait_for_end(&self, timeout: Duration) -> bool {
+        self.wait_until(timeout, |output| output.ended).lock().unwrap().ended
     }
 
-    /// Waits until something is so, or for too long.
-    fn wait_until(&self, patience: Duration, is_so: impl Fn(&Said) -> bool) -> &Mutex<Said> {
-        let (said, changed) = &*self.inner;
+    /// Waits until a condition holds or the timeout expires.
+    fn wait_until(
+        &self,
+        timeout: Duration,
+        condition: impl Fn(&Captured) -> bool,
+    ) -> &Mutex<Captured> {
+        let (output, changed) = &*self.inner;
         let begun = Instant::now();
-        let mut guard = said.lock().unwrap();
-        while !is_so(&guard) {
-            let left = patience.saturating_sub(begun.elapsed());
+        let mut guard = output.lock().unwrap();
+        while !condition(&guard) {
+            let left = timeout.saturating_sub(begun.elapsed());
             if left.is_zero() {
                 break;
             }
             guard = changed.wait_timeout(guard, left).unwrap().0;
         }
         drop(guard);
-        said
+        output
     }
 }

@@ -1,5 +1,4 @@
-//! A program on a terminal: util-linux's `script` gives it one, and what it draws there is kept as
-//! a screen that can be read.
+//! Runs the program on a pseudo-terminal from util-linux's `script`, and emulates its screen.
 
 use std::io::{Read, Write};
 use std::num::NonZeroU16;
@@ -10,7 +9,7 @@ use std::time::Instant;
 
 use vt100::{Color, Parser};
 
-use super::process::{PATIENCE, PROGRAM};
+use super::process::{PROGRAM, WAIT_MAX};
 
 /// A running program and its screen.
 #[derive(Debug)]
@@ -32,15 +31,15 @@ impl std::fmt::Debug for Shown {
 }
 
 impl Screen {
-    /// Whether there is a way to have a terminal.
-    pub(crate) fn can_be_had() -> bool {
+    /// Returns true if `script` is installed.
+    pub(crate) fn is_available() -> bool {
         let known = Command::new("script").arg("--version").stdout(Stdio::null()).status();
         known.is_ok_and(|status| status.success())
     }
 
-    /// The program with these arguments, on a terminal of this size.
+    /// Starts the program on a terminal of this size.
     pub(crate) fn start(arguments: &[&str], columns: u16, rows: u16) -> Self {
-        // None of the arguments here has anything that a shell would read otherwise.
+        // No argument in these tests needs shell quoting.
         let words = arguments.join(" ");
         let run = format!("stty columns {columns} rows {rows}; exec {PROGRAM} {words}");
         let mut child = Command::new("script")
@@ -74,42 +73,42 @@ impl Screen {
         Self { child, keyboard, shown }
     }
 
-    /// Types.
+    /// Sends key presses.
     pub(crate) fn press(&mut self, keys: &str) {
         self.keyboard.write_all(keys.as_bytes()).unwrap();
         self.keyboard.flush().unwrap();
     }
 
-    /// What is on the screen.
+    /// Returns the text on the screen.
     pub(crate) fn text(&self) -> String {
         self.shown.0.lock().unwrap().parser.screen().contents()
     }
 
-    /// Waits until the screen is as it should be.
-    pub(crate) fn wait_for(&self, what: &str, is_so: impl Fn(&str) -> bool) {
-        let is_shown = |shown: &Shown| is_so(&shown.parser.screen().contents());
+    /// Waits until the text on the screen satisfies a condition.
+    pub(crate) fn wait_for(&self, what: &str, condition: impl Fn(&str) -> bool) {
+        let is_shown = |shown: &Shown| condition(&shown.parser.screen().contents());
         let is_seen = self.wait_until(|shown| shown.has_ended || is_shown(shown));
         let text = self.text();
-        assert!(is_seen && is_so(&text), "{what} was not seen, but:\n{text}");
+        assert!(is_seen && condition(&text), "{what} was not found in:\n{text}");
     }
 
-    /// Waits for the end; the terminal must be as it was.
+    /// Waits for the exit, and asserts that the terminal was restored.
     pub(crate) fn end(mut self) -> ExitStatus {
         assert!(self.wait_until(|shown| shown.has_ended), "still running:\n{}", self.text());
         let shown = self.shown.0.lock().unwrap();
         let screen = shown.parser.screen();
-        assert!(!screen.alternate_screen(), "the screen was not given back");
-        assert!(!screen.hide_cursor(), "the cursor was not given back");
+        assert!(!screen.alternate_screen(), "the screen was not restored");
+        assert!(!screen.hide_cursor(), "the cursor was not restored");
         drop(shown);
         self.child.wait().unwrap()
     }
 
-    fn wait_until(&self, is_so: impl Fn(&Shown) -> bool) -> bool {
+    fn wait_until(&self, condition: impl Fn(&Shown) -> bool) -> bool {
         let (shown, changed) = &*self.shown;
         let begun = Instant::now();
         let mut guard = shown.lock().unwrap();
-        while !is_so(&guard) {
-            let left = PATIENCE.saturating_sub(begun.elapsed());
+        while !condition(&guard) {
+            let left = WAIT_MAX.saturating_sub(begun.elapsed());
             if left.is_zero() {
                 return false;
             }
@@ -118,7 +117,7 @@ impl Screen {
         true
     }
 
-    /// The screen as a page, for pictures.
+    /// Renders the screen as HTML, for screenshots.
     pub(crate) fn html(&self, palette: &Palette) -> String {
         let shown = self.shown.0.lock().unwrap();
         let screen = shown.parser.screen();
@@ -158,7 +157,7 @@ impl Screen {
 
 impl Drop for Screen {
     fn drop(&mut self) {
-        // It may have ended; if not, the program ends with its terminal.
+        // If the program is still running, it exits when its terminal closes.
         drop(self.child.kill());
         drop(self.child.wait());
     }
@@ -174,7 +173,7 @@ pub(crate) struct Palette {
     pub(crate) name: &'static str,
     front: &'static str,
     back: &'static str,
-    /// From black to white, as terminals number them.
+    /// The eight ANSI colours, from black to white.
     colours: [&'static str; 8],
 }
 

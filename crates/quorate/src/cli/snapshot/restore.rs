@@ -1,4 +1,4 @@
-//! `snapshot restore`: the data directory of a member of a new cluster, made of a backup.
+//! `snapshot restore`: creates the data directory of one member of a new cluster from a backup.
 
 use std::path::PathBuf;
 
@@ -7,40 +7,39 @@ use quorate_server::Cluster;
 use quorate_server::backup::{self, Backup, RestoreOptions};
 use serde::Serialize;
 
-use super::super::Session;
-use super::super::failure::Failure;
-use super::super::options::ClientOptions;
-use super::super::output::{Report, Style, Table, line};
+use crate::cli::Session;
+use crate::cli::failure::Failure;
+use crate::cli::options::ClientOptions;
+use crate::cli::output::{Report, Style, Table, line};
 
 const EXAMPLES: &str = "\
 Examples:
-  A cluster of one:
+  A single-member cluster:
     quorate snapshot restore backup.snap --data-dir new --initial-cluster-token new
     quorate serve --data-dir new --initial-cluster-token new
 
   The first of three members; run the same with n2 and n3, each with the same file:
     quorate snapshot restore backup.snap --name n1 --data-dir /var/lib/quorate \\
-      --initial-cluster-token after-the-fire \\
+      --initial-cluster-token restored-1 \\
       --initial-cluster n1=http://10.0.0.1:2380,n2=http://10.0.0.2:2380,n3=http://10.0.0.3:2380
 
-Then start `quorate serve` with the same name, directory, cluster and token. The cluster is a new
-one: members of the old one cannot speak to it. The revision is moved forward and the history before
-it compacted, so that no client takes a new change for one that it has seen. Nothing is written
-unless every byte of the file is right.";
+Then start `quorate serve` with the same name, directory, cluster and token. The result is a new
+cluster, which rejects members of the old one. The revision is increased and the earlier history is
+compacted, so clients never see a revision reused. If the file is damaged, nothing is written.";
 
-/// Make the data directory of a member of a new cluster
+/// Restore a backup into a data directory for a new cluster
 #[derive(Args, Debug)]
 #[command(after_help = EXAMPLES)]
 pub(super) struct Restore {
-    /// A file that `snapshot save` made
+    /// A file written by `snapshot save`
     #[arg(value_name = "FILE")]
     file: PathBuf,
 
-    /// The name of this member, one of those in --initial-cluster
+    /// Name of this member, as listed in --initial-cluster
     #[arg(long, default_value = "default")]
     name: String,
 
-    /// Where this member's data goes; must be empty or not exist [default: NAME.quorate]
+    /// Data directory to create; must be empty or missing [default: NAME.quorate]
     #[arg(long, value_name = "DIR")]
     data_dir: Option<PathBuf>,
 
@@ -48,15 +47,15 @@ pub(super) struct Restore {
     #[arg(long, value_name = "MEMBERS", default_value = "default=http://localhost:2380")]
     initial_cluster: String,
 
-    /// Tells the new cluster from others with the same URLs
+    /// Token that distinguishes the new cluster from others with the same URLs
     #[arg(long, value_name = "TOKEN", default_value = "etcd-cluster")]
     initial_cluster_token: String,
 
-    /// How far to move the revision forward; 0 leaves it, and the history with it
+    /// Amount to add to the revision; 0 keeps the revision and the history
     #[arg(long, value_name = "COUNT", default_value_t = RestoreOptions::REVISION_BUMP)]
     bump_revision: i64,
 
-    /// Compact the history before the new revision; done in any case if the revision is moved
+    /// Compact the history before the new revision; implied by a --bump-revision above 0
     #[arg(long)]
     mark_compacted: bool,
 
@@ -68,7 +67,7 @@ impl Restore {
     pub(super) fn run(self, session: &Session) -> Result<(), Failure> {
         let failure = |error: &dyn std::error::Error| Failure::new(error.to_string());
         if self.mark_compacted && self.bump_revision == 0 {
-            let text = "--mark-compacted needs a --bump-revision above 0; leave one of them out";
+            let text = "--mark-compacted requires a --bump-revision above 0; remove one of them";
             return Err(Failure::new(text));
         }
         let cluster = Cluster::parse(&self.initial_cluster, &self.initial_cluster_token)
@@ -92,7 +91,7 @@ impl Restore {
     }
 }
 
-/// A directory that is there now.
+/// The result of `snapshot restore`.
 #[derive(Clone, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub(super) struct Restored {

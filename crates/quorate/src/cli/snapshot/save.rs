@@ -1,7 +1,7 @@
-//! `snapshot save`: a backup of what one member holds.
+//! `snapshot save`: downloads a backup from one member.
 //!
-//! What comes goes to `FILE.part`, which gets its name once its checksum was found right and it is
-//! durable. So a file of that name is whole, or what was there before.
+//! The data is written to `FILE.part`, which is verified, synced and then renamed. `FILE` therefore
+//! never holds a partial backup.
 
 use std::fs::{self, File};
 use std::io::{self, IsTerminal, Write};
@@ -14,11 +14,11 @@ use quorate_client::{Endpoint, Error, Snapshot};
 use serde::Serialize;
 use sha2::{Digest, Sha256};
 
-use super::super::Session;
-use super::super::failure::Failure;
-use super::super::options::ClientOptions;
-use super::super::output::{Report, Style, Table, line};
-use super::super::status::size;
+use crate::cli::Session;
+use crate::cli::cluster::status::size;
+use crate::cli::failure::Failure;
+use crate::cli::options::ClientOptions;
+use crate::cli::output::{Report, Style, Table, line};
 
 const EXAMPLES: &str = "\
 Examples:
@@ -26,19 +26,19 @@ Examples:
   quorate snapshot save --force --endpoints 10.0.0.2:2379 /var/backups/quorate.snap
   quorate snapshot status backup.snap
 
-The first of the endpoints that answers is asked, and gives what it has applied; it needs no quorum
-for that. Nobody waits for it: writes go on meanwhile, and are not in the file. The file has all
-keys in clear; it is readable for its owner only.";
+The first reachable endpoint sends the state that it has applied, which needs no quorum. Writes
+continue during the backup and are not included. The file is not encrypted, and only its owner can
+read it.";
 
-/// Save all keys, with their history, as a file
+/// Save all keys and their history to a file
 #[derive(Args, Debug)]
 #[command(after_help = EXAMPLES)]
 pub(super) struct Save {
-    /// Where to save it
+    /// The file to write
     #[arg(value_name = "FILE")]
     file: PathBuf,
 
-    /// Replace the file if there is one
+    /// Overwrite the file if it exists
     #[arg(long)]
     force: bool,
 
@@ -56,22 +56,22 @@ impl Save {
             )));
         }
         let mut name = file.file_name().map(ToOwned::to_owned).ok_or_else(|| {
-            Failure::new(format!("{} is no name of a file; give one", file.display()))
+            Failure::new(format!("{} does not end in a file name", file.display()))
         })?;
         name.push(".part");
         let part = file.with_file_name(name);
-        let snapshot = begin(session).await?;
-        let saved = keep(snapshot, &part, &file).await;
+        let snapshot = request_snapshot(session).await?;
+        let saved = download(snapshot, &part, &file).await;
         if saved.is_err() {
-            // Of no use to anybody; that it cannot be removed would not be news.
+            // The partial file is useless. If the removal fails, the original error matters more.
             fs::remove_file(&part).ok();
         }
         session.print(&saved?)
     }
 }
 
-/// Asks one endpoint after the other, as long as none can be connected to.
-async fn begin(session: &Session) -> Result<Snapshot, Failure> {
+/// Requests a snapshot from the first endpoint that accepts a connection.
+async fn request_snapshot(session: &Session) -> Result<Snapshot, Failure> {
     let endpoints: Vec<Endpoint> = session.client.endpoints().cloned().collect();
     let mut unconnected = Vec::new();
     for endpoint in &endpoints {
@@ -89,17 +89,17 @@ async fn begin(session: &Session) -> Result<Snapshot, Failure> {
     Err(Error::NotConnected { attempts: unconnected }.into())
 }
 
-/// Takes the snapshot, and gives it its name if it is whole.
-async fn keep(mut snapshot: Snapshot, part: &Path, file: &Path) -> Result<Saved, Failure> {
+/// Downloads the snapshot to `part`, verifies it, and renames it to `file`.
+async fn download(mut snapshot: Snapshot, part: &Path, file: &Path) -> Result<Saved, Failure> {
     let failed = |error: io::Error| {
         let part = part.display();
-        Failure::new(format!("{part} cannot be written ({error}); check the path and the disk"))
+        Failure::new(format!("cannot write {part}: {error}; check the path and the disk"))
     };
     let mut options = File::options();
     options.write(true).create(true).truncate(true).mode(0o600);
     let mut out = options.open(part).map_err(failed)?;
     let bar = bar();
-    let mut sum = Sum::default();
+    let mut sum = Checksum::default();
     let mut revision = 0;
     while let Some(piece) = snapshot.next().await? {
         revision = piece.header.as_ref().map_or(revision, |header| header.revision);
@@ -113,8 +113,8 @@ async fn keep(mut snapshot: Snapshot, part: &Path, file: &Path) -> Result<Saved,
     let Some(sha256) = sum.check() else {
         let endpoint = snapshot.endpoint();
         return Err(Failure::new(format!(
-            "{endpoint}: what came is not whole: its {bytes} bytes do not end with their SHA-256; \
-             try again"
+            "{endpoint}: the snapshot is incomplete or corrupt (SHA-256 mismatch after {bytes} \
+             bytes); retry the command"
         )));
     };
     out.sync_all().map_err(failed)?;
@@ -125,7 +125,7 @@ async fn keep(mut snapshot: Snapshot, part: &Path, file: &Path) -> Result<Saved,
     Ok(Saved { file: file.display().to_string(), endpoint, revision, bytes, sha256 })
 }
 
-/// How far it is, for somebody who waits. Without a terminal nothing is shown.
+/// Returns a progress bar, which is hidden unless stderr is a terminal.
 fn bar() -> ProgressBar {
     if !io::stderr().is_terminal() {
         return ProgressBar::hidden();
@@ -137,18 +137,18 @@ fn bar() -> ProgressBar {
     }
 }
 
-/// The length of a sum.
+/// The length of a SHA-256 digest.
 const SHA_BYTES: usize = 32;
 
-/// Takes the sum of all but the last bytes, which should be it.
+/// A verifier for a stream that ends with the SHA-256 of all preceding bytes.
 #[derive(Default)]
-struct Sum {
+struct Checksum {
     sum: Sha256,
     last: Vec<u8>,
     bytes: u64,
 }
 
-impl Sum {
+impl Checksum {
     fn update(&mut self, bytes: &[u8]) {
         self.bytes += u64::try_from(bytes.len()).unwrap_or(u64::MAX);
         self.last.extend_from_slice(bytes);
@@ -157,7 +157,7 @@ impl Sum {
         self.last.drain(..over);
     }
 
-    /// The sum in hexadecimal, if the bytes end with it.
+    /// Returns the checksum in hexadecimal if it matches the end of the stream.
     fn check(self) -> Option<String> {
         let sum = self.sum.finalize();
         let hex = || sum.iter().map(|byte| format!("{byte:02x}")).collect();
@@ -165,7 +165,7 @@ impl Sum {
     }
 }
 
-/// A file that is there now.
+/// The result of `snapshot save`.
 struct Saved {
     file: String,
     endpoint: String,
@@ -196,7 +196,7 @@ impl Report for Saved {
     }
 }
 
-/// What was saved.
+/// The JSON form of [`Saved`].
 #[derive(Serialize)]
 #[serde(rename_all = "camelCase")]
 pub(super) struct SavedJson {
@@ -212,17 +212,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_sum_at_the_end_is_that_of_all_before_however_it_comes() {
+    fn the_checksum_is_verified_for_any_chunk_size() {
         let mut bytes = vec![7; 1000];
         bytes.extend_from_slice(&Sha256::digest(&bytes));
         for piece in [1, 31, 32, 33, 500, 2000] {
-            let mut sum = Sum::default();
+            let mut sum = Checksum::default();
             bytes.chunks(piece).for_each(|piece| sum.update(piece));
             assert_eq!(sum.bytes, 1032);
             assert!(sum.check().is_some(), "pieces of {piece}");
         }
         for cut in [0, 31, 1000, 1031] {
-            let mut sum = Sum::default();
+            let mut sum = Checksum::default();
             sum.update(&bytes[..cut]);
             assert!(sum.check().is_none(), "{cut} bytes");
         }

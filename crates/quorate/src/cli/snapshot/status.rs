@@ -1,4 +1,4 @@
-//! `snapshot status`: checks a backup, and shows what is in it. No member is asked.
+//! `snapshot status`: verifies and summarizes a backup without contacting a member.
 
 use std::path::PathBuf;
 
@@ -6,28 +6,28 @@ use clap::Args;
 use quorate_server::backup::Backup;
 use serde::Serialize;
 
-use super::super::Session;
-use super::super::failure::Failure;
-use super::super::options::ClientOptions;
-use super::super::output::{Report, Style, Table, line};
-use super::super::status::size;
+use crate::cli::Session;
+use crate::cli::cluster::status::size;
+use crate::cli::failure::Failure;
+use crate::cli::options::ClientOptions;
+use crate::cli::output::{Report, Style, Table, line};
 
 const EXAMPLES: &str = "\
 Examples:
   quorate snapshot status backup.snap
   quorate snapshot status backup.snap -w table
 
-The whole file is read and every byte checked; that takes as much memory as a member with these
-keys. The line has: hash, revision, live keys, size of the file, cluster. The hash is that which
-`etcdctl endpoint hashkv --rev REVISION` shows of the members that are compacted alike.
+Reads and verifies the whole file, which needs as much memory as a member with the same data. The
+output fields are: hash, revision, live keys, file size, cluster id. The hash matches that of
+`etcdctl endpoint hashkv --rev REVISION` on members with the same compacted revision.
 
-Exit status: 0 if the file is sound, 1 if not; one line says what is wrong with it.";
+Exit status: 0 if the file is valid, 1 if it is not.";
 
-/// Check a file, and show what is in it
+/// Verify a backup file and summarize its contents
 #[derive(Args, Debug)]
 #[command(after_help = EXAMPLES)]
 pub(super) struct Status {
-    /// A file that `snapshot save` made
+    /// A file written by `snapshot save`
     #[arg(value_name = "FILE")]
     file: PathBuf,
 
@@ -64,10 +64,10 @@ impl Status {
     }
 }
 
-/// What is in a backup.
+/// The result of `snapshot status`.
 struct Content(ContentJson);
 
-/// As etcdctl shapes it, and some more.
+/// etcdctl's snapshot status, with additional fields.
 #[derive(Clone, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub(super) struct ContentJson {

@@ -1,74 +1,72 @@
-//! What the screen knows: made of samples and of what somebody wants to see. It asks no clock, no
-//! member and no terminal.
+//! The display state, derived from samples and key presses. This module does no I/O.
 //!
-//! Times are counted from when the watching began.
+//! Times are relative to the start of the command.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
 use super::sample::{Cluster, Member, Role, Status};
 
-/// Rates that are kept, one for each sample: as many as a wide screen has columns.
+/// The number of rates to keep. Each sample adds one, and each fills one column of the plot.
 const RATES_MAX: usize = 400;
-/// A rate is taken over so long at least, or it would jump with each sample.
+/// The minimum window of a rate. A shorter window would make the rate jump with each sample.
 const RATE_SPAN: Duration = Duration::from_millis(900);
-/// Samples further apart have something between them that nobody saw.
+/// No rate is computed between samples that are this far apart.
 const GAP_MAX: Duration = Duration::from_secs(10);
-/// Events that are kept.
+/// The number of events to keep.
 const EVENTS_MAX: usize = 50;
 
-/// All that is shown.
+/// The state of the display.
 #[derive(Debug, Default)]
 pub(super) struct Model {
-    /// The last answer.
+    /// The latest sample.
     cluster: Option<Cluster>,
-    /// Where it came from.
+    /// The endpoint that sent the latest sample.
     endpoint: String,
-    /// When it came.
+    /// The time of the latest sample.
     seen_at: Duration,
-    /// Why nobody answered the last time.
+    /// The error of the latest poll, if it failed.
     failure: Option<String>,
-    /// What each member said last, by its id.
-    last: BTreeMap<String, Known>,
-    /// How many entries were committed at some time.
+    /// The last status of each member, by id.
+    last: BTreeMap<String, LastStatus>,
+    /// Recent commit indexes, each with the time of its sample.
     commits: VecDeque<(Duration, u64)>,
-    /// Entries a second; none where nobody knows.
+    /// Committed entries per second, or `None` if unknown.
     rates: VecDeque<Option<u64>>,
-    /// What happened, newest first.
+    /// The events, newest first.
     events: VecDeque<(Duration, String)>,
     /// The last leader, with its term.
     leader: Option<(String, u64)>,
-    /// Since when there is none, if there was one before.
+    /// The time at which the last leader was last seen, if there is currently no leader.
     leader_lost_at: Option<Duration>,
-    /// The member that somebody chose.
+    /// The id of the member that the user selected.
     chosen: Option<String>,
-    /// Whether that member alone is shown.
-    pub(super) is_alone: bool,
-    /// Whether the screen stands still.
+    /// True if only the selected member is shown.
+    pub(super) is_zoomed: bool,
     pub(super) is_paused: bool,
 }
 
-/// What a member said last.
+/// The last status that a member reported.
 #[derive(Clone, Debug)]
-pub(super) struct Known {
+pub(super) struct LastStatus {
     pub(super) at: Duration,
     pub(super) status: Status,
 }
 
-/// How a cluster is, for colours.
+/// The health of the cluster, which selects the colour of the banner.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Health {
-    /// All members answer, and one leads.
-    Well,
-    /// One leads, and others do not answer.
+    /// There is a leader, and all members respond.
+    Healthy,
+    /// There is a leader, but some members do not respond.
     Degraded,
-    /// None leads.
+    /// There is no leader.
     Lost,
 }
 
 impl Model {
-    /// Takes what a member answered, or why nobody did. On a screen that stands still, nothing.
-    pub(super) fn take(&mut self, at: Duration, answer: Result<(String, Cluster), String>) {
+    /// Records the result of a poll, unless the display is paused.
+    pub(super) fn record(&mut self, at: Duration, answer: Result<(String, Cluster), String>) {
         if self.is_paused {
             return;
         }
@@ -76,7 +74,7 @@ impl Model {
             Ok((endpoint, cluster)) => self.on_answer(at, endpoint, cluster),
             Err(cause) => {
                 if self.failure.replace(cause).is_none() {
-                    self.note(at, "no member answers".to_owned());
+                    self.push_event(at, "no member answers".to_owned());
                 }
                 self.lose_leader();
                 self.push_rate(None);
@@ -91,7 +89,7 @@ impl Model {
         self.compare_leaders(at, &cluster);
         for member in &cluster.members {
             if let Some(status) = &member.status {
-                self.last.insert(member.id.clone(), Known { at, status: status.clone() });
+                self.last.insert(member.id.clone(), LastStatus { at, status: status.clone() });
             }
         }
         self.last.retain(|id, _| cluster.member(id).is_some());
@@ -102,19 +100,19 @@ impl Model {
         self.cluster = Some(cluster);
     }
 
-    /// Notes who comes, goes, falls silent and speaks again.
+    /// Records an event for each member that joined, left, stopped responding or recovered.
     fn compare(&mut self, at: Duration, before: &Cluster, now: &Cluster) {
         for member in &now.members {
             let name = member.name();
             match before.member(&member.id).map(|old| (old.status.is_some(), &member.status)) {
-                None => self.note(at, format!("{name} is a member now")),
-                Some((true, None)) => self.note(at, format!("{name} does not answer")),
-                Some((false, Some(_))) => self.note(at, format!("{name} answers again")),
+                None => self.push_event(at, format!("{name} is a member now")),
+                Some((true, None)) => self.push_event(at, format!("{name} does not answer")),
+                Some((false, Some(_))) => self.push_event(at, format!("{name} answers again")),
                 Some((true, Some(_)) | (false, None)) => {}
             }
         }
         for gone in before.members.iter().filter(|old| now.member(&old.id).is_none()) {
-            self.note(at, format!("{} is no longer a member", gone.name()));
+            self.push_event(at, format!("{} is no longer a member", gone.name()));
         }
     }
 
@@ -124,32 +122,32 @@ impl Model {
         if self.leader.as_ref() != Some(&now) {
             let pause = self.leader_lost_at.map_or(String::new(), |lost_at| {
                 let pause = at.saturating_sub(lost_at).as_secs_f64();
-                // Between two samples: the real time is shorter.
+                // The time is measured between samples, so it is an upper bound.
                 format!(", after less than {pause:.1} s without a leader")
             });
-            self.note(at, format!("{} leads in term {}{pause}", leader.name(), status.term));
+            self.push_event(at, format!("{} leads in term {}{pause}", leader.name(), status.term));
         }
         self.leader = Some(now);
         self.leader_lost_at = None;
     }
 
-    /// None leads; it was lost at some time after the sample before.
+    /// Records that the leader was lost at some time after the previous sample.
     fn lose_leader(&mut self) {
         if self.leader.is_some() {
             self.leader_lost_at.get_or_insert(self.seen_at);
         }
     }
 
-    fn note(&mut self, at: Duration, text: String) {
+    fn push_event(&mut self, at: Duration, text: String) {
         self.events.push_front((at, text));
         self.events.truncate(EVENTS_MAX);
     }
 
-    /// Counts what is committed, and how fast that grows.
+    /// Records the commit index and its growth rate.
     fn count(&mut self, at: Duration, now: &Cluster) {
         let commits = now.members.iter().filter_map(Member::status).map(|s| s.commit_index);
         let known = self.commits.back().map_or(0, |(_, commit)| *commit);
-        // Another member may answer, which has heard of less.
+        // The responding members may have a lower commit index than those of earlier samples.
         let commit = commits.max().unwrap_or(0).max(known);
         let from =
             self.commits.iter().rev().find(|(then, _)| RATE_SPAN <= at.saturating_sub(*then));
@@ -171,57 +169,57 @@ impl Model {
     }
 }
 
-/// What is asked of it.
+/// Queries and selection.
 impl Model {
-    /// The last answer, and where it came from.
+    /// Returns the latest sample and the endpoint that sent it.
     pub(super) fn cluster(&self) -> Option<(&Cluster, &str)> {
         self.cluster.as_ref().map(|cluster| (cluster, self.endpoint.as_str()))
     }
 
-    /// Why nobody answers.
+    /// Returns the error of the latest poll, if it failed.
     pub(super) fn failure(&self) -> Option<&str> {
         self.failure.as_deref()
     }
 
-    /// What a member said last, and whether that is the newest sample.
-    pub(super) fn known(&self, id: &str) -> Option<(&Known, bool)> {
+    /// Returns the last status of a member, and whether it is from the latest poll.
+    pub(super) fn known(&self, id: &str) -> Option<(&LastStatus, bool)> {
         let known = self.last.get(id)?;
         Some((known, self.failure.is_none() && known.at == self.seen_at))
     }
 
-    /// Entries a second, oldest first.
+    /// Returns the rates in entries per second, oldest first.
     pub(super) fn rates(&self) -> impl DoubleEndedIterator<Item = Option<u64>> {
         self.rates.iter().copied()
     }
 
-    /// What happened, newest first.
+    /// Returns the events, newest first.
     pub(super) fn events(&self) -> impl Iterator<Item = (Duration, &str)> {
         self.events.iter().map(|(at, text)| (*at, text.as_str()))
     }
 
-    /// Whose details are shown: who was chosen, or else who was asked.
+    /// Returns the member whose details are shown. The default is the polled member.
     pub(super) fn selected(&self) -> Option<&Member> {
         let cluster = self.cluster.as_ref()?;
         let chosen = self.chosen.as_deref().and_then(|id| cluster.member(id));
-        chosen.or_else(|| cluster.member(&cluster.asked)).or_else(|| cluster.members.first())
+        chosen.or_else(|| cluster.member(&cluster.polled)).or_else(|| cluster.members.first())
     }
 
-    /// How many entries a member is behind the leader, as the leader knows it; one that it has not
-    /// heard in its term, as that member said last.
+    /// Returns the number of entries by which a member lags behind the leader. If the leader has no
+    /// match index for the member, the member's own last status is used.
     pub(super) fn lag(&self, id: &str) -> Option<u64> {
         let (_, leader) = self.cluster.as_ref().filter(|_| self.failure.is_none())?.leader()?;
         let peer = leader.peers.iter().find(|peer| peer.id == id)?;
-        let matched = match peer.match_index {
+        let match_index = match peer.match_index {
             0 => self.last.get(id)?.status.last_index,
-            matched => matched,
+            match_index => match_index,
         };
-        Some(leader.last_index.saturating_sub(matched))
+        Some(leader.last_index.saturating_sub(match_index))
     }
 
-    /// How the cluster is, in a word and a sentence.
+    /// Returns the health of the cluster and the text of the banner.
     pub(super) fn health(&self) -> (Health, String) {
         let Some(cluster) = self.cluster.as_ref().filter(|_| self.failure.is_none()) else {
-            let cause = self.failure.as_deref().unwrap_or("nobody was asked yet");
+            let cause = self.failure.as_deref().unwrap_or("waiting for the first poll");
             return (Health::Lost, format!("No member answers: {cause}"));
         };
         let silent: Vec<_> =
@@ -237,43 +235,43 @@ impl Model {
                 (count + 1, answering + usize::from(member.status.is_some()))
             });
             let what = match answering * 2 > count {
-                true => "The others elect a new one.",
-                false => "A majority of the voters must run.",
+                true => "An election is in progress.",
+                false => "Start a majority of the voters.",
             };
             return (Health::Lost, format!("No leader.{missing} {what}"));
         };
         let leads = format!("{} leads in term {}.", leader.name(), status.term);
         match (silent.is_empty(), cluster.members.len()) {
             (false, _) => (Health::Degraded, format!("Degraded: {leads}{missing}")),
-            (true, 1) => (Health::Well, format!("Healthy: {leads}")),
-            (true, all) => (Health::Well, format!("Healthy: {leads} All {all} members answer.")),
+            (true, 1) => (Health::Healthy, format!("Healthy: {leads}")),
+            (true, all) => (Health::Healthy, format!("Healthy: {leads} All {all} members answer.")),
         }
     }
 
-    /// Goes to the next member, or to the one before.
-    pub(super) fn select(&mut self, way: Way) {
+    /// Selects the next or previous member.
+    pub(super) fn select(&mut self, direction: Direction) {
         let Some(cluster) = &self.cluster else { return };
         let selected = self.selected().map(|member| &member.id);
         let count = cluster.members.len();
-        let place = cluster.members.iter().position(|member| Some(&member.id) == selected);
-        let place = match (place, way) {
-            (None, Way::Down | Way::Up) => 0,
-            (Some(place), Way::Down) => (place + 1) % count,
-            (Some(place), Way::Up) => (place + count - 1) % count,
+        let index = cluster.members.iter().position(|member| Some(&member.id) == selected);
+        let index = match (index, direction) {
+            (None, Direction::Down | Direction::Up) => 0,
+            (Some(index), Direction::Down) => (index + 1) % count,
+            (Some(index), Direction::Up) => (index + count - 1) % count,
         };
-        self.chosen = cluster.members.get(place).map(|member| member.id.clone());
+        self.chosen = cluster.members.get(index).map(|member| member.id.clone());
     }
 }
 
-/// Where to go in the list of members.
+/// A direction in the member list.
 #[derive(Clone, Copy, Debug)]
-pub(super) enum Way {
+pub(super) enum Direction {
     Up,
     Down,
 }
 
-/// The word for what a member is; none for one that does not answer.
-pub(super) fn word(role: Option<Role>) -> &'static str {
+/// Returns the label of a role. `None` stands for a member that does not respond.
+pub(super) fn role_label(role: Option<Role>) -> &'static str {
     match role {
         Some(Role::Leader) => "Leader",
         Some(Role::Follower) => "Follower",
@@ -283,4 +281,167 @@ pub(super) fn word(role: Option<Role>) -> &'static str {
 }
 
 #[cfg(test)]
-pub(super) mod tests;
+pub(super) mod tests {
+    use super::*;
+
+    /// Returns a sample of three members. A member without a role does not respond.
+    pub(in super::super) fn cluster(roles: [Option<&str>; 3], term: u64, commit: u64) -> Cluster {
+        let leader = roles.iter().position(|role| *role == Some("Leader"));
+        let id = |index: usize| format!("{}", index + 1).repeat(16);
+        let member = |(index, role): (usize, &Option<&str>)| {
+            let peers: Vec<_> =
+                (0..3).filter(|other| role == &Some("Leader") && *other != index).collect();
+            let peer = |other: usize| {
+                serde_json::json!({
+                    "id": id(other), "state": "replicate", "next_index": commit + 1,
+                    "silent_ms": 20,
+                    "match_index": if roles[other].is_some() { commit } else { 90 },
+                })
+            };
+            let entry = |index: u64| {
+                serde_json::json!({
+                    "index": index, "term": term, "committed": index <= commit,
+                    "entry": format!("put \"k{index}\""),
+                })
+            };
+            let timer = serde_json::json!({ "elapsed_ms": 335, "limit_ms": 1340 });
+            let status = role.map(|role| {
+                serde_json::json!({
+                    "role": role, "term": term, "id": id(index), "name": format!("n{}", index + 1),
+                    "voted_for": leader.map(id), "leader": leader.map(id), "commit_index": commit,
+                    "applied_index": commit, "durable_index": commit + 2, "last_index": commit + 2,
+                    "snapshot_index": 50, "revision": commit, "version": "0.1.0",
+                    "election_timer": if role == "Leader" { None } else { Some(timer) },
+                    "peers": peers.into_iter().map(peer).collect::<Vec<_>>(),
+                    "log": (commit - 7..=commit + 2).map(entry).collect::<Vec<_>>(),
+                })
+            });
+            serde_json::json!({
+                "id": id(index), "name": format!("n{}", index + 1), "is_learner": false,
+                "client_urls": [format!("http://10.0.0.{}:2379", index + 1)],
+                "peer_urls": [format!("http://10.0.0.{}:2380", index + 1)],
+                "error": if role.is_none() { Some("connection refused") } else { None },
+                "status": status,
+            })
+        };
+        let members: Vec<_> = roles.iter().enumerate().map(member).collect();
+        let cluster = serde_json::json!({
+            "cluster": "cdf818194e3a8c32", "asked": id(0), "members": members,
+        });
+        serde_json::from_value(cluster).unwrap()
+    }
+
+    pub(in super::super) const HEALTHY: [Option<&str>; 3] =
+        [Some("Follower"), Some("Leader"), Some("Follower")];
+    pub(in super::super) const LEADER_DEAD: [Option<&str>; 3] =
+        [Some("Follower"), None, Some("Candidate")];
+    pub(in super::super) const NEW_LEADER: [Option<&str>; 3] =
+        [Some("Follower"), None, Some("Leader")];
+
+    /// Returns a model that has received these samples, half a second apart.
+    pub(in super::super) fn model(samples: &[Cluster]) -> Model {
+        let mut model = Model::default();
+        for (sample, half_seconds) in samples.iter().zip(0u32..) {
+            let at = half_seconds * Duration::from_millis(500);
+            model.record(at, Ok(("10.0.0.1:2379".to_owned(), sample.clone())));
+        }
+        model
+    }
+
+    fn events(model: &Model) -> Vec<&str> {
+        let mut events: Vec<_> = model.events().map(|(_, text)| text).collect();
+        events.reverse();
+        events
+    }
+
+    #[test]
+    fn a_failover_is_recorded_as_events() {
+        let mut model = model(&[
+            cluster(HEALTHY, 7, 100),
+            cluster(LEADER_DEAD, 8, 100),
+            cluster(LEADER_DEAD, 8, 100),
+            cluster(NEW_LEADER, 8, 101),
+        ]);
+        assert_eq!(
+            events(&model),
+            [
+                "n2 leads in term 7",
+                "n2 does not answer",
+                // The time is measured from the last sample with the old leader.
+                "n3 leads in term 8, after less than 1.5 s without a leader",
+            ]
+        );
+        let (health, why) = model.health();
+        assert_eq!(health, Health::Degraded);
+        assert_eq!(why, "Degraded: n3 leads in term 8. n2 does not answer.");
+        assert_eq!(model.lag(&"2".repeat(16)), Some(103 - 90), "the dead one falls behind");
+        assert_eq!(model.lag(&"3".repeat(16)), None, "the leader has no lag");
+        let at = Duration::from_secs(2);
+        model.record(at, Ok((String::new(), cluster(HEALTHY.map(|_| Some("Follower")), 8, 101))));
+        assert_eq!(events(&model).last(), Some(&"n2 answers again"));
+    }
+
+    #[test]
+    fn without_a_majority_nobody_is_elected() {
+        let one = [Some("Candidate"), None, None];
+        let (health, why) = model(&[cluster(HEALTHY, 7, 100), cluster(one, 9, 100)]).health();
+        assert_eq!(health, Health::Lost);
+        assert_eq!(why, "No leader. n2, n3 do not answer. Start a majority of the voters.");
+        let (health, why) = model(&[cluster(LEADER_DEAD, 8, 100)]).health();
+        assert_eq!(health, Health::Lost);
+        assert_eq!(why, "No leader. n2 does not answer. An election is in progress.");
+    }
+
+    #[test]
+    fn rates_follow_the_commit_index_and_skip_gaps() {
+        let samples = [100, 150, 250, 350, 340].map(|commit| cluster(HEALTHY, 7, commit));
+        let mut model = model(&samples);
+        // The window is one second. The lower commit index of the last sample is ignored.
+        let expected = [None, None, Some(150), Some(200), Some(100)];
+        assert_eq!(model.rates().collect::<Vec<_>>(), expected);
+        model.record(Duration::from_secs(3), Err("refused".to_owned()));
+        let later = Duration::from_secs(60);
+        model.record(later, Ok((String::new(), cluster(HEALTHY, 7, 9000))));
+        assert_eq!(model.rates().rev().take(2).collect::<Vec<_>>(), [None, None]);
+    }
+
+    #[test]
+    fn the_last_status_is_kept_after_a_failed_poll() {
+        let mut model = model(&[cluster(HEALTHY, 7, 100)]);
+        model.record(Duration::from_secs(1), Err("connection refused".to_owned()));
+        assert_eq!(model.failure(), Some("connection refused"));
+        assert_eq!(model.health(), (Health::Lost, "No member answers: connection refused".into()));
+        let (known, is_new) = model.known(&"2".repeat(16)).unwrap();
+        assert_eq!((known.status.commit_index, is_new), (100, false));
+        assert_eq!(model.lag(&"1".repeat(16)), None);
+        assert_eq!(events(&model), ["n2 leads in term 7", "no member answers"]);
+    }
+
+    #[test]
+    fn the_selection_wraps_and_survives_a_removal() {
+        let mut model = model(&[cluster(HEALTHY, 7, 100)]);
+        let name = |model: &Model| model.selected().unwrap().name().to_owned();
+        assert_eq!(name(&model), "n1", "the polled member is the default");
+        model.select(Direction::Up);
+        assert_eq!(name(&model), "n3");
+        model.select(Direction::Down);
+        model.select(Direction::Down);
+        assert_eq!(name(&model), "n2");
+        let mut fewer = cluster(HEALTHY, 7, 101);
+        fewer.members.remove(1);
+        model.record(Duration::from_secs(1), Ok((String::new(), fewer)));
+        assert_eq!(name(&model), "n1");
+        assert!(events(&model).contains(&"n2 is no longer a member"));
+        let mut nobody = Model::default();
+        nobody.select(Direction::Down);
+        assert!(nobody.selected().is_none());
+    }
+
+    #[test]
+    fn a_paused_display_ignores_samples() {
+        let mut model = model(&[cluster(HEALTHY, 7, 100)]);
+        model.is_paused = true;
+        model.record(Duration::from_secs(1), Ok((String::new(), cluster(NEW_LEADER, 8, 200))));
+        assert_eq!(events(&model), ["n2 leads in term 7"]);
+    }
+}

@@ -6,8 +6,8 @@ use ratatui::style::Stylize;
 use ratatui::text::{Line, Text};
 use ratatui::widgets::{Cell, Row, Table};
 
-use super::{bar, look, pane, quiet};
-use crate::cli::watch::model::{Model, word};
+use super::{bar, pane, quiet, role_style};
+use crate::cli::watch::model::{Model, role_label};
 use crate::cli::watch::sample::{Cluster, Member, Role};
 
 const WIDTHS: [Constraint; 8] = [
@@ -20,10 +20,10 @@ const WIDTHS: [Constraint; 8] = [
     Constraint::Length(7),
     Constraint::Fill(1),
 ];
-/// What the columns above need, with a blank behind each and the frame.
+/// The total width of the fixed columns, the gaps and the border.
 const WIDTHS_SUM: u16 = 11 + 6 + 7 + 10 + 10 + 7 + 7 + 2;
 
-/// A heading, a line for each, a frame.
+/// Returns the height of the table, including its heading and border.
 pub(super) fn height(members: u16) -> u16 {
     members.saturating_add(3)
 }
@@ -41,7 +41,7 @@ pub(super) fn draw(frame: &mut Frame<'_>, area: Rect, model: &Model) {
         Text::from("TIMER"),
     ])
     .style(quiet());
-    // As the table shares out what is left: half of it.
+    // The name and timer columns each get half of the remaining width.
     let bar_columns = area.width.saturating_sub(WIDTHS_SUM) / 2;
     let rows = cluster.members.iter().map(|member| row(model, cluster, member, bar_columns));
     let table = Table::new(rows, WIDTHS).header(heading).block(pane("Members"));
@@ -60,10 +60,10 @@ fn row<'a>(
     let role = known.filter(|(_, is_new)| *is_new).map(|(known, _)| known.status.role);
     let status = known.map(|(known, _)| &known.status);
     let number = |value: Option<u64>| right(value.map_or("–".to_owned(), |v| v.to_string()));
-    let (sign, style) = look(role);
+    let (sign, style) = role_style(role);
     let what = match (role, member.is_learner) {
         (Some(Role::Follower), true) => "Learner",
-        (role, _) => word(role),
+        (role, _) => role_label(role),
     };
     let vote = status.and_then(|status| status.voted_for.as_deref());
     let timer = status.and_then(|status| status.election_timer).filter(|_| role.is_some());

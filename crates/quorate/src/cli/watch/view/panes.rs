@@ -1,4 +1,4 @@
-//! The panes below the table: throughput, one member's details, its log, and what happened.
+//! The panes below the table: throughput, member details, log entries and events.
 
 use std::time::Duration;
 
@@ -8,16 +8,17 @@ use ratatui::style::Stylize;
 use ratatui::text::{Line, Span};
 use ratatui::widgets::{Paragraph, Sparkline, Wrap};
 
-use super::{age, bar, look, pane, quiet};
-use crate::cli::watch::model::{Known, Model, word};
+use super::{age, bar, pane, quiet, role_style};
+use crate::cli::watch::model::{LastStatus, Model, role_label};
 use crate::cli::watch::sample::{Cluster, Entry, Member, Role, Status};
 
-/// Throughput and details: a line for each peer of a leader, and one for its log.
+/// Returns the height of the throughput and details panes. A leader needs one line per peer and one
+/// for its log.
 pub(super) fn height(members: u16) -> u16 {
     members.saturating_add(2).clamp(6, 9)
 }
 
-/// Entries committed a second, over the whole cluster.
+/// Draws the number of entries that the cluster commits per second.
 pub(super) fn throughput(frame: &mut Frame<'_>, area: Rect, model: &Model) {
     let block = pane("Throughput");
     let inner = block.inner(area);
@@ -30,28 +31,29 @@ pub(super) fn throughput(frame: &mut Frame<'_>, area: Rect, model: &Model) {
     let most = shown.iter().flatten().max().copied().unwrap_or(0);
     let now = model.rates().next_back().flatten();
     let text = match now {
-        Some(rate) => format!("{rate} entries/s, at most {most}"),
-        None => "not known yet".to_owned(),
+        Some(rate) => format!("{rate} entries/s, peak {most}"),
+        None => "no data yet".to_owned(),
     };
     frame.render_widget(Paragraph::new(text.bold()), words);
     let sparkline = Sparkline::default().data(shown).max(most.max(1)).cyan();
     frame.render_widget(sparkline, plot);
 }
 
-/// What the selected member says beside what is in the table.
+/// Draws the details of the selected member.
 pub(super) fn details(frame: &mut Frame<'_>, area: Rect, model: &Model, now: Duration) {
     let (Some((cluster, _)), Some(member)) = (model.cluster(), model.selected()) else { return };
     let known = model.known(&member.id);
     let role = known.filter(|(_, is_new)| *is_new).map(|(known, _)| known.status.role);
-    let (sign, style) = look(role);
-    // The frame that it stands in is dim.
+    let (sign, style) = role_style(role);
+    // The title would otherwise inherit the dim style of the border.
     let style = style.not_dim();
-    let block = pane(member.name())
-        .title(Line::from(Span::styled(format!(" {sign} {} ", word(role)), style)).right_aligned());
+    let block = pane(member.name()).title(
+        Line::from(Span::styled(format!(" {sign} {} ", role_label(role)), style)).right_aligned(),
+    );
     let inner = block.inner(area);
     frame.render_widget(block, area);
     let lines = match known {
-        Some((Known { status, .. }, true)) => match status.role {
+        Some((LastStatus { status, .. }, true)) => match status.role {
             Role::Leader => leader(model, cluster, status),
             Role::Follower | Role::Candidate => follower(model, cluster, status, inner.width),
         },
@@ -73,18 +75,19 @@ fn follower<'a>(
         let columns = width.saturating_sub(taken).saturating_sub(10).min(30);
         format!("{} {words}", bar(timer.elapsed_ms, timer.limit_ms, columns))
     });
-    let leader = status.leader.as_deref().map_or("none is known", |id| cluster.name(id));
-    let mut lines = vec![fact("timer", timer), log_ends(status), fact("leader", leader.to_owned())];
-    if model.is_alone {
+    let leader = status.leader.as_deref().map_or("unknown", |id| cluster.name(id));
+    let mut lines =
+        vec![fact("timer", timer), log_indexes(status), fact("leader", leader.to_owned())];
+    if model.is_zoomed {
         lines.extend(numbers(status));
     }
     lines
 }
 
-/// How far the others are, as their leader knows it.
+/// Returns the detail lines of a leader, with the progress of each peer.
 fn leader<'a>(model: &'a Model, cluster: &'a Cluster, status: &'a Status) -> Vec<Line<'a>> {
-    let mut lines = vec![log_ends(status)];
-    if model.is_alone {
+    let mut lines = vec![log_indexes(status)];
+    if model.is_zoomed {
         lines.extend(numbers(status));
     }
     lines.extend(status.peers.iter().map(|peer| {
@@ -99,7 +102,7 @@ fn leader<'a>(model: &'a Model, cluster: &'a Cluster, status: &'a Status) -> Vec
     lines
 }
 
-/// What the table would have said.
+/// Returns the line that replaces the member's row while the table is hidden.
 fn numbers(status: &Status) -> [Line<'static>; 1] {
     let Status { term, commit_index, applied_index, .. } = status;
     [fact("term", format!("{term}, committed {commit_index}, applied {applied_index}"))]
@@ -108,21 +111,21 @@ fn numbers(status: &Status) -> [Line<'static>; 1] {
 fn silent<'a>(
     model: &'a Model,
     member: &'a Member,
-    known: Option<(&'a Known, Duration)>,
+    known: Option<(&'a LastStatus, Duration)>,
 ) -> Vec<Line<'a>> {
-    let cause = model.failure().or(member.error.as_deref()).unwrap_or("no cause is known");
-    let mut lines = vec![Line::from(format!("It does not answer: {cause}"))];
+    let cause = model.failure().or(member.error.as_deref()).unwrap_or("unknown cause");
+    let mut lines = vec![Line::from(format!("Unreachable: {cause}"))];
     if let Some((known, now)) = known {
         let age = age(now.saturating_sub(known.at));
-        lines.push(Line::from(format!("What it said {age} ago:")).style(quiet()));
-        lines.push(log_ends(&known.status));
+        lines.push(Line::from(format!("Last status, {age} ago:")).style(quiet()));
+        lines.push(log_indexes(&known.status));
     }
     lines
 }
 
-fn log_ends(status: &Status) -> Line<'static> {
+fn log_indexes(status: &Status) -> Line<'static> {
     let Status { last_index, durable_index, snapshot_index, .. } = status;
-    let text = format!("to {last_index}, durable {durable_index}, snapshot {snapshot_index}");
+    let text = format!("last {last_index}, durable {durable_index}, snapshot {snapshot_index}");
     fact("log", text)
 }
 
@@ -130,10 +133,10 @@ fn fact(name: &str, text: String) -> Line<'static> {
     Line::from(vec![Span::styled(format!("{name:<8} "), quiet()), text.into()])
 }
 
-/// The last entries of the selected member's log, newest at the end.
+/// Draws the latest log entries of the selected member, newest last.
 pub(super) fn log(frame: &mut Frame<'_>, area: Rect, model: &Model) {
     let Some(member) = model.selected() else { return };
-    let block = pane(&format!("Log of {}, * is committed", member.name()));
+    let block = pane(&format!("Latest log entries on {} (* = committed)", member.name()));
     let inner = block.inner(area);
     let entries = model.known(&member.id).map_or(&[][..], |(known, _)| &known.status.log[..]);
     let width = entries.last().map_or(1, |entry| entry.index.to_string().len());
@@ -153,13 +156,13 @@ fn entry_line(entry: &Entry, width: usize) -> Line<'_> {
     if *committed { line } else { line.style(quiet()) }
 }
 
-/// What happened, newest first.
-pub(super) fn changes(frame: &mut Frame<'_>, area: Rect, model: &Model, now: Duration) {
+/// Draws the events, newest first.
+pub(super) fn events(frame: &mut Frame<'_>, area: Rect, model: &Model, now: Duration) {
     let line = |(at, text): (Duration, &str)| {
         let age = age(now.saturating_sub(at));
         Line::from(vec![Span::styled(format!("{age:>6} ago  "), quiet()), text.to_owned().into()])
     };
     let lines: Vec<_> = model.events().map(line).collect();
-    let changes = Paragraph::new(lines).wrap(Wrap { trim: false }).block(pane("Changes"));
-    frame.render_widget(changes, area);
+    let events = Paragraph::new(lines).wrap(Wrap { trim: false }).block(pane("Events"));
+    frame.render_widget(events, area);
 }

@@ -2,10 +2,10 @@ use ratatui::Terminal;
 use ratatui::backend::TestBackend;
 
 use super::*;
-use crate::cli::watch::model::Way;
-use crate::cli::watch::model::tests::{LEADER_DEAD, NEW_LEADER, WELL, cluster, model};
+use crate::cli::watch::model::Direction;
+use crate::cli::watch::model::tests::{HEALTHY, LEADER_DEAD, NEW_LEADER, cluster, model};
 
-/// The screen as lines, without the blanks at their ends.
+/// Renders the screen as text, without trailing spaces.
 fn screen(model: &Model, columns: u16, rows: u16) -> String {
     let mut terminal = Terminal::new(TestBackend::new(columns, rows)).unwrap();
     terminal.draw(|frame| draw(frame, model, Duration::from_secs(5))).unwrap();
@@ -18,7 +18,7 @@ fn screen(model: &Model, columns: u16, rows: u16) -> String {
     lines.map(text).collect()
 }
 
-/// Compares a screen with what it should be, and shows both whole if they differ.
+/// Asserts that the screen equals `expected`. Prints both in full if they differ.
 #[track_caller]
 fn shows(model: &Model, (columns, rows): (u16, u16), expected: &str) {
     let screen = screen(model, columns, rows);
@@ -28,7 +28,7 @@ fn shows(model: &Model, (columns, rows): (u16, u16), expected: &str) {
 
 #[test]
 fn a_healthy_cluster_in_the_smallest_usual_terminal() {
-    let samples = [100, 150, 250, 350].map(|commit| cluster(WELL, 7, commit));
+    let samples = [100, 150, 250, 350].map(|commit| cluster(HEALTHY, 7, commit));
     shows(
         &model(&samples),
         (80, 24),
@@ -43,12 +43,12 @@ fn a_healthy_cluster_in_the_smallest_usual_terminal() {
 │  n3       ● Follower       7 n2             350        350       2 ██░░░░░░░░│
 └──────────────────────────────────────────────────────────────────────────────┘
 ┌ Throughput ────────────────────┐┌ n1 ──────────────────────────── ● Follower ┐
-│200 entries/s, at most 200      ││timer    █████░░░░░░░░░░░░░░░ 335 of 1340 ms│
-│                              ▂█││log      to 352, durable 352, snapshot 50   │
+│200 entries/s, peak 200         ││timer    █████░░░░░░░░░░░░░░░ 335 of 1340 ms│
+│                              ▂█││log      last 352, durable 352, snapshot 50 │
 │                              ██││leader   n2                                 │
 │                              ██││                                            │
 └────────────────────────────────┘└────────────────────────────────────────────┘
-┌ Log of n1, * is committed ───────────────────────────────────────────────────┐
+┌ Latest log entries on n1 (* = committed) ────────────────────────────────────┐
 │* 347  term 7  put "k347"                                                     │
 │* 348  term 7  put "k348"                                                     │
 │* 349  term 7  put "k349"                                                     │
@@ -56,21 +56,21 @@ fn a_healthy_cluster_in_the_smallest_usual_terminal() {
 │  351  term 7  put "k351"                                                     │
 │  352  term 7  put "k352"                                                     │
 └──────────────────────────────────────────────────────────────────────────────┘
- q  quit   ↑ ↓  member   Enter  this member alone   p  pause
+ q  quit   ↑ ↓  member   Enter  only this member   p  pause
 "#,
     );
 }
 
 #[test]
 fn a_dead_leader_before_the_next_is_elected() {
-    let mut model = model(&[cluster(WELL, 7, 100), cluster(LEADER_DEAD, 8, 100)]);
-    model.select(Way::Down);
+    let mut model = model(&[cluster(HEALTHY, 7, 100), cluster(LEADER_DEAD, 8, 100)]);
+    model.select(Direction::Down);
     shows(
         &model,
         (80, 24),
         r#"
  quorate   cluster cdf818194e3a8c32, seen by n1 (10.0.0.1:2379)
- ✕ No leader. n2 does not answer. The others elect a new one.
+ ✕ No leader. n2 does not answer. An election is in progress.
    4 s ago: n2 does not answer
 ┌ Members ─────────────────────────────────────────────────────────────────────┐
 │  MEMBER   ROLE          TERM VOTE     COMMITTED    APPLIED  BEHIND TIMER     │
@@ -79,12 +79,12 @@ fn a_dead_leader_before_the_next_is_elected() {
 │  n3       ▲ Candidate      8 –              100        100       – ██░░░░░░░░│
 └──────────────────────────────────────────────────────────────────────────────┘
 ┌ Throughput ────────────────────┐┌ n2 ──────────────────────────────── ✕ Down ┐
-│not known yet                   ││It does not answer: connection refused      │
-│                                ││What it said 5 s ago:                       │
-│                                ││log      to 102, durable 102, snapshot 50   │
+│no data yet                     ││Unreachable: connection refused             │
+│                                ││Last status, 5 s ago:                       │
+│                                ││log      last 102, durable 102, snapshot 50 │
 │                                ││                                            │
 └────────────────────────────────┘└────────────────────────────────────────────┘
-┌ Log of n2, * is committed ───────────────────────────────────────────────────┐
+┌ Latest log entries on n2 (* = committed) ────────────────────────────────────┐
 │*  97  term 7  put "k97"                                                      │
 │*  98  term 7  put "k98"                                                      │
 │*  99  term 7  put "k99"                                                      │
@@ -92,17 +92,20 @@ fn a_dead_leader_before_the_next_is_elected() {
 │  101  term 7  put "k101"                                                     │
 │  102  term 7  put "k102"                                                     │
 └──────────────────────────────────────────────────────────────────────────────┘
- q  quit   ↑ ↓  member   Enter  this member alone   p  pause
+ q  quit   ↑ ↓  member   Enter  only this member   p  pause
 "#,
     );
 }
 
 #[test]
-fn a_new_leader_alone_on_a_wide_screen() {
-    let mut model =
-        model(&[cluster(WELL, 7, 100), cluster(LEADER_DEAD, 8, 100), cluster(NEW_LEADER, 8, 103)]);
-    model.select(Way::Up);
-    model.is_alone = true;
+fn a_new_leader_in_the_single_member_view() {
+    let mut model = model(&[
+        cluster(HEALTHY, 7, 100),
+        cluster(LEADER_DEAD, 8, 100),
+        cluster(NEW_LEADER, 8, 103),
+    ]);
+    model.select(Direction::Up);
+    model.is_zoomed = true;
     model.is_paused = true;
     shows(
         &model,
@@ -112,12 +115,12 @@ fn a_new_leader_alone_on_a_wide_screen() {
  ▲ Degraded: n3 leads in term 8. n2 does not answer.
    4 s ago: n3 leads in term 8, after less than 1.0 s without a leader
 ┌ Throughput ────────────────────────────┐┌ n3 ────────────────────────────────────────── ◆ Leader ┐
-│3 entries/s, at most 3                  ││log      to 105, durable 105, snapshot 50               │
+│3 entries/s, peak 3                     ││log      last 105, durable 105, snapshot 50             │
 │                                       █││term     8, committed 103, applied 103                  │
 │                                       █││n1       replicate, 2 behind, heard 20 ms ago           │
 │                                       █││n2       replicate, 15 behind, heard 20 ms ago          │
 └────────────────────────────────────────┘└────────────────────────────────────────────────────────┘
-┌ Log of n3, * is committed ─────────────────────┐┌ Changes ───────────────────────────────────────┐
+┌ Latest log entries on n3 (* = committed) ──────┐┌ Events ────────────────────────────────────────┐
 │*  96  term 8  put "k96"                        ││   4 s ago  n3 leads in term 8, after less than │
 │*  97  term 8  put "k97"                        ││1.0 s without a leader                          │
 │*  98  term 8  put "k98"                        ││   4 s ago  n2 does not answer                  │
@@ -131,7 +134,7 @@ fn a_new_leader_alone_on_a_wide_screen() {
 │                                                ││                                                │
 │                                                ││                                                │
 └────────────────────────────────────────────────┘└────────────────────────────────────────────────┘
- q  quit   ↑ ↓  member   Enter  whole cluster   p  go on
+ q  quit   ↑ ↓  member   Enter  whole cluster   p  resume
 "#,
     );
 }
@@ -139,19 +142,19 @@ fn a_new_leader_alone_on_a_wide_screen() {
 #[test]
 fn before_the_first_answer_and_without_any() {
     let mut model = Model::default();
-    assert!(screen(&model, 80, 24).contains("asking…"));
-    model.take(Duration::from_secs(1), Err("127.0.0.1:2379: Connection refused".to_owned()));
+    assert!(screen(&model, 80, 24).contains("connecting…"));
+    model.record(Duration::from_secs(1), Err("127.0.0.1:2379: Connection refused".to_owned()));
     let screen = screen(&model, 80, 24);
     assert!(screen.contains("No member answers: 127.0.0.1:2379: Connection refused"), "{screen}");
 }
 
-/// Whatever size a terminal has, nothing is drawn outside of it.
+/// Drawing stays within the terminal at every size.
 #[test]
 fn every_size_can_be_drawn() {
-    let mut model = model(&[cluster(WELL, 7, 100), cluster(LEADER_DEAD, 8, 100)]);
+    let mut model = model(&[cluster(HEALTHY, 7, 100), cluster(LEADER_DEAD, 8, 100)]);
     for columns in [1, 20, 59, 60, 61, 80, 99, 100, 300] {
         for rows in [1, 15, 16, 17, 24, 80] {
-            model.is_alone = !model.is_alone;
+            model.is_zoomed = !model.is_zoomed;
             let screen = screen(&model, columns, rows);
             let is_small = columns < WIDTH_MIN || rows < HEIGHT_MIN;
             assert_eq!(screen.contains(" quit"), !is_small, "{columns} x {rows}:\n{screen}");

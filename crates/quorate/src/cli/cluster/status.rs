@@ -1,0 +1,336 @@
+//! `status`: shows the status of each endpoint.
+//!
+//! The endpoints are queried concurrently, so an unreachable one does not delay the other requests.
+//! If some endpoints fail, the command prints the rest and exits with an error. With `--watch` it
+//! shows a live display instead ([`mod@watch`]).
+
+use std::time::Duration;
+
+use clap::Args;
+use quorate_client::message::{Member, StatusResponse};
+use quorate_client::{Endpoint, Error, MemberListOptions};
+use serde::Serialize;
+use tokio::task::JoinSet;
+
+use crate::cli::Session;
+use crate::cli::failure::Failure;
+use crate::cli::options::ClientOptions;
+use crate::cli::output::json::{Header, Id, is_zero};
+use crate::cli::output::{Format, Report, Style, Table, line};
+use crate::cli::watch;
+use crate::duration;
+
+const EXAMPLES: &str = "\
+Examples:
+  quorate status
+  quorate status --cluster
+  quorate status --endpoints 127.0.0.1:2379,127.0.0.1:22379
+  quorate status --watch
+
+On a terminal the output is a table. In a pipe or with -w simple, each line has these fields:
+endpoint, id, etcd API version, data size, is leader, is learner, term, last index, applied index,
+errors. If a member does not respond, the others are still shown and the exit status is 1.
+
+--watch polls one endpoint for the whole cluster, and fails over to another if necessary.
+Keys: q or Esc quits, the arrows or Tab select a member, Enter shows only that member, p pauses.";
+
+/// Show the status of each endpoint
+#[derive(Args, Debug)]
+#[command(after_help = EXAMPLES)]
+pub(crate) struct Status {
+    /// Query every member of the cluster, not only the endpoints
+    #[arg(long)]
+    cluster: bool,
+
+    /// Show a live display of the whole cluster; press q to quit
+    #[arg(long)]
+    watch: bool,
+
+    /// Polling interval for --watch
+    #[arg(long, value_name = "DURATION", value_parser = duration::parse, default_value = "500ms",
+          requires = "watch")]
+    interval: Duration,
+
+    #[command(flatten)]
+    pub(in crate::cli) options: ClientOptions,
+}
+
+impl Status {
+    pub(in crate::cli) async fn run(self, session: &Session) -> Result<(), Failure> {
+        if self.watch {
+            if session.settings.format.is_some_and(|format| format != Format::Simple) {
+                let text = "--watch draws a live display and cannot use -w; remove one of them";
+                return Err(Failure::new(text));
+            }
+            return watch::run(session.client.endpoints().cloned().collect(), self.interval).await;
+        }
+        let endpoints = match self.cluster {
+            true => members(session).await?,
+            false => session.client.endpoints().cloned().collect(),
+        };
+        let mut rows = Vec::new();
+        let mut failures = Vec::new();
+        for (endpoint, answer) in fetch_statuses(session, endpoints).await {
+            match answer {
+                Ok(status) => rows.push(Row { endpoint, status }),
+                Err(error) => failures.push(error),
+            }
+        }
+        let all = rows.len() + failures.len();
+        if !rows.is_empty() {
+            session.print(&Rows { rows })?;
+        }
+        if failures.is_empty() {
+            return Ok(());
+        }
+        let causes: Vec<String> = failures.iter().map(cause).collect();
+        let (count, causes) = (failures.len(), causes.join(", "));
+        Err(Failure::new(format!("{count} of {all} endpoints failed: {causes}; are they running?")))
+    }
+}
+
+/// Formats the error of one endpoint, without the client's prefix about all endpoints.
+fn cause(error: &Error) -> String {
+    match error {
+        Error::NotConnected { attempts } if attempts.len() == 1 => attempts[0].to_string(),
+        Error::Refused { .. } => Failure::from(error.clone()).to_string(),
+        Error::NotConnected { .. }
+        | Error::Endpoint(_)
+        | Error::NoAnswer { .. }
+        | Error::OutcomeUnknown { .. } => error.to_string(),
+    }
+}
+
+/// Returns the client addresses of all members that have started. The read is serializable, because
+/// `status` must also work without a quorum.
+async fn members(session: &Session) -> Result<Vec<Endpoint>, Failure> {
+    let options = MemberListOptions::new().serializable();
+    endpoints_of(&session.client.member_list(options).await?.members)
+}
+
+/// Returns the client addresses of these members.
+pub(super) fn endpoints_of(members: &[Member]) -> Result<Vec<Endpoint>, Failure> {
+    let urls = members.iter().flat_map(|member| &member.client_ur_ls);
+    let parsed = urls.map(|url| url.parse().map_err(Error::from)).collect::<Result<_, _>>()?;
+    Ok(parsed)
+}
+
+/// Requests the status of all endpoints concurrently. Returns the results in endpoint order.
+pub(super) async fn fetch_statuses(
+    session: &Session,
+    endpoints: Vec<Endpoint>,
+) -> Vec<(Endpoint, Result<StatusResponse, Error>)> {
+    let mut tasks = JoinSet::new();
+    for (position, endpoint) in endpoints.into_iter().enumerate() {
+        let client = session.client.clone();
+        tasks.spawn(async move {
+            let answer = client.status(&endpoint).await;
+            (position, endpoint, answer)
+        });
+    }
+    let mut answers = tasks.join_all().await;
+    answers.sort_by_key(|(position, ..)| *position);
+    answers.into_iter().map(|(_, endpoint, answer)| (endpoint, answer)).collect()
+}
+
+/// The endpoints that responded.
+struct Rows {
+    rows: Vec<Row>,
+}
+
+struct Row {
+    endpoint: Endpoint,
+    status: StatusResponse,
+}
+
+/// etcdctl's endpoint status.
+#[derive(Serialize)]
+pub(super) struct RowJson {
+    #[serde(rename = "Endpoint")]
+    endpoint: String,
+    #[serde(rename = "Status")]
+    status: StatusJson,
+}
+
+/// etcd's `StatusResponse`.
+#[derive(Serialize)]
+#[serde(rename_all = "camelCase")]
+struct StatusJson {
+    #[serde(skip_serializing_if = "Option::is_none")]
+    header: Option<Header>,
+    #[serde(skip_serializing_if = "str::is_empty")]
+    version: String,
+    #[serde(skip_serializing_if = "is_zero")]
+    db_size: i64,
+    #[serde(skip_serializing_if = "is_zero")]
+    leader: Id,
+    #[serde(skip_serializing_if = "is_zero")]
+    raft_index: u64,
+    #[serde(skip_serializing_if = "is_zero")]
+    raft_term: u64,
+    #[serde(skip_serializing_if = "is_zero")]
+    raft_applied_index: u64,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    errors: Vec<String>,
+    #[serde(skip_serializing_if = "is_zero")]
+    db_size_in_use: i64,
+    #[serde(skip_serializing_if = "is_zero")]
+    is_learner: bool,
+    #[serde(skip_serializing_if = "str::is_empty")]
+    storage_version: String,
+    #[serde(skip_serializing_if = "is_zero")]
+    db_size_quota: i64,
+    /// An extension: etcd does not have this field.
+    #[serde(skip_serializing_if = "str::is_empty")]
+    quorate_version: String,
+}
+
+impl Row {
+    /// Returns the cells of the row, in etcdctl's order.
+    fn cells(&self) -> [String; 10] {
+        let status = &self.status;
+        let id = status.header.as_ref().map_or(0, |header| header.member_id);
+        [
+            self.endpoint.as_given().to_owned(),
+            format!("{id:x}"),
+            status.version.clone(),
+            size(status.db_size),
+            (id != 0 && status.leader == id).to_string(),
+            status.is_learner.to_string(),
+            status.raft_term.to_string(),
+            status.raft_index.to_string(),
+            status.raft_applied_index.to_string(),
+            status.errors.join(", "),
+        ]
+    }
+
+    fn json(&self, style: Style) -> RowJson {
+        let status = &self.status;
+        RowJson {
+            endpoint: self.endpoint.as_given().to_owned(),
+            status: StatusJson {
+                header: Header::of(status.header.as_ref(), style),
+                version: status.version.clone(),
+                db_size: status.db_size,
+                leader: Id::of(status.leader, style),
+                raft_index: status.raft_index,
+                raft_term: status.raft_term,
+                raft_applied_index: status.raft_applied_index,
+                errors: status.errors.clone(),
+                db_size_in_use: status.db_size_in_use,
+                is_learner: status.is_learner,
+                storage_version: status.storage_version.clone(),
+                db_size_quota: status.db_size_quota,
+                quorate_version: status.quorate_version.clone(),
+            },
+        }
+    }
+}
+
+impl Report for Rows {
+    type Json = Vec<RowJson>;
+
+    const IS_TABLE_ON_TERMINAL: bool = true;
+
+    fn simple(&self, _: Style, out: &mut Vec<u8>) {
+        for row in &self.rows {
+            line(out, row.cells().join(", ").as_bytes(), Style::Plain);
+        }
+    }
+
+    fn json(&self, style: Style) -> Vec<RowJson> {
+        self.rows.iter().map(|row| row.json(style)).collect()
+    }
+
+    fn table(&self, _: Style) -> Option<Table> {
+        let mut table = Table::new([
+            "ENDPOINT",
+            "ID",
+            "QUORATE",
+            "ETCD API",
+            "DB SIZE",
+            "IS LEADER",
+            "IS LEARNER",
+            "RAFT TERM",
+            "RAFT INDEX",
+            "RAFT APPLIED INDEX",
+            "ERRORS",
+        ]);
+        for row in &self.rows {
+            let [endpoint, id, api, rest @ ..] = row.cells();
+            let [size, leads, learns, term, index, applied, errors] = rest;
+            let version = match row.status.quorate_version.as_str() {
+                // The endpoint is an etcd server.
+                "" => "-",
+                version => version,
+            };
+            let version = version.to_owned();
+            table.row([
+                endpoint, id, version, api, size, leads, learns, term, index, applied, errors,
+            ]);
+        }
+        Some(table)
+    }
+}
+
+/// Formats a size in powers of 1000, as etcdctl does: `25 kB`, `2.1 MB`.
+pub(in crate::cli) fn size(bytes: i64) -> String {
+    const UNITS: [&str; 7] = ["B", "kB", "MB", "GB", "TB", "PB", "EB"];
+    let bytes = bytes.unsigned_abs();
+    let mut scale: u64 = 1;
+    let mut unit = 0;
+    while bytes / scale >= 1000 && unit + 1 < UNITS.len() {
+        scale *= 1000;
+        unit += 1;
+    }
+    // Round to tenths. The whole part is computed separately to avoid an overflow.
+    let whole = bytes / scale;
+    let tenths = (bytes % scale * 10 + scale / 2) / scale;
+    let (whole, tenths) = if tenths == 10 { (whole + 1, 0) } else { (whole, tenths) };
+    match (unit, whole) {
+        (0, _) => format!("{bytes} B"),
+        (_, 0..10) => format!("{whole}.{tenths} {}", UNITS[unit]),
+        (_, _) => format!("{} {}", (bytes + scale / 2) / scale, UNITS[unit]),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use quorate_client::message::StatusResponse;
+
+    use super::{Row, Rows, size};
+    use crate::cli::output::{Format, Style, choose, render};
+
+    /// Scripts rely on the field positions of the simple format, so only the table has the column.
+    #[test]
+    fn only_the_table_shows_the_quorate_version() {
+        let status = StatusResponse {
+            version: "3.6.4".to_owned(),
+            quorate_version: "0.1.0".to_owned(),
+            ..StatusResponse::default()
+        };
+        let rows = vec![Row { endpoint: "h:1".parse().unwrap(), status }];
+        let report = Rows { rows };
+        let shown = |is_terminal| {
+            let format = choose::<Rows>(None, is_terminal);
+            String::from_utf8(render(&report, format, Style::Plain).unwrap()).unwrap()
+        };
+        assert_eq!(shown(false), "h:1, 0, 3.6.4, 0 B, false, false, 0, 0, 0, \n");
+        let table = shown(true);
+        assert!(table.contains("| ENDPOINT | ID | QUORATE | ETCD API | DB SIZE |"), "{table}");
+        assert!(table.contains("| h:1      | 0  | 0.1.0   | 3.6.4    | 0 B     |"), "{table}");
+        assert_eq!(choose::<Rows>(Some(Format::Simple), true), Format::Simple);
+    }
+
+    #[test]
+    fn sizes_are_short() {
+        assert_eq!(size(0), "0 B");
+        assert_eq!(size(999), "999 B");
+        assert_eq!(size(1000), "1.0 kB");
+        assert_eq!(size(20_480), "20 kB");
+        assert_eq!(size(45_056), "45 kB");
+        assert_eq!(size(2_097_152), "2.1 MB");
+        assert_eq!(size(9_960_000), "10 MB");
+        assert_eq!(size(i64::MAX), "9.2 EB");
+    }
+}

@@ -1,0 +1,15 @@
+//! The key-value commands.
+
+pub(super) mod compact;
+pub(super) mod delete;
+pub(super) mod get;
+pub(super) mod put;
+
+use std::ffi::OsString;
+
+use bytes::Bytes;
+
+/// Returns the raw bytes of an argument. Keys and values need not be UTF-8.
+pub(super) fn bytes(argument: OsString) -> Bytes {
+    argument.into_encoded_bytes().into()
+}

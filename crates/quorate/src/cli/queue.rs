@@ -1,0 +1,422 @@
+//! The queue commands: `topic`, `send`, `take` and `peek`.
+
+use std::ffi::OsString;
+use std::time::Duration;
+
+use bytes::Bytes;
+use clap::{Args, Subcommand};
+use quorate_client::message::{Message as ApiMessage, Topic as ApiTopic};
+use serde::Serialize;
+
+use super::Session;
+use super::failure::Failure;
+use super::kv::{self, put};
+use super::options::ClientOptions;
+use super::output::json::base64;
+use super::output::{Report, Style, Table, cell, line};
+use crate::duration;
+
+const CREATE_EXAMPLES: &str = "\
+Examples:
+  quorate topic create jobs
+
+Fails if the topic already exists. The name must be 1 to 255 bytes long.";
+
+const LIST_EXAMPLES: &str = "\
+Examples:
+  quorate topic list                the names, in order of creation
+  quorate topic list -w table       also the message count and size of each topic";
+
+const DELETE_EXAMPLES: &str = "\
+Examples:
+  quorate topic delete jobs         prints the number of deleted messages
+
+Fails if the topic does not exist. Consumers that are waiting on the topic receive an error.";
+
+const LEN_EXAMPLES: &str = "\
+Examples:
+  quorate topic len jobs            prints the number of messages";
+
+/// Create, list and delete topics (message queues)
+#[derive(Args, Debug)]
+pub(crate) struct Topic {
+    #[command(subcommand)]
+    command: TopicCommand,
+
+    #[command(flatten)]
+    options: ClientOptions,
+}
+
+#[derive(Debug, Subcommand)]
+enum TopicCommand {
+    /// Create a topic
+    #[command(after_help = CREATE_EXAMPLES)]
+    Create(Named),
+    /// List the topics in order of creation
+    #[command(after_help = LIST_EXAMPLES)]
+    List {
+        #[command(flatten)]
+        options: ClientOptions,
+    },
+    /// Delete a topic with all its messages
+    #[command(after_help = DELETE_EXAMPLES)]
+    Delete(Named),
+    /// Print the number of messages in a topic
+    #[command(after_help = LEN_EXAMPLES)]
+    Len(Named),
+}
+
+/// The arguments of a subcommand that operates on one topic.
+#[derive(Args, Debug)]
+struct Named {
+    /// The topic
+    #[arg(value_name = "TOPIC")]
+    topic: String,
+
+    #[command(flatten)]
+    options: ClientOptions,
+}
+
+impl Topic {
+    /// Merges the options before and after the subcommand name.
+    pub(super) fn options(&self) -> ClientOptions {
+        let inner = match &self.command {
+            TopicCommand::List { options } => options,
+            TopicCommand::Create(named)
+            | TopicCommand::Delete(named)
+            | TopicCommand::Len(named) => &named.options,
+        };
+        inner.clone().or(self.options.clone())
+    }
+
+    pub(super) async fn run(self, session: &Session) -> Result<(), Failure> {
+        let client = &session.client;
+        match self.command {
+            TopicCommand::Create(Named { topic, .. }) => {
+                let created = client.create_topic(topic).await?;
+                session.print(&Created(CreatedJson { created }))
+            }
+            TopicCommand::List { .. } => session.print(&Topics(client.topics().await?)),
+            TopicCommand::Delete(Named { topic, .. }) => {
+                let deleted = client.delete_topic(topic).await?;
+                session.print(&Deleted(DeletedJson { deleted }))
+            }
+            TopicCommand::Len(Named { topic, .. }) => {
+                let length = client.topic_length(topic).await?;
+                session.print(&Length(LengthJson { length }))
+            }
+        }
+    }
+}
+
+/// The result of `topic create`.
+struct Created(CreatedJson);
+
+#[derive(Clone, Serialize)]
+struct CreatedJson {
+    created: u64,
+}
+
+impl Report for Created {
+    type Json = CreatedJson;
+
+    fn simple(&self, _: Style, out: &mut Vec<u8>) {
+        line(out, b"OK", Style::Plain);
+    }
+
+    fn json(&self, _: Style) -> CreatedJson {
+        self.0.clone()
+    }
+
+    fn table(&self, _: Style) -> Option<Table> {
+        None
+    }
+}
+
+/// The result of `topic list`.
+struct Topics(Vec<ApiTopic>);
+
+#[derive(Serialize)]
+struct TopicsJson {
+    topics: Vec<TopicJson>,
+}
+
+#[derive(Serialize)]
+struct TopicJson {
+    name: String,
+    created: u64,
+    length: u64,
+    bytes: u64,
+}
+
+impl Report for Topics {
+    type Json = TopicsJson;
+
+    const IS_TABLE_ON_TERMINAL: bool = true;
+
+    fn simple(&self, style: Style, out: &mut Vec<u8>) {
+        self.0.iter().for_each(|topic| line(out, topic.name.as_bytes(), style));
+    }
+
+    fn json(&self, _: Style) -> TopicsJson {
+        let topic = |topic: &ApiTopic| TopicJson {
+            name: topic.name.clone(),
+            created: topic.created,
+            length: topic.length,
+            bytes: topic.bytes,
+        };
+        TopicsJson { topics: self.0.iter().map(topic).collect() }
+    }
+
+    fn table(&self, style: Style) -> Option<Table> {
+        let mut table = Table::new(["TOPIC", "MESSAGES", "BYTES", "CREATED"]);
+        for topic in &self.0 {
+            table.row([
+                cell(topic.name.as_bytes(), style),
+                topic.length.to_string(),
+                topic.bytes.to_string(),
+                topic.created.to_string(),
+            ]);
+        }
+        Some(table)
+    }
+}
+
+/// The result of `topic delete`.
+struct Deleted(DeletedJson);
+
+#[derive(Clone, Serialize)]
+struct DeletedJson {
+    deleted: u64,
+}
+
+impl Report for Deleted {
+    type Json = DeletedJson;
+
+    fn simple(&self, _: Style, out: &mut Vec<u8>) {
+        line(out, self.0.deleted.to_string().as_bytes(), Style::Plain);
+    }
+
+    fn json(&self, _: Style) -> DeletedJson {
+        self.0.clone()
+    }
+
+    fn table(&self, _: Style) -> Option<Table> {
+        let mut table = Table::new(["DELETED"]);
+        table.row([self.0.deleted.to_string()]);
+        Some(table)
+    }
+}
+
+/// The result of `topic len`.
+struct Length(LengthJson);
+
+#[derive(Clone, Serialize)]
+struct LengthJson {
+    length: u64,
+}
+
+impl Report for Length {
+    type Json = LengthJson;
+
+    fn simple(&self, _: Style, out: &mut Vec<u8>) {
+        line(out, self.0.length.to_string().as_bytes(), Style::Plain);
+    }
+
+    fn json(&self, _: Style) -> LengthJson {
+        self.0.clone()
+    }
+
+    fn table(&self, _: Style) -> Option<Table> {
+        let mut table = Table::new(["MESSAGES"]);
+        table.row([self.0.length.to_string()]);
+        Some(table)
+    }
+}
+
+const SEND_EXAMPLES: &str = "\
+Examples:
+  quorate send jobs 'build main'      prints the id of the message
+  quorate send jobs one two three     append three messages atomically, in this order
+  quorate send jobs < file            send the exact contents of the file
+  quorate send jobs -- -x             use -- before an argument that begins with a dash
+
+Fails if the topic does not exist; create it with `quorate topic create jobs`. The maximum size of
+a message is 1,000,000 bytes.";
+
+/// Append messages to a topic
+#[derive(Args, Debug)]
+#[command(after_help = SEND_EXAMPLES)]
+pub(crate) struct Send {
+    /// The topic
+    topic: String,
+
+    /// One or more messages; read from standard input if omitted
+    #[arg(value_name = "MESSAGE", allow_negative_numbers = true)]
+    messages: Vec<OsString>,
+
+    #[command(flatten)]
+    pub(super) options: ClientOptions,
+}
+
+impl Send {
+    pub(super) async fn run(self, session: &Session) -> Result<(), Failure> {
+        let messages: Vec<Bytes> = match self.messages.is_empty() {
+            true => vec![put::stdin("the message")?.into()],
+            false => self.messages.into_iter().map(kv::bytes).collect(),
+        };
+        let ids = u64::try_from(messages.len()).map_err(|error| Failure::new(error.to_string()))?;
+        let first = session.client.append(self.topic, messages).await?;
+        session.print(&Sent { ids: (first..first + ids).collect() })
+    }
+}
+
+/// The result of `send`.
+#[derive(Clone, Serialize)]
+pub(super) struct Sent {
+    ids: Vec<u64>,
+}
+
+impl Report for Sent {
+    type Json = Self;
+
+    fn simple(&self, _: Style, out: &mut Vec<u8>) {
+        self.ids.iter().for_each(|id| line(out, id.to_string().as_bytes(), Style::Plain));
+    }
+
+    fn json(&self, _: Style) -> Self {
+        self.clone()
+    }
+
+    fn table(&self, _: Style) -> Option<Table> {
+        let mut table = Table::new(["ID"]);
+        self.ids.iter().for_each(|id| table.row([id.to_string()]));
+        Some(table)
+    }
+}
+
+const TAKE_EXAMPLES: &str = "\
+Examples:
+  quorate take jobs                       the oldest message; no other consumer receives it
+  quorate take jobs --wait                wait if the topic is empty
+  quorate take jobs --wait --timeout 30s  wait for at most 30 seconds
+  quorate take jobs --max 100             up to 100 messages, oldest first
+
+If the topic is empty, nothing is printed to standard output and the exit status is 1.";
+
+const PEEK_EXAMPLES: &str = "\
+Examples:
+  quorate peek jobs                       the oldest message
+  quorate peek jobs --max 10 -w table     the ten oldest, with their ids
+
+If the topic is empty, nothing is printed to standard output and the exit status is 1.";
+
+/// Remove and print the oldest message of a topic
+#[derive(Args, Debug)]
+#[command(after_help = TAKE_EXAMPLES)]
+pub(crate) struct Take {
+    /// The topic
+    topic: String,
+
+    /// Wait until a message is available
+    #[arg(long)]
+    wait: bool,
+
+    /// Maximum time to wait, such as 30s
+    #[arg(long, value_name = "DURATION", value_parser = duration::parse, requires = "wait")]
+    timeout: Option<Duration>,
+
+    /// Maximum number of messages
+    #[arg(long, value_name = "COUNT", default_value_t = 1)]
+    #[arg(value_parser = clap::value_parser!(u32).range(1..=10_000))]
+    max: u32,
+
+    #[command(flatten)]
+    pub(super) options: ClientOptions,
+}
+
+/// Print the oldest message of a topic without removing it
+#[derive(Args, Debug)]
+#[command(after_help = PEEK_EXAMPLES)]
+pub(crate) struct Peek {
+    /// The topic
+    topic: String,
+
+    /// Maximum number of messages
+    #[arg(long, value_name = "COUNT", default_value_t = 1)]
+    #[arg(value_parser = clap::value_parser!(u32).range(1..=10_000))]
+    max: u32,
+
+    #[command(flatten)]
+    pub(super) options: ClientOptions,
+}
+
+impl Take {
+    pub(super) async fn run(self, session: &Session) -> Result<(), Failure> {
+        let Self { topic, max, .. } = self;
+        let messages = match self.wait {
+            true => session.client.take_wait(&topic, max, self.timeout).await?,
+            false => session.client.take(&topic, max).await?,
+        };
+        let hint = match self.wait {
+            true => "wait longer with --timeout",
+            false => "wait for a message with --wait",
+        };
+        show(session, &topic, messages, hint)
+    }
+}
+
+impl Peek {
+    pub(super) async fn run(self, session: &Session) -> Result<(), Failure> {
+        let messages = session.client.peek(&self.topic, self.max).await?;
+        show(session, &self.topic, messages, "add one with `quorate send`")
+    }
+}
+
+fn show(
+    session: &Session,
+    topic: &str,
+    messages: Vec<ApiMessage>,
+    hint: &str,
+) -> Result<(), Failure> {
+    if messages.is_empty() {
+        return Err(Failure::new(format!("there is no message in '{topic}'; {hint}")));
+    }
+    session.print(&Messages(messages))
+}
+
+/// The result of `take` or `peek`.
+struct Messages(Vec<ApiMessage>);
+
+#[derive(Serialize)]
+struct MessagesJson {
+    messages: Vec<MessageJson>,
+}
+
+#[derive(Serialize)]
+struct MessageJson {
+    id: u64,
+    body: String,
+}
+
+impl Report for Messages {
+    type Json = MessagesJson;
+
+    fn simple(&self, style: Style, out: &mut Vec<u8>) {
+        self.0.iter().for_each(|message| line(out, &message.body, style));
+    }
+
+    fn json(&self, _: Style) -> MessagesJson {
+        let message =
+            |message: &ApiMessage| MessageJson { id: message.id, body: base64(&message.body) };
+        MessagesJson { messages: self.0.iter().map(message).collect() }
+    }
+
+    fn table(&self, style: Style) -> Option<Table> {
+        let mut table = Table::new(["ID", "MESSAGE"]);
+        for message in &self.0 {
+            table.row([message.id.to_string(), cell(&message.body, style)]);
+        }
+        Some(table)
+    }
+}

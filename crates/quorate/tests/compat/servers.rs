@@ -1,0 +1,216 @@
+//! Server processes for the tests against etcd and etcdctl.
+//!
+//! Each server uses free loopback ports and a temporary data directory. Dropping a handle kills
+//! only the processes that it started.
+
+use std::fs::{self, File};
+use std::io::{self, Write};
+use std::path::{Path, PathBuf};
+use std::process::{Child, Command, Stdio};
+use std::time::{Duration, Instant};
+
+use quorate_proto::etcdserverpb::RangeRequest;
+use quorate_proto::etcdserverpb::kv_client::KvClient;
+use tempfile::TempDir;
+use tonic::transport::{Channel, Endpoint};
+
+/// The maximum time until a server is ready.
+const START_MAX: Duration = Duration::from_secs(60);
+
+/// The name of the first member of each cluster.
+pub(crate) const FIRST_NAME: &str = "m1";
+
+/// The running servers of one cluster.
+pub(crate) struct Servers {
+    /// The client URLs.
+    pub(crate) urls: Vec<String>,
+    pub(crate) peer_urls: Vec<String>,
+    processes: Vec<Process>,
+    /// Declared last, so that it is removed after the processes are killed.
+    _directory: TempDir,
+}
+
+impl Servers {
+    /// Starts a quorate cluster and waits until every member is ready.
+    pub(crate) async fn quorate(count: usize) -> Self {
+        let servers = Self::start("quorate", count, |member, cluster| {
+            let mut command = Command::new(env!("CARGO_BIN_EXE_quorate"));
+            command.args(["--log-level", "warn", "serve"]);
+            // Long timeouts prevent spurious elections on a machine with few cores.
+            command.args(["--heartbeat-interval", "200", "--election-timeout", "2000"]);
+            member.arguments(&mut command, cluster);
+            command
+        });
+        servers.ready().await
+    }
+
+    /// Starts one etcd member and waits until it is ready.
+    pub(crate) async fn etcd(program: &Path) -> Self {
+        let servers = Self::start("etcd", 1, |member, cluster| {
+            let mut command = Command::new(program);
+            command.args(["--log-level", "error", "--logger", "zap"]);
+            member.arguments(&mut command, cluster);
+            command
+        });
+        servers.ready().await
+    }
+
+    fn start(what: &str, count: usize, command: impl Fn(&Member, &str) -> Command) -> Self {
+        let directory = directory();
+        let url = || format!("http://{}", quorate_ports::free_address());
+        let members: Vec<_> = (1..=count)
+            .map(|number| Member {
+                name: format!("m{number}"),
+                client_url: url(),
+                peer_url: url(),
+                data: directory.path().join(format!("m{number}")),
+            })
+            .collect();
+        let pairs: Vec<_> = members.iter().map(|p| format!("{}={}", p.name, p.peer_url)).collect();
+        let processes = members.iter().map(|member| {
+            let name = format!("{what}-{}", member.name);
+            Process::start(directory.path(), name, command(member, &pairs.join(",")))
+        });
+        Self {
+            processes: processes.collect(),
+            urls: members.iter().map(|member| member.client_url.clone()).collect(),
+            peer_urls: members.into_iter().map(|member| member.peer_url).collect(),
+            _directory: directory,
+        }
+    }
+
+    /// Waits until each member serves a linearizable read.
+    async fn ready(mut self) -> Self {
+        let begun = Instant::now();
+        for (process, url) in self.processes.iter_mut().zip(&self.urls) {
+            while let Err(reason) = probe(url).await {
+                process.check();
+                let log = process.log();
+                assert!(
+                    begun.elapsed() < START_MAX,
+                    "{} is not ready: {reason}\n{log}",
+                    process.name
+                );
+                tokio::time::sleep(Duration::from_millis(50)).await;
+            }
+        }
+        self
+    }
+
+    /// Panics with the log of any server that has exited.
+    pub(crate) fn check(&mut self) {
+        for process in &mut self.processes {
+            process.check();
+        }
+    }
+}
+
+/// Connects to a server.
+pub(crate) async fn channel(url: &str) -> Result<Channel, tonic::transport::Error> {
+    Endpoint::from_shared(url.to_owned()).unwrap().connect().await
+}
+
+async fn probe(url: &str) -> Result<(), String> {
+    let mut client = KvClient::new(channel(url).await.map_err(|error| error.to_string())?);
+    let request = RangeRequest { key: "ready".into(), ..RangeRequest::default() };
+    let answer = tokio::time::timeout(Duration::from_secs(5), client.range(request)).await;
+    answer.map_err(|_| "no answer".to_owned())?.map_err(|status| status.to_string())?;
+    Ok(())
+}
+
+/// One member's settings.
+struct Member {
+    name: String,
+    client_url: String,
+    peer_url: String,
+    data: PathBuf,
+}
+
+impl Member {
+    /// Adds the flags, which are the same for etcd and quorate.
+    fn arguments(&self, command: &mut Command, cluster: &str) {
+        command.args(["--name", &self.name, "--initial-cluster", cluster]);
+        command.arg("--data-dir").arg(&self.data);
+        command.args(["--listen-client-urls", &self.client_url]);
+        command.args(["--advertise-client-urls", &self.client_url]);
+        command.args(["--listen-peer-urls", &self.peer_url]);
+        command.args(["--initial-advertise-peer-urls", &self.peer_url]);
+    }
+}
+
+/// A process that is killed on drop.
+struct Process {
+    name: String,
+    child: Child,
+    log: PathBuf,
+}
+
+impl Process {
+    fn start(directory: &Path, name: String, mut command: Command) -> Self {
+        let log = directory.join(format!("{name}.log"));
+        let file = File::create(&log).unwrap();
+        without_settings(&mut command);
+        command.stdin(Stdio::null()).stdout(file.try_clone().unwrap()).stderr(file);
+        let child = command.spawn().unwrap_or_else(|error| panic!("{name}: {error}"));
+        Self { name, child, log }
+    }
+
+    fn check(&mut self) {
+        if let Some(status) = self.child.try_wait().unwrap() {
+            panic!("{} has ended, {status}:\n{}", self.name, self.log());
+        }
+    }
+
+    /// Returns the tail of the log output.
+    fn log(&self) -> String {
+        let text = fs::read(&self.log).unwrap_or_default();
+        let tail = &text[text.len().saturating_sub(4000)..];
+        String::from_utf8_lossy(tail).into_owned()
+    }
+}
+
+impl Drop for Process {
+    fn drop(&mut self) {
+        // Both calls fail only if the process has already exited.
+        self.child.kill().ok();
+        self.child.wait().ok();
+    }
+}
+
+/// Removes inherited etcd and quorate variables from the environment of a command.
+pub(crate) fn without_settings(command: &mut Command) {
+    for (name, _) in std::env::vars_os() {
+        let text = name.to_string_lossy();
+        if ["ETCD", "QUORATE_"].iter().any(|prefix| text.starts_with(prefix)) {
+            command.env_remove(name);
+        }
+    }
+}
+
+/// Returns the program in `variable`, or else the program `name` on the path.
+pub(crate) fn find(variable: &str, name: &str) -> Option<PathBuf> {
+    if let Some(path) = std::env::var_os(variable) {
+        let path = PathBuf::from(path);
+        assert!(path.is_file(), "{variable} is {}, which is not a file", path.display());
+        return Some(path);
+    }
+    on_path(name)
+}
+
+/// Searches the path for a program.
+pub(crate) fn on_path(name: &str) -> Option<PathBuf> {
+    let path = std::env::var_os("PATH")?;
+    std::env::split_paths(&path).map(|folder| folder.join(name)).find(|program| program.is_file())
+}
+
+/// Prints a line that the test harness does not capture.
+pub(crate) fn print_line(text: &str) {
+    writeln!(io::stderr().lock(), "{text}").unwrap();
+}
+
+/// Creates a temporary directory, in memory if possible. These tests do not need durability.
+fn directory() -> TempDir {
+    let memory = Path::new("/dev/shm");
+    let folder = if memory.is_dir() { memory.to_owned() } else { std::env::temp_dir() };
+    tempfile::Builder::new().prefix("quorate-test-").tempdir_in(folder).unwrap()
+}
