@@ -1,5 +1,5 @@
-//! Generates the messages, and with the feature `grpc` the services and a list of their methods,
-//! without protoc.
+//! Generates the messages and the method list without protoc. With the feature `grpc`, it also
+//! generates the services.
 
 use std::fmt::Write;
 use std::path::Path;

@@ -1,4 +1,4 @@
-//! The client itself: one method a request.
+//! The client, with one method for each request of etcd's API.
 
 use std::sync::Arc;
 
@@ -28,24 +28,24 @@ use crate::retry::{self, Kind};
 use crate::snapshot::Snapshot;
 use crate::txn::{Txn, is_read_only};
 
-/// The largest answer taken; a range has no other bound. It is what etcd's own client takes.
+/// The maximum size of a response, as in etcd's own client. A range has no other limit.
 pub(crate) const ANSWER_BYTES_MAX: usize = 0x7fff_ffff;
 
 /// A client of one cluster; clones share its connections.
 ///
-/// What is retried, and what an error says about the outcome of a request, stands in the
-/// [crate's documentation](crate).
+/// The [crate documentation](crate) describes retries, and what an error implies about the outcome
+/// of a request. The methods for topics are in `queue.rs`.
 #[derive(Clone, Debug)]
 pub struct Client {
     pub(crate) pool: Arc<Pool>,
 }
 
 impl Client {
-    /// A client that knows these endpoints. It connects when the first request needs it.
+    /// Creates a client for these endpoints. It connects on the first request.
     ///
     /// # Errors
     ///
-    /// [`Error::Endpoint`] if one is not written as an [`Endpoint`] is, or if there is none.
+    /// [`Error::Endpoint`] if the list is empty or contains an invalid [`Endpoint`].
     pub fn connect<I>(endpoints: I, options: Options) -> Result<Self, Error>
     where
         I: IntoIterator,
@@ -56,7 +56,7 @@ impl Client {
         Ok(Self { pool: Arc::new(Pool::new(endpoints, options)?) })
     }
 
-    /// The endpoints that the client knows, each once.
+    /// Returns the client's endpoints, without duplicates.
     pub fn endpoints(&self) -> impl Iterator<Item = &Endpoint> {
         self.pool.endpoints()
     }
@@ -87,7 +87,8 @@ impl Client {
     ///
     /// # Errors
     ///
-    /// See [`Error`]; if it [is unknown](Error::is_outcome_unknown), the key may be set.
+    /// See [`Error`]. If the [outcome is unknown](Error::is_outcome_unknown), the key may have been
+    /// set.
     pub async fn put(
         &self,
         key: impl Into<Bytes>,
@@ -106,7 +107,8 @@ impl Client {
     ///
     /// # Errors
     ///
-    /// See [`Error`]; if it [is unknown](Error::is_outcome_unknown), the keys may be deleted.
+    /// See [`Error`]. If the [outcome is unknown](Error::is_outcome_unknown), the keys may have
+    /// been deleted.
     pub async fn delete(
         &self,
         key: impl Into<Bytes>,
@@ -120,12 +122,12 @@ impl Client {
         .await
     }
 
-    /// Runs several operations in one step. One that only reads is retried as a read is.
+    /// Runs several operations atomically. A read-only transaction is retried like a read.
     ///
     /// # Errors
     ///
-    /// See [`Error`]; if it [is unknown](Error::is_outcome_unknown), the transaction may have
-    /// been applied, as a whole or not at all.
+    /// See [`Error`]. If the [outcome is unknown](Error::is_outcome_unknown), the transaction was
+    /// applied either completely or not at all.
     pub async fn txn(&self, txn: Txn) -> Result<TxnResponse, Error> {
         let request = txn.into_request();
         let kind = if is_read_only(&request) { Kind::Read } else { Kind::Write };
@@ -136,11 +138,12 @@ impl Client {
         .await
     }
 
-    /// Forgets the history before a revision.
+    /// Discards the history before a revision.
     ///
     /// # Errors
     ///
-    /// See [`Error`]; if it [is unknown](Error::is_outcome_unknown), the history may be gone.
+    /// See [`Error`]. If the [outcome is unknown](Error::is_outcome_unknown), the history may have
+    /// been discarded.
     pub async fn compact(
         &self,
         revision: i64,
@@ -153,7 +156,7 @@ impl Client {
         .await
     }
 
-    /// Asks one member for its own state; it answers without a quorum, too.
+    /// Returns the status of one member. This works without a quorum.
     ///
     /// # Errors
     ///
@@ -169,12 +172,13 @@ impl Client {
         }
     }
 
-    /// Asks the leader, which is the member at `endpoint`, to hand its leadership over to the
-    /// member `target`. The answer comes once that member leads.
+    /// Transfers the leadership from the member at `endpoint` to the member `target`. Returns once
+    /// `target` is the leader.
     ///
     /// # Errors
     ///
-    /// See [`Error`]. A member that does not lead refuses. No other endpoint is tried.
+    /// See [`Error`]. A member that is not the leader rejects the request. No other endpoint is
+    /// tried.
     pub async fn move_leader(&self, endpoint: &Endpoint, target: u64) -> Result<(), Error> {
         let request = MoveLeaderRequest { target_id: target };
         let ask =
@@ -186,8 +190,8 @@ impl Client {
         Ok(())
     }
 
-    /// Asks one member for all that it holds. The request timeout is for the beginning, and then
-    /// for each piece.
+    /// Starts to download a snapshot from one member. The request timeout applies to the start, and
+    /// then to each chunk.
     ///
     /// # Errors
     ///
@@ -204,7 +208,7 @@ impl Client {
         Ok(Snapshot::new(endpoint.clone(), pieces, piece_timeout))
     }
 
-    /// Asks who the members are.
+    /// Lists the members.
     ///
     /// # Errors
     ///
@@ -220,13 +224,13 @@ impl Client {
         .await
     }
 
-    /// Adds a member, which others reach at `peer_urls`; a learner stays without a vote. See
-    /// docs/api.md for how it gets one otherwise.
+    /// Adds a member with these peer URLs. If `is_learner` is set, the member remains a learner.
+    /// Otherwise it becomes a voter as docs/api.md describes.
     ///
     /// # Errors
     ///
-    /// See [`Error`]. It is sent once: after [an unknown outcome](Error::is_outcome_unknown), look
-    /// at the members.
+    /// See [`Error`]. The request is sent only once. If the [outcome is
+    /// unknown](Error::is_outcome_unknown), check the member list.
     pub async fn member_add(
         &self,
         peer_urls: &[String],
@@ -253,7 +257,7 @@ impl Client {
         .await
     }
 
-    /// Says that a member is at other peer URLs.
+    /// Changes a member's peer URLs.
     ///
     /// # Errors
     ///
@@ -271,7 +275,7 @@ impl Client {
         .await
     }
 
-    /// Gives a learner a vote.
+    /// Promotes a learner to a voter.
     ///
     /// # Errors
     ///

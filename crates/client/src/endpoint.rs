@@ -1,4 +1,4 @@
-//! Where a member listens: parsing, with errors that say what to write instead.
+//! Parsing of client addresses, with errors that suggest a correction.
 
 use std::fmt;
 use std::str::FromStr;
@@ -17,24 +17,24 @@ use std::str::FromStr;
 /// ```
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Endpoint {
-    /// As given, for messages; without spaces around it, nor a slash at its end.
+    /// The original text, for messages, without surrounding spaces or a trailing slash.
     text: String,
-    /// `host:port`; parsed and found good.
+    /// The validated `host:port`.
     authority: String,
 }
 
 impl Endpoint {
-    /// The host and the port, without a scheme.
+    /// Returns the host and the port, without a scheme.
     pub fn authority(&self) -> &str {
         &self.authority
     }
 
-    /// The whole address with its scheme, as the transport wants it.
+    /// Returns the address with its scheme.
     pub fn url(&self) -> String {
         format!("http://{}", self.authority)
     }
 
-    /// The address as the user wrote it, scheme included if there was one.
+    /// Returns the address as the user wrote it, including any scheme.
     pub fn as_given(&self) -> &str {
         &self.text
     }
@@ -64,56 +64,56 @@ impl FromStr for Endpoint {
             None => text,
             Some(("http", rest)) => rest,
             Some(("https", rest)) => {
-                return Err(fail("TLS is not supported yet", format!("write http://{rest}")));
+                return Err(fail("TLS is not supported yet", format!("use http://{rest}")));
             }
             Some((_, rest)) => {
-                return Err(fail("its scheme is not http", format!("write http://{rest}")));
+                return Err(fail("its scheme is not http", format!("use http://{rest}")));
             }
         };
         if authority.contains(['/', '?', '#']) {
-            return Err(fail("it has a path", "write the host and the port only".to_owned()));
+            return Err(fail("it has a path", "use only the host and the port".to_owned()));
         }
         if authority.contains('@') {
-            let mend = "leave out what stands before the @";
-            return Err(fail("it names a user", mend.to_owned()));
+            let mend = "remove everything up to and including the @";
+            return Err(fail("it contains a user name", mend.to_owned()));
         }
         check_authority(authority).map_err(|(cause, mend)| fail(cause, mend))?;
         Ok(Self { text: text.to_owned(), authority: authority.to_owned() })
     }
 }
 
-/// Checks `host:port`; an error is (cause, mend).
+/// Validates `host:port`. An error consists of the cause and the suggested fix.
 fn check_authority(authority: &str) -> Result<(), (&'static str, String)> {
     let (host, port) = match authority.rsplit_once(':') {
         Some((host, port)) if !host.ends_with(':') && !port.ends_with(']') => (host, port),
         Some(_) | None => {
-            return Err(("it has no port", format!("write {authority}:2379")));
+            return Err(("it has no port", format!("use {authority}:2379")));
         }
     };
     if host.is_empty() {
-        return Err(("it has no host", format!("write 127.0.0.1:{port}")));
+        return Err(("it has no host", format!("use 127.0.0.1:{port}")));
     }
     if host.contains(':') && !(host.starts_with('[') && host.ends_with(']')) {
-        let mend = format!("write [{host}]:{port}");
+        let mend = format!("use [{host}]:{port}");
         return Err(("an IPv6 address needs brackets", mend));
     }
     match port.parse::<u16>() {
         Ok(0) | Err(_) => {
-            return Err(("its port is not a number from 1 to 65535", format!("write {host}:2379")));
+            return Err(("its port is not a number from 1 to 65535", format!("use {host}:2379")));
         }
         Ok(_) => {}
     }
-    // The transport has the last word on which characters make up a host.
+    // The transport decides which characters are valid in a host.
     tonic::transport::Endpoint::from_shared(format!("http://{authority}"))
         .map(|_| ())
-        .map_err(|_| ("its host has a character that does not belong there", example()))
+        .map_err(|_| ("its host contains an invalid character", example()))
 }
 
 fn example() -> String {
-    "write host:port, such as 127.0.0.1:2379".to_owned()
+    "use host:port, such as 127.0.0.1:2379".to_owned()
 }
 
-/// An endpoint that makes no sense: what is wrong, and what to write instead.
+/// An invalid endpoint, with the cause and a suggested fix.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("endpoint {text:?}: {cause}; {mend}")]
 pub struct EndpointError {
@@ -123,12 +123,12 @@ pub struct EndpointError {
 }
 
 impl EndpointError {
-    /// A list without endpoints.
+    /// Returns the error for an empty list of endpoints.
     pub(crate) fn none() -> Self {
         Self {
             text: String::new(),
             cause: "the list of endpoints is empty".to_owned(),
-            mend: "give at least one, such as 127.0.0.1:2379".to_owned(),
+            mend: "specify at least one, such as 127.0.0.1:2379".to_owned(),
         }
     }
 }
@@ -157,25 +157,25 @@ mod tests {
     fn an_error_names_cause_and_mend() {
         assert_eq!(
             refused(""),
-            "endpoint \"\": it is empty; write host:port, such as 127.0.0.1:2379"
+            "endpoint \"\": it is empty; use host:port, such as 127.0.0.1:2379"
         );
-        assert_eq!(refused("n1"), "endpoint \"n1\": it has no port; write n1:2379");
-        assert_eq!(refused("[::1]"), "endpoint \"[::1]\": it has no port; write [::1]:2379");
-        assert_eq!(refused(":2379"), "endpoint \":2379\": it has no host; write 127.0.0.1:2379");
+        assert_eq!(refused("n1"), "endpoint \"n1\": it has no port; use n1:2379");
+        assert_eq!(refused("[::1]"), "endpoint \"[::1]\": it has no port; use [::1]:2379");
+        assert_eq!(refused(":2379"), "endpoint \":2379\": it has no host; use 127.0.0.1:2379");
         assert_eq!(
             refused("fe80::1:2379"),
-            "endpoint \"fe80::1:2379\": an IPv6 address needs brackets; write [fe80::1]:2379"
+            "endpoint \"fe80::1:2379\": an IPv6 address needs brackets; use [fe80::1]:2379"
         );
         assert_eq!(
             refused("https://n1:2379"),
-            "endpoint \"https://n1:2379\": TLS is not supported yet; write http://n1:2379"
+            "endpoint \"https://n1:2379\": TLS is not supported yet; use http://n1:2379"
         );
         assert_eq!(
             refused("n1:http"),
-            "endpoint \"n1:http\": its port is not a number from 1 to 65535; write n1:2379"
+            "endpoint \"n1:http\": its port is not a number from 1 to 65535; use n1:2379"
         );
         for bad in ["n1:0", "n1:70000", "unix://n1:1", "n1:1/v3", "a@n1:1", "n 1:1", "n1:1,n2:1"] {
-            assert!(bad.parse::<Endpoint>().is_err(), "{bad} was taken for good");
+            assert!(bad.parse::<Endpoint>().is_err(), "{bad} was accepted");
         }
     }
 }

@@ -1,59 +1,58 @@
-//! What can go wrong with a request, by what the caller may do about it.
+//! Request errors, grouped by how the caller can react.
 
 use tonic::Code;
 
 use crate::endpoint::{Endpoint, EndpointError};
 
-/// Why a request failed.
+/// The reason why a request failed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Error {
-    /// An endpoint is not written as it should be.
+    /// An endpoint is invalid.
     #[error(transparent)]
     Endpoint(#[from] EndpointError),
     /// No connection could be made, so nothing was sent and nothing has changed.
     #[error("cannot connect to any endpoint: {}", joined(.attempts))]
     NotConnected {
-        /// What was tried, in order.
+        /// The failed connection attempts, in order.
         attempts: Vec<Attempt>,
     },
-    /// The server refused the request; nothing has changed.
+    /// The server rejected the request; nothing has changed.
     #[error("{endpoint}: {message} ({code:?})")]
     Refused {
-        /// Who answered.
+        /// The endpoint that rejected the request.
         endpoint: Endpoint,
-        /// The kind of refusal.
+        /// The gRPC status code.
         code: Code,
         /// The server's own text, such as `etcdserver: mvcc: required revision has been compacted`.
         message: String,
     },
-    /// A read got no answer before its deadline, at any endpoint.
+    /// No endpoint answered a read before its deadline.
     #[error("{endpoint}: {message} ({code:?})")]
     NoAnswer {
-        /// Who was asked last.
+        /// The last endpoint tried.
         endpoint: Endpoint,
-        /// The kind of failure.
+        /// The gRPC status code.
         code: Code,
-        /// What the server or the transport said.
+        /// The error message of the server or the transport.
         message: String,
     },
-    /// A write was sent and its answer did not come, from any endpoint that could have told: it may
-    /// or may not have been applied.
+    /// A write was sent, but no endpoint reported its result. It may or may not have been applied.
     #[error(
         "{endpoint}: {message} ({code:?}): the outcome is unknown, \
          the write may or may not have been applied"
     )]
     OutcomeUnknown {
-        /// Who was asked.
+        /// The last endpoint that the write was sent to.
         endpoint: Endpoint,
-        /// The kind of failure.
+        /// The gRPC status code.
         code: Code,
-        /// What the server or the transport said.
+        /// The error message of the server or the transport.
         message: String,
     },
 }
 
 impl Error {
-    /// The gRPC code, if there is one.
+    /// Returns the gRPC status code, if any.
     pub fn code(&self) -> Option<Code> {
         match self {
             Self::Endpoint(_) => None,
@@ -64,7 +63,7 @@ impl Error {
         }
     }
 
-    /// The server's or the transport's own text, if there is one.
+    /// Returns the error message of the server or the transport, if any.
     pub fn message(&self) -> Option<&str> {
         match self {
             Self::Endpoint(_) | Self::NotConnected { .. } => None,
@@ -74,7 +73,7 @@ impl Error {
         }
     }
 
-    /// The endpoint that the error is about, if it is about one.
+    /// Returns the endpoint that the error refers to, if any.
     pub fn endpoint(&self) -> Option<&Endpoint> {
         match self {
             Self::Endpoint(_) => None,
@@ -85,19 +84,19 @@ impl Error {
         }
     }
 
-    /// Whether the request may have been applied although it failed.
+    /// Returns whether the request may have been applied despite the error.
     pub fn is_outcome_unknown(&self) -> bool {
         matches!(self, Self::OutcomeUnknown { .. })
     }
 }
 
-/// A connection that could not be made.
+/// A failed connection attempt.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{endpoint}: {cause}")]
 pub struct Attempt {
-    /// Where to.
+    /// The endpoint that was tried.
     pub endpoint: Endpoint,
-    /// Why not.
+    /// The cause of the failure.
     pub cause: String,
 }
 

@@ -1,9 +1,8 @@
-//! A client for etcd's v3 API, made for quorate's clusters and good for any that speak it; and for
-//! the topics of messages that quorate has besides.
+//! A client for etcd's v3 API and for quorate's message queues. It also works with other servers
+//! that implement etcd's API.
 //!
-//! A [`Client`] knows several [`Endpoint`]s, connects to them when a request needs it, and stays
-//! with the one that works. Each request has one deadline that covers connecting, waiting and
-//! retrying.
+//! A [`Client`] has several [`Endpoint`]s, connects to them on demand, and keeps using the one that
+//! works. Each request has one deadline that covers connecting, waiting and retrying.
 //!
 //! ```no_run
 //! use quorate_client::{Client, Options, PutOptions, RangeOptions};
@@ -18,23 +17,23 @@
 //! # }
 //! ```
 //!
-//! # What is retried
+//! # Retries
 //!
-//! - A read that finds a member unavailable, or slow, goes on to the next endpoint, until the
+//! - If a member is unavailable or slow, a read is retried at the next endpoint, until the
 //!   deadline.
-//! - A write that found no connection goes on to the next endpoint.
-//! - A write whose answer got lost may or may not have been applied. A member of quorate that is
-//!   sent it again finds that out: the client has numbered it, and the cluster applies a number
-//!   once and repeats the first answer. So it goes on as a read does, until the deadline. A client
-//!   asks each member once a connection whether it knows such numbers; [`Options::sessions`] turns
-//!   them off.
-//! - Without them (at etcd, or turned off) a write that was sent is never sent again.
-//! - What is unknown in the end is said: [`Error::OutcomeUnknown`]. Only the caller can tell what
-//!   is right then: read and compare, or send it again if it does no harm twice.
+//! - If the client cannot connect, a write is sent to the next endpoint.
+//! - If the response to a write is lost, the write is retried like a read. This is safe because of
+//!   sessions: the client numbers its writes, and quorate applies each number once and repeats the
+//!   first response. The client checks once per connection whether the member supports sessions.
+//! - Without sessions, a write is never sent twice. etcd has no sessions, and [`Options::sessions`]
+//!   disables them.
+//! - If the result of a write remains unknown, the client returns [`Error::OutcomeUnknown`]. The
+//!   caller can then read the key back, or retry if the write is idempotent.
 //!
-//! # What is left out
+//! # Not supported
 //!
-//! TLS, users and tokens, watches and leases: the server does not have them yet.
+//! The server does not yet support TLS, authentication, watches or leases, so neither does the
+//! client.
 
 mod client;
 mod endpoint;
@@ -59,7 +58,7 @@ pub use snapshot::Snapshot;
 pub use tonic::Code;
 pub use txn::{Condition, Operation, Txn};
 
-/// The messages that answers consist of.
+/// The response messages.
 pub mod message {
     pub use quorate_proto::etcdserverpb::{
         CompactionResponse, DeleteRangeResponse, Member, MemberAddResponse, MemberListResponse,

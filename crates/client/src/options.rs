@@ -1,18 +1,18 @@
-//! How a client behaves, whatever it is asked.
+//! Options that apply to all requests of a client.
 
 use std::time::Duration;
 
-/// Which endpoint a request tries first.
+/// The policy that selects the first endpoint for a request.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Choice {
-    /// The one that answered last; at first, the first of the list.
+    /// Use the endpoint that answered last. Initially this is the first in the list.
     #[default]
     Sticky,
-    /// Each in its turn, so that the load is spread.
+    /// Use the endpoints in turn, to spread the load.
     RoundRobin,
 }
 
-/// How a client behaves, whatever it is asked.
+/// Options that apply to all requests of a client.
 ///
 /// ```
 /// use std::time::Duration;
@@ -31,7 +31,8 @@ pub struct Options {
 }
 
 impl Options {
-    /// The defaults: 2 s to connect, 5 s for a request, sticky, with sessions.
+    /// Returns the defaults: a 2 s connect timeout, a 5 s request timeout, sticky endpoints, and
+    /// sessions enabled.
     pub fn new() -> Self {
         Self {
             connect_timeout: Duration::from_secs(2),
@@ -41,29 +42,29 @@ impl Options {
         }
     }
 
-    /// How long one endpoint may take to accept a connection before the next is tried.
+    /// Sets the time to wait for a connection before trying the next endpoint.
     #[must_use]
     pub fn connect_timeout(mut self, timeout: Duration) -> Self {
         self.connect_timeout = timeout;
         self
     }
 
-    /// How long a request may take in all: connecting, waiting and retrying.
+    /// Sets the total timeout of a request, including connecting, waiting and retrying.
     #[must_use]
     pub fn request_timeout(mut self, timeout: Duration) -> Self {
         self.request_timeout = timeout;
         self
     }
 
-    /// Which endpoint a request tries first.
+    /// Sets the policy that selects the first endpoint for a request.
     #[must_use]
     pub fn choice(mut self, choice: Choice) -> Self {
         self.choice = choice;
         self
     }
 
-    /// Whether writes carry a number, so that a server that knows sessions applies each once and
-    /// one whose answer got lost can be sent again. Without it such a write is reported as unknown.
+    /// Enables or disables sessions, which make it safe to retry a write. Without sessions, a write
+    /// whose response is lost has an unknown outcome.
     #[must_use]
     pub fn sessions(mut self, wanted: bool) -> Self {
         self.sessions = wanted;

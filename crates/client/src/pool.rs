@@ -1,4 +1,4 @@
-//! The connections: one a member, made when first needed, and which member to ask first.
+//! The connection pool: one connection per member, opened on demand.
 
 use std::error::Error as _;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -15,10 +15,8 @@ use crate::endpoint::{Endpoint, EndpointError};
 use crate::options::{Choice, Options};
 use crate::session::{self, Sessions};
 
-/// How long an idle connection stays unproved; etcd's servers refuse to be asked more often
-/// than every 5 s.
+/// The keep-alive interval. etcd's servers allow at most one ping every 5 s.
 const PING_EVERY: Duration = Duration::from_secs(30);
-/// How long the proof may take.
 const PING_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// All members that the client knows.
@@ -28,7 +26,7 @@ const PING_TIMEOUT: Duration = Duration::from_secs(10);
 pub(crate) struct Pool {
     slots: Vec<Slot>,
     options: Options,
-    /// The slot that answered last, or whose turn it is; modulo the number of slots.
+    /// The slot to try first, modulo the number of slots.
     current: AtomicUsize,
     sessions: Sessions,
 }
@@ -63,7 +61,7 @@ impl Pool {
         self.slots.iter().find(|slot| slot.endpoint.authority() == endpoint.authority())
     }
 
-    /// All slots in the order in which a request should try them.
+    /// Returns all slots in the order in which a request should try them.
     pub(crate) fn order(&self) -> Vec<&Slot> {
         let first = match self.options.choice {
             Choice::Sticky => self.current.load(Ordering::Relaxed),
@@ -73,7 +71,7 @@ impl Pool {
         from.iter().chain(before).collect()
     }
 
-    /// Remembers who answered, so that the next request begins there.
+    /// Records the slot that answered, so that the next request tries it first.
     pub(crate) fn answered(&self, slot: &Slot) {
         if self.options.choice == Choice::Sticky {
             let found = self.slots.iter().position(|other| std::ptr::eq(other, slot));
@@ -93,13 +91,13 @@ pub(crate) struct Slot {
 
 #[derive(Debug, Default)]
 struct State {
-    /// The connection; it mends itself when it breaks. None before the first and after
+    /// The channel, which reconnects automatically. `None` before the first connection and after
     /// [`Slot::forget`].
     channel: Option<Channel>,
-    /// What the member told of sessions on this connection: an index, or that it knows none. None
-    /// before it was asked.
+    /// The index that the member reported on this connection. `Some(None)` if it does not support
+    /// sessions, and `None` before the client has checked.
     knows: Option<Option<u64>>,
-    /// The end of the last try that failed, and why it did.
+    /// The time and cause of the last failed connection attempt.
     failed: Option<(Instant, String)>,
 }
 
@@ -108,17 +106,17 @@ impl Slot {
         Self { endpoint, state: Mutex::default() }
     }
 
-    /// The connection, made if there is none; an error is why that failed.
+    /// Returns the channel, connecting first if necessary.
     ///
-    /// Requests that wait here together share one try, so that a dead member costs them one
-    /// timeout and not one after another.
+    /// Concurrent requests share one connection attempt, so a dead member costs them one timeout in
+    /// total.
     pub(crate) async fn channel(&self, timeout: Duration) -> Result<Channel, String> {
         let asked = Instant::now();
         self.connected(&mut *self.state.lock().await, asked, timeout).await
     }
 
-    /// The same for a write in a session, with an index that the member told; none if it knows no
-    /// sessions. A member is asked once a connection.
+    /// Like [`Self::channel`], but also returns the index that the member reported, or `None` if it
+    /// does not support sessions. The index is fetched once per connection.
     pub(crate) async fn channel_and_index(
         &self,
         timeout: Duration,
@@ -169,9 +167,10 @@ impl Slot {
         }
     }
 
-    /// Drops the connection: it may be half open, and only a new one can tell.
+    /// Drops the connection, because it may be half-open.
     ///
-    /// It does not wait: whoever holds the lock has no connection or is about to make one.
+    /// This does not wait for the lock. A task that holds the lock is about to open a new
+    /// connection anyway.
     pub(crate) fn forget(&self) {
         if let Ok(mut state) = self.state.try_lock() {
             state.channel = None;
@@ -187,8 +186,7 @@ async fn connect(endpoint: &Endpoint, timeout: Duration) -> Result<Channel, Stri
         .keep_alive_timeout(PING_TIMEOUT)
         .keep_alive_while_idle(true)
         .tcp_nodelay(true);
-    // The transport's own timeout guards later connections; this one also covers the first
-    // exchange after it.
+    // The transport's own timeout covers reconnects. This timeout also covers the first handshake.
     match tokio::time::timeout(timeout, transport.connect()).await {
         Ok(Ok(channel)) => Ok(channel),
         Ok(Err(error)) => Err(innermost(&error)),
@@ -196,8 +194,8 @@ async fn connect(endpoint: &Endpoint, timeout: Duration) -> Result<Channel, Stri
     }
 }
 
-/// Asks a member for its state, which it answers alone and at once; one that knows sessions names
-/// an index with it. An error means that it is not there, or not able to answer now.
+/// Checks for session support with a status request, which needs no quorum. A member that supports
+/// sessions adds an index to its response. An error means that the member is unavailable.
 async fn ask_for_sessions(channel: Channel, timeout: Duration) -> Result<Option<u64>, String> {
     let status = async move { MaintenanceClient::new(channel).status(StatusRequest {}).await };
     let error = match tokio::time::timeout(timeout, status).await {
@@ -205,7 +203,7 @@ async fn ask_for_sessions(channel: Channel, timeout: Duration) -> Result<Option<
         Ok(Err(error)) => error,
         Err(_) => return Err(format!("no answer within {timeout:?}")),
     };
-    // A status that has a source was made on this side, of a broken connection.
+    // A status with a source was created locally, from a broken connection.
     if let Some(source) = error.source() {
         return Err(innermost(source));
     }
@@ -213,7 +211,7 @@ async fn ask_for_sessions(channel: Channel, timeout: Duration) -> Result<Option<
         Code::Unavailable | Code::DeadlineExceeded | Code::Cancelled | Code::ResourceExhausted => {
             Err(error.message().to_owned())
         }
-        // Somebody who has no such call, or does not let us make it, is none of ours.
+        // A server that lacks or forbids this call is not a quorate member.
         Code::Ok
         | Code::Unknown
         | Code::InvalidArgument
@@ -230,7 +228,7 @@ async fn ask_for_sessions(channel: Channel, timeout: Duration) -> Result<Option<
     }
 }
 
-/// The cause at the bottom of an error, which is the one that says something.
+/// Returns the root cause of an error, which has the most specific message.
 pub(crate) fn innermost(error: &(dyn std::error::Error + 'static)) -> String {
     let mut bottom = error;
     while let Some(source) = bottom.source() {

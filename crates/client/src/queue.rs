@@ -1,4 +1,4 @@
-//! Topics of messages, which clusters of quorate have beside etcd's API.
+//! Message queues (topics), which quorate offers in addition to etcd's API.
 
 use std::time::Duration;
 
@@ -16,17 +16,18 @@ use crate::error::Error;
 use crate::message::{Message, Topic};
 use crate::retry::{self, Kind};
 
-/// How long one call waits for a message. A longer wait is several calls, so that a member that no
-/// longer answers is noticed.
+/// The longest time that one call waits for a message. A longer wait uses several calls, so that
+/// the client notices an unresponsive member.
 const WAIT_MAX: Duration = Duration::from_secs(10);
 
 impl Client {
-    /// Makes a topic: its place in the order of creation.
+    /// Creates a topic and returns its position in creation order.
     ///
     /// # Errors
     ///
-    /// See [`Error`]; if it [is unknown](Error::is_outcome_unknown), there may be the topic. One
-    /// that exists is refused with [`Code::AlreadyExists`](crate::Code::AlreadyExists).
+    /// See [`Error`]. If the [outcome is unknown](Error::is_outcome_unknown), the topic may have
+    /// been created. If the topic already exists, the code is
+    /// [`Code::AlreadyExists`](crate::Code::AlreadyExists).
     pub async fn create_topic(&self, topic: impl Into<String>) -> Result<u64, Error> {
         let request = CreateTopicRequest { topic: topic.into() };
         let response = retry::run(&self.pool, Kind::Write, |channel, stamp| {
@@ -36,7 +37,7 @@ impl Client {
         Ok(response.await?.created)
     }
 
-    /// The topics in order of their creation.
+    /// Returns the topics in creation order.
     ///
     /// # Errors
     ///
@@ -49,12 +50,13 @@ impl Client {
         Ok(response.await?.topics)
     }
 
-    /// Removes a topic with all its messages: how many there were.
+    /// Deletes a topic and returns the number of messages that it held.
     ///
     /// # Errors
     ///
-    /// See [`Error`]; if it [is unknown](Error::is_outcome_unknown), the topic may be gone. One
-    /// that does not exist is refused with [`Code::NotFound`](crate::Code::NotFound).
+    /// See [`Error`]. If the [outcome is unknown](Error::is_outcome_unknown), the topic may have
+    /// been deleted. If the topic does not exist, the code is
+    /// [`Code::NotFound`](crate::Code::NotFound).
     pub async fn delete_topic(&self, topic: impl Into<String>) -> Result<u64, Error> {
         let request = DeleteTopicRequest { topic: topic.into() };
         let response = retry::run(&self.pool, Kind::Write, |channel, stamp| {
@@ -64,13 +66,13 @@ impl Client {
         Ok(response.await?.deleted)
     }
 
-    /// Puts messages at the end of a topic, all in one step: the number of the first. The others
-    /// follow without a gap.
+    /// Appends messages to a topic atomically and returns the id of the first. The ids are
+    /// consecutive.
     ///
     /// # Errors
     ///
-    /// See [`Error`]; if it [is unknown](Error::is_outcome_unknown), all messages may be there, or
-    /// none.
+    /// See [`Error`]. If the [outcome is unknown](Error::is_outcome_unknown), either all messages
+    /// were appended or none.
     pub async fn append<I>(&self, topic: impl Into<String>, messages: I) -> Result<u64, Error>
     where
         I: IntoIterator,
@@ -85,13 +87,13 @@ impl Client {
         Ok(response.await?.first_id)
     }
 
-    /// Takes messages from the beginning of a topic: up to `max`, none if there are none. Nobody
-    /// else is given what this returns.
+    /// Removes and returns up to `max` messages from the front of a topic. No other consumer
+    /// receives them.
     ///
     /// # Errors
     ///
-    /// See [`Error`]; if it [is unknown](Error::is_outcome_unknown), messages may have been taken
-    /// that nobody was given.
+    /// See [`Error`]. If the [outcome is unknown](Error::is_outcome_unknown), messages may have
+    /// been removed without being delivered.
     pub async fn take(&self, topic: impl Into<String>, max: u32) -> Result<Vec<Message>, Error> {
         let request = TakeRequest { topic: topic.into(), max };
         let response = retry::run(&self.pool, Kind::Write, |channel, stamp| {
@@ -101,11 +103,12 @@ impl Client {
         Ok(response.await?.messages)
     }
 
-    /// The same, but waits for a message: for so long, or for ever. None if none came.
+    /// Like [`Self::take`], but waits up to `wait` for a message, or forever if `wait` is `None`.
+    /// Returns an empty list if no message arrives.
     ///
     /// # Errors
     ///
-    /// As for [`Self::take`]. The time of a request is counted beside the wait.
+    /// As for [`Self::take`]. The request timeout applies in addition to `wait`.
     pub async fn take_wait(
         &self,
         topic: impl Into<String>,
@@ -124,7 +127,7 @@ impl Client {
         }
     }
 
-    /// One call that waits.
+    /// Makes one call that waits up to `hold` for a message.
     async fn take_held(
         &self,
         topic: &str,
@@ -133,7 +136,7 @@ impl Client {
     ) -> Result<Vec<Message>, Error> {
         let until = Instant::now() + hold;
         let response = retry::run_held(&self.pool, Kind::Write, hold, |channel, stamp| {
-            // Later attempts wait for what is left.
+            // A retry waits only for the remaining time.
             let left = until.saturating_duration_since(Instant::now()).as_millis();
             let wait_ms = u64::try_from(left).unwrap_or(u64::MAX);
             let request = TakeWaitRequest { topic: topic.to_owned(), max, wait_ms };
@@ -143,7 +146,7 @@ impl Client {
         Ok(response.await?.messages)
     }
 
-    /// The messages at the beginning of a topic, up to `max`; they stay there.
+    /// Returns up to `max` messages from the front of a topic, without removing them.
     ///
     /// # Errors
     ///
@@ -157,7 +160,7 @@ impl Client {
         Ok(response.await?.messages)
     }
 
-    /// How many messages a topic has.
+    /// Returns the number of messages in a topic.
     ///
     /// # Errors
     ///

@@ -1,4 +1,4 @@
-//! What can be asked beside the key: small builders that turn into etcd's messages.
+//! Request options: small builders that produce etcd's messages.
 
 use std::time::Duration;
 
@@ -9,33 +9,33 @@ use quorate_proto::etcdserverpb::{
 };
 use tonic::metadata::{Ascii, MetadataValue};
 
-/// The metadata that says how old an answer may be.
+/// The metadata key for the maximum staleness of a read.
 pub(crate) const MAX_STALENESS: &str = "quorate-max-staleness";
 
-/// Whoever allows more than a year's age does not mind any.
+/// The cap on the staleness. One year is effectively unlimited.
 const STALENESS_LIMIT: Duration = Duration::from_hours(366 * 24);
 
-/// Which keys, counted from the key given.
+/// A range of keys, relative to the key of the request.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 enum Span {
-    /// That key alone.
+    /// Only the key itself.
     #[default]
     One,
-    /// All that begin with it.
+    /// All keys that have the key as their prefix.
     Prefix,
-    /// It and all after it.
+    /// The key and all keys after it.
     FromKey,
-    /// It and all after it up to this one, exclusive.
+    /// All keys from the key up to this end, exclusive.
     Until(Bytes),
 }
 
-/// How etcd writes "from the first key on" and "to the last one".
+/// etcd's notation for an unbounded start or end of a range.
 const ZERO: Bytes = Bytes::from_static(b"\0");
 
 impl Span {
-    /// The first key and the end, as etcd writes them.
+    /// Returns the start and end of the range in etcd's notation.
     fn bounds(&self, key: Bytes) -> (Bytes, Bytes) {
-        // An empty key is no key to etcd, but "all that begin with nothing" has a meaning.
+        // etcd rejects an empty key, but an empty prefix selects all keys.
         let first = |key: Bytes| if key.is_empty() { ZERO } else { key };
         match self {
             Self::One => (key, Bytes::new()),
@@ -49,7 +49,7 @@ impl Span {
     }
 }
 
-/// The first key after all that begin with `prefix`, or [`ZERO`] if there is no such key.
+/// Returns the first key after all keys with `prefix`, or [`ZERO`] if there is no such key.
 fn prefix_end(prefix: &[u8]) -> Bytes {
     let mut end = prefix.to_vec();
     while let Some(last) = end.pop() {
@@ -61,7 +61,7 @@ fn prefix_end(prefix: &[u8]) -> Bytes {
     ZERO
 }
 
-/// In which order keys come.
+/// The direction in which results are sorted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum SortOrder {
     /// Smallest first.
@@ -70,22 +70,22 @@ pub enum SortOrder {
     Descending,
 }
 
-/// By what keys are ordered.
+/// The field by which results are sorted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum SortBy {
     /// The key.
     Key,
-    /// How often it was changed since its creation.
+    /// The number of changes since the key was created.
     Version,
-    /// The revision of its creation.
+    /// The revision that created the key.
     Create,
-    /// The revision of its last change.
+    /// The revision that last changed the key.
     Modify,
     /// The value.
     Value,
 }
 
-/// What to read, and how.
+/// Options for a read.
 ///
 /// ```
 /// use quorate_client::RangeOptions;
@@ -95,53 +95,53 @@ pub enum SortBy {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct RangeOptions {
     span: Span,
-    /// All but the keys; the client never sends another field of it.
+    /// The request, except for its key range.
     rest: RangeRequest,
     max_staleness: Option<Duration>,
 }
 
 impl RangeOptions {
-    /// The one key, newest revision, agreed on by a quorum.
+    /// Returns the options for a linearizable read of one key at the latest revision.
     pub fn new() -> Self {
         Self::default()
     }
 
-    /// All keys that begin with the one given; all there are, if that is empty.
+    /// Reads all keys that have the key as their prefix. An empty prefix selects all keys.
     #[must_use]
     pub fn prefix(mut self) -> Self {
         self.span = Span::Prefix;
         self
     }
 
-    /// The key given and all after it.
+    /// Reads the key and all keys after it.
     #[must_use]
     pub fn from_key(mut self) -> Self {
         self.span = Span::FromKey;
         self
     }
 
-    /// The key given and all after it up to `end`, exclusive.
+    /// Reads all keys from the key up to `end`, exclusive.
     #[must_use]
     pub fn until(mut self, end: impl Into<Bytes>) -> Self {
         self.span = Span::Until(end.into());
         self
     }
 
-    /// As it was at this revision; 0 means now.
+    /// Reads at this revision; 0 means the latest.
     #[must_use]
     pub fn revision(mut self, revision: i64) -> Self {
         self.rest.revision = revision;
         self
     }
 
-    /// At most so many keys; 0 means all.
+    /// Returns at most `limit` keys; 0 means no limit.
     #[must_use]
     pub fn limit(mut self, limit: i64) -> Self {
         self.rest.limit = limit;
         self
     }
 
-    /// In this order.
+    /// Sorts the results.
     #[must_use]
     pub fn sort(mut self, by: SortBy, order: SortOrder) -> Self {
         let target = match by {
@@ -152,7 +152,7 @@ impl RangeOptions {
             SortBy::Value => range_request::SortTarget::Value,
         };
         let order = match (by, order) {
-            // Keys come in this order by themselves; asking for it makes the server sort.
+            // This is the default order. Requesting it would make the server sort again.
             (SortBy::Key, SortOrder::Ascending) => range_request::SortOrder::None,
             (_, SortOrder::Ascending) => range_request::SortOrder::Ascend,
             (_, SortOrder::Descending) => range_request::SortOrder::Descend,
@@ -162,31 +162,33 @@ impl RangeOptions {
         self
     }
 
-    /// From the asked member's own state: fast, works without a quorum, and may be old.
+    /// Reads the member's local state. This is fast and works without a quorum, but the result may
+    /// be stale.
     #[must_use]
     pub fn serializable(mut self) -> Self {
         self.rest.serializable = true;
         self
     }
 
-    /// From the asked member's own state, if that shows everything acknowledged up to `staleness`
-    /// before the request came there; else that member asks the leader. Of quorate alone: etcd
-    /// takes no notice, and answers as for any read agreed on by a quorum. Within a transaction it
-    /// has no effect. Counted in whole milliseconds, the rest is dropped.
+    /// Allows a result that is stale by at most `staleness`, rounded down to milliseconds. If the
+    /// member cannot guarantee this bound locally, it contacts the leader.
+    ///
+    /// The bound is measured from the arrival of the request. The option has no effect inside a
+    /// transaction. etcd ignores it and serves a linearizable read.
     #[must_use]
     pub fn max_staleness(mut self, staleness: Duration) -> Self {
         self.max_staleness = Some(staleness);
         self
     }
 
-    /// Without the values.
+    /// Omits the values.
     #[must_use]
     pub fn keys_only(mut self) -> Self {
         self.rest.keys_only = true;
         self
     }
 
-    /// Only how many there are.
+    /// Returns only the number of keys.
     #[must_use]
     pub fn count_only(mut self) -> Self {
         self.rest.count_only = true;
@@ -198,15 +200,15 @@ impl RangeOptions {
         RangeRequest { key, range_end, ..self.rest }
     }
 
-    /// What the request says in its metadata about the age of the answer.
+    /// Returns the metadata value for the maximum staleness, if one is set.
     pub(crate) fn staleness(&self) -> Option<MetadataValue<Ascii>> {
         let staleness = self.max_staleness?.min(STALENESS_LIMIT);
         let text = format!("{}ms", staleness.as_millis());
-        Some(text.parse().expect("digits and letters are metadata"))
+        Some(text.parse().expect("digits and letters are valid metadata"))
     }
 }
 
-/// What to set beside the value.
+/// Options for a put.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct PutOptions {
     prev_kv: bool,
@@ -214,19 +216,19 @@ pub struct PutOptions {
 }
 
 impl PutOptions {
-    /// Nothing beside.
+    /// Returns the default options.
     pub fn new() -> Self {
         Self::default()
     }
 
-    /// Answer with the pair as it was before.
+    /// Includes the previous key-value pair in the response.
     #[must_use]
     pub fn prev_kv(mut self) -> Self {
         self.prev_kv = true;
         self
     }
 
-    /// Attach the key to this lease; 0 means none.
+    /// Attaches the key to this lease; 0 means no lease.
     #[must_use]
     pub fn lease(mut self, lease: i64) -> Self {
         self.lease = lease;
@@ -239,7 +241,7 @@ impl PutOptions {
     }
 }
 
-/// What to delete.
+/// Options for a delete.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct DeleteOptions {
     span: Span,
@@ -247,33 +249,33 @@ pub struct DeleteOptions {
 }
 
 impl DeleteOptions {
-    /// The one key.
+    /// Returns the options for deleting one key.
     pub fn new() -> Self {
         Self::default()
     }
 
-    /// All keys that begin with the one given; all there are, if that is empty.
+    /// Deletes all keys that have the key as their prefix. An empty prefix selects all keys.
     #[must_use]
     pub fn prefix(mut self) -> Self {
         self.span = Span::Prefix;
         self
     }
 
-    /// The key given and all after it.
+    /// Deletes the key and all keys after it.
     #[must_use]
     pub fn from_key(mut self) -> Self {
         self.span = Span::FromKey;
         self
     }
 
-    /// The key given and all after it up to `end`, exclusive.
+    /// Deletes all keys from the key up to `end`, exclusive.
     #[must_use]
     pub fn until(mut self, end: impl Into<Bytes>) -> Self {
         self.span = Span::Until(end.into());
         self
     }
 
-    /// Answer with the pairs as they were before.
+    /// Includes the deleted key-value pairs in the response.
     #[must_use]
     pub fn prev_kv(mut self) -> Self {
         self.prev_kv = true;
@@ -286,19 +288,19 @@ impl DeleteOptions {
     }
 }
 
-/// How to forget history.
+/// Options for a compaction.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct CompactOptions {
     physical: bool,
 }
 
 impl CompactOptions {
-    /// Answer as soon as it is agreed on.
+    /// Returns the default options: the server responds without waiting for the space to be freed.
     pub fn new() -> Self {
         Self::default()
     }
 
-    /// Answer when the space is free, not before.
+    /// Waits until the space has been freed.
     #[must_use]
     pub fn physical(mut self) -> Self {
         self.physical = true;
@@ -310,19 +312,19 @@ impl CompactOptions {
     }
 }
 
-/// Whom to ask for the members.
+/// Options for listing the members.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct MemberListOptions {
     serializable: bool,
 }
 
 impl MemberListOptions {
-    /// The quorum.
+    /// Returns the options for a linearizable read.
     pub fn new() -> Self {
         Self::default()
     }
 
-    /// The asked member alone: works without a quorum, and may be old.
+    /// Reads the member's local state. This works without a quorum, but the result may be stale.
     #[must_use]
     pub fn serializable(mut self) -> Self {
         self.serializable = true;

@@ -1,8 +1,8 @@
-//! Which failures are tried again, where, and until when.
+//! The retry policy.
 //!
-//! **Invariant:** once a write was handed to a connection and its outcome is open, it is handed on
-//! only if all its attempts carry one number and go to members that know sessions, so that it is
-//! applied once. Without a number, whatever happens after the first is reported.
+//! **Invariant:** a write is applied at most once. A write with an unknown outcome is retried only
+//! with the same sequence number, and only at members that support sessions. Without a session, the
+//! result of the first send is final.
 
 use std::time::Duration;
 
@@ -14,42 +14,41 @@ use crate::error::{Attempt, Error};
 use crate::pool::{Pool, Slot, innermost};
 use crate::session::{self, Decision, Stamp, Ticket};
 
-/// The pause after all endpoints have failed a read once; it doubles up to [`PAUSE_MAX`].
+/// The initial backoff after all endpoints have failed. It doubles up to [`PAUSE_MAX`].
 const PAUSE_MIN: Duration = Duration::from_millis(25);
 const PAUSE_MAX: Duration = Duration::from_millis(400);
 
-/// How often a first attempt may name too old an index at one endpoint. After the first time it has
-/// the log's own, and only that many new clients at once could make it too old again.
+/// The maximum number of attempts at one endpoint that fail because `since` is too old. The first
+/// rejection supplies a current index, which only a burst of new clients can outdate again.
 const RENEWALS_MAX: u32 = 3;
 
-/// What a request may do to the store.
+/// The effect of a request on the store.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Kind {
-    /// Nothing: trying it again does no harm.
+    /// The request changes nothing and is safe to retry.
     Read,
-    /// Something: it must not be applied twice.
+    /// The request must not be applied twice.
     Write,
 }
 
-/// What a failed attempt means.
+/// The classification of a failed attempt.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Verdict {
     /// Nothing was sent: the next endpoint may be tried.
     NeverSent,
-    /// This member cannot serve the read now, another may.
+    /// This member cannot serve the read now, but another member might.
     TryNext,
-    /// The server has decided.
+    /// The server rejected the request, and that is final.
     Refused,
     /// The write may have been applied.
     Unknown,
-    /// The write may have been applied, and another member can tell.
+    /// The write may have been applied, and a retry at another member can find out.
     AskNext,
-    /// The only attempt was refused because it named too old an index.
+    /// The only attempt was rejected because its `since` index is too old.
     Renew,
 }
 
-/// Texts with which a server refuses a write before anything could come of it, although the
-/// code would leave that open.
+/// Error messages which prove that a write had no effect, even if their status code is ambiguous.
 const REFUSALS: [&str; 5] = [
     "etcdserver: no leader",
     "etcdserver: not capable",
@@ -58,12 +57,12 @@ const REFUSALS: [&str; 5] = [
     "etcdserver: re-configuration failed due to not enough started members",
 ];
 
-/// Judges a failed attempt.
+/// Classifies a failed attempt.
 fn judge(kind: Kind, status: &Status) -> Verdict {
     if is_connect_error(status) {
         return Verdict::NeverSent;
     }
-    // A status that has a source was made on this side, of a broken connection.
+    // A status with a source was created locally, from a broken connection.
     let is_local = std::error::Error::source(status).is_some();
     match (kind, is_local) {
         (Kind::Read, true) => Verdict::TryNext,
@@ -76,8 +75,8 @@ fn judge(kind: Kind, status: &Status) -> Verdict {
     }
 }
 
-/// Judges a failed attempt of a write that has a number. `is_unsure` says whether an earlier
-/// attempt may have been applied: then only what the log has decided is an answer.
+/// Classifies a failed attempt of a write in a session. If an earlier attempt may have been applied
+/// (`is_unsure`), only a result that went through the log is final.
 fn judge_numbered(is_unsure: bool, status: &Status) -> Verdict {
     if is_connect_error(status) {
         return Verdict::NeverSent;
@@ -98,7 +97,8 @@ fn judge_numbered(is_unsure: bool, status: &Status) -> Verdict {
     }
 }
 
-/// Whether a server may answer a write so and yet have applied it, or apply it later.
+/// Returns whether a write that failed with this code may have been applied, or may be applied
+/// later.
 fn leaves_open(code: Code) -> bool {
     match code {
         Code::Ok
@@ -139,24 +139,24 @@ fn is_connect_error(status: &Status) -> bool {
     false
 }
 
-/// One request on its way through the endpoints.
+/// The state of one request across its attempts.
 struct Journey<'a> {
     pool: &'a Pool,
     kind: Kind,
     deadline: Instant,
-    /// How long a member may be silent on purpose.
+    /// The time for which a member may deliberately delay its response.
     hold: Duration,
-    /// The number of a write, if it has one.
+    /// The sequence number of a write in a session.
     ticket: Option<Ticket>,
-    /// A write was sent, and may have been applied.
+    /// True if an earlier attempt of this write may have been applied.
     is_unsure: bool,
-    /// Connections that failed since the last one that was made.
+    /// The failed connection attempts of the current pass over the endpoints.
     unconnected: Vec<Attempt>,
-    /// The last answer that was none.
+    /// The last retryable error.
     unanswered: Option<Error>,
 }
 
-/// Runs `request` at one endpoint after another, as the rules of the crate's documentation say.
+/// Runs `request` at one endpoint after another, following the rules in the crate documentation.
 pub(crate) async fn run<T, F, Fut>(pool: &Pool, kind: Kind, request: F) -> Result<T, Error>
 where
     F: Fn(Channel, Stamp) -> Fut,
@@ -165,7 +165,7 @@ where
     run_held(pool, kind, Duration::ZERO, request).await
 }
 
-/// The same with a request that a member may hold for so long before it answers.
+/// Like [`run`], for a long poll that a member may answer after up to `hold`.
 pub(crate) async fn run_held<T, F, Fut>(
     pool: &Pool,
     kind: Kind,
@@ -181,8 +181,7 @@ where
     run_as(Journey { ticket, hold, ..Journey::new(pool, kind, deadline) }, request).await
 }
 
-/// Runs a request that changes something and cannot be told from another of its kind: once it was
-/// sent, it is not sent again.
+/// Runs a write that the server cannot deduplicate. It is sent at most once.
 pub(crate) async fn run_once<T, F, Fut>(pool: &Pool, request: F) -> Result<T, Error>
 where
     F: Fn(Channel, Stamp) -> Fut,
@@ -210,7 +209,7 @@ where
                 return Err(journey.into_error());
             }
         }
-        // Nobody is there at all, or the write has nowhere left to go.
+        // No endpoint is reachable, so fail without waiting for the deadline.
         if journey.unanswered.is_none() {
             return Err(journey.into_error());
         }
@@ -224,7 +223,7 @@ where
     }
 }
 
-/// Runs `request` at one endpoint that need not be of the pool, once.
+/// Runs `request` once at one endpoint, which need not be in the pool.
 pub(crate) async fn run_at<T, F, Fut>(pool: &Pool, slot: &Slot, request: F) -> Result<T, Error>
 where
     F: Fn(Channel, Stamp) -> Fut,
@@ -245,7 +244,7 @@ impl<'a> Journey<'a> {
         Self { pool, kind, deadline, hold, ticket, is_unsure: false, unconnected, unanswered }
     }
 
-    /// One attempt; `None` means that the next endpoint may be tried.
+    /// Makes one attempt. Returns `None` if the next endpoint may be tried.
     async fn attempt<T, F, Fut>(
         &mut self,
         slot: &Slot,
@@ -262,7 +261,7 @@ impl<'a> Journey<'a> {
             Err(_) => return self.not_connected(slot, self.out_of_time()),
         };
         if self.is_unsure && !knows_sessions {
-            // This one would apply it once more.
+            // This member could apply the write a second time.
             return None;
         }
         for _ in 0..RENEWALS_MAX {
@@ -299,7 +298,7 @@ impl<'a> Journey<'a> {
         None
     }
 
-    /// The connection, and whether the member knows sessions, if that matters.
+    /// Returns the channel, and whether the request can use a session on it.
     async fn channel(&self, slot: &Slot) -> Result<(Channel, bool), String> {
         let timeout = self.pool.options().connect_timeout;
         if self.ticket.is_none() {
@@ -310,7 +309,7 @@ impl<'a> Journey<'a> {
         Ok((channel, index.is_some()))
     }
 
-    /// When to give up on one endpoint: some time is kept for others, if there is another to go to.
+    /// Returns the deadline of one attempt. If other endpoints remain, it reserves time for them.
     fn attempt_deadline(&self, is_last: bool) -> Instant {
         match is_last {
             true => self.deadline,
@@ -323,7 +322,7 @@ impl<'a> Journey<'a> {
         }
     }
 
-    /// No answer came in time.
+    /// Handles an attempt that timed out.
     fn unanswered<T>(&mut self, slot: &Slot, may_go_on: bool) -> Option<Result<T, Error>> {
         let status = Status::deadline_exceeded(self.out_of_time());
         let verdict = match (self.kind, may_go_on) {
@@ -384,7 +383,7 @@ fn outcome_unknown(slot: &Slot, status: &Status) -> Error {
     Error::OutcomeUnknown { endpoint, code, message: text(status) }
 }
 
-/// What a status says: the server's text, or the transport's innermost cause.
+/// Returns the server's message, or the root cause of a transport error.
 fn text(status: &Status) -> String {
     match std::error::Error::source(status) {
         Some(source) => innermost(source),
@@ -396,7 +395,7 @@ fn text(status: &Status) -> String {
 mod tests {
     use super::*;
 
-    /// A status as the transport makes it when a connection breaks.
+    /// Returns the status that the transport creates when a connection breaks.
     fn broken() -> Status {
         let error = std::io::Error::from(std::io::ErrorKind::ConnectionReset);
         let mut status = Status::unknown("transport error");
@@ -404,7 +403,7 @@ mod tests {
         status
     }
 
-    /// A status as the transport makes it when it cannot connect.
+    /// Returns the status that the transport creates when it cannot connect.
     fn unconnected() -> Status {
         Status::from_error(Box::new(ConnectError("connection refused".into())))
     }
@@ -430,7 +429,7 @@ mod tests {
         assert_eq!(judge(Status::unknown("raft: stopped")), Verdict::Unknown);
     }
 
-    /// A status as a member makes it of what the log has decided.
+    /// Returns the status for a request that went through the log with this outcome.
     fn decided(outcome: &'static str) -> Status {
         let mut status = Status::failed_precondition("quorate: session");
         let outcome = tonic::metadata::MetadataValue::from_static(outcome);
@@ -449,7 +448,7 @@ mod tests {
             assert_eq!(judge(decided("went-back")), Verdict::Refused);
             assert_eq!(judge(decided("reply-too-large")), Verdict::Unknown);
         }
-        // What a member refuses by itself says nothing of the attempt before.
+        // A local rejection reveals nothing about an earlier attempt.
         let busy = || Status::unknown("etcdserver: too many requests");
         assert_eq!(judge_numbered(false, &busy()), Verdict::Refused);
         assert_eq!(judge_numbered(true, &busy()), Verdict::AskNext);

@@ -1,7 +1,7 @@
-//! The client's side of sessions: its id, the numbers of its requests, and what it acknowledges.
+//! The client side of sessions: client ids, sequence numbers and acknowledgements.
 //!
-//! **Invariants:** all attempts of a request carry the same client, sequence and `since`; a
-//! sequence is acknowledged only when its request has ended here and is never sent again.
+//! **Invariants:** all attempts of a request carry the same client, sequence and `since`. A
+//! sequence is acknowledged only after its request has finished and will never be sent again.
 
 use std::collections::BTreeSet;
 use std::hash::{BuildHasher, RandomState};
@@ -11,29 +11,29 @@ use std::sync::{Arc, Mutex, PoisonError};
 use tonic::metadata::{AsciiMetadataValue, MetadataMap, MetadataValue};
 use tonic::{Request, Status};
 
-/// The metadata of requests: client, sequence, what is acknowledged, and *since*.
+/// The request metadata: client id, sequence, acknowledged sequence, and `since`.
 const REQUEST: &str = "quorate-request";
-/// The metadata of answers.
+/// The response metadata.
 const INDEX: &str = "quorate-index";
 const OUTCOME: &str = "quorate-session";
 
-/// How far the numbers may run ahead of the oldest request under way. A server keeps 1024 replies
-/// of a session; one slow request must not hold up those behind it, so a new session begins
-/// earlier.
+/// The maximum distance between the newest sequence and the oldest one in flight. A server keeps
+/// 1024 replies per session. The client starts a new session well before that limit, so that one
+/// slow request cannot block later ones.
 const SPAN_MAX: u64 = 512;
 
-/// The sessions of one client: the current one, and older ones that still have requests under way.
+/// The current session of a client. Older sessions live on while they have requests in flight.
 #[derive(Debug)]
 pub(crate) struct Sessions {
     current: Mutex<Arc<Session>>,
-    /// The highest index that a member has told.
+    /// The highest index that any member has reported.
     index: AtomicU64,
 }
 
 /// One client, as servers see it.
 #[derive(Debug)]
 struct Session {
-    /// Its id, in hexadecimal digits.
+    /// The client id, in hexadecimal.
     name: String,
     numbers: Mutex<Numbers>,
 }
@@ -49,7 +49,7 @@ impl Sessions {
         Self { current: Mutex::new(Session::begin()), index: AtomicU64::new(0) }
     }
 
-    /// The number of a new request.
+    /// Allocates the sequence number for a new request.
     pub(crate) fn ticket(&self) -> Ticket {
         let mut current = self.current.lock().unwrap_or_else(PoisonError::into_inner);
         if current.span() >= SPAN_MAX {
@@ -66,7 +66,7 @@ impl Sessions {
         Ticket { session, sequence, acknowledged, since: None }
     }
 
-    /// A member has told an index.
+    /// Records an index that a member reported.
     pub(crate) fn learn(&self, index: u64) {
         self.index.fetch_max(index, Ordering::Relaxed);
     }
@@ -81,36 +81,37 @@ impl Session {
         Arc::new(Self { name: format!("{:032x}", random()), numbers: Mutex::default() })
     }
 
-    /// How far the numbers have run ahead of the oldest request under way.
+    /// Returns the distance between the newest sequence and the oldest one in flight.
     fn span(&self) -> u64 {
         let numbers = self.numbers.lock().unwrap_or_else(PoisonError::into_inner);
         numbers.under_way.first().map_or(0, |lowest| numbers.last - lowest)
     }
 }
 
-/// The number of a request, from its first attempt to its end.
+/// The sequence number of a request, held until the request finishes.
 #[derive(Debug)]
 pub(crate) struct Ticket {
     session: Arc<Session>,
     sequence: u64,
     acknowledged: u64,
-    /// Set by the first attempt.
+    /// The `since` index, which the first attempt sets.
     since: Option<u64>,
 }
 
 impl Ticket {
-    /// What an attempt carries.
+    /// Returns the session header for an attempt.
     pub(crate) fn stamp(&mut self, sessions: &Sessions) -> Stamp {
         let since = *self.since.get_or_insert_with(|| sessions.index());
         let Self { session, sequence, acknowledged, .. } = self;
         let value = format!("{}-{sequence}-{acknowledged}-{since}", session.name);
         let mut value = MetadataValue::try_from(value).expect("digits are ASCII");
-        // It never comes again: a connection that remembered it would forget what does.
+        // The value is unique, so keep it out of the HPACK table, where it would evict useful
+        // headers.
         value.set_sensitive(true);
         Stamp(Some(value))
     }
 
-    /// The only attempt so far was refused for its `since`: the next one names a later index.
+    /// Makes the next attempt use a newer `since`, after the only attempt was rejected as expired.
     pub(crate) fn renew(&mut self) {
         self.since = None;
     }
@@ -123,14 +124,14 @@ impl Drop for Ticket {
     }
 }
 
-/// What one attempt of a request carries; nothing if it belongs to no session.
+/// The session header of one attempt. It is empty for a request without a session.
 #[derive(Clone, Debug)]
 pub(crate) struct Stamp(Option<AsciiMetadataValue>);
 
 impl Stamp {
     pub(crate) const NONE: Self = Self(None);
 
-    /// The request with it.
+    /// Builds a request with this header.
     pub(crate) fn request<T>(self, message: T) -> Request<T> {
         let mut request = Request::new(message);
         if let Self(Some(value)) = self {
@@ -140,12 +141,12 @@ impl Stamp {
     }
 }
 
-/// The index that a member told; a member that knows no sessions tells none.
+/// Returns the index that a member reported, or `None` if the member does not support sessions.
 pub(crate) fn index(metadata: &MetadataMap) -> Option<u64> {
     metadata.get(INDEX)?.to_str().ok()?.parse().ok()
 }
 
-/// How the log decided a request that failed.
+/// The outcome of a failed request that went through the log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Decision {
     /// It is unknown whether an earlier attempt was applied; this one was not.
@@ -154,11 +155,11 @@ pub(crate) enum Decision {
     ReplyLost,
     /// This attempt was not applied, and a later one may be.
     Full,
-    /// This is the answer.
+    /// The error is the final result of the request.
     Final,
 }
 
-/// How the log decided, if it did.
+/// Returns the session outcome in `status`, if the request went through the log.
 pub(crate) fn decision(status: &Status) -> Option<Decision> {
     let outcome = status.metadata().get(OUTCOME)?;
     Some(match outcome.as_bytes() {
@@ -169,7 +170,7 @@ pub(crate) fn decision(status: &Status) -> Option<Decision> {
     })
 }
 
-/// A number that nobody else draws: the standard library has keys from the operating system.
+/// Returns a unique client id. The standard library seeds its hasher from the operating system.
 fn random() -> u128 {
     let keys = RandomState::new();
     let now = std::time::SystemTime::now();

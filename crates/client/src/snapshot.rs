@@ -1,4 +1,4 @@
-//! All that a member holds, as a stream of pieces.
+//! The download of a snapshot.
 
 use std::time::Duration;
 
@@ -9,9 +9,9 @@ use tonic::{Status, Streaming};
 use crate::endpoint::Endpoint;
 use crate::error::Error;
 
-/// A snapshot on its way from a member. Its pieces, one after the other, are a file that ends with
-/// the SHA-256 of all before it: whoever keeps it checks that first, for a stream that ends early
-/// is not told from a whole one otherwise.
+/// A snapshot that is being downloaded from a member. Its chunks form a file that ends with the
+/// SHA-256 of the preceding bytes. Verify this hash before keeping the file: nothing else reveals a
+/// truncated stream.
 #[derive(Debug)]
 pub struct Snapshot {
     endpoint: Endpoint,
@@ -28,22 +28,22 @@ impl Snapshot {
         Self { endpoint, pieces, piece_timeout }
     }
 
-    /// The member that it comes from.
+    /// Returns the endpoint of the sending member.
     pub fn endpoint(&self) -> &Endpoint {
         &self.endpoint
     }
 
-    /// The next piece; none after the last.
+    /// Returns the next chunk, or `None` after the last.
     ///
     /// # Errors
     ///
-    /// [`Error::NoAnswer`] if the connection or the member fails, or no piece comes within the
-    /// request timeout. Nothing more comes then.
+    /// [`Error::NoAnswer`] if the connection or the member fails, or if no chunk arrives within the
+    /// request timeout. An error ends the download.
     pub async fn next(&mut self) -> Result<Option<SnapshotResponse>, Error> {
         let piece = match timeout(self.piece_timeout, self.pieces.message()).await {
             Ok(piece) => piece,
             Err(_) => {
-                let text = format!("nothing more within {:?}", self.piece_timeout);
+                let text = format!("no data received within {:?}", self.piece_timeout);
                 Err(Status::deadline_exceeded(text))
             }
         };

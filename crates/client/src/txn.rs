@@ -1,4 +1,4 @@
-//! Several operations in one step, under conditions.
+//! Transactions.
 
 use bytes::Bytes;
 use quorate_proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
@@ -7,7 +7,8 @@ use quorate_proto::etcdserverpb::{Compare, RequestOp, TxnRequest};
 
 use crate::request::{DeleteOptions, PutOptions, RangeOptions};
 
-/// Several operations in one step: if all conditions hold, one list of them, else another.
+/// An atomic transaction. It runs one list of operations if all conditions hold, and another list
+/// otherwise.
 ///
 /// ```
 /// use quorate_client::{Condition, Operation, PutOptions, Txn};
@@ -22,12 +23,12 @@ pub struct Txn {
 }
 
 impl Txn {
-    /// Does nothing yet.
+    /// Creates an empty transaction.
     pub fn new() -> Self {
         Self::default()
     }
 
-    /// Adds conditions; without any, they hold.
+    /// Adds conditions. A transaction without conditions always succeeds.
     #[must_use]
     pub fn when(mut self, conditions: impl IntoIterator<Item = Condition>) -> Self {
         self.request.compare.extend(conditions.into_iter().map(|condition| condition.compare));
@@ -60,33 +61,33 @@ pub struct Condition {
 }
 
 impl Condition {
-    /// The key has this value.
+    /// Requires that the key has this value.
     pub fn value_is(key: impl Into<Bytes>, value: impl Into<Bytes>) -> Self {
         let value = TargetUnion::Value(value.into());
         Self::equal(key.into(), CompareTarget::Value, value)
     }
 
-    /// The key was last changed at this revision.
+    /// Requires that the key was last changed at this revision.
     pub fn mod_revision_is(key: impl Into<Bytes>, revision: i64) -> Self {
         Self::equal(key.into(), CompareTarget::Mod, TargetUnion::ModRevision(revision))
     }
 
-    /// The key was created at this revision.
+    /// Requires that the key was created at this revision.
     pub fn create_revision_is(key: impl Into<Bytes>, revision: i64) -> Self {
         Self::equal(key.into(), CompareTarget::Create, TargetUnion::CreateRevision(revision))
     }
 
-    /// The key was changed so often since its creation.
+    /// Requires that the key has this version.
     pub fn version_is(key: impl Into<Bytes>, version: i64) -> Self {
         Self::equal(key.into(), CompareTarget::Version, TargetUnion::Version(version))
     }
 
-    /// There is no such key.
+    /// Requires that the key does not exist.
     pub fn is_missing(key: impl Into<Bytes>) -> Self {
         Self::create_revision_is(key, 0)
     }
 
-    /// There is such a key.
+    /// Requires that the key exists.
     pub fn exists(key: impl Into<Bytes>) -> Self {
         let mut condition = Self::is_missing(key);
         condition.compare.set_result(CompareResult::NotEqual);
@@ -108,17 +109,17 @@ pub struct Operation {
 }
 
 impl Operation {
-    /// Reads.
+    /// Reads a key or a range.
     pub fn get(key: impl Into<Bytes>, options: RangeOptions) -> Self {
         Self { request: Request::RequestRange(options.into_request(key.into())) }
     }
 
-    /// Sets.
+    /// Sets a key.
     pub fn put(key: impl Into<Bytes>, value: impl Into<Bytes>, options: PutOptions) -> Self {
         Self { request: Request::RequestPut(options.into_request(key.into(), value.into())) }
     }
 
-    /// Deletes.
+    /// Deletes a key or a range.
     pub fn delete(key: impl Into<Bytes>, options: DeleteOptions) -> Self {
         Self { request: Request::RequestDeleteRange(options.into_request(key.into())) }
     }
@@ -133,7 +134,7 @@ impl Operation {
     }
 }
 
-/// Whether a transaction only reads, whichever way its conditions go.
+/// Returns whether both branches of a transaction only read.
 pub(crate) fn is_read_only(request: &TxnRequest) -> bool {
     request.success.iter().chain(&request.failure).all(|operation| match &operation.request {
         None | Some(Request::RequestRange(_)) => true,

@@ -1,4 +1,4 @@
-//! The retry rules, against servers that answer what the test tells them to.
+//! Tests of the retry rules against scripted servers.
 
 use std::collections::VecDeque;
 use std::net::SocketAddr;
@@ -19,14 +19,14 @@ use tonic::transport::Server;
 use tonic::transport::server::TcpIncoming;
 use tonic::{Request, Response, Status};
 
-/// What a server does with its next request; without a script it answers.
+/// A server's reaction to its next request. After the script ends, requests succeed.
 #[derive(Clone, Debug)]
 enum Next {
     Fail(Status),
     Hang,
 }
 
-/// A server that counts its requests and follows a script.
+/// A server that follows a script and records the number of requests.
 #[derive(Clone, Debug, Default)]
 struct Scripted {
     state: Arc<Mutex<(VecDeque<Next>, usize)>>,
@@ -35,7 +35,7 @@ struct Scripted {
 impl Scripted {
     async fn next(&self) -> Result<(), Status> {
         let next = {
-            let mut state = self.state.lock().expect("no test panicked with it");
+            let mut state = self.state.lock().expect("the lock is not poisoned");
             state.1 += 1;
             state.0.pop_front()
         };
@@ -93,7 +93,7 @@ struct Member {
 impl Member {
     async fn start(script: impl IntoIterator<Item = Next>) -> Self {
         let scripted = Scripted::default();
-        scripted.state.lock().expect("no test panicked with it").0.extend(script);
+        scripted.state.lock().expect("the lock is not poisoned").0.extend(script);
         let incoming =
             TcpIncoming::bind(SocketAddr::from(([127, 0, 0, 1], 0))).expect("a free port");
         let address = incoming.local_addr().expect("it is bound").to_string();
@@ -104,9 +104,9 @@ impl Member {
         Self { address, scripted, task }
     }
 
-    /// How many requests came.
+    /// Returns the number of requests received.
     fn count(&self) -> usize {
-        self.scripted.state.lock().expect("no test panicked with it").1
+        self.scripted.state.lock().expect("the lock is not poisoned").1
     }
 }
 
@@ -233,7 +233,7 @@ async fn a_member_that_went_away_is_left() {
     let client = client(&[&first.address, &second.address]);
     client.put("k", "v", PutOptions::new()).await.unwrap();
     first.task.abort();
-    // Its listener closes now, and its connections some time after: either is a reason to go on.
+    // The listener closes now and the connections later. Either failure causes a failover.
     let answer = client.get("k", RangeOptions::new()).await.unwrap();
     assert_eq!(answer.count, 1);
 }

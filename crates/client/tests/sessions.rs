@@ -1,4 +1,4 @@
-//! Numbered writes, against members that apply a number once and fail as the test tells them to.
+//! Tests of sessions against fake members that deduplicate writes and fail on demand.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::net::SocketAddr;
@@ -22,24 +22,24 @@ use tonic::transport::Server;
 use tonic::transport::server::TcpIncoming;
 use tonic::{Request, Response, Status};
 
-/// What a member does with its next write; without a script it applies and answers.
+/// A member's reaction to its next write. After the script ends, writes succeed.
 #[derive(Clone, Debug)]
 enum Next {
-    /// It applies, and the answer gets lost.
+    /// The member applies the write, but the response is lost.
     Lose,
-    /// It fails before anything is applied.
+    /// The member fails without applying the write.
     Fail(Status),
-    /// It never answers, and never applies.
+    /// The member neither applies the write nor responds.
     Hang,
 }
 
-/// What the members of one cluster share: how each number was answered.
+/// The state that the members of a cluster share.
 #[derive(Debug, Default)]
 struct Log {
     answers: BTreeMap<(String, u64), i64>,
-    /// What came with each attempt, in order: sequence, acknowledged, since.
+    /// The header of each attempt, in order: sequence, acknowledged, since.
     seen: Vec<(u64, u64, u64)>,
-    /// Writes that were applied, those without a number among them.
+    /// The number of applied writes, including those without a session.
     applied: i64,
 }
 
@@ -49,7 +49,7 @@ struct Fake {
     script: Arc<Mutex<VecDeque<Next>>>,
 }
 
-/// Who asks, and the numbers that follow; none of a request without a session.
+/// Returns the client id and the numbers in the session header, if the request has one.
 fn numbered(request: &Request<PutRequest>) -> Option<(String, [u64; 3])> {
     let value = request.metadata().get("quorate-request")?.to_str().expect("it is ASCII");
     let (client, numbers) = value.split_once('-').expect("it has parts");
@@ -168,14 +168,14 @@ impl Maintenance for Fake {
     }
 }
 
-/// A member that runs.
+/// A running member.
 struct Member {
     address: String,
     task: JoinHandle<()>,
 }
 
 impl Member {
-    /// One that knows sessions, or one that does not.
+    /// Starts a member with or without session support.
     async fn start(
         log: &Arc<Mutex<Log>>,
         knows_sessions: bool,
@@ -266,7 +266,7 @@ async fn a_member_without_sessions_is_not_sent_a_write_again() {
     let error = put(&client).await.unwrap_err();
     assert!(error.is_outcome_unknown(), "{error}");
     assert_eq!(log.lock().unwrap().applied, 1);
-    // Turned off, it is plain at a member that knows them, too.
+    // With sessions disabled, the client sends no header even to a member that supports them.
     let numbered = log.lock().unwrap().seen.len();
     let third = Member::start(&log, true, [Next::Lose]).await;
     let options = Options::new().sessions(false);

@@ -1,5 +1,5 @@
-//! A replicated counter: `counter ID ADDRESS…` is member ID of those at the addresses, and keeps
-//! its log in `counter-ID`. A number on its input is added, any other line asks for the value.
+//! A replicated counter. `counter ID ADDRESS…` runs member ID of the cluster at these addresses,
+//! with its log in `counter-ID`. Enter a number to add it, or any other line to read the value.
 
 use std::io::{self, Read, Write};
 

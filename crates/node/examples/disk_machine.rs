@@ -1,33 +1,33 @@
-//! A replicated table whose values are on the disk, not in memory: for states that are large.
+//! A replicated table that keeps its values on disk, as a large state requires.
 //!
-//! `disk_machine ID ADDRESS…` is member ID of those at the addresses; it keeps its log in
-//! `table-ID/log` and the table in `table-ID/state`. Lines on its input are `set KEY VALUE`,
-//! `get KEY` and `applied`.
+//! `disk_machine ID ADDRESS…` runs member ID of the cluster at these addresses. It keeps its log in
+//! `table-ID/log` and the table in `table-ID/state`. It reads the commands `set KEY VALUE`, `get
+//! KEY` and `applied` from standard input.
 //!
-//! The state is one file of records in the order of the commands, and an index in memory that says
-//! where each key's value lies. A real one would be a database; what has to hold is the same:
+//! The state is an append-only file of records, plus an in-memory index of the values. A real
+//! program would use a database, but the same rules apply:
 //!
-//! - **The applied index is part of the state**, written in one piece with what it applies: here
-//!   each record carries the index of its command, and a checksum. After a crash the state is as of
-//!   some index, never half of one.
-//! - **Nothing is synced in `apply`.** What a crash takes from this file is still in the log, which
-//!   was synced before the command was applied. A start replays the log from its beginning or from
-//!   the last snapshot, and commands at or below the applied index are skipped: they are in the
-//!   file already ([`Table::apply`]).
-//! - **Nobody waits for a reply to a command that is skipped**: those who proposed it did so in an
-//!   earlier life of the member. If somebody does wait, the state and the log are not of one
-//!   cluster: one of them was deleted or exchanged. Then the member must stop, and does.
-//! - **A snapshot carries the applied index too**, so that a member that restores it skips what is
-//!   in it. It reads through a file handle of its own, and only the bytes that were there when it
-//!   was taken; the file only grows, so applies go on beside it.
-//! - **`restore` replaces the state in one step**: it writes a new file beside the old one, syncs
-//!   it, and renames it. A crash leaves the one or the other.
-//! - **No `digest`**: a state that is ahead of the replay of its log would not agree with members
-//!   that are not.
+//! - **The applied index is part of the state** and is written atomically with each change. Here
+//!   each record carries the index of its command and a checksum, so a crash never leaves a command
+//!   half applied.
+//! - **`apply` does not sync.** Records lost in a crash are still in the log, which was synced
+//!   first. A restart replays the log from its beginning or from the last snapshot.
+//!   [`Table::apply`] skips commands at or below the applied index, because the file already
+//!   contains them.
+//! - **No caller waits for a skipped command**, because it was proposed before the restart. If a
+//!   caller does wait, the state or the log was deleted or replaced, and the member must stop.
+//! - **A snapshot includes the applied index**, so a member that restores it skips the commands it
+//!   covers. The snapshot reads a fixed prefix of the file through its own handle. The file only
+//!   grows, so `apply` can run concurrently.
+//! - **`restore` replaces the state atomically.** It writes a new file, syncs it, and renames it. A
+//!   crash leaves either the old state or the new one.
+//! - **There is no `digest`.** During replay the state is ahead of the log, so its digest would
+//!   differ from those of other members.
 //!
-//! Left out: reclaiming the space of old values (rewrite the file as `restore` does, now and then).
+//! The example does not reclaim the space of old values. To do so, rewrite the file periodically,
+//! as `restore` does.
 
-#![expect(clippy::print_stdout, reason = "it talks to people")]
+#![expect(clippy::print_stdout, reason = "it is an interactive program")]
 
 use std::collections::BTreeMap;
 use std::fs::{self, File, OpenOptions};
@@ -36,22 +36,21 @@ use std::path::{Path, PathBuf};
 
 use quorate_node::{Command, Node, StateMachine, Wants, WriteOut};
 
-/// Index of the command, bytes of the key, bytes of the value, checksum over these and both.
+/// The size of a record header: command index, key length, value length, and a checksum of the
+/// record.
 const HEAD_BYTES: usize = 8 + 4 + 4 + 4;
 
-/// The table.
 struct Table {
     path: PathBuf,
     file: File,
-    /// The file's length: where the next record goes.
+    /// The length of the file, which is the offset of the next record.
     end: u64,
     /// The index of the last command in the file.
     applied: u64,
-    /// Where each key's value lies: its offset and length.
+    /// The offset and length of each key's value.
     places: BTreeMap<Vec<u8>, (u64, u32)>,
 }
 
-/// A record as it was read.
 struct Record {
     index: u64,
     key: Vec<u8>,
@@ -72,7 +71,7 @@ impl Record {
         Ok(bytes)
     }
 
-    /// FNV-1a: enough to know a torn record from a whole one.
+    /// Returns the FNV-1a hash, which is enough to detect a torn record.
     fn checksum(&self) -> u32 {
         let lengths = [self.key.len() as u64, self.value.len() as u64].map(u64::to_le_bytes);
         let index = self.index.to_le_bytes();
@@ -80,7 +79,7 @@ impl Record {
         bytes.fold(0x811c_9dc5, |hash, byte| (hash ^ u32::from(*byte)).wrapping_mul(0x0100_0193))
     }
 
-    /// The next whole record; `None` at the end, or where a crash tore one.
+    /// Reads the next record. Returns `None` at the end of the file or at a torn record.
     fn read(from: &mut dyn Read) -> io::Result<Option<Self>> {
         let mut head = [0; HEAD_BYTES];
         if !fill(from, &mut head)? {
@@ -103,7 +102,7 @@ impl Record {
     }
 }
 
-/// Reads as many bytes as there is room for; false if there are fewer.
+/// Fills the buffer. Returns false if the input ends first.
 fn fill(from: &mut dyn Read, into: &mut [u8]) -> io::Result<bool> {
     match from.read_exact(into) {
         Ok(()) => Ok(true),
@@ -113,8 +112,8 @@ fn fill(from: &mut dyn Read, into: &mut [u8]) -> io::Result<bool> {
 }
 
 impl Table {
-    /// Opens the table, or makes an empty one. What follows the last whole record is cut off: it is
-    /// what a crash left of a write, and the log brings it again.
+    /// Opens or creates the table. A torn record at the end is truncated; replaying the log
+    /// restores it.
     fn open(path: PathBuf) -> io::Result<Self> {
         fs::create_dir_all(path.parent().unwrap_or(Path::new("")))?;
         let file =
@@ -128,10 +127,10 @@ impl Table {
         Ok(table)
     }
 
-    /// Takes into memory what the record at the end says.
+    /// Adds the last record of the file to the in-memory index.
     fn note(&mut self, record: &Record) {
         let value_at = self.end + HEAD_BYTES as u64 + record.key.len() as u64;
-        let value_bytes = u32::try_from(record.value.len()).expect("its length was written so");
+        let value_bytes = u32::try_from(record.value.len()).expect("record lengths fit into u32");
         self.places.insert(record.key.clone(), (value_at, value_bytes));
         self.end = value_at + u64::from(value_bytes);
         self.applied = record.index;
@@ -163,16 +162,16 @@ impl StateMachine for Table {
             let index = command.index.value();
             if index <= self.applied {
                 let waits = command.wants == Wants::Reply;
-                assert!(!waits, "the table is ahead of the log: one of the two was exchanged");
+                assert!(!waits, "the table is ahead of the log: one of them was replaced");
                 continue;
             }
-            // A command is a key and a value, with a space between; another one sets nothing, but
-            // is written all the same, since it has an index.
+            // A command is a key and a value, separated by a space. A malformed command is written
+            // as an empty record, to persist its index.
             let at = command.body.iter().position(|byte| *byte == b' ');
             let (key, value) =
                 at.map_or((&[][..], &[][..]), |at| (&command.body[..at], &command.body[at + 1..]));
             let record = Record { index, key: key.to_vec(), value: value.to_vec() };
-            // A machine that cannot write must not go on: the members would differ.
+            // If the write fails, the member must stop, or its state would diverge.
             self.append(&record).expect("the table can be written");
             if command.wants == Wants::Reply {
                 replies.push(index);
@@ -182,7 +181,7 @@ impl StateMachine for Table {
 
     fn snapshot(&self) -> WriteOut {
         let (path, end) = (self.path.clone(), self.end);
-        // Opened now: a restore puts another file in its place.
+        // Open the file now, because a later restore replaces it.
         let file = File::open(path);
         Box::new(move |out| {
             let copied = io::copy(&mut file?.take(end), out)?;

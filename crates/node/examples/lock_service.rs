@@ -1,8 +1,8 @@
 //! A replicated lock service with fencing tokens, over a line protocol.
 //!
-//! `lock_service ID CLIENT-ADDRESS ADDRESS…` is member ID of those at the addresses; it keeps its
-//! log in `locks-ID` and serves clients at CLIENT-ADDRESS. A client connects to any member, with
-//! `nc` for instance, and writes lines:
+//! `lock_service ID CLIENT-ADDRESS ADDRESS…` runs member ID of the cluster at these addresses. It
+//! keeps its log in `locks-ID` and serves clients at CLIENT-ADDRESS. A client connects to any
+//! member, for example with `nc`, and sends lines:
 //!
 //! ```text
 //! lock NAME OWNER SECONDS     granted TOKEN | taken OWNER | error …
@@ -11,22 +11,22 @@
 //! owner NAME                  owner OWNER TOKEN | free
 //! ```
 //!
-//! A lock that is not renewed in time goes to the next who asks. Its old owner may not have noticed
-//! (it slept, its network was cut), so a lock alone protects nothing. The *fencing token* does: it
-//! grows with each grant, the owner shows it to the resource that the lock protects, and the
-//! resource refuses tokens below the largest it has seen.
+//! A lock that is not renewed in time is granted to the next client. A paused or disconnected owner
+//! may not notice this, so the lock needs a *fencing token*, which increases with each grant. The
+//! owner presents the token to the protected resource. The resource rejects tokens below the
+//! highest it has seen.
 //!
-//! What to take from it:
-//! - **Time.** Members' clocks differ, and a replay of the log comes later than the first time. So
-//!   `apply` asks no clock: the member that proposes a command writes its own time into it, and the
-//!   machine takes the latest time of any command for "now". A clock that is behind does no harm;
-//!   one that is ahead ends leases early, which the tokens make safe.
-//! - **What is wrong with a request by itself** is refused before it is proposed ([`parse`]); what
-//!   depends on the state is decided in `apply`, and is a reply like any other.
-//! - **A retry.** The same owner that asks again for a lock it holds gets the same token, so a
-//!   client that heard no answer asks again without harm.
+//! The example shows three techniques:
+//! - **Time.** `apply` must not read a clock, because clocks differ between members and between
+//!   replays. The proposer writes its time into the command, and the state machine treats the
+//!   latest such time as "now". A slow clock is harmless. A fast clock ends leases early, which the
+//!   tokens make safe.
+//! - **Validation.** A malformed request is rejected before it is proposed ([`parse`]). Errors that
+//!   depend on the state are detected in `apply` and returned as ordinary replies.
+//! - **Retries.** An owner that requests a lock it already holds receives the same token, so a
+//!   client can safely retry.
 //!
-//! Proposals wait while there is no leader, so clients get a timeout and the word "unknown".
+//! Proposals wait while there is no leader, so requests time out with the response "unknown".
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -38,16 +38,15 @@ use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::time::timeout;
 
-/// How long a client waits for an answer, and the bytes of its line at most.
 const PATIENCE: Duration = Duration::from_secs(10);
 const LINE_BYTES_MAX: u64 = 1024;
 
-/// The state: who holds what.
+/// The replicated state.
 #[derive(Clone, Default)]
 struct Locks {
-    /// The latest time that any command brought, in milliseconds since 1970.
+    /// The latest time in any command, in milliseconds since 1970.
     now: u64,
-    /// The last token given out; never goes back.
+    /// The last token issued. It never decreases.
     token: u64,
     held: BTreeMap<String, Lease>,
 }
@@ -57,11 +56,11 @@ struct Locks {
 struct Lease {
     owner: String,
     token: u64,
-    /// When it ends, by the state's clock.
+    /// The expiry time, by the clock in [`Locks::now`].
     end: u64,
 }
 
-/// What a client wants changed. Times are in milliseconds.
+/// A change that a client requests. Times are in milliseconds.
 #[derive(Debug, PartialEq, Eq)]
 enum Change {
     Lock { name: String, owner: String, time: u64 },
@@ -69,7 +68,7 @@ enum Change {
     Unlock { name: String, token: u64 },
 }
 
-/// What it gets.
+/// The response to a client.
 enum Answer {
     Granted(u64),
     Taken(String),
@@ -79,7 +78,7 @@ enum Answer {
 }
 
 impl Locks {
-    /// The lease that counts: one that is over is as good as none.
+    /// Returns the lease on a lock, unless it has expired.
     fn lease(&self, name: &str) -> Option<&Lease> {
         self.held.get(name).filter(|lease| self.now < lease.end)
     }
@@ -131,7 +130,7 @@ impl StateMachine for Locks {
                 let change = parse(std::str::from_utf8(line).ok()?).ok()?;
                 Some((u64::from_be_bytes(*time), change))
             });
-            // What does not decode changes nothing, on any member.
+            // Every member ignores a malformed command in the same way.
             let answer = parsed.map_or(Answer::Lost, |(time, change)| {
                 self.now = self.now.max(time);
                 let now = self.now;
@@ -144,7 +143,7 @@ impl StateMachine for Locks {
         }
     }
 
-    /// Lines of text: small, and readable in a snapshot that went wrong.
+    /// Writes the state as lines of text, which are easy to inspect.
     fn snapshot(&self) -> WriteOut {
         let state = self.clone();
         Box::new(move |out| {
@@ -160,7 +159,7 @@ impl StateMachine for Locks {
         let mut text = String::new();
         from.read_to_string(&mut text)?;
         *self = decode(&text).ok_or_else(|| {
-            io::Error::new(io::ErrorKind::InvalidData, "these are no locks of this version")
+            io::Error::new(io::ErrorKind::InvalidData, "the snapshot has an unknown format")
         })?;
         Ok(())
     }
@@ -182,7 +181,7 @@ fn decode(text: &str) -> Option<Locks> {
     Some(locks)
 }
 
-/// Reads a client's line; the error says what is wrong with it.
+/// Parses a line from a client.
 fn parse(line: &str) -> Result<Change, &'static str> {
     let words: Vec<_> = line.split_whitespace().collect();
     let number = |text: &str| text.parse::<u64>().map_err(|_| "a number is expected");
@@ -201,7 +200,7 @@ fn parse(line: &str) -> Result<Change, &'static str> {
     }
 }
 
-/// The command for a line that [`parse`] takes.
+/// Builds the command for a line that [`parse`] accepts.
 fn command(line: &str) -> Vec<u8> {
     let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     let now = u64::try_from(now.as_millis()).unwrap_or(u64::MAX);
@@ -237,11 +236,11 @@ async fn answer(node: &Node<Locks>, line: &str) -> String {
     match answered {
         Ok(Ok(answer)) => answer.to_string(),
         Ok(Err(error)) => format!("error {error}"),
-        Err(_) => "unknown: no answer in time; ask again".into(),
+        Err(_) => "unknown: timed out; retry the request".into(),
     }
 }
 
-/// Serves one client until it leaves or writes what is no line.
+/// Serves one client until it disconnects or sends an invalid or overlong line.
 async fn serve(node: Node<Locks>, mut stream: TcpStream) -> io::Result<()> {
     let (from, mut to) = stream.split();
     let mut from = BufReader::new(from);
@@ -271,7 +270,7 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
         tokio::select! {
             accepted = clients.accept() => {
                 let (stream, _) = accepted?;
-                // A client that breaks its connection is no concern of the others.
+                // A broken connection does not affect other clients, so its error is ignored.
                 tokio::spawn(serve(node.clone(), stream));
             }
             halted = node.stopped() => return Err(halted.to_string().into()),

@@ -1,70 +1,70 @@
-//! What a node shows of itself to anyone, at any time, without asking its owner.
+//! The status of a node: a summary that any thread can read, and a detailed view from the driver.
 
 use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, Ordering};
 use std::sync::{Mutex, PoisonError};
 
 use quorate_raft::{NodeId, RoleName, Standing, Status};
 
-/// What can be seen of a node; the parts may be of slightly different moments. All zero, and no
-/// leader, until a node that starts has looked around for the first time.
+/// A summary of a node's state. The fields may be from slightly different moments. Before the
+/// driver's first round, all numbers are zero and there is no leader.
 ///
-/// A member leads if `role` is [`RoleName::Leader`]; it may have been deposed by others and not
-/// know it yet, so this is for people and for hints, never for safety.
+/// A member whose `role` is [`RoleName::Leader`] may have been deposed without knowing it. Use the
+/// status for display and hints, never for safety.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct NodeStatus {
-    /// What it does in its term.
+    /// The role in the current term.
     pub role: RoleName,
-    /// Its term (§5.1): grows with each election.
+    /// The current term (§5.1), which increases with each election.
     pub term: u64,
-    /// The leader of that term, itself or another; `None` while there is an election.
+    /// The leader of the current term, if known. It may be this member.
     pub leader: Option<NodeId>,
-    /// The last index of the log that it knows to be committed: on the disks of a majority.
+    /// The highest index known to be committed.
     pub commit: u64,
-    /// The last index it applied; what is between this and `commit` it works on.
+    /// The highest index applied to the state machine.
     pub applied: u64,
-    /// What it is by the membership that counts: a voter, a learner, or nothing of the kind.
+    /// The kind of this member in the current membership: voter, learner or non-member.
     pub standing: Standing,
-    /// Its disk has no space for more proposals: they are refused, and reads go on.
+    /// True if the local disk is full. Proposals are then rejected, but reads are still served.
     pub disk_full: bool,
-    /// It refuses proposals for want of space: its own disk is full, or that of the leader, or
-    /// those of a majority.
+    /// True if proposals are rejected because a disk is full: the local one, the leader's, or those
+    /// of a majority.
     pub refuses_writes: bool,
 }
 
-/// What the owner shows of the replica, for anyone to read at any time.
+/// The status that the driver publishes for other threads.
 #[derive(Debug, Default)]
 pub(crate) struct Board {
-    /// The place of the role in [`ROLES`].
+    /// The position of the role in [`ROLES`].
     role: AtomicU8,
     term: AtomicU64,
     leader: AtomicU64,
     commit: AtomicU64,
     applied: AtomicU64,
-    /// The place of the standing in [`STANDINGS`].
+    /// The position of the member kind in [`STANDINGS`].
     standing: AtomicU8,
     disk_full: AtomicBool,
     refuses_writes: AtomicBool,
     /// The members whose disks are full, as far as this one knows.
     full: Mutex<Vec<NodeId>>,
-    /// The founders that the founding of the cluster waits for.
+    /// The initial members that must start before the cluster can be founded.
     founders_missing: Mutex<Vec<NodeId>>,
 }
 
-/// The space on the disks, as a member knows it.
+/// The disk space in the cluster, as far as this member knows.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Space {
     /// This member's disk is full.
     pub(crate) disk_full: bool,
-    /// This member refuses proposals for want of space.
+    /// This member rejects proposals because a disk is full.
     pub(crate) refuses_writes: bool,
     /// The members whose disks are full.
     pub(crate) full: Vec<NodeId>,
 }
 
-/// The leader's id while there is none.
+/// The value of `leader` while no leader is known.
 const NO_LEADER: u64 = 0;
 
-/// The roles as they are shown; a node that has shown nothing yet follows nobody.
+/// The roles by their code. Code 0 is the initial role.
 const ROLES: [RoleName; 4] =
     [RoleName::Follower, RoleName::PreCandidate, RoleName::Candidate, RoleName::Leader];
 
@@ -77,7 +77,7 @@ const fn place(role: RoleName) -> u8 {
     }
 }
 
-/// The standings as they are shown.
+/// The member kinds by their code.
 const STANDINGS: [Standing; 3] = [Standing::Voter, Standing::Learner, Standing::Stranger];
 
 const fn standing_place(standing: Standing) -> u8 {
@@ -99,30 +99,28 @@ impl Board {
         self.standing.store(standing_place(status.standing), Ordering::Relaxed);
     }
 
-    /// Shows the space on the disks, which seldom changes.
+    /// Publishes the disk space, which rarely changes.
     pub(crate) fn show_space(&self, space: &Space) {
         self.disk_full.store(space.disk_full, Ordering::Relaxed);
         self.refuses_writes.store(space.refuses_writes, Ordering::Relaxed);
         self.full.lock().unwrap_or_else(PoisonError::into_inner).clone_from(&space.full);
     }
 
-    /// The members whose disks are full, as far as this one knows.
+    /// Returns the members whose disks are known to be full.
     pub(crate) fn full(&self) -> Vec<NodeId> {
         self.full.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
-    /// Shows the founders that the founding of the cluster waits for.
     pub(crate) fn show_founders_missing(&self, missing: &[NodeId]) {
         let mut shown = self.founders_missing.lock().unwrap_or_else(PoisonError::into_inner);
         *shown = missing.to_vec();
     }
 
-    /// The founders that the founding of the cluster waits for.
     pub(crate) fn founders_missing(&self) -> Vec<NodeId> {
         self.founders_missing.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
-    /// What is shown now; the parts may be of slightly different moments.
+    /// Returns the published status. The fields may be from slightly different moments.
     pub(crate) fn read(&self) -> NodeStatus {
         let leader = self.leader.load(Ordering::Relaxed);
         NodeStatus {

@@ -1,4 +1,4 @@
-//! The short way to a node: what a program knows of its cluster, and nothing to work out.
+//! The builder, which derives a node's configuration from a cluster name and a member list.
 
 use std::net::TcpListener;
 use std::path::PathBuf;
@@ -12,12 +12,13 @@ use crate::join::{Joined, Owned};
 use crate::names::Names;
 use crate::node::Node;
 
-/// Settings for a node, begun with [`Node::builder`] and ended with [`Self::start`].
+/// The settings of a node. Create the builder with [`Node::builder`] and finish with
+/// [`Self::start`].
 ///
-/// All members are given the same [`Self::members`] and the same [`Self::cluster`]: what a cluster
-/// is follows from its name and its members' ids. Addresses may change from one start to the next.
+/// All members must use the same [`Self::members`] and [`Self::cluster`], because the name and the
+/// member ids identify the cluster. Addresses may change between restarts.
 #[derive(Debug)]
-#[must_use = "a node runs once it is started"]
+#[must_use = "a builder does nothing until `start` is called"]
 pub struct NodeBuilder<M> {
     id: NodeId,
     data_dir: PathBuf,
@@ -32,14 +33,14 @@ pub struct NodeBuilder<M> {
     force_new_cluster: bool,
 }
 
-/// Where a node listens for the others.
+/// The source of the peer listener.
 #[derive(Debug)]
 enum Listen {
-    /// At its own address among the members'.
+    /// Bind this member's address from the member list.
     Own,
-    /// There.
+    /// Bind this address.
     At(String),
-    /// At what is bound already.
+    /// Use a socket that is already bound.
     Bound(TcpListener),
 }
 
@@ -60,75 +61,78 @@ impl<M> NodeBuilder<M> {
         }
     }
 
-    /// The members that the cluster begins with, each with its id and the address, `host:port`,
-    /// that the others reach it at; this member is one of them. Ids count from 1 and are never used
-    /// again for another member. Of three members one may be lost, of five two.
+    /// Sets the initial members, including this one, as pairs of id and peer address (`host:port`).
+    /// Ids start at 1 and must never be reused. Three members tolerate one failure, and five
+    /// tolerate two.
     pub fn members<A: Into<String>>(mut self, members: impl IntoIterator<Item = (u64, A)>) -> Self {
         let members = members.into_iter();
         self.members.extend(members.map(|(id, address)| (NodeId::new(id), address.into())));
         self
     }
 
-    /// The name of the cluster; `quorate` if it is not set. Clusters that could reach each other by
-    /// mistake need different ones.
+    /// Sets the cluster name; the default is `quorate`. Clusters that could reach each other by
+    /// mistake need different names.
     pub fn cluster(mut self, name: impl Into<String>) -> Self {
         self.cluster = name.into();
         self
     }
 
-    /// Joins a running cluster that has added this member ([`Node::add_learner`]) at its address:
-    /// `members` holds this member alone, with that address, and `contacts` are addresses of some
-    /// that run. They are asked once; a later start with the same directory needs nobody.
+    /// Joins a running cluster that has already added this member with [`Node::add_learner`].
+    /// [`Self::members`] must list only this member, with the address under which it was added.
+    ///
+    /// `contacts` are addresses of running members. They are not needed for a restart with the same
+    /// data directory.
     pub fn join<A: Into<String>>(mut self, contacts: impl IntoIterator<Item = A>) -> Self {
         self.contacts.extend(contacts.into_iter().map(Into::into));
         self
     }
 
-    /// Where to listen for the other members, if that is not this member's own address among the
-    /// [`Self::members`]: `0.0.0.0:7101`, say, behind a name that others resolve.
+    /// Sets the address to listen on for peers, such as `0.0.0.0:7101`. The default is this
+    /// member's address in [`Self::members`].
     pub fn listen(mut self, address: impl Into<String>) -> Self {
         self.listen = Listen::At(address.into());
         self
     }
 
-    /// Listens for the other members with a socket that is bound already, as tests do that bind
-    /// port 0 and see which one they got.
+    /// Listens for peers on a socket that is already bound. This suits tests that bind port 0.
     pub fn listener(mut self, listener: TcpListener) -> Self {
         self.listen = Listen::Bound(listener);
         self
     }
 
-    /// The timers; [`Timing::default`] if they are not set.
+    /// Sets the heartbeat interval and election timeouts; the default is [`Timing::default`].
     pub const fn timing(mut self, timing: Timing) -> Self {
         self.timing = timing;
         self
     }
 
-    /// When snapshots are taken, and how much of the log stays; [`SnapshotPolicy::default`] if it
-    /// is not set.
+    /// Sets the policy for snapshots and log compaction; the default is
+    /// [`SnapshotPolicy::default`].
     pub const fn snapshots(mut self, snapshots: SnapshotPolicy) -> Self {
         self.snapshots = snapshots;
         self
     }
 
-    /// Lets a leader answer reads by a lease, without asking the others. The same on all members;
-    /// off if it is not set. What it assumes of clocks is said at [`LeaseConfig`].
+    /// Lets the leader serve reads under a lease, without contacting a quorum. Leases are off by
+    /// default, and all members must use the same setting. [`LeaseConfig`] describes the
+    /// assumptions about clocks.
     pub const fn lease(mut self, lease: LeaseConfig) -> Self {
         self.lease = Some(lease);
         self
     }
 
-    /// After a disaster: the other members are lost for good, and this one goes on as the only one,
-    /// with what it has. They are removed, and are told so should they come back; new ones are
-    /// added in the usual way. Leave it away at the next start; until then it does nothing more.
+    /// Makes this member the only member, after the others were permanently lost. The others are
+    /// removed, and are rejected if they return. Add new members in the usual way.
     ///
-    /// What a lost majority had acknowledged and this member never got is lost.
+    /// Remove this option before the next start. Repeating it has no further effect.
+    ///
+    /// Committed entries that this member never received are lost.
     pub const fn force_new_cluster(mut self) -> Self {
         self.force_new_cluster = true;
         self
     }
 
-    /// What the members are told that they are, in numbers. Fails if it makes no sense.
+    /// Validates the settings, and returns the cluster id and the peers.
     fn check(&self) -> Result<(u64, Vec<Peer>), ConfigError> {
         if self.members.is_empty() {
             return Err(ConfigError::NoMembers);
@@ -168,13 +172,12 @@ impl<M> NodeBuilder<M>
 where
     M: StateMachine<Reply: Send + 'static> + Send + 'static,
 {
-    /// Opens the member's log, or makes it, and starts the member. To be called in the Tokio
-    /// runtime whose tasks use the node. It returns before there is a leader: what is asked of the
-    /// node waits for one.
+    /// Opens or creates the log and starts the member. Call this in the Tokio runtime whose tasks
+    /// use the node. It returns without waiting for a leader; requests wait instead.
     ///
     /// # Errors
-    /// If the settings cannot work, the address is in use, or the data directory is damaged, in use
-    /// or another member's.
+    /// Fails if the settings are invalid or the address is in use. Also fails if the data directory
+    /// is damaged, is in use, or belongs to another member.
     pub async fn start(self) -> Result<Node<M>, StartError> {
         let (cluster, peers) = self.check()?;
         let own = self.members.into_iter().find(|(id, _)| *id == self.id);
@@ -189,7 +192,7 @@ where
             Some(Joined::find(&contacts, &urls, self.timing).await?)
         };
         let cluster = match (owned, &joined) {
-            // A member that joined is told another cluster than it founds.
+            // A member that joined cannot derive the cluster id from its settings.
             (Some(owned), _) if !founds => owned.cluster,
             (_, Some(joined)) => joined.cluster,
             (_, None) => cluster,
@@ -224,17 +227,17 @@ async fn bind(address: String) -> Result<TcpListener, StartError> {
     bound.map_err(|error| StartError::Listen { address, error })
 }
 
-/// The cluster's id: FNV-1a over its name and its first members' ids, in order. It is written into
-/// logs, so it never changes.
+/// Returns the cluster id: the FNV-1a hash of the name and the sorted initial member ids. Logs
+/// store the id, so this function must never change.
 fn cluster_id(name: &str, mut members: Vec<NodeId>) -> u64 {
     members.sort_unstable();
     let ids = members.iter().flat_map(|id| id.value().to_be_bytes());
-    // No name holds this byte, so no name runs over into the ids.
+    // 0xff never occurs in UTF-8, so it separates the name from the ids.
     let bytes = name.bytes().chain([0xff]).chain(ids);
     fnv(bytes)
 }
 
-/// FNV-1a, of 64 bits.
+/// Returns the 64-bit FNV-1a hash.
 pub(crate) fn fnv(bytes: impl Iterator<Item = u8>) -> u64 {
     const BASIS: u64 = 0xcbf2_9ce4_8422_2325;
     const PRIME: u64 = 0x0000_0100_0000_01b3;
@@ -261,11 +264,11 @@ mod tests {
         assert_eq!(stranger, ConfigError::NotAMember { id: NodeId::new(3), known });
         assert_eq!(
             refusal(1, &[(1, "h:1"), (2, "h:1")]).to_string(),
-            "the members 1 and 2 are both at h:1; each member listens at an address of its own"
+            "members 1 and 2 are both at h:1; each member needs its own address"
         );
         assert_eq!(
             refusal(1, &[(1, "h")]).to_string(),
-            "'h' is no address that others can connect to: it has no port; write host:port"
+            "'h' is not a valid peer address: it has no port; use host:port"
         );
     }
 

@@ -1,9 +1,8 @@
-//! Changes of membership, as users ask for them.
+//! Membership changes as users request them.
 //!
-//! A change is worked out by the leader, from the membership that counts there, so that two at a
-//! time never undo each other: the second one waits its turn or is refused. What a learner is for
-//! stands in the log beside its addresses: one that is to vote is promoted by whoever leads when it
-//! has caught up.
+//! The leader computes each change from its current membership, so concurrent changes never undo
+//! each other: the second one waits or is rejected. The log records whether a learner should become
+//! a voter, so any leader can promote it once it has caught up.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -20,72 +19,73 @@ use crate::context::Context;
 /// A change of membership; see [`crate::Node::change`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Change {
-    /// A member is added, without a vote.
+    /// Adds a member as a learner.
     Add {
-        /// Its id: of nobody, now or before.
+        /// The member id, which must never have been used before.
         id: NodeId,
-        /// Where the others reach it, each as `http://host:port`.
+        /// The peer URLs, each as `http://host:port`.
         urls: Vec<String>,
-        /// It is to get a vote as soon as it has caught up.
+        /// If true, the learner is promoted as soon as it has caught up.
         promote: bool,
     },
-    /// A learner gets a vote, if it has caught up.
+    /// Promotes a learner that has caught up.
     Promote {
-        /// Its id.
+        /// The member id.
         id: NodeId,
     },
-    /// A member goes.
+    /// Removes a member.
     Remove {
-        /// Its id.
+        /// The member id.
         id: NodeId,
     },
-    /// A member is at other addresses.
+    /// Changes a member's peer URLs.
     Update {
-        /// Its id.
+        /// The member id.
         id: NodeId,
-        /// Where the others reach it, each as `http://host:port`.
+        /// The new peer URLs, each as `http://host:port`.
         urls: Vec<String>,
     },
-    /// These are all the members. Who shall vote votes already, or is a learner that has caught up:
-    /// several may take the place of several others in one step.
+    /// Replaces the whole membership in one step. Each new voter must be a learner that has caught
+    /// up.
     Set {
-        /// Those who vote.
+        /// All voters after the change.
         voters: BTreeSet<NodeId>,
-        /// Those who do not.
+        /// All learners after the change.
         learners: BTreeSet<NodeId>,
-        /// The membership that this is based on; if another counts by now, nothing changes.
+        /// The index of the membership that the change is based on. If another membership is in
+        /// effect, the change is rejected.
         expected: Option<Index>,
     },
 }
 
-/// Why a change of membership was not made, for a program.
+/// The category of a [`ChangeError`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ChangeErrorKind {
     /// There is no such member.
     NotFound,
-    /// There is such a member already.
+    /// The member already exists.
     Exists,
     /// Another member has this address.
     AddressTaken,
-    /// The id is that of a member that was removed.
+    /// The id belongs to a removed member.
     WasRemoved,
-    /// Only a learner can get a vote.
+    /// Only a learner can be promoted.
     NotALearner,
-    /// The learner has not caught up, or is not heard.
+    /// The learner has not caught up, or does not respond.
     NotReady,
-    /// Too few of the members to come are heard to decide anything.
+    /// The leader cannot reach a quorum of the new membership.
     Unreachable,
-    /// Another change has not ended.
+    /// Another change is in progress.
     UnderWay,
     /// There are too many members.
     TooMany,
-    /// The change makes no sense.
+    /// The change is invalid.
     Invalid,
-    /// There is no leader that could begin it; try again.
+    /// No leader is ready to start the change; retry later.
     NotLeader,
     /// A disk is full.
     DiskFull,
-    /// Whether the change is made is unknown: look at the members.
+    /// The outcome is unknown; check the member list.
     Unknown,
     /// This member has stopped.
     Stopped,
@@ -109,10 +109,10 @@ const KINDS: [ChangeErrorKind; 14] = [
 ];
 
 impl ChangeErrorKind {
-    /// Its number between members: never 0.
+    /// Returns the code used in the peer protocol, which is never 0.
     pub(crate) fn number(self) -> u32 {
         let place = KINDS.iter().position(|kind| *kind == self).expect("all kinds are listed");
-        1 + u32::try_from(place).expect("kinds are few")
+        1 + u32::try_from(place).expect("the code fits into u32")
     }
 
     pub(crate) fn of_number(number: u32) -> Self {
@@ -121,10 +121,10 @@ impl ChangeErrorKind {
     }
 }
 
-/// Why a change of membership was not made.
+/// The reason why a membership change failed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ChangeError {
-    /// For a program.
+    /// The category of the error.
     pub kind: ChangeErrorKind,
     text: String,
 }
@@ -143,7 +143,7 @@ impl ChangeError {
     }
 
     pub(crate) fn not_leader() -> Self {
-        let text = "there is no leader that can be reached; try again";
+        let text = "no leader is reachable; try again";
         Self::new(ChangeErrorKind::NotLeader, text)
     }
 
@@ -152,7 +152,7 @@ impl ChangeError {
     }
 
     fn not_found(id: NodeId) -> Self {
-        let text = format!("there is no member {:x}; look at the list of members", id.value());
+        let text = format!("there is no member {:x}; check the member list", id.value());
         Self::new(ChangeErrorKind::NotFound, text)
     }
 }
@@ -185,21 +185,21 @@ impl From<ChangeRefused> for ChangeError {
     }
 }
 
-/// What became of a change that was asked of this member.
+/// The driver's reply to a request for a change.
 #[derive(Debug)]
 pub(crate) enum Changed {
-    /// It has ended.
+    /// The change is complete.
     Done,
-    /// Another member leads, perhaps; it is reached there.
+    /// This member is not the leader. Contains the leader's id and URLs, if known.
     Elsewhere(Option<(NodeId, Vec<String>)>),
-    /// It was not made.
+    /// The change failed.
     Not(ChangeError),
 }
 
-/// Somebody waits for a change.
+/// A caller that waits for a change.
 pub(crate) type ChangeWaiter = oneshot::Sender<Changed>;
 
-/// What the core is asked for, and what is to be known about members.
+/// The target membership for the core, and the member metadata that changes with it.
 #[derive(Debug)]
 pub(crate) struct Plan {
     pub(crate) target: Target,
@@ -207,7 +207,7 @@ pub(crate) struct Plan {
 }
 
 impl Change {
-    /// What it comes to, with the members as they are.
+    /// Computes the result of this change from the current members.
     pub(crate) fn plan(&self, members: &Members) -> Result<Plan, ChangeError> {
         let now = &members.membership;
         let mut target = Target {
@@ -219,7 +219,7 @@ impl Change {
         match self {
             Self::Add { id, urls, promote } => {
                 if ids_of(now, *id).next().is_some() {
-                    let text = format!("member {:x} is there already", id.value());
+                    let text = format!("member {:x} already exists", id.value());
                     return Err(ChangeError::new(ChangeErrorKind::Exists, text));
                 }
                 if members.removed.iter().any(|removed| removed.value() == id.value()) {
@@ -234,7 +234,7 @@ impl Change {
                 let ids: Vec<_> = ids_of(now, *id).collect();
                 let [id] = ids[..] else { return Err(ChangeError::not_found(*id)) };
                 if !target.learners.remove(&id) {
-                    let text = format!("member {:x} votes already", id.value());
+                    let text = format!("member {:x} is already a voter", id.value());
                     return Err(ChangeError::new(ChangeErrorKind::NotALearner, text));
                 }
                 target.voters.insert(id);
@@ -307,14 +307,13 @@ impl Change {
     }
 }
 
-/// Returns the ids of a member: one for its data directory, and one for the next, while it takes
-/// the place of the former.
+/// Returns the ids of a member. It has two while a new data directory is replacing the old one.
 fn ids_of(membership: &Membership, member: NodeId) -> impl Iterator<Item = NodeId> {
     membership.members().filter(move |id| id.value() == member.value())
 }
 
-/// Returns the membership with these voters and learners, of which only the numbers count. A member
-/// that is there keeps its data directory.
+/// Returns the membership with these voters and learners, compared by member number. An existing
+/// member keeps its data directory id.
 fn set(now: &Membership, voters: &BTreeSet<NodeId>, learners: &BTreeSet<NodeId>) -> Target {
     let mut target = Target::default();
     for voter in voters {
@@ -338,10 +337,10 @@ fn set(now: &Membership, voters: &BTreeSet<NodeId>, learners: &BTreeSet<NodeId>)
     target
 }
 
-/// Whether a member can be at these addresses.
+/// Checks that the id and URLs are valid, and that no other member uses the URLs.
 fn check_urls(members: &Members, id: NodeId, urls: &[String]) -> Result<(), ChangeError> {
     if id == NodeId::ZERO {
-        let text = "a member's id is not 0; ids count from 1";
+        let text = "0 is not a valid member id; ids start at 1";
         return Err(ChangeError::new(ChangeErrorKind::Invalid, text));
     }
     crate::config::check_urls(id, urls)
@@ -350,7 +349,7 @@ fn check_urls(members: &Members, id: NodeId, urls: &[String]) -> Result<(), Chan
     {
         let known = Context::decode(context).unwrap_or_default();
         if let Some(url) = urls.iter().find(|url| known.urls.contains(url)) {
-            let text = format!("{url} is the address of member {:x} already", other.value());
+            let text = format!("{url} is already the address of member {:x}", other.value());
             return Err(ChangeError::new(ChangeErrorKind::AddressTaken, text));
         }
     }

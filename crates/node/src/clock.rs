@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use quorate_raft::Instant;
 
-/// Time as the core sees it: since the start of the node.
+/// The core's clock, which measures the time since the node started.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Clock {
     origin: tokio::time::Instant,
@@ -20,7 +20,7 @@ impl Clock {
     }
 
     pub(crate) fn at(self, instant: Instant) -> tokio::time::Instant {
-        // Beyond any run of a process, and short of what the timer takes.
+        // Cap distant deadlines, so that they stay within the range of the timer.
         const FAR: Duration = Duration::from_secs(60 * 60 * 24 * 365);
         self.origin + instant.since_origin().min(FAR)
     }

@@ -1,4 +1,4 @@
-//! What a node needs to know to start, and what is wrong with it.
+//! The configuration of a node and its validation.
 
 use std::collections::BTreeSet;
 use std::net::TcpListener;
@@ -11,91 +11,92 @@ use quorate_replica::SnapshotPolicy;
 use crate::join::Joined;
 use crate::names::Names;
 
-/// The settings of a node, with nothing derived: for programs that number clusters and members
-/// themselves. [`crate::Node::builder`] is the shorter way.
+/// The full configuration of a node, for programs that assign cluster and member ids themselves.
+/// [`crate::Node::builder`] is simpler to use.
 #[derive(Debug)]
 pub struct NodeConfig {
-    /// The cluster it belongs to: a number that no other cluster has, the same on all members and
-    /// for ever. Members of different clusters refuse each other, and each other's logs. If the
-    /// directory has data, that says which cluster it is ([`crate::Owned`]).
+    /// The cluster id, which is unique, permanent, and the same on all members. A member rejects
+    /// peers and logs of other clusters. An existing data directory determines the id
+    /// ([`crate::Owned`]).
     pub cluster: u64,
-    /// The number of this member. Never 0, and never used again for another.
+    /// The number of this member. It must not be 0 and must never be reused.
     pub member: NodeId,
-    /// Where the other members reach this one, each as `http://host:port`.
+    /// The peer URLs of this member, each as `http://host:port`.
     pub urls: Vec<String>,
-    /// The other members that the cluster begins with. Of no meaning once there is data.
+    /// The other initial members. Once the log has data, the log determines the membership.
     pub peers: Vec<Peer>,
-    /// Whether the cluster began, or begins, with this member and all `peers`. If not, the leader
-    /// of a cluster that runs brings this member up, and the peers are members to ask.
+    /// True if this member and `peers` are the initial members. Otherwise this member catches up
+    /// from a running cluster, and `peers` are only contacts.
     pub founds: bool,
-    /// What a member that is added to a running cluster begins with ([`Joined::find`]).
+    /// The initial state of a member that joins a running cluster ([`Joined::find`]).
     pub joined: Option<Joined>,
-    /// The other members are lost for good: this one is to go on as the only one, with what it has
-    /// (docs/backup.md, *When a majority is lost*). Done once, however often it starts with this.
+    /// If true, this member continues as the only member, with the data it has (see
+    /// docs/backup.md). Repeated starts with this option have no further effect.
     pub force_new_cluster: bool,
-    /// Where the peers connect to; already bound, so that a port in use is found out before
-    /// anything is written. A cluster of one has none.
+    /// The peer listeners. They are already bound, so a port conflict is detected before anything
+    /// is written. A single-member cluster needs no listener.
     pub listeners: Vec<TcpListener>,
-    /// Where the log is; made if there is none.
+    /// The data directory, which is created if missing.
     pub data_dir: PathBuf,
-    /// How fast it beats.
+    /// The heartbeat interval and election timeouts.
     pub timing: Timing,
-    /// When snapshots are taken, and how much of the log stays.
+    /// The policy for snapshots and log compaction.
     pub snapshots: SnapshotPolicy,
-    /// Whether a leader answers reads by a lease; `None`: it does not. The same on all members;
-    /// what it assumes of clocks is in docs/raft.md, *Leases*.
+    /// The settings for lease reads, or `None` to disable them. All members must use the same
+    /// value. docs/raft.md, *Leases*, describes the assumptions about clocks.
     pub lease: Option<LeaseConfig>,
-    /// The names of members in the log.
+    /// The member names used in log messages.
     pub names: Names,
 }
 
 /// Another member.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Peer {
-    /// Who it is.
+    /// The member id.
     pub id: NodeId,
-    /// Where it listens for peers, as `http://host:port`; tried in turn.
+    /// The peer URLs, each as `http://host:port`. They are tried in turn.
     pub urls: Vec<String>,
 }
 
 /// The timers of Raft (§5.2, §9.3 of the paper).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Timing {
-    /// How often a leader shows that it lives; at most a third of the election timeout.
+    /// The time between heartbeats. It must be at most a third of the election timeout.
     pub heartbeat_interval: Duration,
-    /// The shortest time without a leader after which a member stands for election.
+    /// The minimum time without a leader before a member starts an election.
     pub election_timeout: Duration,
-    /// The longest such time. Each is drawn between the two, so that members seldom stand at once;
-    /// twice the shortest is usual. At most [`Timing::ELECTION_TIMEOUT_MAX`].
+    /// The maximum election timeout, usually twice the minimum and at most
+    /// [`Timing::ELECTION_TIMEOUT_MAX`]. Each timeout is chosen at random between the two, to avoid
+    /// split votes.
     pub election_timeout_max: Duration,
 }
 
 impl Default for Timing {
-    /// A heartbeat each 100 ms, elections after one to two seconds.
+    /// Returns a heartbeat interval of 100 ms and an election timeout of one to two seconds.
     fn default() -> Self {
         Self::new(Duration::from_millis(100), Duration::from_secs(1))
     }
 }
 
 impl Timing {
-    /// The longest election timeout: a guard against a wrong unit.
+    /// The upper limit of the election timeout, which guards against a wrong unit.
     pub const ELECTION_TIMEOUT_MAX: Duration = Duration::from_secs(30 * 60);
 
-    /// Heartbeats that fit into an election timeout at least: fewer, and a few that come late
+    /// The minimum number of heartbeats per election timeout. With fewer, late heartbeats would
     /// depose a healthy leader.
     const HEARTBEATS_MIN: u32 = 3;
 
-    /// Elections after `election_timeout` up to twice that.
+    /// Returns timers whose election timeout ranges from `election_timeout` to twice that value.
     #[must_use]
     pub fn new(heartbeat_interval: Duration, election_timeout: Duration) -> Self {
         let election_timeout_max = election_timeout.saturating_mul(2);
         Self { heartbeat_interval, election_timeout, election_timeout_max }
     }
 
-    /// Whether these timers can work together.
+    /// Validates the timers.
     ///
     /// # Errors
-    /// The first rule that does not hold.
+    /// Returns the first violated rule.
     pub fn check(&self) -> Result<(), ConfigError> {
         if self.heartbeat_interval.is_zero() {
             return Err(ConfigError::HeartbeatZero);
@@ -122,11 +123,10 @@ impl Timing {
 }
 
 impl NodeConfig {
-    /// Whether these settings can work together; [`crate::Node::start`] asks before anything is
-    /// written.
+    /// Validates the configuration. [`crate::Node::start`] calls this before it writes anything.
     ///
     /// # Errors
-    /// The first rule that does not hold.
+    /// Returns the first violated rule.
     pub fn check(&self) -> Result<(), ConfigError> {
         let found = self.joined.as_ref().map_or(self.member, |joined| joined.member);
         if found != self.member {
@@ -148,7 +148,7 @@ impl NodeConfig {
     }
 }
 
-/// Whether others can reach a member at these URLs.
+/// Validates the peer URLs of a member.
 pub(crate) fn check_urls(id: NodeId, urls: &[String]) -> Result<(), ConfigError> {
     if urls.is_empty() {
         return Err(ConfigError::Unreachable { id });
@@ -164,7 +164,7 @@ pub(crate) fn check_urls(id: NodeId, urls: &[String]) -> Result<(), ConfigError>
     Ok(())
 }
 
-/// Whether others can connect to `address`, which is to be `host:port`.
+/// Checks that `address` is a `host:port` that peers can connect to.
 pub(crate) fn check_address(address: &str) -> Result<(), ConfigError> {
     let bad = |reason| {
         Err(ConfigError::Address { address: address.to_owned(), reason, form: "host:port" })
@@ -177,19 +177,19 @@ pub(crate) fn check_address(address: &str) -> Result<(), ConfigError> {
         return bad("it has no host");
     }
     if host.contains(char::is_whitespace) {
-        return bad("there is a space in it");
+        return bad("it contains a space");
     }
     if host.contains(':') && !(host.starts_with('[') && host.ends_with(']')) {
         return bad("its IPv6 address is not in brackets");
     }
     match port.parse::<u16>() {
-        Ok(0) => bad("its port is 0, which nobody can connect to"),
+        Ok(0) => bad("peers cannot connect to port 0"),
         Ok(_) => Ok(()),
-        Err(_) => bad("its port is no number up to 65535"),
+        Err(_) => bad("its port is not a number from 1 to 65535"),
     }
 }
 
-/// Why settings cannot work. Nothing was written and nothing was begun.
+/// An invalid configuration. Nothing was written or started.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ConfigError {
     /// The cluster knows the member at this address by another id.
@@ -201,58 +201,57 @@ pub enum ConfigError {
     OtherMember {
         /// The id in the settings.
         id: NodeId,
-        /// The one that the cluster knows.
+        /// The id in the cluster's membership.
         found: NodeId,
     },
-    /// Nobody is a member.
+    /// The member list is empty.
     #[error(
-        "the cluster has no members; name all of them, this one as well: (1, \"host:port\"), …"
+        "the cluster has no members; list all members, including this one: (1, \"host:port\"), …"
     )]
     NoMembers,
     /// A member has the id 0.
-    #[error("a member has the id 0, which stands for nobody; number the members from 1")]
+    #[error("a member has the id 0, which is reserved; number the members from 1")]
     IdZero,
-    /// An id stands twice among the members.
-    #[error("two members have the id {id}; give each its own")]
+    /// Two members have the same id.
+    #[error("two members have the id {id}; each member needs a unique id")]
     IdTwice {
         /// The id.
         id: NodeId,
     },
-    /// An address stands twice among the members.
+    /// Two members have the same address.
     #[error(
-        "the members {first} and {second} are both at {address}; each member listens at an address \
-         of its own"
+        "members {first} and {second} are both at {address}; each member needs its own address"
     )]
     AddressTwice {
         /// The address.
         address: String,
-        /// Who has it.
+        /// The first member with this address.
         first: NodeId,
-        /// Who has it as well.
+        /// The second member with this address.
         second: NodeId,
     },
-    /// This member's id is none of the members'.
+    /// This member is not in the member list.
     #[error("member {id} is not in the member list ({known}); add it, or start one of these")]
     NotAMember {
         /// The id.
         id: NodeId,
-        /// Those there are.
+        /// The ids in the member list.
         known: String,
     },
-    /// An address is none.
-    #[error("'{address}' is no address that others can connect to: {reason}; write {form}")]
+    /// An address is invalid.
+    #[error("'{address}' is not a valid peer address: {reason}; use {form}")]
     Address {
         /// The address.
         address: String,
-        /// What is wrong with it.
+        /// The reason why the address is invalid.
         reason: &'static str,
-        /// What it should look like.
+        /// The expected format.
         form: &'static str,
     },
     /// A member has no address.
-    #[error("member {id} has no URL; name at least one that it listens at")]
+    #[error("member {id} has no URL; specify at least one peer URL")]
     Unreachable {
-        /// Who.
+        /// The member id.
         id: NodeId,
     },
     /// The heartbeat interval is zero.
@@ -261,31 +260,31 @@ pub enum ConfigError {
     /// Too few heartbeats fit into an election timeout.
     #[error(
         "election_timeout {election_timeout:?} is less than three times heartbeat_interval \
-         {heartbeat_interval:?}, so that a healthy leader would be deposed; raise the one or lower \
-         the other"
+         {heartbeat_interval:?}, so a healthy leader could be deposed; raise the timeout or lower \
+         the interval"
     )]
     HeartbeatTooLong {
         /// The interval.
         heartbeat_interval: Duration,
-        /// What three of it must fit into.
+        /// The minimum election timeout.
         election_timeout: Duration,
     },
-    /// The election timeouts leave nothing to be drawn between them.
+    /// The range of election timeouts is empty.
     #[error(
         "election_timeout_max {election_timeout_max:?} is not above election_timeout \
-         {election_timeout:?}, so that all members would stand for election at once and split the \
-         votes; set it to twice that"
+         {election_timeout:?}, so all members would start elections at once and split the vote; \
+         set it to twice election_timeout"
     )]
     ElectionTimeoutsAlike {
-        /// The shortest.
+        /// The minimum election timeout.
         election_timeout: Duration,
-        /// The longest.
+        /// The maximum election timeout.
         election_timeout_max: Duration,
     },
     /// An election timeout is longer than [`Timing::ELECTION_TIMEOUT_MAX`].
     #[error(
-        "election_timeout_max {election_timeout_max:?} is more than half an hour; check its unit, \
-         two seconds are usual"
+        "election_timeout_max {election_timeout_max:?} is more than half an hour; check its unit \
+         (a typical value is two seconds)"
     )]
     ElectionTimeoutTooLong {
         /// The timeout.
@@ -337,18 +336,18 @@ mod tests {
             ("http://h:1", "it has a scheme or a path"),
             ("h", "it has no port"),
             (":1", "it has no host"),
-            ("a b:1", "there is a space in it"),
+            ("a b:1", "it contains a space"),
             ("::1:80", "its IPv6 address is not in brackets"),
-            ("h:0", "its port is 0, which nobody can connect to"),
-            ("h:65536", "its port is no number up to 65535"),
+            ("h:0", "peers cannot connect to port 0"),
+            ("h:65536", "its port is not a number from 1 to 65535"),
         ] {
             let Err(ConfigError::Address { reason, .. }) = check_address(address) else {
-                panic!("{address} passes for an address");
+                panic!("{address} was accepted");
             };
             assert_eq!(reason, expected, "{address}");
         }
         let error = check(1, vec![peer(2, &["h:1"])]).unwrap_err().to_string();
-        assert!(error.ends_with("does not begin with http://; write http://host:port"), "{error}");
+        assert!(error.ends_with("does not begin with http://; use http://host:port"), "{error}");
     }
 
     #[test]

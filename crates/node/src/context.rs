@@ -1,18 +1,18 @@
-//! What is known of a member through the log: the context of its membership entry.
-//!
-//! A version byte, 1; a byte that is 1 if the member is to be promoted as soon as it has caught up;
-//! then its URLs, with a line feed between them.
+//! Membership changes, joining and rejoining a cluster, and the metadata of members.
 
 use bytes::Bytes;
 
 const VERSION: u8 = 1;
 
-/// See the module.
+/// The metadata of a member, stored as its context in a membership entry.
+///
+/// The encoding is a version byte (1), a byte for `is_to_vote` (0 or 1), and the URLs separated by
+/// line feeds.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Context {
-    /// Where the other members reach it.
+    /// The peer URLs.
     pub(crate) urls: Vec<String>,
-    /// It gets a vote as soon as it has caught up.
+    /// If true, the member is promoted as soon as it has caught up.
     pub(crate) is_to_vote: bool,
 }
 
@@ -23,7 +23,7 @@ impl Context {
         out.into()
     }
 
-    /// `None` if the bytes are none that this version knows.
+    /// Returns `None` if the bytes are malformed or have an unknown version.
     pub(crate) fn decode(bytes: &[u8]) -> Option<Self> {
         let [VERSION, is_to_vote @ (0 | 1), urls @ ..] = bytes else { return None };
         let urls = std::str::from_utf8(urls).ok()?;

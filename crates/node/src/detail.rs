@@ -11,64 +11,65 @@ use quorate_replica::Replica;
 use crate::machine::Machine;
 use crate::transport::seat;
 
-/// Bytes of the log that are read for a display at most; the newest entry is shown whatever it has.
+/// The maximum number of log bytes read for display. The newest entry is included regardless of its
+/// size.
 const SHOWN_BYTES_MAX: u64 = 256 * 1024;
 
-/// A node, as it is at one moment.
+/// A detailed and consistent view of a node. Use it for display, never for safety.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct NodeDetail {
-    /// What it does in its term.
+    /// The role in the current term.
     pub role: RoleName,
-    /// Its term (§5.1).
+    /// The current term (§5.1).
     pub term: u64,
-    /// Who got its vote in that term.
+    /// The candidate that this member voted for in the current term.
     pub voted_for: Option<NodeId>,
-    /// The leader of that term.
+    /// The leader of the current term, if known.
     pub leader: Option<NodeId>,
-    /// The last entry before those of its log: what a snapshot stands for.
+    /// The index just before the first log entry. A snapshot covers the entries up to it.
     pub base: u64,
-    /// The last entry of its log.
+    /// The index of the last log entry.
     pub last: u64,
-    /// The last entry that is durable here.
+    /// The highest index that is durable on this member.
     pub durable: u64,
-    /// The last entry that it knows to be committed.
+    /// The highest index known to be committed.
     pub commit: u64,
-    /// The last entry that it has applied.
+    /// The highest index applied to the state machine.
     pub applied: u64,
-    /// The last entry of its newest snapshot; 0 if there is none.
+    /// The last index covered by the newest snapshot, or 0 without a snapshot.
     pub snapshot: u64,
-    /// What it is by the membership that counts.
+    /// The kind of this member in the current membership.
     pub standing: Standing,
-    /// The timer towards an election; none at a leader, at a learner, and at a new member
-    /// until it has caught up.
+    /// The election timer. `None` on a leader, on a learner, and on a new member that has not
+    /// caught up.
     pub election_timer: Option<TimerDetail>,
-    /// What a leader knows of the others; nothing at others.
+    /// The replication progress of each peer. The list is empty unless this member is the leader.
     pub peers: Vec<PeerDetail>,
     /// The last entries of the log, oldest first.
     pub entries: Vec<EntryDetail>,
 }
 
-/// How far a timer is.
+/// The state of a timer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct TimerDetail {
-    /// So long ago it was set.
+    /// The time since the timer was set.
     pub elapsed: Duration,
-    /// So long after that it is over.
+    /// The total duration of the timer.
     pub limit: Duration,
 }
 
 /// A peer, as its leader sees it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct PeerDetail {
-    /// Who.
+    /// The member id.
     pub id: NodeId,
-    /// The last entry that it is known to have on its disk.
+    /// The highest index known to be durable on the peer.
     pub matched: u64,
-    /// The next entry that it is sent.
+    /// The index of the next entry to send.
     pub next: u64,
-    /// How entries flow to it.
+    /// The replication state.
     pub flow: FlowName,
-    /// So long ago it was last heard.
+    /// The time since the last message from the peer.
     pub silence: Duration,
 }
 
@@ -79,16 +80,16 @@ pub struct EntryDetail {
     pub index: u64,
     /// Its term.
     pub term: u64,
-    /// Whether it is known to be committed.
+    /// True if the entry is known to be committed.
     pub is_committed: bool,
-    /// What it is for.
+    /// The kind of the entry.
     pub kind: EntryKind,
-    /// What was proposed; shares the memory of the log's cache, so do not keep it.
+    /// The payload. It shares memory with the log's cache, so do not keep it.
     pub body: Bytes,
 }
 
 impl NodeDetail {
-    /// As it is at `now`, with so many entries at most.
+    /// Captures the state at `now`, with at most `entries_max` entries.
     pub(crate) fn of<M: Machine>(
         replica: &Replica<RealDisk, M>,
         now: Instant,
@@ -126,8 +127,8 @@ impl NodeDetail {
     }
 }
 
-/// The last entries of the log. Those that would make the owner read much from the disk are left
-/// out; if the log cannot be read, so are all: whoever needs them will say so.
+/// Returns the last entries of the log, within [`SHOWN_BYTES_MAX`]. If the log cannot be read, the
+/// result is empty; replication or apply reports the error.
 fn last_entries(log: &Log<RealDisk>, commit: Index, entries_max: u64) -> Vec<EntryDetail> {
     let (base, end) = (log.base().index, log.last().index.next());
     let oldest = end.value().saturating_sub(entries_max).max(base.value() + 1);

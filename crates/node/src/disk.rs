@@ -1,4 +1,4 @@
-//! The thread that writes and syncs, so that a slow disk never stops the owner.
+//! The threads that write the log and snapshot files, so that a slow disk never blocks the driver.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -12,10 +12,11 @@ use crate::inbox::{Event, Inbox};
 use crate::machine::Machine;
 use crate::metrics::Counters;
 
-/// The pause before a write that found the disk full is tried again: there is no event for it.
+/// The retry interval for a write to a full disk. No event signals that space was freed.
 const FULL_PAUSE: Duration = Duration::from_millis(250);
 
-/// The way to the disk. There is one job at a time, so the queue needs no bound.
+/// The thread that writes and syncs the log. Only one job is in flight, so the queue needs no
+/// bound.
 #[derive(Debug)]
 pub(crate) struct Disk {
     jobs: Sender<SyncJob<RealDisk>>,
@@ -23,7 +24,7 @@ pub(crate) struct Disk {
 }
 
 impl Disk {
-    /// Starts the thread; it ends when the disk is dropped.
+    /// Starts the thread. It exits when this handle is dropped.
     pub(crate) fn start<M: Machine>(
         inbox: &Arc<Inbox<M>>,
         counters: &Arc<Counters>,
@@ -40,20 +41,19 @@ impl Disk {
         Ok(Self { jobs, is_ending })
     }
 
-    /// Gives it a job; the inbox hears when it is done.
+    /// Submits a job. The result arrives in the inbox.
     pub(crate) fn give(&self, job: SyncJob<RealDisk>) {
-        // It fails only when the thread is gone, which takes the process with it.
+        // Sending fails only if the thread has died, which ends the process.
         drop(self.jobs.send(job));
     }
 
-    /// Lets a job that waits for space give up: the member is to stop.
+    /// Aborts a job that waits for disk space, so that the member can shut down.
     pub(crate) fn end(&self) {
         self.is_ending.store(true, Ordering::Relaxed);
     }
 }
 
-/// Runs a job, again and again while the disk is full: nothing was acknowledged, and space may
-/// come.
+/// Runs a job, retrying while the disk is full. This is safe because nothing was acknowledged yet.
 fn run<M: Machine>(
     mut job: SyncJob<RealDisk>,
     inbox: &Inbox<M>,
@@ -78,7 +78,7 @@ fn run<M: Machine>(
                 if !said {
                     tracing::error!(file, %error, "the disk is full: writes wait for space");
                     said = true;
-                    // The owner reports that this member has no space.
+                    // Wake the driver, which reports the full disk.
                     inbox.poke();
                 }
                 thread::sleep(FULL_PAUSE);

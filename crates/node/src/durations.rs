@@ -3,46 +3,47 @@
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-/// Counts durations by length. Readers see each number at a slightly different moment.
+/// A lock-free histogram of durations. A reader may see its buckets at slightly different moments.
 #[derive(Debug)]
 pub struct DurationCounts {
     bounds: &'static [Duration],
-    /// How many were at most as long as the bound at this place and longer than the one before; one
-    /// place more than bounds, for the longest.
+    /// The size of each bucket, not cumulative. An extra last bucket holds the durations above all
+    /// bounds.
     counts: Box<[AtomicU64]>,
     nanos: AtomicU64,
 }
 
-/// What [`DurationCounts`] has counted.
+/// The values of a [`DurationCounts`] histogram.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Durations {
-    /// Each bound with how many were at most so long, in ascending order.
+    /// The cumulative buckets in ascending order: each upper bound, with the number of durations up
+    /// to it.
     pub at_most: Vec<(Duration, u64)>,
-    /// How many there were.
+    /// The number of durations.
     pub count: u64,
-    /// All of them together.
+    /// The sum of all durations.
     pub sum: Duration,
 }
 
 impl DurationCounts {
-    /// Counts by these bounds, which ascend.
+    /// Creates a histogram with these upper bounds, which must be in ascending order.
     #[must_use]
     pub fn new(bounds: &'static [Duration]) -> Self {
-        assert!(bounds.is_sorted(), "bounds ascend");
+        assert!(bounds.is_sorted(), "the bounds must be in ascending order");
         let counts = (0..=bounds.len()).map(|_| AtomicU64::new(0)).collect();
         Self { bounds, counts, nanos: AtomicU64::new(0) }
     }
 
-    /// Counts one.
+    /// Records one duration.
     pub fn add(&self, duration: Duration) {
         let place = self.bounds.partition_point(|bound| *bound < duration);
         self.counts[place].fetch_add(1, Ordering::Relaxed);
-        // All of them together last 584 years at most before this is wrong.
+        // The sum overflows only after 584 years.
         let nanos = u64::try_from(duration.as_nanos()).unwrap_or(u64::MAX);
         self.nanos.fetch_add(nanos, Ordering::Relaxed);
     }
 
-    /// What was counted so far.
+    /// Returns the current values.
     #[must_use]
     pub fn read(&self) -> Durations {
         let mut count = 0;

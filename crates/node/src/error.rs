@@ -1,4 +1,4 @@
-//! What can go wrong with a node, by whom it is told.
+//! The errors of a node.
 
 use std::fmt;
 
@@ -9,46 +9,47 @@ use crate::config::ConfigError;
 use crate::join::JoinError;
 use crate::node::COMMAND_BYTES_MAX;
 
-/// Why a request was not served.
+/// The reason why a request failed.
 ///
-/// After [`Error::Stopped`] and [`Error::Unknown`] it is unknown whether a command will be applied;
-/// after any other it will not be.
+/// After [`Error::Stopped`] or [`Error::Unknown`], the command may or may not be applied. After any
+/// other error, it is never applied.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Error {
-    /// The command was not taken; it will not be applied.
+    /// The command was rejected; it will not be applied.
     #[error(transparent)]
     Refused(#[from] Refused),
-    /// A snapshot took the place of the entries among which the command was, or was not. Whether it
-    /// is applied is unknown.
-    #[error("whether the command was applied is not known here; it was not refused")]
+    /// The outcome is unknown, because a snapshot replaced the log range that may have contained
+    /// the command.
+    #[error("the outcome is unknown: the command may or may not have been applied")]
     Unknown,
     /// The command has more than [`COMMAND_BYTES_MAX`] bytes; it will not be applied.
     #[error(
-        "a command of {bytes} bytes is more than a message between members holds; propose at most \
-         {COMMAND_BYTES_MAX} bytes at once"
+        "a command of {bytes} bytes is too large; propose at most {COMMAND_BYTES_MAX} bytes at \
+         once"
     )]
     TooLarge {
-        /// Its bytes.
+        /// The size of the command.
         bytes: usize,
     },
-    /// The node has stopped. Whether the command will be applied is unknown.
+    /// The node has stopped. The command may still be applied.
     #[error("the member has stopped")]
     Stopped,
 }
 
-/// Why the leadership was not handed over.
+/// The reason why a leadership transfer failed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum HandOverError {
-    /// Nothing was begun.
+    /// The transfer was not started.
     #[error(transparent)]
     Refused(#[from] TransferError),
-    /// The other did not take over within an election timeout, or a third was elected.
+    /// The target did not become leader within an election timeout, or another member was elected.
     #[error(
-        "member {:x} did not take over in time; see whether it runs and is reached, and try again",
+        "member {:x} did not take over in time; check that it is running and reachable, then try \
+         again",
         to.value()
     )]
     NotTaken {
-        /// Who.
+        /// The target of the transfer.
         to: NodeId,
     },
     /// The node has stopped.
@@ -56,47 +57,47 @@ pub enum HandOverError {
     Stopped,
 }
 
-/// Why a node did not start. `{:?}` gives the same sentence as `{}`: a program whose `main` returns
-/// an error ends with that, and what to do would be lost.
+/// The reason why a node failed to start. `Debug` prints the same text as `Display`, so that the
+/// advice is shown when `main` returns this error.
 #[derive(thiserror::Error)]
 pub enum StartError {
-    /// The settings cannot work; nothing was written.
+    /// The configuration is invalid; nothing was written.
     #[error(transparent)]
     Config(#[from] ConfigError),
-    /// The address for the other members cannot be used; nothing was written.
+    /// The peer address cannot be bound; nothing was written.
     #[error(
-        "cannot listen on {address}: {error}; stop the process that uses the port, or give the \
-         builder another address with `listen`"
+        "cannot listen on {address}: {error}; stop the process that uses the port, or set another \
+         address with `listen`"
     )]
     Listen {
         /// The address.
         address: String,
-        /// What the operating system said.
+        /// The operating system's error.
         error: std::io::Error,
     },
-    /// The cluster to be joined was not found, or does not want the member.
+    /// The cluster is unreachable, or has not added this member.
     #[error(transparent)]
     Join(#[from] JoinError),
     /// The replica could not be opened.
     #[error(transparent)]
     Open(#[from] OpenError),
-    /// The data directory cannot be made or opened.
+    /// The data directory cannot be created or opened.
     #[error(
         "the data directory {path} cannot be used ({error}); check the path and its permissions, \
-         or give another"
+         or choose another directory"
     )]
     DataDir {
-        /// Where it is or should be.
+        /// The path of the data directory.
         path: String,
-        /// What the operating system said.
+        /// The operating system's error.
         error: std::io::Error,
     },
-    /// The operating system denied something.
+    /// Another system call failed.
     #[error("{what}: {error}")]
     Io {
-        /// What was to be done.
+        /// A description of the failed operation.
         what: &'static str,
-        /// What it said.
+        /// The operating system's error.
         error: std::io::Error,
     },
 }
@@ -107,23 +108,23 @@ impl fmt::Debug for StartError {
     }
 }
 
-/// Why a node stopped.
+/// The reason why a node stopped.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Halted {
-    /// It was told to.
+    /// The application stopped the node.
     Asked,
     /// The member was removed from the cluster.
     Removed,
-    /// The next data directory of the member took the place of this one.
+    /// A newer data directory of this member replaced this one.
     Replaced,
-    /// The cluster runs, and this member with an empty data directory is none of its members.
+    /// The node started with an empty data directory, but is not a member of the running cluster.
     NotAFounder,
-    /// It could not go on; the text says why and what to do.
+    /// The node hit a fatal error. The text contains the cause and the fix.
     Failed(String),
 }
 
 impl Halted {
-    /// Returns how `member` ended, if it is none of these.
+    /// Returns the reason why `member` must stop, or `None` if it is part of `membership`.
     pub(crate) fn of_member(member: NodeId, membership: &Membership) -> Option<Self> {
         if membership.is_member(member) {
             return None;
@@ -143,14 +144,14 @@ impl fmt::Display for Halted {
                  '--initial-cluster-state existing'",
             ),
             Self::Replaced => f.write_str(
-                "while this member was away, it came back with another data directory, which took \
-                 the place of this one. The directory is left as it is. Start the member with the \
+                "this data directory was replaced: the member has since rejoined with another \
+                 data directory. This directory was left unchanged. Start the member with the \
                  other directory, or with an empty one",
             ),
             Self::NotAFounder => f.write_str(
-                "the cluster runs already, and this member was removed from it. The data directory \
-                 stays empty. To join the cluster, add a new member ('quorate member add'), and \
-                 start it with '--initial-cluster-state existing'",
+                "the cluster is already running, and this member was removed from it. The data \
+                 directory stays empty. To join the cluster, add a new member ('quorate member \
+                 add'), and start it with '--initial-cluster-state existing'",
             ),
             Self::Failed(reason) => f.write_str(reason),
         }

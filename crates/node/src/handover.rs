@@ -6,15 +6,15 @@ use tokio::sync::oneshot;
 use crate::error::HandOverError;
 use crate::transport::seat;
 
-/// Somebody waits for the leadership to be handed over.
+/// A caller that waits for a leadership transfer.
 pub(crate) type HandOverWaiter = oneshot::Sender<Result<NodeId, HandOverError>>;
 
-/// All who wait for it, each with whom it goes to.
+/// The callers that wait for a leadership transfer, each with its target.
 #[derive(Debug, Default)]
 pub(crate) struct HandOvers(Vec<(NodeId, HandOverWaiter)>);
 
 impl HandOvers {
-    /// A transfer has begun, or was refused.
+    /// Registers the caller of a transfer that has started, or returns the rejection to it.
     pub(crate) fn add(&mut self, begun: Result<NodeId, TransferError>, waiter: HandOverWaiter) {
         match begun {
             Ok(to) => self.0.push((to, waiter)),
@@ -27,7 +27,8 @@ impl HandOvers {
         }
     }
 
-    /// Answers those whose transfer is over: `transferring` is to whom the leadership goes now.
+    /// Answers the callers whose transfer has ended. `transferring` is the target of the transfer
+    /// in progress.
     pub(crate) fn answer(&mut self, status: &Status, transferring: Option<NodeId>) {
         for (to, waiter) in self.0.extract_if(.., |(to, _)| is_over(*to, status, transferring)) {
             let outcome = match status.leader {
@@ -39,7 +40,8 @@ impl HandOvers {
     }
 }
 
-/// While there is no leader, the election goes on.
+/// Returns whether the transfer to `to` has ended. While there is no leader, the election is still
+/// running.
 fn is_over(to: NodeId, status: &Status, transferring: Option<NodeId>) -> bool {
     match status.leader {
         Some(leader) if leader == to => true,

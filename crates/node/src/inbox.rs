@@ -1,4 +1,4 @@
-//! Where everything that happens comes together, for the owner to take in one go.
+//! The driver's event queue, which it processes in batches.
 
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
@@ -16,70 +16,71 @@ use crate::handover::HandOverWaiter;
 use crate::query::Query;
 use crate::replies::{ReadWaiter, ReplyWaiter};
 
-/// Something that happened.
+/// An input of the driver.
 pub(crate) enum Event<M: StateMachine> {
     /// A client proposes a command.
     Propose(Bytes, ReplyWaiter<M::Reply>),
     /// A client wants a linearizable read.
     Read(ReadWaiter),
-    /// A client wants a read that is so stale at most.
+    /// A client wants a read with this maximum staleness.
     ReadWithin(Duration, ReadWaiter),
-    /// A client wants to look at the state machine: once the look is linearizable, or at once.
+    /// A client wants to run a query on the state machine.
     Query(Box<dyn Query<M>>, Freshness),
-    /// The leadership is to be handed over, to somebody or to whoever can take over soonest.
+    /// A client requests a leadership transfer. Without a target, the leader picks the voter that
+    /// can take over soonest.
     HandOver(Option<NodeId>, HandOverWaiter),
-    /// Somebody wants to know who the members are.
+    /// A client requests the membership.
     Membership(oneshot::Sender<Membership>),
-    /// Somebody wants to know all about them.
+    /// A client requests the members with their metadata.
     Members(oneshot::Sender<MembersView>),
-    /// Somebody wants to see it all, with so many of the last entries at most.
+    /// A client requests the detailed status, with at most this number of log entries.
     Detail(u64, oneshot::Sender<NodeDetail>),
-    /// The membership is to change.
+    /// A client requests a membership change.
     Change(Change, ChangeWaiter),
-    /// One peer refused this member because it was removed from the cluster.
+    /// One peer rejected this member as removed from the cluster.
     Refused,
-    /// A quorum of the members that this one knows confirmed that it is none any more.
+    /// A quorum confirmed that this member was removed or replaced.
     Removed(Halted),
-    /// Somebody wants to know when everything proposed before is answered.
+    /// A client waits until all earlier proposals are answered.
     Flush(oneshot::Sender<()>),
-    /// A peer says something.
+    /// A message from a peer arrived.
     Message(PeerMessage),
     /// A connection to a peer was made.
     Connected(NodeId),
     /// The connection to a peer broke.
     Disconnected(NodeId),
-    /// The disk is done with a job.
+    /// A log write finished.
     Synced(Result<Synced<RealDisk>, SyncFailure<RealDisk>>),
-    /// Work on a snapshot file is done.
+    /// A snapshot job finished.
     SnapshotDone(Box<SnapshotDone<RealDisk>>),
-    /// The node is to stop.
+    /// The application requests a shutdown.
     Stop,
 }
 
-/// Who the members are.
+/// Two views of the members.
 #[derive(Clone, Debug)]
 pub(crate) struct MembersView {
-    /// By the membership that counts.
+    /// The membership in effect, which may be uncommitted.
     pub(crate) current: Members,
-    /// By all that is applied here.
+    /// The membership at the applied index.
     pub(crate) applied: Members,
 }
 
-/// How new the state must be that is looked at.
+/// The consistency level of a query.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Freshness {
-    /// It holds all that was answered, on any member, before the look was asked for.
+    /// The state reflects every command that any member answered before the query.
     Linearizable,
-    /// As it is on this member.
+    /// The state is the local one, which may be stale.
     Local,
 }
 
-/// The queue into the owner. Whoever adds to an empty one wakes the owner; the others find it
-/// awake.
+/// The driver's event queue. Only a push to an empty queue needs to wake the driver.
 ///
-/// Its bounds are those of its sources: the waiting requests, the peers' windows, one disk job.
+/// The queue is bounded by its sources: the waiting requests, the peers' windows, and one disk job.
 pub(crate) struct Inbox<M: StateMachine> {
-    /// `None` once the owner has ended: what comes then is dropped, and who waits for it is told.
+    /// `None` after the driver has exited. Later events are dropped, which closes their reply
+    /// channels.
     events: Mutex<Option<Vec<Event<M>>>>,
     wake: Notify,
 }
@@ -101,7 +102,7 @@ impl<M: StateMachine> Inbox<M> {
         }
     }
 
-    /// Wakes the owner without an event: it is to look around.
+    /// Wakes the driver for a round without an event.
     pub(crate) fn poke(&self) {
         self.wake.notify_one();
     }
@@ -111,16 +112,16 @@ impl<M: StateMachine> Inbox<M> {
         self.wake.notified().await;
     }
 
-    /// Takes all events; `into` is empty and becomes the queue.
+    /// Swaps the queued events with `into`, which must be empty.
     pub(crate) fn take(&self, into: &mut Vec<Event<M>>) {
-        debug_assert!(into.is_empty(), "what was taken before is done");
+        debug_assert!(into.is_empty(), "the previous batch was processed");
         let mut queue = self.events.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some(events) = queue.as_mut() {
             std::mem::swap(events, into);
         }
     }
 
-    /// Takes all events, the last ones: the owner ends.
+    /// Closes the queue and returns the remaining events.
     pub(crate) fn close(&self) -> Vec<Event<M>> {
         let mut queue = self.events.lock().unwrap_or_else(PoisonError::into_inner);
         queue.take().unwrap_or_default()

@@ -1,8 +1,7 @@
-//! How a member that is added to a running cluster begins: with an empty log, and with what the
-//! others say of the cluster.
+//! Joining a running cluster: as a new member, or after the log was damaged.
 //!
-//! **Invariants.** The members that it begins with are committed, and it is none of them: what it
-//! is, its log will tell.
+//! **Invariant.** A new member starts with an empty log and a committed membership that excludes
+//! it. It learns of its own addition from the log.
 
 use std::path::Path;
 use std::time::Duration;
@@ -17,11 +16,12 @@ use crate::context::Context;
 use crate::error::StartError;
 use crate::transport::{Patience, members};
 
-/// How long the others are asked until they know the new member.
+/// The time for which a joining member retries. Its peers may still be starting, or may not know it
+/// yet.
 const ASK_MAX: Duration = Duration::from_secs(10);
 const ASK_PAUSE: Duration = Duration::from_millis(200);
 
-/// The member whose data a directory has.
+/// The identity stored in a data directory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Owned {
     /// The id that the cluster was founded with.
@@ -31,11 +31,11 @@ pub struct Owned {
 }
 
 impl Owned {
-    /// Returns the member whose data is in a directory, if there is any. The settings name
-    /// `cluster`. A member of another one that never was founded leaves nothing behind.
+    /// Returns the identity stored in a data directory, if any. `cluster` is the configured cluster
+    /// id. A blank log of another cluster is deleted, because that cluster was never founded.
     ///
     /// # Errors
-    /// If the file that says so cannot be read.
+    /// Fails if the identity file cannot be read.
     pub fn load(data_dir: &Path, cluster: u64) -> Result<Option<Self>, StartError> {
         if is_vacant(data_dir) {
             return Ok(None);
@@ -45,7 +45,7 @@ impl Owned {
         let disk = disk.map_err(|error| StartError::DataDir { path: path(), error })?;
         let found = identity(&disk).map_err(|error| StartError::Open(error.into()))?;
         let is_other = found.is_some_and(|found| found.cluster != cluster);
-        // What is wrong with the log is reported when the member opens it.
+        // Any problem with the log is reported when the member opens it.
         if is_other && remove_blank(&disk).unwrap_or(false) {
             return Ok(None);
         }
@@ -53,31 +53,31 @@ impl Owned {
     }
 }
 
-/// Returns whether a directory has no data of a member, or does not exist. Other files in it are
-/// not looked at, such as the `lost+found` of a new file system.
+/// Returns whether a directory is missing or contains no member data. Unrelated files, such as
+/// `lost+found`, are ignored.
 #[must_use]
 pub fn is_vacant(data_dir: &Path) -> bool {
     ![IDENTITY_FILE, SET_ASIDE_FILE].iter().any(|name| data_dir.join(name).exists())
 }
 
-/// What a member that was added to a cluster began with.
+/// The initial state of a member that joins a running cluster.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Joined {
     /// The cluster's id.
     pub cluster: u64,
-    /// This member's.
+    /// This member's id.
     pub member: NodeId,
-    /// The members of then, without this one.
+    /// The other members at the time of joining.
     pub members: Members,
 }
 
-/// Why a member cannot join.
+/// The reason why a member cannot join.
 #[derive(Debug, thiserror::Error)]
 pub enum JoinError {
-    /// Nobody answered.
-    #[error("no member of the cluster answers ({reason}); name the peer URL of one that runs")]
+    /// No member responded.
+    #[error("no member of the cluster answers ({reason}); specify the peer URL of a running member")]
     Unreachable {
-        /// What the last one said.
+        /// The last error.
         reason: String,
     },
     /// The cluster does not know the member.
@@ -92,10 +92,10 @@ pub enum JoinError {
 }
 
 impl Joined {
-    /// Asks at the peer URLs who the members are, until one of them is at `own`.
+    /// Polls the member list at `peer_urls` until it contains a member with one of the `own` URLs.
     ///
     /// # Errors
-    /// If nobody answers or knows the member.
+    /// Fails if no peer responds, or if the member was not added.
     pub async fn find(
         peer_urls: &[String],
         own: &[String],
@@ -105,7 +105,7 @@ impl Joined {
         let ends_at = tokio::time::Instant::now() + ASK_MAX;
         let mut is_said = false;
         loop {
-            let mut failed = JoinError::Unreachable { reason: "there is none to ask".to_owned() };
+            let mut failed = JoinError::Unreachable { reason: "no other peer URL is configured".to_owned() };
             for url in peer_urls.iter().filter(|url| !own.contains(url)) {
                 match members::list(url, patience).await {
                     Ok((cluster, members)) => match find_own(&members, own) {
@@ -124,14 +124,14 @@ impl Joined {
             }
             if !std::mem::replace(&mut is_said, true) {
                 let seconds = ASK_MAX.as_secs();
-                tracing::info!(reason = %failed, "cannot join yet; asking again for {seconds} s");
+                tracing::info!(reason = %failed, "cannot join yet; retrying for {seconds} s");
             }
             tokio::time::sleep(ASK_PAUSE).await;
         }
     }
 
     fn begin(cluster: u64, member: NodeId, mut members: Members) -> Self {
-        // What it is itself, only the log may say: else it would find itself removed on the way.
+        // Exclude this member. Otherwise, replaying older memberships would look like its removal.
         let member = NodeId::new(member.value());
         let Membership { incoming, outgoing, learners, learners_next } = &mut members.membership;
         for all in [incoming, outgoing, learners, learners_next] {
@@ -142,7 +142,7 @@ impl Joined {
     }
 }
 
-/// The member that is at these URLs.
+/// Returns the member that has one of these URLs.
 fn find_own(members: &Members, own: &[String]) -> Option<NodeId> {
     let is_own = |context: &Bytes| {
         let known = Context::decode(context).unwrap_or_default().urls;
@@ -165,7 +165,7 @@ mod tests {
         }
     }
 
-    /// Also a voter that has lost its data directory begins so.
+    /// This also applies to a voter that has lost its data directory.
     #[test]
     fn a_member_begins_with_the_others() {
         for (url, number) in [("http://h:1", 1), ("http://h:2", 2)] {

@@ -1,16 +1,15 @@
-//! Raft as a library: replicates a state machine of yours to a few members, durably.
+//! Raft as a library: durable replication for your own state machine.
 //!
-//! Bring a [`StateMachine`], name the members, and propose commands: each is synced on a majority
-//! of the members before it is answered, and applied in the same order on all of them.
-//! This crate is all that a program depends on; the words of the crates below that it needs are
-//! re-exported here.
+//! Implement [`StateMachine`], list the members, and propose commands. Each command is synced on a
+//! majority before it is answered, and all members apply the commands in the same order. This crate
+//! re-exports the types it needs from the lower layers, so it is your only quorate dependency.
 //!
 //! ```no_run
 //! use std::io::{self, Read};
 //!
 //! use quorate_node::{Command, Node, StateMachine, Wants, WriteOut};
 //!
-//! /// Counts what was proposed.
+//! /// The number of applied commands.
 //! #[derive(Default)]
 //! struct Count(u64);
 //!
@@ -40,7 +39,7 @@
 //! }
 //!
 //! # async fn run() -> Result<(), Box<dyn std::error::Error>> {
-//! // The same on all three, but for the id and the directory.
+//! // All three members run this code, each with its own id and directory.
 //! let node = Node::builder(1, "/var/lib/count", Count::default())
 //!     .members([(1, "10.0.0.1:7101"), (2, "10.0.0.2:7101"), (3, "10.0.0.3:7101")])
 //!     .start()
@@ -53,32 +52,32 @@
 //! # }
 //! ```
 //!
-//! The guide is `docs/embedding.md` in the repository; whole programs are among this crate's
-//! examples: a counter, a lock service, and a state machine that keeps its state on disk.
+//! The guide is `docs/embedding.md` in the repository. This crate's examples are complete programs:
+//! a counter, a lock service, and a state machine that keeps its state on disk.
 //!
-//! # What it gives
+//! # Guarantees
 //!
-//! - **Durable.** A command that was answered is synced on a majority of the members (§5.3, §8 of
-//!   the Raft paper). So is a vote before it is given.
-//! - **At most once.** A command is applied at most once, also when leaders change while it is
-//!   under way. Exactly once, unless its caller's member stops first: then whether it will be
-//!   applied is unknown ([`Error::Stopped`]). With [`sessions`] its caller may ask again, anywhere.
-//! - **Linearizable.** [`Node::propose`] and [`Node::read`] are; [`Node::stale_read`] is for those
-//!   who prefer an old answer to none.
-//! - **From any member.** Whoever leads, all members take commands and reads.
+//! - **Durable.** A command is synced on a majority before it is answered (§5.3, §8 of the Raft
+//!   paper). A vote is synced before it is sent.
+//! - **At most once.** A command is applied at most once, even across leader changes. If the
+//!   proposing member stops first, the outcome is unknown ([`Error::Stopped`]). With [`sessions`],
+//!   the caller can safely retry at any member.
+//! - **Linearizable.** [`Node::propose`] and [`Node::read`] are linearizable. [`Node::stale_read`]
+//!   trades freshness for availability.
+//! - **At any member.** Every member accepts commands and reads, not only the leader.
 //!
-//! # Inside
+//! # Internals
 //!
-//! A [`Node`] has two threads. The *owner* holds the replica and carries the peers' streams:
-//! whatever happens comes to its inbox, and what follows leaves in batches. The *disk* runs the
-//! log's writes and syncs, one job at a time, so that a slow disk never stops the owner. Clients
-//! call from threads of their own and are answered in batches as well.
+//! The *driver* thread of a [`Node`] owns the replica and runs the peer streams. It reads events
+//! from its inbox and emits their effects in batches. Other threads write the log and the snapshot
+//! files, so a slow disk never blocks the driver. Clients call from their own threads and receive
+//! their replies in batches.
 //!
-//! What must hold:
+//! Invariants:
 //! - One thread steps the replica. No lock is held while it does.
-//! - Every queue has a bound with a name. When it is full, the caller is told at once.
-//! - A failed sync or an unreadable log stops the node, and [`Node::stopped`] says why. Nothing is
-//!   answered after that. A panic in a state machine does the same.
+//! - Every queue has a named bound. If a queue is full, the request is rejected immediately.
+//! - A failed sync, an unreadable log or a panic in the state machine stops the node. It serves no
+//!   further requests, and [`Node::stopped`] returns the reason.
 
 mod board;
 mod builder;

@@ -2,12 +2,13 @@
 
 use quorate_replica::StateMachine;
 
-/// A state machine that can live on the owner's thread, with replies that can leave it.
+/// A state machine that can move to the driver thread, and whose replies can be sent to other
+/// threads.
 pub(crate) trait Machine: StateMachine<Reply: Send + 'static> + Send + 'static {}
 
 impl<M: StateMachine<Reply: Send + 'static> + Send + 'static> Machine for M {}
 
-/// No state, for tests of nodes that apply nothing.
+/// An empty state machine for tests.
 #[cfg(test)]
 pub(crate) struct Nothing;
 

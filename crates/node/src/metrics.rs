@@ -1,8 +1,8 @@
-//! What a node counts, for those who watch over it.
+//! The metrics of a node.
 //!
-//! The owner, the disk's thread and the streams count into atomics, a few for each round or message
-//! and none for an entry. Whoever reads them asks nobody and holds up nobody, and sees the numbers
-//! of slightly different moments. All counters begin with the process.
+//! The driver, the disk thread and the streams update a few atomics per round or message, never per
+//! entry. Readers block no other thread, and may see values from slightly different moments. All
+//! counters start at zero with the process.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -13,61 +13,61 @@ use quorate_replica::Note;
 use crate::board::NodeStatus;
 use crate::durations::{DurationCounts, Durations};
 
-/// What a node has counted since its process began, and how it stands.
+/// The counters and gauges of a node.
 #[derive(Clone, Debug)]
 pub struct NodeMetrics {
-    /// What can be seen of it.
+    /// The status summary.
     pub status: NodeStatus,
-    /// The last index of its log.
+    /// The index of the last log entry.
     pub last: u64,
-    /// The last index of its log that is synced.
+    /// The highest index that is synced to disk.
     pub durable: u64,
-    /// The last index that its newest snapshot covers; 0 if it has none.
+    /// The last index covered by the newest snapshot, or 0 without a snapshot.
     pub snapshot: u64,
-    /// The bytes of the last snapshot that it wrote; 0 if it wrote none.
+    /// The size of the last snapshot written, or 0 before the first.
     pub snapshot_bytes: u64,
-    /// The snapshots that it wrote.
+    /// The number of snapshots written.
     pub snapshots_taken: u64,
-    /// The snapshots of other members that took the place of its state.
+    /// The number of snapshots installed from other members.
     pub snapshots_installed: u64,
-    /// The transfers of other members' snapshots that started over, from the first byte.
+    /// The number of snapshot downloads that restarted from the first byte.
     pub snapshot_transfers_restarted: u64,
-    /// The snapshots that could not be written.
+    /// The number of snapshots that could not be written.
     pub snapshots_failed: u64,
-    /// How often it learned of a leader other than the last one it knew.
+    /// The number of leader changes seen.
     pub leader_changes: u64,
-    /// How often it stood for election.
+    /// The number of elections that this member started.
     pub campaigns: u64,
-    /// Proposals of its clients that are not applied yet.
+    /// The number of local proposals that are not applied yet.
     pub proposals_pending: u64,
-    /// Proposals of its clients that were refused, or whose reply nobody waited for to the end.
+    /// The number of local proposals that failed or that their caller abandoned.
     pub proposals_failed: u64,
-    /// Reads of its clients that wait to be confirmed.
+    /// The number of local reads that wait for confirmation.
     pub reads_waiting: u64,
-    /// Reads of its clients that were refused, or that nobody waited for to the end.
+    /// The number of local reads that failed or that their caller abandoned.
     pub reads_failed: u64,
-    /// How long its writes to the log took, each with the sync that made it durable.
+    /// The durations of log writes, including the sync.
     pub syncs: Durations,
     /// The other members, by id.
     pub peers: Vec<PeerMetrics>,
 }
 
-/// What a node has counted of another member.
+/// The metrics of one peer.
 #[derive(Clone, Debug)]
 pub struct PeerMetrics {
-    /// The other.
+    /// The member id.
     pub id: NodeId,
-    /// Whether the connection to it is up.
+    /// True if the connection to the peer is up.
     pub is_connected: bool,
-    /// The bytes of the messages that were given to the network for it.
+    /// The total size of the messages sent to the peer.
     pub sent_bytes: u64,
-    /// The bytes of the messages that came from it.
+    /// The total size of the messages received from the peer.
     pub received_bytes: u64,
-    /// Messages to it that were dropped: there was no connection, or its queue was full.
+    /// The number of messages dropped because there was no connection or the queue was full.
     pub dropped: u64,
-    /// At a leader, how far the other's log is known to be durable and like this one's.
+    /// The highest index known to be durable on the peer. Only a leader knows it.
     pub matched: Option<u64>,
-    /// At a leader, how long the other took to answer heartbeats.
+    /// The heartbeat round-trip times, which only a leader measures.
     pub round_trips: Durations,
 }
 
@@ -75,7 +75,7 @@ const fn micros(micros: u64) -> Duration {
     Duration::from_micros(micros)
 }
 
-/// From 1 ms to 8 s: etcd's bounds, so that dashboards for it fit, and three below them.
+/// etcd's buckets from 1 ms to 8 s, so that its dashboards work, and three smaller ones.
 static SYNC_BOUNDS: [Duration; 17] = [
     micros(125),
     micros(250),
@@ -96,7 +96,7 @@ static SYNC_BOUNDS: [Duration; 17] = [
     micros(8_192_000),
 ];
 
-/// From 0.1 ms to 3 s: etcd's.
+/// etcd's buckets, from 0.1 ms to 3 s.
 static ROUND_TRIP_BOUNDS: [Duration; 16] = [
     micros(100),
     micros(200),
@@ -116,7 +116,7 @@ static ROUND_TRIP_BOUNDS: [Duration; 16] = [
     micros(3_276_800),
 ];
 
-/// What the threads of a node count, but for what belongs to one peer.
+/// The counters that are not specific to a peer.
 #[derive(Debug)]
 pub(crate) struct Counters {
     last: AtomicU64,
@@ -138,7 +138,7 @@ pub(crate) struct Counters {
     pub(crate) syncs: DurationCounts,
 }
 
-/// What the owner shows after each round.
+/// The gauges that the driver publishes after each round.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Shown {
     pub(crate) leader: Option<NodeId>,
@@ -173,14 +173,14 @@ impl Default for Counters {
 }
 
 impl Counters {
-    /// For the owner alone, after each round.
+    /// Publishes the gauges. Only the driver calls this.
     pub(crate) fn show(&self, shown: Shown) {
         self.last.store(shown.last, Ordering::Relaxed);
         self.durable.store(shown.durable, Ordering::Relaxed);
         self.snapshot.store(shown.snapshot, Ordering::Relaxed);
         self.proposals_pending.store(shown.proposals_pending, Ordering::Relaxed);
         self.reads_waiting.store(shown.reads_waiting, Ordering::Relaxed);
-        // One that is lost and found again is no change: an election that changed nothing.
+        // The re-election of the same leader is not a leader change.
         if let Some(leader) = shown.leader.map(NodeId::value)
             && leader != self.leader.load(Ordering::Relaxed)
         {
@@ -189,14 +189,14 @@ impl Counters {
         }
     }
 
-    /// Something happened in the core.
+    /// Records an event of the core.
     pub(crate) fn on_event(&self, event: &CoreEvent) {
         if let CoreEvent::BecameCandidate { .. } = event {
             count(&self.campaigns);
         }
     }
 
-    /// Something happened to the snapshots.
+    /// Records a snapshot event of the replica.
     pub(crate) fn on_note(&self, note: &Note) {
         if let Note::Taken { bytes, .. } = note {
             self.snapshot_bytes.store(*bytes, Ordering::Relaxed);
@@ -234,7 +234,7 @@ impl Counters {
     }
 }
 
-/// What is counted of one peer.
+/// The counters of one peer.
 #[derive(Debug)]
 pub(crate) struct PeerCounters {
     sent_bytes: AtomicU64,
@@ -245,7 +245,7 @@ pub(crate) struct PeerCounters {
     round_trips: DurationCounts,
 }
 
-/// Of no peer it is known how far it is.
+/// The match index stored while this member is not the leader.
 const NOT_LEADING: u64 = u64::MAX;
 
 impl Default for PeerCounters {
@@ -295,7 +295,8 @@ impl PeerCounters {
     }
 }
 
-/// Something that fails unless it succeeds: also when its future is dropped, as a time-out does.
+/// A guard that records a failure unless the request succeeds. It also covers a future that a
+/// timeout drops.
 #[derive(Debug)]
 pub(crate) struct Attempt<'a> {
     failed: &'a AtomicU64,
@@ -307,7 +308,7 @@ impl<'a> Attempt<'a> {
         Self { failed, is_done: false }
     }
 
-    /// It has ended like this.
+    /// Records the outcome and returns it.
     pub(crate) fn end<T, E>(mut self, outcome: Result<T, E>) -> Result<T, E> {
         self.is_done = outcome.is_ok();
         outcome
@@ -354,7 +355,7 @@ mod tests {
         assert_eq!(Attempt::new(&failed).end(Err::<(), _>(2)), Err(2));
         assert_eq!(failed.load(Ordering::Relaxed), 1);
         drop(Attempt::new(&failed));
-        assert_eq!(failed.load(Ordering::Relaxed), 2, "nobody waited for it");
+        assert_eq!(failed.load(Ordering::Relaxed), 2, "a dropped attempt is a failure");
     }
 
     #[test]

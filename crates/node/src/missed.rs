@@ -11,11 +11,13 @@ use tokio::time::{Instant, sleep};
 use crate::config::{NodeConfig, Timing};
 use crate::transport::{Patience, members};
 
-/// How long the others are asked: they may be starting as well.
 const ASK_MAX: Duration = Duration::from_secs(10);
 const ASK_PAUSE: Duration = Duration::from_millis(200);
 
-/// The members to ask.
+/// The check whether a member with a damaged log may rejoin the cluster.
+///
+/// **Invariant.** A positive result comes from a leader that a quorum of the other members has
+/// confirmed.
 pub(crate) struct Others {
     member: NodeId,
     urls: Vec<String>,
@@ -23,21 +25,21 @@ pub(crate) struct Others {
 }
 
 impl Others {
-    /// Those that the settings name.
+    /// Creates a check that contacts the configured peers.
     pub(crate) fn of(config: &NodeConfig) -> Self {
         let urls = config.peers.iter().flat_map(|peer| peer.urls.clone());
         let urls = urls.filter(|url| !config.urls.contains(url)).collect();
         Self { member: config.member, urls, timing: config.timing }
     }
 
-    /// Returns whether they miss this member of `cluster`, whose data is damaged as `reason` says.
-    /// Blocks the thread.
+    /// Returns whether `cluster` is available and still lists this member. `reason` describes the
+    /// damage, for the log message. Blocks the calling thread.
     pub(crate) fn miss_it(&self, cluster: u64, reason: &str) -> bool {
         if self.urls.is_empty() {
             return false;
         }
-        tracing::warn!("{reason}; asking the other members whether they can bring this one up");
-        // On a thread of its own, since the caller's may have a runtime already.
+        tracing::warn!("{reason}; asking the other members whether this member may rejoin");
+        // Use a new thread, because the calling thread may already be inside a runtime.
         let ask = || {
             let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
             runtime.is_ok_and(|runtime| runtime.block_on(self.ask(cluster)))

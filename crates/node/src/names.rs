@@ -13,7 +13,7 @@ type Lookup = dyn Fn(NodeId) -> Option<String> + Send + Sync;
 pub struct Names(Option<Arc<Lookup>>);
 
 impl Names {
-    /// Returns names that `lookup` finds. It is called for each log line that names a member, and
+    /// Creates names backed by `lookup`. It is called for each log line that names a member, and
     /// must not block.
     pub fn new(lookup: impl Fn(NodeId) -> Option<String> + Send + Sync + 'static) -> Self {
         Self(Some(Arc::new(lookup)))

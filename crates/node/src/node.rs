@@ -1,4 +1,4 @@
-//! The node as its users see it.
+//! The public handle of a node.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -26,31 +26,31 @@ use crate::query::query;
 use crate::replies::Outbox;
 use crate::transport::{Patience, Peers, Slots, Whoami, members, seat};
 
-/// The bytes of a command at most. Heartbeats wait behind it on their way, so it must take far less
-/// than an election timeout, also between busy members.
+/// The maximum size of a command. Heartbeats can be delayed behind a command, so handling one must
+/// take far less than an election timeout.
 pub const COMMAND_BYTES_MAX: usize = 16 * 1024 * 1024;
 
-/// The pause before a change is asked for again, while there is no leader.
+/// The retry interval of a membership change while there is no leader.
 const CHANGE_PAUSE: Duration = Duration::from_millis(100);
 
-/// A member, as the others know it.
+/// An entry of the member list.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct MemberInfo {
-    /// Its id.
+    /// The member id.
     pub id: NodeId,
-    /// Where the other members reach it, each as `http://host:port`.
+    /// The peer URLs, each as `http://host:port`.
     pub urls: Vec<String>,
-    /// Whether it votes; a learner does not.
+    /// True for a voter, false for a learner.
     pub is_voter: bool,
 }
 
-/// A running member with the state machine `M`. Clones are handles to the same node; when the last
-/// one is dropped, the node stops in order.
+/// A running member with the state machine `M`. Clones are handles to the same node. Dropping the
+/// last handle shuts the node down cleanly.
 pub struct Node<M: StateMachine> {
     inner: Arc<Inner<M>>,
 }
 
-// By hand, since a derived one would ask `Clone` of the machine.
+// A derived implementation would require `M: Clone`.
 impl<M: StateMachine> Clone for Node<M> {
     fn clone(&self) -> Self {
         Self { inner: self.inner.clone() }
@@ -86,20 +86,21 @@ impl<M> Node<M>
 where
     M: StateMachine<Reply: Send + 'static> + Send + 'static,
 {
-    /// Begins the settings of member `id`, a number from 1 on, which keeps its log in `data_dir`.
-    /// `machine` is in its initial state: the log is applied to it.
+    /// Returns a builder for the member `id` (1 or higher), which keeps its log in `data_dir`.
+    /// `machine` must be in its initial state, because the log is replayed into it.
     ///
-    /// The same directory belongs to the same id for ever. If it is lost, start the member with an
-    /// empty one: the leader brings it up and gives it its vote back. A majority that lost theirs
-    /// at once has lost the data, too, and waits for those who have it.
+    /// A data directory belongs to one id forever. If the directory is lost, start the member with
+    /// an empty one. The member catches up and then becomes a voter again. If a majority loses its
+    /// directories at once, those members wait for the ones that have the data.
     pub fn builder(id: u64, data_dir: impl Into<PathBuf>, machine: M) -> NodeBuilder<M> {
         NodeBuilder::new(id, data_dir.into(), machine)
     }
 
-    /// Opens the member's log and starts it. To be called in the runtime whose tasks use the node.
+    /// Opens the log and starts the member. Call this in the runtime whose tasks use the node.
     ///
     /// # Errors
-    /// If the settings cannot work, the log cannot be opened or a thread cannot be made.
+    /// Fails if the configuration is invalid, the log cannot be opened, or a thread cannot be
+    /// started.
     pub async fn start(config: NodeConfig, machine: M) -> Result<Self, StartError> {
         config.check()?;
         let inbox = Arc::new(Inbox::new());
@@ -121,18 +122,16 @@ where
         Ok(Self { inner: Arc::new(inner) })
     }
 
-    /// Has a command agreed on and applied, and gives the state machine's reply. Any member takes
-    /// commands, whoever leads. When this returns, the command is synced on a majority of the
-    /// members and applied here.
+    /// Replicates and applies a command, and returns the state machine's reply. Any member accepts
+    /// commands. On success, the command is synced on a majority and applied on this member.
     ///
-    /// Commands that are proposed at the same time are batched, so many callers at once are served
-    /// as fast as a few. It waits while there is no leader, for as long as it takes: put a timeout
-    /// around it. Dropping the future gives up the reply, not the command; whether that is applied
-    /// is unknown then.
+    /// Concurrent proposals are batched. The call waits indefinitely while there is no leader, so
+    /// wrap it in a timeout. Dropping the future does not cancel the command, which may still be
+    /// applied.
     ///
     /// # Errors
-    /// If the command was refused, and then it will never be applied, or the node stops, and then
-    /// it may be.
+    /// A rejected command is never applied. After [`Error::Stopped`] or [`Error::Unknown`], the
+    /// outcome is unknown.
     pub async fn propose(&self, command: impl Into<Bytes>) -> Result<M::Reply, Error> {
         let command = command.into();
         if command.len() > COMMAND_BYTES_MAX {
@@ -144,18 +143,18 @@ where
         attempt.end(reply.await.unwrap_or(Err(Error::Stopped)))
     }
 
-    /// Looks at the state machine, linearizably (§8, thesis 6.4): it holds every command that was
-    /// answered before this call, on any member. Nothing is written for it, and all reads that wait
-    /// share one round of messages.
+    /// Runs a linearizable read on the state machine (§8, thesis 6.4). The state reflects every
+    /// command that any member answered before this call. Reads write nothing to the log, and
+    /// concurrent reads share one round of messages.
     ///
-    /// `look` runs on the thread that applies commands and carries this member's messages, so it
-    /// must be short: copy what is needed, work on it outside. A machine that can share its state
-    /// is read for longer with [`Self::linearize`]. When `look` panics, so does the caller.
+    /// `look` runs on the thread that applies commands and sends messages, so it must be short.
+    /// Copy the data you need and process it afterwards. For long reads of shared state, use
+    /// [`Self::linearize`]. A panic in `look` propagates to the caller.
     ///
-    /// It waits while there is no leader: put a timeout around it.
+    /// The call waits while there is no leader, so wrap it in a timeout.
     ///
     /// # Errors
-    /// If too many reads wait, or the node stops.
+    /// Fails if too many reads are waiting, or if the node stops.
     pub async fn read<T, F>(&self, look: F) -> Result<T, Error>
     where
         T: Send + 'static,
@@ -164,14 +163,14 @@ where
         self.look(look, Freshness::Linearizable).await
     }
 
-    /// Looks at the state machine as it is on this member, which may be behind the others for as
-    /// long as it hears nothing from them. What it holds was agreed on and never goes back while
-    /// the member runs; after a start it begins with nothing, and follows the log.
+    /// Reads the local state machine, which may be arbitrarily stale. The state contains only
+    /// committed commands and never moves backwards while the member runs. After a restart, it may
+    /// be older until the log is replayed.
     ///
     /// `look` must be short, as in [`Self::read`].
     ///
     /// # Errors
-    /// If the node stops.
+    /// Fails if the node stops.
     pub async fn stale_read<T, F>(&self, look: F) -> Result<T, Error>
     where
         T: Send + 'static,
@@ -194,12 +193,12 @@ where
         }
     }
 
-    /// Returns once everything that was answered before this call, on any member, is applied here:
-    /// a read of the state after it is linearizable (thesis 6.4), for machines that share their
-    /// state with readers elsewhere. It waits while there is no leader.
+    /// Waits until this member has applied every command that any member answered before this call.
+    /// A subsequent read is linearizable (thesis 6.4). Use this if other threads can read the state
+    /// directly. The call waits while there is no leader.
     ///
     /// # Errors
-    /// If too many reads wait, or the node stops.
+    /// Fails if too many reads are waiting, or if the node stops.
     pub async fn linearize(&self) -> Result<(), Error> {
         let (waiter, confirmed) = oneshot::channel();
         let attempt = Attempt::new(&self.inner.counters.reads_failed);
@@ -207,12 +206,12 @@ where
         attempt.end(confirmed.await.unwrap_or(Err(Error::Stopped)))
     }
 
-    /// Returns once everything that was answered up to `staleness` before this call, on any member,
-    /// is applied here. Often that is known already, and then no message is sent: about one in
-    /// `staleness` asks the leader, whatever the load. Otherwise as [`Self::linearize`].
+    /// Like [`Self::linearize`], but may miss commands that were answered within the last
+    /// `staleness`. Most calls send no message: regardless of load, the member contacts the leader
+    /// about once per `staleness`.
     ///
     /// # Errors
-    /// If the node stops.
+    /// Fails if too many reads are waiting, or if the node stops.
     pub async fn linearize_within(&self, staleness: Duration) -> Result<(), Error> {
         let (waiter, confirmed) = oneshot::channel();
         let attempt = Attempt::new(&self.inner.counters.reads_failed);
@@ -220,21 +219,23 @@ where
         attempt.end(confirmed.await.unwrap_or(Err(Error::Stopped)))
     }
 
-    /// Hands the leadership over (thesis 3.10): to a voting member, or to the one that can take
-    /// over soonest. Proposals wait meanwhile, none is lost. Returns whom, once that member leads.
+    /// Transfers the leadership to the voter `to`, or else to the voter that can take over soonest
+    /// (thesis 3.10). Proposals wait during the transfer and are not lost. Returns the new leader
+    /// once it is elected.
     ///
     /// # Errors
-    /// If this member does not lead, or the other did not take over within an election timeout.
+    /// Fails if this member is not the leader, or if the target is not elected within an election
+    /// timeout.
     pub async fn transfer_leadership(&self, to: Option<NodeId>) -> Result<NodeId, HandOverError> {
         let (waiter, taken) = oneshot::channel();
         self.inner.inbox.push(Event::HandOver(to, waiter));
         taken.await.unwrap_or(Err(HandOverError::Stopped))
     }
 
-    /// Who the members are, as far as this one knows.
+    /// Returns the membership as this member knows it.
     ///
     /// # Errors
-    /// If the node stops.
+    /// Fails if the node stops.
     pub async fn membership(&self) -> Result<Membership, Error> {
         let (waiter, membership) = oneshot::channel();
         self.inner.inbox.push(Event::Membership(waiter));
@@ -242,16 +243,16 @@ where
             membership.await.map_err(|_| Error::Stopped)?;
         let seats = |ids: BTreeSet<NodeId>| ids.into_iter().map(seat).collect::<BTreeSet<_>>();
         let (incoming, mut learners) = (seats(incoming), seats(learners));
-        // The next data directory of a member that has a vote.
+        // Hide a learner that is only the new data directory of a voter.
         learners.retain(|id| !incoming.contains(id));
         let (outgoing, learners_next) = (seats(outgoing), seats(learners_next));
         Ok(Membership { incoming, outgoing, learners, learners_next })
     }
 
-    /// All about the members, as far as this one knows; a change that has begun counts.
+    /// Returns the members as this member knows them, including a change in progress.
     ///
     /// # Errors
-    /// If the node stops.
+    /// Fails if the node stops.
     pub async fn members(&self) -> Result<Vec<MemberInfo>, Error> {
         let (waiter, members) = oneshot::channel();
         self.inner.inbox.push(Event::Members(waiter));
@@ -260,7 +261,7 @@ where
         for id in members.membership.members() {
             let context = members.contexts.get(&id).and_then(|known| Context::decode(known));
             let new = MemberInfo { id: seat(id), urls: Vec::new(), is_voter: false };
-            // A member whose data directory is replaced stands twice among them.
+            // A member appears twice while its data directory is being replaced.
             let info = infos.entry(id.value()).or_insert(new);
             info.urls = context.unwrap_or_default().urls;
             info.is_voter |= members.membership.is_voter(id);
@@ -268,14 +269,16 @@ where
         Ok(infos.into_values().collect())
     }
 
-    /// Changes the membership while the cluster serves (§6, thesis 4). At any member: the leader is
-    /// asked. Returns once the change is committed and has ended, and this member knows of it, too
-    /// (unless it was removed). It waits while there is no leader: put a timeout around it.
-    /// Dropping the future gives up the answer, not the change.
+    /// Changes the membership of the running cluster (§6, thesis 4). A follower forwards the
+    /// request to the leader. Returns once the change is complete and visible on this member,
+    /// unless it removes this member.
+    ///
+    /// The call waits while there is no leader, so wrap it in a timeout. Dropping the future does
+    /// not cancel the change.
     ///
     /// # Errors
-    /// What speaks against it. Nothing has changed then, unless the error's kind is
-    /// [`ChangeErrorKind::Unknown`] or [`ChangeErrorKind::Stopped`].
+    /// After an error the membership is unchanged, unless the kind is [`ChangeErrorKind::Unknown`]
+    /// or [`ChangeErrorKind::Stopped`].
     pub async fn change(&self, change: Change) -> Result<(), ChangeError> {
         let whoami = &self.inner.whoami;
         loop {
@@ -303,19 +306,19 @@ where
         }
     }
 
-    /// Waits until this member, too, knows of a change that is made. Whatever keeps it from that,
-    /// the change stays made.
+    /// Waits until this member has applied a completed change. Errors are ignored, because the
+    /// change is already committed.
     async fn hear_of(&self, change: &Change) {
         let removes_itself =
             matches!(change, Change::Remove { id } if *id == seat(self.inner.whoami.member));
-        // Who is removed is told, or not: it may hear no more of the cluster.
+        // A removed member may never hear from the cluster again.
         if !removes_itself {
             self.linearize().await.ok();
         }
     }
 
-    /// Adds a learner: it gets the log, and has no vote. Its id is nobody's, now or before; it is
-    /// started with [`NodeBuilder::join`].
+    /// Adds a learner, which receives the log but does not vote. The id must never have been used
+    /// before. Start the new member with [`NodeBuilder::join`].
     ///
     /// # Errors
     /// As [`Self::change`].
@@ -324,7 +327,7 @@ where
         self.change(Change::Add { id, urls, promote: false }).await
     }
 
-    /// Gives a learner a vote, if it has caught up.
+    /// Promotes a learner that has caught up.
     ///
     /// # Errors
     /// As [`Self::change`].
@@ -332,7 +335,7 @@ where
         self.change(Change::Promote { id: NodeId::new(id) }).await
     }
 
-    /// Removes a member, which stops by itself when it learns of it ([`Halted::Removed`]).
+    /// Removes a member. It shuts down when it learns of its removal ([`Halted::Removed`]).
     ///
     /// # Errors
     /// As [`Self::change`].
@@ -340,7 +343,7 @@ where
         self.change(Change::Remove { id: NodeId::new(id) }).await
     }
 
-    /// Says that a member is at another address.
+    /// Changes a member's peer address.
     ///
     /// # Errors
     /// As [`Self::change`].
@@ -349,60 +352,59 @@ where
         self.change(Change::Update { id, urls }).await
     }
 
-    /// Returns once everything that was proposed here before this call is answered, or the node has
-    /// stopped. It waits while there is no leader.
+    /// Waits until all earlier proposals at this member are answered, or the node has stopped. The
+    /// call keeps waiting while there is no leader.
     pub async fn flush(&self) {
         let (waiter, flushed) = oneshot::channel();
         self.inner.inbox.push(Event::Flush(waiter));
         flushed.await.ok();
     }
 
-    /// The id of the cluster that this member belongs to. It is that of the settings, unless a
-    /// member of the cluster went on alone since ([`NodeBuilder::force_new_cluster`]).
+    /// Returns the cluster id. It differs from the configured id only after a member used
+    /// [`NodeBuilder::force_new_cluster`].
     #[must_use]
     pub fn cluster(&self) -> u64 {
         self.inner.whoami.cluster
     }
 
-    /// What can be seen of the node, without asking its thread.
+    /// Returns a summary of the node's state, without waiting for the driver thread.
     #[must_use]
     pub fn status(&self) -> NodeStatus {
         self.inner.board.read()
     }
 
-    /// The members that must run once before the cluster can be founded, and that this one does not
-    /// reach. None once there is data, here or at the others.
+    /// Returns the unreachable initial members that must start before the cluster can be founded.
+    /// The list is empty once the cluster has data.
     #[must_use]
     pub fn founders_missing(&self) -> Vec<NodeId> {
         self.inner.board.founders_missing()
     }
 
-    /// The members whose disks have no space for more proposals, as far as this one knows, without
-    /// asking its thread. A member reports it to all others while it lasts.
+    /// Returns the members whose disks are known to be full, without waiting for the driver thread.
+    /// A member keeps reporting a full disk to all its peers.
     #[must_use]
     pub fn members_without_space(&self) -> Vec<NodeId> {
         self.inner.board.full()
     }
 
-    /// All that a display shows of the node, as it is at one moment, with so many of the last
-    /// entries of its log at most. Its thread is asked: fit for a look now and then.
+    /// Returns a detailed view of the node, with at most `entries_max` of the last log entries. The
+    /// driver thread builds the view, so call this only occasionally.
     ///
     /// # Errors
-    /// If the node stops.
+    /// Fails if the node stops.
     pub async fn detail(&self, entries_max: u64) -> Result<NodeDetail, Error> {
         let (waiter, detail) = oneshot::channel();
         self.inner.inbox.push(Event::Detail(entries_max, waiter));
         detail.await.map_err(|_| Error::Stopped)
     }
 
-    /// What the node has counted since it started, and how it stands, without asking its thread:
-    /// for those who watch over it.
+    /// Returns the metrics of the node, without waiting for the driver thread.
     #[must_use]
     pub fn metrics(&self) -> NodeMetrics {
         self.inner.counters.read(self.status(), self.inner.peers.metrics())
     }
 
-    /// Why the node has stopped, if it has.
+    /// Returns the reason why the node stopped, or `None` while it runs.
     #[must_use]
     pub fn halted(&self) -> Option<Halted> {
         let reason = self.inner.halted.borrow().clone();
@@ -410,15 +412,16 @@ where
         reason.or_else(|| is_gone().then(panicked))
     }
 
-    /// Stops the node in order: what is under way is made durable, the log is closed. Whoever waits
-    /// for an answer gets [`Error::Stopped`]; to have all of them answered, [`Self::flush`] before.
-    /// A leader spares the others an election timeout by [`Self::transfer_leadership`] before.
+    /// Shuts the node down cleanly: finishes the writes in flight and closes the log. Pending
+    /// requests fail with [`Error::Stopped`]; call [`Self::flush`] first to avoid this. On a
+    /// leader, call [`Self::transfer_leadership`] first, so that the cluster need not wait for an
+    /// election timeout.
     pub async fn stop(&self) -> Halted {
         self.inner.inbox.push(Event::Stop);
         self.stopped().await
     }
 
-    /// Waits until the node has stopped, and says why.
+    /// Waits until the node has stopped, and returns the reason.
     pub async fn stopped(&self) -> Halted {
         let mut halted = self.inner.halted.clone();
         match halted.wait_for(Option::is_some).await {
@@ -428,16 +431,16 @@ where
     }
 }
 
-/// The URL of a member at `address`, `host:port`. What [`Node::members`] gives is taken as well.
+/// Returns the peer URL for `host:port`. Also accepts a URL as [`Node::members`] returns it.
 fn url(address: &str) -> String {
     format!("http://{}", address.strip_prefix("http://").unwrap_or(address))
 }
 
-/// Why a node has stopped whose thread left no reason.
+/// Returns the stop reason for a driver thread that exited without one.
 fn panicked() -> Halted {
     Halted::Failed(
-        "the member's thread panicked, in the state machine or in the library; the panic's message \
-         says where"
+        "the member's thread panicked, in the state machine or in the library; see the panic \
+         message for details"
             .into(),
     )
 }

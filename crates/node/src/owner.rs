@@ -1,4 +1,4 @@
-//! The thread that owns the replica: takes what happened, steps, hands out what follows.
+//! The driver: the thread that owns the replica, feeds it events and executes its effects.
 
 mod count;
 mod halt;
@@ -39,11 +39,10 @@ use crate::replies::{Answers, Outbox, ReplyWaiter};
 use crate::shelf::Shelf;
 use crate::transport::{Slots, Transport, seat};
 
-/// After so many rounds in a row the peers' streams get their turn, however much else there is to
-/// do.
+/// The maximum number of rounds before the driver yields to the peer streams.
 const ROUNDS_IN_A_ROW: u32 = 8;
 
-/// What connects the owner to the rest of the node.
+/// The state that the driver shares with the rest of the node.
 pub(crate) struct Parts<M: Machine> {
     pub(crate) inbox: Arc<Inbox<M>>,
     pub(crate) outbox: Arc<Outbox<M::Reply>>,
@@ -53,7 +52,7 @@ pub(crate) struct Parts<M: Machine> {
 }
 
 impl<M: Machine> Drop for Parts<M> {
-    /// The owner has ended, in order or in a panic: who waits hears of it, and so does who comes.
+    /// Fails all queued and future requests, even if the driver panicked.
     fn drop(&mut self) {
         drop(self.inbox.close());
         self.outbox.hand_over(&mut Answers { is_last: true, ..Answers::default() });
@@ -70,21 +69,19 @@ struct Owner<M: Machine> {
     parts: Parts<M>,
     clock: Clock,
     waiting: Waiting<M>,
-    /// Those who wait for the leadership to be handed over.
     hand_overs: HandOvers,
     peers: Vec<NodeId>,
     job_out: bool,
-    /// The space on the disks when last looked at.
+    /// The disk space as last published.
     space: Space,
-    /// The complaints about peers that were logged lately.
     complaints: Complaints,
-    /// A timer that is later than this was held up.
+    /// The heartbeat interval. A timer that is late by more than this indicates a stall.
     late: Duration,
     stopping: bool,
-    /// The reason for which it stops.
+    /// The reason to report after a clean shutdown.
     reason: Halted,
     data_dir: PathBuf,
-    /// Reused from round to round.
+    /// This buffer and the following ones are reused between rounds.
     events: Vec<Event<M>>,
     commands: Vec<Bytes>,
     proposers: Vec<ReplyWaiter<M::Reply>>,
@@ -93,7 +90,7 @@ struct Owner<M: Machine> {
 }
 
 impl<M: Machine> Owner<M> {
-    /// Runs until there is a reason not to, and returns it.
+    /// Runs the event loop, and returns the reason why it stopped.
     async fn run(mut self) -> Halted {
         let mut rounds = 0;
         let reason = loop {
@@ -122,18 +119,19 @@ impl<M: Machine> Owner<M> {
             () = sleep_until(self.clock.at(deadline)) => {}
         }
         if self.clock.now().since(deadline) > self.late {
-            // The process slept, or was busy for long: what the peers said meanwhile lies in the
-            // sockets, and comes before what a timer concludes from their silence.
+            // The process was paused or busy. Read the messages that are waiting in the sockets
+            // before a timer concludes that the peers are silent.
             yield_now().await;
             yield_now().await;
         }
     }
 
-    /// Takes in what happened since the last round, and carries out what follows.
+    /// Handles the queued events and executes their effects.
     fn round(&mut self) -> Result<More, Failure> {
         let mut events = std::mem::take(&mut self.events);
         self.parts.inbox.take(&mut events);
-        // Read when all of these have happened, and not before: leases are counted from it.
+        // Read the clock only after collecting the events, because leases are measured from this
+        // time.
         let now = self.clock.now();
         for event in events.drain(..) {
             self.take_in(now, event)?;
@@ -193,7 +191,8 @@ impl<M: Machine> Owner<M> {
                 self.hand_overs.add(self.replica.transfer(now, to), waiter);
             }
             Event::Flush(waiter) => {
-                // What came before in this round is proposed now, to have its sequence.
+                // Propose the earlier commands of this round now, so that they have sequence
+                // numbers.
                 self.propose(now);
                 self.waiting.flush(waiter);
             }
@@ -207,7 +206,7 @@ impl<M: Machine> Owner<M> {
                 self.job_out = false;
                 self.replica.synced(now, synced);
             }
-            // It waited for space, and gave up since the member is to stop.
+            // The shutdown aborted a write that was waiting for disk space.
             Event::Synced(Err(SyncFailure::Full { .. })) if self.stopping => self.job_out = false,
             Event::Synced(Err(failure)) => return Err(Failure::Disk(failure)),
             Event::SnapshotDone(done) => {
@@ -225,7 +224,7 @@ impl<M: Machine> Owner<M> {
         self.shelf.end();
     }
 
-    /// Proposes what the clients of this round want, in one piece.
+    /// Proposes the commands of this round as one batch.
     fn propose(&mut self, now: Instant) {
         if self.commands.is_empty() {
             return;
@@ -242,7 +241,7 @@ impl<M: Machine> Owner<M> {
         self.answers.replies.extend(refusals);
     }
 
-    /// Asks for one read index for all who want to read in this round.
+    /// Requests one read index for all reads of this round.
     fn read(&mut self, now: Instant) {
         if self.readers.is_empty() {
             return;
@@ -312,7 +311,7 @@ impl<M: Machine> Owner<M> {
         if !self.stopping {
             self.report_leadership(now, status.leader);
         }
-        // Before anybody is answered, who may look at it then.
+        // Publish the status first, because a client may read it right after its reply.
         self.parts.board.show(&status, applied);
         self.show_space(now);
         self.show_counts(&status);
@@ -323,7 +322,7 @@ impl<M: Machine> Owner<M> {
         Ok(if more { More::Now } else { More::Later })
     }
 
-    /// Shows which disks are full.
+    /// Publishes which disks are full.
     fn show_space(&mut self, now: Instant) {
         let space = Space {
             disk_full: self.replica.log().room() == Room::Full,
@@ -335,16 +334,16 @@ impl<M: Machine> Owner<M> {
         }
         match (self.space.disk_full, space.disk_full) {
             (false, true) => {
-                tracing::error!("the disk is full: writes are refused; free some space");
+                tracing::error!("the disk is full: writes are rejected; free some space");
             }
-            (true, false) => tracing::info!("the disk has space again: writes are taken"),
+            (true, false) => tracing::info!("the disk has space again: writes are accepted"),
             (false, false) | (true, true) => {}
         }
         self.parts.board.show_space(&space);
         self.space = space;
     }
 
-    /// Sends entries to a peer while there are some and its stream has room.
+    /// Sends pending entries to a peer while its stream has capacity.
     fn replicate(&mut self, now: Instant, peer: NodeId) -> Result<(), Failure> {
         while self.transport.has_room(peer) {
             let Some(message) = self.replica.pull(now, peer).map_err(Failure::Log)? else { break };
@@ -354,12 +353,12 @@ impl<M: Machine> Owner<M> {
     }
 }
 
-/// When the owner goes on.
+/// The time of the driver's next round.
 enum More {
-    /// At once: there is more to apply.
+    /// Immediately, because more entries are ready to apply.
     Now,
-    /// When something happens.
+    /// After the next event or timeout.
     Later,
-    /// It was told to stop, and nothing is under way.
+    /// Never, because the node is shutting down and no job is in flight.
     Never,
 }

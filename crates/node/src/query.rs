@@ -12,35 +12,38 @@ use tokio::sync::oneshot;
 use crate::error::Error;
 use crate::replies::{Answers, ReadWaiter};
 
-/// A look that is over, on its way back.
+/// A finished query whose result awaits delivery.
 pub(crate) trait Finished: Send {
-    /// Tells whoever waits; to be called in the clients' runtime.
+    /// Sends the result to the caller. Call this in the clients' runtime.
     fn deliver(self: Box<Self>);
 
-    /// Nobody waits any more.
+    /// Returns whether the caller has stopped waiting.
     fn is_abandoned(&self) -> bool;
 }
 
-/// A look at an `M`.
+/// A closure that reads the state machine on the driver thread.
+///
+/// One allocation holds the closure, its result and the reply channel, so a query costs the driver
+/// no more than a reply.
 pub(crate) trait Query<M>: Finished {
-    /// Looks.
+    /// Runs the closure and stores its result.
     fn run(&mut self, machine: &M);
 
-    /// There will be nothing to look at, for this reason.
+    /// Stores an error instead of running the closure.
     fn fail(&mut self, error: Error);
 }
 
-/// What a look came to: a closure that panicked does so again where its caller waits.
+/// The result of a query. A panic in the closure is resumed in the caller.
 type Looked<T> = thread::Result<Result<T, Error>>;
 
 struct Look<F, T> {
-    /// Taken as it runs.
+    /// The closure, or `None` after it has run.
     look: Option<F>,
     found: Option<Looked<T>>,
     waiter: oneshot::Sender<Looked<T>>,
 }
 
-/// A look, and where its result will be.
+/// Creates a query and the receiver of its result.
 pub(crate) fn query<M, T, F>(look: F) -> (Box<dyn Query<M>>, oneshot::Receiver<Looked<T>>)
 where
     T: Send + 'static,
@@ -53,7 +56,7 @@ where
 impl<F: Send, T: Send> Finished for Look<F, T> {
     fn deliver(self: Box<Self>) {
         if let Some(found) = self.found {
-            // Who no longer waits is passed over.
+            // The caller may have stopped waiting.
             self.waiter.send(found).ok();
         }
     }
@@ -70,8 +73,8 @@ where
 {
     fn run(&mut self, machine: &M) {
         if let Some(look) = self.look.take() {
-            // The state is only looked at, so a panic leaves it whole: it is the caller's, and must
-            // not end the member.
+            // The closure only reads, so a panic leaves the state intact and must not stop the
+            // member.
             self.found = Some(catch_unwind(AssertUnwindSafe(|| Ok(look(machine)))));
         }
     }
@@ -81,16 +84,16 @@ where
     }
 }
 
-/// Somebody who waits to read.
+/// A pending read.
 pub(crate) enum Reader<M> {
-    /// To look elsewhere, once this member's state is new enough.
+    /// The caller reads the state itself, once the driver confirms that it is up to date.
     Confirm(ReadWaiter),
-    /// To have the owner look.
+    /// The driver runs the query.
     Look(Box<dyn Query<M>>),
 }
 
 impl<M> Reader<M> {
-    /// Nobody waits any more.
+    /// Returns whether the caller has stopped waiting.
     pub(crate) fn is_abandoned(&self) -> bool {
         match self {
             Self::Confirm(waiter) => waiter.is_closed(),
@@ -98,11 +101,10 @@ impl<M> Reader<M> {
         }
     }
 
-    /// The state is new enough.
+    /// Serves the read. The state must be up to date.
     pub(crate) fn serve<R>(self, machine: &M, answers: &mut Answers<R>) {
         match self {
             Self::Confirm(waiter) => answers.reads.push((waiter, Ok(()))),
-            // For one who has left, the state need not be looked at.
             Self::Look(query) if query.is_abandoned() => {}
             Self::Look(mut query) => {
                 query.run(machine);
@@ -111,7 +113,7 @@ impl<M> Reader<M> {
         }
     }
 
-    /// It will not be.
+    /// Fails the read with `error`.
     pub(crate) fn refuse<R>(self, error: Error, answers: &mut Answers<R>) {
         match self {
             Self::Confirm(waiter) => answers.reads.push((waiter, Err(error))),

@@ -1,4 +1,4 @@
-//! The check whether this member was removed or replaced, after a peer refused it.
+//! The check whether this member was removed or replaced, after a peer rejected it.
 //!
 //! **Invariant.** A quorum of the voters in the member's own log must confirm the removal. The
 //! member connects to their addresses, and each of them replies after a quorum has confirmed its
@@ -28,10 +28,11 @@ pub(crate) struct Inquiry {
 }
 
 impl Inquiry {
-    /// An inquiry of the voters among `members`, which this member's log names.
+    /// Creates a check that contacts the voters in `members`, the membership in the local log.
     pub(crate) fn new(whoami: Whoami, members: &Members, patience: Patience) -> Self {
         let Membership { incoming, outgoing, .. } = &members.membership;
-        // The log has the first half of the removal. The voters of the new half know the result.
+        // If the log has the joint configuration of this removal, the incoming voters know the
+        // result.
         let is_leaving = !outgoing.is_empty() && !incoming.contains(&whoami.member);
         let outgoing = if is_leaving { BTreeSet::new() } else { outgoing.clone() };
         let voters = Membership { incoming: incoming.clone(), outgoing, ..Membership::default() };
@@ -40,8 +41,8 @@ impl Inquiry {
         Self { whoami, voters, urls, patience }
     }
 
-    /// Sends the requests, and pushes [`Event::Removed`] if a quorum confirms the removal. The next
-    /// data directory of this member has taken its place if one of them says so.
+    /// Sends the requests, and pushes [`Event::Removed`] if a quorum confirms the removal. If any
+    /// voter lists a newer data directory of this member, the reason is [`Halted::Replaced`].
     pub(crate) async fn run<M: Machine>(self, inbox: Arc<Inbox<M>>) {
         let Self { whoami, voters, urls, patience } = self;
         let mut asked = JoinSet::new();
@@ -64,16 +65,16 @@ impl Inquiry {
             }));
         } else {
             tracing::error!(
-                "a peer says that this member was removed from the cluster, and too few of the \
-                 members that it knows confirm that: it goes on. If it was removed ('quorate \
-                 member list' at another member), stop it"
+                "a peer reports that this member was removed from the cluster, but no quorum \
+                 confirms it, so the member keeps running. Check with 'quorate member list' at \
+                 another member, and stop this member if it is not listed"
             );
         }
     }
 }
 
-/// Returns how this member ended, as the member at these URLs knows it. `None` if it is a member
-/// still, or the other one does not reply.
+/// Returns the reason why this member must stop, according to the peer at `urls`. Returns `None` if
+/// the peer still lists this member or does not reply.
 async fn fate(whoami: &Whoami, urls: &[String], patience: Patience) -> Option<Halted> {
     for url in urls {
         if let Ok((cluster, members)) = members::list(url, patience).await {
@@ -95,8 +96,7 @@ mod tests {
 
     const ME: NodeId = NodeId::new(9);
 
-    /// Returns whether member 9, whose log has these members, stops after a reply of member 1
-    /// alone.
+    /// Returns whether member 9, with this membership in its log, stops when only member 1 replies.
     async fn believes(membership: Membership, cluster: u64, url: &str) -> bool {
         let whoami = Whoami { cluster, founded: cluster, member: ME, founders: "".into() };
         let context = |urls| Context { urls, is_to_vote: false }.encode();
@@ -121,12 +121,12 @@ mod tests {
         let (cluster, url) = (node.cluster(), format!("http://{address}"));
         let voters = |ids: &[u64]| ids.iter().copied().map(NodeId::new).collect::<BTreeSet<_>>();
         let of = |ids: &[u64]| Membership::of_voters(voters(ids));
-        assert!(!believes(of(&[1, 2, 9]), cluster, &url).await, "member 2 says nothing");
-        assert!(!believes(of(&[1, 9]), cluster, &url).await, "its own word does not count");
+        assert!(!believes(of(&[1, 2, 9]), cluster, &url).await, "member 2 does not reply");
+        assert!(!believes(of(&[1, 9]), cluster, &url).await, "1 of 2 voters is not a quorum");
         assert!(believes(of(&[1]), cluster, &url).await);
         assert!(!believes(of(&[1]), cluster + 1, &url).await, "that is another cluster");
         let leaving = Membership { outgoing: voters(&[1, 9]), ..of(&[1]) };
-        assert!(believes(leaving, cluster, &url).await, "its own log says that it is to go");
+        assert!(believes(leaving, cluster, &url).await, "its own log has the removal");
         node.stop().await;
     }
 }

@@ -1,8 +1,7 @@
-//! Answers on their way back to those who wait, in batches.
+//! Queries of the state machine, and the batched delivery of replies.
 //!
-//! Waking a task of another thread's runtime costs a system call. So the owner does not complete
-//! the waiting requests itself: it hands all answers of a round over in one piece, with one
-//! wake-up, and a task in the clients' runtime completes them there.
+//! Waking a task on another thread costs a system call. The driver therefore delivers all replies
+//! of a round with one wake-up, and a task in the clients' runtime completes the requests.
 
 use std::sync::{Arc, Mutex, PoisonError};
 
@@ -11,18 +10,18 @@ use tokio::sync::{Notify, oneshot};
 use crate::error::Error;
 use crate::query::Finished;
 
-/// Somebody waits for the reply to a command.
+/// A caller that waits for the reply to a command.
 pub(crate) type ReplyWaiter<R> = oneshot::Sender<Result<R, Error>>;
 
-/// Somebody waits to read.
+/// A caller that waits for a read to be confirmed.
 pub(crate) type ReadWaiter = oneshot::Sender<Result<(), Error>>;
 
-/// Answers with those who wait for them.
+/// A batch of results with their reply channels.
 pub(crate) struct Answers<R> {
     pub(crate) replies: Vec<(ReplyWaiter<R>, Result<R, Error>)>,
     pub(crate) reads: Vec<(ReadWaiter, Result<(), Error>)>,
     pub(crate) queries: Vec<Box<dyn Finished>>,
-    /// The owner has ended: no more will come.
+    /// True in the last batch before the driver exits.
     pub(crate) is_last: bool,
 }
 
@@ -37,7 +36,7 @@ impl<R> Answers<R> {
         self.replies.is_empty() && self.reads.is_empty() && self.queries.is_empty() && !self.is_last
     }
 
-    /// Completes all; who no longer waits is passed over.
+    /// Completes all requests, skipping callers that have stopped waiting.
     pub(crate) fn complete(&mut self) {
         for (waiter, reply) in self.replies.drain(..) {
             waiter.send(reply).ok();
@@ -51,14 +50,14 @@ impl<R> Answers<R> {
     }
 }
 
-/// The queue from the owner to the clients' runtime.
+/// The queue from the driver to the clients' runtime.
 pub(crate) struct Outbox<R> {
     answers: Mutex<Answers<R>>,
     wake: Notify,
 }
 
 impl<R: Send + 'static> Outbox<R> {
-    /// Makes the queue, and the task that completes requests in the current runtime.
+    /// Creates the queue, and spawns the task that completes requests in the current runtime.
     pub(crate) fn start() -> Arc<Self> {
         let outbox = Arc::new(Self { answers: Mutex::default(), wake: Notify::new() });
         tokio::spawn(outbox.clone().complete_all());
@@ -76,7 +75,7 @@ impl<R: Send + 'static> Outbox<R> {
         }
     }
 
-    /// Hands over a round of answers, and leaves `round` empty.
+    /// Delivers the replies of one round, and leaves `round` empty.
     pub(crate) fn hand_over(&self, round: &mut Answers<R>) {
         if round.is_empty() {
             return;

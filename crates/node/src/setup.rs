@@ -10,29 +10,29 @@ use quorate_replica::{CheckPolicy, Members, Setup};
 use crate::config::NodeConfig;
 use crate::context::Context;
 
-/// Payload bytes in one append to a peer, and entries; one entry always passes.
+/// The maximum payload bytes and entries in one append. A single entry may exceed the byte limit.
 const APPEND_BYTES_MAX: u64 = 1024 * 1024;
 const APPEND_ENTRIES_MAX: u64 = 16 * 1024;
 
-/// Appends under way to one peer, and their bytes.
+/// The maximum number and total size of appends in flight to one peer.
 const INFLIGHT_APPENDS_MAX: usize = 16;
 const INFLIGHT_BYTES_MAX: u64 = 8 * 1024 * 1024;
 
-/// The space for the log that a full disk keeps. A follower may have received all that is under way
-/// to it before its disk turns out to be full. Its vote must still fit in behind that.
+/// The log space reserved for a full disk. A follower may receive all appends in flight before it
+/// detects a full disk, and must still be able to persist a vote.
 const RESERVE_BYTES: u64 = INFLIGHT_BYTES_MAX + 2 * APPEND_BYTES_MAX;
 
-/// Commands of this member's clients that may wait, and their bytes.
+/// The maximum number and total size of pending local proposals.
 const PROPOSALS_MAX: u64 = 16 * 1024;
 const PROPOSAL_BYTES_MAX: u64 = 64 * 1024 * 1024;
 
-/// Returns the replica's settings for one life of the member, whose data directory has this id.
+/// Returns the replica's settings for one incarnation. `directory` is the id of the data directory.
 pub(crate) fn setup(config: &NodeConfig, directory: u64) -> Setup {
     let identity = Identity { cluster: config.cluster, member: config.member.value(), directory };
     let (founders, bootstrap) = match &config.joined {
         Some(joined) => (Members::default(), joined.members.clone()),
         None if config.founds => (named(config), Members::default()),
-        // The log says who the members are, or the leader does.
+        // The membership comes from the log or from the leader.
         None => (Members::default(), Members::default()),
     };
     Setup {
@@ -65,7 +65,7 @@ pub(crate) fn setup(config: &NodeConfig, directory: u64) -> Setup {
     }
 }
 
-/// Returns the members that the settings name, by their numbers.
+/// Returns the configured members, identified by number only.
 fn named(config: &NodeConfig) -> Members {
     let everyone = config.peers.iter().map(|peer| (peer.id, &peer.urls));
     let everyone = everyone.chain([(config.member, &config.urls)]);
@@ -81,8 +81,8 @@ pub(crate) fn new_directory() -> u64 {
     random().max(1)
 }
 
-/// A number that no other life of a member has: the standard library's hasher keys come from the
-/// operating system, and are mixed with the time and the process.
+/// Returns a random number that is unique to this incarnation. It hashes the time and the process
+/// id with keys from the operating system.
 fn random() -> u64 {
     let now = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH);
     let now = now.unwrap_or_default().as_nanos();

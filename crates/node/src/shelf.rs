@@ -13,28 +13,30 @@ use quorate_replica::SnapshotJob;
 use crate::inbox::{Event, Inbox};
 use crate::machine::Machine;
 
-/// The way to the snapshot files. The replica gives out one job of each kind at a time, so the
-/// queues need no bound.
+/// The two threads for snapshot files. One writes new snapshots, which is slow. The other runs the
+/// remaining jobs, so that a transfer never waits for such a write.
+///
+/// The replica has only one job of each kind in flight, so the queues need no bound.
 #[derive(Debug)]
 pub(crate) struct Shelf {
     long: Sender<SnapshotJob<RealDisk>>,
     short: Sender<SnapshotJob<RealDisk>>,
     is_ending: Arc<AtomicBool>,
-    /// How many jobs are out.
+    /// The number of jobs in flight.
     out: u32,
 }
 
 impl Shelf {
-    /// Starts the threads; they end when the shelf is dropped.
+    /// Starts the threads. They exit when this handle is dropped.
     pub(crate) fn start<M: Machine>(inbox: &Arc<Inbox<M>>) -> io::Result<Self> {
         let (long, long_queue) = channel();
         let (short, short_queue) = channel();
         work("quorate-snapshot", long_queue, inbox.clone())?;
-        work("quorate-shelf", short_queue, inbox.clone())?;
+        work("quorate-snapio", short_queue, inbox.clone())?;
         Ok(Self { long, short, is_ending: Arc::default(), out: 0 })
     }
 
-    /// Gives them a job; the inbox hears when it is done. Once it has ended, it does none.
+    /// Submits a job, whose result arrives in the inbox. After [`Self::end`], the job is dropped.
     pub(crate) fn give(&mut self, mut job: SnapshotJob<RealDisk>) {
         if self.is_ending.load(Ordering::Relaxed) {
             return;
@@ -45,23 +47,23 @@ impl Shelf {
             *body = Box::new(move |out| whole(&mut Interruptible { out, is_ending: &is_ending }));
         }
         let queue = if job.is_long() { &self.long } else { &self.short };
-        // It fails only when the thread is gone, which takes the process with it.
+        // Sending fails only if the thread has died, which ends the process.
         if queue.send(job).is_ok() {
             self.out += 1;
         }
     }
 
-    /// A job is done.
+    /// Records that a job has finished.
     pub(crate) fn on_done(&mut self) {
         self.out -= 1;
     }
 
-    /// Whether nothing is being done.
+    /// Returns whether no job is in flight.
     pub(crate) fn is_idle(&self) -> bool {
         self.out == 0
     }
 
-    /// A snapshot that is being written is given up, and no further job is done.
+    /// Aborts the snapshot that is being written, and stops accepting jobs.
     pub(crate) fn end(&self) {
         self.is_ending.store(true, Ordering::Relaxed);
     }
@@ -81,16 +83,16 @@ fn work<M: Machine>(
     Ok(())
 }
 
-/// Has the other threads go first where processors are few: a snapshot is never urgent, and clients
-/// wait for what the others do. Linux counts this by thread; elsewhere it would be the process.
+/// Lowers the priority of this thread, because snapshots are less urgent than client requests. Only
+/// Linux sets the priority per thread; elsewhere it would affect the whole process.
 fn give_way() {
     #[cfg(target_os = "linux")]
     if let Err(error) = rustix::process::setpriority_process(None, 10) {
-        tracing::debug!(%error, "snapshots are written with the priority of everything else");
+        tracing::debug!(%error, "cannot lower the priority of a snapshot thread");
     }
 }
 
-/// A writer that fails once the member is to stop.
+/// A writer that fails once the member is shutting down.
 struct Interruptible<'a> {
     out: &'a mut dyn Write,
     is_ending: &'a AtomicBool,
@@ -99,7 +101,7 @@ struct Interruptible<'a> {
 impl Write for Interruptible<'_> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         if self.is_ending.load(Ordering::Relaxed) {
-            let reason = "the member is to stop";
+            let reason = "the member is shutting down";
             return Err(io::Error::other(reason));
         }
         self.out.write(bytes)

@@ -1,5 +1,5 @@
-//! A member whose state differs from the others' stops, tells whoever waits, and does not start
-//! again; the others go on.
+//! A member whose state has diverged stops, fails its pending requests, and cannot restart. The
+//! other members continue.
 
 use std::io::{self, Read};
 use std::net::TcpListener;
@@ -11,10 +11,9 @@ use quorate_node::{
 };
 use tokio::time::timeout;
 
-/// Far more than anything here takes.
 const PATIENCE: Duration = Duration::from_secs(60);
 
-/// Counts bytes; one that is wrong counts one more.
+/// The total size of all commands. A faulty instance adds one extra byte per command.
 #[derive(Debug)]
 struct Bytecount {
     count: u64,
@@ -55,7 +54,7 @@ fn member(dir: &Path, id: u64, addresses: &[String]) -> NodeBuilder<Bytecount> {
     Node::builder(id, dir.join(id.to_string()), machine).members((1..).zip(addresses.to_vec()))
 }
 
-/// Half of what brings a comparison.
+/// Proposes about half of the bytes that trigger a consistency check.
 async fn propose(node: &Node<Bytecount>) -> Result<u64, Error> {
     timeout(PATIENCE, node.propose(vec![7; 600 << 10])).await.expect("in time")
 }
@@ -81,19 +80,19 @@ async fn a_member_whose_state_differs_stops_and_says_why() {
         }
     });
     let Halted::Failed(reason) = timeout(PATIENCE, wrong.stopped()).await.expect("in time") else {
-        panic!("nobody asked it to stop");
+        panic!("expected a failure");
     };
     assert!(reason.contains("differs from that of a majority"), "{reason}");
     assert!(reason.contains("with an empty data directory"), "{reason}");
     assert_eq!(wrong.halted(), Some(Halted::Failed(reason)));
-    let told = timeout(PATIENCE, waiting).await.expect("who waits is told");
+    let told = timeout(PATIENCE, waiting).await.expect("the pending proposal ends");
     assert_eq!(told.expect("it ends"), Error::Stopped);
     let stale = timeout(PATIENCE, wrong.stale_read(|machine| machine.count)).await;
-    assert_eq!(stale.expect("in time"), Err(Error::Stopped), "not even as it is here");
+    assert_eq!(stale.expect("in time"), Err(Error::Stopped), "stale reads fail too");
     drop(wrong);
 
     for node in &nodes {
-        propose(node).await.expect("the others go on");
+        propose(node).await.expect("the other members continue");
         assert_eq!(node.halted(), None);
     }
     let again = member(dir.path(), 3, &addresses).listen("127.0.0.1:0").start().await;

@@ -1,4 +1,4 @@
-//! The examples do what they say: real processes, killed and started again.
+//! Runs the examples as real processes, and kills and restarts them.
 
 use std::io::{BufRead, BufReader, Write};
 use std::net::TcpStream;
@@ -8,10 +8,9 @@ use std::sync::mpsc::{Receiver, channel};
 use std::thread;
 use std::time::{Duration, Instant};
 
-/// Far more than anything here takes.
 const PATIENCE: Duration = Duration::from_secs(60);
 
-/// The example's program, which Cargo builds with the tests.
+/// Returns the path of an example's binary, which Cargo builds with the tests.
 fn program(example: &str) -> PathBuf {
     let test = std::env::current_exe().expect("this program has a path");
     let target = test.parent().and_then(Path::parent).expect("it lies in target/…/deps");
@@ -20,7 +19,7 @@ fn program(example: &str) -> PathBuf {
     program
 }
 
-/// Addresses for members that come and go.
+/// Returns addresses that stay reserved across restarts.
 fn addresses(count: usize) -> Vec<String> {
     (0..count).map(|_| quorate_ports::free_address()).collect()
 }
@@ -47,7 +46,7 @@ impl Process {
         Self { input: child.stdin.take().expect("it is piped"), child, lines }
     }
 
-    /// What it answers to a line.
+    /// Sends a line and returns the response.
     fn ask(&mut self, line: &str) -> String {
         writeln!(self.input, "{line}").expect("it reads its input");
         self.lines.recv_timeout(PATIENCE).expect("it answers in time")
@@ -55,7 +54,7 @@ impl Process {
 }
 
 impl Drop for Process {
-    /// Without warning, as a crash is.
+    /// Kills the process, as a crash would.
     fn drop(&mut self) {
         self.child.kill().ok();
         self.child.wait().ok();
@@ -87,7 +86,7 @@ fn a_counter_outlives_any_one_of_its_members() {
 struct Client(BufReader<TcpStream>);
 
 impl Client {
-    /// Connects as soon as somebody listens.
+    /// Connects, retrying until the server listens.
     fn connect(address: &str) -> Self {
         let begun = Instant::now();
         let stream = std::iter::repeat_with(|| TcpStream::connect(address))
@@ -123,10 +122,10 @@ fn locks_have_one_owner_and_growing_tokens() {
     assert_eq!(second.ask("lock door bob 1000"), "taken ann");
     assert_eq!(second.ask("owner door"), "owner ann 1");
     assert_eq!(first.ask("lock door ann 1000"), "granted 1", "a retry is harmless");
-    // A member that has never heard a leader would not help to replace this one.
+    // Member 3 must hear from a leader once before it can vote for a new one.
     assert_eq!(Client::connect(&clients[2]).ask("owner door"), "owner ann 1");
 
-    // The others know it when the member that was asked has gone.
+    // The lock survives the loss of the member that granted it.
     drop(members.remove(0));
     assert_eq!(second.ask("lock door bob 1000"), "taken ann");
     assert_eq!(second.ask("renew door 1 1000"), "granted 1");
@@ -134,7 +133,7 @@ fn locks_have_one_owner_and_growing_tokens() {
     assert_eq!(second.ask("lock door bob 1000"), "granted 2");
     assert_eq!(second.ask("unlock door 1"), "lost", "an old token opens nothing");
 
-    // A lease that is over goes to the next.
+    // An expired lock is granted to the next client.
     assert_eq!(second.ask("lock gate bob 0"), "granted 3");
     assert_eq!(second.ask("lock gate ann 1000"), "granted 4");
     assert_eq!(second.ask("renew gate 3 1000"), "lost");
@@ -142,7 +141,7 @@ fn locks_have_one_owner_and_growing_tokens() {
     assert!(second.ask("lock door").starts_with("error lock NAME OWNER SECONDS"));
     assert_eq!(second.ask("lock door bob soon"), "error a number is expected");
 
-    // And it comes back to a member that starts again.
+    // A restarted member recovers the locks.
     members.insert(0, start(1));
     assert_eq!(Client::connect(&clients[0]).ask("owner gate"), "owner ann 4");
 }
@@ -164,7 +163,7 @@ fn a_table_on_disk_skips_what_it_holds_already() {
     let state = dir.path().join("table-1").join("state");
     let whole = std::fs::metadata(&state).unwrap().len();
     assert!(members[0].ask("set a another").starts_with("set at "));
-    // A crash tears the last record: the log brings it again.
+    // Tear the last record, as a crash would. Replaying the log restores it.
     let file = std::fs::OpenOptions::new().write(true).open(&state).unwrap();
     file.set_len(whole - 1).unwrap();
     members.insert(0, start(1));

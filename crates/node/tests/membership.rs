@@ -1,4 +1,4 @@
-//! Members come and go while a cluster serves, in one process.
+//! Membership changes in a running in-process cluster.
 
 use std::io::{self, Read};
 use std::net::TcpListener;
@@ -13,7 +13,6 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
-/// Far more than anything here takes.
 const PATIENCE: Duration = Duration::from_secs(60);
 
 /// Joins the commands into a text, without the zeros at their ends.
@@ -45,7 +44,7 @@ impl StateMachine for Text {
     }
 }
 
-/// An address that nobody else has, with its listener.
+/// Returns a free address and its listener.
 fn listener() -> (String, TcpListener) {
     let address = quorate_ports::free_address();
     let listener = TcpListener::bind(&address).expect("the port is free");
@@ -69,7 +68,7 @@ async fn cluster(dir: &TempDir) -> (Vec<Node<Text>>, Vec<String>) {
     (nodes, addresses)
 }
 
-/// A member that the cluster knows starts with nothing.
+/// Starts an added member with an empty data directory.
 async fn join(
     dir: &TempDir,
     id: u64,
@@ -81,7 +80,7 @@ async fn join(
 }
 
 async fn propose(node: &Node<Text>, command: &'static str) -> usize {
-    timeout(PATIENCE, node.propose(command)).await.expect("in time").expect("it is taken")
+    timeout(PATIENCE, node.propose(command)).await.expect("in time").expect("it is accepted")
 }
 
 async fn text(node: &Node<Text>) -> String {
@@ -94,7 +93,7 @@ async fn promote(node: &Node<Text>, id: u64) {
         loop {
             match node.promote(id).await {
                 Ok(()) => return,
-                // The leader may just be noting its data directory.
+                // The leader may still be recording the learner's data directory.
                 Err(error)
                     if [ChangeErrorKind::NotReady, ChangeErrorKind::UnderWay]
                         .contains(&error.kind) =>
@@ -108,7 +107,7 @@ async fn promote(node: &Node<Text>, id: u64) {
     timeout(PATIENCE, promoted).await.expect("it catches up");
 }
 
-/// Waits until the next data directory of a member has its vote.
+/// Waits until the member's new data directory is a voter.
 async fn votes(node: &Node<Text>) {
     let voting = async {
         while node.status().standing != Standing::Voter
@@ -156,7 +155,7 @@ async fn all_members_are_replaced_and_nothing_is_lost() {
     assert_eq!(known.into_iter().map(|MemberInfo { urls, .. }| urls).collect::<Vec<_>>(), urls);
 }
 
-/// Replaces the members 2 and 3 of a cluster; returns those who took their places.
+/// Replaces members 2 and 3, and returns the new members.
 async fn replace_two(
     dir: &TempDir,
     nodes: Vec<Node<Text>>,
@@ -178,7 +177,7 @@ async fn replace_two(
     newcomers
 }
 
-/// The only members that it knows were removed, and who leads now is none of them.
+/// All peers that the member knows were removed, so it does not know the current leader.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_lost_directory_is_replaced_by_members_that_came_later() {
     let dir = tempfile::tempdir().unwrap();
@@ -198,20 +197,20 @@ async fn a_lost_directory_is_replaced_by_members_that_came_later() {
     assert_eq!(text(&newcomers[1]).await, "abc");
 }
 
-/// The same for one that was down until nobody had the entries any more that it misses.
+/// As above, but the member was down until the entries it needs were compacted.
 #[tokio::test(flavor = "multi_thread")]
 async fn who_slept_while_the_others_were_replaced_is_brought_up() {
     let dir = tempfile::tempdir().unwrap();
     let (nodes, addresses) = cluster(&dir).await;
     propose(&nodes[0], "a").await;
-    // Who was never brought up could not help to elect another leader.
+    // A member must catch up once before it can vote for a new leader.
     for node in &nodes {
         assert_eq!(text(node).await, "a");
     }
     nodes[0].stop().await;
     let newcomers = replace_two(&dir, nodes, &addresses).await;
     for node in &newcomers {
-        // The log goes in segments of 32 MiB.
+        // The log is compacted in segments of 32 MiB.
         while node.detail(0).await.unwrap().base == 0 {
             timeout(PATIENCE, node.propose(vec![0; 8 << 20])).await.unwrap().unwrap();
         }
@@ -223,7 +222,8 @@ async fn who_slept_while_the_others_were_replaced_is_brought_up() {
     assert_eq!(text(&newcomers[1]).await, "abc");
 }
 
-/// An address that passes all on to `to`, so much later; what comes back is not delayed.
+/// Starts a proxy to `to` and returns its address. Requests are delayed by `late`, responses are
+/// not.
 async fn far_away(to: String, late: Duration) -> String {
     let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.expect("a port is free");
     let address = listener.local_addr().expect("it is bound").to_string();
@@ -247,8 +247,8 @@ async fn far_away(to: String, late: Duration) -> String {
     address
 }
 
-/// A cluster of three in which words reach some members late, so many milliseconds; far less than
-/// an election timeout.
+/// Starts three members. `far` lists member ids with the delay of their inbound messages, in
+/// milliseconds. The delays are far below the election timeout.
 async fn cluster_with_far(dir: &TempDir, far: &[(usize, u64)]) -> Vec<Node<Text>> {
     let (mut addresses, listeners): (Vec<_>, Vec<_>) = (0..3).map(|_| listener()).unzip();
     for (id, late) in far {
@@ -263,7 +263,7 @@ async fn cluster_with_far(dir: &TempDir, far: &[(usize, u64)]) -> Vec<Node<Text>
     nodes
 }
 
-/// Nothing is committed sooner than a word needs to one of the others.
+/// The delays keep the first change uncommitted until the second one arrives.
 #[tokio::test(flavor = "multi_thread")]
 async fn of_two_changes_at_once_the_second_is_refused() {
     let dir = tempfile::tempdir().unwrap();
@@ -286,8 +286,8 @@ async fn of_two_changes_at_once_the_second_is_refused() {
     assert_eq!(ids(&nodes[0]).await, [1, 2, 3, 8]);
 }
 
-/// Also at a member that hears of it later than the one who made it: etcd's clients look for the
-/// new member in the answer.
+/// This must also hold on a lagging follower, because etcd's clients look for the new member in the
+/// response.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_change_is_known_where_it_was_asked_for() {
     let dir = tempfile::tempdir().unwrap();
@@ -297,7 +297,7 @@ async fn a_change_is_known_where_it_was_asked_for() {
         nodes[2].transfer_leadership(Some(NodeId::new(1))).await.unwrap();
     }
     propose(&nodes[2], "b").await;
-    // Nobody is there, which is no matter for a learner.
+    // A learner can be added even if it is unreachable.
     timeout(PATIENCE, nodes[2].add_learner(9, "127.0.0.1:1")).await.unwrap().unwrap();
     assert_eq!(ids(&nodes[2]).await, [1, 2, 3, 9]);
     timeout(PATIENCE, nodes[2].remove(9)).await.unwrap().unwrap();
@@ -327,13 +327,13 @@ async fn a_member_that_was_away_when_it_was_removed_is_told_and_stops() {
     let (nodes, addresses) = cluster(&dir).await;
     propose(&nodes[0], "a").await;
     nodes[2].stop().await;
-    // Only now it is certain that the leader hears the one that is left.
+    // This commit proves that the leader reaches the remaining follower.
     propose(&nodes[0], "b").await;
     timeout(PATIENCE, nodes[0].remove(3)).await.unwrap().unwrap();
     assert_eq!(ids(&nodes[0]).await, [1, 2]);
     let back = builder(&dir, 3).members((1..).zip(addresses.clone()));
     let back = back.start().await.expect("it starts");
-    let halted = timeout(PATIENCE, back.stopped()).await.expect("it is told");
+    let halted = timeout(PATIENCE, back.stopped()).await.expect("it learns of its removal");
     assert_eq!(halted, Halted::Removed);
     propose(&nodes[1], "c").await;
     let refused = nodes[0].add_learner(3, &addresses[2]).await.unwrap_err();
@@ -359,7 +359,7 @@ async fn what_makes_no_sense_is_refused_at_any_member() {
     nodes[0].add_learner(7, &address).await.unwrap();
     let refused = nodes[1].promote(7).await.unwrap_err();
     assert_eq!(refused.kind, ChangeErrorKind::NotReady, "{refused}");
-    // Who was not asked hears of it by and by.
+    // The other members learn of the change asynchronously.
     nodes[2].linearize().await.unwrap();
     assert_eq!(ids(&nodes[2]).await, [1, 2, 3, 7]);
 }

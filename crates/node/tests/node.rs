@@ -1,4 +1,4 @@
-//! Members of a cluster in one process: what a program that embeds them relies on.
+//! Tests of the embedding API, with all members in one process.
 
 use std::io::{self, Read};
 use std::net::TcpListener;
@@ -12,7 +12,6 @@ use quorate_node::{
 use tempfile::TempDir;
 use tokio::time::timeout;
 
-/// Far more than anything here takes.
 const PATIENCE: Duration = Duration::from_secs(60);
 
 /// Joins the commands into a text; the word `panic` makes it panic.
@@ -24,7 +23,7 @@ impl StateMachine for Text {
 
     fn apply(&mut self, commands: &[Command], replies: &mut Vec<usize>) {
         for command in commands {
-            assert!(command.body != "panic", "it was told to");
+            assert!(command.body != "panic", "a deliberate panic");
             self.0.push_str(&String::from_utf8_lossy(&command.body));
             if command.wants == Wants::Reply {
                 replies.push(self.0.len());
@@ -45,7 +44,7 @@ impl StateMachine for Text {
     }
 }
 
-/// Addresses that nobody else has, with their listeners.
+/// Returns free addresses and their listeners.
 fn listeners(count: usize) -> Vec<(String, TcpListener)> {
     let listeners = (0..count).map(|_| {
         let address = quorate_ports::free_address();
@@ -100,8 +99,8 @@ async fn any_member_takes_commands_and_all_read_what_was_answered() {
     assert_eq!(ids, [1, 2, 3].map(NodeId::new));
 }
 
-/// Waits until a member stands for election if it misses its leader, or leads. One that is new to a
-/// cluster with entries does not before it has made sure that it forgot no promise.
+/// Waits until a member is the leader or has an election timer. A new member has no timer until it
+/// has caught up.
 async fn may_lead(node: &Node<Text>) {
     let settled = async {
         loop {
@@ -112,7 +111,7 @@ async fn may_lead(node: &Node<Text>) {
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
     };
-    timeout(PATIENCE, settled).await.expect("it makes sure");
+    timeout(PATIENCE, settled).await.expect("it catches up");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -124,7 +123,7 @@ async fn who_asks_for_details_sees_the_log_the_peers_and_the_timer() {
     }
     let mut leaders = 0;
     for node in &nodes {
-        // What was answered is applied everywhere then.
+        // The read ensures that this member has applied all three commands.
         assert_eq!(text(node).await, "abc");
         may_lead(node).await;
         let detail = timeout(PATIENCE, node.detail(20)).await.expect("in time").expect("it runs");
@@ -177,7 +176,7 @@ async fn what_was_answered_is_there_after_a_restart() {
     assert_eq!(node.stale_read(|_| ()).await, Err(Error::Stopped));
     assert_eq!(node.membership().await, Err(Error::Stopped));
 
-    // Its address may be another one by now.
+    // The address may change across a restart.
     let (address, listener) = listeners(1).remove(0);
     let node = single(dir.path(), &address).listener(listener).start().await.unwrap();
     assert_eq!(text(&node).await, "kept");
@@ -187,7 +186,7 @@ async fn what_was_answered_is_there_after_a_restart() {
 async fn a_stale_read_needs_no_leader() {
     let dir = tempfile::tempdir().unwrap();
     let (address, listener) = listeners(1).remove(0);
-    // Two members, of which the other is never there.
+    // The second member never starts.
     let node = Node::builder(1, dir.path(), Text::default())
         .members([(1, address.as_str()), (2, "127.0.0.1:1")])
         .listener(listener)
@@ -218,7 +217,7 @@ async fn a_machine_that_panics_stops_the_member_and_nobody_waits_for_ever() {
     let node = single(dir.path(), &address).listener(listener).start().await.unwrap();
     assert_eq!(propose(&node, "panic").await, Err(Error::Stopped));
     let Halted::Failed(reason) = timeout(PATIENCE, node.stopped()).await.unwrap() else {
-        panic!("nobody asked it to stop");
+        panic!("expected a failure");
     };
     assert!(reason.contains("panicked"), "{reason}");
     assert_eq!(propose(&node, "late").await, Err(Error::Stopped));

@@ -1,32 +1,31 @@
 //! Ports on 127.0.0.1 for tests that start members, stop them, and start them again.
 //!
-//! A port that the system chose, bound to `:0` and let go, is not a member's to keep: while the
-//! member is down or about to start, any outgoing connection of any process may get that port for
-//! its own end. So these lie below the ports that the system gives away, and no two tests have the
-//! same one: while a test process lives, it holds the UDP port of the same number, which nobody
-//! here uses, as the sign that the TCP port is taken. The system takes the sign back however the
-//! process ends.
+//! Binding port 0 does not work for such tests. While a member is down, any outgoing connection may
+//! receive its port. This crate therefore allocates ports below the ephemeral range.
+//!
+//! A test process reserves a TCP port by holding the UDP port with the same number. The operating
+//! system releases the reservation when the process exits, even after a crash.
 
 use std::net::{Ipv4Addr, TcpListener, UdpSocket};
 use std::ops::Range;
 use std::sync::{Mutex, PoisonError};
 
-/// Linux gives away ports from 32768 on, others from 49152.
+/// The ephemeral range starts at 32768 on Linux and at 49152 elsewhere.
 const PORTS: Range<u16> = 12_000..30_000;
 
-/// The signs of this process, and how many ports it has looked at.
+/// The reservations of this process, and the number of ports it has tried.
 static TAKEN: Mutex<(Vec<UdpSocket>, u16)> = Mutex::new((Vec::new(), 0));
 
-/// A port that nobody listens on, and that no other test gets while this process lives.
+/// Returns a free port, which is reserved until this process exits.
 ///
 /// # Panics
 ///
-/// If there is none left.
+/// Panics if no port is free.
 pub fn free() -> u16 {
     let mut taken = TAKEN.lock().unwrap_or_else(PoisonError::into_inner);
     let (signs, seen) = &mut *taken;
     let count = PORTS.end - PORTS.start;
-    // Processes that run side by side begin at different places, and so seldom meet.
+    // Concurrent processes start at different offsets, so they rarely collide.
     let start = std::process::id().wrapping_mul(131) % u32::from(count);
     while *seen < count {
         let step = (start + u32::from(*seen)) % u32::from(count);
@@ -41,11 +40,11 @@ pub fn free() -> u16 {
     panic!("no port is free from {} to {}", PORTS.start, PORTS.end - 1);
 }
 
-/// A free port with a free one right above it.
+/// Returns the first of two consecutive free ports.
 ///
 /// # Panics
 ///
-/// If there is none left.
+/// Panics if no such pair is free.
 pub fn free_pair() -> u16 {
     let mut port = free();
     loop {
@@ -57,11 +56,11 @@ pub fn free_pair() -> u16 {
     }
 }
 
-/// The address of a free port, as `127.0.0.1:PORT`.
+/// Returns the address of a free port, as `127.0.0.1:PORT`.
 ///
 /// # Panics
 ///
-/// If there is none left.
+/// Panics if no port is free.
 pub fn free_address() -> String {
     format!("{}:{}", Ipv4Addr::LOCALHOST, free())
 }
@@ -77,8 +76,8 @@ mod tests {
         assert_eq!(ports.len(), 100);
         for port in ports {
             assert!(PORTS.contains(&port));
-            assert!(UdpSocket::bind((Ipv4Addr::LOCALHOST, port)).is_err(), "{port} bears no sign");
-            TcpListener::bind((Ipv4Addr::LOCALHOST, port)).expect("a member can have it");
+            assert!(UdpSocket::bind((Ipv4Addr::LOCALHOST, port)).is_err(), "{port} is not reserved");
+            TcpListener::bind((Ipv4Addr::LOCALHOST, port)).expect("the TCP port is free");
         }
         let pair = free_pair();
         assert_ne!(free(), pair + 1);

@@ -1,9 +1,9 @@
-//! The protobuf messages, and with the feature `grpc` the services, that quorate speaks.
+//! quorate's protobuf messages. The feature `grpc` adds the services.
 //!
-//! The `.proto` files stand beside this crate's sources; nothing else here is written by hand. Byte
-//! fields are [`bytes::Bytes`], so that decoding a message shares the buffer it came in.
+//! The code is generated from the files in `proto/`. Byte fields are [`bytes::Bytes`], so a decoded
+//! message shares its input buffer.
 
-/// A module of what was generated from one protobuf package.
+/// Declares a module with the generated code of one protobuf package.
 macro_rules! package {
     ($(#[$doc:meta])* $name:ident, $file:literal) => {
         $(#[$doc])*
@@ -28,7 +28,7 @@ macro_rules! package {
 }
 
 package! {
-    /// How etcd stores a key.
+    /// etcd's key-value pair.
     mvccpb, "/mvccpb.rs"
 }
 
@@ -38,17 +38,17 @@ package! {
 }
 
 package! {
-    /// What stands beside the store in a backup.
+    /// The metadata of a backup.
     backup, "/backup.rs"
 }
 
 package! {
-    /// What members say to each other.
+    /// The peer protocol.
     peer, "/quorate.peer.v1.rs"
 }
 
 package! {
-    /// What quorate offers beside etcd's API: topics of messages.
+    /// quorate's message queue API.
     v1, "/quorate.v1.rs"
 }
 

@@ -137,7 +137,7 @@ fn a_lost_data_directory_is_replaced() {
     cluster.members[place].start();
     let stderr = cluster.members[place].process().stderr.clone();
     assert_eq!(cluster.members[place].ended().code(), Some(1), "{}", stderr.text());
-    assert!(stderr.text().contains("came back with another data directory"), "{}", stderr.text());
+    assert!(stderr.text().contains("rejoined with another data directory"), "{}", stderr.text());
     cluster.members[place].data_dir = data_dir;
     cluster.members[place].start();
     cluster.members[place].wait_until_ready();
@@ -322,7 +322,7 @@ fn a_stale_member_that_goes_on_alone_stops_nobody() {
     stale.start();
     stale.wait_until_ready();
     others.iter().for_each(says_fork);
-    stale.process().stderr.wait_for("a caller at the peer URL was refused");
+    stale.process().stderr.wait_for("rejected a connection to the peer URL");
     for member in others.iter_mut() {
         assert_eq!(member.process().has_ended(), None, "{}", member.name);
         let keys = says(std::slice::from_ref(member), &["get", "key/", "--prefix"]);

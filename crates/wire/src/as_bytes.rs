@@ -8,7 +8,7 @@ use quorate_replica::PeerMessage;
 use crate::checksum::Kind;
 use crate::{Incoming, Malformed, Outgoing, Route, encode};
 
-/// A message as the bytes that carry it.
+/// Encodes a message as bytes.
 ///
 /// # Panics
 ///
@@ -28,15 +28,14 @@ pub fn to_bytes(message: &PeerMessage) -> Vec<u8> {
 fn with_kind(kind: Kind, frame: &impl Message) -> Vec<u8> {
     let mut bytes = Vec::with_capacity(1 + frame.encoded_len());
     bytes.push(kind.code());
-    frame.encode(&mut bytes).expect("a vector has room for all that fits into memory");
+    frame.encode(&mut bytes).expect("a vector grows as needed");
     bytes
 }
 
-/// The message that these bytes carry from `route.from` to `route.to`, if they are those of
-/// [`to_bytes`] still.
+/// Decodes and verifies bytes that [`to_bytes`] produced for this route.
 pub fn from_bytes(route: Route, bytes: &[u8]) -> Result<PeerMessage, Malformed> {
     let (code, frame) = bytes.split_first().ok_or(Malformed("it is empty"))?;
-    let kind = Kind::from_code(*code).ok_or(Malformed("a kind that this version does not know"))?;
+    let kind = Kind::from_code(*code).ok_or(Malformed("unknown frame kind"))?;
     match kind {
         Kind::Append => frame_from::<wire::AppendEntriesRequest>(route, frame),
         Kind::AppendReply => frame_from::<wire::AppendEntriesResponse>(route, frame),
@@ -51,6 +50,6 @@ fn frame_from<F: Message + Default + Incoming>(
     route: Route,
     bytes: &[u8],
 ) -> Result<PeerMessage, Malformed> {
-    let frame = <F as Message>::decode(bytes).map_err(|_| Malformed("it is not in protobuf"))?;
+    let frame = <F as Message>::decode(bytes).map_err(|_| Malformed("invalid protobuf"))?;
     frame.decode(route)
 }

@@ -1,13 +1,12 @@
-//! The checksum of a frame: CRC-32C over all that the frame means.
+//! The checksum of a frame: a CRC-32C of its canonical form, which `peer.proto` describes.
 //!
-//! Not over the bytes that travel, since there is more than one way to write the same protobuf
-//! message, and gRPC hides them. The canonical form is described in `peer.proto`; it is fed to the
-//! checksum piece by piece and never built. No two frames have the same form: it begins with the
-//! kind of the frame, each choice is named before its fields, and each length stands before what
-//! varies in length.
+//! The encoded bytes are unsuitable, because a protobuf message has several encodings and gRPC
+//! hides them. The canonical form is hashed incrementally and never built in memory. It is
+//! unambiguous: the frame and each variant begin with a tag, and variable-length data begins with
+//! its length.
 //!
-//! Frames and bodies are taken apart by name, so that a field that is new in the `.proto` file is
-//! an error here until it is added.
+//! Frames are destructured exhaustively, so a new field in the `.proto` file does not compile until
+//! the checksum covers it.
 
 use quorate_proto::peer as wire;
 use quorate_proto::peer::{
@@ -17,7 +16,7 @@ use quorate_proto::peer::{
 
 use crate::{Malformed, Route};
 
-/// The kinds of frames, one for each direction of each stream. The numbers are never used again.
+/// The kinds of frames, one for each direction of each stream. Their codes are never reused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Kind {
     Append,
@@ -55,23 +54,23 @@ impl Kind {
 
 /// A frame that can be checked.
 pub(crate) trait Checked {
-    /// The checksum that it must carry on its way along `route`.
+    /// Returns the checksum of the frame when it is sent on `route`.
     fn checksum_on(&self, route: Route) -> u32;
 }
 
-/// Refuses a frame that came along `route` and says another checksum than it must carry, or none.
+/// Rejects a frame whose checksum is missing, or wrong for `route`.
 pub(crate) fn verify(
     said: Option<u32>,
     frame: &impl Checked,
     route: Route,
 ) -> Result<(), Malformed> {
-    // Frames without a checksum need not be understood: no version that sends them was released.
+    // All releases send checksums, so no fallback is needed.
     let said = said.ok_or(Malformed(
-        "it has no checksum: it was damaged on the way, or its sender runs another release",
+        "it has no checksum: it was damaged in transit, or its sender runs another release",
     ))?;
     if said != frame.checksum_on(route) {
         return Err(Malformed(
-            "its checksum is wrong: it was damaged on the way or came on a wrong stream, or its \
+            "its checksum is wrong: it was damaged in transit or sent on the wrong stream, or its \
              sender runs another release",
         ));
     }
@@ -83,25 +82,25 @@ pub(crate) fn verify(
 struct Sum(u32);
 
 impl Sum {
-    /// What all frames begin with.
+    /// Starts a checksum with the fields that all frames share.
     fn frame(kind: Kind, route: Route, group: u32, term: u64) -> Self {
         let Route { from, to } = route;
         let kind = u64::from(kind.code());
         Self(0).numbers([kind, from.value(), to.value(), u64::from(group), term])
     }
 
-    /// Numbers, each as eight bytes.
+    /// Adds numbers, each as eight bytes.
     fn numbers<const N: usize>(self, numbers: [u64; N]) -> Self {
         let bytes = numbers.map(u64::to_le_bytes);
         Self(crc32c::crc32c_append(self.0, bytes.as_flattened()))
     }
 
-    /// A length, and as many bytes.
+    /// Adds bytes, preceded by their length.
     fn bytes(self, bytes: &[u8]) -> Self {
         Self(crc32c::crc32c_append(self.length(bytes).0, bytes))
     }
 
-    /// How many follow.
+    /// Adds the length of a list.
     fn length<T>(self, list: &[T]) -> Self {
         self.numbers([u64::try_from(list.len()).expect("no list has more than 2^64 elements")])
     }

@@ -1,4 +1,4 @@
-//! From a frame to the replica's message, or to the reason why it is none.
+//! Decodes and validates frames.
 
 use std::time::Duration;
 
@@ -14,12 +14,12 @@ use quorate_replica::{Append, Body, PeerMessage, Proposals, SnapshotChunk};
 use crate::checksum::verify;
 use crate::{GROUP, Malformed, Route};
 
-/// No log reaches an index beyond it, and sums of a few such indexes stay in range.
+/// The highest valid index. No log reaches it, and adding a few such indexes cannot overflow.
 const INDEX_MAX: u64 = 1 << 60;
 
-/// A frame that came in on a stream of its kind.
+/// A received frame.
 pub trait Incoming {
-    /// Takes the frame apart, if it is one that `route.from` made for `route.to`.
+    /// Decodes the frame, and verifies that `route.from` encoded it for `route.to`.
     fn decode(self, route: Route) -> Result<PeerMessage, Malformed>;
 }
 
@@ -30,12 +30,12 @@ fn message(
     body: Option<Result<Body, Malformed>>,
 ) -> Result<PeerMessage, Malformed> {
     if group != GROUP {
-        return Err(Malformed("a group that this version does not know"));
+        return Err(Malformed("unknown group"));
     }
     if term > NUMBER_MAX {
-        return Err(Malformed("a term that no run of elections reaches"));
+        return Err(Malformed("term out of range"));
     }
-    let body = body.ok_or(Malformed("no body, or one that this version does not know"))??;
+    let body = body.ok_or(Malformed("no body, or an unknown one"))??;
     Ok(PeerMessage { from: route.from, to: route.to, term: Term::new(term), body })
 }
 
@@ -63,19 +63,19 @@ impl Incoming for wire::AppendEntriesRequest {
 
 fn decode_append(append: wire::Append) -> Result<Body, Malformed> {
     if append.previous_index > INDEX_MAX {
-        return Err(Malformed("an index that no log reaches"));
+        return Err(Malformed("index out of range"));
     }
     let previous = entry_id(append.previous_term, append.previous_index);
     let mut next = append.previous_index;
     let mut blocks = Vec::with_capacity(append.blocks.len());
     for block in append.blocks {
-        let first = next.checked_add(1).ok_or(Malformed("an index beyond all indexes"))?;
+        let first = next.checked_add(1).ok_or(Malformed("index overflow"))?;
         next = next
             .checked_add(u64::from(block.count))
-            .ok_or(Malformed("an index beyond all indexes"))?;
+            .ok_or(Malformed("index overflow"))?;
         let block =
             Block::parse(Index::new(first), Term::new(block.term), block.count, block.entries)
-                .map_err(|_| Malformed("a block whose entries do not add up"))?;
+                .map_err(|_| Malformed("invalid block of entries"))?;
         blocks.push(block);
     }
     Ok(Body::Append(Append { previous, blocks, commit: Index::new(append.commit) }))
@@ -115,7 +115,7 @@ impl Incoming for wire::RequestVoteRequest {
         let last = entry_id(self.last_term, self.last_index);
         let by_transfer = self.by_transfer;
         let body = match (self.pre_vote, by_transfer) {
-            (true, true) => return Err(Malformed("a rehearsal of a transfer, which has none")),
+            (true, true) => return Err(Malformed("pre-vote for a leadership transfer")),
             (true, false) => Message::PreVote { last },
             (false, _) => Message::Vote { last, by_transfer },
         };
@@ -208,12 +208,12 @@ mod tests {
 
     const ROUTE: Route = Route { from: NodeId::new(2), to: NodeId::new(1) };
 
-    /// Why a frame is refused though its checksum is right: its sender is to blame.
+    /// Returns the decoding error of a frame that has a correct checksum.
     macro_rules! refused {
         ($frame:expr) => {{
             let mut frame = $frame;
             frame.checksum = Some(frame.checksum_on(ROUTE));
-            frame.decode(ROUTE).expect_err("it makes no sense").to_string()
+            frame.decode(ROUTE).expect_err("the frame is invalid").to_string()
         }};
     }
 
@@ -225,16 +225,16 @@ mod tests {
     #[test]
     fn numbers_that_nothing_reaches_are_malformed() {
         let highest = wire::Append { previous_index: u64::MAX, ..wire::Append::default() };
-        assert!(refused!(append(highest)).contains("an index that no log reaches"));
+        assert!(refused!(append(highest)).contains("index out of range"));
         let vote = wire::RequestVoteRequest { term: u64::MAX, ..Default::default() };
-        assert!(refused!(vote).contains("a term that no run of elections reaches"));
+        assert!(refused!(vote).contains("term out of range"));
     }
 
     #[test]
     fn blocks_that_do_not_add_up_are_malformed() {
         let blocks = vec![wire::Block { term: 1, count: 2, entries: vec![0; 7].into() }];
         let frame = append(wire::Append { blocks, ..wire::Append::default() });
-        assert!(refused!(frame).contains("a block whose entries do not add up"));
+        assert!(refused!(frame).contains("invalid block of entries"));
     }
 
     #[test]
@@ -242,7 +242,7 @@ mod tests {
         let none = wire::AppendEntriesResponse { term: 1, ..Default::default() };
         assert!(refused!(none).contains("no body"));
         let other = wire::RequestVoteRequest { group: 1, ..Default::default() };
-        assert!(refused!(other).contains("a group"));
+        assert!(refused!(other).contains("unknown group"));
     }
 
     #[test]

@@ -1,4 +1,4 @@
-//! From a replica's message to its frame.
+//! Encodes a replica's messages as frames.
 
 use std::time::Duration;
 
@@ -14,20 +14,20 @@ use quorate_replica::{Body, PeerMessage};
 use crate::checksum::Checked;
 use crate::{GROUP, Route};
 
-/// A finished frame, by the stream it travels on.
+/// An encoded frame. The variant determines its stream.
 #[derive(Debug)]
 pub enum Outgoing {
-    /// From a leader, on the stream that it opened.
+    /// A leader's request, on the stream that the leader opened.
     Append(wire::AppendEntriesRequest),
-    /// Back to a leader, on that stream.
+    /// A reply to a leader, on the same stream.
     AppendReply(wire::AppendEntriesResponse),
-    /// From a candidate, on the stream that it opened.
+    /// A candidate's request, on the stream that the candidate opened.
     Vote(wire::RequestVoteRequest),
-    /// Back to a candidate, on that stream.
+    /// A reply to a candidate, on the same stream.
     VoteReply(wire::RequestVoteResponse),
-    /// To a leader, on the stream that its follower opened.
+    /// A follower's request, on the stream that the follower opened.
     Forward(wire::ForwardRequest),
-    /// Back to a follower, on that stream.
+    /// A reply to a follower, on the same stream.
     ForwardReply(wire::ForwardResponse),
 }
 
@@ -45,11 +45,11 @@ impl Outgoing {
     }
 }
 
-/// Puts a message into the form and onto the stream it travels in; payloads are shared, not copied.
+/// Encodes a message as a frame. Payloads are shared, not copied.
 ///
 /// # Panics
 ///
-/// If the body is the core's append: the replica gives appends their payload.
+/// Panics if the body is a raw append of the core. The replica must attach the payload first.
 #[must_use]
 pub fn encode(message: PeerMessage) -> Outgoing {
     let PeerMessage { from, to, term, body } = message;
@@ -114,7 +114,7 @@ fn encode_body(term: u64, body: Body) -> Outgoing {
 
 fn encode_raft(term: u64, message: Message) -> Outgoing {
     match message {
-        Message::Append(_) => unreachable!("the replica gives appends their payload"),
+        Message::Append(_) => unreachable!("the replica attaches a payload to each append"),
         Message::AppendAccepted { matched } => {
             append_reply(term, append_entries_response::Body::Accepted(matched.value()))
         }
@@ -176,7 +176,8 @@ fn encode_raft(term: u64, message: Message) -> Outgoing {
     }
 }
 
-/// Beyond 584 years it says too little, which makes a heartbeat older and a promise shorter.
+/// Converts to nanoseconds, saturating at 584 years. This is safe: it only makes a heartbeat look
+/// older or a lease promise shorter.
 fn nanoseconds(duration: Duration) -> u64 {
     u64::try_from(duration.as_nanos()).unwrap_or(u64::MAX)
 }

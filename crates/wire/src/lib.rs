@@ -1,19 +1,18 @@
-//! Between a replica's messages and the frames that carry them.
+//! The codec between a replica's messages and the frames that carry them.
 //!
 //! A message becomes a protobuf frame of one of six kinds, three for requests and three for the
 //! answers to them; `peer.proto` describes them. The node sends frames over gRPC, a simulator as
 //! plain bytes: [`to_bytes`] and [`from_bytes`] are built on the same [`encode`] and [`Incoming`].
 //!
-//! **Invariant:** decoding a frame gives the message that was encoded, from the member that sent it
-//! to the member it was sent to, or [`Malformed`]. Each frame carries a checksum over all that it
-//! means, so a byte that is damaged on the way is noticed, with a chance of one in 2^32 that it is
-//! not; TCP's own checksum has 16 bits.
+//! **Invariant:** decoding returns either the original message, with its sender and receiver, or
+//! [`Malformed`]. Each frame has a checksum that misses damage with a probability of one in 2^32.
+//! TCP's own checksum has only 16 bits.
 //!
-//! **Invariant:** no bytes make decoding panic.
+//! **Invariant:** decoding never panics, whatever the input.
 //!
-//! Decoding is where a peer's bytes are judged: what makes no sense never reaches the replica.
-//! Left out here: streams and connections, and who may open one; bounds on a frame's length; and
-//! protection from a peer that lies, since whoever can send a frame can compute its checksum.
+//! Decoding validates a peer's input, so malformed messages never reach the replica. This crate
+//! does not manage connections, admit callers or limit the frame size. It does not protect against
+//! malicious peers, because any sender can compute a checksum.
 
 mod as_bytes;
 mod checksum;
@@ -26,11 +25,11 @@ pub use encode::{Outgoing, encode};
 
 use quorate_raft::NodeId;
 
-/// The only group there is.
+/// The id of the only Raft group.
 const GROUP: u32 = 0;
 
-/// Between whom a stream runs, as both ends agreed when it was opened. A frame does not say it, but
-/// its checksum covers it.
+/// The sender and receiver, as agreed when the stream was opened. A frame omits them, but its
+/// checksum covers them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Route {
     /// The member that sends.
@@ -39,8 +38,7 @@ pub struct Route {
     pub to: NodeId,
 }
 
-/// A peer sent what no correct member sends, or it was damaged on the way. Whoever gets it ends the
-/// connection it came on.
+/// A frame is invalid or was damaged in transit. The receiver closes the connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("malformed message: {0}")]
 pub struct Malformed(&'static str);

@@ -8,15 +8,15 @@ use crate::machine::Machine;
 use crate::metrics::Shown;
 
 impl<M: Machine> Owner<M> {
-    /// A heartbeat that comes back shows how long the way there and back is, and the peer's work on
-    /// it. Of what a peer brings back of an older term, or invents, only this number suffers.
+    /// Records the round-trip time of a heartbeat, including the peer's processing. A stale or
+    /// forged timestamp affects only this metric.
     pub(super) fn count_round_trip(&self, now: Instant, message: &PeerMessage) {
         if let Body::Raft(Message::HeartbeatReply { sent_at, .. }) = &message.body {
             self.transport.on_round_trip(message.from, now.since(*sent_at));
         }
     }
 
-    /// Shows how things stand after a round.
+    /// Publishes the gauges after a round.
     pub(super) fn show_counts(&self, status: &Status) {
         self.parts.counters.show(Shown {
             leader: status.leader,

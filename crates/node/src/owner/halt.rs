@@ -1,4 +1,4 @@
-//! How the owner ends, and what those who wait are told then.
+//! The shutdown of the driver.
 
 use quorate_log::{RealDisk, SyncFailure, remove_blank};
 use quorate_replica::Fatal;
@@ -9,7 +9,7 @@ use crate::inbox::Event;
 use crate::machine::Machine;
 use crate::query::Reader;
 
-/// Why the owner ends before it is told to.
+/// A fatal error that stops the driver.
 pub(super) enum Failure {
     Log(Fatal),
     Disk(SyncFailure<RealDisk>),
@@ -25,7 +25,8 @@ impl Failure {
 }
 
 impl<M: Machine> Owner<M> {
-    /// Tells everybody that it is over; returns why.
+    /// Fails all pending requests and, after a clean stop, closes the log. Returns the final stop
+    /// reason.
     pub(super) fn halt(mut self, mut reason: Halted) -> Halted {
         for event in self.parts.inbox.close() {
             match event {
@@ -34,7 +35,7 @@ impl<M: Machine> Owner<M> {
                     self.readers.push(Reader::Confirm(waiter));
                 }
                 Event::Query(query, _) => self.readers.push(Reader::Look(query)),
-                // Whatever failed after it failed because of it.
+                // A failed sync is the root cause of any later failure.
                 Event::Synced(Err(failure)) if matches!(reason, Halted::Failed(_)) => {
                     reason = Halted::Failed(Failure::Disk(failure).reason());
                 }
@@ -43,7 +44,7 @@ impl<M: Machine> Owner<M> {
                 | Event::Disconnected(_)
                 | Event::Synced(_)
                 | Event::SnapshotDone(_)
-                // They learn of it as their channels close.
+                // Dropping these events closes their reply channels, if any.
                 | Event::HandOver(..)
                 | Event::Membership(_)
                 | Event::Members(_)
@@ -56,9 +57,9 @@ impl<M: Machine> Owner<M> {
             }
         }
         if let Halted::Failed(reason) = &reason {
-            tracing::error!(reason, "the member stops");
-            // What was read in the round that failed may be of a state that is wrong. Those who
-            // had a look learn of it as their channels close.
+            tracing::error!(reason, "stopping after a fatal error");
+            // Reads from the failed round may have seen a wrong state. Dropping the queries closes
+            // their reply channels.
             self.answers.reads.iter_mut().for_each(|(_, answer)| *answer = Err(Error::Stopped));
             self.answers.queries.clear();
         }
@@ -82,7 +83,7 @@ impl<M: Machine> Owner<M> {
             && let Err(error) = remove_blank(&disk)
         {
             let path = self.data_dir.display();
-            tracing::warn!(%error, "delete the data directory {path}: it could not be emptied");
+            tracing::warn!(%error, "cannot empty the data directory {path}; delete it manually");
         }
         reason
     }

@@ -1,4 +1,5 @@
-//! The time without a leader: the log reports how long it lasts and how many voters are missing.
+//! Log messages about a missing leader: the duration of the outage and the number of reachable
+//! voters.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -10,11 +11,11 @@ use super::Owner;
 use crate::machine::Machine;
 use crate::transport::seat;
 
-/// The log reports a missing leader after this many election timeouts: healthy members elect one
-/// in fewer.
+/// The number of election timeouts before a missing leader is logged. A healthy cluster elects a
+/// leader sooner.
 const ELECTIONS: u32 = 5;
 
-/// The log reports members that are missing at the founding after this many election timeouts.
+/// The number of election timeouts before missing initial members are logged.
 const ELECTIONS_AT_FOUNDING: u32 = 2;
 
 /// The longest time between two reports of a missing leader.
@@ -23,15 +24,15 @@ const REPORT_INTERVAL_MAX: Duration = Duration::from_secs(60);
 /// The time since this member last knew a leader.
 #[derive(Debug)]
 pub(super) struct Leadership {
-    /// The moment since which there is no leader. `None` while there is one.
+    /// The time at which the leader was lost. `None` while there is a leader.
     missing_since: Option<Instant>,
     /// The time of the next report.
     report_at: Instant,
     /// The time before the first report.
     patience: Duration,
-    /// Whether the log mentioned a leader, or the lack of one.
+    /// True once a leader was seen or its absence was logged.
     is_reported: bool,
-    /// The founders that were missing at the last look.
+    /// The missing initial members as last published.
     founders_missing: Vec<NodeId>,
 }
 
@@ -64,13 +65,13 @@ impl Leadership {
         if self.missing_since.is_some() { self.report_at } else { Instant::NEVER }
     }
 
-    /// Takes the leader that this member knows at `now`.
+    /// Records the leader known at `now`, and returns a report if one is due.
     pub(super) fn update(&mut self, now: Instant, leader: Option<NodeId>) -> Option<Report> {
         match (leader, self.missing_since) {
             (Some(_), None) => None,
             (Some(leader), Some(since)) => {
                 self.missing_since = None;
-                // The first election after a start is no news.
+                // The first election after a start is expected, so it is not reported.
                 let is_reported = std::mem::replace(&mut self.is_reported, true);
                 is_reported.then(|| Report::Back(leader, now.since(since)))
             }
@@ -91,7 +92,7 @@ impl Leadership {
 }
 
 impl<M: Machine> Owner<M> {
-    /// Reports in the log if there is no leader for long, or one again.
+    /// Logs a long absence of a leader, and the end of an absence.
     pub(super) fn report_leadership(&mut self, now: Instant, leader: Option<NodeId>) {
         let missing = self.founders_missing();
         if missing != self.leadership.founders_missing {
@@ -124,7 +125,7 @@ impl<M: Machine> Owner<M> {
         }
     }
 
-    /// Returns the founders that this member does not reach, as long as its log is blank.
+    /// Returns the unreachable initial members while the log is blank.
     fn founders_missing(&self) -> Vec<NodeId> {
         if !self.replica.raft().is_blank() {
             return Vec::new();
@@ -143,7 +144,8 @@ struct Reach {
 }
 
 impl Reach {
-    /// Counts the voters. During a change of members it counts the half that lacks a majority.
+    /// Computes the reachable voters. In a joint configuration, it picks the half that lacks a
+    /// majority.
     fn of(membership: &Membership, is_reachable: impl Fn(NodeId) -> bool) -> Self {
         let count = |voters: &BTreeSet<NodeId>| Self {
             reachable: voters.iter().filter(|id| is_reachable(**id)).count(),
@@ -167,7 +169,7 @@ impl fmt::Display for Reach {
     }
 }
 
-/// A duration for people: `36 ms`, `1.4 s`, `76 s`.
+/// A human-readable duration: `36 ms`, `1.4 s`, `76 s`.
 struct Shown(Duration);
 
 impl fmt::Display for Shown {
@@ -200,7 +202,7 @@ mod tests {
     #[test]
     fn a_missing_leader_is_reported_again_and_again_until_there_is_one() {
         let mut leadership = Leadership::new(at(0), Duration::from_secs(1), false);
-        assert_eq!(leadership.update(at(900), Some(ONE)), None, "the first election is no news");
+        assert_eq!(leadership.update(at(900), Some(ONE)), None, "the first election is not logged");
         assert_eq!(leadership.deadline(), Instant::NEVER);
         assert_eq!(leadership.update(at(10_000), None), None);
         assert_eq!(leadership.deadline(), at(15_000));

@@ -1,5 +1,5 @@
-//! The owner's part in who the members are: changes that are asked for, learners that wait for a
-//! vote, streams that follow the membership, and the end of a member that was removed.
+//! The driver's membership duties: it starts changes, promotes learners, updates the connections,
+//! and stops a removed member.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -20,39 +20,38 @@ use crate::machine::Machine;
 use crate::removal::Inquiry;
 use crate::transport::{Removed, seat};
 
-/// A removed leader that finds nobody to take over goes after so many election timeouts.
+/// The number of election timeouts after which a removed leader stops even without a successor.
 const RETIREMENT_MAX: u32 = 5;
 
-/// What the owner keeps about members.
+/// The driver's membership state.
 #[derive(Debug)]
 pub(super) struct Membership {
-    /// Those who wait for a change, with its first entry.
+    /// The callers that wait for a change, each with the first entry of that change.
     waiters: Vec<(EntryId, ChangeWaiter)>,
-    /// What was known of members when this one started, by their numbers: for those of whom the log
-    /// says nothing.
+    /// The member metadata known at startup, by member number. It is the fallback for members that
+    /// have no metadata in the log.
     first: BTreeMap<NodeId, Bytes>,
-    /// Learners that wait for a vote.
+    /// The learners that wait for promotion.
     candidates: Vec<NodeId>,
-    /// When they are looked at next.
+    /// The time of the next promotion attempt.
     promote_at: Instant,
-    /// The last member that was removed for good.
+    /// The most recent member whose removal is final.
     last_removed: Option<NodeId>,
-    /// The others are asked whether this member was removed.
+    /// The task that checks with the peers whether this member was removed.
     inquiry: Option<JoinHandle<()>>,
-    /// This member was removed.
+    /// The pending shutdown, if this member was removed.
     retirement: Option<Retirement>,
-    /// An election timeout.
     patience: Duration,
 }
 
-/// The end of a member that was removed: the others learn of it before it goes.
+/// The shutdown of a removed member. It is delayed so that the other members learn of the removal
+/// first.
 #[derive(Debug)]
 struct Retirement {
-    /// The reason.
     halted: Halted,
-    /// When it goes, if it does not lead.
+    /// The time to stop, unless this member is still the leader.
     at: Instant,
-    /// When it goes in any case.
+    /// The time to stop in any case.
     latest: Instant,
 }
 
@@ -70,13 +69,13 @@ impl Membership {
         }
     }
 
-    /// When the owner must look at this again.
+    /// Returns the time of the next shutdown check.
     pub(super) fn deadline(&self) -> Instant {
         self.retirement.as_ref().map_or(Instant::NEVER, |retirement| retirement.at)
     }
 
-    /// The members, with what is known of them from elsewhere than the log. As long as the cluster
-    /// is not founded, these are the founders.
+    /// Returns `members`, completed with the metadata known at startup. Before the cluster is
+    /// founded, returns the initial members.
     fn complete(&self, members: &Members) -> Members {
         let mut members = members.clone();
         if members.membership.incoming.is_empty() {
@@ -91,7 +90,7 @@ impl Membership {
     }
 }
 
-/// Returns the voter with this number, or `member` if there is none.
+/// Returns the full id of the voter with this number, or else `member`.
 pub(super) fn voter(membership: &CoreMembership, member: NodeId) -> NodeId {
     let mut voters = membership.incoming.iter().copied();
     voters.find(|id| id.value() == member.value()).unwrap_or(member)
@@ -109,7 +108,7 @@ impl<M: Machine> Owner<M> {
         }
     }
 
-    /// Begins a change, or says where the leader is.
+    /// Starts a change, or redirects the caller to the leader.
     pub(super) fn on_change(&mut self, now: Instant, change: &Change, waiter: ChangeWaiter) {
         let members = self.membership.complete(self.replica.members());
         if !self.replica.raft().is_leader() {
@@ -135,7 +134,7 @@ impl<M: Machine> Owner<M> {
         let plan = change.plan(members)?;
         let mut contexts = plan.contexts;
         for id in plan.target.voters.iter().chain(&plan.target.learners) {
-            // What is known from the settings alone goes into the log, for those who come.
+            // Write metadata from the configuration to the log, so that future members know it.
             if let Some(known) = members.contexts.get(id)
                 && !self.replica.members().contexts.contains_key(id)
             {
@@ -147,7 +146,7 @@ impl<M: Machine> Owner<M> {
         Ok(entry)
     }
 
-    /// Tells those whose change is decided.
+    /// Answers the callers whose change has finished.
     pub(super) fn answer_changes(&mut self) {
         let replica = &self.replica;
         let decided = |(entry, _): &mut (EntryId, ChangeWaiter)| {
@@ -158,7 +157,7 @@ impl<M: Machine> Owner<M> {
                 ChangeOutcome::Done => Changed::Done,
                 ChangeOutcome::Lost => Changed::Not(ChangeError::not_leader()),
                 ChangeOutcome::Unknown | ChangeOutcome::Pending => {
-                    let text = "whether the change was made is unknown; look at the members";
+                    let text = "the outcome of the change is unknown; check the member list";
                     Changed::Not(ChangeError::new(ChangeErrorKind::Unknown, text))
                 }
             };
@@ -166,7 +165,7 @@ impl<M: Machine> Owner<M> {
         }
     }
 
-    /// Promotes a learner that waits for a vote, if one has caught up.
+    /// Promotes one waiting learner that has caught up, if any.
     pub(super) fn promote_learners(&mut self, now: Instant) {
         if self.membership.candidates.is_empty()
             || now < self.membership.promote_at
@@ -185,7 +184,7 @@ impl<M: Machine> Owner<M> {
         }
     }
 
-    /// Something happened to the membership, perhaps: streams and candidates follow it.
+    /// Updates the connections and the waiting learners if the membership has changed.
     pub(super) fn follow_members(&mut self, now: Instant, events: &[CoreEvent]) {
         let is_changed = events.iter().any(|event| {
             matches!(
@@ -204,8 +203,8 @@ impl<M: Machine> Owner<M> {
         }
     }
 
-    /// The peers, and the leader: a log that is behind, or was lost, does not know everybody, and
-    /// this member asks the leader for what it misses.
+    /// Returns the peers and the leader. An outdated or lost log may not list the leader, but this
+    /// member needs it to catch up.
     fn partners(&self) -> impl Iterator<Item = NodeId> {
         let raft = self.replica.raft();
         let is_unknown = |leader: &NodeId| {
@@ -214,9 +213,9 @@ impl<M: Machine> Owner<M> {
         self.replica.peers().chain(raft.leader().filter(is_unknown))
     }
 
-    /// Tells the transport whom to refuse: who was removed for good. The log of the only member is
-    /// committed as it stands, so there this holds from the first moment on: others that believe
-    /// they are members still could undo what it says before it is applied.
+    /// Makes the transport reject the members whose removal is final. A sole member's log is
+    /// committed as written, so its removals apply immediately. Otherwise, former members could
+    /// overwrite the removal before it is applied.
     pub(super) fn refuse_removed(&mut self) {
         let (current, own) = (self.replica.members(), self.replica.raft().id());
         let is_alone = current.membership == CoreMembership::of_voters([own]);
@@ -232,7 +231,7 @@ impl<M: Machine> Owner<M> {
         }
     }
 
-    /// Connects to those who are members now.
+    /// Connects to the current members.
     pub(super) fn connect(&mut self) {
         self.peers = self.partners().collect();
         let own = self.replica.raft().id();
@@ -242,7 +241,7 @@ impl<M: Machine> Owner<M> {
         let mut peers: BTreeMap<_, _> = self.peers.iter().map(|id| (*id, known(id))).collect();
         let standing = self.replica.raft().standing();
         if standing == Standing::Stranger {
-            // Its log is about members of long ago, perhaps.
+            // The membership in the log may be outdated, so also try the members known at startup.
             for (id, context) in &self.membership.first {
                 peers.entry(*id).or_insert_with(|| Some(urls(context)));
             }
@@ -258,8 +257,8 @@ impl<M: Machine> Owner<M> {
         self.membership.promote_at = Instant::default();
     }
 
-    /// A peer refused this member as removed. If it has data, the others are asked, unless they are
-    /// already.
+    /// Handles a peer's claim that this member was removed. A member with a blank log stops. A
+    /// member with data first checks with the other voters.
     pub(super) fn on_refused(&mut self) {
         if !self.stopping && self.replica.raft().is_blank() {
             self.reason = Halted::NotAFounder;
@@ -275,13 +274,14 @@ impl<M: Machine> Owner<M> {
         self.membership.inquiry = Some(tokio::spawn(inquiry.run(self.parts.inbox.clone())));
     }
 
-    /// This member was removed or replaced, by its own log or by the word of a quorum.
+    /// Schedules the shutdown after the log or a quorum has confirmed that this member was removed
+    /// or replaced.
     pub(super) fn on_removed(&mut self, now: Instant, halted: Halted) {
         let patience = self.membership.patience;
         self.membership.retirement.get_or_insert_with(|| {
             if halted == Halted::Replaced {
                 tracing::warn!(
-                    "another data directory of this member took its place; shutting down"
+                    "this data directory was replaced by a newer one; shutting down"
                 );
             } else {
                 tracing::warn!("removed from the cluster; shutting down");
@@ -291,8 +291,8 @@ impl<M: Machine> Owner<M> {
         });
     }
 
-    /// Returns the reason for which a removed member stops now. It does not as long as it leads and
-    /// others may take over.
+    /// Returns the stop reason if a removed member should stop now. A leader first waits a limited
+    /// time for a successor.
     pub(super) fn is_to_go(&mut self, now: Instant) -> Option<Halted> {
         let retirement = self.membership.retirement.as_mut()?;
         if now < retirement.at {

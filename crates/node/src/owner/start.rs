@@ -1,4 +1,5 @@
-//! How the owner begins: a thread with its own runtime, the log, the disk's threads, the peers.
+//! The startup of the driver: its thread and runtime, the replica's settings, the I/O threads and
+//! the transport.
 
 use std::path::Path;
 use std::thread;
@@ -25,8 +26,8 @@ use crate::setup::{new_directory, setup};
 use crate::shelf::Shelf;
 use crate::transport::{Patience, Transport, Whoami};
 
-/// Starts the thread; returns who the member is once the log is open and the peers are served.
-/// `halt` is told why the member has ended.
+/// Starts the driver thread. Returns the member's identity once the log is open and the peer URL is
+/// served. `halt` later receives the stop reason.
 pub(crate) async fn start<M>(
     config: NodeConfig,
     machine: M,
@@ -39,13 +40,13 @@ where
     let (opened, open) = oneshot::channel();
     let io = |what| move |error| StartError::Io { what, error };
     thread::Builder::new()
-        .name("quorate-owner".into())
+        .name("quorate-driver".into())
         .spawn(move || {
             let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
             let runtime = match runtime {
                 Ok(runtime) => runtime,
                 Err(error) => {
-                    drop(opened.send(Err(io("a runtime cannot be made")(error))));
+                    drop(opened.send(Err(io("cannot create a runtime")(error))));
                     return;
                 }
             };
@@ -61,19 +62,19 @@ where
                     }
                 }
             });
-            // With it the peer URL is given back: who hears that the member has stopped may start
-            // it again at once. Nobody waits for a name that is still being resolved.
+            // Release the peer port before reporting the stop, so that the caller can restart the
+            // member immediately. Do not wait for pending DNS lookups.
             runtime.shutdown_background();
             halt.send_replace(ended);
         })
-        .map_err(io("a thread cannot be made"))?;
+        .map_err(io("cannot start a thread"))?;
     open.await.unwrap_or_else(|_| {
         Err(io("the member's thread ended early")(std::io::ErrorKind::Other.into()))
     })
 }
 
 impl<M: Machine> Owner<M> {
-    /// Opens what the data directory holds, and serves the peers.
+    /// Opens the data directory and starts serving the peers.
     fn open(config: NodeConfig, machine: M, parts: Parts<M>) -> Result<Self, StartError> {
         let io = |what| move |error| StartError::Io { what, error };
         let clock = Clock::start();
@@ -95,8 +96,8 @@ impl<M: Machine> Owner<M> {
         let (replica, notes) = opened.map_err(StartError::Open)?;
         notes.iter().for_each(|note| tell::note(note, &parts.peers));
         let disk =
-            Disk::start(&parts.inbox, &parts.counters).map_err(io("a thread cannot be made"))?;
-        let shelf = Shelf::start(&parts.inbox).map_err(io("a thread cannot be made"))?;
+            Disk::start(&parts.inbox, &parts.counters).map_err(io("cannot start a thread"))?;
+        let shelf = Shelf::start(&parts.inbox).map_err(io("cannot start a thread"))?;
         let (cluster, founded) = (replica.cluster(), config.cluster);
         let member = replica.raft().id();
         let urls = config.peers.iter().flat_map(|peer| &peer.urls).chain(&config.urls);
@@ -107,7 +108,7 @@ impl<M: Machine> Owner<M> {
         let (urls, listeners) = (config.urls, config.listeners);
         let peers = parts.peers.clone();
         let transport = Transport::start(whoami, urls, listeners, patience, peers, &parts.inbox)
-            .map_err(io("the peer URL cannot be served"))?;
+            .map_err(io("cannot serve the peer URL"))?;
         let timeout = config.timing.election_timeout;
         let leadership = Leadership::new(clock.now(), timeout, replica.raft().is_blank());
         let mut owner = Self {
@@ -135,7 +136,7 @@ impl<M: Machine> Owner<M> {
             readers: Vec::new(),
             answers: Answers::default(),
         };
-        // Before the first caller is heard.
+        // This must happen before the first connection is accepted.
         owner.refuse_removed();
         owner.connect();
         Ok(owner)

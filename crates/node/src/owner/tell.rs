@@ -1,4 +1,4 @@
-//! The log lines about what happened in the core and in the replica.
+//! Log messages for the events of the core and the replica.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -9,12 +9,13 @@ use quorate_replica::Note;
 use crate::change::Change;
 use crate::transport::Peers;
 
-/// What the replica has to say.
+/// Logs a notice from the replica.
 pub(super) fn note(note: &Note, peers: &Peers) {
     if let Note::Replaced { member } = note {
         tracing::warn!(
             member = %peers.name(*member),
-            "a member lost its data directory and runs with another one: it gets the log again"
+            "a member lost its data directory and restarted with a new one; it will receive the \
+             log again"
         );
     } else if note.is_warning() {
         tracing::warn!("{note}");
@@ -23,7 +24,7 @@ pub(super) fn note(note: &Note, peers: &Peers) {
     }
 }
 
-/// What happened in the core, where somebody who runs a cluster wants to know of it.
+/// Logs an event of the core. Events that operators do not need are logged at debug level.
 pub(super) fn event(event: &Event, peers: &Peers) {
     let name = |id: &NodeId| peers.name(*id);
     if let Event::BecameLeader { term } = event {
@@ -36,10 +37,10 @@ pub(super) fn event(event: &Event, peers: &Peers) {
         let reason = "no answer from a majority of the voters";
         tracing::warn!(%term, reason, "stepped down as leader");
     } else if let Event::SteppedDown { term, cause } = event {
-        // Another leads, or is about to: that is how Raft goes on.
+        // Stepping down for another leader is normal, so it is not a warning.
         let reason = match cause {
             StepDownCause::HigherTerm { from } => format!("{} has a higher term", name(from)),
-            StepDownCause::QuorumLost | StepDownCause::NotAVoter => "it has no vote".to_owned(),
+            StepDownCause::QuorumLost | StepDownCause::NotAVoter => "not a voter".to_owned(),
         };
         tracing::info!(%term, reason, "stepped down as leader");
     } else if let Event::VoteRefused { candidate, reason: Refusal::NotAFounder }
@@ -53,24 +54,25 @@ pub(super) fn event(event: &Event, peers: &Peers) {
         tracing::info!("transferring the leadership to {}", name(to));
     } else if let Event::TransferFailed { to } = event {
         let to = name(to);
-        tracing::warn!("{to} did not take over the leadership in time: this member still leads");
+        tracing::warn!("{to} did not take over the leadership in time; this member remains leader");
     } else {
         tracing::debug!(?event);
     }
 }
 
-/// The time between two complaints about one peer: it may repeat its message ten times a second.
+/// The minimum time between warnings about one peer, which may repeat its message ten times a
+/// second.
 const COMPLAINT_PAUSE: Duration = Duration::from_secs(10);
 
-/// Peers that are remembered at most.
+/// The maximum number of peers that the rate limit tracks.
 const PEERS_MAX: usize = 64;
 
-/// The complaints about peers that were logged lately.
+/// The time of the last warning about each peer.
 #[derive(Debug, Default)]
 pub(super) struct Complaints(BTreeMap<NodeId, Instant>);
 
 impl Complaints {
-    /// Logs what a peer did wrong, if it is that, and not too soon after the last complaint.
+    /// Logs the event if it reports a misbehaving peer, subject to the rate limit.
     pub(super) fn event(&mut self, now: Instant, event: &Event, peers: &Peers) {
         let (Event::PeerMisbehaved { peer, .. }
         | Event::MessageIgnored { from: peer, reason: IgnoreReason::TermTooHigh { .. } }) = event
@@ -95,7 +97,7 @@ impl Complaints {
                      See 'Members whose states differ' in docs/operations.md"
                 );
             } else {
-                tracing::warn!(%peer, ?what, "a peer sent what no correct member sends");
+                tracing::warn!(%peer, ?what, "a peer sent a message that violates the protocol");
             }
         } else {
             tracing::warn!(
@@ -110,7 +112,7 @@ impl Complaints {
 /// Reports that this member lost its leader, unless it had none.
 fn lost_leader(term: u64, cause: CampaignCause, name: impl Fn(&NodeId) -> String) {
     match cause {
-        CampaignCause::NoLeader => tracing::debug!(term, "asking for an election"),
+        CampaignCause::NoLeader => tracing::debug!(term, "starting a pre-vote"),
         CampaignCause::LeaderSilent { leader } => {
             let reason = "no heartbeat for an election timeout";
             tracing::warn!(term, reason, "lost the leader {}", name(&leader));
@@ -122,7 +124,7 @@ fn lost_leader(term: u64, cause: CampaignCause, name: impl Fn(&NodeId) -> String
     }
 }
 
-/// Reports a change of membership that begins.
+/// Logs the start of a membership change.
 pub(super) fn change(change: &Change, peers: &Peers) {
     let name = |id: &NodeId| peers.name(*id);
     let names = |ids: &BTreeSet<NodeId>| ids.iter().map(name).collect::<Vec<_>>().join(", ");
@@ -130,14 +132,14 @@ pub(super) fn change(change: &Change, peers: &Peers) {
         Change::Add { id, urls, .. } => {
             tracing::info!("adding member {} at {}", name(id), urls.join(","));
         }
-        Change::Promote { id } => tracing::info!("giving {} a vote", name(id)),
+        Change::Promote { id } => tracing::info!("promoting {} to voter", name(id)),
         Change::Remove { id } => tracing::info!("removing member {}", name(id)),
         Change::Update { id, urls } => {
             tracing::info!("changing the peer URLs of {} to {}", name(id), urls.join(","));
         }
         Change::Set { voters, learners, .. } => {
             let (voters, learners) = (names(voters), names(learners));
-            tracing::info!(voters, learners, "changing the members");
+            tracing::info!(voters, learners, "changing the membership");
         }
     }
 }

@@ -1,5 +1,4 @@
-//! Those who wait for the owner: for replies to their commands, to read, or for all that was asked
-//! before them.
+//! The pending requests: proposals, reads, flushes and leadership transfers.
 
 use std::collections::VecDeque;
 
@@ -11,18 +10,18 @@ use crate::machine::Machine;
 use crate::query::Reader;
 use crate::replies::{Answers, ReplyWaiter};
 
-/// Reads of this member's clients that may wait.
+/// The maximum number of pending reads.
 const READS_MAX: usize = 64 * 1024;
 
 pub(super) struct Waiting<M: Machine> {
-    /// Those who wait for replies, by the sequence of their command; the first has `first`.
+    /// The waiting proposers in sequence order, starting at sequence `first`.
     proposers: VecDeque<Option<ReplyWaiter<M::Reply>>>,
     first: u64,
-    /// Those who wait to read, by ticket.
+    /// The waiting readers, by ticket.
     readers: VecDeque<(ReadTicket, Vec<Reader<M>>)>,
-    /// How many they are.
+    /// The total number of waiting readers.
     reads: usize,
-    /// Those who wait until all before a sequence is answered.
+    /// The callers that wait until all commands before a sequence are answered.
     flushes: VecDeque<(u64, oneshot::Sender<()>)>,
 }
 
@@ -37,12 +36,12 @@ impl<M: Machine> Waiting<M> {
         }
     }
 
-    /// The sequence of the next command.
+    /// Returns the sequence of the next command.
     fn next(&self) -> u64 {
         self.first + self.proposers.len() as u64
     }
 
-    /// Their commands were proposed, the first of them with this sequence.
+    /// Registers the proposers of consecutive commands, starting at sequence `first`.
     pub(super) fn propose(
         &mut self,
         first: u64,
@@ -58,13 +57,13 @@ impl<M: Machine> Waiting<M> {
         reply: M::Reply,
         answers: &mut Answers<M::Reply>,
     ) {
-        let place = usize::try_from(sequence - self.first).expect("those who wait fit into memory");
-        let waiter = self.proposers[place].take().expect("a reply comes once");
+        let place = usize::try_from(sequence - self.first).expect("the offset fits into usize");
+        let waiter = self.proposers[place].take().expect("each command has one reply");
         answers.replies.push((waiter, Ok(reply)));
         self.pass_over_answered();
     }
 
-    /// Nobody will ever know here what became of the commands up to `through` that have no reply.
+    /// Fails the unanswered commands up to `through` with [`Error::Unknown`].
     pub(super) fn leave_unanswered(&mut self, through: u64, answers: &mut Answers<M::Reply>) {
         while self.first <= through
             && let Some(waiter) = self.proposers.pop_front()
@@ -81,12 +80,12 @@ impl<M: Machine> Waiting<M> {
         }
     }
 
-    /// How many wait to read.
+    /// Returns the number of waiting readers.
     pub(super) fn reads(&self) -> usize {
         self.reads
     }
 
-    /// Whether so many more may wait to read.
+    /// Returns whether `readers` more reads fit within the limit.
     pub(super) fn has_room(&mut self, readers: usize) -> bool {
         if self.reads + readers > READS_MAX {
             self.forget_readers_gone();
@@ -94,8 +93,7 @@ impl<M: Machine> Waiting<M> {
         self.reads + readers <= READS_MAX
     }
 
-    /// Lets go of those who no longer wait: without a leader, reads pile up and their clients
-    /// leave.
+    /// Drops abandoned reads. Without a leader, reads pile up while their clients time out.
     fn forget_readers_gone(&mut self) {
         for (_, readers) in &mut self.readers {
             readers.retain(|reader| !reader.is_abandoned());
@@ -104,13 +102,13 @@ impl<M: Machine> Waiting<M> {
         self.reads = self.readers.iter().map(|(_, readers)| readers.len()).sum();
     }
 
-    /// They may read once this ticket is served.
+    /// Registers readers that wait for `ticket`.
     pub(super) fn read(&mut self, ticket: ReadTicket, readers: Vec<Reader<M>>) {
         self.reads += readers.len();
         self.readers.push_back((ticket, readers));
     }
 
-    /// The state is new enough for all tickets up to this one.
+    /// Serves the readers of all tickets up to `through`.
     pub(super) fn serve(
         &mut self,
         through: ReadTicket,
@@ -125,19 +123,19 @@ impl<M: Machine> Waiting<M> {
         }
     }
 
-    /// Somebody waits until all commands so far are answered.
+    /// Registers a caller that waits until all earlier commands are answered.
     pub(super) fn flush(&mut self, waiter: oneshot::Sender<()>) {
         self.flushes.push_back((self.next(), waiter));
     }
 
-    /// Tells those for whom all is answered.
+    /// Answers the completed flushes.
     pub(super) fn answer_flushes(&mut self) {
         while let Some((_, waiter)) = self.flushes.pop_front_if(|(end, _)| *end <= self.first) {
             waiter.send(()).ok();
         }
     }
 
-    /// The member has stopped.
+    /// Fails all proposals and reads with [`Error::Stopped`].
     pub(super) fn refuse_all(self, answers: &mut Answers<M::Reply>) {
         let proposers = self.proposers.into_iter().flatten();
         answers.replies.extend(proposers.map(|waiter| (waiter, Err(Error::Stopped))));

@@ -1,5 +1,5 @@
-//! Who is at the other end: the metadata of a stream, written by the one who opens it and judged by
-//! the one who is called.
+//! The stream metadata that identifies both ends. The caller writes it, and the receiver validates
+//! it.
 
 use quorate_raft::NodeId;
 use quorate_replica::ConnectionClass;
@@ -15,28 +15,27 @@ const CLUSTER: &str = "quorate-cluster";
 const FROM: &str = "quorate-from";
 const TO: &str = "quorate-to";
 
-/// The id of the data directory of whoever says it: of the caller in a request, of the member
-/// called in a reply.
+/// The sender's data directory id, in both requests and responses.
 const DIRECTORY: &str = "quorate-directory";
 
-/// The peer URLs of all members, as the settings of the caller say.
+/// The peer URLs of all members in the caller's configuration.
 const FOUNDERS: &str = "quorate-initial-cluster";
 
-/// Which of the caller's two connections this is.
+/// The class of the connection: control or data.
 const CONNECTION: &str = "quorate-connection";
 const DATA: &str = "data";
 
-/// Where the caller can be called itself: its peer URLs, with commas between them.
+/// The caller's peer URLs, separated by commas.
 const URLS: &str = "quorate-urls";
 
-/// In a refusal: the caller was removed from the cluster, for good.
+/// The marker in a rejection that the caller was permanently removed from the cluster.
 const REMOVED: &str = "quorate-removed";
 
-/// The version of the members' protocol. In versions 1 and 2 data directories had no ids. Version
-/// 0.1.0 has version 1.
+/// The version of the peer protocol. In versions 1 and 2, data directories had no ids. Release
+/// 0.1.0 uses version 1.
 const PROTOCOL_VERSION: u64 = 3;
 
-/// Says who asks whom.
+/// Adds the identities of the caller and the receiver to a request.
 pub(super) fn introduce<T>(request: &mut Request<T>, whoami: &Whoami, to: NodeId) {
     let metadata = request.metadata_mut();
     let entries = [
@@ -64,17 +63,17 @@ fn number(metadata: &MetadataMap, key: &str) -> Option<u64> {
     text.and_then(|text| u64::from_str_radix(text, 16).ok())
 }
 
-/// Names the data directory of this member.
+/// Adds this member's data directory id.
 pub(super) fn name_directory(metadata: &mut MetadataMap, member: NodeId) {
     put_number(metadata, DIRECTORY, member.directory());
 }
 
-/// Returns the member called `to` with the data directory that its reply names.
+/// Returns the id `to`, completed with the data directory id from its response.
 pub(super) fn answered_by(metadata: &MetadataMap, to: NodeId) -> NodeId {
     to.in_directory(number(metadata, DIRECTORY).unwrap_or_default())
 }
 
-/// Says which of the two connections the request travels on.
+/// Adds the connection class to a request.
 pub(super) fn name_connection<T>(request: &mut Request<T>, class: ConnectionClass) {
     let name = match class {
         ConnectionClass::Control => "control",
@@ -83,8 +82,8 @@ pub(super) fn name_connection<T>(request: &mut Request<T>, class: ConnectionClas
     request.metadata_mut().insert(CONNECTION, MetadataValue::from_static(name));
 }
 
-/// Returns the connection that a request came on. A caller that names none has only one, and sends
-/// everything on it, as earlier releases do.
+/// Returns the connection class of a request. Earlier releases omit it, because they send
+/// everything on one connection.
 pub(super) fn connection_class(metadata: &MetadataMap) -> ConnectionClass {
     match metadata.get(CONNECTION) {
         Some(name) if name == DATA => ConnectionClass::Data,
@@ -92,21 +91,22 @@ pub(super) fn connection_class(metadata: &MetadataMap) -> ConnectionClass {
     }
 }
 
-/// Says where the one who asks can be called itself.
+/// Adds the caller's peer URLs to a request.
 pub(super) fn leave_urls<T>(request: &mut Request<T>, urls: &[String]) {
     if let Ok(value) = MetadataValue::try_from(urls.join(",")) {
         request.metadata_mut().insert(URLS, value);
     }
 }
 
-/// Where the caller `from` can be called; nothing if it did not say so, as earlier releases.
+/// Returns the peer URLs that the caller advertised. The list is empty if they are invalid or
+/// missing, as in earlier releases.
 pub(super) fn urls_left(metadata: &MetadataMap, from: NodeId) -> Vec<String> {
     let urls = metadata.get(URLS).and_then(|value| value.to_str().ok()).unwrap_or_default();
     let urls: Vec<_> = urls.split(',').map(str::to_owned).collect();
     if check_urls(from, &urls).is_ok() { urls } else { Vec::new() }
 }
 
-/// Judges who calls.
+/// Validates the caller's identity and returns the route of the stream.
 pub(super) fn admit(
     metadata: &MetadataMap,
     whoami: &Whoami,
@@ -123,7 +123,7 @@ pub(super) fn admit(
     let protocol = number(PROTOCOL)?;
     if protocol < PROTOCOL_VERSION {
         return Err(Status::failed_precondition(format!(
-            "protocol version {protocol} of the caller is that of an earlier release, such as \
+            "protocol version {protocol} of the caller belongs to an earlier release, such as \
              0.1.0, whose data directories have no ids; this member has version \
              {PROTOCOL_VERSION}. Stop all members, and start them with the same release"
         )));
@@ -167,7 +167,7 @@ pub(super) fn admit(
     Ok(Route { from, to: whoami.member })
 }
 
-/// Returns why a caller of another cluster is refused.
+/// Returns the error message for a caller from another cluster.
 fn foreign(caller: u64, theirs: Option<&str>, whoami: &Whoami) -> String {
     let Whoami { cluster, founded, member, founders } = whoami;
     if caller == *founded {
@@ -175,28 +175,28 @@ fn foreign(caller: u64, theirs: Option<&str>, whoami: &Whoami) -> String {
         return format!(
             "member {member:x} belongs to the cluster {cluster:x}, which began when a member of \
              the caller's cluster {caller:x} was started with --force-new-cluster: both clusters \
-             go on, each with its own data. Keep one of them ('When a majority is lost' in \
+             keep running, each with its own data. Keep one of them ('When a majority is lost' in \
              docs/backup.md)"
         );
     }
     let theirs = theirs.unwrap_or("unknown members");
     if theirs == &**founders {
         return format!(
-            "cluster id {caller:x} of the caller is not {cluster:x}, the one of the member called, \
-             and both name the same members: --initial-cluster-token differs, or one of the two \
-             has the data of another cluster, such as a restored backup"
+            "cluster id {caller:x} of the caller is not {cluster:x}, the receiver's cluster id, \
+             although both list the same members: --initial-cluster-token differs, or one of the \
+             two has the data of another cluster, such as a restored backup"
         );
     }
     format!(
-        "cluster id {caller:x} of the caller is not {cluster:x}, the one of the member called: the \
-         caller's --initial-cluster names {theirs}, the other one {founders}. \
+        "cluster id {caller:x} of the caller is not {cluster:x}, the receiver's cluster id: the \
+         caller's --initial-cluster lists {theirs}, and the receiver's lists {founders}. \
          --initial-cluster and --initial-cluster-token must be the same on all members that found \
-         a cluster. To add a member to a cluster that runs, start it with \
-         '--initial-cluster-state existing'"
+         a cluster. To add a member to a running cluster, start it with '--initial-cluster-state \
+         existing'"
     )
 }
 
-/// Whether a refusal says that the caller is no member any more.
+/// Returns whether the caller was rejected because it was removed from the cluster.
 pub(super) fn says_removed(status: &Status) -> bool {
     status.code() == Code::FailedPrecondition && status.metadata().contains_key(REMOVED)
 }

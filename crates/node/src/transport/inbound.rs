@@ -1,4 +1,4 @@
-//! What peers open to this member: the service behind the peer URL.
+//! The service at the peer URL, which accepts streams from peers.
 
 use std::future::pending;
 use std::pin::Pin;
@@ -72,8 +72,8 @@ struct Service<M: StateMachine> {
 }
 
 impl<M: Machine> Service<M> {
-    /// Judges the caller; takes over its stream if it is a peer. `ended` is what the owner hears
-    /// when the stream has ended and no newer one has taken its place.
+    /// Validates the caller and starts receiving its stream. If the stream ends before a newer one
+    /// replaces it, the driver receives the event that `ended` returns.
     fn open<Q: Incoming + Message + 'static, A: Send + 'static>(
         &self,
         request: Request<Streaming<Q>>,
@@ -85,7 +85,7 @@ impl<M: Machine> Service<M> {
             |status| {
                 let caller = request.remote_addr().map(|address| address.to_string());
                 let reason = status.message();
-                tracing::error!(caller, reason, "a caller at the peer URL was refused");
+                tracing::error!(caller, reason, "rejected a connection to the peer URL");
             },
         )?;
         let (sender, answers) = mpsc::channel(QUEUE_MAX);
@@ -97,14 +97,14 @@ impl<M: Machine> Service<M> {
         })?;
         *lock(&slot.urls_left) = identity::urls_left(request.metadata(), route.from);
         let class = identity::connection_class(request.metadata());
-        // The slot has the only sender. When a later stream gets the slot, this one ends, and a
-        // peer whose stream it was connects again.
+        // Only the peer state holds the sender. If a later stream replaces it, this stream ends and
+        // its caller reconnects.
         let own = sender.downgrade();
         {
             let mut replies = lock(&slot.replies);
             let replies = replies.of_mut(class);
             if replies.caller != route.from {
-                // The streams of its former data directory.
+                // Drop the streams of the peer's former data directory.
                 *replies = Replies { caller: route.from, ..Replies::default() };
             }
             *place(replies) = Some(sender);
@@ -168,8 +168,8 @@ impl<M: Machine> Raft for Service<M> {
         &self,
         request: Request<Streaming<AppendEntriesRequest>>,
     ) -> Result<Response<Self::AppendEntriesStream>, Status> {
-        // Said after all that came on it: what is left of a connection that broke must not pass for
-        // a sign of life. Each of the two connections pushes the event, since either may end last.
+        // The event follows all messages of the stream, so that they cannot make a dead peer look
+        // alive. Both connections push the event, because either may end last.
         self.open(request, |replies| &mut replies.append, |peer| Some(Event::Disconnected(peer)))
     }
 
@@ -188,7 +188,7 @@ impl<M: Machine> Raft for Service<M> {
     }
 }
 
-/// Answers as the stream that tonic sends.
+/// Adapts a queue of replies to a tonic stream.
 struct Answers<A>(mpsc::Receiver<A>);
 
 impl<A> Stream for Answers<A> {
@@ -218,7 +218,7 @@ mod tests {
         Whoami { cluster: 1, founded: 1, member, founders: "".into() }
     }
 
-    /// What a peer sends, and then nothing more, though the stream goes on.
+    /// A stream that yields its frames and then stays open.
     struct Frames(std::vec::IntoIter<AppendEntriesRequest>);
 
     impl Stream for Frames {
@@ -254,12 +254,12 @@ mod tests {
         let mut client = RaftClient::new(channel);
         let mut answers = client.append_entries(request).await.unwrap().into_inner();
         let ended = tokio::time::timeout(PATIENCE, answers.message()).await;
-        assert!(ended.expect("the stream ends").expect("in order").is_none());
+        assert!(ended.expect("the stream ends").expect("it ends cleanly").is_none());
 
         let mut events = Vec::new();
         inbox.take(&mut events);
         let [Event::Message(message), Event::Disconnected(PEER)] = &events[..] else {
-            panic!("{} events came, not the first message and the end", events.len());
+            panic!("expected one message and a disconnect, got {} events", events.len());
         };
         let Body::Raft(Message::Heartbeat { round, .. }) = message.body else {
             panic!("a heartbeat was sent: {message:?}");
@@ -267,8 +267,8 @@ mod tests {
         assert_eq!(round, 1);
     }
 
-    /// Anybody may open a stream in the name of a peer. The peer would wait for replies on its own
-    /// one for as long as that connection lasts.
+    /// Any caller can open a stream in a peer's name. If the peer's own stream stayed open, the
+    /// peer would wait on it for replies that never arrive.
     #[tokio::test]
     async fn a_stream_ends_when_another_one_gets_the_replies() {
         let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
@@ -285,6 +285,6 @@ mod tests {
             opened.push(answers.into_inner());
         }
         let ended = tokio::time::timeout(PATIENCE, opened[0].message()).await;
-        assert!(ended.expect("the first stream ends").expect("in order").is_none());
+        assert!(ended.expect("the first stream ends").expect("it ends cleanly").is_none());
     }
 }

@@ -1,4 +1,4 @@
-//! Who the members are, asked for at the peer URL; and changes of that, on their way to the leader.
+//! The peer RPCs that list the members and forward membership changes to the leader.
 
 use std::sync::Arc;
 
@@ -16,10 +16,9 @@ use crate::change::{Change, ChangeError, ChangeErrorKind, Changed};
 use crate::inbox::{Event, Inbox};
 use crate::machine::Machine;
 
-/// How many election timeouts a cluster may be without a leader before another member is asked.
+/// The timeout of a list request, in election timeouts. It leaves time to elect a leader.
 const LEADERLESS: u32 = 3;
 
-/// The service.
 pub(super) struct MembersService<M: StateMachine> {
     whoami: Whoami,
     slots: Slots,
@@ -35,8 +34,8 @@ impl<M: StateMachine> MembersService<M> {
 #[tonic::async_trait]
 impl<M: Machine> MembersApi for MembersService<M> {
     async fn list(&self, _: Request<ListRequest>) -> Result<Response<ListResponse>, Status> {
-        // Who asks may have lost its disk, and must hear that it had a vote: an answer that is old
-        // could hide it. So a quorum confirms that there is no newer one.
+        // The read must be linearizable. The caller may have lost its disk, and a stale list could
+        // hide that it was a voter.
         let (waiter, confirmed) = oneshot::channel();
         self.inbox.push(Event::Read(waiter));
         let confirmed = confirmed.await.map_err(|_| stopped())?;
@@ -54,7 +53,7 @@ impl<M: Machine> MembersApi for MembersService<M> {
     ) -> Result<Response<ChangeResponse>, Status> {
         identity::admit(request.metadata(), &self.whoami, |id| self.slots.is_removed(id))?;
         let change = Change::of_request(request.into_inner())
-            .ok_or_else(|| Status::invalid_argument("that is no change that is known here"))?;
+            .ok_or_else(|| Status::invalid_argument("unknown kind of membership change"))?;
         let (waiter, changed) = oneshot::channel();
         self.inbox.push(Event::Change(change, waiter));
         let error = match changed.await.map_err(|_| stopped())? {
@@ -71,7 +70,7 @@ fn stopped() -> Status {
     Status::unavailable("the member has stopped")
 }
 
-/// Has `leader` begin a change; returns when it has ended.
+/// Forwards a change to `leader` and waits until it has finished.
 pub(crate) async fn forward(
     whoami: &Whoami,
     leader: NodeId,
@@ -94,7 +93,7 @@ pub(crate) async fn forward(
                 };
             }
             Err(status) => {
-                // It may have reached the leader's log.
+                // The change may have reached the leader's log.
                 why = ChangeError::new(ChangeErrorKind::Unknown, status.message().to_owned());
                 break;
             }
@@ -103,8 +102,8 @@ pub(crate) async fn forward(
     Err(why)
 }
 
-/// Asks at a peer URL who the members are: they, and the id that the cluster was founded with. It
-/// takes a leader: without one the answer does not come in time.
+/// Fetches the cluster's founding id and its members from a peer. Without a leader, the request
+/// times out.
 pub(crate) async fn list(url: &str, patience: Patience) -> Result<(u64, Members), Status> {
     let endpoint = outbound::endpoint(url, patience);
     let endpoint = endpoint.map_err(|error| Status::invalid_argument(error.to_string()))?;
@@ -115,12 +114,12 @@ pub(crate) async fn list(url: &str, patience: Patience) -> Result<(u64, Members)
     let mut client = MembersClient::new(channel);
     let listed = timeout(LEADERLESS * patience.silence_max, client.list(ListRequest {})).await;
     let listed = listed.map_err(|_| {
-        Status::unavailable("it has no leader to confirm who the members are; are enough running?")
+        Status::unavailable("no leader confirmed the member list; is a majority running?")
     })?;
     let listed = listed?.into_inner();
     match Members::decode(&listed.members) {
         Some(members) => Ok((listed.cluster, members)),
-        None => Err(Status::internal("the answer is in no format that this version knows")),
+        None => Err(Status::internal("the response has an unknown format")),
     }
 }
 
@@ -133,7 +132,7 @@ mod tests {
     use crate::Node;
     use crate::machine::Nothing;
 
-    /// What one says who began with so many others, none of whom runs.
+    /// Lists the members at a node that has `others` peers, all of them down.
     async fn told_beside(others: u64) -> Result<(u64, Members), Status> {
         let dir = tempfile::tempdir().unwrap();
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
@@ -148,7 +147,7 @@ mod tests {
         told
     }
 
-    /// It may lag, and not know yet that who asks has a vote.
+    /// A single member may lag behind and not know yet that the caller is a voter.
     #[tokio::test(flavor = "multi_thread")]
     async fn only_a_quorum_says_who_the_members_are() {
         let (_, members) = told_beside(0).await.unwrap();

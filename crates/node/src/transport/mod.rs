@@ -1,8 +1,8 @@
-//! Members talk over gRPC: long-lived streams, made again with growing pauses when they break.
+//! The peer transport: long-lived gRPC streams that reconnect with exponential backoff.
 //!
-//! The streams follow the membership: those to new members are made, those to removed ones end. A
-//! caller that is unknown here may be a member by entries that are still to come, so it is heard,
-//! as Raft wants it; who was removed for good is refused, and told so.
+//! Streams are opened to new members and closed to removed ones. An unknown caller is accepted, as
+//! Raft requires, because the local log may lack the entry that added it. A permanently removed
+//! caller is rejected with that reason.
 //!
 //! Each member opens two connections to each other member. The *control* connection carries small
 //! messages, the *data* connection entries, proposals and parts of snapshots
@@ -10,18 +10,17 @@
 //! heartbeat behind them would come too late. HTTP/2 streams of one connection share these buffers,
 //! so they are not enough.
 //!
-//! Each connection has three streams, one an RPC of Raft: `AppendEntries` for the requests of a
-//! leader, `RequestVote` for those of a candidate, `Forward` for those of a follower with clients.
-//! Answers come back on the stream of the same RPC, on the connection of their own class. A peer is
-//! connected while both connections are up; when one ends, both are replaced. A message that has no
-//! stream, or finds its queue full, is dropped: Raft allows for loss, and a slow peer must hold up
-//! nobody else.
+//! Each connection has three streams: `AppendEntries` for a leader's requests, `RequestVote` for a
+//! candidate's, and `Forward` for a follower's. A reply uses the stream of the same RPC, on the
+//! connection of the reply's class. A peer is connected while both connections are up; if one ends,
+//! both are replaced. If a stream is missing or its queue is full, the message is dropped. Raft
+//! tolerates loss, and a slow peer must not delay the others.
 //!
-//! A stream's metadata names the cluster, the sender and the receiver, and the data directories of
-//! both. What does not fit is refused, and both sides say why. A message for another data directory
-//! of a member than the one that answers is dropped. The messages are encoded, checked and judged
-//! by [`quorate_wire`]: one that was damaged on the way or makes no sense ends the connection it
-//! came on, and never reaches the replica.
+//! A stream's metadata identifies the cluster, the sender, the receiver and their data directories.
+//! On a mismatch the stream is rejected, and both sides log the reason. A message is dropped if the
+//! connected peer has a different data directory than the addressee. [`quorate_wire`] encodes and
+//! validates the messages. A damaged or malformed message closes its connection and never reaches
+//! the replica.
 
 mod identity;
 mod inbound;
@@ -50,31 +49,31 @@ use crate::machine::Machine;
 use crate::metrics::{PeerCounters, PeerMetrics};
 use crate::names::Names;
 
-/// Messages that may wait for one stream. The owner gives out entries only while half of it is
-/// free.
+/// The capacity of a stream's queue, in messages. The driver sends entries only while more than
+/// half of it is free.
 const QUEUE_MAX: usize = 16;
 
-/// Entries, requests and answers of one kind to one peer; a message larger than this ends the
-/// connection. A proposal is far smaller, and so is an append, which ends after about a megabyte.
+/// The maximum size of a message; a larger one closes the connection. Proposals and appends are far
+/// smaller.
 const MESSAGE_BYTES_MAX: usize = 64 * 1024 * 1024;
 
-/// HTTP/2 windows: room for what may be under way between two members.
+/// The HTTP/2 windows, sized for the data in flight between two members.
 const STREAM_WINDOW: u32 = 8 * 1024 * 1024;
 const CONNECTION_WINDOW: u32 = 16 * 1024 * 1024;
 
-/// Who this member is on the wire.
+/// This member's identity in the peer protocol.
 #[derive(Clone, Debug)]
 pub(crate) struct Whoami {
     pub(crate) cluster: u64,
     /// The id that the cluster was founded with. It differs after `--force-new-cluster`.
     pub(crate) founded: u64,
     pub(crate) member: NodeId,
-    /// The peer URLs of the members that the settings name, for messages to people.
+    /// The peer URLs of the configured members, for error messages.
     pub(crate) founders: Arc<str>,
 }
 
-/// Returns a member by its number alone, whatever its data directory. A member has one process at a
-/// time, so this is the key of its connections, and all that callers of a node see.
+/// Returns the id without its data directory. A member runs one process at a time, so connections
+/// are keyed by this id. The public API also uses it.
 pub(crate) const fn seat(id: NodeId) -> NodeId {
     NodeId::new(id.value())
 }
@@ -84,16 +83,16 @@ pub(crate) const fn seat(id: NodeId) -> NodeId {
 struct Slot {
     id: NodeId,
     names: Names,
-    /// Those that this member opened, with the member that answered; `None` unless both connections
-    /// are up.
+    /// The outbound streams and the id of the member that accepted them. `None` unless both
+    /// connections are up.
     requests: Mutex<Option<(NodeId, ByClass<Requests>)>>,
-    /// Those that the peer opened.
+    /// The inbound streams.
     replies: Mutex<ByClass<Replies>>,
-    /// Where it said that it can be called, when it called last.
+    /// The URLs that the peer advertised when it last connected.
     urls_left: Mutex<Vec<String>>,
-    /// The owner found the queue for entries full and wants to hear when it has room again.
+    /// True if the driver found the append queue full and must be woken when it has capacity.
     wants_room: AtomicBool,
-    /// Whether this is a peer, and not just a caller.
+    /// True for a known peer, false for an unknown caller.
     is_peer: AtomicBool,
     counters: PeerCounters,
 }
@@ -130,7 +129,7 @@ struct Requests {
 
 #[derive(Debug, Default)]
 struct Replies {
-    /// The member that opened them.
+    /// The member that opened these streams.
     caller: NodeId,
     append: Option<mpsc::Sender<AppendEntriesResponse>>,
     vote: Option<mpsc::Sender<RequestVoteResponse>>,
@@ -150,12 +149,12 @@ impl Replies {
     }
 }
 
-/// The streams to and from all peers. The owner adds and removes links; callers that this member
-/// does not know yet, because its log is behind, get a slot when they call.
+/// The streams to and from all peers. The driver adds and removes peers. A caller that the local
+/// log does not list yet is added when it connects.
 #[derive(Debug, Default)]
 pub(crate) struct Peers {
     slots: RwLock<BTreeMap<NodeId, Arc<Slot>>>,
-    /// Who was removed for good, and is told so.
+    /// The permanently removed members, whose connections are rejected.
     removed: RwLock<Removed>,
     names: Names,
 }
@@ -163,15 +162,15 @@ pub(crate) struct Peers {
 /// The former members.
 #[derive(Debug, Default)]
 pub(crate) struct Removed {
-    /// The former members, also former data directories of members.
+    /// The ids of removed members and of replaced data directories.
     pub(crate) ids: BTreeSet<NodeId>,
     /// The numbers of the present members.
     pub(crate) members: BTreeSet<u64>,
 }
 
 impl Removed {
-    /// Returns whether a caller is no member any more. A new data directory of a member may be one
-    /// soon.
+    /// Returns whether a caller was removed. A current member with a new data directory is
+    /// accepted, because it may be about to rejoin.
     fn contains(&self, id: NodeId) -> bool {
         let was_member = || self.ids.iter().any(|removed| removed.value() == id.value());
         self.ids.contains(&id) || !self.members.contains(&id.value()) && was_member()
@@ -180,7 +179,7 @@ impl Removed {
 
 pub(crate) type Slots = Arc<Peers>;
 
-/// Peers that are remembered at most: those who come and go, and callers that are not known.
+/// The maximum number of tracked peers, including unknown callers.
 const SLOTS_MAX: usize = 256;
 
 impl Peers {
@@ -197,7 +196,8 @@ impl Peers {
         self.slots.read().unwrap_or_else(PoisonError::into_inner).get(&seat(id)).cloned()
     }
 
-    /// The slot of a peer, made if there is none; `None` if there are too many.
+    /// Returns the state of a peer, creating it if needed. Returns `None` if there are too many
+    /// peers.
     fn admit(&self, id: NodeId) -> Option<Arc<Slot>> {
         let id = seat(id);
         let mut slots = self.slots.write().unwrap_or_else(PoisonError::into_inner);
@@ -208,7 +208,7 @@ impl Peers {
         Some(slots.entry(id).or_insert_with(new).clone())
     }
 
-    /// Forgets those who neither are peers nor call.
+    /// Forgets the callers that are not peers and have no open stream.
     fn tidy(&self, is_peer: impl Fn(NodeId) -> bool) {
         let mut slots = self.slots.write().unwrap_or_else(PoisonError::into_inner);
         slots.retain(|id, slot| {
@@ -217,7 +217,7 @@ impl Peers {
         });
     }
 
-    /// What is counted of each peer.
+    /// Returns the metrics of each peer.
     pub(crate) fn metrics(&self) -> Vec<PeerMetrics> {
         let slots = self.slots.read().unwrap_or_else(PoisonError::into_inner);
         let peers = slots.iter().filter(|(_, slot)| slot.is_peer.load(Ordering::Relaxed));
@@ -236,10 +236,10 @@ impl Peers {
     }
 }
 
-/// The streams to all peers, and those who keep them up.
+/// The streams to all peers, and the tasks that maintain them.
 pub(crate) struct Transport<M: StateMachine> {
     whoami: Whoami,
-    /// Where the others reach this member.
+    /// The peer URLs of this member.
     urls: Arc<[String]>,
     patience: Patience,
     inbox: Arc<Inbox<M>>,
@@ -254,15 +254,15 @@ struct Link {
     task: JoinHandle<()>,
 }
 
-/// How patient the transport is.
+/// The timeouts of the transport.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Patience {
-    /// For a connection to come about, and for a sign of life on one.
+    /// The timeout for connecting, and for a keep-alive response.
     pub(crate) silence_max: Duration,
 }
 
 impl<M: Machine> Transport<M> {
-    /// Listens for the peers; to be called in the runtime that is to carry the streams.
+    /// Starts listening for peers. The streams run in the current runtime.
     pub(crate) fn start(
         whoami: Whoami,
         urls: Vec<String>,
@@ -286,8 +286,8 @@ impl<M: Machine> Transport<M> {
         self.patience
     }
 
-    /// Connects to these peers, and to no others. Without an address, a connection that is there
-    /// stays; else one is made to where the peer said that it can be called, if it has called.
+    /// Connects to exactly these peers. For a peer without URLs, keeps the existing connection, or
+    /// else uses the URLs that the peer advertised.
     pub(crate) fn connect_to(&mut self, peers: &BTreeMap<NodeId, Option<Vec<String>>>) {
         // Two data directories of one member are at the same address.
         let by_number = peers.iter().map(|(id, urls)| (seat(*id), urls.clone()));
@@ -324,7 +324,7 @@ impl<M: Machine> Transport<M> {
         self.slots.mark(|id| peers.contains_key(&id));
     }
 
-    /// These were removed from the cluster: when they call, they are told.
+    /// Sets the removed members, whose connections are rejected from now on.
     pub(crate) fn refuse(&self, removed: Removed) {
         *self.slots.removed.write().unwrap_or_else(PoisonError::into_inner) = removed;
     }
@@ -343,7 +343,7 @@ impl<M: Machine> Transport<M> {
             && to.directory() == 0
             && let Some((present, _)) = &*requests
         {
-            // A founder knows the numbers of the others, and not their data directories.
+            // An initial member knows the numbers of its peers, but not their data directories.
             to = *present;
         }
         let requests = requests.as_ref().filter(|(present, _)| *present == to);
@@ -368,14 +368,14 @@ impl<M: Machine> Transport<M> {
         }
     }
 
-    /// Shows how far a peer is, which only a leader knows.
+    /// Publishes a peer's match index, which only a leader knows.
     pub(crate) fn show_matched(&self, peer: NodeId, matched: Option<u64>) {
         if let Some(slot) = self.slots.get(peer) {
             slot.counters.show_matched(matched);
         }
     }
 
-    /// A peer took so long to answer a heartbeat.
+    /// Records the round-trip time of a heartbeat.
     pub(crate) fn on_round_trip(&self, peer: NodeId, time: Duration) {
         if let Some(slot) = self.slots.get(peer) {
             slot.counters.on_round_trip(time);
@@ -391,8 +391,8 @@ impl<M: Machine> Transport<M> {
         self.slots.get(peer).is_some_and(is_present)
     }
 
-    /// Whether there is room for more entries to `peer`. If not, and there is a connection, the
-    /// inbox hears when there is.
+    /// Returns whether the queue to `peer` can accept more entries. If the queue is too full, the
+    /// driver is woken once it has capacity again.
     pub(crate) fn has_room(&self, peer: NodeId) -> bool {
         let Some(slot) = self.slots.get(peer) else { return false };
         let requests = lock(&slot.requests);
@@ -405,7 +405,7 @@ impl<M: Machine> Transport<M> {
     }
 }
 
-/// Queues a message if there is room, and says how long it is.
+/// Queues a message and returns its size, or returns `None` if the message was dropped.
 fn offer<T: Message>(stream: Option<&mpsc::Sender<T>>, message: T) -> Option<usize> {
     let stream = stream?;
     let bytes = message.encoded_len();

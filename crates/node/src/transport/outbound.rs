@@ -27,11 +27,11 @@ use crate::config::Peer;
 use crate::inbox::{Event, Inbox};
 use crate::machine::Machine;
 
-/// The pause after a failed attempt grows from the first to the second.
+/// The range of the reconnect backoff.
 const PAUSE_MIN: Duration = Duration::from_millis(10);
 const PAUSE_MAX: Duration = Duration::from_secs(1);
 
-/// The pause after the peer refused us: somebody has to mend a setting.
+/// The backoff after a rejection. It is long because an operator must fix the configuration.
 const PAUSE_REFUSED: Duration = Duration::from_secs(5);
 
 /// Keeps both connections to `peer` for as long as the task lives.
@@ -56,13 +56,13 @@ struct Link<M: StateMachine> {
     inbox: Arc<Inbox<M>>,
 }
 
-/// How a connection ended.
+/// The reason why a connection ended.
 enum End {
-    /// It never came about.
+    /// The connection could not be established.
     Broken(Status),
-    /// It was up and ended.
+    /// An established connection was lost.
     Lost(Status),
-    /// The peer did not want it.
+    /// The peer rejected the connection.
     Refused(Status),
 }
 
@@ -102,7 +102,7 @@ impl<M: Machine> Link<M> {
                         self.inbox.push(Event::Refused);
                     }
                     let (peer, reason) = (self.slot.name(), status.message());
-                    tracing::error!(%peer, url, reason, "a peer refused this member");
+                    tracing::error!(%peer, url, reason, "a peer rejected this member");
                     pause = PAUSE_REFUSED;
                 }
             }
@@ -128,7 +128,7 @@ impl<M: Machine> Link<M> {
         );
         let ((control, control_replies), (data, data_replies)) = match opened {
             Ok(((_, replies), (_, others))) if replies.from != others.from => {
-                return End::Broken(Status::unavailable("the peer was started again meanwhile"));
+                return End::Broken(Status::unavailable("the peer restarted while connecting"));
             }
             Ok(opened) => opened,
             Err(status) if refused(&status) => return End::Refused(status),
@@ -173,7 +173,7 @@ impl<M: Machine> Link<M> {
         Ok((Requests { append, vote, forward }, replies))
     }
 
-    /// Takes in the replies of one connection until one of its streams ends.
+    /// Receives the replies of one connection until one of its streams ends.
     async fn hear_all(&self, replies: Replies) -> Status {
         tokio::select! {
             ended = self.hear(replies.from, replies.appends) => ended,
@@ -248,8 +248,8 @@ fn endpoints(url: &str, patience: Patience) -> Result<ByClass<Endpoint>, tonic::
     Ok(ByClass { control: endpoint(url, patience)?, data: plain_endpoint(url, patience)? })
 }
 
-/// Returns the connector of the data connection. TCP itself ends the connection when the peer's
-/// host acknowledges nothing for long: that does not depend on how much waits.
+/// Returns the connector of the data connection. TCP closes the connection if the peer's host stops
+/// acknowledging data, regardless of how much data is queued.
 fn data_connector(patience: Patience) -> HttpConnector {
     // The operating system measures idle time in whole seconds.
     let idle_max = patience.silence_max.max(Duration::from_secs(1));
@@ -263,19 +263,19 @@ fn data_connector(patience: Patience) -> HttpConnector {
     connector
 }
 
-/// Returns the reason for the end of a connection. HTTP/2 has its own words for a peer that died.
+/// Returns the reason why a connection ended, replacing the obscure HTTP/2 message for a dead peer.
 fn reason(status: &Status) -> String {
     let message = status.message();
     let is_closed = message.starts_with("h2 protocol error: error reading a body");
     if is_closed { "the connection was closed".to_owned() } else { message.to_owned() }
 }
 
-/// Whether an answer means that asking again will not help.
+/// Returns whether the status is a rejection that a retry will not fix.
 fn refused(status: &Status) -> bool {
     matches!(status.code(), Code::FailedPrecondition | Code::InvalidArgument | Code::Unimplemented)
 }
 
-/// An error with all that led to it, in one line.
+/// Formats an error and its causes as one line.
 pub(super) fn causes(error: &dyn std::error::Error) -> String {
     let mut text = error.to_string();
     let mut cause = error.source();
@@ -289,13 +289,13 @@ pub(super) fn causes(error: &dyn std::error::Error) -> String {
     text
 }
 
-/// Tells the owner when a queue it found full has room.
+/// The handles needed to wake the driver when a full queue has capacity again.
 struct Signal<M: StateMachine> {
     slot: Arc<Slot>,
     inbox: Arc<Inbox<M>>,
 }
 
-/// A queue as the stream that tonic sends.
+/// Adapts a queue of requests to a tonic stream.
 struct Signalling<T, M: StateMachine> {
     queue: mpsc::Receiver<T>,
     link: Signal<M>,

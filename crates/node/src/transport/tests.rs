@@ -30,8 +30,8 @@ fn start(member: NodeId) -> (Transport<Nothing>, Arc<Inbox<Nothing>>, SocketAddr
     (transport, inbox, address)
 }
 
-/// Carries connections to `target`, each until so many bytes were sent on it. Then it stays open,
-/// and nothing more arrives.
+/// Starts a proxy to `target`. Each connection forwards [`LINK_BYTES_MAX`] bytes and then stalls
+/// without closing.
 async fn stopping_link(target: SocketAddr) -> SocketAddr {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap();
@@ -52,7 +52,7 @@ async fn stopping_link(target: SocketAddr) -> SocketAddr {
     address
 }
 
-/// Waits for an event that fits.
+/// Waits for a matching event.
 async fn wait_for(inbox: &Inbox<Nothing>, fits: impl Fn(&Event<Nothing>) -> bool) {
     let mut events = Vec::new();
     let wait = async {

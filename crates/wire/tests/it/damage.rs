@@ -1,5 +1,5 @@
-//! What is damaged on the way is refused, or still means the same: protobuf ignores fields that it
-//! does not know, and has more than one way to write a number.
+//! A damaged frame is either rejected or decodes to the original message. The latter is possible
+//! because protobuf ignores unknown fields and has several encodings for a number.
 
 use quorate_raft::NodeId;
 use quorate_replica::PeerMessage;
@@ -7,19 +7,19 @@ use quorate_wire::{Malformed, Route, from_bytes, to_bytes};
 
 use crate::messages::{KINDS, Random, route, sample, text};
 
-/// What became of damaged messages.
+/// The outcomes of decoding damaged frames.
 #[derive(Debug, Default)]
 struct Tally {
-    /// They came out as they went in.
+    /// Frames that decoded to the original message.
     identical: usize,
-    /// Only the checksum knew.
+    /// Frames that the checksum rejected.
     checksum: usize,
-    /// They made no sense in another way.
+    /// Frames that were rejected for another reason.
     other: usize,
 }
 
 impl Tally {
-    /// Counts what came out, which must not be another message.
+    /// Records a result, which must not be a different message.
     fn count(&mut self, sent: &PeerMessage, got: Result<PeerMessage, Malformed>, how: &str) {
         match got {
             Ok(got) => {
@@ -50,10 +50,9 @@ fn no_flipped_bit_makes_another_message() {
     assert!(tally.other > 0, "{tally:?}");
 }
 
-/// Does harm to bytes.
+/// A function that damages bytes.
 type Harm = fn(&mut Vec<u8>, &mut Random);
 
-/// Ways to do it.
 const HARMS: [(&str, Harm); 9] = [
     ("flipping bits", |bytes, random| {
         for _ in 0..=random.below(8) {
@@ -89,7 +88,7 @@ const HARMS: [(&str, Harm); 9] = [
         let again = bytes[from..to].to_vec();
         bytes.splice(to..to, again);
     }),
-    ("going on as another message", |bytes, random| {
+    ("splicing in another message", |bytes, random| {
         let kind = random.below(KINDS);
         let other = to_bytes(&sample(kind, random, 20));
         bytes.truncate(random.below(bytes.len()));
@@ -102,7 +101,7 @@ fn run(bytes: &[u8], random: &mut Random) -> (usize, usize) {
     (from, from + 1 + random.below(bytes.len() - from))
 }
 
-/// A route that a message does not go.
+/// Returns a route that differs from `route`.
 fn another(route: Route, random: &mut Random) -> Route {
     let Route { from, to } = route;
     let member = NodeId::new(random.next());
@@ -130,7 +129,7 @@ fn nothing_wrong_is_accepted() {
             tallies[choice].count(&message, from_bytes(route, &bytes), &how);
         } else {
             let wrong = another(route, &mut random);
-            let refused = from_bytes(wrong, &bytes).expect_err("it goes another way").to_string();
+            let refused = from_bytes(wrong, &bytes).expect_err("the route is wrong").to_string();
             assert!(refused.contains("checksum is wrong"), "case {case}: {refused}");
         }
     }

@@ -1,4 +1,4 @@
-//! The codec from outside: what goes through unharmed, and that nothing else does.
+//! Tests of the public codec: intact messages round-trip, and damaged ones are rejected.
 #![expect(clippy::unwrap_used, reason = "a test may panic")]
 
 mod damage;

@@ -20,7 +20,7 @@ impl Random {
         z ^ (z >> 31)
     }
 
-    /// Below `end`, which is at least 1.
+    /// Returns a number below `end`, which must be at least 1.
     pub(crate) fn below(&mut self, end: usize) -> usize {
         usize::try_from(self.next() % u64::try_from(end).unwrap()).unwrap()
     }
@@ -33,13 +33,13 @@ impl Random {
         self.next() & 1 == 1
     }
 
-    /// Of any length in bits.
+    /// Returns a number with a random bit length.
     fn number(&mut self) -> u64 {
         let bits = self.next() % 65;
         self.next().checked_shr(u32::try_from(bits).unwrap()).unwrap_or(0)
     }
 
-    /// As [`Self::number`], but one that terms and indexes can reach.
+    /// Like [`Self::number`], but in the valid range of terms and indexes.
     fn reachable(&mut self) -> u64 {
         self.number() >> 4
     }
@@ -60,7 +60,7 @@ impl Random {
         if self.is_so() { Verdict::Granted } else { Verdict::Refused }
     }
 
-    /// A block of up to four entries with up to `body_bytes_max` each.
+    /// Returns a block of up to four entries, each with up to `body_bytes_max` bytes.
     fn block(&mut self, first: Index, body_bytes_max: usize) -> Block {
         let mut builder = BlockBuilder::new();
         for _ in 0..=self.below(4) {
@@ -89,10 +89,10 @@ impl Random {
     }
 }
 
-/// How many kinds there are.
+/// The number of message kinds.
 pub(crate) const KINDS: usize = 21;
 
-/// The kind of a message, counted from 0: one that is new has no number until it has a sample too.
+/// Returns the kind of a message, numbered from 0. A new kind also needs a case in [`sample`].
 pub(crate) fn kind(message: &PeerMessage) -> Option<usize> {
     match &message.body {
         Body::Append(_) => Some(0),
@@ -122,7 +122,7 @@ pub(crate) fn kind(message: &PeerMessage) -> Option<usize> {
     }
 }
 
-/// A message of a kind, with bodies of up to `body_bytes_max`.
+/// Returns a random message of this kind, with payloads of up to `body_bytes_max` bytes.
 pub(crate) fn sample(kind: usize, random: &mut Random, body_bytes_max: usize) -> PeerMessage {
     let body = match kind {
         0 => {
@@ -187,12 +187,11 @@ pub(crate) fn sample(kind: usize, random: &mut Random, body_bytes_max: usize) ->
     PeerMessage { from, to, term: random.term(), body }
 }
 
-/// The way a message goes.
 pub(crate) fn route(message: &PeerMessage) -> Route {
     Route { from: message.from, to: message.to }
 }
 
-/// All that is in a message.
+/// Formats all fields of a message, for comparison.
 pub(crate) fn text(message: &PeerMessage) -> String {
     format!("{message:?}")
 }

@@ -1,11 +1,11 @@
-//! Every message comes out as it went in.
+//! Every message survives encoding and decoding.
 
 use quorate_replica::PeerMessage;
 use quorate_wire::{Incoming, Malformed, Outgoing, encode, from_bytes, to_bytes};
 
 use crate::messages::{KINDS, Random, kind, route, sample, text};
 
-/// As the node does it, without bytes.
+/// Encodes and decodes a message as the node does, without serializing the frame.
 fn through_frames(message: &PeerMessage) -> Result<PeerMessage, Malformed> {
     let route = route(message);
     match encode(message.clone()) {
@@ -34,7 +34,7 @@ fn every_kind_of_message_survives() {
 fn a_large_append_survives() {
     let message = sample(0, &mut Random(5), 1 << 20);
     let bytes = to_bytes(&message);
-    assert!(bytes.len() > 1 << 20, "the sample is of {} bytes only", bytes.len());
+    assert!(bytes.len() > 1 << 20, "the sample has only {} bytes", bytes.len());
     let got = from_bytes(route(&message), &bytes).unwrap();
     assert!(to_bytes(&got) == bytes, "another message came out");
 }

@@ -15,9 +15,9 @@ fn of_two_clusters() {
     }
     for member in &mut cluster.members {
         let stderr = &member.process().stderr;
-        let refused = stderr.wait_for("a caller at the peer URL was refused");
+        let refused = stderr.wait_for("rejected a connection to the peer URL");
         assert!(refused.contains("ERROR") && refused.contains("cluster id "), "{refused}");
-        let refused = stderr.wait_for("a peer refused this member");
+        let refused = stderr.wait_for("a peer rejected this member");
         for text in ["ERROR", "cluster id ", "--initial-cluster-token differs"] {
             assert!(refused.contains(text), "'{text}' is missing: {refused}");
         }
@@ -38,9 +38,9 @@ fn with_swapped_urls() {
     }
     for member in &mut cluster.members {
         let stderr = &member.process().stderr;
-        let refused = stderr.wait_for("a caller at the peer URL was refused");
+        let refused = stderr.wait_for("rejected a connection to the peer URL");
         assert!(refused.contains("ERROR") && refused.contains("this is member "), "{refused}");
-        let refused = stderr.wait_for("a peer refused this member");
+        let refused = stderr.wait_for("a peer rejected this member");
         for text in
             ["ERROR", "this is member ", "a peer URL in --initial-cluster leads to the wrong"]
         {
