@@ -25,11 +25,11 @@ use crate::request::{
     CompactOptions, DeleteOptions, MAX_STALENESS, MemberListOptions, PutOptions, RangeOptions,
 };
 use crate::retry::{self, Kind};
-use crate::snapshot::Snapshot;
+use crate::snapshot::SnapshotStream;
 use crate::txn::{Txn, is_read_only};
 
 /// The maximum size of a response, as in etcd's own client. A range has no other limit.
-pub(crate) const ANSWER_BYTES_MAX: usize = 0x7fff_ffff;
+pub(crate) const RESPONSE_BYTES_MAX: usize = 0x7fff_ffff;
 
 /// A client of one cluster; clones share its connections.
 ///
@@ -73,8 +73,8 @@ impl Client {
     ) -> Result<RangeResponse, Error> {
         let staleness = options.staleness();
         let request = options.into_request(key.into());
-        retry::run(&self.pool, Kind::Read, |channel, stamp| {
-            let mut request = stamp.request(request.clone());
+        retry::run(&self.pool, Kind::Read, |channel, header| {
+            let mut request = header.request(request.clone());
             if let Some(staleness) = &staleness {
                 request.metadata_mut().insert(MAX_STALENESS, staleness.clone());
             }
@@ -96,8 +96,8 @@ impl Client {
         options: PutOptions,
     ) -> Result<PutResponse, Error> {
         let request = options.into_request(key.into(), value.into());
-        retry::run(&self.pool, Kind::Write, |channel, stamp| {
-            let request = stamp.request(request.clone());
+        retry::run(&self.pool, Kind::Write, |channel, header| {
+            let request = header.request(request.clone());
             async move { kv(channel).put(request).await }
         })
         .await
@@ -115,8 +115,8 @@ impl Client {
         options: DeleteOptions,
     ) -> Result<DeleteRangeResponse, Error> {
         let request = options.into_request(key.into());
-        retry::run(&self.pool, Kind::Write, |channel, stamp| {
-            let request = stamp.request(request.clone());
+        retry::run(&self.pool, Kind::Write, |channel, header| {
+            let request = header.request(request.clone());
             async move { kv(channel).delete_range(request).await }
         })
         .await
@@ -131,8 +131,8 @@ impl Client {
     pub async fn txn(&self, txn: Txn) -> Result<TxnResponse, Error> {
         let request = txn.into_request();
         let kind = if is_read_only(&request) { Kind::Read } else { Kind::Write };
-        retry::run(&self.pool, kind, |channel, stamp| {
-            let request = stamp.request(request.clone());
+        retry::run(&self.pool, kind, |channel, header| {
+            let request = header.request(request.clone());
             async move { kv(channel).txn(request).await }
         })
         .await
@@ -150,8 +150,8 @@ impl Client {
         options: CompactOptions,
     ) -> Result<CompactionResponse, Error> {
         let request = options.into_request(revision);
-        retry::run(&self.pool, Kind::Write, |channel, stamp| async move {
-            kv(channel).compact(stamp.request(request)).await
+        retry::run(&self.pool, Kind::Write, |channel, header| async move {
+            kv(channel).compact(header.request(request)).await
         })
         .await
     }
@@ -196,16 +196,16 @@ impl Client {
     /// # Errors
     ///
     /// See [`Error`]. No other endpoint is tried.
-    pub async fn snapshot(&self, endpoint: &Endpoint) -> Result<Snapshot, Error> {
+    pub async fn snapshot(&self, endpoint: &Endpoint) -> Result<SnapshotStream, Error> {
         let ask = |channel, _| async move {
             MaintenanceClient::new(channel).snapshot(SnapshotRequest {}).await
         };
-        let pieces = match self.pool.find(endpoint) {
+        let chunks = match self.pool.find(endpoint) {
             Some(slot) => retry::run_at(&self.pool, slot, ask).await?,
             None => retry::run_at(&self.pool, &Slot::new(endpoint.clone()), ask).await?,
         };
-        let piece_timeout = self.pool.options().request_timeout;
-        Ok(Snapshot::new(endpoint.clone(), pieces, piece_timeout))
+        let chunk_timeout = self.pool.options().request_timeout;
+        Ok(SnapshotStream::new(endpoint.clone(), chunks, chunk_timeout))
     }
 
     /// Lists the members.
@@ -290,5 +290,5 @@ impl Client {
 }
 
 fn kv(channel: Channel) -> KvClient<Channel> {
-    KvClient::new(channel).max_decoding_message_size(ANSWER_BYTES_MAX)
+    KvClient::new(channel).max_decoding_message_size(RESPONSE_BYTES_MAX)
 }

@@ -52,10 +52,10 @@ impl FromStr for Endpoint {
     fn from_str(given: &str) -> Result<Self, EndpointError> {
         let text = given.trim();
         let text = text.strip_suffix('/').unwrap_or(text);
-        let fail = |cause: &str, mend: String| EndpointError {
+        let fail = |cause: &str, fix: String| EndpointError {
             text: given.to_owned(),
             cause: cause.to_owned(),
-            mend,
+            fix,
         };
         if text.is_empty() {
             return Err(fail("it is empty", example()));
@@ -74,10 +74,10 @@ impl FromStr for Endpoint {
             return Err(fail("it has a path", "use only the host and the port".to_owned()));
         }
         if authority.contains('@') {
-            let mend = "remove everything up to and including the @";
-            return Err(fail("it contains a user name", mend.to_owned()));
+            let fix = "remove everything up to and including the @";
+            return Err(fail("it contains a user name", fix.to_owned()));
         }
-        check_authority(authority).map_err(|(cause, mend)| fail(cause, mend))?;
+        check_authority(authority).map_err(|(cause, fix)| fail(cause, fix))?;
         Ok(Self { text: text.to_owned(), authority: authority.to_owned() })
     }
 }
@@ -94,8 +94,8 @@ fn check_authority(authority: &str) -> Result<(), (&'static str, String)> {
         return Err(("it has no host", format!("use 127.0.0.1:{port}")));
     }
     if host.contains(':') && !(host.starts_with('[') && host.ends_with(']')) {
-        let mend = format!("use [{host}]:{port}");
-        return Err(("an IPv6 address needs brackets", mend));
+        let fix = format!("use [{host}]:{port}");
+        return Err(("an IPv6 address needs brackets", fix));
     }
     match port.parse::<u16>() {
         Ok(0) | Err(_) => {
@@ -115,11 +115,11 @@ fn example() -> String {
 
 /// An invalid endpoint, with the cause and a suggested fix.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("endpoint {text:?}: {cause}; {mend}")]
+#[error("endpoint {text:?}: {cause}; {fix}")]
 pub struct EndpointError {
     text: String,
     cause: String,
-    mend: String,
+    fix: String,
 }
 
 impl EndpointError {
@@ -128,7 +128,7 @@ impl EndpointError {
         Self {
             text: String::new(),
             cause: "the list of endpoints is empty".to_owned(),
-            mend: "specify at least one, such as 127.0.0.1:2379".to_owned(),
+            fix: "specify at least one, such as 127.0.0.1:2379".to_owned(),
         }
     }
 }
@@ -141,7 +141,7 @@ mod tests {
         text.parse::<Endpoint>().unwrap().url()
     }
 
-    fn refused(text: &str) -> String {
+    fn rejected(text: &str) -> String {
         text.parse::<Endpoint>().unwrap_err().to_string()
     }
 
@@ -154,24 +154,24 @@ mod tests {
     }
 
     #[test]
-    fn an_error_names_cause_and_mend() {
+    fn an_error_names_cause_and_fix() {
         assert_eq!(
-            refused(""),
+            rejected(""),
             "endpoint \"\": it is empty; use host:port, such as 127.0.0.1:2379"
         );
-        assert_eq!(refused("n1"), "endpoint \"n1\": it has no port; use n1:2379");
-        assert_eq!(refused("[::1]"), "endpoint \"[::1]\": it has no port; use [::1]:2379");
-        assert_eq!(refused(":2379"), "endpoint \":2379\": it has no host; use 127.0.0.1:2379");
+        assert_eq!(rejected("n1"), "endpoint \"n1\": it has no port; use n1:2379");
+        assert_eq!(rejected("[::1]"), "endpoint \"[::1]\": it has no port; use [::1]:2379");
+        assert_eq!(rejected(":2379"), "endpoint \":2379\": it has no host; use 127.0.0.1:2379");
         assert_eq!(
-            refused("fe80::1:2379"),
+            rejected("fe80::1:2379"),
             "endpoint \"fe80::1:2379\": an IPv6 address needs brackets; use [fe80::1]:2379"
         );
         assert_eq!(
-            refused("https://n1:2379"),
+            rejected("https://n1:2379"),
             "endpoint \"https://n1:2379\": TLS is not supported yet; use http://n1:2379"
         );
         assert_eq!(
-            refused("n1:http"),
+            rejected("n1:http"),
             "endpoint \"n1:http\": its port is not a number from 1 to 65535; use n1:2379"
         );
         for bad in ["n1:0", "n1:70000", "unix://n1:1", "n1:1/v3", "a@n1:1", "n 1:1", "n1:1,n2:1"] {

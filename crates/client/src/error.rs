@@ -18,7 +18,7 @@ pub enum Error {
     },
     /// The server rejected the request; nothing has changed.
     #[error("{endpoint}: {message} ({code:?})")]
-    Refused {
+    Rejected {
         /// The endpoint that rejected the request.
         endpoint: Endpoint,
         /// The gRPC status code.
@@ -57,7 +57,7 @@ impl Error {
         match self {
             Self::Endpoint(_) => None,
             Self::NotConnected { .. } => Some(Code::Unavailable),
-            Self::Refused { code, .. }
+            Self::Rejected { code, .. }
             | Self::NoAnswer { code, .. }
             | Self::OutcomeUnknown { code, .. } => Some(*code),
         }
@@ -67,7 +67,7 @@ impl Error {
     pub fn message(&self) -> Option<&str> {
         match self {
             Self::Endpoint(_) | Self::NotConnected { .. } => None,
-            Self::Refused { message, .. }
+            Self::Rejected { message, .. }
             | Self::NoAnswer { message, .. }
             | Self::OutcomeUnknown { message, .. } => Some(message),
         }
@@ -78,7 +78,7 @@ impl Error {
         match self {
             Self::Endpoint(_) => None,
             Self::NotConnected { attempts } => attempts.last().map(|attempt| &attempt.endpoint),
-            Self::Refused { endpoint, .. }
+            Self::Rejected { endpoint, .. }
             | Self::NoAnswer { endpoint, .. }
             | Self::OutcomeUnknown { endpoint, .. } => Some(endpoint),
         }

@@ -54,7 +54,7 @@ pub use options::{Choice, Options};
 pub use request::{
     CompactOptions, DeleteOptions, MemberListOptions, PutOptions, RangeOptions, SortBy, SortOrder,
 };
-pub use snapshot::Snapshot;
+pub use snapshot::SnapshotStream;
 pub use tonic::Code;
 pub use txn::{Condition, Operation, Txn};
 

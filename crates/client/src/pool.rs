@@ -16,7 +16,7 @@ use crate::options::{Choice, Options};
 use crate::session::{self, Sessions};
 
 /// The keep-alive interval. etcd's servers allow at most one ping every 5 s.
-const PING_EVERY: Duration = Duration::from_secs(30);
+const PING_INTERVAL: Duration = Duration::from_secs(30);
 const PING_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// All members that the client knows.
@@ -96,7 +96,7 @@ struct State {
     channel: Option<Channel>,
     /// The index that the member reported on this connection. `Some(None)` if it does not support
     /// sessions, and `None` before the client has checked.
-    knows: Option<Option<u64>>,
+    session_index: Option<Option<u64>>,
     /// The time and cause of the last failed connection attempt.
     failed: Option<(Instant, String)>,
 }
@@ -111,8 +111,8 @@ impl Slot {
     /// Concurrent requests share one connection attempt, so a dead member costs them one timeout in
     /// total.
     pub(crate) async fn channel(&self, timeout: Duration) -> Result<Channel, String> {
-        let asked = Instant::now();
-        self.connected(&mut *self.state.lock().await, asked, timeout).await
+        let started_at = Instant::now();
+        self.connected(&mut *self.state.lock().await, started_at, timeout).await
     }
 
     /// Like [`Self::channel`], but also returns the index that the member reported, or `None` if it
@@ -121,15 +121,15 @@ impl Slot {
         &self,
         timeout: Duration,
     ) -> Result<(Channel, Option<u64>), String> {
-        let asked = Instant::now();
+        let started_at = Instant::now();
         let mut state = self.state.lock().await;
-        let channel = self.connected(&mut state, asked, timeout).await?;
-        if let Some(index) = state.knows {
+        let channel = self.connected(&mut state, started_at, timeout).await?;
+        if let Some(index) = state.session_index {
             return Ok((channel, index));
         }
-        match ask_for_sessions(channel.clone(), timeout).await {
+        match probe_sessions(channel.clone(), timeout).await {
             Ok(index) => {
-                state.knows = Some(index);
+                state.session_index = Some(index);
                 Ok((channel, index))
             }
             Err(cause) => {
@@ -143,21 +143,21 @@ impl Slot {
     async fn connected(
         &self,
         state: &mut State,
-        asked: Instant,
+        started_at: Instant,
         timeout: Duration,
     ) -> Result<Channel, String> {
         if let Some(channel) = &state.channel {
             return Ok(channel.clone());
         }
         if let Some((when, cause)) = &state.failed
-            && *when > asked
+            && *when > started_at
         {
             return Err(cause.clone());
         }
         match connect(&self.endpoint, timeout).await {
             Ok(channel) => {
                 state.channel = Some(channel.clone());
-                state.knows = None;
+                state.session_index = None;
                 Ok(channel)
             }
             Err(cause) => {
@@ -180,23 +180,23 @@ impl Slot {
 
 async fn connect(endpoint: &Endpoint, timeout: Duration) -> Result<Channel, String> {
     let transport = tonic::transport::Endpoint::from_shared(endpoint.url())
-        .map_err(|error| innermost(&error))?
+        .map_err(|error| root_cause(&error))?
         .connect_timeout(timeout)
-        .http2_keep_alive_interval(PING_EVERY)
+        .http2_keep_alive_interval(PING_INTERVAL)
         .keep_alive_timeout(PING_TIMEOUT)
         .keep_alive_while_idle(true)
         .tcp_nodelay(true);
     // The transport's own timeout covers reconnects. This timeout also covers the first handshake.
     match tokio::time::timeout(timeout, transport.connect()).await {
         Ok(Ok(channel)) => Ok(channel),
-        Ok(Err(error)) => Err(innermost(&error)),
+        Ok(Err(error)) => Err(root_cause(&error)),
         Err(_) => Err(format!("no connection within {timeout:?}")),
     }
 }
 
 /// Checks for session support with a status request, which needs no quorum. A member that supports
 /// sessions adds an index to its response. An error means that the member is unavailable.
-async fn ask_for_sessions(channel: Channel, timeout: Duration) -> Result<Option<u64>, String> {
+async fn probe_sessions(channel: Channel, timeout: Duration) -> Result<Option<u64>, String> {
     let status = async move { MaintenanceClient::new(channel).status(StatusRequest {}).await };
     let error = match tokio::time::timeout(timeout, status).await {
         Ok(Ok(answer)) => return Ok(session::index(answer.metadata())),
@@ -205,7 +205,7 @@ async fn ask_for_sessions(channel: Channel, timeout: Duration) -> Result<Option<
     };
     // A status with a source was created locally, from a broken connection.
     if let Some(source) = error.source() {
-        return Err(innermost(source));
+        return Err(root_cause(source));
     }
     match error.code() {
         Code::Unavailable | Code::DeadlineExceeded | Code::Cancelled | Code::ResourceExhausted => {
@@ -229,7 +229,7 @@ async fn ask_for_sessions(channel: Channel, timeout: Duration) -> Result<Option<
 }
 
 /// Returns the root cause of an error, which has the most specific message.
-pub(crate) fn innermost(error: &(dyn std::error::Error + 'static)) -> String {
+pub(crate) fn root_cause(error: &(dyn std::error::Error + 'static)) -> String {
     let mut bottom = error;
     while let Some(source) = bottom.source() {
         bottom = source;
@@ -251,7 +251,7 @@ mod tests {
     }
 
     #[test]
-    fn sticky_stays_with_who_answered() {
+    fn sticky_keeps_the_endpoint_that_answered() {
         let pool = pool(&["a:1", "b:1", "c:1"], Choice::Sticky);
         assert_eq!(order(&pool), ["a:1", "b:1", "c:1"]);
         pool.answered(pool.order()[1]);

@@ -11,7 +11,7 @@ use quorate_proto::v1::{
 use tokio::time::Instant;
 use tonic::transport::Channel;
 
-use crate::client::{ANSWER_BYTES_MAX, Client};
+use crate::client::{Client, RESPONSE_BYTES_MAX};
 use crate::error::Error;
 use crate::message::{Message, Topic};
 use crate::retry::{self, Kind};
@@ -30,8 +30,8 @@ impl Client {
     /// [`Code::AlreadyExists`](crate::Code::AlreadyExists).
     pub async fn create_topic(&self, topic: impl Into<String>) -> Result<u64, Error> {
         let request = CreateTopicRequest { topic: topic.into() };
-        let response = retry::run(&self.pool, Kind::Write, |channel, stamp| {
-            let request = stamp.request(request.clone());
+        let response = retry::run(&self.pool, Kind::Write, |channel, header| {
+            let request = header.request(request.clone());
             async move { queue(channel).create_topic(request).await }
         });
         Ok(response.await?.created)
@@ -59,8 +59,8 @@ impl Client {
     /// [`Code::NotFound`](crate::Code::NotFound).
     pub async fn delete_topic(&self, topic: impl Into<String>) -> Result<u64, Error> {
         let request = DeleteTopicRequest { topic: topic.into() };
-        let response = retry::run(&self.pool, Kind::Write, |channel, stamp| {
-            let request = stamp.request(request.clone());
+        let response = retry::run(&self.pool, Kind::Write, |channel, header| {
+            let request = header.request(request.clone());
             async move { queue(channel).delete_topic(request).await }
         });
         Ok(response.await?.deleted)
@@ -80,8 +80,8 @@ impl Client {
     {
         let messages = messages.into_iter().map(Into::into).collect();
         let request = AppendRequest { topic: topic.into(), messages };
-        let response = retry::run(&self.pool, Kind::Write, |channel, stamp| {
-            let request = stamp.request(request.clone());
+        let response = retry::run(&self.pool, Kind::Write, |channel, header| {
+            let request = header.request(request.clone());
             async move { queue(channel).append(request).await }
         });
         Ok(response.await?.first_id)
@@ -96,8 +96,8 @@ impl Client {
     /// been removed without being delivered.
     pub async fn take(&self, topic: impl Into<String>, max: u32) -> Result<Vec<Message>, Error> {
         let request = TakeRequest { topic: topic.into(), max };
-        let response = retry::run(&self.pool, Kind::Write, |channel, stamp| {
-            let request = stamp.request(request.clone());
+        let response = retry::run(&self.pool, Kind::Write, |channel, header| {
+            let request = header.request(request.clone());
             async move { queue(channel).take(request).await }
         });
         Ok(response.await?.messages)
@@ -135,12 +135,12 @@ impl Client {
         hold: Duration,
     ) -> Result<Vec<Message>, Error> {
         let until = Instant::now() + hold;
-        let response = retry::run_held(&self.pool, Kind::Write, hold, |channel, stamp| {
+        let response = retry::run_held(&self.pool, Kind::Write, hold, |channel, header| {
             // A retry waits only for the remaining time.
             let left = until.saturating_duration_since(Instant::now()).as_millis();
             let wait_ms = u64::try_from(left).unwrap_or(u64::MAX);
             let request = TakeWaitRequest { topic: topic.to_owned(), max, wait_ms };
-            let request = stamp.request(request);
+            let request = header.request(request);
             async move { queue(channel).take_wait(request).await }
         });
         Ok(response.await?.messages)
@@ -176,5 +176,5 @@ impl Client {
 }
 
 fn queue(channel: Channel) -> QueueClient<Channel> {
-    QueueClient::new(channel).max_decoding_message_size(ANSWER_BYTES_MAX)
+    QueueClient::new(channel).max_decoding_message_size(RESPONSE_BYTES_MAX)
 }

@@ -368,18 +368,18 @@ mod tests {
     }
 
     #[test]
-    fn an_age_is_said_in_whole_milliseconds() {
-        let said = |age| {
+    fn staleness_is_sent_in_whole_milliseconds() {
+        let encoded = |age| {
             let value = RangeOptions::new().max_staleness(age).staleness().unwrap();
             value.to_str().unwrap().to_owned()
         };
         assert_eq!(RangeOptions::new().staleness(), None);
-        assert_eq!(said(Duration::from_micros(250_999)), "250ms");
-        assert_eq!(said(Duration::MAX), "31622400000ms");
+        assert_eq!(encoded(Duration::from_micros(250_999)), "250ms");
+        assert_eq!(encoded(Duration::MAX), "31622400000ms");
     }
 
     #[test]
-    fn the_quorum_is_asked_for_the_members_unless_told_otherwise() {
+    fn member_list_is_linearizable_by_default() {
         assert!(MemberListOptions::new().into_request().linearizable);
         assert!(!MemberListOptions::new().serializable().into_request().linearizable);
     }

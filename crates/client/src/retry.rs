@@ -11,12 +11,12 @@ use tonic::transport::Channel;
 use tonic::{Code, ConnectError, Response, Status};
 
 use crate::error::{Attempt, Error};
-use crate::pool::{Pool, Slot, innermost};
-use crate::session::{self, Decision, Stamp, Ticket};
+use crate::pool::{Pool, Slot, root_cause};
+use crate::session::{self, SessionHeader, SessionOutcome, Ticket};
 
-/// The initial backoff after all endpoints have failed. It doubles up to [`PAUSE_MAX`].
-const PAUSE_MIN: Duration = Duration::from_millis(25);
-const PAUSE_MAX: Duration = Duration::from_millis(400);
+/// The initial backoff after all endpoints have failed. It doubles up to [`BACKOFF_MAX`].
+const BACKOFF_MIN: Duration = Duration::from_millis(25);
+const BACKOFF_MAX: Duration = Duration::from_millis(400);
 
 /// The maximum number of attempts at one endpoint that fail because `since` is too old. The first
 /// rejection supplies a current index, which only a burst of new clients can outdate again.
@@ -33,23 +33,23 @@ pub(crate) enum Kind {
 
 /// The classification of a failed attempt.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Verdict {
+enum FailureKind {
     /// Nothing was sent: the next endpoint may be tried.
     NeverSent,
     /// This member cannot serve the read now, but another member might.
     TryNext,
     /// The server rejected the request, and that is final.
-    Refused,
+    Rejected,
     /// The write may have been applied.
     Unknown,
     /// The write may have been applied, and a retry at another member can find out.
-    AskNext,
+    RetryInSession,
     /// The only attempt was rejected because its `since` index is too old.
     Renew,
 }
 
 /// Error messages which prove that a write had no effect, even if their status code is ambiguous.
-const REFUSALS: [&str; 5] = [
+const REJECTIONS: [&str; 5] = [
     "etcdserver: no leader",
     "etcdserver: not capable",
     "etcdserver: rpc not supported for learner",
@@ -58,48 +58,48 @@ const REFUSALS: [&str; 5] = [
 ];
 
 /// Classifies a failed attempt.
-fn judge(kind: Kind, status: &Status) -> Verdict {
+fn classify(kind: Kind, status: &Status) -> FailureKind {
     if is_connect_error(status) {
-        return Verdict::NeverSent;
+        return FailureKind::NeverSent;
     }
     // A status with a source was created locally, from a broken connection.
     let is_local = std::error::Error::source(status).is_some();
     match (kind, is_local) {
-        (Kind::Read, true) => Verdict::TryNext,
-        (Kind::Write, true) => Verdict::Unknown,
-        (Kind::Read, false) if status.code() == Code::Unavailable => Verdict::TryNext,
-        (Kind::Read, false) => Verdict::Refused,
-        (Kind::Write, false) if REFUSALS.contains(&status.message()) => Verdict::Refused,
-        (Kind::Write, false) if leaves_open(status.code()) => Verdict::Unknown,
-        (Kind::Write, false) => Verdict::Refused,
+        (Kind::Read, true) => FailureKind::TryNext,
+        (Kind::Write, true) => FailureKind::Unknown,
+        (Kind::Read, false) if status.code() == Code::Unavailable => FailureKind::TryNext,
+        (Kind::Read, false) => FailureKind::Rejected,
+        (Kind::Write, false) if REJECTIONS.contains(&status.message()) => FailureKind::Rejected,
+        (Kind::Write, false) if is_ambiguous(status.code()) => FailureKind::Unknown,
+        (Kind::Write, false) => FailureKind::Rejected,
     }
 }
 
 /// Classifies a failed attempt of a write in a session. If an earlier attempt may have been applied
-/// (`is_unsure`), only a result that went through the log is final.
-fn judge_numbered(is_unsure: bool, status: &Status) -> Verdict {
+/// (`may_be_applied`), only a result that went through the log is final.
+fn classify_in_session(may_be_applied: bool, status: &Status) -> FailureKind {
     if is_connect_error(status) {
-        return Verdict::NeverSent;
+        return FailureKind::NeverSent;
     }
-    match session::decision(status) {
-        Some(Decision::Expired) if is_unsure => Verdict::Unknown,
-        Some(Decision::Expired) => Verdict::Renew,
-        Some(Decision::ReplyLost) => Verdict::Unknown,
-        Some(Decision::Full) if is_unsure => Verdict::AskNext,
-        Some(Decision::Full | Decision::Final) => Verdict::Refused,
+    match session::outcome(status) {
+        Some(SessionOutcome::Expired) if may_be_applied => FailureKind::Unknown,
+        Some(SessionOutcome::Expired) => FailureKind::Renew,
+        Some(SessionOutcome::ReplyLost) => FailureKind::Unknown,
+        Some(SessionOutcome::Full) if may_be_applied => FailureKind::RetryInSession,
+        Some(SessionOutcome::Full | SessionOutcome::Final) => FailureKind::Rejected,
         // Every member has the same reply, so no other one can help.
-        None if is_undecodable(status) => Verdict::Unknown,
-        None if is_unsure => Verdict::AskNext,
+        None if is_undecodable(status) => FailureKind::Unknown,
+        None if may_be_applied => FailureKind::RetryInSession,
         None => {
-            let verdict = judge(Kind::Write, status);
-            if verdict == Verdict::Unknown { Verdict::AskNext } else { verdict }
+            let failure = classify(Kind::Write, status);
+            if failure == FailureKind::Unknown { FailureKind::RetryInSession } else { failure }
         }
     }
 }
 
 /// Returns whether a write that failed with this code may have been applied, or may be applied
 /// later.
-fn leaves_open(code: Code) -> bool {
+fn is_ambiguous(code: Code) -> bool {
     match code {
         Code::Ok
         | Code::Cancelled
@@ -140,7 +140,7 @@ fn is_connect_error(status: &Status) -> bool {
 }
 
 /// The state of one request across its attempts.
-struct Journey<'a> {
+struct RetryState<'a> {
     pool: &'a Pool,
     kind: Kind,
     deadline: Instant,
@@ -149,7 +149,7 @@ struct Journey<'a> {
     /// The sequence number of a write in a session.
     ticket: Option<Ticket>,
     /// True if an earlier attempt of this write may have been applied.
-    is_unsure: bool,
+    may_be_applied: bool,
     /// The failed connection attempts of the current pass over the endpoints.
     unconnected: Vec<Attempt>,
     /// The last retryable error.
@@ -159,7 +159,7 @@ struct Journey<'a> {
 /// Runs `request` at one endpoint after another, following the rules in the crate documentation.
 pub(crate) async fn run<T, F, Fut>(pool: &Pool, kind: Kind, request: F) -> Result<T, Error>
 where
-    F: Fn(Channel, Stamp) -> Fut,
+    F: Fn(Channel, SessionHeader) -> Fut,
     Fut: Future<Output = Result<Response<T>, Status>>,
 {
     run_held(pool, kind, Duration::ZERO, request).await
@@ -173,75 +173,75 @@ pub(crate) async fn run_held<T, F, Fut>(
     request: F,
 ) -> Result<T, Error>
 where
-    F: Fn(Channel, Stamp) -> Fut,
+    F: Fn(Channel, SessionHeader) -> Fut,
     Fut: Future<Output = Result<Response<T>, Status>>,
 {
     let ticket = (kind == Kind::Write && pool.options().sessions).then(|| pool.sessions().ticket());
     let deadline = Instant::now() + hold + pool.options().request_timeout;
-    run_as(Journey { ticket, hold, ..Journey::new(pool, kind, deadline) }, request).await
+    run_as(RetryState { ticket, hold, ..RetryState::new(pool, kind, deadline) }, request).await
 }
 
 /// Runs a write that the server cannot deduplicate. It is sent at most once.
 pub(crate) async fn run_once<T, F, Fut>(pool: &Pool, request: F) -> Result<T, Error>
 where
-    F: Fn(Channel, Stamp) -> Fut,
+    F: Fn(Channel, SessionHeader) -> Fut,
     Fut: Future<Output = Result<Response<T>, Status>>,
 {
     let deadline = Instant::now() + pool.options().request_timeout;
-    run_as(Journey::new(pool, Kind::Write, deadline), request).await
+    run_as(RetryState::new(pool, Kind::Write, deadline), request).await
 }
 
-async fn run_as<T, F, Fut>(mut journey: Journey<'_>, request: F) -> Result<T, Error>
+async fn run_as<T, F, Fut>(mut retry: RetryState<'_>, request: F) -> Result<T, Error>
 where
-    F: Fn(Channel, Stamp) -> Fut,
+    F: Fn(Channel, SessionHeader) -> Fut,
     Fut: Future<Output = Result<Response<T>, Status>>,
 {
-    let (pool, deadline) = (journey.pool, journey.deadline);
+    let (pool, deadline) = (retry.pool, retry.deadline);
     let slots = pool.order();
-    let mut pause = PAUSE_MIN;
+    let mut backoff = BACKOFF_MIN;
     loop {
         for (position, slot) in slots.iter().enumerate() {
             let is_last = position + 1 == slots.len();
-            if let Some(result) = journey.attempt(slot, is_last, &request).await {
+            if let Some(result) = retry.attempt(slot, is_last, &request).await {
                 return result;
             }
             if Instant::now() >= deadline {
-                return Err(journey.into_error());
+                return Err(retry.into_error());
             }
         }
         // No endpoint is reachable, so fail without waiting for the deadline.
-        if journey.unanswered.is_none() {
-            return Err(journey.into_error());
+        if retry.unanswered.is_none() {
+            return Err(retry.into_error());
         }
-        let wake = Instant::now() + pause;
+        let wake = Instant::now() + backoff;
         if wake >= deadline {
-            return Err(journey.into_error());
+            return Err(retry.into_error());
         }
         sleep_until(wake).await;
-        pause = PAUSE_MAX.min(pause * 2);
-        journey.unconnected.clear();
+        backoff = BACKOFF_MAX.min(backoff * 2);
+        retry.unconnected.clear();
     }
 }
 
 /// Runs `request` once at one endpoint, which need not be in the pool.
 pub(crate) async fn run_at<T, F, Fut>(pool: &Pool, slot: &Slot, request: F) -> Result<T, Error>
 where
-    F: Fn(Channel, Stamp) -> Fut,
+    F: Fn(Channel, SessionHeader) -> Fut,
     Fut: Future<Output = Result<Response<T>, Status>>,
 {
     let deadline = Instant::now() + pool.options().request_timeout;
-    let mut journey = Journey::new(pool, Kind::Read, deadline);
-    match journey.attempt(slot, true, &request).await {
+    let mut retry = RetryState::new(pool, Kind::Read, deadline);
+    match retry.attempt(slot, true, &request).await {
         Some(result) => result,
-        None => Err(journey.into_error()),
+        None => Err(retry.into_error()),
     }
 }
 
-impl<'a> Journey<'a> {
+impl<'a> RetryState<'a> {
     fn new(pool: &'a Pool, kind: Kind, deadline: Instant) -> Self {
         let (ticket, unconnected, unanswered) = (None, Vec::new(), None);
         let hold = Duration::ZERO;
-        Self { pool, kind, deadline, hold, ticket, is_unsure: false, unconnected, unanswered }
+        Self { pool, kind, deadline, hold, ticket, may_be_applied: false, unconnected, unanswered }
     }
 
     /// Makes one attempt. Returns `None` if the next endpoint may be tried.
@@ -252,24 +252,26 @@ impl<'a> Journey<'a> {
         request: &F,
     ) -> Option<Result<T, Error>>
     where
-        F: Fn(Channel, Stamp) -> Fut,
+        F: Fn(Channel, SessionHeader) -> Fut,
         Fut: Future<Output = Result<Response<T>, Status>>,
     {
-        let (channel, knows_sessions) = match timeout_at(self.deadline, self.channel(slot)).await {
+        let (channel, supports_sessions) = match timeout_at(self.deadline, self.channel(slot)).await
+        {
             Ok(Ok(connected)) => connected,
             Ok(Err(cause)) => return self.not_connected(slot, cause),
             Err(_) => return self.not_connected(slot, self.out_of_time()),
         };
-        if self.is_unsure && !knows_sessions {
+        if self.may_be_applied && !supports_sessions {
             // This member could apply the write a second time.
             return None;
         }
         for _ in 0..RENEWALS_MAX {
-            let numbered = self.ticket.as_mut().filter(|_| knows_sessions);
-            let may_go_on = self.kind == Kind::Read || numbered.is_some();
-            let stamp = numbered.map_or(Stamp::NONE, |ticket| ticket.stamp(self.pool.sessions()));
-            let until = self.attempt_deadline(is_last || !may_go_on);
-            let status = match timeout_at(until, request(channel.clone(), stamp)).await {
+            let numbered = self.ticket.as_mut().filter(|_| supports_sessions);
+            let may_retry = self.kind == Kind::Read || numbered.is_some();
+            let header =
+                numbered.map_or(SessionHeader::NONE, |ticket| ticket.header(self.pool.sessions()));
+            let until = self.attempt_deadline(is_last || !may_retry);
+            let status = match timeout_at(until, request(channel.clone(), header)).await {
                 Ok(Ok(response)) => {
                     self.pool.answered(slot);
                     return Some(Ok(response.into_inner()));
@@ -277,15 +279,15 @@ impl<'a> Journey<'a> {
                 Ok(Err(status)) => status,
                 Err(_) => {
                     slot.forget();
-                    return self.unanswered(slot, may_go_on);
+                    return self.unanswered(slot, may_retry);
                 }
             };
-            let verdict = match (self.kind, may_go_on) {
-                (Kind::Write, true) => judge_numbered(self.is_unsure, &status),
-                (Kind::Read | Kind::Write, _) => judge(self.kind, &status),
+            let failure = match (self.kind, may_retry) {
+                (Kind::Write, true) => classify_in_session(self.may_be_applied, &status),
+                (Kind::Read | Kind::Write, _) => classify(self.kind, &status),
             };
-            if verdict != Verdict::Renew {
-                return self.failed(slot, &status, verdict);
+            if failure != FailureKind::Renew {
+                return self.failed(slot, &status, failure);
             }
             if let (Some(ticket), Some(index)) =
                 (&mut self.ticket, session::index(status.metadata()))
@@ -323,39 +325,39 @@ impl<'a> Journey<'a> {
     }
 
     /// Handles an attempt that timed out.
-    fn unanswered<T>(&mut self, slot: &Slot, may_go_on: bool) -> Option<Result<T, Error>> {
+    fn unanswered<T>(&mut self, slot: &Slot, may_retry: bool) -> Option<Result<T, Error>> {
         let status = Status::deadline_exceeded(self.out_of_time());
-        let verdict = match (self.kind, may_go_on) {
-            (Kind::Read, _) => Verdict::TryNext,
-            (Kind::Write, true) => Verdict::AskNext,
-            (Kind::Write, false) => Verdict::Unknown,
+        let failure = match (self.kind, may_retry) {
+            (Kind::Read, _) => FailureKind::TryNext,
+            (Kind::Write, true) => FailureKind::RetryInSession,
+            (Kind::Write, false) => FailureKind::Unknown,
         };
-        self.failed(slot, &status, verdict)
+        self.failed(slot, &status, failure)
     }
 
     fn failed<T>(
         &mut self,
         slot: &Slot,
         status: &Status,
-        verdict: Verdict,
+        failure: FailureKind,
     ) -> Option<Result<T, Error>> {
-        match verdict {
-            Verdict::NeverSent => self.not_connected(slot, text(status)),
-            Verdict::TryNext | Verdict::Renew => {
+        match failure {
+            FailureKind::NeverSent => self.not_connected(slot, text(status)),
+            FailureKind::TryNext | FailureKind::Renew => {
                 self.unanswered = Some(no_answer(slot, status));
                 None
             }
-            Verdict::AskNext => {
-                self.is_unsure = true;
+            FailureKind::RetryInSession => {
+                self.may_be_applied = true;
                 self.unanswered = Some(outcome_unknown(slot, status));
                 None
             }
-            Verdict::Refused => {
+            FailureKind::Rejected => {
                 self.pool.answered(slot);
                 let (endpoint, code) = (slot.endpoint.clone(), status.code());
-                Some(Err(Error::Refused { endpoint, code, message: text(status) }))
+                Some(Err(Error::Rejected { endpoint, code, message: text(status) }))
             }
-            Verdict::Unknown => Some(Err(outcome_unknown(slot, status))),
+            FailureKind::Unknown => Some(Err(outcome_unknown(slot, status))),
         }
     }
 
@@ -386,7 +388,7 @@ fn outcome_unknown(slot: &Slot, status: &Status) -> Error {
 /// Returns the server's message, or the root cause of a transport error.
 fn text(status: &Status) -> String {
     match std::error::Error::source(status) {
-        Some(source) => innermost(source),
+        Some(source) => root_cause(source),
         None => status.message().to_owned(),
     }
 }
@@ -409,28 +411,37 @@ mod tests {
     }
 
     #[test]
-    fn reads_go_on_where_another_member_may_help() {
-        let judge = |status| judge(Kind::Read, &status);
-        assert_eq!(judge(Status::unavailable("etcdserver: leader changed")), Verdict::TryNext);
-        assert_eq!(judge(broken()), Verdict::TryNext);
-        assert_eq!(judge(unconnected()), Verdict::NeverSent);
+    fn reads_are_retried_if_another_member_may_help() {
+        let classify = |status| classify(Kind::Read, &status);
+        assert_eq!(
+            classify(Status::unavailable("etcdserver: leader changed")),
+            FailureKind::TryNext
+        );
+        assert_eq!(classify(broken()), FailureKind::TryNext);
+        assert_eq!(classify(unconnected()), FailureKind::NeverSent);
         let compacted = "etcdserver: mvcc: required revision has been compacted";
-        assert_eq!(judge(Status::out_of_range(compacted)), Verdict::Refused);
+        assert_eq!(classify(Status::out_of_range(compacted)), FailureKind::Rejected);
     }
 
     #[test]
-    fn writes_go_on_only_if_nothing_was_sent() {
-        let judge = |status| judge(Kind::Write, &status);
-        assert_eq!(judge(unconnected()), Verdict::NeverSent);
-        assert_eq!(judge(broken()), Verdict::Unknown);
-        assert_eq!(judge(Status::unavailable("etcdserver: leader changed")), Verdict::Unknown);
-        assert_eq!(judge(Status::unavailable("etcdserver: request timed out")), Verdict::Unknown);
-        assert_eq!(judge(Status::deadline_exceeded("context deadline")), Verdict::Unknown);
-        assert_eq!(judge(Status::unknown("raft: stopped")), Verdict::Unknown);
+    fn writes_are_retried_only_if_nothing_was_sent() {
+        let classify = |status| classify(Kind::Write, &status);
+        assert_eq!(classify(unconnected()), FailureKind::NeverSent);
+        assert_eq!(classify(broken()), FailureKind::Unknown);
+        assert_eq!(
+            classify(Status::unavailable("etcdserver: leader changed")),
+            FailureKind::Unknown
+        );
+        assert_eq!(
+            classify(Status::unavailable("etcdserver: request timed out")),
+            FailureKind::Unknown
+        );
+        assert_eq!(classify(Status::deadline_exceeded("context deadline")), FailureKind::Unknown);
+        assert_eq!(classify(Status::unknown("raft: stopped")), FailureKind::Unknown);
     }
 
     /// Returns the status for a request that went through the log with this outcome.
-    fn decided(outcome: &'static str) -> Status {
+    fn session_status(outcome: &'static str) -> Status {
         let mut status = Status::failed_precondition("quorate: session");
         let outcome = tonic::metadata::MetadataValue::from_static(outcome);
         status.metadata_mut().insert("quorate-session", outcome);
@@ -438,32 +449,41 @@ mod tests {
     }
 
     #[test]
-    fn numbered_writes_go_on_until_the_log_has_decided() {
-        for is_unsure in [false, true] {
-            let judge = |status| judge_numbered(is_unsure, &status);
-            assert_eq!(judge(unconnected()), Verdict::NeverSent);
-            assert_eq!(judge(broken()), Verdict::AskNext);
-            assert_eq!(judge(Status::unavailable("etcdserver: leader changed")), Verdict::AskNext);
-            assert_eq!(judge(decided("decided")), Verdict::Refused);
-            assert_eq!(judge(decided("went-back")), Verdict::Refused);
-            assert_eq!(judge(decided("reply-too-large")), Verdict::Unknown);
+    fn session_writes_are_retried_until_the_result_is_final() {
+        for may_be_applied in [false, true] {
+            let classify = |status| classify_in_session(may_be_applied, &status);
+            assert_eq!(classify(unconnected()), FailureKind::NeverSent);
+            assert_eq!(classify(broken()), FailureKind::RetryInSession);
+            assert_eq!(
+                classify(Status::unavailable("etcdserver: leader changed")),
+                FailureKind::RetryInSession
+            );
+            assert_eq!(classify(session_status("decided")), FailureKind::Rejected);
+            assert_eq!(classify(session_status("went-back")), FailureKind::Rejected);
+            assert_eq!(classify(session_status("reply-too-large")), FailureKind::Unknown);
         }
         // A local rejection reveals nothing about an earlier attempt.
         let busy = || Status::unknown("etcdserver: too many requests");
-        assert_eq!(judge_numbered(false, &busy()), Verdict::Refused);
-        assert_eq!(judge_numbered(true, &busy()), Verdict::AskNext);
-        assert_eq!(judge_numbered(false, &decided("full")), Verdict::Refused);
-        assert_eq!(judge_numbered(true, &decided("full")), Verdict::AskNext);
-        assert_eq!(judge_numbered(false, &decided("expired")), Verdict::Renew);
-        assert_eq!(judge_numbered(true, &decided("expired")), Verdict::Unknown);
+        assert_eq!(classify_in_session(false, &busy()), FailureKind::Rejected);
+        assert_eq!(classify_in_session(true, &busy()), FailureKind::RetryInSession);
+        assert_eq!(classify_in_session(false, &session_status("full")), FailureKind::Rejected);
+        assert_eq!(classify_in_session(true, &session_status("full")), FailureKind::RetryInSession);
+        assert_eq!(classify_in_session(false, &session_status("expired")), FailureKind::Renew);
+        assert_eq!(classify_in_session(true, &session_status("expired")), FailureKind::Unknown);
     }
 
     #[test]
-    fn a_refused_write_is_known_to_be_refused() {
-        let judge = |status| judge(Kind::Write, &status);
-        assert_eq!(judge(Status::invalid_argument("etcdserver: key")), Verdict::Refused);
-        assert_eq!(judge(Status::resource_exhausted("etcdserver: space")), Verdict::Refused);
-        assert_eq!(judge(Status::unavailable("etcdserver: no leader")), Verdict::Refused);
-        assert_eq!(judge(Status::unknown("etcdserver: too many requests")), Verdict::Refused);
+    fn a_rejected_write_has_a_known_outcome() {
+        let classify = |status| classify(Kind::Write, &status);
+        assert_eq!(classify(Status::invalid_argument("etcdserver: key")), FailureKind::Rejected);
+        assert_eq!(
+            classify(Status::resource_exhausted("etcdserver: space")),
+            FailureKind::Rejected
+        );
+        assert_eq!(classify(Status::unavailable("etcdserver: no leader")), FailureKind::Rejected);
+        assert_eq!(
+            classify(Status::unknown("etcdserver: too many requests")),
+            FailureKind::Rejected
+        );
     }
 }

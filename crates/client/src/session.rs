@@ -41,7 +41,7 @@ struct Session {
 #[derive(Debug, Default)]
 struct Numbers {
     last: u64,
-    under_way: BTreeSet<u64>,
+    in_flight: BTreeSet<u64>,
 }
 
 impl Sessions {
@@ -60,8 +60,8 @@ impl Sessions {
         let mut numbers = session.numbers.lock().unwrap_or_else(PoisonError::into_inner);
         numbers.last += 1;
         let sequence = numbers.last;
-        numbers.under_way.insert(sequence);
-        let acknowledged = numbers.under_way.first().map_or(0, |lowest| lowest - 1);
+        numbers.in_flight.insert(sequence);
+        let acknowledged = numbers.in_flight.first().map_or(0, |lowest| lowest - 1);
         drop(numbers);
         Ticket { session, sequence, acknowledged, since: None }
     }
@@ -84,7 +84,7 @@ impl Session {
     /// Returns the distance between the newest sequence and the oldest one in flight.
     fn span(&self) -> u64 {
         let numbers = self.numbers.lock().unwrap_or_else(PoisonError::into_inner);
-        numbers.under_way.first().map_or(0, |lowest| numbers.last - lowest)
+        numbers.in_flight.first().map_or(0, |lowest| numbers.last - lowest)
     }
 }
 
@@ -100,7 +100,7 @@ pub(crate) struct Ticket {
 
 impl Ticket {
     /// Returns the session header for an attempt.
-    pub(crate) fn stamp(&mut self, sessions: &Sessions) -> Stamp {
+    pub(crate) fn header(&mut self, sessions: &Sessions) -> SessionHeader {
         let since = *self.since.get_or_insert_with(|| sessions.index());
         let Self { session, sequence, acknowledged, .. } = self;
         let value = format!("{}-{sequence}-{acknowledged}-{since}", session.name);
@@ -108,7 +108,7 @@ impl Ticket {
         // The value is unique, so keep it out of the HPACK table, where it would evict useful
         // headers.
         value.set_sensitive(true);
-        Stamp(Some(value))
+        SessionHeader(Some(value))
     }
 
     /// Makes the next attempt use a newer `since`, after the only attempt was rejected as expired.
@@ -120,15 +120,15 @@ impl Ticket {
 impl Drop for Ticket {
     fn drop(&mut self) {
         let mut numbers = self.session.numbers.lock().unwrap_or_else(PoisonError::into_inner);
-        numbers.under_way.remove(&self.sequence);
+        numbers.in_flight.remove(&self.sequence);
     }
 }
 
 /// The session header of one attempt. It is empty for a request without a session.
 #[derive(Clone, Debug)]
-pub(crate) struct Stamp(Option<AsciiMetadataValue>);
+pub(crate) struct SessionHeader(Option<AsciiMetadataValue>);
 
-impl Stamp {
+impl SessionHeader {
     pub(crate) const NONE: Self = Self(None);
 
     /// Builds a request with this header.
@@ -148,7 +148,7 @@ pub(crate) fn index(metadata: &MetadataMap) -> Option<u64> {
 
 /// The outcome of a failed request that went through the log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Decision {
+pub(crate) enum SessionOutcome {
     /// It is unknown whether an earlier attempt was applied; this one was not.
     Expired,
     /// An attempt was applied; its reply is lost.
@@ -160,13 +160,13 @@ pub(crate) enum Decision {
 }
 
 /// Returns the session outcome in `status`, if the request went through the log.
-pub(crate) fn decision(status: &Status) -> Option<Decision> {
+pub(crate) fn outcome(status: &Status) -> Option<SessionOutcome> {
     let outcome = status.metadata().get(OUTCOME)?;
     Some(match outcome.as_bytes() {
-        b"expired" => Decision::Expired,
-        b"reply-too-large" => Decision::ReplyLost,
-        b"full" => Decision::Full,
-        _ => Decision::Final,
+        b"expired" => SessionOutcome::Expired,
+        b"reply-too-large" => SessionOutcome::ReplyLost,
+        b"full" => SessionOutcome::Full,
+        _ => SessionOutcome::Final,
     })
 }
 
@@ -187,7 +187,7 @@ mod tests {
     }
 
     #[test]
-    fn what_has_ended_is_acknowledged() {
+    fn finished_requests_are_acknowledged() {
         let sessions = Sessions::new();
         let one = sessions.ticket();
         let two = sessions.ticket();
@@ -215,24 +215,24 @@ mod tests {
     }
 
     #[test]
-    fn all_attempts_carry_the_same() {
+    fn all_attempts_carry_the_same_header() {
         let sessions = Sessions::new();
         sessions.learn(7);
         let mut ticket = sessions.ticket();
-        let mut stamp = || {
-            let request = ticket.stamp(&sessions).request(());
+        let mut header = || {
+            let request = ticket.header(&sessions).request(());
             request.metadata().get(REQUEST).unwrap().to_str().unwrap().to_owned()
         };
-        let first = stamp();
+        let first = header();
         sessions.learn(9);
         sessions.learn(8);
-        assert_eq!(stamp(), first);
+        assert_eq!(header(), first);
         let client = first.strip_suffix("-1-0-7").unwrap();
         assert_eq!(client.len(), 32);
         ticket.renew();
-        let renewed = ticket.stamp(&sessions).request(());
+        let renewed = ticket.header(&sessions).request(());
         assert_eq!(renewed.metadata().get(REQUEST).unwrap(), &format!("{client}-1-0-9"));
-        assert!(Stamp::NONE.request(()).metadata().is_empty());
+        assert!(SessionHeader::NONE.request(()).metadata().is_empty());
     }
 
     #[test]

@@ -13,19 +13,19 @@ use crate::error::Error;
 /// SHA-256 of the preceding bytes. Verify this hash before keeping the file: nothing else reveals a
 /// truncated stream.
 #[derive(Debug)]
-pub struct Snapshot {
+pub struct SnapshotStream {
     endpoint: Endpoint,
-    pieces: Streaming<SnapshotResponse>,
-    piece_timeout: Duration,
+    chunks: Streaming<SnapshotResponse>,
+    chunk_timeout: Duration,
 }
 
-impl Snapshot {
+impl SnapshotStream {
     pub(crate) fn new(
         endpoint: Endpoint,
-        pieces: Streaming<SnapshotResponse>,
-        piece_timeout: Duration,
+        chunks: Streaming<SnapshotResponse>,
+        chunk_timeout: Duration,
     ) -> Self {
-        Self { endpoint, pieces, piece_timeout }
+        Self { endpoint, chunks, chunk_timeout }
     }
 
     /// Returns the endpoint of the sending member.
@@ -40,14 +40,14 @@ impl Snapshot {
     /// [`Error::NoAnswer`] if the connection or the member fails, or if no chunk arrives within the
     /// request timeout. An error ends the download.
     pub async fn next(&mut self) -> Result<Option<SnapshotResponse>, Error> {
-        let piece = match timeout(self.piece_timeout, self.pieces.message()).await {
-            Ok(piece) => piece,
+        let chunk = match timeout(self.chunk_timeout, self.chunks.message()).await {
+            Ok(chunk) => chunk,
             Err(_) => {
-                let text = format!("no data received within {:?}", self.piece_timeout);
+                let text = format!("no data received within {:?}", self.chunk_timeout);
                 Err(Status::deadline_exceeded(text))
             }
         };
-        piece.map_err(|status| Error::NoAnswer {
+        chunk.map_err(|status| Error::NoAnswer {
             endpoint: self.endpoint.clone(),
             code: status.code(),
             message: status.message().to_owned(),

@@ -126,7 +126,7 @@ fn unavailable() -> Next {
 }
 
 #[tokio::test]
-async fn a_read_goes_on_to_the_next_endpoint_and_stays_there() {
+async fn a_read_fails_over_to_the_next_endpoint_and_stays_there() {
     let (first, second) = (Member::start([unavailable()]).await, Member::start([]).await);
     let client = client(&[&first.address, &second.address]);
     let answer = client.get("k", RangeOptions::new()).await.unwrap();
@@ -136,7 +136,7 @@ async fn a_read_goes_on_to_the_next_endpoint_and_stays_there() {
 }
 
 #[tokio::test]
-async fn a_read_comes_back_while_there_is_time() {
+async fn a_read_is_retried_until_its_deadline() {
     let member = Member::start([unavailable(), unavailable(), unavailable()]).await;
     let client = client(&[&member.address]);
     client.get("k", RangeOptions::new()).await.unwrap();
@@ -152,7 +152,7 @@ async fn a_read_leaves_a_member_that_hangs() {
 }
 
 #[tokio::test]
-async fn a_refused_read_is_not_tried_again() {
+async fn a_rejected_read_is_not_retried() {
     let compacted = "etcdserver: mvcc: required revision has been compacted";
     let first = Member::start([Next::Fail(Status::out_of_range(compacted))]).await;
     let second = Member::start([]).await;
@@ -188,7 +188,7 @@ async fn a_write_without_an_answer_has_an_unknown_outcome() {
 }
 
 #[tokio::test]
-async fn a_write_goes_on_if_no_connection_could_be_made() {
+async fn a_write_fails_over_if_it_cannot_connect() {
     let member = Member::start([]).await;
     let client = client(&[&quorate_ports::free_address(), &member.address]);
     client.put("k", "v", PutOptions::new()).await.unwrap();
@@ -211,7 +211,7 @@ async fn a_txn_is_retried_if_it_only_reads() {
 }
 
 #[tokio::test]
-async fn nobody_there_is_said_at_once_and_of_all() {
+async fn unreachable_endpoints_are_all_reported_immediately() {
     let (one, two) = (quorate_ports::free_address(), quorate_ports::free_address());
     let client = client(&[&one, &two]);
     let started = Instant::now();
@@ -228,7 +228,7 @@ async fn nobody_there_is_said_at_once_and_of_all() {
 }
 
 #[tokio::test]
-async fn a_member_that_went_away_is_left() {
+async fn a_read_fails_over_from_a_stopped_member() {
     let (first, second) = (Member::start([]).await, Member::start([]).await);
     let client = client(&[&first.address, &second.address]);
     client.put("k", "v", PutOptions::new()).await.unwrap();
@@ -250,7 +250,7 @@ async fn round_robin_spreads() {
 }
 
 #[tokio::test]
-async fn a_large_answer_is_taken() {
+async fn a_large_response_is_accepted() {
     let member = Member::start([]).await;
     let client = client(&[&member.address]);
     // The scripted server answers with the key; tonic's own limits would be 4 MiB.

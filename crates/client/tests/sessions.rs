@@ -178,14 +178,14 @@ impl Member {
     /// Starts a member with or without session support.
     async fn start(
         log: &Arc<Mutex<Log>>,
-        knows_sessions: bool,
+        supports_sessions: bool,
         script: impl IntoIterator<Item = Next>,
     ) -> Self {
         let script = Arc::new(Mutex::new(script.into_iter().collect()));
         let fake = Fake { log: log.clone(), script };
         let incoming = TcpIncoming::bind(SocketAddr::from(([127, 0, 0, 1], 0))).expect("it works");
         let address = incoming.local_addr().expect("it works").to_string();
-        let sessions = knows_sessions.then(|| MaintenanceServer::new(fake.clone()));
+        let sessions = supports_sessions.then(|| MaintenanceServer::new(fake.clone()));
         let server =
             Server::builder().add_service(KvServer::new(fake)).add_optional_service(sessions);
         let task = tokio::spawn(async move {
@@ -206,7 +206,7 @@ fn client(members: &[&Member], timeout: Duration) -> Client {
     Client::connect(endpoints, Options::new().request_timeout(timeout)).expect("it works")
 }
 
-const PATIENCE: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 
 async fn put(client: &Client) -> Result<i64, quorate_client::Error> {
     let answer = client.put("k", "v", PutOptions::new()).await?;
@@ -225,7 +225,7 @@ async fn a_write_whose_answer_got_lost_gets_it_from_another_member() {
     let log = Arc::default();
     let first = Member::start(&log, true, [Next::Lose]).await;
     let second = Member::start(&log, true, [Next::Fail(Status::unavailable("no quorum"))]).await;
-    let client = client(&[&first, &second], PATIENCE);
+    let client = client(&[&first, &second], TIMEOUT);
     assert_eq!(put(&client).await.unwrap(), 1);
     assert_eq!(put(&client).await.unwrap(), 2);
     let log = log.lock().unwrap();
@@ -234,7 +234,7 @@ async fn a_write_whose_answer_got_lost_gets_it_from_another_member() {
 }
 
 #[tokio::test]
-async fn a_member_that_hangs_is_left_by_a_write() {
+async fn a_write_fails_over_from_a_hanging_member() {
     let log = Arc::default();
     let first = Member::start(&log, true, [Next::Hang]).await;
     let second = Member::start(&log, true, []).await;
@@ -244,14 +244,14 @@ async fn a_member_that_hangs_is_left_by_a_write() {
 }
 
 #[tokio::test]
-async fn a_refusal_says_nothing_of_the_attempt_before() {
+async fn a_rejection_does_not_resolve_an_earlier_attempt() {
     let log = Arc::default();
     let busy = || Next::Fail(Status::resource_exhausted("etcdserver: too many requests"));
     let first = Member::start(&log, true, [Next::Lose, busy()]).await;
-    let client = client(&[&first], PATIENCE);
+    let client = client(&[&first], TIMEOUT);
     assert_eq!(put(&client).await.unwrap(), 1);
     let second = Member::start(&log, true, [busy()]).await;
-    let error = put(&self::client(&[&second], PATIENCE)).await.unwrap_err();
+    let error = put(&self::client(&[&second], TIMEOUT)).await.unwrap_err();
     assert!(!error.is_outcome_unknown(), "{error}");
     assert_eq!(log.lock().unwrap().applied, 1);
 }
@@ -276,39 +276,39 @@ async fn a_member_without_sessions_is_not_sent_a_write_again() {
 }
 
 #[tokio::test]
-async fn an_expired_session_is_begun_anew_unless_an_attempt_is_open() {
+async fn an_expired_session_is_renewed_unless_an_attempt_is_unresolved() {
     let log = Arc::default();
     let expired = || Next::Fail(session_error("expired"));
     let first = Member::start(&log, true, [expired()]).await;
-    let client = client(&[&first], PATIENCE);
+    let client = client(&[&first], TIMEOUT);
     assert_eq!(put(&client).await.unwrap(), 1);
     assert_eq!(log.lock().unwrap().seen, [(1, 0, 7), (1, 0, 20)]);
 
     let second = Member::start(&log, true, [Next::Lose, expired()]).await;
-    let error = put(&self::client(&[&second], PATIENCE)).await.unwrap_err();
+    let error = put(&self::client(&[&second], TIMEOUT)).await.unwrap_err();
     assert!(error.is_outcome_unknown(), "{error}");
     assert_eq!(error.code(), Some(Code::FailedPrecondition));
 }
 
 /// The client used to ask one member after the other until the deadline.
 #[tokio::test]
-async fn a_reply_that_cannot_be_decoded_is_not_asked_for_again() {
+async fn an_undecodable_reply_is_not_retried() {
     let log = Arc::default();
     let first = Member::start(&log, true, []).await;
     let second = Member::start(&log, true, []).await;
     let write = Txn::new().and_then([Operation::put("k", "v", PutOptions::new())]);
-    let error = client(&[&first, &second], PATIENCE).txn(write).await.unwrap_err();
+    let error = client(&[&first, &second], TIMEOUT).txn(write).await.unwrap_err();
     assert!(error.is_outcome_unknown(), "{error}");
     assert!(error.message().unwrap().contains("decode"), "{error}");
     assert_eq!(log.lock().unwrap().applied, 1);
 }
 
 #[tokio::test]
-async fn what_the_log_has_decided_is_the_answer() {
+async fn an_error_from_the_log_is_final() {
     let log = Arc::default();
     let script = [Next::Lose, Next::Fail(session_error("decided"))];
     let first = Member::start(&log, true, script).await;
-    let error = put(&client(&[&first], PATIENCE)).await.unwrap_err();
+    let error = put(&client(&[&first], TIMEOUT)).await.unwrap_err();
     assert!(!error.is_outcome_unknown(), "{error}");
     assert_eq!(error.message(), Some("quorate: session: decided"));
 }

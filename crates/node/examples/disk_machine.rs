@@ -46,9 +46,9 @@ struct Table {
     /// The length of the file, which is the offset of the next record.
     end: u64,
     /// The index of the last command in the file.
-    applied: u64,
+    applied_index: u64,
     /// The offset and length of each key's value.
-    places: BTreeMap<Vec<u8>, (u64, u32)>,
+    locations: BTreeMap<Vec<u8>, (u64, u32)>,
 }
 
 struct Record {
@@ -118,33 +118,33 @@ impl Table {
         fs::create_dir_all(path.parent().unwrap_or(Path::new("")))?;
         let file =
             OpenOptions::new().read(true).write(true).create(true).truncate(false).open(&path)?;
-        let mut table = Self { path, file, end: 0, applied: 0, places: BTreeMap::new() };
+        let mut table = Self { path, file, end: 0, applied_index: 0, locations: BTreeMap::new() };
         let mut from = BufReader::new(table.file.try_clone()?);
         while let Some(record) = Record::read(&mut from)? {
-            table.note(&record);
+            table.index_record(&record);
         }
         table.file.set_len(table.end)?;
         Ok(table)
     }
 
     /// Adds the last record of the file to the in-memory index.
-    fn note(&mut self, record: &Record) {
+    fn index_record(&mut self, record: &Record) {
         let value_at = self.end + HEAD_BYTES as u64 + record.key.len() as u64;
         let value_bytes = u32::try_from(record.value.len()).expect("record lengths fit into u32");
-        self.places.insert(record.key.clone(), (value_at, value_bytes));
+        self.locations.insert(record.key.clone(), (value_at, value_bytes));
         self.end = value_at + u64::from(value_bytes);
-        self.applied = record.index;
+        self.applied_index = record.index;
     }
 
     fn append(&mut self, record: &Record) -> io::Result<()> {
         self.file.seek(SeekFrom::Start(self.end))?;
         self.file.write_all(&record.encode()?)?;
-        self.note(record);
+        self.index_record(record);
         Ok(())
     }
 
     fn get(&self, key: &[u8]) -> io::Result<Option<Vec<u8>>> {
-        let Some((at, length)) = self.places.get(key) else { return Ok(None) };
+        let Some((at, length)) = self.locations.get(key) else { return Ok(None) };
         let mut value = Vec::new();
         let mut file = &self.file;
         file.seek(SeekFrom::Start(*at))?;
@@ -160,7 +160,7 @@ impl StateMachine for Table {
     fn apply(&mut self, commands: &[Command], replies: &mut Vec<u64>) {
         for command in commands {
             let index = command.index.value();
-            if index <= self.applied {
+            if index <= self.applied_index {
                 let waits = command.wants == Wants::Reply;
                 assert!(!waits, "the table is ahead of the log: one of them was replaced");
                 continue;
@@ -210,7 +210,7 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
     let id = arguments.next().ok_or("usage: disk_machine ID ADDRESS…")?.parse()?;
     let dir = PathBuf::from(format!("table-{id}"));
     let table = Table::open(dir.join("state"))?;
-    let replayed_from = table.applied;
+    let replayed_from = table.applied_index;
     let node = Node::builder(id, dir.join("log"), table)
         .cluster("table")
         .members((1..).zip(arguments))

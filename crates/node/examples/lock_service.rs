@@ -38,7 +38,7 @@ use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::time::timeout;
 
-const PATIENCE: Duration = Duration::from_secs(10);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 const LINE_BYTES_MAX: u64 = 1024;
 
 /// The replicated state.
@@ -227,11 +227,11 @@ async fn answer(node: &Node<Locks>, line: &str) -> String {
             Some(lease) => Answer::Owner(lease.owner.clone(), lease.token),
             None => Answer::Free,
         });
-        timeout(PATIENCE, owner).await
+        timeout(REQUEST_TIMEOUT, owner).await
     } else if let Err(reason) = parse(line) {
         return format!("error {reason}");
     } else {
-        timeout(PATIENCE, node.propose(command(line))).await
+        timeout(REQUEST_TIMEOUT, node.propose(command(line))).await
     };
     match answered {
         Ok(Ok(answer)) => answer.to_string(),

@@ -19,31 +19,31 @@ pub struct NodeStatus {
     /// The leader of the current term, if known. It may be this member.
     pub leader: Option<NodeId>,
     /// The highest index known to be committed.
-    pub commit: u64,
+    pub commit_index: u64,
     /// The highest index applied to the state machine.
-    pub applied: u64,
+    pub applied_index: u64,
     /// The kind of this member in the current membership: voter, learner or non-member.
-    pub standing: Standing,
+    pub member_kind: Standing,
     /// True if the local disk is full. Proposals are then rejected, but reads are still served.
     pub disk_full: bool,
     /// True if proposals are rejected because a disk is full: the local one, the leader's, or those
     /// of a majority.
-    pub refuses_writes: bool,
+    pub rejects_writes: bool,
 }
 
 /// The status that the driver publishes for other threads.
 #[derive(Debug, Default)]
-pub(crate) struct Board {
+pub(crate) struct SharedStatus {
     /// The position of the role in [`ROLES`].
     role: AtomicU8,
     term: AtomicU64,
     leader: AtomicU64,
-    commit: AtomicU64,
-    applied: AtomicU64,
-    /// The position of the member kind in [`STANDINGS`].
-    standing: AtomicU8,
+    commit_index: AtomicU64,
+    applied_index: AtomicU64,
+    /// The position of the member kind in [`MEMBER_KINDS`].
+    member_kind: AtomicU8,
     disk_full: AtomicBool,
-    refuses_writes: AtomicBool,
+    rejects_writes: AtomicBool,
     /// The members whose disks are full, as far as this one knows.
     full: Mutex<Vec<NodeId>>,
     /// The initial members that must start before the cluster can be founded.
@@ -56,7 +56,7 @@ pub(crate) struct Space {
     /// This member's disk is full.
     pub(crate) disk_full: bool,
     /// This member rejects proposals because a disk is full.
-    pub(crate) refuses_writes: bool,
+    pub(crate) rejects_writes: bool,
     /// The members whose disks are full.
     pub(crate) full: Vec<NodeId>,
 }
@@ -68,7 +68,7 @@ const NO_LEADER: u64 = 0;
 const ROLES: [RoleName; 4] =
     [RoleName::Follower, RoleName::PreCandidate, RoleName::Candidate, RoleName::Leader];
 
-const fn place(role: RoleName) -> u8 {
+const fn role_code(role: RoleName) -> u8 {
     match role {
         RoleName::Follower => 0,
         RoleName::PreCandidate => 1,
@@ -78,31 +78,31 @@ const fn place(role: RoleName) -> u8 {
 }
 
 /// The member kinds by their code.
-const STANDINGS: [Standing; 3] = [Standing::Voter, Standing::Learner, Standing::Stranger];
+const MEMBER_KINDS: [Standing; 3] = [Standing::Voter, Standing::Learner, Standing::Stranger];
 
-const fn standing_place(standing: Standing) -> u8 {
-    match standing {
+const fn kind_code(member_kind: Standing) -> u8 {
+    match member_kind {
         Standing::Voter => 0,
         Standing::Learner => 1,
         Standing::Stranger => 2,
     }
 }
 
-impl Board {
-    pub(crate) fn show(&self, status: &Status, applied: u64) {
-        self.role.store(place(status.role), Ordering::Relaxed);
+impl SharedStatus {
+    pub(crate) fn publish(&self, status: &Status, applied_index: u64) {
+        self.role.store(role_code(status.role), Ordering::Relaxed);
         self.term.store(status.term.value(), Ordering::Relaxed);
         let leader = status.leader.map_or(NO_LEADER, NodeId::value);
         self.leader.store(leader, Ordering::Relaxed);
-        self.commit.store(status.commit.value(), Ordering::Relaxed);
-        self.applied.store(applied, Ordering::Relaxed);
-        self.standing.store(standing_place(status.standing), Ordering::Relaxed);
+        self.commit_index.store(status.commit.value(), Ordering::Relaxed);
+        self.applied_index.store(applied_index, Ordering::Relaxed);
+        self.member_kind.store(kind_code(status.standing), Ordering::Relaxed);
     }
 
     /// Publishes the disk space, which rarely changes.
-    pub(crate) fn show_space(&self, space: &Space) {
+    pub(crate) fn publish_space(&self, space: &Space) {
         self.disk_full.store(space.disk_full, Ordering::Relaxed);
-        self.refuses_writes.store(space.refuses_writes, Ordering::Relaxed);
+        self.rejects_writes.store(space.rejects_writes, Ordering::Relaxed);
         self.full.lock().unwrap_or_else(PoisonError::into_inner).clone_from(&space.full);
     }
 
@@ -111,7 +111,7 @@ impl Board {
         self.full.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
-    pub(crate) fn show_founders_missing(&self, missing: &[NodeId]) {
+    pub(crate) fn publish_founders_missing(&self, missing: &[NodeId]) {
         let mut shown = self.founders_missing.lock().unwrap_or_else(PoisonError::into_inner);
         *shown = missing.to_vec();
     }
@@ -127,11 +127,11 @@ impl Board {
             role: ROLES[usize::from(self.role.load(Ordering::Relaxed))],
             term: self.term.load(Ordering::Relaxed),
             leader: (leader != NO_LEADER).then(|| NodeId::new(leader)),
-            commit: self.commit.load(Ordering::Relaxed),
-            applied: self.applied.load(Ordering::Relaxed),
-            standing: STANDINGS[usize::from(self.standing.load(Ordering::Relaxed))],
+            commit_index: self.commit_index.load(Ordering::Relaxed),
+            applied_index: self.applied_index.load(Ordering::Relaxed),
+            member_kind: MEMBER_KINDS[usize::from(self.member_kind.load(Ordering::Relaxed))],
             disk_full: self.disk_full.load(Ordering::Relaxed),
-            refuses_writes: self.refuses_writes.load(Ordering::Relaxed),
+            rejects_writes: self.rejects_writes.load(Ordering::Relaxed),
         }
     }
 }
@@ -141,12 +141,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_role_and_a_standing_are_shown_as_they_are() {
+    fn role_and_kind_codes_round_trip() {
         for role in ROLES {
-            assert_eq!(ROLES[usize::from(place(role))], role);
+            assert_eq!(ROLES[usize::from(role_code(role))], role);
         }
-        for standing in STANDINGS {
-            assert_eq!(STANDINGS[usize::from(standing_place(standing))], standing);
+        for member_kind in MEMBER_KINDS {
+            assert_eq!(MEMBER_KINDS[usize::from(kind_code(member_kind))], member_kind);
         }
     }
 }

@@ -8,7 +8,7 @@ use quorate_replica::{SnapshotPolicy, StateMachine};
 
 use crate::config::{ConfigError, NodeConfig, Peer, Timing, check_address};
 use crate::error::StartError;
-use crate::join::{Joined, Owned};
+use crate::join::{Joined, StoredIdentity};
 use crate::names::Names;
 use crate::node::Node;
 
@@ -137,17 +137,17 @@ impl<M> NodeBuilder<M> {
         if self.members.is_empty() {
             return Err(ConfigError::NoMembers);
         }
-        for (place, (id, address)) in self.members.iter().enumerate() {
-            let earlier = &self.members[..place];
+        for (position, (id, address)) in self.members.iter().enumerate() {
+            let earlier = &self.members[..position];
             if *id == NodeId::ZERO {
                 return Err(ConfigError::IdZero);
             }
             if earlier.iter().any(|(other, _)| other == id) {
-                return Err(ConfigError::IdTwice { id: *id });
+                return Err(ConfigError::DuplicateId { id: *id });
             }
             check_address(address)?;
             if let Some((first, _)) = earlier.iter().find(|(_, other)| other == address) {
-                return Err(ConfigError::AddressTwice {
+                return Err(ConfigError::DuplicateAddress {
                     address: address.clone(),
                     first: *first,
                     second: *id,
@@ -183,17 +183,17 @@ where
         let own = self.members.into_iter().find(|(id, _)| *id == self.id);
         let urls: Vec<_> = own.iter().map(|(_, address)| format!("http://{address}")).collect();
         let founds = self.contacts.is_empty();
-        let owned = Owned::load(&self.data_dir, cluster)?;
-        let joined = if founds || owned.is_some() {
+        let stored = StoredIdentity::load(&self.data_dir, cluster)?;
+        let joined = if founds || stored.is_some() {
             None
         } else {
             let contacts: Vec<_> =
                 self.contacts.iter().map(|address| format!("http://{address}")).collect();
             Some(Joined::find(&contacts, &urls, self.timing).await?)
         };
-        let cluster = match (owned, &joined) {
+        let cluster = match (stored, &joined) {
             // A member that joined cannot derive the cluster id from its settings.
-            (Some(owned), _) if !founds => owned.cluster,
+            (Some(stored), _) if !founds => stored.cluster,
             (_, Some(joined)) => joined.cluster,
             (_, None) => cluster,
         };
@@ -248,26 +248,26 @@ pub(crate) fn fnv(bytes: impl Iterator<Item = u8>) -> u64 {
 mod tests {
     use super::*;
 
-    fn refusal(id: u64, members: &[(u64, &str)]) -> ConfigError {
+    fn rejection(id: u64, members: &[(u64, &str)]) -> ConfigError {
         let builder = NodeBuilder::new(id, PathBuf::new(), ()).members(members.iter().copied());
         builder.check().expect_err("it is wrong")
     }
 
     #[test]
-    fn wrong_members_are_refused_with_the_mend() {
-        assert_eq!(refusal(1, &[]), ConfigError::NoMembers);
-        assert_eq!(refusal(1, &[(0, "h:1"), (1, "h:2")]), ConfigError::IdZero);
-        let twice = ConfigError::IdTwice { id: NodeId::new(1) };
-        assert_eq!(refusal(1, &[(1, "h:1"), (1, "h:2")]), twice);
-        let stranger = refusal(3, &[(1, "h:1"), (2, "h:2")]);
+    fn invalid_members_are_rejected_with_a_fix() {
+        assert_eq!(rejection(1, &[]), ConfigError::NoMembers);
+        assert_eq!(rejection(1, &[(0, "h:1"), (1, "h:2")]), ConfigError::IdZero);
+        let twice = ConfigError::DuplicateId { id: NodeId::new(1) };
+        assert_eq!(rejection(1, &[(1, "h:1"), (1, "h:2")]), twice);
+        let non_member = rejection(3, &[(1, "h:1"), (2, "h:2")]);
         let known = "1, 2".to_owned();
-        assert_eq!(stranger, ConfigError::NotAMember { id: NodeId::new(3), known });
+        assert_eq!(non_member, ConfigError::NotAMember { id: NodeId::new(3), known });
         assert_eq!(
-            refusal(1, &[(1, "h:1"), (2, "h:1")]).to_string(),
+            rejection(1, &[(1, "h:1"), (2, "h:1")]).to_string(),
             "members 1 and 2 are both at h:1; each member needs its own address"
         );
         assert_eq!(
-            refusal(1, &[(1, "h")]).to_string(),
+            rejection(1, &[(1, "h")]).to_string(),
             "'h' is not a valid peer address: it has no port; use host:port"
         );
     }
@@ -289,7 +289,7 @@ mod tests {
     }
 
     #[test]
-    fn a_cluster_id_stays_what_it_was() {
+    fn the_cluster_id_is_stable() {
         assert_eq!(
             format!("{:x}", cluster_id("quorate", vec![NodeId::new(1)])),
             "f41385d5b3eac4a0"

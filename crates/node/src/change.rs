@@ -14,7 +14,7 @@ use quorate_raft::{ChangeError as CoreError, Index, Membership, NodeId, Target};
 use quorate_replica::{ChangeRefused, Members};
 use tokio::sync::oneshot;
 
-use crate::context::Context;
+use crate::context::MemberMetadata;
 
 /// A change of membership; see [`crate::Node::change`].
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -76,7 +76,7 @@ pub enum ChangeErrorKind {
     /// The leader cannot reach a quorum of the new membership.
     Unreachable,
     /// Another change is in progress.
-    UnderWay,
+    InProgress,
     /// There are too many members.
     TooMany,
     /// The change is invalid.
@@ -99,7 +99,7 @@ const KINDS: [ChangeErrorKind; 14] = [
     ChangeErrorKind::NotALearner,
     ChangeErrorKind::NotReady,
     ChangeErrorKind::Unreachable,
-    ChangeErrorKind::UnderWay,
+    ChangeErrorKind::InProgress,
     ChangeErrorKind::TooMany,
     ChangeErrorKind::Invalid,
     ChangeErrorKind::NotLeader,
@@ -111,13 +111,13 @@ const KINDS: [ChangeErrorKind; 14] = [
 impl ChangeErrorKind {
     /// Returns the code used in the peer protocol, which is never 0.
     pub(crate) fn number(self) -> u32 {
-        let place = KINDS.iter().position(|kind| *kind == self).expect("all kinds are listed");
-        1 + u32::try_from(place).expect("the code fits into u32")
+        let position = KINDS.iter().position(|kind| *kind == self).expect("all kinds are listed");
+        1 + u32::try_from(position).expect("the code fits into u32")
     }
 
     pub(crate) fn of_number(number: u32) -> Self {
-        let place = usize::try_from(number).ok().and_then(|number| number.checked_sub(1));
-        place.and_then(|place| KINDS.get(place)).copied().unwrap_or(Self::Unknown)
+        let position = usize::try_from(number).ok().and_then(|number| number.checked_sub(1));
+        position.and_then(|position| KINDS.get(position)).copied().unwrap_or(Self::Unknown)
     }
 }
 
@@ -158,14 +158,14 @@ impl ChangeError {
 }
 
 impl From<ChangeRefused> for ChangeError {
-    fn from(refused: ChangeRefused) -> Self {
-        let kind = match &refused {
+    fn from(rejected: ChangeRefused) -> Self {
+        let kind = match &rejected {
             ChangeRefused::Core(error) => match error {
                 CoreError::NotLeader { .. }
                 | CoreError::Transferring { .. }
                 | CoreError::TermNotCommitted => ChangeErrorKind::NotLeader,
                 CoreError::UnderWay { .. } | CoreError::Unexpected { .. } => {
-                    ChangeErrorKind::UnderWay
+                    ChangeErrorKind::InProgress
                 }
                 CoreError::NoVoters | CoreError::Overlap { .. } => ChangeErrorKind::Invalid,
                 CoreError::TooManyVoters { .. } | CoreError::TooManyMembers { .. } => {
@@ -181,23 +181,23 @@ impl From<ChangeRefused> for ChangeError {
             }
             ChangeRefused::DiskFull => ChangeErrorKind::DiskFull,
         };
-        Self::new(kind, refused.to_string())
+        Self::new(kind, rejected.to_string())
     }
 }
 
 /// The driver's reply to a request for a change.
 #[derive(Debug)]
-pub(crate) enum Changed {
+pub(crate) enum ChangeReply {
     /// The change is complete.
     Done,
     /// This member is not the leader. Contains the leader's id and URLs, if known.
-    Elsewhere(Option<(NodeId, Vec<String>)>),
+    Redirect(Option<(NodeId, Vec<String>)>),
     /// The change failed.
-    Not(ChangeError),
+    Failed(ChangeError),
 }
 
 /// A caller that waits for a change.
-pub(crate) type ChangeWaiter = oneshot::Sender<Changed>;
+pub(crate) type ChangeWaiter = oneshot::Sender<ChangeReply>;
 
 /// The target membership for the core, and the member metadata that changes with it.
 #[derive(Debug)]
@@ -227,7 +227,7 @@ impl Change {
                 }
                 check_urls(members, *id, urls)?;
                 target.learners.insert(*id);
-                let context = Context { urls: urls.clone(), is_to_vote: *promote };
+                let context = MemberMetadata { urls: urls.clone(), auto_promote: *promote };
                 contexts.insert(*id, context.encode());
             }
             Self::Promote { id } => {
@@ -238,9 +238,10 @@ impl Change {
                     return Err(ChangeError::new(ChangeErrorKind::NotALearner, text));
                 }
                 target.voters.insert(id);
-                let known = members.contexts.get(&id).and_then(|known| Context::decode(known));
+                let known =
+                    members.contexts.get(&id).and_then(|known| MemberMetadata::decode(known));
                 if let Some(known) = known {
-                    contexts.insert(id, Context { is_to_vote: false, ..known }.encode());
+                    contexts.insert(id, MemberMetadata { auto_promote: false, ..known }.encode());
                 }
             }
             Self::Remove { id } => {
@@ -256,9 +257,10 @@ impl Change {
                 }
                 check_urls(members, *id, urls)?;
                 for id in ids_of(now, *id) {
-                    let known = members.contexts.get(&id).and_then(|known| Context::decode(known));
+                    let known =
+                        members.contexts.get(&id).and_then(|known| MemberMetadata::decode(known));
                     let known = known.unwrap_or_default();
-                    contexts.insert(id, Context { urls: urls.clone(), ..known }.encode());
+                    contexts.insert(id, MemberMetadata { urls: urls.clone(), ..known }.encode());
                 }
             }
             Self::Set { voters, learners, expected } => {
@@ -347,7 +349,7 @@ fn check_urls(members: &Members, id: NodeId, urls: &[String]) -> Result<(), Chan
         .map_err(|error| ChangeError::new(ChangeErrorKind::Invalid, error.to_string()))?;
     for (other, context) in members.contexts.iter().filter(|(other, _)| other.value() != id.value())
     {
-        let known = Context::decode(context).unwrap_or_default();
+        let known = MemberMetadata::decode(context).unwrap_or_default();
         if let Some(url) = urls.iter().find(|url| known.urls.contains(url)) {
             let text = format!("{url} is already the address of member {:x}", other.value());
             return Err(ChangeError::new(ChangeErrorKind::AddressTaken, text));
@@ -365,44 +367,45 @@ mod tests {
 
     fn members() -> Members {
         let membership = Membership { learners: [TWO].into(), ..Membership::of_voters([ONE]) };
-        let context = |url: &str| Context { urls: vec![url.to_owned()], is_to_vote: true }.encode();
+        let context =
+            |url: &str| MemberMetadata { urls: vec![url.to_owned()], auto_promote: true }.encode();
         let contexts = [(ONE, context("http://h:1")), (TWO, context("http://h:2"))].into();
         Members { contexts, ..membership.into() }
     }
 
-    fn refusal(change: &Change) -> ChangeErrorKind {
+    fn rejection(change: &Change) -> ChangeErrorKind {
         change.plan(&members()).expect_err("it is wrong").kind
     }
 
     #[test]
-    fn a_change_is_worked_out_from_what_is_there() {
+    fn a_plan_is_based_on_the_current_members() {
         let plan = Change::Promote { id: TWO }.plan(&members()).unwrap();
         assert_eq!(plan.target.voters, [ONE, TWO].into());
         assert_eq!(plan.target.learners, [].into());
-        let context = Context::decode(&plan.contexts[&TWO]).unwrap();
-        assert_eq!((context.urls.len(), context.is_to_vote), (1, false));
+        let context = MemberMetadata::decode(&plan.contexts[&TWO]).unwrap();
+        assert_eq!((context.urls.len(), context.auto_promote), (1, false));
         let plan = Change::Remove { id: TWO }.plan(&members()).unwrap();
         assert_eq!(plan.target.learners, [].into());
     }
 
     #[test]
-    fn what_contradicts_the_members_is_refused() {
+    fn a_conflicting_change_is_rejected() {
         let urls = |url: &str| vec![url.to_owned()];
         let add = |id, url| Change::Add { id, urls: urls(url), promote: false };
         let three = NodeId::new(3);
-        assert_eq!(refusal(&add(ONE, "http://h:3")), ChangeErrorKind::Exists);
-        assert_eq!(refusal(&add(three, "http://h:2")), ChangeErrorKind::AddressTaken);
-        assert_eq!(refusal(&add(three, "h:3")), ChangeErrorKind::Invalid);
-        assert_eq!(refusal(&add(NodeId::ZERO, "http://h:3")), ChangeErrorKind::Invalid);
-        assert_eq!(refusal(&Change::Promote { id: ONE }), ChangeErrorKind::NotALearner);
-        assert_eq!(refusal(&Change::Promote { id: three }), ChangeErrorKind::NotFound);
-        assert_eq!(refusal(&Change::Remove { id: three }), ChangeErrorKind::NotFound);
+        assert_eq!(rejection(&add(ONE, "http://h:3")), ChangeErrorKind::Exists);
+        assert_eq!(rejection(&add(three, "http://h:2")), ChangeErrorKind::AddressTaken);
+        assert_eq!(rejection(&add(three, "h:3")), ChangeErrorKind::Invalid);
+        assert_eq!(rejection(&add(NodeId::ZERO, "http://h:3")), ChangeErrorKind::Invalid);
+        assert_eq!(rejection(&Change::Promote { id: ONE }), ChangeErrorKind::NotALearner);
+        assert_eq!(rejection(&Change::Promote { id: three }), ChangeErrorKind::NotFound);
+        assert_eq!(rejection(&Change::Remove { id: three }), ChangeErrorKind::NotFound);
         let update = Change::Update { id: ONE, urls: urls("http://h:2") };
-        assert_eq!(refusal(&update), ChangeErrorKind::AddressTaken);
+        assert_eq!(rejection(&update), ChangeErrorKind::AddressTaken);
     }
 
     #[test]
-    fn changes_and_errors_survive_the_way_to_the_leader() {
+    fn changes_and_error_kinds_round_trip() {
         let urls = vec!["http://h:1".to_owned()];
         let (voters, learners) = ([ONE].into(), [TWO].into());
         for change in [

@@ -7,21 +7,21 @@ use quorate_raft::Instant;
 /// The core's clock, which measures the time since the node started.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Clock {
-    origin: tokio::time::Instant,
+    epoch: tokio::time::Instant,
 }
 
 impl Clock {
     pub(crate) fn start() -> Self {
-        Self { origin: tokio::time::Instant::now() }
+        Self { epoch: tokio::time::Instant::now() }
     }
 
     pub(crate) fn now(self) -> Instant {
-        Instant::new(self.origin.elapsed())
+        Instant::new(self.epoch.elapsed())
     }
 
     pub(crate) fn at(self, instant: Instant) -> tokio::time::Instant {
         // Cap distant deadlines, so that they stay within the range of the timer.
         const FAR: Duration = Duration::from_secs(60 * 60 * 24 * 365);
-        self.origin + instant.since_origin().min(FAR)
+        self.epoch + instant.since_origin().min(FAR)
     }
 }

@@ -17,7 +17,7 @@ use crate::names::Names;
 pub struct NodeConfig {
     /// The cluster id, which is unique, permanent, and the same on all members. A member rejects
     /// peers and logs of other clusters. An existing data directory determines the id
-    /// ([`crate::Owned`]).
+    /// ([`crate::StoredIdentity`]).
     pub cluster: u64,
     /// The number of this member. It must not be 0 and must never be reused.
     pub member: NodeId,
@@ -108,7 +108,7 @@ impl Timing {
             });
         }
         if self.election_timeout_max <= self.election_timeout {
-            return Err(ConfigError::ElectionTimeoutsAlike {
+            return Err(ConfigError::ElectionTimeoutRangeEmpty {
                 election_timeout: self.election_timeout,
                 election_timeout_max: self.election_timeout_max,
             });
@@ -140,7 +140,7 @@ impl NodeConfig {
         }
         for peer in &self.peers {
             if !seen.insert(peer.id) {
-                return Err(ConfigError::IdTwice { id: peer.id });
+                return Err(ConfigError::DuplicateId { id: peer.id });
             }
             check_urls(peer.id, &peer.urls)?;
         }
@@ -214,7 +214,7 @@ pub enum ConfigError {
     IdZero,
     /// Two members have the same id.
     #[error("two members have the id {id}; each member needs a unique id")]
-    IdTwice {
+    DuplicateId {
         /// The id.
         id: NodeId,
     },
@@ -222,7 +222,7 @@ pub enum ConfigError {
     #[error(
         "members {first} and {second} are both at {address}; each member needs its own address"
     )]
-    AddressTwice {
+    DuplicateAddress {
         /// The address.
         address: String,
         /// The first member with this address.
@@ -275,7 +275,7 @@ pub enum ConfigError {
          {election_timeout:?}, so all members would start elections at once and split the vote; \
          set it to twice election_timeout"
     )]
-    ElectionTimeoutsAlike {
+    ElectionTimeoutRangeEmpty {
         /// The minimum election timeout.
         election_timeout: Duration,
         /// The maximum election timeout.
@@ -320,18 +320,18 @@ mod tests {
     }
 
     #[test]
-    fn members_that_contradict_each_other_are_refused() {
+    fn members_that_contradict_each_other_are_rejected() {
         assert_eq!(check(1, vec![peer(2, &["http://h:1", "http://[::1]:2/"])]), Ok(()));
         assert_eq!(check(0, vec![]), Err(ConfigError::IdZero));
         assert_eq!(check(1, vec![peer(0, &["http://h:1"])]), Err(ConfigError::IdZero));
-        let twice = Err(ConfigError::IdTwice { id: NodeId::new(1) });
+        let twice = Err(ConfigError::DuplicateId { id: NodeId::new(1) });
         assert_eq!(check(1, vec![peer(1, &["http://h:1"])]), twice);
         let unreachable = Err(ConfigError::Unreachable { id: NodeId::new(2) });
         assert_eq!(check(1, vec![peer(2, &[])]), unreachable);
     }
 
     #[test]
-    fn an_address_that_nobody_can_connect_to_is_refused_with_the_reason() {
+    fn an_address_that_nobody_can_connect_to_is_rejected_with_the_reason() {
         for (address, expected) in [
             ("http://h:1", "it has a scheme or a path"),
             ("h", "it has no port"),
@@ -351,7 +351,7 @@ mod tests {
     }
 
     #[test]
-    fn timers_that_cannot_work_together_are_refused() {
+    fn timers_that_cannot_work_together_are_rejected() {
         let timing = |heartbeat, election| {
             Timing::new(Duration::from_millis(heartbeat), Duration::from_millis(election)).check()
         };
@@ -362,6 +362,6 @@ mod tests {
         assert!(matches!(timing(100, long), Err(ConfigError::ElectionTimeoutTooLong { .. })));
         let timing = Timing::default();
         let alike = Timing { election_timeout_max: timing.election_timeout, ..timing }.check();
-        assert!(matches!(alike, Err(ConfigError::ElectionTimeoutsAlike { .. })));
+        assert!(matches!(alike, Err(ConfigError::ElectionTimeoutRangeEmpty { .. })));
     }
 }

@@ -9,7 +9,7 @@ use quorate_raft::{FlowName, Index, Instant, NodeId, RoleName, Standing};
 use quorate_replica::Replica;
 
 use crate::machine::Machine;
-use crate::transport::seat;
+use crate::transport::member_number;
 
 /// The maximum number of log bytes read for display. The newest entry is included regardless of its
 /// size.
@@ -27,19 +27,19 @@ pub struct NodeDetail {
     /// The leader of the current term, if known.
     pub leader: Option<NodeId>,
     /// The index just before the first log entry. A snapshot covers the entries up to it.
-    pub base: u64,
+    pub base_index: u64,
     /// The index of the last log entry.
-    pub last: u64,
+    pub last_index: u64,
     /// The highest index that is durable on this member.
-    pub durable: u64,
+    pub durable_index: u64,
     /// The highest index known to be committed.
-    pub commit: u64,
+    pub commit_index: u64,
     /// The highest index applied to the state machine.
-    pub applied: u64,
+    pub applied_index: u64,
     /// The last index covered by the newest snapshot, or 0 without a snapshot.
-    pub snapshot: u64,
+    pub snapshot_index: u64,
     /// The kind of this member in the current membership.
-    pub standing: Standing,
+    pub member_kind: Standing,
     /// The election timer. `None` on a leader, on a learner, and on a new member that has not
     /// caught up.
     pub election_timer: Option<TimerDetail>,
@@ -64,11 +64,11 @@ pub struct PeerDetail {
     /// The member id.
     pub id: NodeId,
     /// The highest index known to be durable on the peer.
-    pub matched: u64,
+    pub match_index: u64,
     /// The index of the next entry to send.
-    pub next: u64,
+    pub next_index: u64,
     /// The replication state.
-    pub flow: FlowName,
+    pub state: FlowName,
     /// The time since the last message from the peer.
     pub silence: Duration,
 }
@@ -102,24 +102,24 @@ impl NodeDetail {
             limit: timer.due_at.since(timer.set_at),
         });
         let peers = raft.peer_views().into_iter().map(|peer| PeerDetail {
-            id: seat(peer.id),
-            matched: peer.matched.value(),
-            next: peer.next.value(),
-            flow: peer.flow,
+            id: member_number(peer.id),
+            match_index: peer.matched.value(),
+            next_index: peer.next.value(),
+            state: peer.flow,
             silence: now.since(peer.heard_at),
         });
         Self {
             role: status.role,
             term: status.term.value(),
-            voted_for: status.vote.map(seat),
-            leader: status.leader.map(seat),
-            base: status.base.index.value(),
-            last: status.last.index.value(),
-            durable: status.durable.value(),
-            commit: status.commit.value(),
-            applied: replica.applied().index.value(),
-            snapshot: replica.snapshot_point().index.value(),
-            standing: status.standing,
+            voted_for: status.vote.map(member_number),
+            leader: status.leader.map(member_number),
+            base_index: status.base.index.value(),
+            last_index: status.last.index.value(),
+            durable_index: status.durable.value(),
+            commit_index: status.commit.value(),
+            applied_index: replica.applied().index.value(),
+            snapshot_index: replica.snapshot_point().index.value(),
+            member_kind: status.standing,
             election_timer: timer,
             peers: peers.collect(),
             entries: last_entries(replica.log(), status.commit, entries_max),
@@ -129,7 +129,7 @@ impl NodeDetail {
 
 /// Returns the last entries of the log, within [`SHOWN_BYTES_MAX`]. If the log cannot be read, the
 /// result is empty; replication or apply reports the error.
-fn last_entries(log: &Log<RealDisk>, commit: Index, entries_max: u64) -> Vec<EntryDetail> {
+fn last_entries(log: &Log<RealDisk>, commit_index: Index, entries_max: u64) -> Vec<EntryDetail> {
     let (base, end) = (log.base().index, log.last().index.next());
     let oldest = end.value().saturating_sub(entries_max).max(base.value() + 1);
     let fits = |&first: &u64| {
@@ -145,7 +145,7 @@ fn last_entries(log: &Log<RealDisk>, commit: Index, entries_max: u64) -> Vec<Ent
     let detail = |entry: quorate_log::Entry| EntryDetail {
         index: entry.id.index.value(),
         term: entry.id.term.value(),
-        is_committed: entry.id.index <= commit,
+        is_committed: entry.id.index <= commit_index,
         kind: entry.kind,
         body: entry.body,
     };

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 /// A lock-free histogram of durations. A reader may see its buckets at slightly different moments.
 #[derive(Debug)]
-pub struct DurationCounts {
+pub struct DurationHistogram {
     bounds: &'static [Duration],
     /// The size of each bucket, not cumulative. An extra last bucket holds the durations above all
     /// bounds.
@@ -13,7 +13,7 @@ pub struct DurationCounts {
     nanos: AtomicU64,
 }
 
-/// The values of a [`DurationCounts`] histogram.
+/// The values of a [`DurationHistogram`] histogram.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Durations {
     /// The cumulative buckets in ascending order: each upper bound, with the number of durations up
@@ -25,7 +25,7 @@ pub struct Durations {
     pub sum: Duration,
 }
 
-impl DurationCounts {
+impl DurationHistogram {
     /// Creates a histogram with these upper bounds, which must be in ascending order.
     #[must_use]
     pub fn new(bounds: &'static [Duration]) -> Self {
@@ -36,8 +36,8 @@ impl DurationCounts {
 
     /// Records one duration.
     pub fn add(&self, duration: Duration) {
-        let place = self.bounds.partition_point(|bound| *bound < duration);
-        self.counts[place].fetch_add(1, Ordering::Relaxed);
+        let bucket = self.bounds.partition_point(|bound| *bound < duration);
+        self.counts[bucket].fetch_add(1, Ordering::Relaxed);
         // The sum overflows only after 584 years.
         let nanos = u64::try_from(duration.as_nanos()).unwrap_or(u64::MAX);
         self.nanos.fetch_add(nanos, Ordering::Relaxed);
@@ -47,12 +47,12 @@ impl DurationCounts {
     #[must_use]
     pub fn read(&self) -> Durations {
         let mut count = 0;
-        let mut so_far = self.counts.iter().map(|more| {
+        let mut cumulative = self.counts.iter().map(|more| {
             count += more.load(Ordering::Relaxed);
             count
         });
-        let at_most = self.bounds.iter().copied().zip(&mut so_far).collect();
-        so_far.for_each(drop);
+        let at_most = self.bounds.iter().copied().zip(&mut cumulative).collect();
+        cumulative.for_each(drop);
         let sum = Duration::from_nanos(self.nanos.load(Ordering::Relaxed));
         Durations { at_most, count, sum }
     }
@@ -65,8 +65,8 @@ mod tests {
     const BOUNDS: [Duration; 2] = [Duration::from_millis(1), Duration::from_millis(2)];
 
     #[test]
-    fn each_duration_counts_below_every_bound_that_it_keeps() {
-        let counts = DurationCounts::new(&BOUNDS);
+    fn histogram_buckets_are_cumulative() {
+        let counts = DurationHistogram::new(&BOUNDS);
         for micros in [0, 1000, 1001, 2000, 2001, 90_000] {
             counts.add(Duration::from_micros(micros));
         }
@@ -76,8 +76,8 @@ mod tests {
     }
 
     #[test]
-    fn nothing_was_counted_at_first() {
-        let read = DurationCounts::new(&BOUNDS).read();
+    fn a_new_histogram_is_empty() {
+        let read = DurationHistogram::new(&BOUNDS).read();
         assert_eq!((read.count, read.sum), (0, Duration::ZERO));
         assert_eq!(read.at_most, [(BOUNDS[0], 0), (BOUNDS[1], 0)]);
     }

@@ -17,7 +17,7 @@ use crate::node::COMMAND_BYTES_MAX;
 pub enum Error {
     /// The command was rejected; it will not be applied.
     #[error(transparent)]
-    Refused(#[from] Refused),
+    Rejected(#[from] Refused),
     /// The outcome is unknown, because a snapshot replaced the log range that may have contained
     /// the command.
     #[error("the outcome is unknown: the command may or may not have been applied")]
@@ -38,17 +38,17 @@ pub enum Error {
 
 /// The reason why a leadership transfer failed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum HandOverError {
+pub enum LeadershipTransferError {
     /// The transfer was not started.
     #[error(transparent)]
-    Refused(#[from] TransferError),
+    Rejected(#[from] TransferError),
     /// The target did not become leader within an election timeout, or another member was elected.
     #[error(
         "member {:x} did not take over in time; check that it is running and reachable, then try \
          again",
         to.value()
     )]
-    NotTaken {
+    NotElected {
         /// The target of the transfer.
         to: NodeId,
     },
@@ -112,7 +112,7 @@ impl fmt::Debug for StartError {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Halted {
     /// The application stopped the node.
-    Asked,
+    Requested,
     /// The member was removed from the cluster.
     Removed,
     /// A newer data directory of this member replaced this one.
@@ -137,7 +137,7 @@ impl Halted {
 impl fmt::Display for Halted {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Asked => f.write_str("the member was stopped"),
+            Self::Requested => f.write_str("the member was stopped"),
             Self::Removed => f.write_str(
                 "this member was removed from the cluster. To bring the host back, add a new \
                  member ('quorate member add'), and start it with an empty data directory and \

@@ -3,26 +3,26 @@
 use quorate_raft::{NodeId, Status, TransferError};
 use tokio::sync::oneshot;
 
-use crate::error::HandOverError;
-use crate::transport::seat;
+use crate::error::LeadershipTransferError;
+use crate::transport::member_number;
 
 /// A caller that waits for a leadership transfer.
-pub(crate) type HandOverWaiter = oneshot::Sender<Result<NodeId, HandOverError>>;
+pub(crate) type TransferWaiter = oneshot::Sender<Result<NodeId, LeadershipTransferError>>;
 
 /// The callers that wait for a leadership transfer, each with its target.
 #[derive(Debug, Default)]
-pub(crate) struct HandOvers(Vec<(NodeId, HandOverWaiter)>);
+pub(crate) struct PendingTransfers(Vec<(NodeId, TransferWaiter)>);
 
-impl HandOvers {
+impl PendingTransfers {
     /// Registers the caller of a transfer that has started, or returns the rejection to it.
-    pub(crate) fn add(&mut self, begun: Result<NodeId, TransferError>, waiter: HandOverWaiter) {
+    pub(crate) fn add(&mut self, begun: Result<NodeId, TransferError>, waiter: TransferWaiter) {
         match begun {
             Ok(to) => self.0.push((to, waiter)),
-            Err(mut refused) => {
-                if let TransferError::NotLeader { leader: Some(leader) } = &mut refused {
-                    *leader = seat(*leader);
+            Err(mut rejected) => {
+                if let TransferError::NotLeader { leader: Some(leader) } = &mut rejected {
+                    *leader = member_number(*leader);
                 }
-                waiter.send(Err(HandOverError::Refused(refused))).ok();
+                waiter.send(Err(LeadershipTransferError::Rejected(rejected))).ok();
             }
         }
     }
@@ -32,8 +32,10 @@ impl HandOvers {
     pub(crate) fn answer(&mut self, status: &Status, transferring: Option<NodeId>) {
         for (to, waiter) in self.0.extract_if(.., |(to, _)| is_over(*to, status, transferring)) {
             let outcome = match status.leader {
-                Some(leader) if leader == to => Ok(seat(to)),
-                Some(_) | None => Err(HandOverError::NotTaken { to: seat(to) }),
+                Some(leader) if leader == to => Ok(member_number(to)),
+                Some(_) | None => {
+                    Err(LeadershipTransferError::NotElected { to: member_number(to) })
+                }
             };
             waiter.send(outcome).ok();
         }

@@ -12,7 +12,7 @@ use tokio::sync::{Notify, oneshot};
 use crate::change::{Change, ChangeWaiter};
 use crate::detail::NodeDetail;
 use crate::error::Halted;
-use crate::handover::HandOverWaiter;
+use crate::handover::TransferWaiter;
 use crate::query::Query;
 use crate::replies::{ReadWaiter, ReplyWaiter};
 
@@ -25,10 +25,10 @@ pub(crate) enum Event<M: StateMachine> {
     /// A client wants a read with this maximum staleness.
     ReadWithin(Duration, ReadWaiter),
     /// A client wants to run a query on the state machine.
-    Query(Box<dyn Query<M>>, Freshness),
+    Query(Box<dyn Query<M>>, Consistency),
     /// A client requests a leadership transfer. Without a target, the leader picks the voter that
     /// can take over soonest.
-    HandOver(Option<NodeId>, HandOverWaiter),
+    TransferLeadership(Option<NodeId>, TransferWaiter),
     /// A client requests the membership.
     Membership(oneshot::Sender<Membership>),
     /// A client requests the members with their metadata.
@@ -38,7 +38,7 @@ pub(crate) enum Event<M: StateMachine> {
     /// A client requests a membership change.
     Change(Change, ChangeWaiter),
     /// One peer rejected this member as removed from the cluster.
-    Refused,
+    Rejected,
     /// A quorum confirmed that this member was removed or replaced.
     Removed(Halted),
     /// A client waits until all earlier proposals are answered.
@@ -68,7 +68,7 @@ pub(crate) struct MembersView {
 
 /// The consistency level of a query.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Freshness {
+pub(crate) enum Consistency {
     /// The state reflects every command that any member answered before the query.
     Linearizable,
     /// The state is the local one, which may be stale.

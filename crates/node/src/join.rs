@@ -12,25 +12,25 @@ use quorate_raft::{Membership, NodeId};
 use quorate_replica::Members;
 
 use crate::config::Timing;
-use crate::context::Context;
+use crate::context::MemberMetadata;
 use crate::error::StartError;
-use crate::transport::{Patience, members};
+use crate::transport::{Timeouts, members};
 
 /// The time for which a joining member retries. Its peers may still be starting, or may not know it
 /// yet.
-const ASK_MAX: Duration = Duration::from_secs(10);
-const ASK_PAUSE: Duration = Duration::from_millis(200);
+const JOIN_TIMEOUT: Duration = Duration::from_secs(10);
+const JOIN_RETRY_INTERVAL: Duration = Duration::from_millis(200);
 
 /// The identity stored in a data directory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Owned {
+pub struct StoredIdentity {
     /// The id that the cluster was founded with.
     pub cluster: u64,
     /// The number of the member.
     pub member: NodeId,
 }
 
-impl Owned {
+impl StoredIdentity {
     /// Returns the identity stored in a data directory, if any. `cluster` is the configured cluster
     /// id. A blank log of another cluster is deleted, because that cluster was never founded.
     ///
@@ -75,7 +75,9 @@ pub struct Joined {
 #[derive(Debug, thiserror::Error)]
 pub enum JoinError {
     /// No member responded.
-    #[error("no member of the cluster answers ({reason}); specify the peer URL of a running member")]
+    #[error(
+        "no member of the cluster answers ({reason}); specify the peer URL of a running member"
+    )]
     Unreachable {
         /// The last error.
         reason: String,
@@ -101,13 +103,14 @@ impl Joined {
         own: &[String],
         timing: Timing,
     ) -> Result<Self, JoinError> {
-        let patience = Patience { silence_max: timing.election_timeout_max };
-        let ends_at = tokio::time::Instant::now() + ASK_MAX;
-        let mut is_said = false;
+        let timeouts = Timeouts { silence_max: timing.election_timeout_max };
+        let ends_at = tokio::time::Instant::now() + JOIN_TIMEOUT;
+        let mut is_logged = false;
         loop {
-            let mut failed = JoinError::Unreachable { reason: "no other peer URL is configured".to_owned() };
+            let mut failed =
+                JoinError::Unreachable { reason: "no other peer URL is configured".to_owned() };
             for url in peer_urls.iter().filter(|url| !own.contains(url)) {
-                match members::list(url, patience).await {
+                match members::list(url, timeouts).await {
                     Ok((cluster, members)) => match find_own(&members, own) {
                         Some(member) => return Ok(Self::begin(cluster, member, members)),
                         None => failed = JoinError::Unknown { urls: own.join(",") },
@@ -122,11 +125,11 @@ impl Joined {
             if ends_at <= tokio::time::Instant::now() {
                 return Err(failed);
             }
-            if !std::mem::replace(&mut is_said, true) {
-                let seconds = ASK_MAX.as_secs();
+            if !std::mem::replace(&mut is_logged, true) {
+                let seconds = JOIN_TIMEOUT.as_secs();
                 tracing::info!(reason = %failed, "cannot join yet; retrying for {seconds} s");
             }
-            tokio::time::sleep(ASK_PAUSE).await;
+            tokio::time::sleep(JOIN_RETRY_INTERVAL).await;
         }
     }
 
@@ -145,7 +148,7 @@ impl Joined {
 /// Returns the member that has one of these URLs.
 fn find_own(members: &Members, own: &[String]) -> Option<NodeId> {
     let is_own = |context: &Bytes| {
-        let known = Context::decode(context).unwrap_or_default().urls;
+        let known = MemberMetadata::decode(context).unwrap_or_default().urls;
         known.iter().any(|url| own.contains(url))
     };
     let found = members.contexts.iter().find(|(_, context)| is_own(context));
@@ -157,7 +160,8 @@ mod tests {
     use super::*;
 
     fn members() -> Members {
-        let context = |url: &str| Context { urls: vec![url.into()], is_to_vote: true }.encode();
+        let context =
+            |url: &str| MemberMetadata { urls: vec![url.into()], auto_promote: true }.encode();
         let (one, two) = (NodeId::new(1).in_directory(7), NodeId::new(2));
         Members {
             contexts: [(one, context("http://h:1")), (two, context("http://h:2"))].into(),
@@ -167,7 +171,7 @@ mod tests {
 
     /// This also applies to a voter that has lost its data directory.
     #[test]
-    fn a_member_begins_with_the_others() {
+    fn a_joining_member_excludes_itself() {
         for (url, number) in [("http://h:1", 1), ("http://h:2", 2)] {
             let own = find_own(&members(), &[url.to_owned()]).expect("it is a member");
             let joined = Joined::begin(7, own, members());
@@ -179,15 +183,15 @@ mod tests {
     }
 
     #[test]
-    fn files_of_others_are_no_data() {
+    fn unrelated_files_are_ignored() {
         let dir = tempfile::tempdir().unwrap();
         assert!(is_vacant(&dir.path().join("missing")));
         std::fs::create_dir(dir.path().join("lost+found")).unwrap();
         std::fs::write(dir.path().join("README"), "").unwrap();
         assert!(is_vacant(dir.path()));
-        assert_eq!(Owned::load(dir.path(), 1).unwrap(), None);
+        assert_eq!(StoredIdentity::load(dir.path(), 1).unwrap(), None);
         std::fs::write(dir.path().join(IDENTITY_FILE), "damaged").unwrap();
         assert!(!is_vacant(dir.path()));
-        assert!(Owned::load(dir.path(), 1).is_err());
+        assert!(StoredIdentity::load(dir.path(), 1).is_err());
     }
 }

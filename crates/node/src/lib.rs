@@ -7,7 +7,7 @@
 //! ```no_run
 //! use std::io::{self, Read};
 //!
-//! use quorate_node::{Command, Node, StateMachine, Wants, WriteOut};
+//! use quorate_node::{Command, Node, ReplyMode, StateMachine, WriteSnapshot};
 //!
 //! /// The number of applied commands.
 //! #[derive(Default)]
@@ -19,13 +19,13 @@
 //!     fn apply(&mut self, commands: &[Command], replies: &mut Vec<u64>) {
 //!         for command in commands {
 //!             self.0 += 1;
-//!             if command.wants == Wants::Reply {
+//!             if command.reply_mode == ReplyMode::Reply {
 //!                 replies.push(self.0);
 //!             }
 //!         }
 //!     }
 //!
-//!     fn snapshot(&self) -> WriteOut {
+//!     fn snapshot(&self) -> WriteSnapshot {
 //!         let count = self.0;
 //!         Box::new(move |out| out.write_all(&count.to_be_bytes()))
 //!     }
@@ -116,9 +116,9 @@ pub use bytes::Bytes;
 pub use change::{Change, ChangeError, ChangeErrorKind};
 pub use config::{ConfigError, NodeConfig, Peer, Timing};
 pub use detail::{EntryDetail, NodeDetail, PeerDetail, TimerDetail};
-pub use durations::{DurationCounts, Durations};
-pub use error::{Error, Halted, HandOverError, StartError};
-pub use join::{JoinError, Joined, Owned, is_vacant};
+pub use durations::{DurationHistogram, Durations};
+pub use error::{Error, Halted, LeadershipTransferError, StartError};
+pub use join::{JoinError, Joined, StoredIdentity, is_vacant};
 pub use metrics::{NodeMetrics, PeerMetrics};
 pub use names::Names;
 pub use node::{COMMAND_BYTES_MAX, MemberInfo, Node};

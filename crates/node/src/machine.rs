@@ -10,10 +10,10 @@ impl<M: StateMachine<Reply: Send + 'static> + Send + 'static> Machine for M {}
 
 /// An empty state machine for tests.
 #[cfg(test)]
-pub(crate) struct Nothing;
+pub(crate) struct EmptyMachine;
 
 #[cfg(test)]
-impl StateMachine for Nothing {
+impl StateMachine for EmptyMachine {
     type Reply = ();
 
     fn apply(&mut self, _: &[quorate_replica::Command], _: &mut Vec<()>) {}

@@ -11,7 +11,7 @@ use quorate_raft::{Event as CoreEvent, NodeId};
 use quorate_replica::Note;
 
 use crate::board::NodeStatus;
-use crate::durations::{DurationCounts, Durations};
+use crate::durations::{DurationHistogram, Durations};
 
 /// The counters and gauges of a node.
 #[derive(Clone, Debug)]
@@ -19,11 +19,11 @@ pub struct NodeMetrics {
     /// The status summary.
     pub status: NodeStatus,
     /// The index of the last log entry.
-    pub last: u64,
+    pub last_index: u64,
     /// The highest index that is synced to disk.
-    pub durable: u64,
+    pub durable_index: u64,
     /// The last index covered by the newest snapshot, or 0 without a snapshot.
-    pub snapshot: u64,
+    pub snapshot_index: u64,
     /// The size of the last snapshot written, or 0 before the first.
     pub snapshot_bytes: u64,
     /// The number of snapshots written.
@@ -66,7 +66,7 @@ pub struct PeerMetrics {
     /// The number of messages dropped because there was no connection or the queue was full.
     pub dropped: u64,
     /// The highest index known to be durable on the peer. Only a leader knows it.
-    pub matched: Option<u64>,
+    pub match_index: Option<u64>,
     /// The heartbeat round-trip times, which only a leader measures.
     pub round_trips: Durations,
 }
@@ -119,9 +119,9 @@ static ROUND_TRIP_BOUNDS: [Duration; 16] = [
 /// The counters that are not specific to a peer.
 #[derive(Debug)]
 pub(crate) struct Counters {
-    last: AtomicU64,
-    durable: AtomicU64,
-    snapshot: AtomicU64,
+    last_index: AtomicU64,
+    durable_index: AtomicU64,
+    snapshot_index: AtomicU64,
     snapshot_bytes: AtomicU64,
     snapshots_taken: AtomicU64,
     snapshots_installed: AtomicU64,
@@ -135,16 +135,16 @@ pub(crate) struct Counters {
     reads_waiting: AtomicU64,
     pub(crate) proposals_failed: AtomicU64,
     pub(crate) reads_failed: AtomicU64,
-    pub(crate) syncs: DurationCounts,
+    pub(crate) syncs: DurationHistogram,
 }
 
 /// The gauges that the driver publishes after each round.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Shown {
+pub(crate) struct Gauges {
     pub(crate) leader: Option<NodeId>,
-    pub(crate) last: u64,
-    pub(crate) durable: u64,
-    pub(crate) snapshot: u64,
+    pub(crate) last_index: u64,
+    pub(crate) durable_index: u64,
+    pub(crate) snapshot_index: u64,
     pub(crate) proposals_pending: u64,
     pub(crate) reads_waiting: u64,
 }
@@ -152,9 +152,9 @@ pub(crate) struct Shown {
 impl Default for Counters {
     fn default() -> Self {
         Self {
-            last: AtomicU64::new(0),
-            durable: AtomicU64::new(0),
-            snapshot: AtomicU64::new(0),
+            last_index: AtomicU64::new(0),
+            durable_index: AtomicU64::new(0),
+            snapshot_index: AtomicU64::new(0),
             snapshot_bytes: AtomicU64::new(0),
             snapshots_taken: AtomicU64::new(0),
             snapshots_installed: AtomicU64::new(0),
@@ -167,21 +167,21 @@ impl Default for Counters {
             reads_waiting: AtomicU64::new(0),
             proposals_failed: AtomicU64::new(0),
             reads_failed: AtomicU64::new(0),
-            syncs: DurationCounts::new(&SYNC_BOUNDS),
+            syncs: DurationHistogram::new(&SYNC_BOUNDS),
         }
     }
 }
 
 impl Counters {
     /// Publishes the gauges. Only the driver calls this.
-    pub(crate) fn show(&self, shown: Shown) {
-        self.last.store(shown.last, Ordering::Relaxed);
-        self.durable.store(shown.durable, Ordering::Relaxed);
-        self.snapshot.store(shown.snapshot, Ordering::Relaxed);
-        self.proposals_pending.store(shown.proposals_pending, Ordering::Relaxed);
-        self.reads_waiting.store(shown.reads_waiting, Ordering::Relaxed);
+    pub(crate) fn publish(&self, gauges: Gauges) {
+        self.last_index.store(gauges.last_index, Ordering::Relaxed);
+        self.durable_index.store(gauges.durable_index, Ordering::Relaxed);
+        self.snapshot_index.store(gauges.snapshot_index, Ordering::Relaxed);
+        self.proposals_pending.store(gauges.proposals_pending, Ordering::Relaxed);
+        self.reads_waiting.store(gauges.reads_waiting, Ordering::Relaxed);
         // The re-election of the same leader is not a leader change.
-        if let Some(leader) = shown.leader.map(NodeId::value)
+        if let Some(leader) = gauges.leader.map(NodeId::value)
             && leader != self.leader.load(Ordering::Relaxed)
         {
             self.leader.store(leader, Ordering::Relaxed);
@@ -214,9 +214,9 @@ impl Counters {
         let load = |number: &AtomicU64| number.load(Ordering::Relaxed);
         NodeMetrics {
             status,
-            last: load(&self.last),
-            durable: load(&self.durable),
-            snapshot: load(&self.snapshot),
+            last_index: load(&self.last_index),
+            durable_index: load(&self.durable_index),
+            snapshot_index: load(&self.snapshot_index),
             snapshot_bytes: load(&self.snapshot_bytes),
             snapshots_taken: load(&self.snapshots_taken),
             snapshots_installed: load(&self.snapshots_installed),
@@ -241,8 +241,8 @@ pub(crate) struct PeerCounters {
     received_bytes: AtomicU64,
     dropped: AtomicU64,
     /// [`NOT_LEADING`], or an index.
-    matched: AtomicU64,
-    round_trips: DurationCounts,
+    match_index: AtomicU64,
+    round_trips: DurationHistogram,
 }
 
 /// The match index stored while this member is not the leader.
@@ -254,8 +254,8 @@ impl Default for PeerCounters {
             sent_bytes: AtomicU64::new(0),
             received_bytes: AtomicU64::new(0),
             dropped: AtomicU64::new(0),
-            matched: AtomicU64::new(NOT_LEADING),
-            round_trips: DurationCounts::new(&ROUND_TRIP_BOUNDS),
+            match_index: AtomicU64::new(NOT_LEADING),
+            round_trips: DurationHistogram::new(&ROUND_TRIP_BOUNDS),
         }
     }
 }
@@ -277,19 +277,19 @@ impl PeerCounters {
         self.round_trips.add(time);
     }
 
-    pub(crate) fn show_matched(&self, matched: Option<u64>) {
-        self.matched.store(matched.unwrap_or(NOT_LEADING), Ordering::Relaxed);
+    pub(crate) fn publish_match_index(&self, match_index: Option<u64>) {
+        self.match_index.store(match_index.unwrap_or(NOT_LEADING), Ordering::Relaxed);
     }
 
     pub(crate) fn read(&self, id: NodeId, is_connected: bool) -> PeerMetrics {
-        let matched = self.matched.load(Ordering::Relaxed);
+        let match_index = self.match_index.load(Ordering::Relaxed);
         PeerMetrics {
             id,
             is_connected,
             sent_bytes: self.sent_bytes.load(Ordering::Relaxed),
             received_bytes: self.received_bytes.load(Ordering::Relaxed),
             dropped: self.dropped.load(Ordering::Relaxed),
-            matched: (matched != NOT_LEADING).then_some(matched),
+            match_index: (match_index != NOT_LEADING).then_some(match_index),
             round_trips: self.round_trips.read(),
         }
     }
@@ -331,18 +331,25 @@ fn count(number: &AtomicU64) {
 mod tests {
     use super::*;
 
-    fn shown(leader: Option<u64>) -> Shown {
+    fn gauges(leader: Option<u64>) -> Gauges {
         let leader = leader.map(NodeId::new);
-        Shown { leader, last: 0, durable: 0, snapshot: 0, proposals_pending: 0, reads_waiting: 0 }
+        Gauges {
+            leader,
+            last_index: 0,
+            durable_index: 0,
+            snapshot_index: 0,
+            proposals_pending: 0,
+            reads_waiting: 0,
+        }
     }
 
     #[test]
-    fn a_leader_that_comes_back_is_no_change_and_another_is() {
+    fn a_re_election_is_not_a_leader_change() {
         let counters = Counters::default();
         let changes = || counters.leader_changes.load(Ordering::Relaxed);
         let seen = [(None, 0), (Some(1), 1), (Some(1), 1), (None, 1), (Some(1), 1), (Some(2), 2)];
         for (leader, expected) in seen {
-            counters.show(shown(leader));
+            counters.publish(gauges(leader));
             assert_eq!(changes(), expected, "after {leader:?}");
         }
     }
@@ -359,13 +366,13 @@ mod tests {
     }
 
     #[test]
-    fn how_far_a_peer_is_only_a_leader_knows() {
+    fn only_a_leader_reports_a_match_index() {
         let counters = PeerCounters::default();
-        let matched = || counters.read(NodeId::new(1), true).matched;
-        assert_eq!(matched(), None);
-        counters.show_matched(Some(0));
-        assert_eq!(matched(), Some(0));
-        counters.show_matched(None);
-        assert_eq!(matched(), None);
+        let match_index = || counters.read(NodeId::new(1), true).match_index;
+        assert_eq!(match_index(), None);
+        counters.publish_match_index(Some(0));
+        assert_eq!(match_index(), Some(0));
+        counters.publish_match_index(None);
+        assert_eq!(match_index(), None);
     }
 }

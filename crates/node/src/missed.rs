@@ -9,22 +9,22 @@ use quorate_raft::NodeId;
 use tokio::time::{Instant, sleep};
 
 use crate::config::{NodeConfig, Timing};
-use crate::transport::{Patience, members};
+use crate::transport::{Timeouts, members};
 
-const ASK_MAX: Duration = Duration::from_secs(10);
-const ASK_PAUSE: Duration = Duration::from_millis(200);
+const JOIN_TIMEOUT: Duration = Duration::from_secs(10);
+const JOIN_RETRY_INTERVAL: Duration = Duration::from_millis(200);
 
 /// The check whether a member with a damaged log may rejoin the cluster.
 ///
 /// **Invariant.** A positive result comes from a leader that a quorum of the other members has
 /// confirmed.
-pub(crate) struct Others {
+pub(crate) struct RejoinCheck {
     member: NodeId,
     urls: Vec<String>,
     timing: Timing,
 }
 
-impl Others {
+impl RejoinCheck {
     /// Creates a check that contacts the configured peers.
     pub(crate) fn of(config: &NodeConfig) -> Self {
         let urls = config.peers.iter().flat_map(|peer| peer.urls.clone());
@@ -34,7 +34,7 @@ impl Others {
 
     /// Returns whether `cluster` is available and still lists this member. `reason` describes the
     /// damage, for the log message. Blocks the calling thread.
-    pub(crate) fn miss_it(&self, cluster: u64, reason: &str) -> bool {
+    pub(crate) fn may_rejoin(&self, cluster: u64, reason: &str) -> bool {
         if self.urls.is_empty() {
             return false;
         }
@@ -48,11 +48,11 @@ impl Others {
     }
 
     async fn ask(&self, cluster: u64) -> bool {
-        let patience = Patience { silence_max: self.timing.election_timeout_max };
-        let ends_at = Instant::now() + ASK_MAX;
+        let timeouts = Timeouts { silence_max: self.timing.election_timeout_max };
+        let ends_at = Instant::now() + JOIN_TIMEOUT;
         loop {
             for url in &self.urls {
-                if let Ok((founded, members)) = members::list(url, patience).await
+                if let Ok((founded, members)) = members::list(url, timeouts).await
                     && members.cluster(founded) == cluster
                 {
                     let mut members = members.membership.members();
@@ -62,7 +62,7 @@ impl Others {
             if ends_at <= Instant::now() {
                 return false;
             }
-            sleep(ASK_PAUSE).await;
+            sleep(JOIN_RETRY_INTERVAL).await;
         }
     }
 }

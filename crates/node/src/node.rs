@@ -12,19 +12,19 @@ use quorate_raft::{Membership, NodeId};
 use quorate_replica::StateMachine;
 use tokio::sync::{oneshot, watch};
 
-use crate::board::{Board, NodeStatus};
+use crate::board::{NodeStatus, SharedStatus};
 use crate::builder::NodeBuilder;
-use crate::change::{Change, ChangeError, ChangeErrorKind, Changed};
+use crate::change::{Change, ChangeError, ChangeErrorKind, ChangeReply};
 use crate::config::NodeConfig;
-use crate::context::Context;
+use crate::context::MemberMetadata;
 use crate::detail::NodeDetail;
-use crate::error::{Error, Halted, HandOverError, StartError};
-use crate::inbox::{Event, Freshness, Inbox};
+use crate::error::{Error, Halted, LeadershipTransferError, StartError};
+use crate::inbox::{Consistency, Event, Inbox};
 use crate::metrics::{Attempt, Counters, NodeMetrics};
 use crate::owner;
-use crate::query::query;
+use crate::query::new_query;
 use crate::replies::Outbox;
-use crate::transport::{Patience, Peers, Slots, Whoami, members, seat};
+use crate::transport::{LocalIdentity, Peers, SharedPeers, Timeouts, member_number, members};
 
 /// The maximum size of a command. Heartbeats can be delayed behind a command, so handling one must
 /// take far less than an election timeout.
@@ -60,7 +60,7 @@ impl<M: StateMachine> Clone for Node<M> {
 impl<M: StateMachine> fmt::Debug for Node<M> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Node")
-            .field("status", &self.inner.board.read())
+            .field("status", &self.inner.status.read())
             .field("halted", &*self.inner.halted.borrow())
             .finish()
     }
@@ -68,12 +68,12 @@ impl<M: StateMachine> fmt::Debug for Node<M> {
 
 struct Inner<M: StateMachine> {
     inbox: Arc<Inbox<M>>,
-    board: Arc<Board>,
+    status: Arc<SharedStatus>,
     counters: Arc<Counters>,
-    peers: Slots,
+    peers: SharedPeers,
     halted: watch::Receiver<Option<Halted>>,
-    whoami: Whoami,
-    patience: Patience,
+    local: LocalIdentity,
+    timeouts: Timeouts,
 }
 
 impl<M: StateMachine> Drop for Inner<M> {
@@ -104,21 +104,21 @@ where
     pub async fn start(config: NodeConfig, machine: M) -> Result<Self, StartError> {
         config.check()?;
         let inbox = Arc::new(Inbox::new());
-        let board = Arc::new(Board::default());
+        let status = Arc::new(SharedStatus::default());
         let counters = Arc::new(Counters::default());
-        let peers = Slots::new(Peers::new(config.names.clone()));
+        let peers = SharedPeers::new(Peers::new(config.names.clone()));
         let (halt, halted) = watch::channel(None);
         let outbox = Outbox::start();
-        let parts = owner::Parts {
+        let shared = owner::Shared {
             inbox: inbox.clone(),
             outbox,
-            board: board.clone(),
+            status: status.clone(),
             counters: counters.clone(),
             peers: peers.clone(),
         };
-        let patience = Patience { silence_max: config.timing.election_timeout_max };
-        let whoami = owner::start(config, machine, parts, halt).await?;
-        let inner = Inner { inbox, board, counters, peers, halted, whoami, patience };
+        let timeouts = Timeouts { silence_max: config.timing.election_timeout_max };
+        let local = owner::start(config, machine, shared, halt).await?;
+        let inner = Inner { inbox, status, counters, peers, halted, local, timeouts };
         Ok(Self { inner: Arc::new(inner) })
     }
 
@@ -147,45 +147,45 @@ where
     /// command that any member answered before this call. Reads write nothing to the log, and
     /// concurrent reads share one round of messages.
     ///
-    /// `look` runs on the thread that applies commands and sends messages, so it must be short.
+    /// `query` runs on the thread that applies commands and sends messages, so it must be short.
     /// Copy the data you need and process it afterwards. For long reads of shared state, use
-    /// [`Self::linearize`]. A panic in `look` propagates to the caller.
+    /// [`Self::linearize`]. A panic in `query` propagates to the caller.
     ///
     /// The call waits while there is no leader, so wrap it in a timeout.
     ///
     /// # Errors
     /// Fails if too many reads are waiting, or if the node stops.
-    pub async fn read<T, F>(&self, look: F) -> Result<T, Error>
+    pub async fn read<T, F>(&self, query: F) -> Result<T, Error>
     where
         T: Send + 'static,
         F: FnOnce(&M) -> T + Send + 'static,
     {
-        self.look(look, Freshness::Linearizable).await
+        self.query(query, Consistency::Linearizable).await
     }
 
     /// Reads the local state machine, which may be arbitrarily stale. The state contains only
     /// committed commands and never moves backwards while the member runs. After a restart, it may
     /// be older until the log is replayed.
     ///
-    /// `look` must be short, as in [`Self::read`].
+    /// `query` must be short, as in [`Self::read`].
     ///
     /// # Errors
     /// Fails if the node stops.
-    pub async fn stale_read<T, F>(&self, look: F) -> Result<T, Error>
+    pub async fn stale_read<T, F>(&self, query: F) -> Result<T, Error>
     where
         T: Send + 'static,
         F: FnOnce(&M) -> T + Send + 'static,
     {
-        self.look(look, Freshness::Local).await
+        self.query(query, Consistency::Local).await
     }
 
-    async fn look<T, F>(&self, look: F, freshness: Freshness) -> Result<T, Error>
+    async fn query<T, F>(&self, query: F, consistency: Consistency) -> Result<T, Error>
     where
         T: Send + 'static,
         F: FnOnce(&M) -> T + Send + 'static,
     {
-        let (query, found) = query(look);
-        self.inner.inbox.push(Event::Query(query, freshness));
+        let (query, found) = new_query(query);
+        self.inner.inbox.push(Event::Query(query, consistency));
         match found.await {
             Ok(Ok(found)) => found,
             Ok(Err(panic)) => resume_unwind(panic),
@@ -226,10 +226,13 @@ where
     /// # Errors
     /// Fails if this member is not the leader, or if the target is not elected within an election
     /// timeout.
-    pub async fn transfer_leadership(&self, to: Option<NodeId>) -> Result<NodeId, HandOverError> {
+    pub async fn transfer_leadership(
+        &self,
+        to: Option<NodeId>,
+    ) -> Result<NodeId, LeadershipTransferError> {
         let (waiter, taken) = oneshot::channel();
-        self.inner.inbox.push(Event::HandOver(to, waiter));
-        taken.await.unwrap_or(Err(HandOverError::Stopped))
+        self.inner.inbox.push(Event::TransferLeadership(to, waiter));
+        taken.await.unwrap_or(Err(LeadershipTransferError::Stopped))
     }
 
     /// Returns the membership as this member knows it.
@@ -241,11 +244,12 @@ where
         self.inner.inbox.push(Event::Membership(waiter));
         let Membership { incoming, outgoing, learners, learners_next } =
             membership.await.map_err(|_| Error::Stopped)?;
-        let seats = |ids: BTreeSet<NodeId>| ids.into_iter().map(seat).collect::<BTreeSet<_>>();
-        let (incoming, mut learners) = (seats(incoming), seats(learners));
+        let numbers =
+            |ids: BTreeSet<NodeId>| ids.into_iter().map(member_number).collect::<BTreeSet<_>>();
+        let (incoming, mut learners) = (numbers(incoming), numbers(learners));
         // Hide a learner that is only the new data directory of a voter.
         learners.retain(|id| !incoming.contains(id));
-        let (outgoing, learners_next) = (seats(outgoing), seats(learners_next));
+        let (outgoing, learners_next) = (numbers(outgoing), numbers(learners_next));
         Ok(Membership { incoming, outgoing, learners, learners_next })
     }
 
@@ -259,8 +263,8 @@ where
         let members = members.await.map_err(|_| Error::Stopped)?.current;
         let mut infos: BTreeMap<u64, MemberInfo> = BTreeMap::new();
         for id in members.membership.members() {
-            let context = members.contexts.get(&id).and_then(|known| Context::decode(known));
-            let new = MemberInfo { id: seat(id), urls: Vec::new(), is_voter: false };
+            let context = members.contexts.get(&id).and_then(|known| MemberMetadata::decode(known));
+            let new = MemberInfo { id: member_number(id), urls: Vec::new(), is_voter: false };
             // A member appears twice while its data directory is being replaced.
             let info = infos.entry(id.value()).or_insert(new);
             info.urls = context.unwrap_or_default().urls;
@@ -280,24 +284,24 @@ where
     /// After an error the membership is unchanged, unless the kind is [`ChangeErrorKind::Unknown`]
     /// or [`ChangeErrorKind::Stopped`].
     pub async fn change(&self, change: Change) -> Result<(), ChangeError> {
-        let whoami = &self.inner.whoami;
+        let local = &self.inner.local;
         loop {
             let (waiter, changed) = oneshot::channel();
             self.inner.inbox.push(Event::Change(change.clone(), waiter));
             let error = match changed.await.map_err(|_| ChangeError::stopped())? {
-                Changed::Done => return Ok(()),
-                Changed::Elsewhere(None) => ChangeError::not_leader(),
-                Changed::Elsewhere(Some((leader, urls))) => {
-                    let patience = self.inner.patience;
-                    match members::forward(whoami, leader, &urls, patience, &change).await {
+                ChangeReply::Done => return Ok(()),
+                ChangeReply::Redirect(None) => ChangeError::not_leader(),
+                ChangeReply::Redirect(Some((leader, urls))) => {
+                    let timeouts = self.inner.timeouts;
+                    match members::forward(local, leader, &urls, timeouts, &change).await {
                         Ok(()) => {
-                            self.hear_of(&change).await;
+                            self.wait_until_applied(&change).await;
                             return Ok(());
                         }
                         Err(error) => error,
                     }
                 }
-                Changed::Not(error) => error,
+                ChangeReply::Failed(error) => error,
             };
             if error.kind != ChangeErrorKind::NotLeader {
                 return Err(error);
@@ -308,9 +312,8 @@ where
 
     /// Waits until this member has applied a completed change. Errors are ignored, because the
     /// change is already committed.
-    async fn hear_of(&self, change: &Change) {
-        let removes_itself =
-            matches!(change, Change::Remove { id } if *id == seat(self.inner.whoami.member));
+    async fn wait_until_applied(&self, change: &Change) {
+        let removes_itself = matches!(change, Change::Remove { id } if *id == member_number(self.inner.local.member));
         // A removed member may never hear from the cluster again.
         if !removes_itself {
             self.linearize().await.ok();
@@ -364,27 +367,27 @@ where
     /// [`NodeBuilder::force_new_cluster`].
     #[must_use]
     pub fn cluster(&self) -> u64 {
-        self.inner.whoami.cluster
+        self.inner.local.cluster
     }
 
     /// Returns a summary of the node's state, without waiting for the driver thread.
     #[must_use]
     pub fn status(&self) -> NodeStatus {
-        self.inner.board.read()
+        self.inner.status.read()
     }
 
     /// Returns the unreachable initial members that must start before the cluster can be founded.
     /// The list is empty once the cluster has data.
     #[must_use]
     pub fn founders_missing(&self) -> Vec<NodeId> {
-        self.inner.board.founders_missing()
+        self.inner.status.founders_missing()
     }
 
     /// Returns the members whose disks are known to be full, without waiting for the driver thread.
     /// A member keeps reporting a full disk to all its peers.
     #[must_use]
     pub fn members_without_space(&self) -> Vec<NodeId> {
-        self.inner.board.full()
+        self.inner.status.full()
     }
 
     /// Returns a detailed view of the node, with at most `entries_max` of the last log entries. The
@@ -425,7 +428,7 @@ where
     pub async fn stopped(&self) -> Halted {
         let mut halted = self.inner.halted.clone();
         match halted.wait_for(Option::is_some).await {
-            Ok(reason) => reason.clone().unwrap_or(Halted::Asked),
+            Ok(reason) => reason.clone().unwrap_or(Halted::Requested),
             Err(_) => panicked(),
         }
     }

@@ -21,62 +21,62 @@ use tokio::time::sleep_until;
 
 use self::halt::Failure;
 use self::leadership::Leadership;
-use self::members::{Membership, voter};
+use self::members::{MembershipState, voter};
 pub(crate) use self::start::start;
-use self::tell::Complaints;
-use self::waiting::Waiting;
-use crate::board::{Board, Space};
+use self::tell::PeerWarnings;
+use self::waiting::PendingRequests;
+use crate::board::{SharedStatus, Space};
 use crate::clock::Clock;
 use crate::detail::NodeDetail;
-use crate::disk::Disk;
+use crate::disk::DiskThread;
 use crate::error::{Error, Halted};
-use crate::handover::HandOvers;
-use crate::inbox::{Event, Freshness, Inbox};
+use crate::handover::PendingTransfers;
+use crate::inbox::{Consistency, Event, Inbox};
 use crate::machine::Machine;
 use crate::metrics::Counters;
 use crate::query::Reader;
 use crate::replies::{Answers, Outbox, ReplyWaiter};
-use crate::shelf::Shelf;
-use crate::transport::{Slots, Transport, seat};
+use crate::shelf::SnapshotIo;
+use crate::transport::{SharedPeers, Transport, member_number};
 
 /// The maximum number of rounds before the driver yields to the peer streams.
 const ROUNDS_IN_A_ROW: u32 = 8;
 
 /// The state that the driver shares with the rest of the node.
-pub(crate) struct Parts<M: Machine> {
+pub(crate) struct Shared<M: Machine> {
     pub(crate) inbox: Arc<Inbox<M>>,
     pub(crate) outbox: Arc<Outbox<M::Reply>>,
-    pub(crate) board: Arc<Board>,
+    pub(crate) status: Arc<SharedStatus>,
     pub(crate) counters: Arc<Counters>,
-    pub(crate) peers: Slots,
+    pub(crate) peers: SharedPeers,
 }
 
-impl<M: Machine> Drop for Parts<M> {
+impl<M: Machine> Drop for Shared<M> {
     /// Fails all queued and future requests, even if the driver panicked.
     fn drop(&mut self) {
         drop(self.inbox.close());
-        self.outbox.hand_over(&mut Answers { is_last: true, ..Answers::default() });
+        self.outbox.deliver(&mut Answers { is_last: true, ..Answers::default() });
     }
 }
 
-struct Owner<M: Machine> {
+struct Driver<M: Machine> {
     replica: Replica<RealDisk, M>,
     transport: Transport<M>,
-    membership: Membership,
+    membership: MembershipState,
     leadership: Leadership,
-    disk: Disk,
-    shelf: Shelf,
-    parts: Parts<M>,
+    disk: DiskThread,
+    snapshot_io: SnapshotIo,
+    shared: Shared<M>,
     clock: Clock,
-    waiting: Waiting<M>,
-    hand_overs: HandOvers,
+    pending: PendingRequests<M>,
+    transfers: PendingTransfers,
     peers: Vec<NodeId>,
-    job_out: bool,
+    sync_in_flight: bool,
     /// The disk space as last published.
     space: Space,
-    complaints: Complaints,
+    peer_warnings: PeerWarnings,
     /// The heartbeat interval. A timer that is late by more than this indicates a stall.
-    late: Duration,
+    heartbeat_interval: Duration,
     stopping: bool,
     /// The reason to report after a clean shutdown.
     reason: Halted,
@@ -89,15 +89,15 @@ struct Owner<M: Machine> {
     answers: Answers<M::Reply>,
 }
 
-impl<M: Machine> Owner<M> {
+impl<M: Machine> Driver<M> {
     /// Runs the event loop, and returns the reason why it stopped.
     async fn run(mut self) -> Halted {
         let mut rounds = 0;
         let reason = loop {
             match self.round() {
-                Ok(More::Now) => yield_now().await,
-                Ok(More::Later) => self.wait().await,
-                Ok(More::Never) => break self.reason.clone(),
+                Ok(NextRound::Now) => yield_now().await,
+                Ok(NextRound::Later) => self.wait().await,
+                Ok(NextRound::Never) => break self.reason.clone(),
                 Err(failure) => break Halted::Failed(failure.reason()),
             }
             rounds = (rounds + 1) % ROUNDS_IN_A_ROW;
@@ -115,10 +115,10 @@ impl<M: Machine> Owner<M> {
         }
         tokio::select! {
             biased;
-            () = self.parts.inbox.wait() => {}
+            () = self.shared.inbox.wait() => {}
             () = sleep_until(self.clock.at(deadline)) => {}
         }
-        if self.clock.now().since(deadline) > self.late {
+        if self.clock.now().since(deadline) > self.heartbeat_interval {
             // The process was paused or busy. Read the messages that are waiting in the sockets
             // before a timer concludes that the peers are silent.
             yield_now().await;
@@ -127,24 +127,24 @@ impl<M: Machine> Owner<M> {
     }
 
     /// Handles the queued events and executes their effects.
-    fn round(&mut self) -> Result<More, Failure> {
+    fn round(&mut self) -> Result<NextRound, Failure> {
         let mut events = std::mem::take(&mut self.events);
-        self.parts.inbox.take(&mut events);
+        self.shared.inbox.take(&mut events);
         // Read the clock only after collecting the events, because leases are measured from this
         // time.
         let now = self.clock.now();
         for event in events.drain(..) {
-            self.take_in(now, event)?;
+            self.handle_event(now, event)?;
         }
         self.events = events;
         if !self.stopping
-            && let Some(reason) = self.is_to_go(now)
+            && let Some(reason) = self.shutdown_due(now)
         {
             self.reason = reason;
             self.stop();
         }
-        if self.stopping && !self.job_out && self.shelf.is_idle() {
-            return Ok(More::Never);
+        if self.stopping && !self.sync_in_flight && self.snapshot_io.is_idle() {
+            return Ok(NextRound::Never);
         }
         self.propose(now);
         self.read(now);
@@ -153,10 +153,10 @@ impl<M: Machine> Owner<M> {
             self.replica.timeout(now);
         }
         let effects = self.replica.effects(now).map_err(Failure::Log)?;
-        self.carry_out(now, effects)
+        self.execute_effects(now, effects)
     }
 
-    fn take_in(&mut self, now: Instant, event: Event<M>) -> Result<(), Failure> {
+    fn handle_event(&mut self, now: Instant, event: Event<M>) -> Result<(), Failure> {
         match event {
             Event::Propose(command, waiter) => {
                 self.commands.push(command);
@@ -170,9 +170,11 @@ impl<M: Machine> Owner<M> {
                 }
             }
             Event::Read(waiter) => self.readers.push(Reader::Confirm(waiter)),
-            Event::Query(query, Freshness::Linearizable) => self.readers.push(Reader::Look(query)),
-            Event::Query(query, Freshness::Local) => {
-                Reader::Look(query).serve(self.replica.machine(), &mut self.answers);
+            Event::Query(query, Consistency::Linearizable) => {
+                self.readers.push(Reader::Query(query))
+            }
+            Event::Query(query, Consistency::Local) => {
+                Reader::Query(query).serve(self.replica.machine(), &mut self.answers);
             }
             Event::Membership(waiter) => {
                 waiter.send(self.members_view().current.membership).ok();
@@ -184,33 +186,35 @@ impl<M: Machine> Owner<M> {
                 waiter.send(NodeDetail::of(&self.replica, now, entries_max)).ok();
             }
             Event::Change(change, waiter) => self.on_change(now, &change, waiter),
-            Event::Refused => self.on_refused(),
+            Event::Rejected => self.on_rejected(),
             Event::Removed(reason) => self.on_removed(now, reason),
-            Event::HandOver(to, waiter) => {
+            Event::TransferLeadership(to, waiter) => {
                 let to = to.map(|to| voter(self.replica.raft().membership(), to));
-                self.hand_overs.add(self.replica.transfer(now, to), waiter);
+                self.transfers.add(self.replica.transfer(now, to), waiter);
             }
             Event::Flush(waiter) => {
                 // Propose the earlier commands of this round now, so that they have sequence
                 // numbers.
                 self.propose(now);
-                self.waiting.flush(waiter);
+                self.pending.flush(waiter);
             }
             Event::Message(message) => {
-                self.count_round_trip(now, &message);
+                self.record_round_trip(now, &message);
                 self.replica.receive(now, message);
             }
             Event::Connected(peer) => self.replica.connected(now, peer),
             Event::Disconnected(peer) => self.replica.disconnected(now, peer),
             Event::Synced(Ok(synced)) => {
-                self.job_out = false;
+                self.sync_in_flight = false;
                 self.replica.synced(now, synced);
             }
             // The shutdown aborted a write that was waiting for disk space.
-            Event::Synced(Err(SyncFailure::Full { .. })) if self.stopping => self.job_out = false,
+            Event::Synced(Err(SyncFailure::Full { .. })) if self.stopping => {
+                self.sync_in_flight = false
+            }
             Event::Synced(Err(failure)) => return Err(Failure::Disk(failure)),
             Event::SnapshotDone(done) => {
-                self.shelf.on_done();
+                self.snapshot_io.on_done();
                 self.replica.snapshot_done(now, *done);
             }
             Event::Stop => self.stop(),
@@ -221,7 +225,7 @@ impl<M: Machine> Owner<M> {
     fn stop(&mut self) {
         self.stopping = true;
         self.disk.end();
-        self.shelf.end();
+        self.snapshot_io.end();
     }
 
     /// Proposes the commands of this round as one batch.
@@ -230,15 +234,15 @@ impl<M: Machine> Owner<M> {
             return;
         }
         match self.replica.propose(now, self.commands.drain(..)) {
-            Ok(first) => self.waiting.propose(first, self.proposers.drain(..)),
-            Err(refused) => self.refuse(refused),
+            Ok(first) => self.pending.propose(first, self.proposers.drain(..)),
+            Err(rejected) => self.reject(rejected),
         }
     }
 
-    fn refuse(&mut self, refused: Refused) {
+    fn reject(&mut self, rejected: Refused) {
         self.commands.clear();
-        let refusals = self.proposers.drain(..).map(|waiter| (waiter, Err(refused.into())));
-        self.answers.replies.extend(refusals);
+        let rejections = self.proposers.drain(..).map(|waiter| (waiter, Err(rejected.into())));
+        self.answers.replies.extend(rejections);
     }
 
     /// Requests one read index for all reads of this round.
@@ -246,21 +250,21 @@ impl<M: Machine> Owner<M> {
         if self.readers.is_empty() {
             return;
         }
-        if !self.waiting.has_room(self.readers.len()) {
+        if !self.pending.has_capacity(self.readers.len()) {
             for reader in self.readers.drain(..) {
-                reader.refuse(Error::Refused(Refused::Overloaded), &mut self.answers);
+                reader.reject(Error::Rejected(Refused::Overloaded), &mut self.answers);
             }
             return;
         }
         let ticket = self.replica.read(now);
-        self.waiting.read(ticket, std::mem::take(&mut self.readers));
+        self.pending.read(ticket, std::mem::take(&mut self.readers));
     }
 
-    fn carry_out(
+    fn execute_effects(
         &mut self,
         now: Instant,
         effects: Effects<RealDisk, M::Reply>,
-    ) -> Result<More, Failure> {
+    ) -> Result<NextRound, Failure> {
         let Effects {
             messages,
             job,
@@ -273,13 +277,13 @@ impl<M: Machine> Owner<M> {
             more,
         } = effects;
         if let Some(job) = job {
-            self.job_out = true;
-            self.disk.give(job);
+            self.sync_in_flight = true;
+            self.disk.submit(job);
         }
         for job in snapshot_jobs {
-            self.shelf.give(job);
+            self.snapshot_io.submit(job);
         }
-        self.follow_members(now, &events);
+        self.sync_membership(now, &events);
         for message in messages {
             self.transport.send(message);
         }
@@ -287,24 +291,24 @@ impl<M: Machine> Owner<M> {
             self.replicate(now, self.peers[index])?;
         }
         for event in events {
-            self.parts.counters.on_event(&event);
+            self.shared.counters.on_event(&event);
             if !self.stopping {
-                tell::event(&event, &self.parts.peers);
+                tell::event(&event, &self.shared.peers);
             }
-            self.complaints.event(now, &event, &self.parts.peers);
+            self.peer_warnings.event(now, &event, &self.shared.peers);
         }
         for note in &notes {
-            self.parts.counters.on_note(note);
-            tell::note(note, &self.parts.peers);
+            self.shared.counters.on_note(note);
+            tell::note(note, &self.shared.peers);
         }
         for (sequence, reply) in replies {
-            self.waiting.reply(sequence, reply, &mut self.answers);
+            self.pending.reply(sequence, reply, &mut self.answers);
         }
         if let Some(through) = unanswered {
-            self.waiting.leave_unanswered(through, &mut self.answers);
+            self.pending.fail_unknown(through, &mut self.answers);
         }
         if let Some(ticket) = reads {
-            self.waiting.serve(ticket, self.replica.machine(), &mut self.answers);
+            self.pending.serve(ticket, self.replica.machine(), &mut self.answers);
         }
         let applied = self.replica.applied().index.value();
         let status = self.replica.status();
@@ -312,22 +316,22 @@ impl<M: Machine> Owner<M> {
             self.report_leadership(now, status.leader);
         }
         // Publish the status first, because a client may read it right after its reply.
-        self.parts.board.show(&status, applied);
-        self.show_space(now);
-        self.show_counts(&status);
+        self.shared.status.publish(&status, applied);
+        self.publish_space(now);
+        self.publish_metrics(&status);
         self.answer_changes();
-        self.hand_overs.answer(&status, self.replica.raft().transferring());
-        self.waiting.answer_flushes();
-        self.parts.outbox.hand_over(&mut self.answers);
-        Ok(if more { More::Now } else { More::Later })
+        self.transfers.answer(&status, self.replica.raft().transferring());
+        self.pending.answer_flushes();
+        self.shared.outbox.deliver(&mut self.answers);
+        Ok(if more { NextRound::Now } else { NextRound::Later })
     }
 
     /// Publishes which disks are full.
-    fn show_space(&mut self, now: Instant) {
+    fn publish_space(&mut self, now: Instant) {
         let space = Space {
             disk_full: self.replica.log().room() == Room::Full,
-            refuses_writes: !self.replica.has_room(now),
-            full: self.replica.members_without_room(now).map(seat).collect(),
+            rejects_writes: !self.replica.has_room(now),
+            full: self.replica.members_without_room(now).map(member_number).collect(),
         };
         if space == self.space {
             return;
@@ -339,13 +343,13 @@ impl<M: Machine> Owner<M> {
             (true, false) => tracing::info!("the disk has space again: writes are accepted"),
             (false, false) | (true, true) => {}
         }
-        self.parts.board.show_space(&space);
+        self.shared.status.publish_space(&space);
         self.space = space;
     }
 
     /// Sends pending entries to a peer while its stream has capacity.
     fn replicate(&mut self, now: Instant, peer: NodeId) -> Result<(), Failure> {
-        while self.transport.has_room(peer) {
+        while self.transport.has_capacity(peer) {
             let Some(message) = self.replica.pull(now, peer).map_err(Failure::Log)? else { break };
             self.transport.send(message);
         }
@@ -354,7 +358,7 @@ impl<M: Machine> Owner<M> {
 }
 
 /// The time of the driver's next round.
-enum More {
+enum NextRound {
     /// Immediately, because more entries are ready to apply.
     Now,
     /// After the next event or timeout.

@@ -34,30 +34,32 @@ pub(crate) trait Query<M>: Finished {
 }
 
 /// The result of a query. A panic in the closure is resumed in the caller.
-type Looked<T> = thread::Result<Result<T, Error>>;
+type QueryResult<T> = thread::Result<Result<T, Error>>;
 
-struct Look<F, T> {
+struct ClosureQuery<F, T> {
     /// The closure, or `None` after it has run.
-    look: Option<F>,
-    found: Option<Looked<T>>,
-    waiter: oneshot::Sender<Looked<T>>,
+    closure: Option<F>,
+    result: Option<QueryResult<T>>,
+    waiter: oneshot::Sender<QueryResult<T>>,
 }
 
 /// Creates a query and the receiver of its result.
-pub(crate) fn query<M, T, F>(look: F) -> (Box<dyn Query<M>>, oneshot::Receiver<Looked<T>>)
+pub(crate) fn new_query<M, T, F>(
+    closure: F,
+) -> (Box<dyn Query<M>>, oneshot::Receiver<QueryResult<T>>)
 where
     T: Send + 'static,
     F: FnOnce(&M) -> T + Send + 'static,
 {
-    let (waiter, found) = oneshot::channel();
-    (Box::new(Look { look: Some(look), found: None, waiter }), found)
+    let (waiter, result) = oneshot::channel();
+    (Box::new(ClosureQuery { closure: Some(closure), result: None, waiter }), result)
 }
 
-impl<F: Send, T: Send> Finished for Look<F, T> {
+impl<F: Send, T: Send> Finished for ClosureQuery<F, T> {
     fn deliver(self: Box<Self>) {
-        if let Some(found) = self.found {
+        if let Some(result) = self.result {
             // The caller may have stopped waiting.
-            self.waiter.send(found).ok();
+            self.waiter.send(result).ok();
         }
     }
 
@@ -66,21 +68,21 @@ impl<F: Send, T: Send> Finished for Look<F, T> {
     }
 }
 
-impl<M, F, T> Query<M> for Look<F, T>
+impl<M, F, T> Query<M> for ClosureQuery<F, T>
 where
     F: FnOnce(&M) -> T + Send,
     T: Send,
 {
     fn run(&mut self, machine: &M) {
-        if let Some(look) = self.look.take() {
+        if let Some(closure) = self.closure.take() {
             // The closure only reads, so a panic leaves the state intact and must not stop the
             // member.
-            self.found = Some(catch_unwind(AssertUnwindSafe(|| Ok(look(machine)))));
+            self.result = Some(catch_unwind(AssertUnwindSafe(|| Ok(closure(machine)))));
         }
     }
 
     fn fail(&mut self, error: Error) {
-        self.found = Some(Ok(Err(error)));
+        self.result = Some(Ok(Err(error)));
     }
 }
 
@@ -89,7 +91,7 @@ pub(crate) enum Reader<M> {
     /// The caller reads the state itself, once the driver confirms that it is up to date.
     Confirm(ReadWaiter),
     /// The driver runs the query.
-    Look(Box<dyn Query<M>>),
+    Query(Box<dyn Query<M>>),
 }
 
 impl<M> Reader<M> {
@@ -97,7 +99,7 @@ impl<M> Reader<M> {
     pub(crate) fn is_abandoned(&self) -> bool {
         match self {
             Self::Confirm(waiter) => waiter.is_closed(),
-            Self::Look(query) => query.is_abandoned(),
+            Self::Query(query) => query.is_abandoned(),
         }
     }
 
@@ -105,8 +107,8 @@ impl<M> Reader<M> {
     pub(crate) fn serve<R>(self, machine: &M, answers: &mut Answers<R>) {
         match self {
             Self::Confirm(waiter) => answers.reads.push((waiter, Ok(()))),
-            Self::Look(query) if query.is_abandoned() => {}
-            Self::Look(mut query) => {
+            Self::Query(query) if query.is_abandoned() => {}
+            Self::Query(mut query) => {
                 query.run(machine);
                 answers.queries.push(query);
             }
@@ -114,10 +116,10 @@ impl<M> Reader<M> {
     }
 
     /// Fails the read with `error`.
-    pub(crate) fn refuse<R>(self, error: Error, answers: &mut Answers<R>) {
+    pub(crate) fn reject<R>(self, error: Error, answers: &mut Answers<R>) {
         match self {
             Self::Confirm(waiter) => answers.reads.push((waiter, Err(error))),
-            Self::Look(mut query) => {
+            Self::Query(mut query) => {
                 query.fail(error);
                 answers.queries.push(query);
             }

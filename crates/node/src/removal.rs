@@ -12,52 +12,52 @@ use quorate_raft::{Membership, NodeId};
 use quorate_replica::Members;
 use tokio::task::JoinSet;
 
-use crate::context::Context;
+use crate::context::MemberMetadata;
 use crate::error::Halted;
 use crate::inbox::{Event, Inbox};
 use crate::machine::Machine;
-use crate::transport::{Patience, Whoami, members};
+use crate::transport::{LocalIdentity, Timeouts, members};
 
 /// A request to the voters to confirm the removal.
-pub(crate) struct Inquiry {
-    whoami: Whoami,
+pub(crate) struct RemovalCheck {
+    local: LocalIdentity,
     /// The voters that must confirm it.
     voters: Membership,
     urls: BTreeMap<NodeId, Vec<String>>,
-    patience: Patience,
+    timeouts: Timeouts,
 }
 
-impl Inquiry {
+impl RemovalCheck {
     /// Creates a check that contacts the voters in `members`, the membership in the local log.
-    pub(crate) fn new(whoami: Whoami, members: &Members, patience: Patience) -> Self {
+    pub(crate) fn new(local: LocalIdentity, members: &Members, timeouts: Timeouts) -> Self {
         let Membership { incoming, outgoing, .. } = &members.membership;
         // If the log has the joint configuration of this removal, the incoming voters know the
         // result.
-        let is_leaving = !outgoing.is_empty() && !incoming.contains(&whoami.member);
+        let is_leaving = !outgoing.is_empty() && !incoming.contains(&local.member);
         let outgoing = if is_leaving { BTreeSet::new() } else { outgoing.clone() };
         let voters = Membership { incoming: incoming.clone(), outgoing, ..Membership::default() };
-        let urls = |context: &Bytes| Context::decode(context).unwrap_or_default().urls;
+        let urls = |context: &Bytes| MemberMetadata::decode(context).unwrap_or_default().urls;
         let urls = members.contexts.iter().map(|(id, context)| (*id, urls(context))).collect();
-        Self { whoami, voters, urls, patience }
+        Self { local, voters, urls, timeouts }
     }
 
     /// Sends the requests, and pushes [`Event::Removed`] if a quorum confirms the removal. If any
     /// voter lists a newer data directory of this member, the reason is [`Halted::Replaced`].
     pub(crate) async fn run<M: Machine>(self, inbox: Arc<Inbox<M>>) {
-        let Self { whoami, voters, urls, patience } = self;
-        let mut asked = JoinSet::new();
-        for voter in voters.members().filter(|voter| *voter != whoami.member) {
-            let (whoami, urls) = (whoami.clone(), urls.get(&voter).cloned().unwrap_or_default());
-            asked.spawn(async move { (voter, fate(&whoami, &urls, patience).await) });
+        let Self { local, voters, urls, timeouts } = self;
+        let mut requests = JoinSet::new();
+        for voter in voters.members().filter(|voter| *voter != local.member) {
+            let (local, urls) = (local.clone(), urls.get(&voter).cloned().unwrap_or_default());
+            requests.spawn(async move { (voter, stop_reason(&local, &urls, timeouts).await) });
         }
         let mut agreed = BTreeMap::new();
-        while let Some(answer) = asked.join_next().await {
-            if let Ok((voter, Some(fate))) = answer {
-                agreed.insert(voter, fate);
+        while let Some(answer) = requests.join_next().await {
+            if let Ok((voter, Some(stop_reason))) = answer {
+                agreed.insert(voter, stop_reason);
             }
         }
         if voters.is_quorum(|voter| agreed.contains_key(&voter)) {
-            let is_replaced = agreed.values().any(|fate| *fate == Halted::Replaced);
+            let is_replaced = agreed.values().any(|stop_reason| *stop_reason == Halted::Replaced);
             inbox.push(Event::Removed(if is_replaced {
                 Halted::Replaced
             } else {
@@ -75,11 +75,11 @@ impl Inquiry {
 
 /// Returns the reason why this member must stop, according to the peer at `urls`. Returns `None` if
 /// the peer still lists this member or does not reply.
-async fn fate(whoami: &Whoami, urls: &[String], patience: Patience) -> Option<Halted> {
+async fn stop_reason(local: &LocalIdentity, urls: &[String], timeouts: Timeouts) -> Option<Halted> {
     for url in urls {
-        if let Ok((cluster, members)) = members::list(url, patience).await {
-            let is_same = members.cluster(cluster) == whoami.cluster;
-            return Halted::of_member(whoami.member, &members.membership).filter(|_| is_same);
+        if let Ok((cluster, members)) = members::list(url, timeouts).await {
+            let is_same = members.cluster(cluster) == local.cluster;
+            return Halted::of_member(local.member, &members.membership).filter(|_| is_same);
         }
     }
     None
@@ -92,41 +92,41 @@ mod tests {
 
     use super::*;
     use crate::Node;
-    use crate::machine::Nothing;
+    use crate::machine::EmptyMachine;
 
     const ME: NodeId = NodeId::new(9);
 
     /// Returns whether member 9, with this membership in its log, stops when only member 1 replies.
-    async fn believes(membership: Membership, cluster: u64, url: &str) -> bool {
-        let whoami = Whoami { cluster, founded: cluster, member: ME, founders: "".into() };
-        let context = |urls| Context { urls, is_to_vote: false }.encode();
+    async fn stops(membership: Membership, cluster: u64, url: &str) -> bool {
+        let local = LocalIdentity { cluster, founded: cluster, member: ME, founders: "".into() };
+        let context = |urls| MemberMetadata { urls, auto_promote: false }.encode();
         let contexts = [(1, vec![url.to_owned()]), (2, vec!["http://127.0.0.1:1".to_owned()])];
         let contexts = contexts.map(|(id, urls)| (NodeId::new(id), context(urls))).into();
         let members = Members { contexts, ..membership.into() };
-        let patience = Patience { silence_max: Duration::from_secs(5) };
-        let inbox: Arc<Inbox<Nothing>> = Arc::new(Inbox::new());
-        Inquiry::new(whoami, &members, patience).run(inbox.clone()).await;
+        let timeouts = Timeouts { silence_max: Duration::from_secs(5) };
+        let inbox: Arc<Inbox<EmptyMachine>> = Arc::new(Inbox::new());
+        RemovalCheck::new(local, &members, timeouts).run(inbox.clone()).await;
         let mut events = Vec::new();
         inbox.take(&mut events);
         matches!(events[..], [Event::Removed(Halted::Removed)])
     }
 
     #[tokio::test(flavor = "multi_thread")]
-    async fn the_word_of_one_peer_is_not_enough() {
+    async fn one_peer_cannot_confirm_a_removal() {
         let dir = tempfile::tempdir().unwrap();
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let address = listener.local_addr().unwrap().to_string();
-        let node = Node::builder(1, dir.path(), Nothing).members([(1, address.clone())]);
+        let node = Node::builder(1, dir.path(), EmptyMachine).members([(1, address.clone())]);
         let node = node.listener(listener).start().await.unwrap();
         let (cluster, url) = (node.cluster(), format!("http://{address}"));
         let voters = |ids: &[u64]| ids.iter().copied().map(NodeId::new).collect::<BTreeSet<_>>();
         let of = |ids: &[u64]| Membership::of_voters(voters(ids));
-        assert!(!believes(of(&[1, 2, 9]), cluster, &url).await, "member 2 does not reply");
-        assert!(!believes(of(&[1, 9]), cluster, &url).await, "1 of 2 voters is not a quorum");
-        assert!(believes(of(&[1]), cluster, &url).await);
-        assert!(!believes(of(&[1]), cluster + 1, &url).await, "that is another cluster");
+        assert!(!stops(of(&[1, 2, 9]), cluster, &url).await, "member 2 does not reply");
+        assert!(!stops(of(&[1, 9]), cluster, &url).await, "1 of 2 voters is not a quorum");
+        assert!(stops(of(&[1]), cluster, &url).await);
+        assert!(!stops(of(&[1]), cluster + 1, &url).await, "that is another cluster");
         let leaving = Membership { outgoing: voters(&[1, 9]), ..of(&[1]) };
-        assert!(believes(leaving, cluster, &url).await, "its own log has the removal");
+        assert!(stops(leaving, cluster, &url).await, "its own log has the removal");
         node.stop().await;
     }
 }

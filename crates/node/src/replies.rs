@@ -76,7 +76,7 @@ impl<R: Send + 'static> Outbox<R> {
     }
 
     /// Delivers the replies of one round, and leaves `round` empty.
-    pub(crate) fn hand_over(&self, round: &mut Answers<R>) {
+    pub(crate) fn deliver(&self, round: &mut Answers<R>) {
         if round.is_empty() {
             return;
         }

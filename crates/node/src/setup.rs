@@ -8,7 +8,7 @@ use quorate_raft::{Config, Membership};
 use quorate_replica::{CheckPolicy, Members, Setup};
 
 use crate::config::NodeConfig;
-use crate::context::Context;
+use crate::context::MemberMetadata;
 
 /// The maximum payload bytes and entries in one append. A single entry may exceed the byte limit.
 const APPEND_BYTES_MAX: u64 = 1024 * 1024;
@@ -31,7 +31,7 @@ pub(crate) fn setup(config: &NodeConfig, directory: u64) -> Setup {
     let identity = Identity { cluster: config.cluster, member: config.member.value(), directory };
     let (founders, bootstrap) = match &config.joined {
         Some(joined) => (Members::default(), joined.members.clone()),
-        None if config.founds => (named(config), Members::default()),
+        None if config.founds => (configured_members(config), Members::default()),
         // The membership comes from the log or from the leader.
         None => (Members::default(), Members::default()),
     };
@@ -66,11 +66,11 @@ pub(crate) fn setup(config: &NodeConfig, directory: u64) -> Setup {
 }
 
 /// Returns the configured members, identified by number only.
-fn named(config: &NodeConfig) -> Members {
+fn configured_members(config: &NodeConfig) -> Members {
     let everyone = config.peers.iter().map(|peer| (peer.id, &peer.urls));
     let everyone = everyone.chain([(config.member, &config.urls)]);
     let contexts: BTreeMap<_, _> = everyone
-        .map(|(id, urls)| (id, Context { urls: urls.clone(), is_to_vote: false }.encode()))
+        .map(|(id, urls)| (id, MemberMetadata { urls: urls.clone(), auto_promote: false }.encode()))
         .collect();
     let membership = Membership::of_voters(contexts.keys().copied());
     Members { contexts, ..membership.into() }

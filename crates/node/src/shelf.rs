@@ -18,64 +18,65 @@ use crate::machine::Machine;
 ///
 /// The replica has only one job of each kind in flight, so the queues need no bound.
 #[derive(Debug)]
-pub(crate) struct Shelf {
+pub(crate) struct SnapshotIo {
     long: Sender<SnapshotJob<RealDisk>>,
     short: Sender<SnapshotJob<RealDisk>>,
-    is_ending: Arc<AtomicBool>,
+    is_stopping: Arc<AtomicBool>,
     /// The number of jobs in flight.
-    out: u32,
+    in_flight: u32,
 }
 
-impl Shelf {
+impl SnapshotIo {
     /// Starts the threads. They exit when this handle is dropped.
     pub(crate) fn start<M: Machine>(inbox: &Arc<Inbox<M>>) -> io::Result<Self> {
         let (long, long_queue) = channel();
         let (short, short_queue) = channel();
-        work("quorate-snapshot", long_queue, inbox.clone())?;
-        work("quorate-snapio", short_queue, inbox.clone())?;
-        Ok(Self { long, short, is_ending: Arc::default(), out: 0 })
+        spawn_worker("quorate-snapshot", long_queue, inbox.clone())?;
+        spawn_worker("quorate-snapio", short_queue, inbox.clone())?;
+        Ok(Self { long, short, is_stopping: Arc::default(), in_flight: 0 })
     }
 
     /// Submits a job, whose result arrives in the inbox. After [`Self::end`], the job is dropped.
-    pub(crate) fn give(&mut self, mut job: SnapshotJob<RealDisk>) {
-        if self.is_ending.load(Ordering::Relaxed) {
+    pub(crate) fn submit(&mut self, mut job: SnapshotJob<RealDisk>) {
+        if self.is_stopping.load(Ordering::Relaxed) {
             return;
         }
         if let SnapshotJob::Write { body, .. } = &mut job {
             let whole = std::mem::replace(body, Box::new(|_| Ok(())));
-            let is_ending = self.is_ending.clone();
-            *body = Box::new(move |out| whole(&mut Interruptible { out, is_ending: &is_ending }));
+            let is_stopping = self.is_stopping.clone();
+            *body =
+                Box::new(move |out| whole(&mut Interruptible { out, is_stopping: &is_stopping }));
         }
         let queue = if job.is_long() { &self.long } else { &self.short };
         // Sending fails only if the thread has died, which ends the process.
         if queue.send(job).is_ok() {
-            self.out += 1;
+            self.in_flight += 1;
         }
     }
 
     /// Records that a job has finished.
     pub(crate) fn on_done(&mut self) {
-        self.out -= 1;
+        self.in_flight -= 1;
     }
 
     /// Returns whether no job is in flight.
     pub(crate) fn is_idle(&self) -> bool {
-        self.out == 0
+        self.in_flight == 0
     }
 
     /// Aborts the snapshot that is being written, and stops accepting jobs.
     pub(crate) fn end(&self) {
-        self.is_ending.store(true, Ordering::Relaxed);
+        self.is_stopping.store(true, Ordering::Relaxed);
     }
 }
 
-fn work<M: Machine>(
+fn spawn_worker<M: Machine>(
     name: &str,
     queue: Receiver<SnapshotJob<RealDisk>>,
     inbox: Arc<Inbox<M>>,
 ) -> io::Result<()> {
     thread::Builder::new().name(name.into()).spawn(move || {
-        give_way();
+        lower_priority();
         while let Ok(job) = queue.recv() {
             inbox.push(Event::SnapshotDone(Box::new(job.run())));
         }
@@ -85,7 +86,7 @@ fn work<M: Machine>(
 
 /// Lowers the priority of this thread, because snapshots are less urgent than client requests. Only
 /// Linux sets the priority per thread; elsewhere it would affect the whole process.
-fn give_way() {
+fn lower_priority() {
     #[cfg(target_os = "linux")]
     if let Err(error) = rustix::process::setpriority_process(None, 10) {
         tracing::debug!(%error, "cannot lower the priority of a snapshot thread");
@@ -95,12 +96,12 @@ fn give_way() {
 /// A writer that fails once the member is shutting down.
 struct Interruptible<'a> {
     out: &'a mut dyn Write,
-    is_ending: &'a AtomicBool,
+    is_stopping: &'a AtomicBool,
 }
 
 impl Write for Interruptible<'_> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        if self.is_ending.load(Ordering::Relaxed) {
+        if self.is_stopping.load(Ordering::Relaxed) {
             let reason = "the member is shutting down";
             return Err(io::Error::other(reason));
         }

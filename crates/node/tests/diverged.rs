@@ -11,7 +11,7 @@ use quorate_node::{
 };
 use tokio::time::timeout;
 
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The total size of all commands. A faulty instance adds one extra byte per command.
 #[derive(Debug)]
@@ -56,11 +56,11 @@ fn member(dir: &Path, id: u64, addresses: &[String]) -> NodeBuilder<Bytecount> {
 
 /// Proposes about half of the bytes that trigger a consistency check.
 async fn propose(node: &Node<Bytecount>) -> Result<u64, Error> {
-    timeout(PATIENCE, node.propose(vec![7; 600 << 10])).await.expect("in time")
+    timeout(TIMEOUT, node.propose(vec![7; 600 << 10])).await.expect("in time")
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_member_whose_state_differs_stops_and_says_why() {
+async fn a_diverged_member_stops_with_a_reason() {
     let dir = tempfile::tempdir().unwrap();
     let listeners: Vec<_> = (0..3).map(|_| TcpListener::bind("127.0.0.1:0").unwrap()).collect();
     let addresses: Vec<_> =
@@ -79,15 +79,15 @@ async fn a_member_whose_state_differs_stops_and_says_why() {
             }
         }
     });
-    let Halted::Failed(reason) = timeout(PATIENCE, wrong.stopped()).await.expect("in time") else {
+    let Halted::Failed(reason) = timeout(TIMEOUT, wrong.stopped()).await.expect("in time") else {
         panic!("expected a failure");
     };
     assert!(reason.contains("differs from that of a majority"), "{reason}");
     assert!(reason.contains("with an empty data directory"), "{reason}");
     assert_eq!(wrong.halted(), Some(Halted::Failed(reason)));
-    let told = timeout(PATIENCE, waiting).await.expect("the pending proposal ends");
-    assert_eq!(told.expect("it ends"), Error::Stopped);
-    let stale = timeout(PATIENCE, wrong.stale_read(|machine| machine.count)).await;
+    let result = timeout(TIMEOUT, waiting).await.expect("the pending proposal ends");
+    assert_eq!(result.expect("it ends"), Error::Stopped);
+    let stale = timeout(TIMEOUT, wrong.stale_read(|machine| machine.count)).await;
     assert_eq!(stale.expect("in time"), Err(Error::Stopped), "stale reads fail too");
     drop(wrong);
 
@@ -96,6 +96,6 @@ async fn a_member_whose_state_differs_stops_and_says_why() {
         assert_eq!(node.halted(), None);
     }
     let again = member(dir.path(), 3, &addresses).listen("127.0.0.1:0").start().await;
-    let refused = again.expect_err("it is still wrong");
-    assert!(matches!(refused, StartError::Open(OpenError::Diverged { .. })), "{refused}");
+    let rejected = again.expect_err("it is still wrong");
+    assert!(matches!(rejected, StartError::Open(OpenError::Diverged { .. })), "{rejected}");
 }

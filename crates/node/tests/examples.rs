@@ -8,7 +8,7 @@ use std::sync::mpsc::{Receiver, channel};
 use std::thread;
 use std::time::{Duration, Instant};
 
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Returns the path of an example's binary, which Cargo builds with the tests.
 fn program(example: &str) -> PathBuf {
@@ -49,7 +49,7 @@ impl Process {
     /// Sends a line and returns the response.
     fn ask(&mut self, line: &str) -> String {
         writeln!(self.input, "{line}").expect("it reads its input");
-        self.lines.recv_timeout(PATIENCE).expect("it answers in time")
+        self.lines.recv_timeout(TIMEOUT).expect("it answers in time")
     }
 }
 
@@ -91,10 +91,10 @@ impl Client {
         let begun = Instant::now();
         let stream = std::iter::repeat_with(|| TcpStream::connect(address))
             .inspect(|_| thread::yield_now())
-            .take_while(|_| begun.elapsed() < PATIENCE)
+            .take_while(|_| begun.elapsed() < TIMEOUT)
             .find_map(Result::ok)
             .expect("somebody listens in time");
-        stream.set_read_timeout(Some(PATIENCE)).expect("it can be set");
+        stream.set_read_timeout(Some(TIMEOUT)).expect("it can be set");
         Self(BufReader::new(stream))
     }
 

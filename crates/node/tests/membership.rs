@@ -13,7 +13,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Joins the commands into a text, without the zeros at their ends.
 #[derive(Default)]
@@ -80,11 +80,11 @@ async fn join(
 }
 
 async fn propose(node: &Node<Text>, command: &'static str) -> usize {
-    timeout(PATIENCE, node.propose(command)).await.expect("in time").expect("it is accepted")
+    timeout(TIMEOUT, node.propose(command)).await.expect("in time").expect("it is accepted")
 }
 
 async fn text(node: &Node<Text>) -> String {
-    timeout(PATIENCE, node.read(|text| text.0.clone())).await.expect("in time").expect("it reads")
+    timeout(TIMEOUT, node.read(|text| text.0.clone())).await.expect("in time").expect("it reads")
 }
 
 /// Promotes a learner as soon as it has caught up.
@@ -95,7 +95,7 @@ async fn promote(node: &Node<Text>, id: u64) {
                 Ok(()) => return,
                 // The leader may still be recording the learner's data directory.
                 Err(error)
-                    if [ChangeErrorKind::NotReady, ChangeErrorKind::UnderWay]
+                    if [ChangeErrorKind::NotReady, ChangeErrorKind::InProgress]
                         .contains(&error.kind) =>
                 {
                     tokio::time::sleep(Duration::from_millis(20)).await;
@@ -104,19 +104,19 @@ async fn promote(node: &Node<Text>, id: u64) {
             }
         }
     };
-    timeout(PATIENCE, promoted).await.expect("it catches up");
+    timeout(TIMEOUT, promoted).await.expect("it catches up");
 }
 
 /// Waits until the member's new data directory is a voter.
 async fn votes(node: &Node<Text>) {
     let voting = async {
-        while node.status().standing != Standing::Voter
+        while node.status().member_kind != Standing::Voter
             || node.membership().await.expect("it runs").is_joint()
         {
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
     };
-    timeout(PATIENCE, voting).await.expect("it gets the vote");
+    timeout(TIMEOUT, voting).await.expect("it gets the vote");
 }
 
 async fn ids(node: &Node<Text>) -> Vec<u64> {
@@ -132,13 +132,13 @@ async fn all_members_are_replaced_and_nothing_is_lost() {
     for id in 4..=6 {
         propose(&nodes[0], "a").await;
         let (address, listener) = listener();
-        timeout(PATIENCE, nodes[1].add_learner(id, &address)).await.unwrap().unwrap();
+        timeout(TIMEOUT, nodes[1].add_learner(id, &address)).await.unwrap().unwrap();
         let node = join(&dir, id, (address.clone(), listener), &addresses).await;
         promote(&nodes[2], id).await;
         let old = nodes.remove(0);
         addresses.remove(0);
-        timeout(PATIENCE, node.remove(id - 3)).await.unwrap().unwrap();
-        let halted = timeout(PATIENCE, old.stopped()).await.expect("it learns of it");
+        timeout(TIMEOUT, node.remove(id - 3)).await.unwrap().unwrap();
+        let halted = timeout(TIMEOUT, old.stopped()).await.expect("it learns of it");
         assert_eq!(halted, Halted::Removed);
         nodes.push(node);
         addresses.push(address);
@@ -148,7 +148,7 @@ async fn all_members_are_replaced_and_nothing_is_lost() {
     for node in &nodes {
         assert_eq!(text(node).await, expected);
         assert_eq!(ids(node).await, [4, 5, 6]);
-        assert_eq!(node.status().standing, Standing::Voter);
+        assert_eq!(node.status().member_kind, Standing::Voter);
     }
     let urls: Vec<_> = addresses.iter().map(|address| vec![format!("http://{address}")]).collect();
     let known = nodes[0].members().await.unwrap();
@@ -164,12 +164,12 @@ async fn replace_two(
     let mut newcomers: Vec<Node<Text>> = Vec::new();
     for (id, old) in [(4, 2), (5, 3)] {
         let (address, listener) = listener();
-        let speaker = newcomers.first().unwrap_or(&nodes[2]);
-        let added = timeout(PATIENCE, speaker.add_learner(id, &address)).await;
+        let contact = newcomers.first().unwrap_or(&nodes[2]);
+        let added = timeout(TIMEOUT, contact.add_learner(id, &address)).await;
         added.expect("in time").expect("it is added");
         let node = join(dir, id, (address, listener), contacts).await;
         promote(&node, id).await;
-        let removed = timeout(PATIENCE, node.remove(old)).await;
+        let removed = timeout(TIMEOUT, node.remove(old)).await;
         removed.expect("in time").expect("it is removed");
         newcomers.push(node);
     }
@@ -199,7 +199,7 @@ async fn a_lost_directory_is_replaced_by_members_that_came_later() {
 
 /// As above, but the member was down until the entries it needs were compacted.
 #[tokio::test(flavor = "multi_thread")]
-async fn who_slept_while_the_others_were_replaced_is_brought_up() {
+async fn a_member_catches_up_after_all_its_peers_were_replaced() {
     let dir = tempfile::tempdir().unwrap();
     let (nodes, addresses) = cluster(&dir).await;
     propose(&nodes[0], "a").await;
@@ -211,8 +211,8 @@ async fn who_slept_while_the_others_were_replaced_is_brought_up() {
     let newcomers = replace_two(&dir, nodes, &addresses).await;
     for node in &newcomers {
         // The log is compacted in segments of 32 MiB.
-        while node.detail(0).await.unwrap().base == 0 {
-            timeout(PATIENCE, node.propose(vec![0; 8 << 20])).await.unwrap().unwrap();
+        while node.detail(0).await.unwrap().base_index == 0 {
+            timeout(TIMEOUT, node.propose(vec![0; 8 << 20])).await.unwrap().unwrap();
         }
     }
     let first = builder(&dir, 1).members((1..).zip(addresses.clone())).start().await.unwrap();
@@ -222,9 +222,9 @@ async fn who_slept_while_the_others_were_replaced_is_brought_up() {
     assert_eq!(text(&newcomers[1]).await, "abc");
 }
 
-/// Starts a proxy to `to` and returns its address. Requests are delayed by `late`, responses are
+/// Starts a proxy to `to` and returns its address. Requests are delayed by `delay`, responses are
 /// not.
-async fn far_away(to: String, late: Duration) -> String {
+async fn delaying_proxy(to: String, delay: Duration) -> String {
     let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.expect("a port is free");
     let address = listener.local_addr().expect("it is bound").to_string();
     tokio::spawn(async move {
@@ -236,7 +236,7 @@ async fn far_away(to: String, late: Duration) -> String {
             tokio::spawn(async move {
                 let mut bytes = vec![0; 64 * 1024];
                 while let Ok(count @ 1..) = from_near.read(&mut bytes).await {
-                    tokio::time::sleep(late).await;
+                    tokio::time::sleep(delay).await;
                     if to_far.write_all(&bytes[..count]).await.is_err() {
                         return;
                     }
@@ -249,11 +249,11 @@ async fn far_away(to: String, late: Duration) -> String {
 
 /// Starts three members. `far` lists member ids with the delay of their inbound messages, in
 /// milliseconds. The delays are far below the election timeout.
-async fn cluster_with_far(dir: &TempDir, far: &[(usize, u64)]) -> Vec<Node<Text>> {
+async fn cluster_with_delays(dir: &TempDir, far: &[(usize, u64)]) -> Vec<Node<Text>> {
     let (mut addresses, listeners): (Vec<_>, Vec<_>) = (0..3).map(|_| listener()).unzip();
-    for (id, late) in far {
+    for (id, delay) in far {
         let address = &mut addresses[id - 1];
-        *address = far_away(address.clone(), Duration::from_millis(*late)).await;
+        *address = delaying_proxy(address.clone(), Duration::from_millis(*delay)).await;
     }
     let mut nodes = Vec::new();
     for (id, listener) in (1..).zip(listeners) {
@@ -265,9 +265,9 @@ async fn cluster_with_far(dir: &TempDir, far: &[(usize, u64)]) -> Vec<Node<Text>
 
 /// The delays keep the first change uncommitted until the second one arrives.
 #[tokio::test(flavor = "multi_thread")]
-async fn of_two_changes_at_once_the_second_is_refused() {
+async fn of_two_changes_at_once_the_second_is_rejected() {
     let dir = tempfile::tempdir().unwrap();
-    let nodes = cluster_with_far(&dir, &[(2, 40), (3, 40)]).await;
+    let nodes = cluster_with_delays(&dir, &[(2, 40), (3, 40)]).await;
     propose(&nodes[0], "a").await;
     for (id, node) in (2..).zip(&nodes[1..]) {
         if node.status().leader == Some(NodeId::new(id)) {
@@ -275,32 +275,32 @@ async fn of_two_changes_at_once_the_second_is_refused() {
         }
     }
     propose(&nodes[0], "b").await;
-    let (one, other) = timeout(PATIENCE, async {
+    let (one, other) = timeout(TIMEOUT, async {
         tokio::join!(nodes[0].add_learner(8, "127.0.0.1:1"), nodes[0].add_learner(9, "127.0.0.1:2"))
     })
     .await
     .unwrap();
     one.unwrap();
-    let refused = other.unwrap_err();
-    assert_eq!(refused.kind, ChangeErrorKind::UnderWay, "{refused}");
+    let rejected = other.unwrap_err();
+    assert_eq!(rejected.kind, ChangeErrorKind::InProgress, "{rejected}");
     assert_eq!(ids(&nodes[0]).await, [1, 2, 3, 8]);
 }
 
 /// This must also hold on a lagging follower, because etcd's clients look for the new member in the
 /// response.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_change_is_known_where_it_was_asked_for() {
+async fn a_change_is_visible_on_the_member_that_requested_it() {
     let dir = tempfile::tempdir().unwrap();
-    let nodes = cluster_with_far(&dir, &[(3, 150)]).await;
+    let nodes = cluster_with_delays(&dir, &[(3, 150)]).await;
     propose(&nodes[2], "a").await;
     if nodes[2].status().leader == Some(NodeId::new(3)) {
         nodes[2].transfer_leadership(Some(NodeId::new(1))).await.unwrap();
     }
     propose(&nodes[2], "b").await;
     // A learner can be added even if it is unreachable.
-    timeout(PATIENCE, nodes[2].add_learner(9, "127.0.0.1:1")).await.unwrap().unwrap();
+    timeout(TIMEOUT, nodes[2].add_learner(9, "127.0.0.1:1")).await.unwrap().unwrap();
     assert_eq!(ids(&nodes[2]).await, [1, 2, 3, 9]);
-    timeout(PATIENCE, nodes[2].remove(9)).await.unwrap().unwrap();
+    timeout(TIMEOUT, nodes[2].remove(9)).await.unwrap().unwrap();
     assert_eq!(ids(&nodes[2]).await, [1, 2, 3]);
 }
 
@@ -313,7 +313,7 @@ async fn a_member_that_joined_starts_again_without_asking_anybody() {
     let node = join(&dir, 9, (address.clone(), listener), &addresses).await;
     propose(&nodes[0], "a").await;
     assert_eq!(text(&node).await, "a");
-    assert_eq!(node.status().standing, Standing::Learner);
+    assert_eq!(node.status().member_kind, Standing::Learner);
     node.stop().await;
     propose(&nodes[0], "b").await;
     let again = builder(&dir, 9).members([(9, address)]).join(["127.0.0.1:1"]);
@@ -322,26 +322,26 @@ async fn a_member_that_joined_starts_again_without_asking_anybody() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_member_that_was_away_when_it_was_removed_is_told_and_stops() {
+async fn a_member_removed_while_down_stops_after_its_restart() {
     let dir = tempfile::tempdir().unwrap();
     let (nodes, addresses) = cluster(&dir).await;
     propose(&nodes[0], "a").await;
     nodes[2].stop().await;
     // This commit proves that the leader reaches the remaining follower.
     propose(&nodes[0], "b").await;
-    timeout(PATIENCE, nodes[0].remove(3)).await.unwrap().unwrap();
+    timeout(TIMEOUT, nodes[0].remove(3)).await.unwrap().unwrap();
     assert_eq!(ids(&nodes[0]).await, [1, 2]);
     let back = builder(&dir, 3).members((1..).zip(addresses.clone()));
     let back = back.start().await.expect("it starts");
-    let halted = timeout(PATIENCE, back.stopped()).await.expect("it learns of its removal");
+    let halted = timeout(TIMEOUT, back.stopped()).await.expect("it learns of its removal");
     assert_eq!(halted, Halted::Removed);
     propose(&nodes[1], "c").await;
-    let refused = nodes[0].add_learner(3, &addresses[2]).await.unwrap_err();
-    assert_eq!(refused.kind, ChangeErrorKind::WasRemoved, "{refused}");
+    let rejected = nodes[0].add_learner(3, &addresses[2]).await.unwrap_err();
+    assert_eq!(rejected.kind, ChangeErrorKind::WasRemoved, "{rejected}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_makes_no_sense_is_refused_at_any_member() {
+async fn invalid_changes_are_rejected_at_any_member() {
     let dir = tempfile::tempdir().unwrap();
     let (nodes, addresses) = cluster(&dir).await;
     propose(&nodes[0], "a").await;
@@ -357,8 +357,8 @@ async fn what_makes_no_sense_is_refused_at_any_member() {
     }
     let (address, _listener) = listener();
     nodes[0].add_learner(7, &address).await.unwrap();
-    let refused = nodes[1].promote(7).await.unwrap_err();
-    assert_eq!(refused.kind, ChangeErrorKind::NotReady, "{refused}");
+    let rejected = nodes[1].promote(7).await.unwrap_err();
+    assert_eq!(rejected.kind, ChangeErrorKind::NotReady, "{rejected}");
     // The other members learn of the change asynchronously.
     nodes[2].linearize().await.unwrap();
     assert_eq!(ids(&nodes[2]).await, [1, 2, 3, 7]);

@@ -6,13 +6,13 @@ use std::path::Path;
 use std::time::Duration;
 
 use quorate_node::{
-    COMMAND_BYTES_MAX, Command, ConfigError, EntryKind, Error, Halted, HandOverError, Node,
-    NodeBuilder, NodeId, RoleName, StartError, StateMachine, TransferError, Wants, WriteOut,
+    COMMAND_BYTES_MAX, Command, ConfigError, EntryKind, Error, Halted, LeadershipTransferError,
+    Node, NodeBuilder, NodeId, RoleName, StartError, StateMachine, TransferError, Wants, WriteOut,
 };
 use tempfile::TempDir;
 use tokio::time::timeout;
 
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Joins the commands into a text; the word `panic` makes it panic.
 #[derive(Default)]
@@ -78,15 +78,15 @@ async fn cluster(dir: &TempDir) -> Vec<Node<Text>> {
 }
 
 async fn text(node: &Node<Text>) -> String {
-    timeout(PATIENCE, node.read(|text| text.0.clone())).await.expect("in time").expect("it reads")
+    timeout(TIMEOUT, node.read(|text| text.0.clone())).await.expect("in time").expect("it reads")
 }
 
 async fn propose(node: &Node<Text>, command: &'static str) -> Result<usize, Error> {
-    timeout(PATIENCE, node.propose(command)).await.expect("in time")
+    timeout(TIMEOUT, node.propose(command)).await.expect("in time")
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn any_member_takes_commands_and_all_read_what_was_answered() {
+async fn any_member_accepts_commands_and_serves_reads() {
     let dir = tempfile::tempdir().unwrap();
     let nodes = cluster(&dir).await;
     for (node, (command, length)) in nodes.iter().zip([("ab", 2), ("c", 3), ("def", 6)]) {
@@ -111,11 +111,11 @@ async fn may_lead(node: &Node<Text>) {
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
     };
-    timeout(PATIENCE, settled).await.expect("it catches up");
+    timeout(TIMEOUT, settled).await.expect("it catches up");
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn who_asks_for_details_sees_the_log_the_peers_and_the_timer() {
+async fn detail_shows_the_log_the_peers_and_the_timer() {
     let dir = tempfile::tempdir().unwrap();
     let nodes = cluster(&dir).await;
     for command in ["a", "b", "c"] {
@@ -126,20 +126,23 @@ async fn who_asks_for_details_sees_the_log_the_peers_and_the_timer() {
         // The read ensures that this member has applied all three commands.
         assert_eq!(text(node).await, "abc");
         may_lead(node).await;
-        let detail = timeout(PATIENCE, node.detail(20)).await.expect("in time").expect("it runs");
+        let detail = timeout(TIMEOUT, node.detail(20)).await.expect("in time").expect("it runs");
         let commands = detail.entries.iter().filter(|entry| entry.kind == EntryKind::Command);
         let bodies: Vec<_> = commands.map(|entry| &entry.body[..]).collect();
         assert_eq!(bodies, [b"a", b"b", b"c"]);
         assert!(detail.entries.iter().all(|entry| entry.is_committed));
-        assert_eq!(detail.entries.last().map(|entry| entry.index), Some(detail.last));
-        let last = timeout(PATIENCE, node.detail(1)).await.expect("in time").expect("it runs");
+        assert_eq!(detail.entries.last().map(|entry| entry.index), Some(detail.last_index));
+        let last = timeout(TIMEOUT, node.detail(1)).await.expect("in time").expect("it runs");
         assert_eq!(last.entries, detail.entries[detail.entries.len() - 1..], "the last one");
-        assert_eq!((detail.commit, detail.applied), (detail.last, detail.last));
+        assert_eq!(
+            (detail.commit_index, detail.applied_index),
+            (detail.last_index, detail.last_index)
+        );
         let is_leader = detail.role == RoleName::Leader;
         assert_eq!(detail.election_timer.is_none(), is_leader);
         assert_eq!(detail.peers.len(), if is_leader { 2 } else { 0 });
         for peer in &detail.peers {
-            assert!(peer.matched < peer.next, "{peer:?}");
+            assert!(peer.match_index < peer.next_index, "{peer:?}");
         }
         leaders += u32::from(is_leader);
     }
@@ -149,28 +152,31 @@ async fn who_asks_for_details_sees_the_log_the_peers_and_the_timer() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_leadership_goes_where_it_is_sent() {
+async fn leadership_is_transferred_to_the_target() {
     let dir = tempfile::tempdir().unwrap();
     let nodes = cluster(&dir).await;
     propose(&nodes[0], "a").await.unwrap();
     let leader = nodes.iter().find(|node| node.status().role == RoleName::Leader).unwrap();
     let old = leader.status().leader.unwrap();
     let to = NodeId::new(old.value() % 3 + 1);
-    assert_eq!(timeout(PATIENCE, leader.transfer_leadership(Some(to))).await.unwrap(), Ok(to));
+    assert_eq!(timeout(TIMEOUT, leader.transfer_leadership(Some(to))).await.unwrap(), Ok(to));
     assert_eq!(leader.status().leader, Some(to));
-    let refused = leader.transfer_leadership(None).await;
+    let rejected = leader.transfer_leadership(None).await;
     let leader = Some(to);
-    assert_eq!(refused, Err(HandOverError::Refused(TransferError::NotLeader { leader })));
+    assert_eq!(
+        rejected,
+        Err(LeadershipTransferError::Rejected(TransferError::NotLeader { leader }))
+    );
     assert_eq!(text(&nodes[0]).await, "a");
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_was_answered_is_there_after_a_restart() {
+async fn acknowledged_commands_survive_a_restart() {
     let dir = tempfile::tempdir().unwrap();
     let (address, listener) = listeners(1).remove(0);
     let node = single(dir.path(), &address).listener(listener).start().await.unwrap();
     assert_eq!(propose(&node, "kept").await, Ok(4));
-    assert_eq!(node.stop().await, Halted::Asked);
+    assert_eq!(node.stop().await, Halted::Requested);
     assert_eq!(propose(&node, "late").await, Err(Error::Stopped));
     assert_eq!(node.read(|_| ()).await, Err(Error::Stopped));
     assert_eq!(node.stale_read(|_| ()).await, Err(Error::Stopped));
@@ -193,13 +199,13 @@ async fn a_stale_read_needs_no_leader() {
         .start()
         .await
         .unwrap();
-    let stale = timeout(PATIENCE, node.stale_read(|text| text.0.clone())).await;
+    let stale = timeout(TIMEOUT, node.stale_read(|text| text.0.clone())).await;
     assert_eq!(stale.expect("in time"), Ok(String::new()));
     assert_eq!(node.status().leader, None);
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_look_that_panics_is_its_callers() {
+async fn a_panic_in_a_query_propagates_to_the_caller() {
     let dir = tempfile::tempdir().unwrap();
     let (address, listener) = listeners(1).remove(0);
     let node = single(dir.path(), &address).listener(listener).start().await.unwrap();
@@ -216,16 +222,16 @@ async fn a_machine_that_panics_stops_the_member_and_nobody_waits_for_ever() {
     let (address, listener) = listeners(1).remove(0);
     let node = single(dir.path(), &address).listener(listener).start().await.unwrap();
     assert_eq!(propose(&node, "panic").await, Err(Error::Stopped));
-    let Halted::Failed(reason) = timeout(PATIENCE, node.stopped()).await.unwrap() else {
+    let Halted::Failed(reason) = timeout(TIMEOUT, node.stopped()).await.unwrap() else {
         panic!("expected a failure");
     };
     assert!(reason.contains("panicked"), "{reason}");
     assert_eq!(propose(&node, "late").await, Err(Error::Stopped));
-    assert_eq!(timeout(PATIENCE, node.read(|_| ())).await.unwrap(), Err(Error::Stopped));
+    assert_eq!(timeout(TIMEOUT, node.read(|_| ())).await.unwrap(), Err(Error::Stopped));
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_command_that_is_too_long_is_refused() {
+async fn a_command_that_is_too_long_is_rejected() {
     let dir = tempfile::tempdir().unwrap();
     let (address, listener) = listeners(1).remove(0);
     let node = single(dir.path(), &address).listener(listener).start().await.unwrap();
@@ -239,8 +245,8 @@ async fn settings_that_cannot_work_leave_no_trace() {
     let data = dir.path().join("data");
     let (address, listener) = listeners(1).remove(0);
 
-    let stranger = Node::builder(2, &data, Text::default()).members([(1, address.as_str())]);
-    let error = stranger.start().await.unwrap_err();
+    let non_member = Node::builder(2, &data, Text::default()).members([(1, address.as_str())]);
+    let error = non_member.start().await.unwrap_err();
     assert!(matches!(error, StartError::Config(ConfigError::NotAMember { .. })), "{error}");
 
     let error = single(&data, "nowhere").start().await.unwrap_err();
@@ -254,7 +260,7 @@ async fn settings_that_cannot_work_leave_no_trace() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_directory_of_another_member_or_in_use_is_refused() {
+async fn a_directory_of_another_member_or_in_use_is_rejected() {
     let dir = tempfile::tempdir().unwrap();
     let mut listeners = listeners(3);
     let members = || [(1, "127.0.0.1:1"), (2, "127.0.0.1:2")];

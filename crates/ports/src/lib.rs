@@ -23,7 +23,7 @@ static TAKEN: Mutex<(Vec<UdpSocket>, u16)> = Mutex::new((Vec::new(), 0));
 /// Panics if no port is free.
 pub fn free() -> u16 {
     let mut taken = TAKEN.lock().unwrap_or_else(PoisonError::into_inner);
-    let (signs, seen) = &mut *taken;
+    let (reservations, seen) = &mut *taken;
     let count = PORTS.end - PORTS.start;
     // Concurrent processes start at different offsets, so they rarely collide.
     let start = std::process::id().wrapping_mul(131) % u32::from(count);
@@ -31,9 +31,9 @@ pub fn free() -> u16 {
         let step = (start + u32::from(*seen)) % u32::from(count);
         *seen += 1;
         let port = PORTS.start + u16::try_from(step).expect("it is below the count");
-        let Ok(sign) = UdpSocket::bind((Ipv4Addr::LOCALHOST, port)) else { continue };
+        let Ok(reservation) = UdpSocket::bind((Ipv4Addr::LOCALHOST, port)) else { continue };
         if TcpListener::bind((Ipv4Addr::LOCALHOST, port)).is_ok() {
-            signs.push(sign);
+            reservations.push(reservation);
             return port;
         }
     }
@@ -76,7 +76,10 @@ mod tests {
         assert_eq!(ports.len(), 100);
         for port in ports {
             assert!(PORTS.contains(&port));
-            assert!(UdpSocket::bind((Ipv4Addr::LOCALHOST, port)).is_err(), "{port} is not reserved");
+            assert!(
+                UdpSocket::bind((Ipv4Addr::LOCALHOST, port)).is_err(),
+                "{port} is not reserved"
+            );
             TcpListener::bind((Ipv4Addr::LOCALHOST, port)).expect("the TCP port is free");
         }
         let pair = free_pair();

@@ -60,15 +60,15 @@ pub(crate) trait Checked {
 
 /// Rejects a frame whose checksum is missing, or wrong for `route`.
 pub(crate) fn verify(
-    said: Option<u32>,
+    received: Option<u32>,
     frame: &impl Checked,
     route: Route,
 ) -> Result<(), Malformed> {
     // All releases send checksums, so no fallback is needed.
-    let said = said.ok_or(Malformed(
+    let received = received.ok_or(Malformed(
         "it has no checksum: it was damaged in transit, or its sender runs another release",
     ))?;
-    if said != frame.checksum_on(route) {
+    if received != frame.checksum_on(route) {
         return Err(Malformed(
             "its checksum is wrong: it was damaged in transit or sent on the wrong stream, or its \
              sender runs another release",
@@ -114,14 +114,14 @@ impl Checked for wire::AppendEntriesRequest {
             None => sum.numbers([0]),
             Some(append_entries_request::Body::Append(append)) => sum_append(sum, append),
             Some(append_entries_request::Body::Heartbeat(heartbeat)) => {
-                let wire::Heartbeat { commit, round, sent_at } = heartbeat;
-                sum.numbers([4, *commit, *round, *sent_at])
+                let wire::Heartbeat { commit_index, round, sent_at } = heartbeat;
+                sum.numbers([4, *commit_index, *round, *sent_at])
             }
-            Some(append_entries_request::Body::TimeoutNow(is_so)) => {
-                sum.numbers([5, u64::from(*is_so)])
+            Some(append_entries_request::Body::TimeoutNow(flag)) => {
+                sum.numbers([5, u64::from(*flag)])
             }
-            Some(append_entries_request::Body::InstallSnapshot(told)) => {
-                let wire::InstallSnapshot { last_index, last_term } = told;
+            Some(append_entries_request::Body::InstallSnapshot(install)) => {
+                let wire::InstallSnapshot { last_index, last_term } = install;
                 sum.numbers([6, *last_index, *last_term])
             }
         };
@@ -130,13 +130,13 @@ impl Checked for wire::AppendEntriesRequest {
 }
 
 fn sum_append(sum: Sum, append: &wire::Append) -> Sum {
-    let wire::Append { previous_index, previous_term, blocks, commit } = append;
+    let wire::Append { previous_index, previous_term, blocks, commit_index } = append;
     let sum = sum.numbers([3, *previous_index, *previous_term]).length(blocks);
     let sum = blocks.iter().fold(sum, |sum, block| {
         let wire::Block { term, count, entries } = block;
         sum.numbers([*term, u64::from(*count)]).bytes(entries)
     });
-    sum.numbers([*commit])
+    sum.numbers([*commit_index])
 }
 
 impl Checked for wire::AppendEntriesResponse {
@@ -145,20 +145,22 @@ impl Checked for wire::AppendEntriesResponse {
         let sum = Sum::frame(Kind::AppendReply, route, *group, *term);
         let sum = match body {
             None => sum.numbers([0]),
-            Some(append_entries_response::Body::Accepted(matched)) => sum.numbers([3, *matched]),
+            Some(append_entries_response::Body::Accepted(match_index)) => {
+                sum.numbers([3, *match_index])
+            }
             Some(append_entries_response::Body::Rejected(rejected)) => {
-                let wire::Rejected { refused, hint_index, hint_term } = rejected;
-                sum.numbers([4, *refused, *hint_index, *hint_term])
+                let wire::Rejected { rejected, hint_index, hint_term } = rejected;
+                sum.numbers([4, *rejected, *hint_index, *hint_term])
             }
             Some(append_entries_response::Body::Heartbeat(answer)) => {
                 let wire::HeartbeatAnswer { round, sent_at, support } = answer;
                 sum.numbers([5, *round, *sent_at, *support])
             }
-            Some(append_entries_response::Body::HigherTerm(is_so)) => {
-                sum.numbers([6, u64::from(*is_so)])
+            Some(append_entries_response::Body::HigherTerm(flag)) => {
+                sum.numbers([6, u64::from(*flag)])
             }
-            Some(append_entries_response::Body::Digest(noted)) => {
-                let wire::Digest { index, digest } = noted;
+            Some(append_entries_response::Body::Digest(report)) => {
+                let wire::Digest { index, digest } = report;
                 sum.numbers([7, *index, *digest])
             }
         };
@@ -185,11 +187,11 @@ impl Checked for wire::RequestVoteResponse {
                 sum.numbers([3, u64::from(*granted)])
             }
             Some(request_vote_response::Body::PreVote(answer)) => {
-                let wire::PreVoteAnswer { asked, granted } = answer;
-                sum.numbers([4, *asked, u64::from(*granted)])
+                let wire::PreVoteAnswer { next_term, granted } = answer;
+                sum.numbers([4, *next_term, u64::from(*granted)])
             }
-            Some(request_vote_response::Body::HigherTerm(is_so)) => {
-                sum.numbers([5, u64::from(*is_so)])
+            Some(request_vote_response::Body::HigherTerm(flag)) => {
+                sum.numbers([5, u64::from(*flag)])
             }
         };
         sum.0
@@ -203,8 +205,8 @@ impl Checked for wire::ForwardRequest {
         let sum = match body {
             None => sum.numbers([0]),
             Some(forward_request::Body::Proposals(proposals)) => {
-                let wire::Proposals { origin, previous, last, count, entries } = proposals;
-                sum.numbers([3, *origin, *previous, *last, u64::from(*count)]).bytes(entries)
+                let wire::Proposals { incarnation, previous, last, count, entries } = proposals;
+                sum.numbers([3, *incarnation, *previous, *last, u64::from(*count)]).bytes(entries)
             }
             Some(forward_request::Body::ReadIndex(ticket)) => sum.numbers([4, *ticket]),
             Some(forward_request::Body::Snapshot(request)) => {
@@ -227,8 +229,8 @@ impl Checked for wire::ForwardResponse {
                 let wire::ReadIndexAnswer { ticket, index } = answer;
                 sum.numbers([4, *ticket, *index])
             }
-            Some(forward_response::Body::Unwelcome(is_so)) => sum.numbers([5, u64::from(*is_so)]),
-            Some(forward_response::Body::Overloaded(is_so)) => sum.numbers([7, u64::from(*is_so)]),
+            Some(forward_response::Body::DiskFull(flag)) => sum.numbers([5, u64::from(*flag)]),
+            Some(forward_response::Body::Overloaded(flag)) => sum.numbers([7, u64::from(*flag)]),
             Some(forward_response::Body::Snapshot(chunk)) => {
                 let wire::SnapshotChunk { point_index, point_term, file_bytes, offset, bytes } =
                     chunk;
@@ -270,7 +272,7 @@ mod tests {
             previous_index: 8,
             previous_term: 5,
             blocks: vec![block(5, b"abc"), block(6, b"")],
-            commit: 4,
+            commit_index: 4,
         };
         let body = Some(append_entries_request::Body::Append(append));
         let append = wire::AppendEntriesRequest { group: 0, term: 6, body, checksum: None };
@@ -281,24 +283,24 @@ mod tests {
     }
 
     #[test]
-    fn a_frame_without_a_checksum_or_with_another_is_refused() {
+    fn a_missing_or_wrong_checksum_is_rejected() {
         let body = Some(append_entries_response::Body::Accepted(3));
         let frame = wire::AppendEntriesResponse { group: 0, term: 1, body, checksum: None };
-        let refused = |said, frame: &wire::AppendEntriesResponse, route| {
-            verify(said, frame, route).expect_err("it is wrong").to_string()
+        let rejected = |received, frame: &wire::AppendEntriesResponse, route| {
+            verify(received, frame, route).expect_err("it is wrong").to_string()
         };
-        let said = Some(frame.checksum_on(ROUTE));
-        verify(said, &frame, ROUTE).expect("it is right");
-        assert!(refused(None, &frame, ROUTE).contains("no checksum"));
-        assert!(refused(said.map(|sum| sum ^ 1), &frame, ROUTE).contains("checksum is wrong"));
+        let received = Some(frame.checksum_on(ROUTE));
+        verify(received, &frame, ROUTE).expect("it is right");
+        assert!(rejected(None, &frame, ROUTE).contains("no checksum"));
+        assert!(rejected(received.map(|sum| sum ^ 1), &frame, ROUTE).contains("checksum is wrong"));
         let back = Route { from: ROUTE.to, to: ROUTE.from };
-        assert!(refused(said, &frame, back).contains("checksum is wrong"));
+        assert!(rejected(received, &frame, back).contains("checksum is wrong"));
         let later = wire::AppendEntriesResponse { term: 2, ..frame };
-        assert!(refused(said, &later, ROUTE).contains("checksum is wrong"));
+        assert!(rejected(received, &later, ROUTE).contains("checksum is wrong"));
     }
 
     #[test]
-    fn a_kind_is_its_code() {
+    fn kind_codes_round_trip() {
         let kinds: Vec<_> = (0..=u8::MAX).filter_map(|c| Some((c, Kind::from_code(c)?))).collect();
         assert_eq!(kinds.len(), 6);
         assert!(kinds.iter().all(|(code, kind)| kind.code() == *code));

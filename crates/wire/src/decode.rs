@@ -46,14 +46,14 @@ impl Incoming for wire::AppendEntriesRequest {
             append_entries_request::Body::Append(append) => decode_append(append),
             append_entries_request::Body::Heartbeat(heartbeat) => {
                 Ok(Body::Raft(Message::Heartbeat {
-                    commit: Index::new(heartbeat.commit),
+                    commit: Index::new(heartbeat.commit_index),
                     round: heartbeat.round,
                     sent_at: Instant::new(Duration::from_nanos(heartbeat.sent_at)),
                 }))
             }
             append_entries_request::Body::TimeoutNow(_) => Ok(Body::Raft(Message::TimeoutNow)),
-            append_entries_request::Body::InstallSnapshot(told) => {
-                let last = entry_id(told.last_term, told.last_index);
+            append_entries_request::Body::InstallSnapshot(install) => {
+                let last = entry_id(install.last_term, install.last_index);
                 Ok(Body::Raft(Message::InstallSnapshot { last }))
             }
         });
@@ -70,15 +70,13 @@ fn decode_append(append: wire::Append) -> Result<Body, Malformed> {
     let mut blocks = Vec::with_capacity(append.blocks.len());
     for block in append.blocks {
         let first = next.checked_add(1).ok_or(Malformed("index overflow"))?;
-        next = next
-            .checked_add(u64::from(block.count))
-            .ok_or(Malformed("index overflow"))?;
+        next = next.checked_add(u64::from(block.count)).ok_or(Malformed("index overflow"))?;
         let block =
             Block::parse(Index::new(first), Term::new(block.term), block.count, block.entries)
                 .map_err(|_| Malformed("invalid block of entries"))?;
         blocks.push(block);
     }
-    Ok(Body::Append(Append { previous, blocks, commit: Index::new(append.commit) }))
+    Ok(Body::Append(Append { previous, blocks, commit: Index::new(append.commit_index) }))
 }
 
 impl Incoming for wire::AppendEntriesResponse {
@@ -86,15 +84,15 @@ impl Incoming for wire::AppendEntriesResponse {
         verify(self.checksum, &self, route)?;
         let body = self.body.map(|body| {
             Ok(Body::Raft(match body {
-                append_entries_response::Body::Digest(noted) => {
-                    let (index, digest) = (Index::new(noted.index), noted.digest);
+                append_entries_response::Body::Digest(report) => {
+                    let (index, digest) = (Index::new(report.index), report.digest);
                     return Ok(Body::Digest { index, digest });
                 }
-                append_entries_response::Body::Accepted(matched) => {
-                    Message::AppendAccepted { matched: Index::new(matched) }
+                append_entries_response::Body::Accepted(match_index) => {
+                    Message::AppendAccepted { matched: Index::new(match_index) }
                 }
                 append_entries_response::Body::Rejected(rejected) => Message::AppendRejected {
-                    refused: Index::new(rejected.refused),
+                    refused: Index::new(rejected.rejected),
                     hint: entry_id(rejected.hint_term, rejected.hint_index),
                 },
                 append_entries_response::Body::Heartbeat(answer) => Message::HeartbeatReply {
@@ -132,7 +130,7 @@ impl Incoming for wire::RequestVoteResponse {
                     Message::VoteReply { granted: verdict(granted) }
                 }
                 request_vote_response::Body::PreVote(answer) => Message::PreVoteReply {
-                    asked: Term::new(answer.asked),
+                    asked: Term::new(answer.next_term),
                     granted: verdict(answer.granted),
                 },
                 request_vote_response::Body::HigherTerm(_) => Message::HigherTerm,
@@ -148,7 +146,7 @@ impl Incoming for wire::ForwardRequest {
         let body = self.body.map(|body| {
             Ok(match body {
                 forward_request::Body::Proposals(proposals) => Body::Proposals(Proposals {
-                    origin: proposals.origin,
+                    origin: proposals.incarnation,
                     previous: proposals.previous,
                     last: proposals.last,
                     count: proposals.count,
@@ -177,7 +175,7 @@ impl Incoming for wire::ForwardResponse {
                     ticket: ReadTicket(answer.ticket),
                     index: Index::new(answer.index),
                 }),
-                forward_response::Body::Unwelcome(is_full) => Body::ProposalsUnwelcome { is_full },
+                forward_response::Body::DiskFull(is_full) => Body::ProposalsUnwelcome { is_full },
                 forward_response::Body::Overloaded(_) => Body::ProposalsOverloaded,
                 forward_response::Body::Snapshot(chunk) => Body::SnapshotChunk(SnapshotChunk {
                     point: entry_id(chunk.point_term, chunk.point_index),
@@ -209,7 +207,7 @@ mod tests {
     const ROUTE: Route = Route { from: NodeId::new(2), to: NodeId::new(1) };
 
     /// Returns the decoding error of a frame that has a correct checksum.
-    macro_rules! refused {
+    macro_rules! decode_error {
         ($frame:expr) => {{
             let mut frame = $frame;
             frame.checksum = Some(frame.checksum_on(ROUTE));
@@ -223,26 +221,26 @@ mod tests {
     }
 
     #[test]
-    fn numbers_that_nothing_reaches_are_malformed() {
+    fn numbers_out_of_range_are_malformed() {
         let highest = wire::Append { previous_index: u64::MAX, ..wire::Append::default() };
-        assert!(refused!(append(highest)).contains("index out of range"));
+        assert!(decode_error!(append(highest)).contains("index out of range"));
         let vote = wire::RequestVoteRequest { term: u64::MAX, ..Default::default() };
-        assert!(refused!(vote).contains("term out of range"));
+        assert!(decode_error!(vote).contains("term out of range"));
     }
 
     #[test]
     fn blocks_that_do_not_add_up_are_malformed() {
         let blocks = vec![wire::Block { term: 1, count: 2, entries: vec![0; 7].into() }];
         let frame = append(wire::Append { blocks, ..wire::Append::default() });
-        assert!(refused!(frame).contains("invalid block of entries"));
+        assert!(decode_error!(frame).contains("invalid block of entries"));
     }
 
     #[test]
     fn messages_without_a_body_or_of_another_group_are_malformed() {
         let none = wire::AppendEntriesResponse { term: 1, ..Default::default() };
-        assert!(refused!(none).contains("no body"));
+        assert!(decode_error!(none).contains("no body"));
         let other = wire::RequestVoteRequest { group: 1, ..Default::default() };
-        assert!(refused!(other).contains("unknown group"));
+        assert!(decode_error!(other).contains("unknown group"));
     }
 
     #[test]

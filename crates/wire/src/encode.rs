@@ -67,13 +67,13 @@ fn encode_body(term: u64, body: Body) -> Outgoing {
                 previous_index: append.previous.index.value(),
                 previous_term: append.previous.term.value(),
                 blocks: append.blocks.into_iter().map(encode_block).collect(),
-                commit: append.commit.value(),
+                commit_index: append.commit.value(),
             }),
         ),
         Body::Proposals(proposals) => forward_request(
             term,
             forward_request::Body::Proposals(wire::Proposals {
-                origin: proposals.origin,
+                incarnation: proposals.origin,
                 previous: proposals.previous,
                 last: proposals.last,
                 count: proposals.count,
@@ -84,7 +84,7 @@ fn encode_body(term: u64, body: Body) -> Outgoing {
             forward_reply(term, forward_response::Body::RefusedAfter(through))
         }
         Body::ProposalsUnwelcome { is_full } => {
-            forward_reply(term, forward_response::Body::Unwelcome(is_full))
+            forward_reply(term, forward_response::Body::DiskFull(is_full))
         }
         Body::ProposalsOverloaded => forward_reply(term, forward_response::Body::Overloaded(true)),
         Body::SnapshotRequest { point, offset } => forward_request(
@@ -115,13 +115,13 @@ fn encode_body(term: u64, body: Body) -> Outgoing {
 fn encode_raft(term: u64, message: Message) -> Outgoing {
     match message {
         Message::Append(_) => unreachable!("the replica attaches a payload to each append"),
-        Message::AppendAccepted { matched } => {
-            append_reply(term, append_entries_response::Body::Accepted(matched.value()))
+        Message::AppendAccepted { matched: match_index } => {
+            append_reply(term, append_entries_response::Body::Accepted(match_index.value()))
         }
-        Message::AppendRejected { refused, hint } => append_reply(
+        Message::AppendRejected { refused: rejected, hint } => append_reply(
             term,
             append_entries_response::Body::Rejected(wire::Rejected {
-                refused: refused.value(),
+                rejected: rejected.value(),
                 hint_index: hint.index.value(),
                 hint_term: hint.term.value(),
             }),
@@ -136,7 +136,7 @@ fn encode_raft(term: u64, message: Message) -> Outgoing {
         Message::Heartbeat { commit, round, sent_at } => append_request(
             term,
             append_entries_request::Body::Heartbeat(wire::Heartbeat {
-                commit: commit.value(),
+                commit_index: commit.value(),
                 round,
                 sent_at: nanoseconds(sent_at.since_origin()),
             }),
@@ -151,10 +151,10 @@ fn encode_raft(term: u64, message: Message) -> Outgoing {
         ),
         Message::PreVote { last } => vote_request(term, last, true, false),
         Message::Vote { last, by_transfer } => vote_request(term, last, false, by_transfer),
-        Message::PreVoteReply { asked, granted } => vote_reply(
+        Message::PreVoteReply { asked: next_term, granted } => vote_reply(
             term,
             request_vote_response::Body::PreVote(wire::PreVoteAnswer {
-                asked: asked.value(),
+                next_term: next_term.value(),
                 granted: granted == Verdict::Granted,
             }),
         ),

@@ -3,7 +3,7 @@
 use quorate_log::{RealDisk, SyncFailure, remove_blank};
 use quorate_replica::Fatal;
 
-use super::Owner;
+use super::Driver;
 use crate::error::{Error, Halted};
 use crate::inbox::Event;
 use crate::machine::Machine;
@@ -24,17 +24,17 @@ impl Failure {
     }
 }
 
-impl<M: Machine> Owner<M> {
+impl<M: Machine> Driver<M> {
     /// Fails all pending requests and, after a clean stop, closes the log. Returns the final stop
     /// reason.
     pub(super) fn halt(mut self, mut reason: Halted) -> Halted {
-        for event in self.parts.inbox.close() {
+        for event in self.shared.inbox.close() {
             match event {
                 Event::Propose(_, waiter) => self.proposers.push(waiter),
                 Event::Read(waiter) | Event::ReadWithin(_, waiter) => {
                     self.readers.push(Reader::Confirm(waiter));
                 }
-                Event::Query(query, _) => self.readers.push(Reader::Look(query)),
+                Event::Query(query, _) => self.readers.push(Reader::Query(query)),
                 // A failed sync is the root cause of any later failure.
                 Event::Synced(Err(failure)) if matches!(reason, Halted::Failed(_)) => {
                     reason = Halted::Failed(Failure::Disk(failure).reason());
@@ -45,12 +45,12 @@ impl<M: Machine> Owner<M> {
                 | Event::Synced(_)
                 | Event::SnapshotDone(_)
                 // Dropping these events closes their reply channels, if any.
-                | Event::HandOver(..)
+                | Event::TransferLeadership(..)
                 | Event::Membership(_)
                 | Event::Members(_)
                 | Event::Detail(..)
                 | Event::Change(..)
-                | Event::Refused
+                | Event::Rejected
                 | Event::Removed(_)
                 | Event::Flush(_)
                 | Event::Stop => {}
@@ -63,15 +63,15 @@ impl<M: Machine> Owner<M> {
             self.answers.reads.iter_mut().for_each(|(_, answer)| *answer = Err(Error::Stopped));
             self.answers.queries.clear();
         }
-        self.waiting.refuse_all(&mut self.answers);
+        self.pending.reject_all(&mut self.answers);
         for waiter in self.proposers {
             self.answers.replies.push((waiter, Err(Error::Stopped)));
         }
         for reader in self.readers {
-            reader.refuse(Error::Stopped, &mut self.answers);
+            reader.reject(Error::Stopped, &mut self.answers);
         }
         self.answers.is_last = true;
-        self.parts.outbox.hand_over(&mut self.answers);
+        self.shared.outbox.deliver(&mut self.answers);
         if matches!(reason, Halted::Failed(_)) {
             return reason;
         }

@@ -7,9 +7,9 @@ use std::time::Duration;
 
 use quorate_raft::{Instant, Membership, NodeId};
 
-use super::Owner;
+use super::Driver;
 use crate::machine::Machine;
-use crate::transport::seat;
+use crate::transport::member_number;
 
 /// The number of election timeouts before a missing leader is logged. A healthy cluster elects a
 /// leader sooner.
@@ -29,7 +29,7 @@ pub(super) struct Leadership {
     /// The time of the next report.
     report_at: Instant,
     /// The time before the first report.
-    patience: Duration,
+    report_delay: Duration,
     /// True once a leader was seen or its absence was logged.
     is_reported: bool,
     /// The missing initial members as last published.
@@ -48,13 +48,13 @@ pub(super) enum Report {
 impl Leadership {
     /// Returns the state of a member that has just started, perhaps to found a cluster.
     pub(super) fn new(now: Instant, election_timeout: Duration, is_blank: bool) -> Self {
-        let patience = election_timeout * ELECTIONS;
+        let report_delay = election_timeout * ELECTIONS;
         let founding = election_timeout * ELECTIONS_AT_FOUNDING;
-        let report_at = now.after(if is_blank { founding } else { patience });
+        let report_at = now.after(if is_blank { founding } else { report_delay });
         Self {
             missing_since: Some(now),
             report_at,
-            patience,
+            report_delay,
             is_reported: false,
             founders_missing: Vec::new(),
         }
@@ -77,7 +77,7 @@ impl Leadership {
             }
             (None, None) => {
                 self.missing_since = Some(now);
-                self.report_at = now.after(self.patience);
+                self.report_at = now.after(self.report_delay);
                 None
             }
             (None, Some(_)) if now < self.report_at => None,
@@ -91,22 +91,22 @@ impl Leadership {
     }
 }
 
-impl<M: Machine> Owner<M> {
+impl<M: Machine> Driver<M> {
     /// Logs a long absence of a leader, and the end of an absence.
     pub(super) fn report_leadership(&mut self, now: Instant, leader: Option<NodeId>) {
         let missing = self.founders_missing();
         if missing != self.leadership.founders_missing {
-            self.parts.board.show_founders_missing(&missing);
+            self.shared.status.publish_founders_missing(&missing);
             self.leadership.founders_missing.clone_from(&missing);
         }
         match self.leadership.update(now, leader) {
             None => {}
             Some(Report::Back(leader, missing)) => {
-                let (leader, missing) = (self.parts.peers.name(leader), Shown(missing));
+                let (leader, missing) = (self.shared.peers.name(leader), HumanDuration(missing));
                 tracing::info!("{leader} leads, after {missing} without a leader");
             }
             Some(Report::Missing(_)) if !missing.is_empty() => {
-                let names = missing.iter().map(|id| self.parts.peers.name(*id));
+                let names = missing.iter().map(|id| self.shared.peers.name(*id));
                 let names = names.collect::<Vec<_>>().join(", ");
                 tracing::warn!(
                     "waiting for a leader, or for {names}: a new cluster begins when all its \
@@ -117,7 +117,7 @@ impl<M: Machine> Owner<M> {
                 let own = self.replica.raft().id();
                 let is_reachable = |id| id == own || self.transport.is_connected(id);
                 let reach = Reach::of(self.replica.raft().membership(), is_reachable);
-                let missing = Shown(missing);
+                let missing = HumanDuration(missing);
                 tracing::warn!(
                     "no leader for {missing}: {reach}; writes and linearizable reads time out"
                 );
@@ -130,8 +130,8 @@ impl<M: Machine> Owner<M> {
         if !self.replica.raft().is_blank() {
             return Vec::new();
         }
-        let own = seat(self.replica.raft().id());
-        let founders = self.replica.peers().filter(|id| *id == seat(*id) && *id != own);
+        let own = member_number(self.replica.raft().id());
+        let founders = self.replica.peers().filter(|id| *id == member_number(*id) && *id != own);
         founders.filter(|id| !self.transport.is_connected(*id)).collect()
     }
 }
@@ -170,9 +170,9 @@ impl fmt::Display for Reach {
 }
 
 /// A human-readable duration: `36 ms`, `1.4 s`, `76 s`.
-struct Shown(Duration);
+struct HumanDuration(Duration);
 
-impl fmt::Display for Shown {
+impl fmt::Display for HumanDuration {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let millis = self.0.as_millis();
         let tenths = (millis + 50) / 100;
@@ -241,7 +241,7 @@ mod tests {
     #[test]
     fn durations_are_short() {
         let shown = [36, 949, 950, 1_440, 5_003, 9_960, 76_400];
-        let shown = shown.map(|millis| Shown(Duration::from_millis(millis)).to_string());
+        let shown = shown.map(|millis| HumanDuration(Duration::from_millis(millis)).to_string());
         assert_eq!(shown, ["36 ms", "949 ms", "1 s", "1.4 s", "5 s", "10 s", "76 s"]);
     }
 }

@@ -5,49 +5,47 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bytes::Bytes;
-use quorate_raft::{
-    EntryId, Event as CoreEvent, Instant, Membership as CoreMembership, NodeId, Standing,
-};
+use quorate_raft::{EntryId, Event as CoreEvent, Instant, Membership, NodeId, Standing};
 use quorate_replica::{ChangeOutcome, Members};
 use tokio::task::JoinHandle;
 
-use super::{Owner, tell};
-use crate::change::{Change, ChangeError, ChangeErrorKind, ChangeWaiter, Changed};
-use crate::context::Context;
+use super::{Driver, tell};
+use crate::change::{Change, ChangeError, ChangeErrorKind, ChangeReply, ChangeWaiter};
+use crate::context::MemberMetadata;
 use crate::error::Halted;
 use crate::inbox::MembersView;
 use crate::machine::Machine;
-use crate::removal::Inquiry;
-use crate::transport::{Removed, seat};
+use crate::removal::RemovalCheck;
+use crate::transport::{Removed, member_number};
 
 /// The number of election timeouts after which a removed leader stops even without a successor.
-const RETIREMENT_MAX: u32 = 5;
+const SHUTDOWN_TIMEOUTS_MAX: u32 = 5;
 
 /// The driver's membership state.
 #[derive(Debug)]
-pub(super) struct Membership {
+pub(super) struct MembershipState {
     /// The callers that wait for a change, each with the first entry of that change.
     waiters: Vec<(EntryId, ChangeWaiter)>,
     /// The member metadata known at startup, by member number. It is the fallback for members that
     /// have no metadata in the log.
-    first: BTreeMap<NodeId, Bytes>,
+    initial: BTreeMap<NodeId, Bytes>,
     /// The learners that wait for promotion.
-    candidates: Vec<NodeId>,
+    to_promote: Vec<NodeId>,
     /// The time of the next promotion attempt.
     promote_at: Instant,
     /// The most recent member whose removal is final.
     last_removed: Option<NodeId>,
     /// The task that checks with the peers whether this member was removed.
-    inquiry: Option<JoinHandle<()>>,
+    removal_check: Option<JoinHandle<()>>,
     /// The pending shutdown, if this member was removed.
-    retirement: Option<Retirement>,
-    patience: Duration,
+    shutdown: Option<PendingShutdown>,
+    election_timeout: Duration,
 }
 
 /// The shutdown of a removed member. It is delayed so that the other members learn of the removal
 /// first.
 #[derive(Debug)]
-struct Retirement {
+struct PendingShutdown {
     halted: Halted,
     /// The time to stop, unless this member is still the leader.
     at: Instant,
@@ -55,23 +53,26 @@ struct Retirement {
     latest: Instant,
 }
 
-impl Membership {
-    pub(super) fn new(first: BTreeMap<NodeId, Bytes>, patience: Duration) -> Self {
+impl MembershipState {
+    pub(super) fn new(initial: BTreeMap<NodeId, Bytes>, election_timeout: Duration) -> Self {
         Self {
             waiters: Vec::new(),
-            first: first.into_iter().map(|(id, context)| (seat(id), context)).collect(),
-            candidates: Vec::new(),
+            initial: initial
+                .into_iter()
+                .map(|(id, context)| (member_number(id), context))
+                .collect(),
+            to_promote: Vec::new(),
             promote_at: Instant::default(),
             last_removed: None,
-            inquiry: None,
-            retirement: None,
-            patience,
+            removal_check: None,
+            shutdown: None,
+            election_timeout,
         }
     }
 
     /// Returns the time of the next shutdown check.
     pub(super) fn deadline(&self) -> Instant {
-        self.retirement.as_ref().map_or(Instant::NEVER, |retirement| retirement.at)
+        self.shutdown.as_ref().map_or(Instant::NEVER, |shutdown| shutdown.at)
     }
 
     /// Returns `members`, completed with the metadata known at startup. Before the cluster is
@@ -79,10 +80,10 @@ impl Membership {
     fn complete(&self, members: &Members) -> Members {
         let mut members = members.clone();
         if members.membership.incoming.is_empty() {
-            members.membership = CoreMembership::of_voters(self.first.keys().copied());
+            members.membership = Membership::of_voters(self.initial.keys().copied());
         }
         for id in members.membership.members().collect::<Vec<_>>() {
-            if let Some(known) = self.first.get(&seat(id)) {
+            if let Some(known) = self.initial.get(&member_number(id)) {
                 members.contexts.entry(id).or_insert_with(|| known.clone());
             }
         }
@@ -91,16 +92,16 @@ impl Membership {
 }
 
 /// Returns the full id of the voter with this number, or else `member`.
-pub(super) fn voter(membership: &CoreMembership, member: NodeId) -> NodeId {
+pub(super) fn voter(membership: &Membership, member: NodeId) -> NodeId {
     let mut voters = membership.incoming.iter().copied();
     voters.find(|id| id.value() == member.value()).unwrap_or(member)
 }
 
 fn urls(context: &Bytes) -> Vec<String> {
-    Context::decode(context).unwrap_or_default().urls
+    MemberMetadata::decode(context).unwrap_or_default().urls
 }
 
-impl<M: Machine> Owner<M> {
+impl<M: Machine> Driver<M> {
     pub(super) fn members_view(&self) -> MembersView {
         MembersView {
             current: self.membership.complete(self.replica.members()),
@@ -114,13 +115,13 @@ impl<M: Machine> Owner<M> {
         if !self.replica.raft().is_leader() {
             let leader = self.replica.raft().leader();
             let leader = leader.and_then(|id| Some((id, urls(members.contexts.get(&id)?))));
-            waiter.send(Changed::Elsewhere(leader)).ok();
+            waiter.send(ChangeReply::Redirect(leader)).ok();
             return;
         }
         match self.begin_change(now, change, &members) {
             Ok(entry) => self.membership.waiters.push((entry, waiter)),
             Err(error) => {
-                waiter.send(Changed::Not(error)).ok();
+                waiter.send(ChangeReply::Failed(error)).ok();
             }
         }
     }
@@ -142,23 +143,23 @@ impl<M: Machine> Owner<M> {
             }
         }
         let entry = self.replica.change_membership(now, &plan.target, contexts)?;
-        tell::change(change, &self.parts.peers);
+        tell::change(change, &self.shared.peers);
         Ok(entry)
     }
 
     /// Answers the callers whose change has finished.
     pub(super) fn answer_changes(&mut self) {
         let replica = &self.replica;
-        let decided = |(entry, _): &mut (EntryId, ChangeWaiter)| {
+        let is_finished = |(entry, _): &mut (EntryId, ChangeWaiter)| {
             replica.change_outcome(*entry) != ChangeOutcome::Pending
         };
-        for (entry, waiter) in self.membership.waiters.extract_if(.., decided) {
+        for (entry, waiter) in self.membership.waiters.extract_if(.., is_finished) {
             let changed = match replica.change_outcome(entry) {
-                ChangeOutcome::Done => Changed::Done,
-                ChangeOutcome::Lost => Changed::Not(ChangeError::not_leader()),
+                ChangeOutcome::Done => ChangeReply::Done,
+                ChangeOutcome::Lost => ChangeReply::Failed(ChangeError::not_leader()),
                 ChangeOutcome::Unknown | ChangeOutcome::Pending => {
                     let text = "the outcome of the change is unknown; check the member list";
-                    Changed::Not(ChangeError::new(ChangeErrorKind::Unknown, text))
+                    ChangeReply::Failed(ChangeError::new(ChangeErrorKind::Unknown, text))
                 }
             };
             waiter.send(changed).ok();
@@ -167,16 +168,16 @@ impl<M: Machine> Owner<M> {
 
     /// Promotes one waiting learner that has caught up, if any.
     pub(super) fn promote_learners(&mut self, now: Instant) {
-        if self.membership.candidates.is_empty()
+        if self.membership.to_promote.is_empty()
             || now < self.membership.promote_at
             || !self.replica.raft().is_leader()
             || self.replica.raft().is_change_pending()
         {
             return;
         }
-        self.membership.promote_at = now.after(self.late);
+        self.membership.promote_at = now.after(self.heartbeat_interval);
         let members = self.membership.complete(self.replica.members());
-        for id in self.membership.candidates.clone() {
+        for id in self.membership.to_promote.clone() {
             match self.begin_change(now, &Change::Promote { id }, &members) {
                 Ok(_) => return,
                 Err(error) => tracing::debug!(%error, "a learner is not promoted yet"),
@@ -185,7 +186,7 @@ impl<M: Machine> Owner<M> {
     }
 
     /// Updates the connections and the waiting learners if the membership has changed.
-    pub(super) fn follow_members(&mut self, now: Instant, events: &[CoreEvent]) {
+    pub(super) fn sync_membership(&mut self, now: Instant, events: &[CoreEvent]) {
         let is_changed = events.iter().any(|event| {
             matches!(
                 event,
@@ -197,15 +198,15 @@ impl<M: Machine> Owner<M> {
             let reason = Halted::of_member(own, &members.membership).unwrap_or(Halted::Removed);
             self.on_removed(now, reason);
         }
-        self.refuse_removed();
-        if is_changed || !self.partners().eq(self.peers.iter().copied()) {
+        self.reject_removed();
+        if is_changed || !self.peers_and_leader().eq(self.peers.iter().copied()) {
             self.connect();
         }
     }
 
     /// Returns the peers and the leader. An outdated or lost log may not list the leader, but this
     /// member needs it to catch up.
-    fn partners(&self) -> impl Iterator<Item = NodeId> {
+    fn peers_and_leader(&self) -> impl Iterator<Item = NodeId> {
         let raft = self.replica.raft();
         let is_unknown = |leader: &NodeId| {
             *leader != raft.id() && !self.replica.peers().any(|peer| peer == *leader)
@@ -216,15 +217,15 @@ impl<M: Machine> Owner<M> {
     /// Makes the transport reject the members whose removal is final. A sole member's log is
     /// committed as written, so its removals apply immediately. Otherwise, former members could
     /// overwrite the removal before it is applied.
-    pub(super) fn refuse_removed(&mut self) {
+    pub(super) fn reject_removed(&mut self) {
         let (current, own) = (self.replica.members(), self.replica.raft().id());
-        let is_alone = current.membership == CoreMembership::of_voters([own]);
-        let members = if is_alone { current } else { self.replica.members_applied() };
+        let is_sole_member = current.membership == Membership::of_voters([own]);
+        let members = if is_sole_member { current } else { self.replica.members_applied() };
         let last_removed = members.removed.last().copied();
         if last_removed != self.membership.last_removed {
             self.membership.last_removed = last_removed;
             let (ids, present) = (&members.removed, &members.membership);
-            self.transport.refuse(Removed {
+            self.transport.reject(Removed {
                 ids: ids.iter().copied().collect(),
                 members: present.members().map(NodeId::value).collect(),
             });
@@ -233,75 +234,75 @@ impl<M: Machine> Owner<M> {
 
     /// Connects to the current members.
     pub(super) fn connect(&mut self) {
-        self.peers = self.partners().collect();
+        self.peers = self.peers_and_leader().collect();
         let own = self.replica.raft().id();
         let members = self.membership.complete(self.replica.members());
         let contexts = &members.contexts;
         let known = |id: &NodeId| contexts.get(id).map(urls).filter(|urls| !urls.is_empty());
         let mut peers: BTreeMap<_, _> = self.peers.iter().map(|id| (*id, known(id))).collect();
-        let standing = self.replica.raft().standing();
-        if standing == Standing::Stranger {
+        let kind = self.replica.raft().standing();
+        if kind == Standing::Stranger {
             // The membership in the log may be outdated, so also try the members known at startup.
-            for (id, context) in &self.membership.first {
+            for (id, context) in &self.membership.initial {
                 peers.entry(*id).or_insert_with(|| Some(urls(context)));
             }
         }
         peers.retain(|id, _| id.value() != own.value());
         self.transport.connect_to(&peers);
-        let is_candidate = |id: &NodeId| {
-            let context = contexts.get(id).and_then(|context| Context::decode(context));
-            context.is_some_and(|context| context.is_to_vote)
+        let awaits_promotion = |id: &NodeId| {
+            let context = contexts.get(id).and_then(|context| MemberMetadata::decode(context));
+            context.is_some_and(|context| context.auto_promote)
         };
         let learners = members.membership.learners.iter().copied();
-        self.membership.candidates = learners.filter(is_candidate).collect();
+        self.membership.to_promote = learners.filter(awaits_promotion).collect();
         self.membership.promote_at = Instant::default();
     }
 
     /// Handles a peer's claim that this member was removed. A member with a blank log stops. A
     /// member with data first checks with the other voters.
-    pub(super) fn on_refused(&mut self) {
+    pub(super) fn on_rejected(&mut self) {
         if !self.stopping && self.replica.raft().is_blank() {
             self.reason = Halted::NotAFounder;
             self.stop();
         }
-        let is_asking = self.membership.inquiry.as_ref().is_some_and(|task| !task.is_finished());
-        if self.stopping || self.membership.retirement.is_some() || is_asking {
+        let is_checking =
+            self.membership.removal_check.as_ref().is_some_and(|task| !task.is_finished());
+        if self.stopping || self.membership.shutdown.is_some() || is_checking {
             return;
         }
         let members = self.membership.complete(self.replica.members());
-        let (whoami, patience) = (self.transport.whoami().clone(), self.transport.patience());
-        let inquiry = Inquiry::new(whoami, &members, patience);
-        self.membership.inquiry = Some(tokio::spawn(inquiry.run(self.parts.inbox.clone())));
+        let (local, timeouts) = (self.transport.local().clone(), self.transport.timeouts());
+        let removal_check = RemovalCheck::new(local, &members, timeouts);
+        self.membership.removal_check =
+            Some(tokio::spawn(removal_check.run(self.shared.inbox.clone())));
     }
 
     /// Schedules the shutdown after the log or a quorum has confirmed that this member was removed
     /// or replaced.
     pub(super) fn on_removed(&mut self, now: Instant, halted: Halted) {
-        let patience = self.membership.patience;
-        self.membership.retirement.get_or_insert_with(|| {
+        let election_timeout = self.membership.election_timeout;
+        self.membership.shutdown.get_or_insert_with(|| {
             if halted == Halted::Replaced {
-                tracing::warn!(
-                    "this data directory was replaced by a newer one; shutting down"
-                );
+                tracing::warn!("this data directory was replaced by a newer one; shutting down");
             } else {
                 tracing::warn!("removed from the cluster; shutting down");
             }
-            let latest = now.after(patience * RETIREMENT_MAX);
-            Retirement { halted, at: now.after(patience), latest }
+            let latest = now.after(election_timeout * SHUTDOWN_TIMEOUTS_MAX);
+            PendingShutdown { halted, at: now.after(election_timeout), latest }
         });
     }
 
     /// Returns the stop reason if a removed member should stop now. A leader first waits a limited
     /// time for a successor.
-    pub(super) fn is_to_go(&mut self, now: Instant) -> Option<Halted> {
-        let retirement = self.membership.retirement.as_mut()?;
-        if now < retirement.at {
+    pub(super) fn shutdown_due(&mut self, now: Instant) -> Option<Halted> {
+        let shutdown = self.membership.shutdown.as_mut()?;
+        if now < shutdown.at {
             return None;
         }
-        if self.replica.raft().is_leader() && now < retirement.latest {
-            retirement.at = now.after(self.late);
+        if self.replica.raft().is_leader() && now < shutdown.latest {
+            shutdown.at = now.after(self.heartbeat_interval);
             return None;
         }
-        Some(retirement.halted.clone())
+        Some(shutdown.halted.clone())
     }
 }

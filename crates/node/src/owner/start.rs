@@ -9,31 +9,31 @@ use quorate_replica::Replica;
 use tokio::sync::{oneshot, watch};
 
 use super::leadership::Leadership;
-use super::members::Membership;
-use super::tell::Complaints;
-use super::waiting::Waiting;
-use super::{Owner, Parts, tell};
+use super::members::MembershipState;
+use super::tell::PeerWarnings;
+use super::waiting::PendingRequests;
+use super::{Driver, Shared, tell};
 use crate::board::Space;
 use crate::clock::Clock;
 use crate::config::NodeConfig;
-use crate::disk::Disk;
+use crate::disk::DiskThread;
 use crate::error::{Halted, StartError};
-use crate::handover::HandOvers;
+use crate::handover::PendingTransfers;
 use crate::machine::Machine;
-use crate::missed::Others;
+use crate::missed::RejoinCheck;
 use crate::replies::Answers;
 use crate::setup::{new_directory, setup};
-use crate::shelf::Shelf;
-use crate::transport::{Patience, Transport, Whoami};
+use crate::shelf::SnapshotIo;
+use crate::transport::{LocalIdentity, Timeouts, Transport};
 
 /// Starts the driver thread. Returns the member's identity once the log is open and the peer URL is
 /// served. `halt` later receives the stop reason.
 pub(crate) async fn start<M>(
     config: NodeConfig,
     machine: M,
-    parts: Parts<M>,
+    shared: Shared<M>,
     halt: watch::Sender<Option<Halted>>,
-) -> Result<Whoami, StartError>
+) -> Result<LocalIdentity, StartError>
 where
     M: Machine,
 {
@@ -51,10 +51,10 @@ where
                 }
             };
             let ended = runtime.block_on(async move {
-                match Owner::open(config, machine, parts) {
-                    Ok(owner) => {
-                        drop(opened.send(Ok(owner.transport.whoami().clone())));
-                        Some(owner.run().await)
+                match Driver::open(config, machine, shared) {
+                    Ok(driver) => {
+                        drop(opened.send(Ok(driver.transport.local().clone())));
+                        Some(driver.run().await)
                     }
                     Err(error) => {
                         drop(opened.send(Err(error)));
@@ -73,9 +73,9 @@ where
     })
 }
 
-impl<M: Machine> Owner<M> {
+impl<M: Machine> Driver<M> {
     /// Opens the data directory and starts serving the peers.
-    fn open(config: NodeConfig, machine: M, parts: Parts<M>) -> Result<Self, StartError> {
+    fn open(config: NodeConfig, machine: M, shared: Shared<M>) -> Result<Self, StartError> {
         let io = |what| move |error| StartError::Io { what, error };
         let clock = Clock::start();
         let above = config.data_dir.parent().unwrap_or(Path::new(""));
@@ -89,46 +89,46 @@ impl<M: Machine> Owner<M> {
         let setup = setup(&config, directory);
         let mut first = setup.founders.contexts.clone();
         first.extend(setup.bootstrap.contexts.clone());
-        let others = Others::of(&config);
-        let mut is_missed =
-            |cluster, reason: &str| others.miss_it(cluster, reason).then(new_directory);
-        let opened = Replica::open_or_replace(setup, disk, machine, clock.now(), &mut is_missed);
+        let others = RejoinCheck::of(&config);
+        let mut may_rejoin =
+            |cluster, reason: &str| others.may_rejoin(cluster, reason).then(new_directory);
+        let opened = Replica::open_or_replace(setup, disk, machine, clock.now(), &mut may_rejoin);
         let (replica, notes) = opened.map_err(StartError::Open)?;
-        notes.iter().for_each(|note| tell::note(note, &parts.peers));
-        let disk =
-            Disk::start(&parts.inbox, &parts.counters).map_err(io("cannot start a thread"))?;
-        let shelf = Shelf::start(&parts.inbox).map_err(io("cannot start a thread"))?;
+        notes.iter().for_each(|note| tell::note(note, &shared.peers));
+        let disk = DiskThread::start(&shared.inbox, &shared.counters)
+            .map_err(io("cannot start a thread"))?;
+        let snapshot_io = SnapshotIo::start(&shared.inbox).map_err(io("cannot start a thread"))?;
         let (cluster, founded) = (replica.cluster(), config.cluster);
         let member = replica.raft().id();
         let urls = config.peers.iter().flat_map(|peer| &peer.urls).chain(&config.urls);
         let mut urls: Vec<_> = urls.map(String::as_str).collect();
         urls.sort_unstable();
-        let whoami = Whoami { cluster, founded, member, founders: urls.join(",").into() };
-        let patience = Patience { silence_max: config.timing.election_timeout_max };
+        let local = LocalIdentity { cluster, founded, member, founders: urls.join(",").into() };
+        let timeouts = Timeouts { silence_max: config.timing.election_timeout_max };
         let (urls, listeners) = (config.urls, config.listeners);
-        let peers = parts.peers.clone();
-        let transport = Transport::start(whoami, urls, listeners, patience, peers, &parts.inbox)
+        let peers = shared.peers.clone();
+        let transport = Transport::start(local, urls, listeners, timeouts, peers, &shared.inbox)
             .map_err(io("cannot serve the peer URL"))?;
         let timeout = config.timing.election_timeout;
         let leadership = Leadership::new(clock.now(), timeout, replica.raft().is_blank());
-        let mut owner = Self {
+        let mut driver = Self {
             replica,
             transport,
-            membership: Membership::new(first, timeout),
+            membership: MembershipState::new(first, timeout),
             leadership,
             disk,
-            shelf,
-            parts,
+            snapshot_io,
+            shared,
             clock,
-            waiting: Waiting::nobody(),
-            hand_overs: HandOvers::default(),
+            pending: PendingRequests::new(),
+            transfers: PendingTransfers::default(),
             peers: Vec::new(),
-            job_out: false,
+            sync_in_flight: false,
             space: Space::default(),
-            complaints: Complaints::default(),
-            late: config.timing.heartbeat_interval,
+            peer_warnings: PeerWarnings::default(),
+            heartbeat_interval: config.timing.heartbeat_interval,
             stopping: false,
-            reason: Halted::Asked,
+            reason: Halted::Requested,
             data_dir: config.data_dir,
             events: Vec::new(),
             commands: Vec::new(),
@@ -137,8 +137,8 @@ impl<M: Machine> Owner<M> {
             answers: Answers::default(),
         };
         // This must happen before the first connection is accepted.
-        owner.refuse_removed();
-        owner.connect();
-        Ok(owner)
+        driver.reject_removed();
+        driver.connect();
+        Ok(driver)
     }
 }

@@ -62,16 +62,16 @@ pub(super) fn event(event: &Event, peers: &Peers) {
 
 /// The minimum time between warnings about one peer, which may repeat its message ten times a
 /// second.
-const COMPLAINT_PAUSE: Duration = Duration::from_secs(10);
+const WARNING_INTERVAL: Duration = Duration::from_secs(10);
 
 /// The maximum number of peers that the rate limit tracks.
 const PEERS_MAX: usize = 64;
 
 /// The time of the last warning about each peer.
 #[derive(Debug, Default)]
-pub(super) struct Complaints(BTreeMap<NodeId, Instant>);
+pub(super) struct PeerWarnings(BTreeMap<NodeId, Instant>);
 
-impl Complaints {
+impl PeerWarnings {
     /// Logs the event if it reports a misbehaving peer, subject to the rate limit.
     pub(super) fn event(&mut self, now: Instant, event: &Event, peers: &Peers) {
         let (Event::PeerMisbehaved { peer, .. }
@@ -79,7 +79,7 @@ impl Complaints {
         else {
             return;
         };
-        if self.0.get(peer).is_some_and(|last| now.since(*last) < COMPLAINT_PAUSE) {
+        if self.0.get(peer).is_some_and(|last| now.since(*last) < WARNING_INTERVAL) {
             return;
         }
         if PEERS_MAX <= self.0.len() {

@@ -13,7 +13,7 @@ use crate::replies::{Answers, ReplyWaiter};
 /// The maximum number of pending reads.
 const READS_MAX: usize = 64 * 1024;
 
-pub(super) struct Waiting<M: Machine> {
+pub(super) struct PendingRequests<M: Machine> {
     /// The waiting proposers in sequence order, starting at sequence `first`.
     proposers: VecDeque<Option<ReplyWaiter<M::Reply>>>,
     first: u64,
@@ -25,8 +25,8 @@ pub(super) struct Waiting<M: Machine> {
     flushes: VecDeque<(u64, oneshot::Sender<()>)>,
 }
 
-impl<M: Machine> Waiting<M> {
-    pub(super) fn nobody() -> Self {
+impl<M: Machine> PendingRequests<M> {
+    pub(super) fn new() -> Self {
         Self {
             proposers: VecDeque::new(),
             first: 1,
@@ -57,24 +57,24 @@ impl<M: Machine> Waiting<M> {
         reply: M::Reply,
         answers: &mut Answers<M::Reply>,
     ) {
-        let place = usize::try_from(sequence - self.first).expect("the offset fits into usize");
-        let waiter = self.proposers[place].take().expect("each command has one reply");
+        let position = usize::try_from(sequence - self.first).expect("the offset fits into usize");
+        let waiter = self.proposers[position].take().expect("each command has one reply");
         answers.replies.push((waiter, Ok(reply)));
-        self.pass_over_answered();
+        self.pop_answered();
     }
 
     /// Fails the unanswered commands up to `through` with [`Error::Unknown`].
-    pub(super) fn leave_unanswered(&mut self, through: u64, answers: &mut Answers<M::Reply>) {
+    pub(super) fn fail_unknown(&mut self, through: u64, answers: &mut Answers<M::Reply>) {
         while self.first <= through
             && let Some(waiter) = self.proposers.pop_front()
         {
             self.first += 1;
             answers.replies.extend(waiter.map(|waiter| (waiter, Err(Error::Unknown))));
         }
-        self.pass_over_answered();
+        self.pop_answered();
     }
 
-    fn pass_over_answered(&mut self) {
+    fn pop_answered(&mut self) {
         while self.proposers.pop_front_if(|waiter| waiter.is_none()).is_some() {
             self.first += 1;
         }
@@ -86,15 +86,15 @@ impl<M: Machine> Waiting<M> {
     }
 
     /// Returns whether `readers` more reads fit within the limit.
-    pub(super) fn has_room(&mut self, readers: usize) -> bool {
+    pub(super) fn has_capacity(&mut self, readers: usize) -> bool {
         if self.reads + readers > READS_MAX {
-            self.forget_readers_gone();
+            self.drop_abandoned_reads();
         }
         self.reads + readers <= READS_MAX
     }
 
     /// Drops abandoned reads. Without a leader, reads pile up while their clients time out.
-    fn forget_readers_gone(&mut self) {
+    fn drop_abandoned_reads(&mut self) {
         for (_, readers) in &mut self.readers {
             readers.retain(|reader| !reader.is_abandoned());
         }
@@ -136,11 +136,11 @@ impl<M: Machine> Waiting<M> {
     }
 
     /// Fails all proposals and reads with [`Error::Stopped`].
-    pub(super) fn refuse_all(self, answers: &mut Answers<M::Reply>) {
+    pub(super) fn reject_all(self, answers: &mut Answers<M::Reply>) {
         let proposers = self.proposers.into_iter().flatten();
         answers.replies.extend(proposers.map(|waiter| (waiter, Err(Error::Stopped))));
         for reader in self.readers.into_iter().flat_map(|(_, readers)| readers) {
-            reader.refuse(Error::Stopped, answers);
+            reader.reject(Error::Stopped, answers);
         }
     }
 }

@@ -7,7 +7,7 @@ use quorate_wire::Route;
 use tonic::metadata::{MetadataMap, MetadataValue};
 use tonic::{Code, Request, Status};
 
-use super::Whoami;
+use super::LocalIdentity;
 use crate::config::check_urls;
 
 const PROTOCOL: &str = "quorate-protocol";
@@ -36,19 +36,19 @@ const REMOVED: &str = "quorate-removed";
 const PROTOCOL_VERSION: u64 = 3;
 
 /// Adds the identities of the caller and the receiver to a request.
-pub(super) fn introduce<T>(request: &mut Request<T>, whoami: &Whoami, to: NodeId) {
+pub(super) fn introduce<T>(request: &mut Request<T>, local: &LocalIdentity, to: NodeId) {
     let metadata = request.metadata_mut();
     let entries = [
         (PROTOCOL, PROTOCOL_VERSION),
-        (CLUSTER, whoami.cluster),
-        (FROM, whoami.member.value()),
+        (CLUSTER, local.cluster),
+        (FROM, local.member.value()),
         (TO, to.value()),
     ];
     for (key, value) in entries {
         put_number(metadata, key, value);
     }
-    name_directory(metadata, whoami.member);
-    if let Ok(founders) = MetadataValue::try_from(&*whoami.founders) {
+    name_directory(metadata, local.member);
+    if let Ok(founders) = MetadataValue::try_from(&*local.founders) {
         metadata.insert(FOUNDERS, founders);
     }
 }
@@ -92,7 +92,7 @@ pub(super) fn connection_class(metadata: &MetadataMap) -> ConnectionClass {
 }
 
 /// Adds the caller's peer URLs to a request.
-pub(super) fn leave_urls<T>(request: &mut Request<T>, urls: &[String]) {
+pub(super) fn advertise_urls<T>(request: &mut Request<T>, urls: &[String]) {
     if let Ok(value) = MetadataValue::try_from(urls.join(",")) {
         request.metadata_mut().insert(URLS, value);
     }
@@ -100,7 +100,7 @@ pub(super) fn leave_urls<T>(request: &mut Request<T>, urls: &[String]) {
 
 /// Returns the peer URLs that the caller advertised. The list is empty if they are invalid or
 /// missing, as in earlier releases.
-pub(super) fn urls_left(metadata: &MetadataMap, from: NodeId) -> Vec<String> {
+pub(super) fn advertised_urls(metadata: &MetadataMap, from: NodeId) -> Vec<String> {
     let urls = metadata.get(URLS).and_then(|value| value.to_str().ok()).unwrap_or_default();
     let urls: Vec<_> = urls.split(',').map(str::to_owned).collect();
     if check_urls(from, &urls).is_ok() { urls } else { Vec::new() }
@@ -109,7 +109,7 @@ pub(super) fn urls_left(metadata: &MetadataMap, from: NodeId) -> Vec<String> {
 /// Validates the caller's identity and returns the route of the stream.
 pub(super) fn admit(
     metadata: &MetadataMap,
-    whoami: &Whoami,
+    local: &LocalIdentity,
     is_removed: impl Fn(NodeId) -> bool,
 ) -> Result<Route, Status> {
     let number = |key: &str| {
@@ -136,19 +136,19 @@ pub(super) fn admit(
     }
     let from = NodeId::new(number(FROM)?).in_directory(number(DIRECTORY)?);
     let (cluster, to) = (number(CLUSTER)?, NodeId::new(number(TO)?));
-    if cluster != whoami.cluster {
+    if cluster != local.cluster {
         let founders = metadata.get(FOUNDERS).and_then(|value| value.to_str().ok());
-        return Err(Status::failed_precondition(foreign(cluster, founders, whoami)));
+        return Err(Status::failed_precondition(foreign(cluster, founders, local)));
     }
-    if to.value() != whoami.member.value() {
+    if to.value() != local.member.value() {
         return Err(Status::failed_precondition(format!(
             "this is member {:x}, not member {:x}: a peer URL in --initial-cluster leads to the \
              wrong member",
-            whoami.member.value(),
+            local.member.value(),
             to.value()
         )));
     }
-    if from.value() == whoami.member.value() {
+    if from.value() == local.member.value() {
         return Err(Status::failed_precondition(format!(
             "member {:x} calls itself: each member needs its own name and peer URL in \
              --initial-cluster",
@@ -164,12 +164,12 @@ pub(super) fn admit(
             metadata,
         ));
     }
-    Ok(Route { from, to: whoami.member })
+    Ok(Route { from, to: local.member })
 }
 
 /// Returns the error message for a caller from another cluster.
-fn foreign(caller: u64, theirs: Option<&str>, whoami: &Whoami) -> String {
-    let Whoami { cluster, founded, member, founders } = whoami;
+fn foreign(caller: u64, theirs: Option<&str>, local: &LocalIdentity) -> String {
+    let LocalIdentity { cluster, founded, member, founders } = local;
     if caller == *founded {
         let member = member.value();
         return format!(
@@ -197,7 +197,7 @@ fn foreign(caller: u64, theirs: Option<&str>, whoami: &Whoami) -> String {
 }
 
 /// Returns whether the caller was rejected because it was removed from the cluster.
-pub(super) fn says_removed(status: &Status) -> bool {
+pub(super) fn is_removal(status: &Status) -> bool {
     status.code() == Code::FailedPrecondition && status.metadata().contains_key(REMOVED)
 }
 
@@ -205,15 +205,15 @@ pub(super) fn says_removed(status: &Status) -> bool {
 mod tests {
     use super::*;
 
-    fn whoami(cluster: u64, founded: u64, member: u64) -> Whoami {
+    fn local(cluster: u64, founded: u64, member: u64) -> LocalIdentity {
         let member = NodeId::new(member).in_directory(0xd0 + member);
-        Whoami { cluster, founded, member, founders: format!("http://h:{cluster}").into() }
+        LocalIdentity { cluster, founded, member, founders: format!("http://h:{cluster}").into() }
     }
 
     fn call(cluster: u64, from: u64, to: u64) -> Result<Route, Status> {
         let mut request = Request::new(());
-        introduce(&mut request, &whoami(cluster, cluster, from), NodeId::new(to));
-        admit(request.metadata(), &whoami(0xc, 0xa, 1), |peer| peer.value() == 4)
+        introduce(&mut request, &local(cluster, cluster, from), NodeId::new(to));
+        admit(request.metadata(), &local(0xc, 0xa, 1), |peer| peer.value() == 4)
     }
 
     #[test]
@@ -227,18 +227,18 @@ mod tests {
     }
 
     #[test]
-    fn a_caller_says_where_it_can_be_called() {
+    fn a_caller_advertises_its_urls() {
         let urls = ["http://h:1".to_owned(), "http://[::1]:2".to_owned()];
         let (mut request, caller) = (Request::new(()), NodeId::new(2));
-        assert!(urls_left(request.metadata(), caller).is_empty());
-        leave_urls(&mut request, &urls);
-        assert_eq!(urls_left(request.metadata(), caller), urls);
-        leave_urls(&mut request, &["nowhere".to_owned()]);
-        assert!(urls_left(request.metadata(), caller).is_empty());
+        assert!(advertised_urls(request.metadata(), caller).is_empty());
+        advertise_urls(&mut request, &urls);
+        assert_eq!(advertised_urls(request.metadata(), caller), urls);
+        advertise_urls(&mut request, &["nowhere".to_owned()]);
+        assert!(advertised_urls(request.metadata(), caller).is_empty());
     }
 
     #[test]
-    fn a_caller_says_which_connection_it_uses() {
+    fn a_caller_sends_its_connection_class() {
         let mut request = Request::new(());
         assert_eq!(connection_class(request.metadata()), ConnectionClass::Control);
         for class in [ConnectionClass::Data, ConnectionClass::Control] {
@@ -248,7 +248,7 @@ mod tests {
     }
 
     #[test]
-    fn others_are_refused_with_the_reason() {
+    fn others_are_rejected_with_the_reason() {
         let reason =
             |result: Result<Route, Status>| result.expect_err("refused").message().to_owned();
         let foreign = reason(call(0xd, 2, 1));
@@ -258,14 +258,14 @@ mod tests {
         assert!(reason(call(0xc, 2, 3)).contains("this is member 1, not member 3"));
         assert!(reason(call(0xc, 1, 1)).contains("member 1 calls itself"));
         let removed = call(0xc, 4, 1).expect_err("refused");
-        assert!(says_removed(&removed), "{removed}");
-        assert!(!says_removed(&call(0xd, 2, 1).expect_err("refused")));
-        let stranger = admit(&MetadataMap::new(), &whoami(0xc, 0xa, 1), |_| false);
-        assert!(reason(stranger).contains("clients connect to a client URL"));
+        assert!(is_removal(&removed), "{removed}");
+        assert!(!is_removal(&call(0xd, 2, 1).expect_err("refused")));
+        let non_member = admit(&MetadataMap::new(), &local(0xc, 0xa, 1), |_| false);
+        assert!(reason(non_member).contains("clients connect to a client URL"));
         let mut earlier = Request::new(());
-        introduce(&mut earlier, &whoami(0xc, 0xc, 2), NodeId::new(1));
+        introduce(&mut earlier, &local(0xc, 0xc, 2), NodeId::new(1));
         put_number(earlier.metadata_mut(), PROTOCOL, 1);
-        let earlier = admit(earlier.metadata(), &whoami(0xc, 0xa, 1), |_| false);
+        let earlier = admit(earlier.metadata(), &local(0xc, 0xa, 1), |_| false);
         assert!(reason(earlier).contains("an earlier release, such as 0.1.0"));
     }
 }

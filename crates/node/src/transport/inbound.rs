@@ -24,8 +24,8 @@ use tonic::{Request, Response, Status, Streaming};
 
 use super::members::MembersService;
 use super::{
-    CONNECTION_WINDOW, MESSAGE_BYTES_MAX, Patience, QUEUE_MAX, Replies, STREAM_WINDOW, Slot, Slots,
-    Whoami, identity, lock,
+    CONNECTION_WINDOW, LocalIdentity, MESSAGE_BYTES_MAX, PeerState, QUEUE_MAX, Replies,
+    STREAM_WINDOW, SharedPeers, Timeouts, identity, lock,
 };
 use crate::inbox::{Event, Inbox};
 use crate::machine::Machine;
@@ -37,19 +37,19 @@ const PING_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Serves the peers for as long as the runtime lives.
 pub(super) fn start<M: Machine>(
-    whoami: &Whoami,
+    local: &LocalIdentity,
     listener: std::net::TcpListener,
-    patience: Patience,
-    slots: &Slots,
+    timeouts: Timeouts,
+    states: &SharedPeers,
     inbox: &Arc<Inbox<M>>,
 ) -> std::io::Result<()> {
     listener.set_nonblocking(true)?;
     let listener = tokio::net::TcpListener::from_std(listener)?;
-    let members = MembersService::new(whoami.clone(), slots.clone(), inbox.clone());
-    let service = Service { whoami: whoami.clone(), slots: slots.clone(), inbox: inbox.clone() };
+    let members = MembersService::new(local.clone(), states.clone(), inbox.clone());
+    let service = Service { local: local.clone(), states: states.clone(), inbox: inbox.clone() };
     let service = RaftServer::new(service).max_decoding_message_size(MESSAGE_BYTES_MAX);
     let server = Server::builder()
-        .http2_keepalive_interval(Some(patience.silence_max))
+        .http2_keepalive_interval(Some(timeouts.silence_max))
         .http2_keepalive_timeout(Some(PING_TIMEOUT))
         .initial_stream_window_size(STREAM_WINDOW)
         .initial_connection_window_size(CONNECTION_WINDOW)
@@ -66,8 +66,8 @@ pub(super) fn start<M: Machine>(
 }
 
 struct Service<M: StateMachine> {
-    whoami: Whoami,
-    slots: Slots,
+    local: LocalIdentity,
+    states: SharedPeers,
     inbox: Arc<Inbox<M>>,
 }
 
@@ -77,43 +77,42 @@ impl<M: Machine> Service<M> {
     fn open<Q: Incoming + Message + 'static, A: Send + 'static>(
         &self,
         request: Request<Streaming<Q>>,
-        place: fn(&mut Replies) -> &mut Option<mpsc::Sender<A>>,
+        sender_of: fn(&mut Replies) -> &mut Option<mpsc::Sender<A>>,
         ended: fn(NodeId) -> Option<Event<M>>,
     ) -> Result<Response<Answers<A>>, Status> {
-        let is_removed = |id| self.slots.is_removed(id);
-        let route = identity::admit(request.metadata(), &self.whoami, is_removed).inspect_err(
-            |status| {
+        let is_removed = |id| self.states.is_removed(id);
+        let route =
+            identity::admit(request.metadata(), &self.local, is_removed).inspect_err(|status| {
                 let caller = request.remote_addr().map(|address| address.to_string());
                 let reason = status.message();
                 tracing::error!(caller, reason, "rejected a connection to the peer URL");
-            },
-        )?;
+            })?;
         let (sender, answers) = mpsc::channel(QUEUE_MAX);
-        let slot = self.slots.admit(route.from).ok_or_else(|| {
+        let state = self.states.admit(route.from).ok_or_else(|| {
             Status::resource_exhausted(
                 "too many connections from unknown peers; check what is connecting to the peer \
                  port",
             )
         })?;
-        *lock(&slot.urls_left) = identity::urls_left(request.metadata(), route.from);
+        *lock(&state.advertised_urls) = identity::advertised_urls(request.metadata(), route.from);
         let class = identity::connection_class(request.metadata());
         // Only the peer state holds the sender. If a later stream replaces it, this stream ends and
         // its caller reconnects.
         let own = sender.downgrade();
         {
-            let mut replies = lock(&slot.replies);
+            let mut replies = lock(&state.replies);
             let replies = replies.of_mut(class);
             if replies.caller != route.from {
                 // Drop the streams of the peer's former data directory.
                 *replies = Replies { caller: route.from, ..Replies::default() };
             }
-            *place(replies) = Some(sender);
+            *sender_of(replies) = Some(sender);
         }
         let inbox = self.inbox.clone();
         tokio::spawn(async move {
-            hear(request.into_inner(), route, &slot, &inbox).await;
-            let mut replies = lock(&slot.replies);
-            let current = place(replies.of_mut(class));
+            receive(request.into_inner(), route, &state, &inbox).await;
+            let mut replies = lock(&state.replies);
+            let current = sender_of(replies.of_mut(class));
             let is_own = |current: &mpsc::Sender<A>| {
                 own.upgrade().is_some_and(|own| current.same_channel(&own))
             };
@@ -125,25 +124,25 @@ impl<M: Machine> Service<M> {
             }
         });
         let mut response = Response::new(Answers(answers));
-        identity::name_directory(response.metadata_mut(), self.whoami.member);
+        identity::name_directory(response.metadata_mut(), self.local.member);
         Ok(response)
     }
 }
 
-async fn hear<Q: Incoming + Message, M: Machine>(
+async fn receive<Q: Incoming + Message, M: Machine>(
     mut requests: Streaming<Q>,
     route: Route,
-    slot: &Slot,
+    state: &PeerState,
     inbox: &Inbox<M>,
 ) {
     loop {
         match requests.message().await {
             Ok(Some(request)) => {
-                slot.counters.on_received(request.encoded_len());
+                state.counters.on_received(request.encoded_len());
                 match request.decode(route) {
                     Ok(message) => inbox.push(Event::Message(message)),
                     Err(malformed) => {
-                        tracing::warn!(peer = %slot.name(), %malformed, "connection ended");
+                        tracing::warn!(peer = %state.name(), %malformed, "connection ended");
                         return;
                     }
                 }
@@ -151,7 +150,7 @@ async fn hear<Q: Incoming + Message, M: Machine>(
             Ok(None) => return,
             Err(status) => {
                 let reason = status.message();
-                tracing::debug!(peer = %slot.name(), reason, "a peer's stream ended");
+                tracing::debug!(peer = %state.name(), reason, "a peer's stream ended");
                 return;
             }
         }
@@ -208,14 +207,14 @@ mod tests {
     use tonic::transport::Endpoint;
 
     use super::*;
-    use crate::machine::Nothing;
+    use crate::machine::EmptyMachine;
 
     const ME: NodeId = NodeId::new(1);
     const PEER: NodeId = NodeId::new(2);
-    const PATIENCE: Duration = Duration::from_secs(30);
+    const TIMEOUT: Duration = Duration::from_secs(30);
 
-    fn whoami(member: NodeId) -> Whoami {
-        Whoami { cluster: 1, founded: 1, member, founders: "".into() }
+    fn local(member: NodeId) -> LocalIdentity {
+        LocalIdentity { cluster: 1, founded: 1, member, founders: "".into() }
     }
 
     /// A stream that yields its frames and then stays open.
@@ -241,19 +240,19 @@ mod tests {
     async fn a_damaged_frame_ends_its_stream_and_never_reaches_the_replica() {
         let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
         let url = format!("http://{}", listener.local_addr().unwrap());
-        let slots = Slots::default();
-        let inbox: Arc<Inbox<Nothing>> = Arc::new(Inbox::new());
-        let patience = Patience { silence_max: PATIENCE };
-        start(&whoami(ME), listener, patience, &slots, &inbox).unwrap();
+        let states = SharedPeers::default();
+        let inbox: Arc<Inbox<EmptyMachine>> = Arc::new(Inbox::new());
+        let timeouts = Timeouts { silence_max: TIMEOUT };
+        start(&local(ME), listener, timeouts, &states, &inbox).unwrap();
 
         let damaged = AppendEntriesRequest { term: 3, ..heartbeat(2) };
         let frames = Frames(vec![heartbeat(1), damaged, heartbeat(3)].into_iter());
         let mut request = Request::new(frames);
-        identity::introduce(&mut request, &whoami(PEER), ME);
+        identity::introduce(&mut request, &local(PEER), ME);
         let channel = Endpoint::from_shared(url).unwrap().connect().await.unwrap();
         let mut client = RaftClient::new(channel);
         let mut answers = client.append_entries(request).await.unwrap().into_inner();
-        let ended = tokio::time::timeout(PATIENCE, answers.message()).await;
+        let ended = tokio::time::timeout(TIMEOUT, answers.message()).await;
         assert!(ended.expect("the stream ends").expect("it ends cleanly").is_none());
 
         let mut events = Vec::new();
@@ -273,18 +272,18 @@ mod tests {
     async fn a_stream_ends_when_another_one_gets_the_replies() {
         let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
         let url = format!("http://{}", listener.local_addr().unwrap());
-        let (slots, inbox) = (Slots::default(), Arc::new(Inbox::<Nothing>::new()));
-        let patience = Patience { silence_max: PATIENCE };
-        start(&whoami(ME), listener, patience, &slots, &inbox).unwrap();
+        let (states, inbox) = (SharedPeers::default(), Arc::new(Inbox::<EmptyMachine>::new()));
+        let timeouts = Timeouts { silence_max: TIMEOUT };
+        start(&local(ME), listener, timeouts, &states, &inbox).unwrap();
         let mut opened = Vec::new();
         for _ in 0..2 {
             let mut request = Request::new(Frames(vec![heartbeat(1)].into_iter()));
-            identity::introduce(&mut request, &whoami(PEER), ME);
+            identity::introduce(&mut request, &local(PEER), ME);
             let channel = Endpoint::from_shared(url.clone()).unwrap().connect().await.unwrap();
             let answers = RaftClient::new(channel).append_entries(request).await.unwrap();
             opened.push(answers.into_inner());
         }
-        let ended = tokio::time::timeout(PATIENCE, opened[0].message()).await;
+        let ended = tokio::time::timeout(TIMEOUT, opened[0].message()).await;
         assert!(ended.expect("the first stream ends").expect("it ends cleanly").is_none());
     }
 }

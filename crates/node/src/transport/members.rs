@@ -11,23 +11,23 @@ use tokio::sync::oneshot;
 use tokio::time::timeout;
 use tonic::{Request, Response, Status};
 
-use super::{Patience, Slots, Whoami, identity, outbound};
-use crate::change::{Change, ChangeError, ChangeErrorKind, Changed};
+use super::{LocalIdentity, SharedPeers, Timeouts, identity, outbound};
+use crate::change::{Change, ChangeError, ChangeErrorKind, ChangeReply};
 use crate::inbox::{Event, Inbox};
 use crate::machine::Machine;
 
 /// The timeout of a list request, in election timeouts. It leaves time to elect a leader.
-const LEADERLESS: u32 = 3;
+const LIST_TIMEOUTS: u32 = 3;
 
 pub(super) struct MembersService<M: StateMachine> {
-    whoami: Whoami,
-    slots: Slots,
+    local: LocalIdentity,
+    states: SharedPeers,
     inbox: Arc<Inbox<M>>,
 }
 
 impl<M: StateMachine> MembersService<M> {
-    pub(super) fn new(whoami: Whoami, slots: Slots, inbox: Arc<Inbox<M>>) -> Self {
-        Self { whoami, slots, inbox }
+    pub(super) fn new(local: LocalIdentity, states: SharedPeers, inbox: Arc<Inbox<M>>) -> Self {
+        Self { local, states, inbox }
     }
 }
 
@@ -44,22 +44,22 @@ impl<M: Machine> MembersApi for MembersService<M> {
         self.inbox.push(Event::Members(waiter));
         let members = members.await.map_err(|_| stopped())?;
         let members = members.applied.encode().into();
-        Ok(Response::new(ListResponse { cluster: self.whoami.founded, members }))
+        Ok(Response::new(ListResponse { cluster: self.local.founded, members }))
     }
 
     async fn change(
         &self,
         request: Request<ChangeRequest>,
     ) -> Result<Response<ChangeResponse>, Status> {
-        identity::admit(request.metadata(), &self.whoami, |id| self.slots.is_removed(id))?;
+        identity::admit(request.metadata(), &self.local, |id| self.states.is_removed(id))?;
         let change = Change::of_request(request.into_inner())
             .ok_or_else(|| Status::invalid_argument("unknown kind of membership change"))?;
         let (waiter, changed) = oneshot::channel();
         self.inbox.push(Event::Change(change, waiter));
         let error = match changed.await.map_err(|_| stopped())? {
-            Changed::Done => return Ok(Response::new(ChangeResponse::default())),
-            Changed::Elsewhere(_) => ChangeError::not_leader(),
-            Changed::Not(error) => error,
+            ChangeReply::Done => return Ok(Response::new(ChangeResponse::default())),
+            ChangeReply::Redirect(_) => ChangeError::not_leader(),
+            ChangeReply::Failed(error) => error,
         };
         let (number, text) = (error.kind.number(), error.to_string());
         Ok(Response::new(ChangeResponse { error: number, text }))
@@ -72,18 +72,18 @@ fn stopped() -> Status {
 
 /// Forwards a change to `leader` and waits until it has finished.
 pub(crate) async fn forward(
-    whoami: &Whoami,
+    local: &LocalIdentity,
     leader: NodeId,
     urls: &[String],
-    patience: Patience,
+    timeouts: Timeouts,
     change: &Change,
 ) -> Result<(), ChangeError> {
     let mut why = ChangeError::not_leader();
     for url in urls {
-        let Ok(endpoint) = outbound::endpoint(url, patience) else { continue };
+        let Ok(endpoint) = outbound::endpoint(url, timeouts) else { continue };
         let Ok(channel) = endpoint.connect().await else { continue };
         let mut request = Request::new(change.to_request());
-        identity::introduce(&mut request, whoami, leader);
+        identity::introduce(&mut request, local, leader);
         match MembersClient::new(channel).change(request).await {
             Ok(response) => {
                 let ChangeResponse { error, text } = response.into_inner();
@@ -104,15 +104,15 @@ pub(crate) async fn forward(
 
 /// Fetches the cluster's founding id and its members from a peer. Without a leader, the request
 /// times out.
-pub(crate) async fn list(url: &str, patience: Patience) -> Result<(u64, Members), Status> {
-    let endpoint = outbound::endpoint(url, patience);
+pub(crate) async fn list(url: &str, timeouts: Timeouts) -> Result<(u64, Members), Status> {
+    let endpoint = outbound::endpoint(url, timeouts);
     let endpoint = endpoint.map_err(|error| Status::invalid_argument(error.to_string()))?;
     let channel = endpoint.connect().await.map_err(|error| {
         let causes = outbound::causes(&error);
         Status::unavailable(causes)
     })?;
     let mut client = MembersClient::new(channel);
-    let listed = timeout(LEADERLESS * patience.silence_max, client.list(ListRequest {})).await;
+    let listed = timeout(LIST_TIMEOUTS * timeouts.silence_max, client.list(ListRequest {})).await;
     let listed = listed.map_err(|_| {
         Status::unavailable("no leader confirmed the member list; is a majority running?")
     })?;
@@ -130,29 +130,29 @@ mod tests {
 
     use super::*;
     use crate::Node;
-    use crate::machine::Nothing;
+    use crate::machine::EmptyMachine;
 
     /// Lists the members at a node that has `others` peers, all of them down.
-    async fn told_beside(others: u64) -> Result<(u64, Members), Status> {
+    async fn list_with_peers_down(others: u64) -> Result<(u64, Members), Status> {
         let dir = tempfile::tempdir().unwrap();
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let own = listener.local_addr().unwrap().to_string();
         let others = (0..others).map(|other| (2 + other, format!("127.0.0.1:{}", 1 + other)));
         let members = [(1, own.clone())].into_iter().chain(others);
-        let node = Node::builder(1, dir.path(), Nothing).members(members).listener(listener);
+        let node = Node::builder(1, dir.path(), EmptyMachine).members(members).listener(listener);
         let node = node.start().await.unwrap();
-        let patience = Patience { silence_max: Duration::from_millis(500) };
-        let told = list(&format!("http://{own}"), patience).await;
+        let timeouts = Timeouts { silence_max: Duration::from_millis(500) };
+        let result = list(&format!("http://{own}"), timeouts).await;
         node.stop().await;
-        told
+        result
     }
 
     /// A single member may lag behind and not know yet that the caller is a voter.
     #[tokio::test(flavor = "multi_thread")]
-    async fn only_a_quorum_says_who_the_members_are() {
-        let (_, members) = told_beside(0).await.unwrap();
+    async fn listing_members_requires_a_quorum() {
+        let (_, members) = list_with_peers_down(0).await.unwrap();
         assert!(members.membership.incoming.iter().any(|id| id.value() == 1));
-        let alone = told_beside(2).await.unwrap_err();
-        assert!(alone.message().contains("no leader"), "{alone}");
+        let error = list_with_peers_down(2).await.unwrap_err();
+        assert!(error.message().contains("no leader"), "{error}");
     }
 }

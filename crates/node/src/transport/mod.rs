@@ -63,7 +63,7 @@ const CONNECTION_WINDOW: u32 = 16 * 1024 * 1024;
 
 /// This member's identity in the peer protocol.
 #[derive(Clone, Debug)]
-pub(crate) struct Whoami {
+pub(crate) struct LocalIdentity {
     pub(crate) cluster: u64,
     /// The id that the cluster was founded with. It differs after `--force-new-cluster`.
     pub(crate) founded: u64,
@@ -74,13 +74,13 @@ pub(crate) struct Whoami {
 
 /// Returns the id without its data directory. A member runs one process at a time, so connections
 /// are keyed by this id. The public API also uses it.
-pub(crate) const fn seat(id: NodeId) -> NodeId {
+pub(crate) const fn member_number(id: NodeId) -> NodeId {
     NodeId::new(id.value())
 }
 
 /// The streams to and from one peer.
 #[derive(Debug, Default)]
-struct Slot {
+struct PeerState {
     id: NodeId,
     names: Names,
     /// The outbound streams and the id of the member that accepted them. `None` unless both
@@ -89,9 +89,9 @@ struct Slot {
     /// The inbound streams.
     replies: Mutex<ByClass<Replies>>,
     /// The URLs that the peer advertised when it last connected.
-    urls_left: Mutex<Vec<String>>,
+    advertised_urls: Mutex<Vec<String>>,
     /// True if the driver found the append queue full and must be woken when it has capacity.
-    wants_room: AtomicBool,
+    wants_capacity: AtomicBool,
     /// True for a known peer, false for an unknown caller.
     is_peer: AtomicBool,
     counters: PeerCounters,
@@ -136,7 +136,7 @@ struct Replies {
     forward: Option<mpsc::Sender<ForwardResponse>>,
 }
 
-impl Slot {
+impl PeerState {
     /// Returns the name of the peer as the log shows it.
     fn name(&self) -> String {
         self.names.of(self.id)
@@ -153,7 +153,7 @@ impl Replies {
 /// log does not list yet is added when it connects.
 #[derive(Debug, Default)]
 pub(crate) struct Peers {
-    slots: RwLock<BTreeMap<NodeId, Arc<Slot>>>,
+    states: RwLock<BTreeMap<NodeId, Arc<PeerState>>>,
     /// The permanently removed members, whose connections are rejected.
     removed: RwLock<Removed>,
     names: Names,
@@ -177,10 +177,10 @@ impl Removed {
     }
 }
 
-pub(crate) type Slots = Arc<Peers>;
+pub(crate) type SharedPeers = Arc<Peers>;
 
 /// The maximum number of tracked peers, including unknown callers.
-const SLOTS_MAX: usize = 256;
+const PEERS_MAX: usize = 256;
 
 impl Peers {
     pub(crate) fn new(names: Names) -> Self {
@@ -192,42 +192,42 @@ impl Peers {
         self.names.of(id)
     }
 
-    fn get(&self, id: NodeId) -> Option<Arc<Slot>> {
-        self.slots.read().unwrap_or_else(PoisonError::into_inner).get(&seat(id)).cloned()
+    fn get(&self, id: NodeId) -> Option<Arc<PeerState>> {
+        self.states.read().unwrap_or_else(PoisonError::into_inner).get(&member_number(id)).cloned()
     }
 
     /// Returns the state of a peer, creating it if needed. Returns `None` if there are too many
     /// peers.
-    fn admit(&self, id: NodeId) -> Option<Arc<Slot>> {
-        let id = seat(id);
-        let mut slots = self.slots.write().unwrap_or_else(PoisonError::into_inner);
-        if !slots.contains_key(&id) && SLOTS_MAX <= slots.len() {
+    fn admit(&self, id: NodeId) -> Option<Arc<PeerState>> {
+        let id = member_number(id);
+        let mut states = self.states.write().unwrap_or_else(PoisonError::into_inner);
+        if !states.contains_key(&id) && PEERS_MAX <= states.len() {
             return None;
         }
-        let new = || Arc::new(Slot { id, names: self.names.clone(), ..Slot::default() });
-        Some(slots.entry(id).or_insert_with(new).clone())
+        let new = || Arc::new(PeerState { id, names: self.names.clone(), ..PeerState::default() });
+        Some(states.entry(id).or_insert_with(new).clone())
     }
 
     /// Forgets the callers that are not peers and have no open stream.
     fn tidy(&self, is_peer: impl Fn(NodeId) -> bool) {
-        let mut slots = self.slots.write().unwrap_or_else(PoisonError::into_inner);
-        slots.retain(|id, slot| {
-            let replies = lock(&slot.replies);
+        let mut states = self.states.write().unwrap_or_else(PoisonError::into_inner);
+        states.retain(|id, state| {
+            let replies = lock(&state.replies);
             is_peer(*id) || replies.control.is_open() || replies.data.is_open()
         });
     }
 
     /// Returns the metrics of each peer.
     pub(crate) fn metrics(&self) -> Vec<PeerMetrics> {
-        let slots = self.slots.read().unwrap_or_else(PoisonError::into_inner);
-        let peers = slots.iter().filter(|(_, slot)| slot.is_peer.load(Ordering::Relaxed));
-        peers.map(|(id, slot)| slot.counters.read(*id, lock(&slot.requests).is_some())).collect()
+        let states = self.states.read().unwrap_or_else(PoisonError::into_inner);
+        let peers = states.iter().filter(|(_, state)| state.is_peer.load(Ordering::Relaxed));
+        peers.map(|(id, state)| state.counters.read(*id, lock(&state.requests).is_some())).collect()
     }
 
     fn mark(&self, is_peer: impl Fn(NodeId) -> bool) {
-        let slots = self.slots.read().unwrap_or_else(PoisonError::into_inner);
-        for (id, slot) in slots.iter() {
-            slot.is_peer.store(is_peer(*id), Ordering::Relaxed);
+        let states = self.states.read().unwrap_or_else(PoisonError::into_inner);
+        for (id, state) in states.iter() {
+            state.is_peer.store(is_peer(*id), Ordering::Relaxed);
         }
     }
 
@@ -238,12 +238,12 @@ impl Peers {
 
 /// The streams to all peers, and the tasks that maintain them.
 pub(crate) struct Transport<M: StateMachine> {
-    whoami: Whoami,
+    local: LocalIdentity,
     /// The peer URLs of this member.
     urls: Arc<[String]>,
-    patience: Patience,
+    timeouts: Timeouts,
     inbox: Arc<Inbox<M>>,
-    slots: Slots,
+    states: SharedPeers,
     links: BTreeMap<NodeId, Link>,
 }
 
@@ -256,7 +256,7 @@ struct Link {
 
 /// The timeouts of the transport.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Patience {
+pub(crate) struct Timeouts {
     /// The timeout for connecting, and for a keep-alive response.
     pub(crate) silence_max: Duration,
 }
@@ -264,33 +264,33 @@ pub(crate) struct Patience {
 impl<M: Machine> Transport<M> {
     /// Starts listening for peers. The streams run in the current runtime.
     pub(crate) fn start(
-        whoami: Whoami,
+        local: LocalIdentity,
         urls: Vec<String>,
         listeners: Vec<std::net::TcpListener>,
-        patience: Patience,
-        slots: Slots,
+        timeouts: Timeouts,
+        states: SharedPeers,
         inbox: &Arc<Inbox<M>>,
     ) -> std::io::Result<Self> {
         for listener in listeners {
-            inbound::start(&whoami, listener, patience, &slots, inbox)?;
+            inbound::start(&local, listener, timeouts, &states, inbox)?;
         }
         let (urls, inbox) = (urls.into(), inbox.clone());
-        Ok(Self { whoami, urls, patience, inbox, slots, links: BTreeMap::new() })
+        Ok(Self { local, urls, timeouts, inbox, states, links: BTreeMap::new() })
     }
 
-    pub(crate) const fn whoami(&self) -> &Whoami {
-        &self.whoami
+    pub(crate) const fn local(&self) -> &LocalIdentity {
+        &self.local
     }
 
-    pub(crate) const fn patience(&self) -> Patience {
-        self.patience
+    pub(crate) const fn timeouts(&self) -> Timeouts {
+        self.timeouts
     }
 
     /// Connects to exactly these peers. For a peer without URLs, keeps the existing connection, or
     /// else uses the URLs that the peer advertised.
     pub(crate) fn connect_to(&mut self, peers: &BTreeMap<NodeId, Option<Vec<String>>>) {
         // Two data directories of one member are at the same address.
-        let by_number = peers.iter().map(|(id, urls)| (seat(*id), urls.clone()));
+        let by_number = peers.iter().map(|(id, urls)| (member_number(*id), urls.clone()));
         let peers: &BTreeMap<NodeId, Option<Vec<String>>> = &by_number.collect();
         let is_over = |id: &NodeId, link: &Link| match peers.get(id) {
             Some(Some(urls)) => *urls != link.urls,
@@ -300,8 +300,8 @@ impl<M: Machine> Transport<M> {
         let over: Vec<_> = self.links.extract_if(.., |id, link| is_over(id, link)).collect();
         for (id, link) in over {
             link.task.abort();
-            if let Some(slot) = self.slots.get(id)
-                && let Some((id, _)) = lock(&slot.requests).take()
+            if let Some(state) = self.states.get(id)
+                && let Some((id, _)) = lock(&state.requests).take()
             {
                 self.inbox.push(Event::Disconnected(id));
             }
@@ -310,36 +310,36 @@ impl<M: Machine> Transport<M> {
             if self.links.contains_key(&id) {
                 continue;
             }
-            let Some(slot) = self.slots.admit(id) else { continue };
-            let urls = urls.clone().unwrap_or_else(|| lock(&slot.urls_left).clone());
+            let Some(state) = self.states.admit(id) else { continue };
+            let urls = urls.clone().unwrap_or_else(|| lock(&state.advertised_urls).clone());
             if urls.is_empty() {
                 continue;
             }
             let (own_urls, peer) = (self.urls.clone(), Peer { id, urls: urls.clone() });
-            let (patience, inbox) = (self.patience, &self.inbox);
-            let task = outbound::start(&self.whoami, own_urls, peer, patience, slot, inbox);
+            let (timeouts, inbox) = (self.timeouts, &self.inbox);
+            let task = outbound::start(&self.local, own_urls, peer, timeouts, state, inbox);
             self.links.insert(id, Link { urls, task });
         }
-        self.slots.tidy(|id| peers.contains_key(&id));
-        self.slots.mark(|id| peers.contains_key(&id));
+        self.states.tidy(|id| peers.contains_key(&id));
+        self.states.mark(|id| peers.contains_key(&id));
     }
 
     /// Sets the removed members, whose connections are rejected from now on.
-    pub(crate) fn refuse(&self, removed: Removed) {
-        *self.slots.removed.write().unwrap_or_else(PoisonError::into_inner) = removed;
+    pub(crate) fn reject(&self, removed: Removed) {
+        *self.states.removed.write().unwrap_or_else(PoisonError::into_inner) = removed;
     }
 
     /// Sends a message, or drops it.
     pub(crate) fn send(&self, message: PeerMessage) {
-        let Some(slot) = self.slots.get(message.to) else { return };
+        let Some(state) = self.states.get(message.to) else { return };
         let (class, mut to) = (message.connection_class(), message.to);
-        let is_question = matches!(
+        let is_vote_request = matches!(
             message.body,
             Body::Raft(RaftMessage::PreVote { .. } | RaftMessage::Vote { .. })
         );
         let outgoing = quorate_wire::encode(message);
-        let (requests, replies) = (lock(&slot.requests), lock(&slot.replies));
-        if is_question
+        let (requests, replies) = (lock(&state.requests), lock(&state.replies));
+        if is_vote_request
             && to.directory() == 0
             && let Some((present, _)) = &*requests
         {
@@ -360,48 +360,48 @@ impl<M: Machine> Transport<M> {
             Outgoing::ForwardReply(m) => offer(replies.forward.as_ref(), m),
         };
         match sent {
-            Some(bytes) => slot.counters.on_sent(bytes),
+            Some(bytes) => state.counters.on_sent(bytes),
             None => {
-                slot.counters.on_dropped();
+                state.counters.on_dropped();
                 tracing::trace!("a message was dropped: no connection, or its queue is full");
             }
         }
     }
 
     /// Publishes a peer's match index, which only a leader knows.
-    pub(crate) fn show_matched(&self, peer: NodeId, matched: Option<u64>) {
-        if let Some(slot) = self.slots.get(peer) {
-            slot.counters.show_matched(matched);
+    pub(crate) fn publish_match_index(&self, peer: NodeId, match_index: Option<u64>) {
+        if let Some(state) = self.states.get(peer) {
+            state.counters.publish_match_index(match_index);
         }
     }
 
     /// Records the round-trip time of a heartbeat.
     pub(crate) fn on_round_trip(&self, peer: NodeId, time: Duration) {
-        if let Some(slot) = self.slots.get(peer) {
-            slot.counters.on_round_trip(time);
+        if let Some(state) = self.states.get(peer) {
+            state.counters.on_round_trip(time);
         }
     }
 
     /// Returns whether this member has a connection to `peer`.
     pub(crate) fn is_connected(&self, peer: NodeId) -> bool {
-        let is_present = |slot: Arc<Slot>| {
-            let requests = lock(&slot.requests);
-            requests.as_ref().is_some_and(|(id, _)| *id == peer || seat(*id) == peer)
+        let is_present = |state: Arc<PeerState>| {
+            let requests = lock(&state.requests);
+            requests.as_ref().is_some_and(|(id, _)| *id == peer || member_number(*id) == peer)
         };
-        self.slots.get(peer).is_some_and(is_present)
+        self.states.get(peer).is_some_and(is_present)
     }
 
     /// Returns whether the queue to `peer` can accept more entries. If the queue is too full, the
     /// driver is woken once it has capacity again.
-    pub(crate) fn has_room(&self, peer: NodeId) -> bool {
-        let Some(slot) = self.slots.get(peer) else { return false };
-        let requests = lock(&slot.requests);
+    pub(crate) fn has_capacity(&self, peer: NodeId) -> bool {
+        let Some(state) = self.states.get(peer) else { return false };
+        let requests = lock(&state.requests);
         let Some((_, requests)) = requests.as_ref().filter(|(id, _)| *id == peer) else {
             return false;
         };
-        let room = requests.data.append.capacity() > QUEUE_MAX / 2;
-        slot.wants_room.store(!room, Ordering::Relaxed);
-        room
+        let has_capacity = requests.data.append.capacity() > QUEUE_MAX / 2;
+        state.wants_capacity.store(!has_capacity, Ordering::Relaxed);
+        has_capacity
     }
 }
 

@@ -20,39 +20,39 @@ use tonic::transport::{Channel, Endpoint};
 use tonic::{Code, Request, Status, Streaming};
 
 use super::{
-    ByClass, CONNECTION_WINDOW, MESSAGE_BYTES_MAX, Patience, QUEUE_MAX, Requests, STREAM_WINDOW,
-    Slot, Whoami, identity, lock,
+    ByClass, CONNECTION_WINDOW, LocalIdentity, MESSAGE_BYTES_MAX, PeerState, QUEUE_MAX, Requests,
+    STREAM_WINDOW, Timeouts, identity, lock,
 };
 use crate::config::Peer;
 use crate::inbox::{Event, Inbox};
 use crate::machine::Machine;
 
 /// The range of the reconnect backoff.
-const PAUSE_MIN: Duration = Duration::from_millis(10);
-const PAUSE_MAX: Duration = Duration::from_secs(1);
+const BACKOFF_MIN: Duration = Duration::from_millis(10);
+const BACKOFF_MAX: Duration = Duration::from_secs(1);
 
 /// The backoff after a rejection. It is long because an operator must fix the configuration.
-const PAUSE_REFUSED: Duration = Duration::from_secs(5);
+const BACKOFF_REJECTED: Duration = Duration::from_secs(5);
 
 /// Keeps both connections to `peer` for as long as the task lives.
 pub(super) fn start<M: Machine>(
-    whoami: &Whoami,
+    local: &LocalIdentity,
     own_urls: Arc<[String]>,
     peer: Peer,
-    patience: Patience,
-    slot: Arc<Slot>,
+    timeouts: Timeouts,
+    state: Arc<PeerState>,
     inbox: &Arc<Inbox<M>>,
 ) -> JoinHandle<()> {
-    let link = Link { whoami: whoami.clone(), own_urls, id: peer.id, slot, inbox: inbox.clone() };
-    tokio::spawn(link.keep(peer.urls, patience))
+    let link = Link { local: local.clone(), own_urls, id: peer.id, state, inbox: inbox.clone() };
+    tokio::spawn(link.maintain(peer.urls, timeouts))
 }
 
 struct Link<M: StateMachine> {
-    whoami: Whoami,
+    local: LocalIdentity,
     own_urls: Arc<[String]>,
     /// The peer, by its number.
     id: NodeId,
-    slot: Arc<Slot>,
+    state: Arc<PeerState>,
     inbox: Arc<Inbox<M>>,
 }
 
@@ -63,65 +63,65 @@ enum End {
     /// An established connection was lost.
     Lost(Status),
     /// The peer rejected the connection.
-    Refused(Status),
+    Rejected(Status),
 }
 
 impl<M: Machine> Link<M> {
-    async fn keep(self, urls: Vec<String>, patience: Patience) {
-        let mut pause = PAUSE_MIN;
-        let mut said = None;
+    async fn maintain(self, urls: Vec<String>, timeouts: Timeouts) {
+        let mut backoff = BACKOFF_MIN;
+        let mut last_reason = None;
         for url in urls.iter().cycle() {
-            let endpoints = match endpoints(url, patience) {
+            let endpoints = match endpoints(url, timeouts) {
                 Ok(endpoints) => endpoints,
                 Err(error) => {
-                    let peer = self.slot.name();
+                    let peer = self.state.name();
                     tracing::error!(%peer, url, %error, "the peer URL cannot be used");
-                    tokio::time::sleep(PAUSE_REFUSED).await;
+                    tokio::time::sleep(BACKOFF_REJECTED).await;
                     continue;
                 }
             };
             let ByClass { control, data } = endpoints;
-            let data = data.connect_with_connector(data_connector(patience));
+            let data = data.connect_with_connector(data_connector(timeouts));
             let end = match tokio::try_join!(control.connect(), data) {
                 Ok((control, data)) => {
-                    let end = self.talk(control, data, &mut pause).await;
-                    *lock(&self.slot.requests) = None;
+                    let end = self.serve_streams(control, data, &mut backoff).await;
+                    *lock(&self.state.requests) = None;
                     end
                 }
                 Err(error) => End::Broken(Status::unavailable(causes(&error))),
             };
             match end {
                 End::Lost(status) => {
-                    self.report("lost the connection to a peer", url, &status, &mut said);
+                    self.report("lost the connection to a peer", url, &status, &mut last_reason);
                 }
                 End::Broken(status) => {
-                    self.report("cannot connect to a peer", url, &status, &mut said);
+                    self.report("cannot connect to a peer", url, &status, &mut last_reason);
                 }
-                End::Refused(status) => {
-                    if identity::says_removed(&status) {
-                        self.inbox.push(Event::Refused);
+                End::Rejected(status) => {
+                    if identity::is_removal(&status) {
+                        self.inbox.push(Event::Rejected);
                     }
-                    let (peer, reason) = (self.slot.name(), status.message());
+                    let (peer, reason) = (self.state.name(), status.message());
                     tracing::error!(%peer, url, reason, "a peer rejected this member");
-                    pause = PAUSE_REFUSED;
+                    backoff = BACKOFF_REJECTED;
                 }
             }
-            tokio::time::sleep(pause).await;
-            pause = (pause * 2).clamp(PAUSE_MIN, PAUSE_MAX);
+            tokio::time::sleep(backoff).await;
+            backoff = (backoff * 2).clamp(BACKOFF_MIN, BACKOFF_MAX);
         }
     }
 
     /// Logs the end of a connection, unless the last one ended for the same reason.
-    fn report(&self, what: &str, url: &str, status: &Status, said: &mut Option<String>) {
+    fn report(&self, what: &str, url: &str, status: &Status, last_reason: &mut Option<String>) {
         let reason = reason(status);
-        if said.as_ref() != Some(&reason) {
-            tracing::info!(peer = %self.slot.name(), url, reason, "{what}");
-            *said = Some(reason);
+        if last_reason.as_ref() != Some(&reason) {
+            tracing::info!(peer = %self.state.name(), url, reason, "{what}");
+            *last_reason = Some(reason);
         }
     }
 
     /// Opens the streams of both connections and serves them until one of them ends.
-    async fn talk(&self, control: Channel, data: Channel, pause: &mut Duration) -> End {
+    async fn serve_streams(&self, control: Channel, data: Channel, backoff: &mut Duration) -> End {
         let opened = tokio::try_join!(
             self.open(control, ConnectionClass::Control),
             self.open(data, ConnectionClass::Data),
@@ -131,19 +131,19 @@ impl<M: Machine> Link<M> {
                 return End::Broken(Status::unavailable("the peer restarted while connecting"));
             }
             Ok(opened) => opened,
-            Err(status) if refused(&status) => return End::Refused(status),
+            Err(status) if is_rejection(&status) => return End::Rejected(status),
             Err(status) => return End::Broken(status),
         };
         let peer = control_replies.from;
-        *lock(&self.slot.requests) = Some((peer, ByClass { control, data }));
-        *pause = PAUSE_MIN;
-        tracing::debug!(peer = %self.slot.name(), "connected");
+        *lock(&self.state.requests) = Some((peer, ByClass { control, data }));
+        *backoff = BACKOFF_MIN;
+        tracing::debug!(peer = %self.state.name(), "connected");
         self.inbox.push(Event::Connected(peer));
         let ended = tokio::select! {
-            ended = self.hear_all(control_replies) => ended,
-            ended = self.hear_all(data_replies) => ended,
+            ended = self.receive_all(control_replies) => ended,
+            ended = self.receive_all(data_replies) => ended,
         };
-        *lock(&self.slot.requests) = None;
+        *lock(&self.state.requests) = None;
         self.inbox.push(Event::Disconnected(peer));
         End::Lost(ended)
     }
@@ -174,24 +174,28 @@ impl<M: Machine> Link<M> {
     }
 
     /// Receives the replies of one connection until one of its streams ends.
-    async fn hear_all(&self, replies: Replies) -> Status {
+    async fn receive_all(&self, replies: Replies) -> Status {
         tokio::select! {
-            ended = self.hear(replies.from, replies.appends) => ended,
-            ended = self.hear(replies.from, replies.votes) => ended,
-            ended = self.hear(replies.from, replies.forwards) => ended,
+            ended = self.receive(replies.from, replies.appends) => ended,
+            ended = self.receive(replies.from, replies.votes) => ended,
+            ended = self.receive(replies.from, replies.forwards) => ended,
         }
     }
 
-    async fn hear<T: Incoming + Message>(&self, from: NodeId, mut replies: Streaming<T>) -> Status {
-        let route = Route { from, to: self.whoami.member };
+    async fn receive<T: Incoming + Message>(
+        &self,
+        from: NodeId,
+        mut replies: Streaming<T>,
+    ) -> Status {
+        let route = Route { from, to: self.local.member };
         loop {
             match replies.message().await {
                 Ok(Some(reply)) => {
-                    self.slot.counters.on_received(reply.encoded_len());
+                    self.state.counters.on_received(reply.encoded_len());
                     match reply.decode(route) {
                         Ok(message) => self.inbox.push(Event::Message(message)),
                         Err(malformed) => {
-                            let peer = self.slot.name();
+                            let peer = self.state.name();
                             tracing::warn!(%peer, %malformed, "connection ended");
                             return Status::invalid_argument(malformed.to_string());
                         }
@@ -208,11 +212,11 @@ impl<M: Machine> Link<M> {
         queue: mpsc::Receiver<T>,
         class: ConnectionClass,
     ) -> Request<Signalling<T, M>> {
-        let link = Signal { slot: self.slot.clone(), inbox: self.inbox.clone() };
+        let link = Signal { state: self.state.clone(), inbox: self.inbox.clone() };
         let mut request = Request::new(Signalling { queue, link });
-        identity::introduce(&mut request, &self.whoami, self.id);
+        identity::introduce(&mut request, &self.local, self.id);
         identity::name_connection(&mut request, class);
-        identity::leave_urls(&mut request, &self.own_urls);
+        identity::advertise_urls(&mut request, &self.own_urls);
         request
     }
 }
@@ -227,39 +231,39 @@ struct Replies {
 }
 
 /// Returns the endpoint of a connection for small messages.
-pub(super) fn endpoint(url: &str, patience: Patience) -> Result<Endpoint, tonic::transport::Error> {
-    Ok(plain_endpoint(url, patience)?
-        .http2_keep_alive_interval(patience.silence_max)
-        .keep_alive_timeout(patience.silence_max)
+pub(super) fn endpoint(url: &str, timeouts: Timeouts) -> Result<Endpoint, tonic::transport::Error> {
+    Ok(plain_endpoint(url, timeouts)?
+        .http2_keep_alive_interval(timeouts.silence_max)
+        .keep_alive_timeout(timeouts.silence_max)
         .keep_alive_while_idle(true))
 }
 
-fn plain_endpoint(url: &str, patience: Patience) -> Result<Endpoint, tonic::transport::Error> {
+fn plain_endpoint(url: &str, timeouts: Timeouts) -> Result<Endpoint, tonic::transport::Error> {
     Ok(Endpoint::from_shared(url.to_owned())?
         .tcp_nodelay(true)
-        .connect_timeout(patience.silence_max)
+        .connect_timeout(timeouts.silence_max)
         .initial_stream_window_size(STREAM_WINDOW)
         .initial_connection_window_size(CONNECTION_WINDOW))
 }
 
 /// Returns the endpoints of both connections. The data connection sends no HTTP/2 pings: on a slow
 /// link a ping waits behind megabytes, and its answer would come too late.
-fn endpoints(url: &str, patience: Patience) -> Result<ByClass<Endpoint>, tonic::transport::Error> {
-    Ok(ByClass { control: endpoint(url, patience)?, data: plain_endpoint(url, patience)? })
+fn endpoints(url: &str, timeouts: Timeouts) -> Result<ByClass<Endpoint>, tonic::transport::Error> {
+    Ok(ByClass { control: endpoint(url, timeouts)?, data: plain_endpoint(url, timeouts)? })
 }
 
 /// Returns the connector of the data connection. TCP closes the connection if the peer's host stops
 /// acknowledging data, regardless of how much data is queued.
-fn data_connector(patience: Patience) -> HttpConnector {
+fn data_connector(timeouts: Timeouts) -> HttpConnector {
     // The operating system measures idle time in whole seconds.
-    let idle_max = patience.silence_max.max(Duration::from_secs(1));
+    let idle_max = timeouts.silence_max.max(Duration::from_secs(1));
     let mut connector = HttpConnector::new();
     connector.enforce_http(false);
     connector.set_nodelay(true);
     connector.set_keepalive(Some(idle_max));
     connector.set_keepalive_interval(Some(idle_max));
     #[cfg(target_os = "linux")]
-    connector.set_tcp_user_timeout(Some(patience.silence_max * 2));
+    connector.set_tcp_user_timeout(Some(timeouts.silence_max * 2));
     connector
 }
 
@@ -271,7 +275,7 @@ fn reason(status: &Status) -> String {
 }
 
 /// Returns whether the status is a rejection that a retry will not fix.
-fn refused(status: &Status) -> bool {
+fn is_rejection(status: &Status) -> bool {
     matches!(status.code(), Code::FailedPrecondition | Code::InvalidArgument | Code::Unimplemented)
 }
 
@@ -291,7 +295,7 @@ pub(super) fn causes(error: &dyn std::error::Error) -> String {
 
 /// The handles needed to wake the driver when a full queue has capacity again.
 struct Signal<M: StateMachine> {
-    slot: Arc<Slot>,
+    state: Arc<PeerState>,
     inbox: Arc<Inbox<M>>,
 }
 
@@ -306,7 +310,7 @@ impl<T, M: Machine> Stream for Signalling<T, M> {
 
     fn poll_next(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<T>> {
         let next = self.queue.poll_recv(context);
-        if next.is_ready() && self.link.slot.wants_room.swap(false, Ordering::Relaxed) {
+        if next.is_ready() && self.link.state.wants_capacity.swap(false, Ordering::Relaxed) {
             self.link.inbox.poke();
         }
         next

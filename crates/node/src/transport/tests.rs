@@ -10,23 +10,24 @@ use tokio::io::{AsyncReadExt, copy};
 use tokio::net::{TcpListener, TcpStream};
 
 use super::*;
-use crate::machine::Nothing;
+use crate::machine::EmptyMachine;
 
 const ME: NodeId = NodeId::new(1);
 const PEER: NodeId = NodeId::new(2);
-const PATIENCE: Patience = Patience { silence_max: Duration::from_secs(30) };
+const TIMEOUTS: Timeouts = Timeouts { silence_max: Duration::from_secs(30) };
 
 /// Bytes that the link carries on each connection before it stops.
 const LINK_BYTES_MAX: u64 = 256 * 1024;
 
-fn start(member: NodeId) -> (Transport<Nothing>, Arc<Inbox<Nothing>>, SocketAddr) {
+fn start(member: NodeId) -> (Transport<EmptyMachine>, Arc<Inbox<EmptyMachine>>, SocketAddr) {
     let listener = StdListener::bind("127.0.0.1:0").unwrap();
     let address = listener.local_addr().unwrap();
-    let whoami = Whoami { cluster: 1, founded: 0xa, member, founders: "".into() };
+    let local = LocalIdentity { cluster: 1, founded: 0xa, member, founders: "".into() };
     let inbox = Arc::new(Inbox::new());
     let urls = vec![format!("http://{address}")];
     let transport =
-        Transport::start(whoami, urls, vec![listener], PATIENCE, Slots::default(), &inbox).unwrap();
+        Transport::start(local, urls, vec![listener], TIMEOUTS, SharedPeers::default(), &inbox)
+            .unwrap();
     (transport, inbox, address)
 }
 
@@ -53,7 +54,7 @@ async fn stopping_link(target: SocketAddr) -> SocketAddr {
 }
 
 /// Waits for a matching event.
-async fn wait_for(inbox: &Inbox<Nothing>, fits: impl Fn(&Event<Nothing>) -> bool) {
+async fn wait_for(inbox: &Inbox<EmptyMachine>, fits: impl Fn(&Event<EmptyMachine>) -> bool) {
     let mut events = Vec::new();
     let wait = async {
         while !events.iter().any(&fits) {
@@ -61,7 +62,7 @@ async fn wait_for(inbox: &Inbox<Nothing>, fits: impl Fn(&Event<Nothing>) -> bool
             inbox.take(&mut events);
         }
     };
-    tokio::time::timeout(PATIENCE.silence_max, wait).await.expect("it happens");
+    tokio::time::timeout(TIMEOUTS.silence_max, wait).await.expect("it happens");
 }
 
 #[tokio::test]
@@ -81,7 +82,7 @@ async fn a_heartbeat_does_not_wait_for_entries_on_a_slow_link() {
     for body in [Body::Append(append), Body::Raft(heartbeat)] {
         transport.send(PeerMessage { from: ME, to: PEER, term: Term::new(1), body });
     }
-    let is_heartbeat = |event: &Event<Nothing>| {
+    let is_heartbeat = |event: &Event<EmptyMachine>| {
         let Event::Message(message) = event else { return false };
         matches!(message.body, Body::Raft(RaftMessage::Heartbeat { .. }))
     };

@@ -51,9 +51,9 @@ fn no_flipped_bit_makes_another_message() {
 }
 
 /// A function that damages bytes.
-type Harm = fn(&mut Vec<u8>, &mut Random);
+type Corruption = fn(&mut Vec<u8>, &mut Random);
 
-const HARMS: [(&str, Harm); 9] = [
+const CORRUPTIONS: [(&str, Corruption); 9] = [
     ("flipping bits", |bytes, random| {
         for _ in 0..=random.below(8) {
             let at = random.below(bytes.len());
@@ -117,23 +117,23 @@ fn another(route: Route, random: &mut Random) -> Route {
 fn nothing_wrong_is_accepted() {
     const CASES: usize = 100_000;
     let mut random = Random(4);
-    let mut tallies: [Tally; HARMS.len()] = Default::default();
+    let mut tallies: [Tally; CORRUPTIONS.len()] = Default::default();
     for case in 0..CASES {
         let message = sample(case % KINDS, &mut random, 20);
         let route = route(&message);
         let mut bytes = to_bytes(&message);
-        let choice = random.below(HARMS.len() + 1);
-        if let Some((name, harm)) = HARMS.get(choice) {
-            harm(&mut bytes, &mut random);
+        let choice = random.below(CORRUPTIONS.len() + 1);
+        if let Some((name, corrupt)) = CORRUPTIONS.get(choice) {
+            corrupt(&mut bytes, &mut random);
             let how = format!("{name} in case {case}");
             tallies[choice].count(&message, from_bytes(route, &bytes), &how);
         } else {
             let wrong = another(route, &mut random);
-            let refused = from_bytes(wrong, &bytes).expect_err("the route is wrong").to_string();
-            assert!(refused.contains("checksum is wrong"), "case {case}: {refused}");
+            let rejected = from_bytes(wrong, &bytes).expect_err("the route is wrong").to_string();
+            assert!(rejected.contains("checksum is wrong"), "case {case}: {rejected}");
         }
     }
-    for ((name, _), tally) in HARMS.iter().zip(&tallies) {
+    for ((name, _), tally) in CORRUPTIONS.iter().zip(&tallies) {
         assert!(tally.checksum + tally.other > 3 * tally.identical, "{name}: {tally:?}");
     }
     let checksum: usize = tallies.iter().map(|tally| tally.checksum).sum();
@@ -141,7 +141,7 @@ fn nothing_wrong_is_accepted() {
 }
 
 #[test]
-fn a_frame_on_another_stream_is_refused() {
+fn a_frame_on_another_stream_is_rejected() {
     let mut random = Random(5);
     for number in (0..KINDS).cycle().take(20 * KINDS) {
         let message = sample(number, &mut random, 20);
@@ -155,7 +155,7 @@ fn a_frame_on_another_stream_is_refused() {
 }
 
 #[test]
-fn noise_is_refused() {
+fn noise_is_rejected() {
     let mut random = Random(6);
     let route = Route { from: NodeId::new(1), to: NodeId::new(2) };
     for _ in 0..10_000 {

@@ -29,7 +29,7 @@ impl Random {
         self.next().to_le_bytes()[0]
     }
 
-    fn is_so(&mut self) -> bool {
+    fn flag(&mut self) -> bool {
         self.next() & 1 == 1
     }
 
@@ -57,7 +57,7 @@ impl Random {
     }
 
     fn verdict(&mut self) -> Verdict {
-        if self.is_so() { Verdict::Granted } else { Verdict::Refused }
+        if self.flag() { Verdict::Granted } else { Verdict::Refused }
     }
 
     /// Returns a block of up to four entries, each with up to `body_bytes_max` bytes.
@@ -137,11 +137,11 @@ pub(crate) fn sample(kind: usize, random: &mut Random, body_bytes_max: usize) ->
                 previous: random.number(),
                 last: random.number(),
                 count: block.count(),
-                entries: if random.is_so() { block.bytes().clone() } else { Bytes::new() },
+                entries: if random.flag() { block.bytes().clone() } else { Bytes::new() },
             })
         }
         2 => Body::ProposalsRefused { through: random.number() },
-        3 => Body::ProposalsUnwelcome { is_full: random.is_so() },
+        3 => Body::ProposalsUnwelcome { is_full: random.flag() },
         20 => Body::ProposalsOverloaded,
         4 => Body::Raft(Message::AppendAccepted { matched: random.index() }),
         5 => Body::Raft(Message::AppendRejected { refused: random.index(), hint: random.entry() }),
@@ -158,7 +158,7 @@ pub(crate) fn sample(kind: usize, random: &mut Random, body_bytes_max: usize) ->
         8 => Body::Raft(Message::PreVote { last: random.entry() }),
         9 => Body::Raft(Message::PreVoteReply { asked: random.term(), granted: random.verdict() }),
         10 => {
-            let (last, by_transfer) = (random.entry(), random.is_so());
+            let (last, by_transfer) = (random.entry(), random.flag());
             Body::Raft(Message::Vote { last, by_transfer })
         }
         11 => Body::Raft(Message::VoteReply { granted: random.verdict() }),
