@@ -8,7 +8,7 @@ use quorate_replica::{SnapshotPolicy, StateMachine};
 
 use crate::config::{ConfigError, NodeConfig, Peer, Timing, check_address};
 use crate::error::StartError;
-use crate::join::{Joined, StoredIdentity};
+use crate::membership::join::{Joined, StoredIdentity};
 use crate::names::Names;
 use crate::node::Node;
 

@@ -8,7 +8,7 @@ use std::time::Duration;
 use quorate_raft::{LeaseConfig, NodeId};
 use quorate_replica::SnapshotPolicy;
 
-use crate::join::Joined;
+use crate::membership::join::Joined;
 use crate::names::Names;
 
 /// The full configuration of a node, for programs that assign cluster and member ids themselves.

@@ -6,7 +6,7 @@ use quorate_raft::{Membership, NodeId, TransferError};
 use quorate_replica::{OpenError, Refused};
 
 use crate::config::ConfigError;
-use crate::join::JoinError;
+use crate::membership::join::JoinError;
 use crate::node::COMMAND_BYTES_MAX;
 
 /// The reason why a request failed.

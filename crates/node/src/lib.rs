@@ -79,30 +79,24 @@
 //! - A failed sync, an unreadable log or a panic in the state machine stops the node. It serves no
 //!   further requests, and [`Node::stopped`] returns the reason.
 
-mod board;
 mod builder;
-mod change;
 mod clock;
 mod config;
-mod context;
 mod detail;
-mod disk;
+mod driver;
 mod durations;
 mod error;
 mod handover;
-mod inbox;
-mod join;
 mod machine;
+mod membership;
 mod metrics;
 mod missed;
 mod names;
 mod node;
-mod owner;
 mod query;
-mod removal;
-mod replies;
 mod setup;
 mod shelf;
+mod status;
 mod transport;
 
 /// The programs of the guide, compiled and run with the tests.
@@ -110,15 +104,14 @@ mod transport;
 #[doc = include_str!("../../../docs/embedding.md")]
 struct Guide;
 
-pub use board::NodeStatus;
 pub use builder::NodeBuilder;
 pub use bytes::Bytes;
-pub use change::{Change, ChangeError, ChangeErrorKind};
 pub use config::{ConfigError, NodeConfig, Peer, Timing};
 pub use detail::{EntryDetail, NodeDetail, PeerDetail, TimerDetail};
 pub use durations::{DurationHistogram, Durations};
 pub use error::{Error, Halted, LeadershipTransferError, StartError};
-pub use join::{JoinError, Joined, StoredIdentity, is_vacant};
+pub use membership::change::{Change, ChangeError, ChangeErrorKind};
+pub use membership::join::{JoinError, Joined, StoredIdentity, is_vacant};
 pub use metrics::{NodeMetrics, PeerMetrics};
 pub use names::Names;
 pub use node::{COMMAND_BYTES_MAX, MemberInfo, Node};
@@ -129,3 +122,4 @@ pub use quorate_raft::{
 pub use quorate_replica::{
     Command, Members, OpenError, Refused, SnapshotPolicy, StateMachine, Wants, WriteOut, sessions,
 };
+pub use status::NodeStatus;

@@ -10,8 +10,8 @@ use std::time::Duration;
 use quorate_raft::{Event as CoreEvent, NodeId};
 use quorate_replica::Note;
 
-use crate::board::NodeStatus;
 use crate::durations::{DurationHistogram, Durations};
+use crate::status::NodeStatus;
 
 /// The counters and gauges of a node.
 #[derive(Clone, Debug)]

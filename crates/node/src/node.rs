@@ -12,18 +12,18 @@ use quorate_raft::{Membership, NodeId};
 use quorate_replica::StateMachine;
 use tokio::sync::{oneshot, watch};
 
-use crate::board::{NodeStatus, SharedStatus};
 use crate::builder::NodeBuilder;
-use crate::change::{Change, ChangeError, ChangeErrorKind, ChangeReply};
 use crate::config::NodeConfig;
-use crate::context::MemberMetadata;
 use crate::detail::NodeDetail;
+use crate::driver;
+use crate::driver::inbox::{Consistency, Event, Inbox};
+use crate::driver::replies::Outbox;
 use crate::error::{Error, Halted, LeadershipTransferError, StartError};
-use crate::inbox::{Consistency, Event, Inbox};
+use crate::membership::MemberMetadata;
+use crate::membership::change::{Change, ChangeError, ChangeErrorKind, ChangeReply};
 use crate::metrics::{Attempt, Counters, NodeMetrics};
-use crate::owner;
 use crate::query::new_query;
-use crate::replies::Outbox;
+use crate::status::{NodeStatus, SharedStatus};
 use crate::transport::{LocalIdentity, Peers, SharedPeers, Timeouts, member_number, members};
 
 /// The maximum size of a command. Heartbeats can be delayed behind a command, so handling one must
@@ -109,7 +109,7 @@ where
         let peers = SharedPeers::new(Peers::new(config.names.clone()));
         let (halt, halted) = watch::channel(None);
         let outbox = Outbox::start();
-        let shared = owner::Shared {
+        let shared = driver::Shared {
             inbox: inbox.clone(),
             outbox,
             status: status.clone(),
@@ -117,7 +117,7 @@ where
             peers: peers.clone(),
         };
         let timeouts = Timeouts { silence_max: config.timing.election_timeout_max };
-        let local = owner::start(config, machine, shared, halt).await?;
+        let local = driver::start(config, machine, shared, halt).await?;
         let inner = Inner { inbox, status, counters, peers, halted, local, timeouts };
         Ok(Self { inner: Arc::new(inner) })
     }

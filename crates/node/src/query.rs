@@ -9,8 +9,8 @@ use std::thread;
 
 use tokio::sync::oneshot;
 
+use crate::driver::replies::{Answers, ReadWaiter};
 use crate::error::Error;
-use crate::replies::{Answers, ReadWaiter};
 
 /// A finished query whose result awaits delivery.
 pub(crate) trait Finished: Send {

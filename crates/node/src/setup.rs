@@ -8,7 +8,7 @@ use quorate_raft::{Config, Membership};
 use quorate_replica::{CheckPolicy, Members, Setup};
 
 use crate::config::NodeConfig;
-use crate::context::MemberMetadata;
+use crate::membership::MemberMetadata;
 
 /// The maximum payload bytes and entries in one append. A single entry may exceed the byte limit.
 const APPEND_BYTES_MAX: u64 = 1024 * 1024;

@@ -10,7 +10,7 @@ use std::thread;
 use quorate_log::RealDisk;
 use quorate_replica::SnapshotJob;
 
-use crate::inbox::{Event, Inbox};
+use crate::driver::inbox::{Event, Inbox};
 use crate::machine::Machine;
 
 /// The two threads for snapshot files. One writes new snapshots, which is slow. The other runs the

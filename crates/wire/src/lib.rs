@@ -14,14 +14,14 @@
 //! does not manage connections, admit callers or limit the frame size. It does not protect against
 //! malicious peers, because any sender can compute a checksum.
 
-mod as_bytes;
 mod checksum;
 mod decode;
 mod encode;
+mod framing;
 
-pub use as_bytes::{from_bytes, to_bytes};
 pub use decode::Incoming;
 pub use encode::{Outgoing, encode};
+pub use framing::{from_bytes, to_bytes};
 
 use quorate_raft::NodeId;
 

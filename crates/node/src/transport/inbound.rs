@@ -27,7 +27,7 @@ use super::{
     CONNECTION_WINDOW, LocalIdentity, MESSAGE_BYTES_MAX, PeerState, QUEUE_MAX, Replies,
     STREAM_WINDOW, SharedPeers, Timeouts, identity, lock,
 };
-use crate::inbox::{Event, Inbox};
+use crate::driver::inbox::{Event, Inbox};
 use crate::machine::Machine;
 
 /// The time that a caller has to answer a ping. The answer waits behind all that the caller has

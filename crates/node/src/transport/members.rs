@@ -12,9 +12,9 @@ use tokio::time::timeout;
 use tonic::{Request, Response, Status};
 
 use super::{LocalIdentity, SharedPeers, Timeouts, identity, outbound};
-use crate::change::{Change, ChangeError, ChangeErrorKind, ChangeReply};
-use crate::inbox::{Event, Inbox};
+use crate::driver::inbox::{Event, Inbox};
 use crate::machine::Machine;
+use crate::membership::change::{Change, ChangeError, ChangeErrorKind, ChangeReply};
 
 /// The timeout of a list request, in election timeouts. It leaves time to elect a leader.
 const LIST_TIMEOUTS: u32 = 3;

@@ -44,7 +44,7 @@ use tokio::sync::mpsc;
 use tokio::task::JoinHandle;
 
 use crate::config::Peer;
-use crate::inbox::{Event, Inbox};
+use crate::driver::inbox::{Event, Inbox};
 use crate::machine::Machine;
 use crate::metrics::{PeerCounters, PeerMetrics};
 use crate::names::Names;

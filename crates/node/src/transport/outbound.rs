@@ -24,7 +24,7 @@ use super::{
     STREAM_WINDOW, Timeouts, identity, lock,
 };
 use crate::config::Peer;
-use crate::inbox::{Event, Inbox};
+use crate::driver::inbox::{Event, Inbox};
 use crate::machine::Machine;
 
 /// The range of the reconnect backoff.

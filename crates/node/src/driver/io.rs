@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use quorate_log::{RealDisk, SyncFailure, SyncJob, Synced};
 
-use crate::inbox::{Event, Inbox};
+use crate::driver::inbox::{Event, Inbox};
 use crate::machine::Machine;
 use crate::metrics::Counters;
 

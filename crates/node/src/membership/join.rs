@@ -12,8 +12,8 @@ use quorate_raft::{Membership, NodeId};
 use quorate_replica::Members;
 
 use crate::config::Timing;
-use crate::context::MemberMetadata;
 use crate::error::StartError;
+use crate::membership::MemberMetadata;
 use crate::transport::{Timeouts, members};
 
 /// The time for which a joining member retries. Its peers may still be starting, or may not know it

@@ -12,10 +12,10 @@ use quorate_raft::{Membership, NodeId};
 use quorate_replica::Members;
 use tokio::task::JoinSet;
 
-use crate::context::MemberMetadata;
+use crate::driver::inbox::{Event, Inbox};
 use crate::error::Halted;
-use crate::inbox::{Event, Inbox};
 use crate::machine::Machine;
+use crate::membership::MemberMetadata;
 use crate::transport::{LocalIdentity, Timeouts, members};
 
 /// A request to the voters to confirm the removal.

@@ -1,12 +1,15 @@
 //! The driver: the thread that owns the replica, feeds it events and executes its effects.
 
 mod count;
-mod halt;
+pub(crate) mod inbox;
+mod io;
 mod leadership;
+mod logging;
 mod members;
+mod pending;
+pub(crate) mod replies;
+mod shutdown;
 mod start;
-mod tell;
-mod waiting;
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -19,24 +22,24 @@ use quorate_replica::{Effects, Refused, Replica};
 use tokio::task::yield_now;
 use tokio::time::sleep_until;
 
-use self::halt::Failure;
 use self::leadership::Leadership;
+use self::logging::PeerWarnings;
 use self::members::{MembershipState, voter};
+use self::pending::PendingRequests;
+use self::shutdown::Failure;
 pub(crate) use self::start::start;
-use self::tell::PeerWarnings;
-use self::waiting::PendingRequests;
-use crate::board::{SharedStatus, Space};
 use crate::clock::Clock;
 use crate::detail::NodeDetail;
-use crate::disk::DiskThread;
+use crate::driver::inbox::{Consistency, Event, Inbox};
+use crate::driver::io::DiskThread;
+use crate::driver::replies::{Answers, Outbox, ReplyWaiter};
 use crate::error::{Error, Halted};
 use crate::handover::PendingTransfers;
-use crate::inbox::{Consistency, Event, Inbox};
 use crate::machine::Machine;
 use crate::metrics::Counters;
 use crate::query::Reader;
-use crate::replies::{Answers, Outbox, ReplyWaiter};
 use crate::shelf::SnapshotIo;
+use crate::status::{SharedStatus, Space};
 use crate::transport::{SharedPeers, Transport, member_number};
 
 /// The maximum number of rounds before the driver yields to the peer streams.
@@ -293,13 +296,13 @@ impl<M: Machine> Driver<M> {
         for event in events {
             self.shared.counters.on_event(&event);
             if !self.stopping {
-                tell::event(&event, &self.shared.peers);
+                logging::event(&event, &self.shared.peers);
             }
             self.peer_warnings.event(now, &event, &self.shared.peers);
         }
         for note in &notes {
             self.shared.counters.on_note(note);
-            tell::note(note, &self.shared.peers);
+            logging::note(note, &self.shared.peers);
         }
         for (sequence, reply) in replies {
             self.pending.reply(sequence, reply, &mut self.answers);

@@ -9,13 +9,13 @@ use quorate_raft::{EntryId, Event as CoreEvent, Instant, Membership, NodeId, Sta
 use quorate_replica::{ChangeOutcome, Members};
 use tokio::task::JoinHandle;
 
-use super::{Driver, tell};
-use crate::change::{Change, ChangeError, ChangeErrorKind, ChangeReply, ChangeWaiter};
-use crate::context::MemberMetadata;
+use super::{Driver, logging};
+use crate::driver::inbox::MembersView;
 use crate::error::Halted;
-use crate::inbox::MembersView;
 use crate::machine::Machine;
-use crate::removal::RemovalCheck;
+use crate::membership::MemberMetadata;
+use crate::membership::change::{Change, ChangeError, ChangeErrorKind, ChangeReply, ChangeWaiter};
+use crate::membership::removal::RemovalCheck;
 use crate::transport::{Removed, member_number};
 
 /// The number of election timeouts after which a removed leader stops even without a successor.
@@ -143,7 +143,7 @@ impl<M: Machine> Driver<M> {
             }
         }
         let entry = self.replica.change_membership(now, &plan.target, contexts)?;
-        tell::change(change, &self.shared.peers);
+        logging::change(change, &self.shared.peers);
         Ok(entry)
     }
 

@@ -5,10 +5,10 @@ use std::collections::VecDeque;
 use quorate_raft::ReadTicket;
 use tokio::sync::oneshot;
 
+use crate::driver::replies::{Answers, ReplyWaiter};
 use crate::error::Error;
 use crate::machine::Machine;
 use crate::query::Reader;
-use crate::replies::{Answers, ReplyWaiter};
 
 /// The maximum number of pending reads.
 const READS_MAX: usize = 64 * 1024;

@@ -9,21 +9,21 @@ use quorate_replica::Replica;
 use tokio::sync::{oneshot, watch};
 
 use super::leadership::Leadership;
+use super::logging::PeerWarnings;
 use super::members::MembershipState;
-use super::tell::PeerWarnings;
-use super::waiting::PendingRequests;
-use super::{Driver, Shared, tell};
-use crate::board::Space;
+use super::pending::PendingRequests;
+use super::{Driver, Shared, logging};
 use crate::clock::Clock;
 use crate::config::NodeConfig;
-use crate::disk::DiskThread;
+use crate::driver::io::DiskThread;
+use crate::driver::replies::Answers;
 use crate::error::{Halted, StartError};
 use crate::handover::PendingTransfers;
 use crate::machine::Machine;
 use crate::missed::RejoinCheck;
-use crate::replies::Answers;
 use crate::setup::{new_directory, setup};
 use crate::shelf::SnapshotIo;
+use crate::status::Space;
 use crate::transport::{LocalIdentity, Timeouts, Transport};
 
 /// Starts the driver thread. Returns the member's identity once the log is open and the peer URL is
@@ -94,7 +94,7 @@ impl<M: Machine> Driver<M> {
             |cluster, reason: &str| others.may_rejoin(cluster, reason).then(new_directory);
         let opened = Replica::open_or_replace(setup, disk, machine, clock.now(), &mut may_rejoin);
         let (replica, notes) = opened.map_err(StartError::Open)?;
-        notes.iter().for_each(|note| tell::note(note, &shared.peers));
+        notes.iter().for_each(|note| logging::note(note, &shared.peers));
         let disk = DiskThread::start(&shared.inbox, &shared.counters)
             .map_err(io("cannot start a thread"))?;
         let snapshot_io = SnapshotIo::start(&shared.inbox).map_err(io("cannot start a thread"))?;

@@ -4,8 +4,8 @@ use quorate_log::{RealDisk, SyncFailure, remove_blank};
 use quorate_replica::Fatal;
 
 use super::Driver;
+use crate::driver::inbox::Event;
 use crate::error::{Error, Halted};
-use crate::inbox::Event;
 use crate::machine::Machine;
 use crate::query::Reader;
 

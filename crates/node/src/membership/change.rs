@@ -14,7 +14,7 @@ use quorate_raft::{ChangeError as CoreError, Index, Membership, NodeId, Target};
 use quorate_replica::{ChangeRefused, Members};
 use tokio::sync::oneshot;
 
-use crate::context::MemberMetadata;
+use crate::membership::MemberMetadata;
 
 /// A change of membership; see [`crate::Node::change`].
 #[derive(Clone, Debug, PartialEq, Eq)]

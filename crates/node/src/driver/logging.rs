@@ -6,7 +6,7 @@ use std::time::Duration;
 use quorate_raft::{CampaignCause, Event, IgnoreReason, Instant, NodeId, Refusal, StepDownCause};
 use quorate_replica::Note;
 
-use crate::change::Change;
+use crate::membership::change::Change;
 use crate::transport::Peers;
 
 /// Logs a notice from the replica.

@@ -1,5 +1,9 @@
 //! Membership changes, joining and rejoining a cluster, and the metadata of members.
 
+pub(crate) mod change;
+pub(crate) mod join;
+pub(crate) mod removal;
+
 use bytes::Bytes;
 
 const VERSION: u8 = 1;

@@ -1,0 +1,4 @@
+//! Tests of the client against fake servers.
+
+mod retries;
+mod sessions;
