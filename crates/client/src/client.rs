@@ -1,6 +1,7 @@
-//! The client, with one method for each request of etcd's API.
+//! The client, its options, and the download of a snapshot.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use quorate_proto::etcdserverpb::cluster_client::ClusterClient;
@@ -8,9 +9,11 @@ use quorate_proto::etcdserverpb::kv_client::KvClient;
 use quorate_proto::etcdserverpb::maintenance_client::MaintenanceClient;
 use quorate_proto::etcdserverpb::{
     MemberAddRequest, MemberPromoteRequest, MemberRemoveRequest, MemberUpdateRequest,
-    MoveLeaderRequest, SnapshotRequest, StatusRequest,
+    MoveLeaderRequest, SnapshotRequest, SnapshotResponse, StatusRequest,
 };
+use tokio::time::timeout;
 use tonic::transport::Channel;
+use tonic::{Status, Streaming};
 
 use crate::endpoint::Endpoint;
 use crate::error::Error;
@@ -19,13 +22,11 @@ use crate::message::{
     MemberPromoteResponse, MemberRemoveResponse, MemberUpdateResponse, PutResponse, RangeResponse,
     StatusResponse, TxnResponse,
 };
-use crate::options::Options;
 use crate::pool::{Pool, Slot};
 use crate::request::{
     CompactOptions, DeleteOptions, MAX_STALENESS, MemberListOptions, PutOptions, RangeOptions,
 };
 use crate::retry::{self, Kind};
-use crate::snapshot::SnapshotStream;
 use crate::txn::{Txn, is_read_only};
 
 /// The maximum size of a response, as in etcd's own client. A range has no other limit.
@@ -291,4 +292,126 @@ impl Client {
 
 fn kv(channel: Channel) -> KvClient<Channel> {
     KvClient::new(channel).max_decoding_message_size(RESPONSE_BYTES_MAX)
+}
+
+/// The policy that selects the first endpoint for a request.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Choice {
+    /// Use the endpoint that answered last. Initially this is the first in the list.
+    #[default]
+    Sticky,
+    /// Use the endpoints in turn, to spread the load.
+    RoundRobin,
+}
+
+/// Options that apply to all requests of a client.
+///
+/// ```
+/// use std::time::Duration;
+/// use quorate_client::{Choice, Options};
+///
+/// let options = Options::new()
+///     .request_timeout(Duration::from_secs(1))
+///     .choice(Choice::RoundRobin);
+/// ```
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Options {
+    pub(crate) connect_timeout: Duration,
+    pub(crate) request_timeout: Duration,
+    pub(crate) choice: Choice,
+    pub(crate) sessions: bool,
+}
+
+impl Options {
+    /// Returns the defaults: a 2 s connect timeout, a 5 s request timeout, sticky endpoints, and
+    /// sessions enabled.
+    pub fn new() -> Self {
+        Self {
+            connect_timeout: Duration::from_secs(2),
+            request_timeout: Duration::from_secs(5),
+            choice: Choice::Sticky,
+            sessions: true,
+        }
+    }
+
+    /// Sets the time to wait for a connection before trying the next endpoint.
+    #[must_use]
+    pub fn connect_timeout(mut self, timeout: Duration) -> Self {
+        self.connect_timeout = timeout;
+        self
+    }
+
+    /// Sets the total timeout of a request, including connecting, waiting and retrying.
+    #[must_use]
+    pub fn request_timeout(mut self, timeout: Duration) -> Self {
+        self.request_timeout = timeout;
+        self
+    }
+
+    /// Sets the policy that selects the first endpoint for a request.
+    #[must_use]
+    pub fn choice(mut self, choice: Choice) -> Self {
+        self.choice = choice;
+        self
+    }
+
+    /// Enables or disables sessions, which make it safe to retry a write. Without sessions, a write
+    /// whose response is lost has an unknown outcome.
+    #[must_use]
+    pub fn sessions(mut self, wanted: bool) -> Self {
+        self.sessions = wanted;
+        self
+    }
+}
+
+impl Default for Options {
+    fn default() -> Self {
+        Self::new()
+    }
+}
+
+/// A snapshot that is being downloaded from a member. Its chunks form a file that ends with the
+/// SHA-256 of the preceding bytes. Verify this hash before keeping the file: nothing else reveals a
+/// truncated stream.
+#[derive(Debug)]
+pub struct SnapshotStream {
+    endpoint: Endpoint,
+    chunks: Streaming<SnapshotResponse>,
+    chunk_timeout: Duration,
+}
+
+impl SnapshotStream {
+    pub(crate) fn new(
+        endpoint: Endpoint,
+        chunks: Streaming<SnapshotResponse>,
+        chunk_timeout: Duration,
+    ) -> Self {
+        Self { endpoint, chunks, chunk_timeout }
+    }
+
+    /// Returns the endpoint of the sending member.
+    pub fn endpoint(&self) -> &Endpoint {
+        &self.endpoint
+    }
+
+    /// Returns the next chunk, or `None` after the last.
+    ///
+    /// # Errors
+    ///
+    /// [`Error::NoAnswer`] if the connection or the member fails, or if no chunk arrives within the
+    /// request timeout. An error ends the download.
+    pub async fn next(&mut self) -> Result<Option<SnapshotResponse>, Error> {
+        let chunk = match timeout(self.chunk_timeout, self.chunks.message()).await {
+            Ok(chunk) => chunk,
+            Err(_) => {
+                let text = format!("no data received within {:?}", self.chunk_timeout);
+                Err(Status::deadline_exceeded(text))
+            }
+        };
+        chunk.map_err(|status| Error::NoAnswer {
+            endpoint: self.endpoint.clone(),
+            code: status.code(),
+            message: status.message().to_owned(),
+        })
+    }
 }

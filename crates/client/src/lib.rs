@@ -38,23 +38,19 @@
 mod client;
 mod endpoint;
 mod error;
-mod options;
 mod pool;
 mod queue;
 mod request;
 mod retry;
 mod session;
-mod snapshot;
 mod txn;
 
-pub use client::Client;
+pub use client::{Choice, Client, Options, SnapshotStream};
 pub use endpoint::{Endpoint, EndpointError};
 pub use error::{Attempt, Error};
-pub use options::{Choice, Options};
 pub use request::{
     CompactOptions, DeleteOptions, MemberListOptions, PutOptions, RangeOptions, SortBy, SortOrder,
 };
-pub use snapshot::SnapshotStream;
 pub use tonic::Code;
 pub use txn::{Condition, Operation, Txn};
 

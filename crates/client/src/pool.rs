@@ -11,8 +11,8 @@ use tokio::time::Instant;
 use tonic::Code;
 use tonic::transport::Channel;
 
+use crate::client::{Choice, Options};
 use crate::endpoint::{Endpoint, EndpointError};
-use crate::options::{Choice, Options};
 use crate::session::{self, Sessions};
 
 /// The keep-alive interval. etcd's servers allow at most one ping every 5 s.

@@ -3,9 +3,9 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use quorate_proto::etcdserverpb::range_request;
 use quorate_proto::etcdserverpb::{
     CompactionRequest, DeleteRangeRequest, MemberListRequest, PutRequest, RangeRequest,
+    range_request,
 };
 use tonic::metadata::{Ascii, MetadataValue};
 

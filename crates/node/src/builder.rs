@@ -6,10 +6,9 @@ use std::path::PathBuf;
 use quorate_raft::{LeaseConfig, NodeId};
 use quorate_replica::{SnapshotPolicy, StateMachine};
 
-use crate::config::{ConfigError, NodeConfig, Peer, Timing, check_address};
+use crate::config::{ConfigError, Names, NodeConfig, Peer, Timing, check_address};
 use crate::error::StartError;
 use crate::membership::join::{Joined, StoredIdentity};
-use crate::names::Names;
 use crate::node::Node;
 
 /// The settings of a node. Create the builder with [`Node::builder`] and finish with

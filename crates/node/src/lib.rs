@@ -80,22 +80,12 @@
 //!   further requests, and [`Node::stopped`] returns the reason.
 
 mod builder;
-mod clock;
 mod config;
-mod detail;
 mod driver;
-mod durations;
 mod error;
-mod handover;
-mod machine;
 mod membership;
 mod metrics;
-mod missed;
-mod names;
 mod node;
-mod query;
-mod setup;
-mod shelf;
 mod status;
 mod transport;
 
@@ -106,14 +96,11 @@ struct Guide;
 
 pub use builder::NodeBuilder;
 pub use bytes::Bytes;
-pub use config::{ConfigError, NodeConfig, Peer, Timing};
-pub use detail::{EntryDetail, NodeDetail, PeerDetail, TimerDetail};
-pub use durations::{DurationHistogram, Durations};
+pub use config::{ConfigError, Names, NodeConfig, Peer, Timing};
 pub use error::{Error, Halted, LeadershipTransferError, StartError};
 pub use membership::change::{Change, ChangeError, ChangeErrorKind};
 pub use membership::join::{JoinError, Joined, StoredIdentity, is_vacant};
-pub use metrics::{NodeMetrics, PeerMetrics};
-pub use names::Names;
+pub use metrics::{DurationHistogram, Durations, NodeMetrics, PeerMetrics};
 pub use node::{COMMAND_BYTES_MAX, MemberInfo, Node};
 pub use quorate_log::EntryKind;
 pub use quorate_raft::{
@@ -122,4 +109,4 @@ pub use quorate_raft::{
 pub use quorate_replica::{
     Command, Members, OpenError, Refused, SnapshotPolicy, StateMachine, Wants, WriteOut, sessions,
 };
-pub use status::NodeStatus;
+pub use status::{EntryDetail, NodeDetail, NodeStatus, PeerDetail, TimerDetail};

@@ -14,16 +14,14 @@ use tokio::sync::{oneshot, watch};
 
 use crate::builder::NodeBuilder;
 use crate::config::NodeConfig;
-use crate::detail::NodeDetail;
 use crate::driver;
 use crate::driver::inbox::{Consistency, Event, Inbox};
-use crate::driver::replies::Outbox;
+use crate::driver::replies::{Outbox, new_query};
 use crate::error::{Error, Halted, LeadershipTransferError, StartError};
 use crate::membership::MemberMetadata;
 use crate::membership::change::{Change, ChangeError, ChangeErrorKind, ChangeReply};
 use crate::metrics::{Attempt, Counters, NodeMetrics};
-use crate::query::new_query;
-use crate::status::{NodeStatus, SharedStatus};
+use crate::status::{NodeDetail, NodeStatus, SharedStatus};
 use crate::transport::{LocalIdentity, Peers, SharedPeers, Timeouts, member_number, members};
 
 /// The maximum size of a command. Heartbeats can be delayed behind a command, so handling one must
@@ -313,7 +311,8 @@ where
     /// Waits until this member has applied a completed change. Errors are ignored, because the
     /// change is already committed.
     async fn wait_until_applied(&self, change: &Change) {
-        let removes_itself = matches!(change, Change::Remove { id } if *id == member_number(self.inner.local.member));
+        let own = member_number(self.inner.local.member);
+        let removes_itself = matches!(change, Change::Remove { id } if *id == own);
         // A removed member may never hear from the cluster again.
         if !removes_itself {
             self.linearize().await.ok();

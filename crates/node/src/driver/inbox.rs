@@ -9,12 +9,11 @@ use quorate_raft::{Membership, NodeId};
 use quorate_replica::{Members, PeerMessage, SnapshotDone, StateMachine};
 use tokio::sync::{Notify, oneshot};
 
-use crate::detail::NodeDetail;
-use crate::driver::replies::{ReadWaiter, ReplyWaiter};
+use super::pending::TransferWaiter;
+use super::replies::{Query, ReadWaiter, ReplyWaiter};
 use crate::error::Halted;
-use crate::handover::TransferWaiter;
 use crate::membership::change::{Change, ChangeWaiter};
-use crate::query::Query;
+use crate::status::NodeDetail;
 
 /// An input of the driver.
 pub(crate) enum Event<M: StateMachine> {

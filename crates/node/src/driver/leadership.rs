@@ -7,8 +7,7 @@ use std::time::Duration;
 
 use quorate_raft::{Instant, Membership, NodeId};
 
-use super::Driver;
-use crate::machine::Machine;
+use super::{Driver, Machine};
 use crate::transport::member_number;
 
 /// The number of election timeouts before a missing leader is logged. A healthy cluster elects a

@@ -9,10 +9,9 @@ use quorate_raft::{EntryId, Event as CoreEvent, Instant, Membership, NodeId, Sta
 use quorate_replica::{ChangeOutcome, Members};
 use tokio::task::JoinHandle;
 
-use super::{Driver, logging};
-use crate::driver::inbox::MembersView;
+use super::inbox::MembersView;
+use super::{Driver, Machine, logging};
 use crate::error::Halted;
-use crate::machine::Machine;
 use crate::membership::MemberMetadata;
 use crate::membership::change::{Change, ChangeError, ChangeErrorKind, ChangeReply, ChangeWaiter};
 use crate::membership::removal::RemovalCheck;

@@ -1,6 +1,5 @@
 //! The driver: the thread that owns the replica, feeds it events and executes its effects.
 
-mod count;
 pub(crate) mod inbox;
 mod io;
 mod leadership;
@@ -17,29 +16,23 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use quorate_log::{RealDisk, Room, SyncFailure};
-use quorate_raft::{Instant, NodeId};
-use quorate_replica::{Effects, Refused, Replica};
+use quorate_raft::{Instant, Message, NodeId, Status};
+use quorate_replica::{Body, Effects, PeerMessage, Refused, Replica, StateMachine};
 use tokio::task::yield_now;
 use tokio::time::sleep_until;
 
+use self::inbox::{Consistency, Event, Inbox};
+use self::io::{DiskThread, SnapshotIo};
 use self::leadership::Leadership;
 use self::logging::PeerWarnings;
 use self::members::{MembershipState, voter};
-use self::pending::PendingRequests;
+use self::pending::{PendingRequests, PendingTransfers};
+use self::replies::{Answers, Outbox, Reader, ReplyWaiter};
 use self::shutdown::Failure;
 pub(crate) use self::start::start;
-use crate::clock::Clock;
-use crate::detail::NodeDetail;
-use crate::driver::inbox::{Consistency, Event, Inbox};
-use crate::driver::io::DiskThread;
-use crate::driver::replies::{Answers, Outbox, ReplyWaiter};
 use crate::error::{Error, Halted};
-use crate::handover::PendingTransfers;
-use crate::machine::Machine;
-use crate::metrics::Counters;
-use crate::query::Reader;
-use crate::shelf::SnapshotIo;
-use crate::status::{SharedStatus, Space};
+use crate::metrics::{Counters, Gauges};
+use crate::status::{NodeDetail, SharedStatus, Space};
 use crate::transport::{SharedPeers, Transport, member_number};
 
 /// The maximum number of rounds before the driver yields to the peer streams.
@@ -62,6 +55,10 @@ impl<M: Machine> Drop for Shared<M> {
     }
 }
 
+/// The event loop of a node.
+///
+/// This file has the loop itself. Further methods are in `start.rs`, `shutdown.rs`, `members.rs`
+/// (membership) and `leadership.rs` (log messages about a missing leader).
 struct Driver<M: Machine> {
     replica: Replica<RealDisk, M>,
     transport: Transport<M>,
@@ -329,6 +326,30 @@ impl<M: Machine> Driver<M> {
         Ok(if more { NextRound::Now } else { NextRound::Later })
     }
 
+    /// Records the round-trip time of a heartbeat, including the peer's processing. A stale or
+    /// forged timestamp affects only this metric.
+    fn record_round_trip(&self, now: Instant, message: &PeerMessage) {
+        if let Body::Raft(Message::HeartbeatReply { sent_at, .. }) = &message.body {
+            self.transport.on_round_trip(message.from, now.since(*sent_at));
+        }
+    }
+
+    /// Publishes the gauges after a round.
+    fn publish_metrics(&self, status: &Status) {
+        self.shared.counters.publish(Gauges {
+            leader: status.leader,
+            last_index: status.last.index.value(),
+            durable_index: status.durable.value(),
+            snapshot_index: self.replica.snapshot_point().index.value(),
+            proposals_pending: self.replica.proposals_left(),
+            reads_waiting: self.pending.reads() as u64,
+        });
+        for &peer in &self.peers {
+            let match_index = self.replica.raft().matched(peer);
+            self.transport.publish_match_index(peer, match_index.map(|index| index.value()));
+        }
+    }
+
     /// Publishes which disks are full.
     fn publish_space(&mut self, now: Instant) {
         let space = Space {
@@ -368,4 +389,51 @@ enum NextRound {
     Later,
     /// Never, because the node is shutting down and no job is in flight.
     Never,
+}
+
+/// The core's clock, which measures the time since the node started.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Clock {
+    epoch: tokio::time::Instant,
+}
+
+impl Clock {
+    pub(crate) fn start() -> Self {
+        Self { epoch: tokio::time::Instant::now() }
+    }
+
+    pub(crate) fn now(self) -> Instant {
+        Instant::new(self.epoch.elapsed())
+    }
+
+    pub(crate) fn at(self, instant: Instant) -> tokio::time::Instant {
+        // Cap distant deadlines, so that they stay within the range of the timer.
+        const FAR: Duration = Duration::from_secs(60 * 60 * 24 * 365);
+        self.epoch + instant.since_origin().min(FAR)
+    }
+}
+
+/// A state machine that can move to the driver thread, and whose replies can be sent to other
+/// threads.
+pub(crate) trait Machine: StateMachine<Reply: Send + 'static> + Send + 'static {}
+
+impl<M: StateMachine<Reply: Send + 'static> + Send + 'static> Machine for M {}
+
+/// An empty state machine for tests.
+#[cfg(test)]
+pub(crate) struct EmptyMachine;
+
+#[cfg(test)]
+impl StateMachine for EmptyMachine {
+    type Reply = ();
+
+    fn apply(&mut self, _: &[quorate_replica::Command], _: &mut Vec<()>) {}
+
+    fn snapshot(&self) -> quorate_replica::WriteOut {
+        Box::new(|_| Ok(()))
+    }
+
+    fn restore(&mut self, _: &mut dyn std::io::Read) -> std::io::Result<()> {
+        Ok(())
+    }
 }

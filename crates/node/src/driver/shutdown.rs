@@ -3,11 +3,10 @@
 use quorate_log::{RealDisk, SyncFailure, remove_blank};
 use quorate_replica::Fatal;
 
-use super::Driver;
-use crate::driver::inbox::Event;
+use super::inbox::Event;
+use super::replies::Reader;
+use super::{Driver, Machine};
 use crate::error::{Error, Halted};
-use crate::machine::Machine;
-use crate::query::Reader;
 
 /// A fatal error that stops the driver.
 pub(super) enum Failure {

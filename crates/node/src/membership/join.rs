@@ -4,14 +4,16 @@
 //! it. It learns of its own addition from the log.
 
 use std::path::Path;
+use std::thread;
 use std::time::Duration;
 
 use bytes::Bytes;
 use quorate_log::{IDENTITY_FILE, RealDisk, SET_ASIDE_FILE, identity, remove_blank};
 use quorate_raft::{Membership, NodeId};
 use quorate_replica::Members;
+use tokio::time::{Instant, sleep};
 
-use crate::config::Timing;
+use crate::config::{NodeConfig, Timing};
 use crate::error::StartError;
 use crate::membership::MemberMetadata;
 use crate::transport::{Timeouts, members};
@@ -104,7 +106,7 @@ impl Joined {
         timing: Timing,
     ) -> Result<Self, JoinError> {
         let timeouts = Timeouts { silence_max: timing.election_timeout_max };
-        let ends_at = tokio::time::Instant::now() + JOIN_TIMEOUT;
+        let ends_at = Instant::now() + JOIN_TIMEOUT;
         let mut is_logged = false;
         loop {
             let mut failed =
@@ -122,14 +124,14 @@ impl Joined {
                     Err(_) => {}
                 }
             }
-            if ends_at <= tokio::time::Instant::now() {
+            if ends_at <= Instant::now() {
                 return Err(failed);
             }
             if !std::mem::replace(&mut is_logged, true) {
                 let seconds = JOIN_TIMEOUT.as_secs();
                 tracing::info!(reason = %failed, "cannot join yet; retrying for {seconds} s");
             }
-            tokio::time::sleep(JOIN_RETRY_INTERVAL).await;
+            sleep(JOIN_RETRY_INTERVAL).await;
         }
     }
 
@@ -153,6 +155,59 @@ fn find_own(members: &Members, own: &[String]) -> Option<NodeId> {
     };
     let found = members.contexts.iter().find(|(_, context)| is_own(context));
     found.map(|(id, _)| *id).filter(|id| members.membership.is_member(*id))
+}
+
+/// The check whether a member with a damaged log may rejoin the cluster.
+///
+/// **Invariant.** A positive result comes from a leader that a quorum of the other members has
+/// confirmed.
+pub(crate) struct RejoinCheck {
+    member: NodeId,
+    urls: Vec<String>,
+    timing: Timing,
+}
+
+impl RejoinCheck {
+    /// Creates a check that contacts the configured peers.
+    pub(crate) fn of(config: &NodeConfig) -> Self {
+        let urls = config.peers.iter().flat_map(|peer| peer.urls.clone());
+        let urls = urls.filter(|url| !config.urls.contains(url)).collect();
+        Self { member: config.member, urls, timing: config.timing }
+    }
+
+    /// Returns whether `cluster` is available and still lists this member. `reason` describes the
+    /// damage, for the log message. Blocks the calling thread.
+    pub(crate) fn may_rejoin(&self, cluster: u64, reason: &str) -> bool {
+        if self.urls.is_empty() {
+            return false;
+        }
+        tracing::warn!("{reason}; asking the other members whether this member may rejoin");
+        // Use a new thread, because the calling thread may already be inside a runtime.
+        let ask = || {
+            let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
+            runtime.is_ok_and(|runtime| runtime.block_on(self.ask(cluster)))
+        };
+        thread::scope(|scope| scope.spawn(ask).join().unwrap_or(false))
+    }
+
+    async fn ask(&self, cluster: u64) -> bool {
+        let timeouts = Timeouts { silence_max: self.timing.election_timeout_max };
+        let ends_at = Instant::now() + JOIN_TIMEOUT;
+        loop {
+            for url in &self.urls {
+                if let Ok((founded, members)) = members::list(url, timeouts).await
+                    && members.cluster(founded) == cluster
+                {
+                    let mut members = members.membership.members();
+                    return members.any(|id| id.value() == self.member.value());
+                }
+            }
+            if ends_at <= Instant::now() {
+                return false;
+            }
+            sleep(JOIN_RETRY_INTERVAL).await;
+        }
+    }
 }
 
 #[cfg(test)]

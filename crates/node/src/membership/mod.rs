@@ -10,8 +10,8 @@ const VERSION: u8 = 1;
 
 /// The metadata of a member, stored as its context in a membership entry.
 ///
-/// The encoding is a version byte (1), a byte for `auto_promote` (0 or 1), and the URLs separated by
-/// line feeds.
+/// The encoding is a version byte (1), a byte for `auto_promote` (0 or 1), and the URLs separated
+/// by line feeds.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct MemberMetadata {
     /// The peer URLs.

@@ -12,9 +12,9 @@ use quorate_raft::{Membership, NodeId};
 use quorate_replica::Members;
 use tokio::task::JoinSet;
 
+use crate::driver::Machine;
 use crate::driver::inbox::{Event, Inbox};
 use crate::error::Halted;
-use crate::machine::Machine;
 use crate::membership::MemberMetadata;
 use crate::transport::{LocalIdentity, Timeouts, members};
 
@@ -92,7 +92,7 @@ mod tests {
 
     use super::*;
     use crate::Node;
-    use crate::machine::EmptyMachine;
+    use crate::driver::EmptyMachine;
 
     const ME: NodeId = NodeId::new(9);
 

@@ -27,8 +27,8 @@ use super::{
     CONNECTION_WINDOW, LocalIdentity, MESSAGE_BYTES_MAX, PeerState, QUEUE_MAX, Replies,
     STREAM_WINDOW, SharedPeers, Timeouts, identity, lock,
 };
+use crate::driver::Machine;
 use crate::driver::inbox::{Event, Inbox};
-use crate::machine::Machine;
 
 /// The time that a caller has to answer a ping. The answer waits behind all that the caller has
 /// sent before, which can take a while on a slow link. The caller itself notices a dead connection
@@ -207,7 +207,7 @@ mod tests {
     use tonic::transport::Endpoint;
 
     use super::*;
-    use crate::machine::EmptyMachine;
+    use crate::driver::EmptyMachine;
 
     const ME: NodeId = NodeId::new(1);
     const PEER: NodeId = NodeId::new(2);

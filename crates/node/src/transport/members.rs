@@ -12,8 +12,8 @@ use tokio::time::timeout;
 use tonic::{Request, Response, Status};
 
 use super::{LocalIdentity, SharedPeers, Timeouts, identity, outbound};
+use crate::driver::Machine;
 use crate::driver::inbox::{Event, Inbox};
-use crate::machine::Machine;
 use crate::membership::change::{Change, ChangeError, ChangeErrorKind, ChangeReply};
 
 /// The timeout of a list request, in election timeouts. It leaves time to elect a leader.
@@ -130,7 +130,7 @@ mod tests {
 
     use super::*;
     use crate::Node;
-    use crate::machine::EmptyMachine;
+    use crate::driver::EmptyMachine;
 
     /// Lists the members at a node that has `others` peers, all of them down.
     async fn list_with_peers_down(others: u64) -> Result<(u64, Members), Status> {

@@ -43,11 +43,10 @@ use quorate_wire::Outgoing;
 use tokio::sync::mpsc;
 use tokio::task::JoinHandle;
 
-use crate::config::Peer;
+use crate::config::{Names, Peer};
+use crate::driver::Machine;
 use crate::driver::inbox::{Event, Inbox};
-use crate::machine::Machine;
 use crate::metrics::{PeerCounters, PeerMetrics};
-use crate::names::Names;
 
 /// The capacity of a stream's queue, in messages. The driver sends entries only while more than
 /// half of it is free.

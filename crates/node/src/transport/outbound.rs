@@ -24,8 +24,8 @@ use super::{
     STREAM_WINDOW, Timeouts, identity, lock,
 };
 use crate::config::Peer;
+use crate::driver::Machine;
 use crate::driver::inbox::{Event, Inbox};
-use crate::machine::Machine;
 
 /// The range of the reconnect backoff.
 const BACKOFF_MIN: Duration = Duration::from_millis(10);

@@ -10,7 +10,7 @@ use tokio::io::{AsyncReadExt, copy};
 use tokio::net::{TcpListener, TcpStream};
 
 use super::*;
-use crate::machine::EmptyMachine;
+use crate::driver::EmptyMachine;
 
 const ME: NodeId = NodeId::new(1);
 const PEER: NodeId = NodeId::new(2);
