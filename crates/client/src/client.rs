@@ -1,6 +1,7 @@
-//! The client itself: one method a request.
+//! The client, its options, and the download of a snapshot.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use quorate_proto::etcdserverpb::cluster_client::ClusterClient;
@@ -8,9 +9,11 @@ use quorate_proto::etcdserverpb::kv_client::KvClient;
 use quorate_proto::etcdserverpb::maintenance_client::MaintenanceClient;
 use quorate_proto::etcdserverpb::{
     MemberAddRequest, MemberPromoteRequest, MemberRemoveRequest, MemberUpdateRequest,
-    MoveLeaderRequest, SnapshotRequest, StatusRequest,
+    MoveLeaderRequest, SnapshotRequest, SnapshotResponse, StatusRequest,
 };
+use tokio::time::timeout;
 use tonic::transport::Channel;
+use tonic::{Status, Streaming};
 
 use crate::endpoint::Endpoint;
 use crate::error::Error;
@@ -19,33 +22,31 @@ use crate::message::{
     MemberPromoteResponse, MemberRemoveResponse, MemberUpdateResponse, PutResponse, RangeResponse,
     StatusResponse, TxnResponse,
 };
-use crate::options::Options;
 use crate::pool::{Pool, Slot};
 use crate::request::{
     CompactOptions, DeleteOptions, MAX_STALENESS, MemberListOptions, PutOptions, RangeOptions,
 };
 use crate::retry::{self, Kind};
-use crate::snapshot::Snapshot;
 use crate::txn::{Txn, is_read_only};
 
-/// The largest answer taken; a range has no other bound. It is what etcd's own client takes.
-pub(crate) const ANSWER_BYTES_MAX: usize = 0x7fff_ffff;
+/// The maximum size of a response, as in etcd's own client. A range has no other limit.
+pub(crate) const RESPONSE_BYTES_MAX: usize = 0x7fff_ffff;
 
 /// A client of one cluster; clones share its connections.
 ///
-/// What is retried, and what an error says about the outcome of a request, stands in the
-/// [crate's documentation](crate).
+/// The [crate documentation](crate) describes retries, and what an error implies about the outcome
+/// of a request. The methods for topics are in `queue.rs`.
 #[derive(Clone, Debug)]
 pub struct Client {
     pub(crate) pool: Arc<Pool>,
 }
 
 impl Client {
-    /// A client that knows these endpoints. It connects when the first request needs it.
+    /// Creates a client for these endpoints. It connects on the first request.
     ///
     /// # Errors
     ///
-    /// [`Error::Endpoint`] if one is not written as an [`Endpoint`] is, or if there is none.
+    /// [`Error::Endpoint`] if the list is empty or contains an invalid [`Endpoint`].
     pub fn connect<I>(endpoints: I, options: Options) -> Result<Self, Error>
     where
         I: IntoIterator,
@@ -56,7 +57,7 @@ impl Client {
         Ok(Self { pool: Arc::new(Pool::new(endpoints, options)?) })
     }
 
-    /// The endpoints that the client knows, each once.
+    /// Returns the client's endpoints, without duplicates.
     pub fn endpoints(&self) -> impl Iterator<Item = &Endpoint> {
         self.pool.endpoints()
     }
@@ -73,8 +74,8 @@ impl Client {
     ) -> Result<RangeResponse, Error> {
         let staleness = options.staleness();
         let request = options.into_request(key.into());
-        retry::run(&self.pool, Kind::Read, |channel, stamp| {
-            let mut request = stamp.request(request.clone());
+        retry::run(&self.pool, Kind::Read, |channel, header| {
+            let mut request = header.request(request.clone());
             if let Some(staleness) = &staleness {
                 request.metadata_mut().insert(MAX_STALENESS, staleness.clone());
             }
@@ -87,7 +88,8 @@ impl Client {
     ///
     /// # Errors
     ///
-    /// See [`Error`]; if it [is unknown](Error::is_outcome_unknown), the key may be set.
+    /// See [`Error`]. If the [outcome is unknown](Error::is_outcome_unknown), the key may have been
+    /// set.
     pub async fn put(
         &self,
         key: impl Into<Bytes>,
@@ -95,8 +97,8 @@ impl Client {
         options: PutOptions,
     ) -> Result<PutResponse, Error> {
         let request = options.into_request(key.into(), value.into());
-        retry::run(&self.pool, Kind::Write, |channel, stamp| {
-            let request = stamp.request(request.clone());
+        retry::run(&self.pool, Kind::Write, |channel, header| {
+            let request = header.request(request.clone());
             async move { kv(channel).put(request).await }
         })
         .await
@@ -106,54 +108,56 @@ impl Client {
     ///
     /// # Errors
     ///
-    /// See [`Error`]; if it [is unknown](Error::is_outcome_unknown), the keys may be deleted.
+    /// See [`Error`]. If the [outcome is unknown](Error::is_outcome_unknown), the keys may have
+    /// been deleted.
     pub async fn delete(
         &self,
         key: impl Into<Bytes>,
         options: DeleteOptions,
     ) -> Result<DeleteRangeResponse, Error> {
         let request = options.into_request(key.into());
-        retry::run(&self.pool, Kind::Write, |channel, stamp| {
-            let request = stamp.request(request.clone());
+        retry::run(&self.pool, Kind::Write, |channel, header| {
+            let request = header.request(request.clone());
             async move { kv(channel).delete_range(request).await }
         })
         .await
     }
 
-    /// Runs several operations in one step. One that only reads is retried as a read is.
+    /// Runs several operations atomically. A read-only transaction is retried like a read.
     ///
     /// # Errors
     ///
-    /// See [`Error`]; if it [is unknown](Error::is_outcome_unknown), the transaction may have
-    /// been applied, as a whole or not at all.
+    /// See [`Error`]. If the [outcome is unknown](Error::is_outcome_unknown), the transaction was
+    /// applied either completely or not at all.
     pub async fn txn(&self, txn: Txn) -> Result<TxnResponse, Error> {
         let request = txn.into_request();
         let kind = if is_read_only(&request) { Kind::Read } else { Kind::Write };
-        retry::run(&self.pool, kind, |channel, stamp| {
-            let request = stamp.request(request.clone());
+        retry::run(&self.pool, kind, |channel, header| {
+            let request = header.request(request.clone());
             async move { kv(channel).txn(request).await }
         })
         .await
     }
 
-    /// Forgets the history before a revision.
+    /// Discards the history before a revision.
     ///
     /// # Errors
     ///
-    /// See [`Error`]; if it [is unknown](Error::is_outcome_unknown), the history may be gone.
+    /// See [`Error`]. If the [outcome is unknown](Error::is_outcome_unknown), the history may have
+    /// been discarded.
     pub async fn compact(
         &self,
         revision: i64,
         options: CompactOptions,
     ) -> Result<CompactionResponse, Error> {
         let request = options.into_request(revision);
-        retry::run(&self.pool, Kind::Write, |channel, stamp| async move {
-            kv(channel).compact(stamp.request(request)).await
+        retry::run(&self.pool, Kind::Write, |channel, header| async move {
+            kv(channel).compact(header.request(request)).await
         })
         .await
     }
 
-    /// Asks one member for its own state; it answers without a quorum, too.
+    /// Returns the status of one member. This works without a quorum.
     ///
     /// # Errors
     ///
@@ -169,12 +173,13 @@ impl Client {
         }
     }
 
-    /// Asks the leader, which is the member at `endpoint`, to hand its leadership over to the
-    /// member `target`. The answer comes once that member leads.
+    /// Transfers the leadership from the member at `endpoint` to the member `target`. Returns once
+    /// `target` is the leader.
     ///
     /// # Errors
     ///
-    /// See [`Error`]. A member that does not lead refuses. No other endpoint is tried.
+    /// See [`Error`]. A member that is not the leader rejects the request. No other endpoint is
+    /// tried.
     pub async fn move_leader(&self, endpoint: &Endpoint, target: u64) -> Result<(), Error> {
         let request = MoveLeaderRequest { target_id: target };
         let ask =
@@ -186,25 +191,25 @@ impl Client {
         Ok(())
     }
 
-    /// Asks one member for all that it holds. The request timeout is for the beginning, and then
-    /// for each piece.
+    /// Starts to download a snapshot from one member. The request timeout applies to the start, and
+    /// then to each chunk.
     ///
     /// # Errors
     ///
     /// See [`Error`]. No other endpoint is tried.
-    pub async fn snapshot(&self, endpoint: &Endpoint) -> Result<Snapshot, Error> {
+    pub async fn snapshot(&self, endpoint: &Endpoint) -> Result<SnapshotStream, Error> {
         let ask = |channel, _| async move {
             MaintenanceClient::new(channel).snapshot(SnapshotRequest {}).await
         };
-        let pieces = match self.pool.find(endpoint) {
+        let chunks = match self.pool.find(endpoint) {
             Some(slot) => retry::run_at(&self.pool, slot, ask).await?,
             None => retry::run_at(&self.pool, &Slot::new(endpoint.clone()), ask).await?,
         };
-        let piece_timeout = self.pool.options().request_timeout;
-        Ok(Snapshot::new(endpoint.clone(), pieces, piece_timeout))
+        let chunk_timeout = self.pool.options().request_timeout;
+        Ok(SnapshotStream::new(endpoint.clone(), chunks, chunk_timeout))
     }
 
-    /// Asks who the members are.
+    /// Lists the members.
     ///
     /// # Errors
     ///
@@ -220,13 +225,13 @@ impl Client {
         .await
     }
 
-    /// Adds a member, which others reach at `peer_urls`; a learner stays without a vote. See
-    /// docs/api.md for how it gets one otherwise.
+    /// Adds a member with these peer URLs. If `is_learner` is set, the member remains a learner.
+    /// Otherwise it becomes a voter as docs/api.md describes.
     ///
     /// # Errors
     ///
-    /// See [`Error`]. It is sent once: after [an unknown outcome](Error::is_outcome_unknown), look
-    /// at the members.
+    /// See [`Error`]. The request is sent only once. If the [outcome is
+    /// unknown](Error::is_outcome_unknown), check the member list.
     pub async fn member_add(
         &self,
         peer_urls: &[String],
@@ -253,7 +258,7 @@ impl Client {
         .await
     }
 
-    /// Says that a member is at other peer URLs.
+    /// Changes a member's peer URLs.
     ///
     /// # Errors
     ///
@@ -271,7 +276,7 @@ impl Client {
         .await
     }
 
-    /// Gives a learner a vote.
+    /// Promotes a learner to a voter.
     ///
     /// # Errors
     ///
@@ -286,5 +291,127 @@ impl Client {
 }
 
 fn kv(channel: Channel) -> KvClient<Channel> {
-    KvClient::new(channel).max_decoding_message_size(ANSWER_BYTES_MAX)
+    KvClient::new(channel).max_decoding_message_size(RESPONSE_BYTES_MAX)
+}
+
+/// The policy that selects the first endpoint for a request.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Choice {
+    /// Use the endpoint that answered last. Initially this is the first in the list.
+    #[default]
+    Sticky,
+    /// Use the endpoints in turn, to spread the load.
+    RoundRobin,
+}
+
+/// Options that apply to all requests of a client.
+///
+/// ```
+/// use std::time::Duration;
+/// use quorate_client::{Choice, Options};
+///
+/// let options = Options::new()
+///     .request_timeout(Duration::from_secs(1))
+///     .choice(Choice::RoundRobin);
+/// ```
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Options {
+    pub(crate) connect_timeout: Duration,
+    pub(crate) request_timeout: Duration,
+    pub(crate) choice: Choice,
+    pub(crate) sessions: bool,
+}
+
+impl Options {
+    /// Returns the defaults: a 2 s connect timeout, a 5 s request timeout, sticky endpoints, and
+    /// sessions enabled.
+    pub fn new() -> Self {
+        Self {
+            connect_timeout: Duration::from_secs(2),
+            request_timeout: Duration::from_secs(5),
+            choice: Choice::Sticky,
+            sessions: true,
+        }
+    }
+
+    /// Sets the time to wait for a connection before trying the next endpoint.
+    #[must_use]
+    pub fn connect_timeout(mut self, timeout: Duration) -> Self {
+        self.connect_timeout = timeout;
+        self
+    }
+
+    /// Sets the total timeout of a request, including connecting, waiting and retrying.
+    #[must_use]
+    pub fn request_timeout(mut self, timeout: Duration) -> Self {
+        self.request_timeout = timeout;
+        self
+    }
+
+    /// Sets the policy that selects the first endpoint for a request.
+    #[must_use]
+    pub fn choice(mut self, choice: Choice) -> Self {
+        self.choice = choice;
+        self
+    }
+
+    /// Enables or disables sessions, which make it safe to retry a write. Without sessions, a write
+    /// whose response is lost has an unknown outcome.
+    #[must_use]
+    pub fn sessions(mut self, wanted: bool) -> Self {
+        self.sessions = wanted;
+        self
+    }
+}
+
+impl Default for Options {
+    fn default() -> Self {
+        Self::new()
+    }
+}
+
+/// A snapshot that is being downloaded from a member. Its chunks form a file that ends with the
+/// SHA-256 of the preceding bytes. Verify this hash before keeping the file: nothing else reveals a
+/// truncated stream.
+#[derive(Debug)]
+pub struct SnapshotStream {
+    endpoint: Endpoint,
+    chunks: Streaming<SnapshotResponse>,
+    chunk_timeout: Duration,
+}
+
+impl SnapshotStream {
+    pub(crate) fn new(
+        endpoint: Endpoint,
+        chunks: Streaming<SnapshotResponse>,
+        chunk_timeout: Duration,
+    ) -> Self {
+        Self { endpoint, chunks, chunk_timeout }
+    }
+
+    /// Returns the endpoint of the sending member.
+    pub fn endpoint(&self) -> &Endpoint {
+        &self.endpoint
+    }
+
+    /// Returns the next chunk, or `None` after the last.
+    ///
+    /// # Errors
+    ///
+    /// [`Error::NoAnswer`] if the connection or the member fails, or if no chunk arrives within the
+    /// request timeout. An error ends the download.
+    pub async fn next(&mut self) -> Result<Option<SnapshotResponse>, Error> {
+        let chunk = match timeout(self.chunk_timeout, self.chunks.message()).await {
+            Ok(chunk) => chunk,
+            Err(_) => {
+                let text = format!("no data received within {:?}", self.chunk_timeout);
+                Err(Status::deadline_exceeded(text))
+            }
+        };
+        chunk.map_err(|status| Error::NoAnswer {
+            endpoint: self.endpoint.clone(),
+            code: status.code(),
+            message: status.message().to_owned(),
+        })
+    }
 }

@@ -1,8 +1,8 @@
-//! Which failures are tried again, where, and until when.
+//! The retry policy.
 //!
-//! **Invariant:** once a write was handed to a connection and its outcome is open, it is handed on
-//! only if all its attempts carry one number and go to members that know sessions, so that it is
-//! applied once. Without a number, whatever happens after the first is reported.
+//! **Invariant:** a write is applied at most once. A write with an unknown outcome is retried only
+//! with the same sequence number, and only at members that support sessions. Without a session, the
+//! result of the first send is final.
 
 use std::time::Duration;
 
@@ -11,46 +11,45 @@ use tonic::transport::Channel;
 use tonic::{Code, ConnectError, Response, Status};
 
 use crate::error::{Attempt, Error};
-use crate::pool::{Pool, Slot, innermost};
-use crate::session::{self, Decision, Stamp, Ticket};
+use crate::pool::{Pool, Slot, root_cause};
+use crate::session::{self, SessionHeader, SessionOutcome, Ticket};
 
-/// The pause after all endpoints have failed a read once; it doubles up to [`PAUSE_MAX`].
-const PAUSE_MIN: Duration = Duration::from_millis(25);
-const PAUSE_MAX: Duration = Duration::from_millis(400);
+/// The initial backoff after all endpoints have failed. It doubles up to [`BACKOFF_MAX`].
+const BACKOFF_MIN: Duration = Duration::from_millis(25);
+const BACKOFF_MAX: Duration = Duration::from_millis(400);
 
-/// How often a first attempt may name too old an index at one endpoint. After the first time it has
-/// the log's own, and only that many new clients at once could make it too old again.
+/// The maximum number of attempts at one endpoint that fail because `since` is too old. The first
+/// rejection supplies a current index, which only a burst of new clients can outdate again.
 const RENEWALS_MAX: u32 = 3;
 
-/// What a request may do to the store.
+/// The effect of a request on the store.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Kind {
-    /// Nothing: trying it again does no harm.
+    /// The request changes nothing and is safe to retry.
     Read,
-    /// Something: it must not be applied twice.
+    /// The request must not be applied twice.
     Write,
 }
 
-/// What a failed attempt means.
+/// The classification of a failed attempt.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Verdict {
+enum FailureKind {
     /// Nothing was sent: the next endpoint may be tried.
     NeverSent,
-    /// This member cannot serve the read now, another may.
+    /// This member cannot serve the read now, but another member might.
     TryNext,
-    /// The server has decided.
-    Refused,
+    /// The server rejected the request, and that is final.
+    Rejected,
     /// The write may have been applied.
     Unknown,
-    /// The write may have been applied, and another member can tell.
-    AskNext,
-    /// The only attempt was refused because it named too old an index.
+    /// The write may have been applied, and a retry at another member can find out.
+    RetryInSession,
+    /// The only attempt was rejected because its `since` index is too old.
     Renew,
 }
 
-/// Texts with which a server refuses a write before anything could come of it, although the
-/// code would leave that open.
-const REFUSALS: [&str; 5] = [
+/// Error messages which prove that a write had no effect, even if their status code is ambiguous.
+const REJECTIONS: [&str; 5] = [
     "etcdserver: no leader",
     "etcdserver: not capable",
     "etcdserver: rpc not supported for learner",
@@ -58,48 +57,49 @@ const REFUSALS: [&str; 5] = [
     "etcdserver: re-configuration failed due to not enough started members",
 ];
 
-/// Judges a failed attempt.
-fn judge(kind: Kind, status: &Status) -> Verdict {
+/// Classifies a failed attempt.
+fn classify(kind: Kind, status: &Status) -> FailureKind {
     if is_connect_error(status) {
-        return Verdict::NeverSent;
+        return FailureKind::NeverSent;
     }
-    // A status that has a source was made on this side, of a broken connection.
+    // A status with a source was created locally, from a broken connection.
     let is_local = std::error::Error::source(status).is_some();
     match (kind, is_local) {
-        (Kind::Read, true) => Verdict::TryNext,
-        (Kind::Write, true) => Verdict::Unknown,
-        (Kind::Read, false) if status.code() == Code::Unavailable => Verdict::TryNext,
-        (Kind::Read, false) => Verdict::Refused,
-        (Kind::Write, false) if REFUSALS.contains(&status.message()) => Verdict::Refused,
-        (Kind::Write, false) if leaves_open(status.code()) => Verdict::Unknown,
-        (Kind::Write, false) => Verdict::Refused,
+        (Kind::Read, true) => FailureKind::TryNext,
+        (Kind::Write, true) => FailureKind::Unknown,
+        (Kind::Read, false) if status.code() == Code::Unavailable => FailureKind::TryNext,
+        (Kind::Read, false) => FailureKind::Rejected,
+        (Kind::Write, false) if REJECTIONS.contains(&status.message()) => FailureKind::Rejected,
+        (Kind::Write, false) if is_ambiguous(status.code()) => FailureKind::Unknown,
+        (Kind::Write, false) => FailureKind::Rejected,
     }
 }
 
-/// Judges a failed attempt of a write that has a number. `is_unsure` says whether an earlier
-/// attempt may have been applied: then only what the log has decided is an answer.
-fn judge_numbered(is_unsure: bool, status: &Status) -> Verdict {
+/// Classifies a failed attempt of a write in a session. If an earlier attempt may have been applied
+/// (`may_be_applied`), only a result that went through the log is final.
+fn classify_in_session(may_be_applied: bool, status: &Status) -> FailureKind {
     if is_connect_error(status) {
-        return Verdict::NeverSent;
+        return FailureKind::NeverSent;
     }
-    match session::decision(status) {
-        Some(Decision::Expired) if is_unsure => Verdict::Unknown,
-        Some(Decision::Expired) => Verdict::Renew,
-        Some(Decision::ReplyLost) => Verdict::Unknown,
-        Some(Decision::Full) if is_unsure => Verdict::AskNext,
-        Some(Decision::Full | Decision::Final) => Verdict::Refused,
+    match session::outcome(status) {
+        Some(SessionOutcome::Expired) if may_be_applied => FailureKind::Unknown,
+        Some(SessionOutcome::Expired) => FailureKind::Renew,
+        Some(SessionOutcome::ReplyLost) => FailureKind::Unknown,
+        Some(SessionOutcome::Full) if may_be_applied => FailureKind::RetryInSession,
+        Some(SessionOutcome::Full | SessionOutcome::Final) => FailureKind::Rejected,
         // Every member has the same reply, so no other one can help.
-        None if is_undecodable(status) => Verdict::Unknown,
-        None if is_unsure => Verdict::AskNext,
+        None if is_undecodable(status) => FailureKind::Unknown,
+        None if may_be_applied => FailureKind::RetryInSession,
         None => {
-            let verdict = judge(Kind::Write, status);
-            if verdict == Verdict::Unknown { Verdict::AskNext } else { verdict }
+            let failure = classify(Kind::Write, status);
+            if failure == FailureKind::Unknown { FailureKind::RetryInSession } else { failure }
         }
     }
 }
 
-/// Whether a server may answer a write so and yet have applied it, or apply it later.
-fn leaves_open(code: Code) -> bool {
+/// Returns whether a write that failed with this code may have been applied, or may be applied
+/// later.
+fn is_ambiguous(code: Code) -> bool {
     match code {
         Code::Ok
         | Code::Cancelled
@@ -139,33 +139,33 @@ fn is_connect_error(status: &Status) -> bool {
     false
 }
 
-/// One request on its way through the endpoints.
-struct Journey<'a> {
+/// The state of one request across its attempts.
+struct RetryState<'a> {
     pool: &'a Pool,
     kind: Kind,
     deadline: Instant,
-    /// How long a member may be silent on purpose.
+    /// The time for which a member may deliberately delay its response.
     hold: Duration,
-    /// The number of a write, if it has one.
+    /// The sequence number of a write in a session.
     ticket: Option<Ticket>,
-    /// A write was sent, and may have been applied.
-    is_unsure: bool,
-    /// Connections that failed since the last one that was made.
+    /// True if an earlier attempt of this write may have been applied.
+    may_be_applied: bool,
+    /// The failed connection attempts of the current pass over the endpoints.
     unconnected: Vec<Attempt>,
-    /// The last answer that was none.
+    /// The last retryable error.
     unanswered: Option<Error>,
 }
 
-/// Runs `request` at one endpoint after another, as the rules of the crate's documentation say.
+/// Runs `request` at one endpoint after another, following the rules in the crate documentation.
 pub(crate) async fn run<T, F, Fut>(pool: &Pool, kind: Kind, request: F) -> Result<T, Error>
 where
-    F: Fn(Channel, Stamp) -> Fut,
+    F: Fn(Channel, SessionHeader) -> Fut,
     Fut: Future<Output = Result<Response<T>, Status>>,
 {
     run_held(pool, kind, Duration::ZERO, request).await
 }
 
-/// The same with a request that a member may hold for so long before it answers.
+/// Like [`run`], for a long poll that a member may answer after up to `hold`.
 pub(crate) async fn run_held<T, F, Fut>(
     pool: &Pool,
     kind: Kind,
@@ -173,79 +173,78 @@ pub(crate) async fn run_held<T, F, Fut>(
     request: F,
 ) -> Result<T, Error>
 where
-    F: Fn(Channel, Stamp) -> Fut,
+    F: Fn(Channel, SessionHeader) -> Fut,
     Fut: Future<Output = Result<Response<T>, Status>>,
 {
     let ticket = (kind == Kind::Write && pool.options().sessions).then(|| pool.sessions().ticket());
     let deadline = Instant::now() + hold + pool.options().request_timeout;
-    run_as(Journey { ticket, hold, ..Journey::new(pool, kind, deadline) }, request).await
+    run_as(RetryState { ticket, hold, ..RetryState::new(pool, kind, deadline) }, request).await
 }
 
-/// Runs a request that changes something and cannot be told from another of its kind: once it was
-/// sent, it is not sent again.
+/// Runs a write that the server cannot deduplicate. It is sent at most once.
 pub(crate) async fn run_once<T, F, Fut>(pool: &Pool, request: F) -> Result<T, Error>
 where
-    F: Fn(Channel, Stamp) -> Fut,
+    F: Fn(Channel, SessionHeader) -> Fut,
     Fut: Future<Output = Result<Response<T>, Status>>,
 {
     let deadline = Instant::now() + pool.options().request_timeout;
-    run_as(Journey::new(pool, Kind::Write, deadline), request).await
+    run_as(RetryState::new(pool, Kind::Write, deadline), request).await
 }
 
-async fn run_as<T, F, Fut>(mut journey: Journey<'_>, request: F) -> Result<T, Error>
+async fn run_as<T, F, Fut>(mut retry: RetryState<'_>, request: F) -> Result<T, Error>
 where
-    F: Fn(Channel, Stamp) -> Fut,
+    F: Fn(Channel, SessionHeader) -> Fut,
     Fut: Future<Output = Result<Response<T>, Status>>,
 {
-    let (pool, deadline) = (journey.pool, journey.deadline);
+    let (pool, deadline) = (retry.pool, retry.deadline);
     let slots = pool.order();
-    let mut pause = PAUSE_MIN;
+    let mut backoff = BACKOFF_MIN;
     loop {
         for (position, slot) in slots.iter().enumerate() {
             let is_last = position + 1 == slots.len();
-            if let Some(result) = journey.attempt(slot, is_last, &request).await {
+            if let Some(result) = retry.attempt(slot, is_last, &request).await {
                 return result;
             }
             if Instant::now() >= deadline {
-                return Err(journey.into_error());
+                return Err(retry.into_error());
             }
         }
-        // Nobody is there at all, or the write has nowhere left to go.
-        if journey.unanswered.is_none() {
-            return Err(journey.into_error());
+        // No endpoint is reachable, so fail without waiting for the deadline.
+        if retry.unanswered.is_none() {
+            return Err(retry.into_error());
         }
-        let wake = Instant::now() + pause;
+        let wake = Instant::now() + backoff;
         if wake >= deadline {
-            return Err(journey.into_error());
+            return Err(retry.into_error());
         }
         sleep_until(wake).await;
-        pause = PAUSE_MAX.min(pause * 2);
-        journey.unconnected.clear();
+        backoff = BACKOFF_MAX.min(backoff * 2);
+        retry.unconnected.clear();
     }
 }
 
-/// Runs `request` at one endpoint that need not be of the pool, once.
+/// Runs `request` once at one endpoint, which need not be in the pool.
 pub(crate) async fn run_at<T, F, Fut>(pool: &Pool, slot: &Slot, request: F) -> Result<T, Error>
 where
-    F: Fn(Channel, Stamp) -> Fut,
+    F: Fn(Channel, SessionHeader) -> Fut,
     Fut: Future<Output = Result<Response<T>, Status>>,
 {
     let deadline = Instant::now() + pool.options().request_timeout;
-    let mut journey = Journey::new(pool, Kind::Read, deadline);
-    match journey.attempt(slot, true, &request).await {
+    let mut retry = RetryState::new(pool, Kind::Read, deadline);
+    match retry.attempt(slot, true, &request).await {
         Some(result) => result,
-        None => Err(journey.into_error()),
+        None => Err(retry.into_error()),
     }
 }
 
-impl<'a> Journey<'a> {
+impl<'a> RetryState<'a> {
     fn new(pool: &'a Pool, kind: Kind, deadline: Instant) -> Self {
         let (ticket, unconnected, unanswered) = (None, Vec::new(), None);
         let hold = Duration::ZERO;
-        Self { pool, kind, deadline, hold, ticket, is_unsure: false, unconnected, unanswered }
+        Self { pool, kind, deadline, hold, ticket, may_be_applied: false, unconnected, unanswered }
     }
 
-    /// One attempt; `None` means that the next endpoint may be tried.
+    /// Makes one attempt. Returns `None` if the next endpoint may be tried.
     async fn attempt<T, F, Fut>(
         &mut self,
         slot: &Slot,
@@ -253,24 +252,26 @@ impl<'a> Journey<'a> {
         request: &F,
     ) -> Option<Result<T, Error>>
     where
-        F: Fn(Channel, Stamp) -> Fut,
+        F: Fn(Channel, SessionHeader) -> Fut,
         Fut: Future<Output = Result<Response<T>, Status>>,
     {
-        let (channel, knows_sessions) = match timeout_at(self.deadline, self.channel(slot)).await {
+        let (channel, supports_sessions) = match timeout_at(self.deadline, self.channel(slot)).await
+        {
             Ok(Ok(connected)) => connected,
             Ok(Err(cause)) => return self.not_connected(slot, cause),
             Err(_) => return self.not_connected(slot, self.out_of_time()),
         };
-        if self.is_unsure && !knows_sessions {
-            // This one would apply it once more.
+        if self.may_be_applied && !supports_sessions {
+            // This member could apply the write a second time.
             return None;
         }
         for _ in 0..RENEWALS_MAX {
-            let numbered = self.ticket.as_mut().filter(|_| knows_sessions);
-            let may_go_on = self.kind == Kind::Read || numbered.is_some();
-            let stamp = numbered.map_or(Stamp::NONE, |ticket| ticket.stamp(self.pool.sessions()));
-            let until = self.attempt_deadline(is_last || !may_go_on);
-            let status = match timeout_at(until, request(channel.clone(), stamp)).await {
+            let numbered = self.ticket.as_mut().filter(|_| supports_sessions);
+            let may_retry = self.kind == Kind::Read || numbered.is_some();
+            let header =
+                numbered.map_or(SessionHeader::NONE, |ticket| ticket.header(self.pool.sessions()));
+            let until = self.attempt_deadline(is_last || !may_retry);
+            let status = match timeout_at(until, request(channel.clone(), header)).await {
                 Ok(Ok(response)) => {
                     self.pool.answered(slot);
                     return Some(Ok(response.into_inner()));
@@ -278,15 +279,15 @@ impl<'a> Journey<'a> {
                 Ok(Err(status)) => status,
                 Err(_) => {
                     slot.forget();
-                    return self.unanswered(slot, may_go_on);
+                    return self.unanswered(slot, may_retry);
                 }
             };
-            let verdict = match (self.kind, may_go_on) {
-                (Kind::Write, true) => judge_numbered(self.is_unsure, &status),
-                (Kind::Read | Kind::Write, _) => judge(self.kind, &status),
+            let failure = match (self.kind, may_retry) {
+                (Kind::Write, true) => classify_in_session(self.may_be_applied, &status),
+                (Kind::Read | Kind::Write, _) => classify(self.kind, &status),
             };
-            if verdict != Verdict::Renew {
-                return self.failed(slot, &status, verdict);
+            if failure != FailureKind::Renew {
+                return self.failed(slot, &status, failure);
             }
             if let (Some(ticket), Some(index)) =
                 (&mut self.ticket, session::index(status.metadata()))
@@ -299,7 +300,7 @@ impl<'a> Journey<'a> {
         None
     }
 
-    /// The connection, and whether the member knows sessions, if that matters.
+    /// Returns the channel, and whether the request can use a session on it.
     async fn channel(&self, slot: &Slot) -> Result<(Channel, bool), String> {
         let timeout = self.pool.options().connect_timeout;
         if self.ticket.is_none() {
@@ -310,7 +311,7 @@ impl<'a> Journey<'a> {
         Ok((channel, index.is_some()))
     }
 
-    /// When to give up on one endpoint: some time is kept for others, if there is another to go to.
+    /// Returns the deadline of one attempt. If other endpoints remain, it reserves time for them.
     fn attempt_deadline(&self, is_last: bool) -> Instant {
         match is_last {
             true => self.deadline,
@@ -323,40 +324,40 @@ impl<'a> Journey<'a> {
         }
     }
 
-    /// No answer came in time.
-    fn unanswered<T>(&mut self, slot: &Slot, may_go_on: bool) -> Option<Result<T, Error>> {
+    /// Handles an attempt that timed out.
+    fn unanswered<T>(&mut self, slot: &Slot, may_retry: bool) -> Option<Result<T, Error>> {
         let status = Status::deadline_exceeded(self.out_of_time());
-        let verdict = match (self.kind, may_go_on) {
-            (Kind::Read, _) => Verdict::TryNext,
-            (Kind::Write, true) => Verdict::AskNext,
-            (Kind::Write, false) => Verdict::Unknown,
+        let failure = match (self.kind, may_retry) {
+            (Kind::Read, _) => FailureKind::TryNext,
+            (Kind::Write, true) => FailureKind::RetryInSession,
+            (Kind::Write, false) => FailureKind::Unknown,
         };
-        self.failed(slot, &status, verdict)
+        self.failed(slot, &status, failure)
     }
 
     fn failed<T>(
         &mut self,
         slot: &Slot,
         status: &Status,
-        verdict: Verdict,
+        failure: FailureKind,
     ) -> Option<Result<T, Error>> {
-        match verdict {
-            Verdict::NeverSent => self.not_connected(slot, text(status)),
-            Verdict::TryNext | Verdict::Renew => {
+        match failure {
+            FailureKind::NeverSent => self.not_connected(slot, text(status)),
+            FailureKind::TryNext | FailureKind::Renew => {
                 self.unanswered = Some(no_answer(slot, status));
                 None
             }
-            Verdict::AskNext => {
-                self.is_unsure = true;
+            FailureKind::RetryInSession => {
+                self.may_be_applied = true;
                 self.unanswered = Some(outcome_unknown(slot, status));
                 None
             }
-            Verdict::Refused => {
+            FailureKind::Rejected => {
                 self.pool.answered(slot);
                 let (endpoint, code) = (slot.endpoint.clone(), status.code());
-                Some(Err(Error::Refused { endpoint, code, message: text(status) }))
+                Some(Err(Error::Rejected { endpoint, code, message: text(status) }))
             }
-            Verdict::Unknown => Some(Err(outcome_unknown(slot, status))),
+            FailureKind::Unknown => Some(Err(outcome_unknown(slot, status))),
         }
     }
 
@@ -384,10 +385,10 @@ fn outcome_unknown(slot: &Slot, status: &Status) -> Error {
     Error::OutcomeUnknown { endpoint, code, message: text(status) }
 }
 
-/// What a status says: the server's text, or the transport's innermost cause.
+/// Returns the server's message, or the root cause of a transport error.
 fn text(status: &Status) -> String {
     match std::error::Error::source(status) {
-        Some(source) => innermost(source),
+        Some(source) => root_cause(source),
         None => status.message().to_owned(),
     }
 }
@@ -396,7 +397,7 @@ fn text(status: &Status) -> String {
 mod tests {
     use super::*;
 
-    /// A status as the transport makes it when a connection breaks.
+    /// Returns the status that the transport creates when a connection breaks.
     fn broken() -> Status {
         let error = std::io::Error::from(std::io::ErrorKind::ConnectionReset);
         let mut status = Status::unknown("transport error");
@@ -404,34 +405,43 @@ mod tests {
         status
     }
 
-    /// A status as the transport makes it when it cannot connect.
+    /// Returns the status that the transport creates when it cannot connect.
     fn unconnected() -> Status {
         Status::from_error(Box::new(ConnectError("connection refused".into())))
     }
 
     #[test]
-    fn reads_go_on_where_another_member_may_help() {
-        let judge = |status| judge(Kind::Read, &status);
-        assert_eq!(judge(Status::unavailable("etcdserver: leader changed")), Verdict::TryNext);
-        assert_eq!(judge(broken()), Verdict::TryNext);
-        assert_eq!(judge(unconnected()), Verdict::NeverSent);
+    fn reads_are_retried_if_another_member_may_help() {
+        let classify = |status| classify(Kind::Read, &status);
+        assert_eq!(
+            classify(Status::unavailable("etcdserver: leader changed")),
+            FailureKind::TryNext
+        );
+        assert_eq!(classify(broken()), FailureKind::TryNext);
+        assert_eq!(classify(unconnected()), FailureKind::NeverSent);
         let compacted = "etcdserver: mvcc: required revision has been compacted";
-        assert_eq!(judge(Status::out_of_range(compacted)), Verdict::Refused);
+        assert_eq!(classify(Status::out_of_range(compacted)), FailureKind::Rejected);
     }
 
     #[test]
-    fn writes_go_on_only_if_nothing_was_sent() {
-        let judge = |status| judge(Kind::Write, &status);
-        assert_eq!(judge(unconnected()), Verdict::NeverSent);
-        assert_eq!(judge(broken()), Verdict::Unknown);
-        assert_eq!(judge(Status::unavailable("etcdserver: leader changed")), Verdict::Unknown);
-        assert_eq!(judge(Status::unavailable("etcdserver: request timed out")), Verdict::Unknown);
-        assert_eq!(judge(Status::deadline_exceeded("context deadline")), Verdict::Unknown);
-        assert_eq!(judge(Status::unknown("raft: stopped")), Verdict::Unknown);
+    fn writes_are_retried_only_if_nothing_was_sent() {
+        let classify = |status| classify(Kind::Write, &status);
+        assert_eq!(classify(unconnected()), FailureKind::NeverSent);
+        assert_eq!(classify(broken()), FailureKind::Unknown);
+        assert_eq!(
+            classify(Status::unavailable("etcdserver: leader changed")),
+            FailureKind::Unknown
+        );
+        assert_eq!(
+            classify(Status::unavailable("etcdserver: request timed out")),
+            FailureKind::Unknown
+        );
+        assert_eq!(classify(Status::deadline_exceeded("context deadline")), FailureKind::Unknown);
+        assert_eq!(classify(Status::unknown("raft: stopped")), FailureKind::Unknown);
     }
 
-    /// A status as a member makes it of what the log has decided.
-    fn decided(outcome: &'static str) -> Status {
+    /// Returns the status for a request that went through the log with this outcome.
+    fn session_status(outcome: &'static str) -> Status {
         let mut status = Status::failed_precondition("quorate: session");
         let outcome = tonic::metadata::MetadataValue::from_static(outcome);
         status.metadata_mut().insert("quorate-session", outcome);
@@ -439,32 +449,41 @@ mod tests {
     }
 
     #[test]
-    fn numbered_writes_go_on_until_the_log_has_decided() {
-        for is_unsure in [false, true] {
-            let judge = |status| judge_numbered(is_unsure, &status);
-            assert_eq!(judge(unconnected()), Verdict::NeverSent);
-            assert_eq!(judge(broken()), Verdict::AskNext);
-            assert_eq!(judge(Status::unavailable("etcdserver: leader changed")), Verdict::AskNext);
-            assert_eq!(judge(decided("decided")), Verdict::Refused);
-            assert_eq!(judge(decided("went-back")), Verdict::Refused);
-            assert_eq!(judge(decided("reply-too-large")), Verdict::Unknown);
+    fn session_writes_are_retried_until_the_result_is_final() {
+        for may_be_applied in [false, true] {
+            let classify = |status| classify_in_session(may_be_applied, &status);
+            assert_eq!(classify(unconnected()), FailureKind::NeverSent);
+            assert_eq!(classify(broken()), FailureKind::RetryInSession);
+            assert_eq!(
+                classify(Status::unavailable("etcdserver: leader changed")),
+                FailureKind::RetryInSession
+            );
+            assert_eq!(classify(session_status("decided")), FailureKind::Rejected);
+            assert_eq!(classify(session_status("went-back")), FailureKind::Rejected);
+            assert_eq!(classify(session_status("reply-too-large")), FailureKind::Unknown);
         }
-        // What a member refuses by itself says nothing of the attempt before.
+        // A local rejection reveals nothing about an earlier attempt.
         let busy = || Status::unknown("etcdserver: too many requests");
-        assert_eq!(judge_numbered(false, &busy()), Verdict::Refused);
-        assert_eq!(judge_numbered(true, &busy()), Verdict::AskNext);
-        assert_eq!(judge_numbered(false, &decided("full")), Verdict::Refused);
-        assert_eq!(judge_numbered(true, &decided("full")), Verdict::AskNext);
-        assert_eq!(judge_numbered(false, &decided("expired")), Verdict::Renew);
-        assert_eq!(judge_numbered(true, &decided("expired")), Verdict::Unknown);
+        assert_eq!(classify_in_session(false, &busy()), FailureKind::Rejected);
+        assert_eq!(classify_in_session(true, &busy()), FailureKind::RetryInSession);
+        assert_eq!(classify_in_session(false, &session_status("full")), FailureKind::Rejected);
+        assert_eq!(classify_in_session(true, &session_status("full")), FailureKind::RetryInSession);
+        assert_eq!(classify_in_session(false, &session_status("expired")), FailureKind::Renew);
+        assert_eq!(classify_in_session(true, &session_status("expired")), FailureKind::Unknown);
     }
 
     #[test]
-    fn a_refused_write_is_known_to_be_refused() {
-        let judge = |status| judge(Kind::Write, &status);
-        assert_eq!(judge(Status::invalid_argument("etcdserver: key")), Verdict::Refused);
-        assert_eq!(judge(Status::resource_exhausted("etcdserver: space")), Verdict::Refused);
-        assert_eq!(judge(Status::unavailable("etcdserver: no leader")), Verdict::Refused);
-        assert_eq!(judge(Status::unknown("etcdserver: too many requests")), Verdict::Refused);
+    fn a_rejected_write_has_a_known_outcome() {
+        let classify = |status| classify(Kind::Write, &status);
+        assert_eq!(classify(Status::invalid_argument("etcdserver: key")), FailureKind::Rejected);
+        assert_eq!(
+            classify(Status::resource_exhausted("etcdserver: space")),
+            FailureKind::Rejected
+        );
+        assert_eq!(classify(Status::unavailable("etcdserver: no leader")), FailureKind::Rejected);
+        assert_eq!(
+            classify(Status::unknown("etcdserver: too many requests")),
+            FailureKind::Rejected
+        );
     }
 }

@@ -1,7 +1,7 @@
-//! The client's side of sessions: its id, the numbers of its requests, and what it acknowledges.
+//! The client side of sessions: client ids, sequence numbers and acknowledgements.
 //!
-//! **Invariants:** all attempts of a request carry the same client, sequence and `since`; a
-//! sequence is acknowledged only when its request has ended here and is never sent again.
+//! **Invariants:** all attempts of a request carry the same client, sequence and `since`. A
+//! sequence is acknowledged only after its request has finished and will never be sent again.
 
 use std::collections::BTreeSet;
 use std::hash::{BuildHasher, RandomState};
@@ -11,29 +11,29 @@ use std::sync::{Arc, Mutex, PoisonError};
 use tonic::metadata::{AsciiMetadataValue, MetadataMap, MetadataValue};
 use tonic::{Request, Status};
 
-/// The metadata of requests: client, sequence, what is acknowledged, and *since*.
+/// The request metadata: client id, sequence, acknowledged sequence, and `since`.
 const REQUEST: &str = "quorate-request";
-/// The metadata of answers.
+/// The response metadata.
 const INDEX: &str = "quorate-index";
 const OUTCOME: &str = "quorate-session";
 
-/// How far the numbers may run ahead of the oldest request under way. A server keeps 1024 replies
-/// of a session; one slow request must not hold up those behind it, so a new session begins
-/// earlier.
+/// The maximum distance between the newest sequence and the oldest one in flight. A server keeps
+/// 1024 replies per session. The client starts a new session well before that limit, so that one
+/// slow request cannot block later ones.
 const SPAN_MAX: u64 = 512;
 
-/// The sessions of one client: the current one, and older ones that still have requests under way.
+/// The current session of a client. Older sessions live on while they have requests in flight.
 #[derive(Debug)]
 pub(crate) struct Sessions {
     current: Mutex<Arc<Session>>,
-    /// The highest index that a member has told.
+    /// The highest index that any member has reported.
     index: AtomicU64,
 }
 
 /// One client, as servers see it.
 #[derive(Debug)]
 struct Session {
-    /// Its id, in hexadecimal digits.
+    /// The client id, in hexadecimal.
     name: String,
     numbers: Mutex<Numbers>,
 }
@@ -41,7 +41,7 @@ struct Session {
 #[derive(Debug, Default)]
 struct Numbers {
     last: u64,
-    under_way: BTreeSet<u64>,
+    in_flight: BTreeSet<u64>,
 }
 
 impl Sessions {
@@ -49,7 +49,7 @@ impl Sessions {
         Self { current: Mutex::new(Session::begin()), index: AtomicU64::new(0) }
     }
 
-    /// The number of a new request.
+    /// Allocates the sequence number for a new request.
     pub(crate) fn ticket(&self) -> Ticket {
         let mut current = self.current.lock().unwrap_or_else(PoisonError::into_inner);
         if current.span() >= SPAN_MAX {
@@ -60,13 +60,13 @@ impl Sessions {
         let mut numbers = session.numbers.lock().unwrap_or_else(PoisonError::into_inner);
         numbers.last += 1;
         let sequence = numbers.last;
-        numbers.under_way.insert(sequence);
-        let acknowledged = numbers.under_way.first().map_or(0, |lowest| lowest - 1);
+        numbers.in_flight.insert(sequence);
+        let acknowledged = numbers.in_flight.first().map_or(0, |lowest| lowest - 1);
         drop(numbers);
         Ticket { session, sequence, acknowledged, since: None }
     }
 
-    /// A member has told an index.
+    /// Records an index that a member reported.
     pub(crate) fn learn(&self, index: u64) {
         self.index.fetch_max(index, Ordering::Relaxed);
     }
@@ -81,36 +81,37 @@ impl Session {
         Arc::new(Self { name: format!("{:032x}", random()), numbers: Mutex::default() })
     }
 
-    /// How far the numbers have run ahead of the oldest request under way.
+    /// Returns the distance between the newest sequence and the oldest one in flight.
     fn span(&self) -> u64 {
         let numbers = self.numbers.lock().unwrap_or_else(PoisonError::into_inner);
-        numbers.under_way.first().map_or(0, |lowest| numbers.last - lowest)
+        numbers.in_flight.first().map_or(0, |lowest| numbers.last - lowest)
     }
 }
 
-/// The number of a request, from its first attempt to its end.
+/// The sequence number of a request, held until the request finishes.
 #[derive(Debug)]
 pub(crate) struct Ticket {
     session: Arc<Session>,
     sequence: u64,
     acknowledged: u64,
-    /// Set by the first attempt.
+    /// The `since` index, which the first attempt sets.
     since: Option<u64>,
 }
 
 impl Ticket {
-    /// What an attempt carries.
-    pub(crate) fn stamp(&mut self, sessions: &Sessions) -> Stamp {
+    /// Returns the session header for an attempt.
+    pub(crate) fn header(&mut self, sessions: &Sessions) -> SessionHeader {
         let since = *self.since.get_or_insert_with(|| sessions.index());
         let Self { session, sequence, acknowledged, .. } = self;
         let value = format!("{}-{sequence}-{acknowledged}-{since}", session.name);
         let mut value = MetadataValue::try_from(value).expect("digits are ASCII");
-        // It never comes again: a connection that remembered it would forget what does.
+        // The value is unique, so keep it out of the HPACK table, where it would evict useful
+        // headers.
         value.set_sensitive(true);
-        Stamp(Some(value))
+        SessionHeader(Some(value))
     }
 
-    /// The only attempt so far was refused for its `since`: the next one names a later index.
+    /// Makes the next attempt use a newer `since`, after the only attempt was rejected as expired.
     pub(crate) fn renew(&mut self) {
         self.since = None;
     }
@@ -119,18 +120,18 @@ impl Ticket {
 impl Drop for Ticket {
     fn drop(&mut self) {
         let mut numbers = self.session.numbers.lock().unwrap_or_else(PoisonError::into_inner);
-        numbers.under_way.remove(&self.sequence);
+        numbers.in_flight.remove(&self.sequence);
     }
 }
 
-/// What one attempt of a request carries; nothing if it belongs to no session.
+/// The session header of one attempt. It is empty for a request without a session.
 #[derive(Clone, Debug)]
-pub(crate) struct Stamp(Option<AsciiMetadataValue>);
+pub(crate) struct SessionHeader(Option<AsciiMetadataValue>);
 
-impl Stamp {
+impl SessionHeader {
     pub(crate) const NONE: Self = Self(None);
 
-    /// The request with it.
+    /// Builds a request with this header.
     pub(crate) fn request<T>(self, message: T) -> Request<T> {
         let mut request = Request::new(message);
         if let Self(Some(value)) = self {
@@ -140,36 +141,36 @@ impl Stamp {
     }
 }
 
-/// The index that a member told; a member that knows no sessions tells none.
+/// Returns the index that a member reported, or `None` if the member does not support sessions.
 pub(crate) fn index(metadata: &MetadataMap) -> Option<u64> {
     metadata.get(INDEX)?.to_str().ok()?.parse().ok()
 }
 
-/// How the log decided a request that failed.
+/// The outcome of a failed request that went through the log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Decision {
+pub(crate) enum SessionOutcome {
     /// It is unknown whether an earlier attempt was applied; this one was not.
     Expired,
     /// An attempt was applied; its reply is lost.
     ReplyLost,
     /// This attempt was not applied, and a later one may be.
     Full,
-    /// This is the answer.
+    /// The error is the final result of the request.
     Final,
 }
 
-/// How the log decided, if it did.
-pub(crate) fn decision(status: &Status) -> Option<Decision> {
+/// Returns the session outcome in `status`, if the request went through the log.
+pub(crate) fn outcome(status: &Status) -> Option<SessionOutcome> {
     let outcome = status.metadata().get(OUTCOME)?;
     Some(match outcome.as_bytes() {
-        b"expired" => Decision::Expired,
-        b"reply-too-large" => Decision::ReplyLost,
-        b"full" => Decision::Full,
-        _ => Decision::Final,
+        b"expired" => SessionOutcome::Expired,
+        b"reply-too-large" => SessionOutcome::ReplyLost,
+        b"full" => SessionOutcome::Full,
+        _ => SessionOutcome::Final,
     })
 }
 
-/// A number that nobody else draws: the standard library has keys from the operating system.
+/// Returns a unique client id. The standard library seeds its hasher from the operating system.
 fn random() -> u128 {
     let keys = RandomState::new();
     let now = std::time::SystemTime::now();
@@ -186,7 +187,7 @@ mod tests {
     }
 
     #[test]
-    fn what_has_ended_is_acknowledged() {
+    fn finished_requests_are_acknowledged() {
         let sessions = Sessions::new();
         let one = sessions.ticket();
         let two = sessions.ticket();
@@ -214,24 +215,24 @@ mod tests {
     }
 
     #[test]
-    fn all_attempts_carry_the_same() {
+    fn all_attempts_carry_the_same_header() {
         let sessions = Sessions::new();
         sessions.learn(7);
         let mut ticket = sessions.ticket();
-        let mut stamp = || {
-            let request = ticket.stamp(&sessions).request(());
+        let mut header = || {
+            let request = ticket.header(&sessions).request(());
             request.metadata().get(REQUEST).unwrap().to_str().unwrap().to_owned()
         };
-        let first = stamp();
+        let first = header();
         sessions.learn(9);
         sessions.learn(8);
-        assert_eq!(stamp(), first);
+        assert_eq!(header(), first);
         let client = first.strip_suffix("-1-0-7").unwrap();
         assert_eq!(client.len(), 32);
         ticket.renew();
-        let renewed = ticket.stamp(&sessions).request(());
+        let renewed = ticket.header(&sessions).request(());
         assert_eq!(renewed.metadata().get(REQUEST).unwrap(), &format!("{client}-1-0-9"));
-        assert!(Stamp::NONE.request(()).metadata().is_empty());
+        assert!(SessionHeader::NONE.request(()).metadata().is_empty());
     }
 
     #[test]

@@ -1,8 +1,8 @@
-//! What a node counts, for those who watch over it.
+//! The metrics of a node.
 //!
-//! The owner, the disk's thread and the streams count into atomics, a few for each round or message
-//! and none for an entry. Whoever reads them asks nobody and holds up nobody, and sees the numbers
-//! of slightly different moments. All counters begin with the process.
+//! The driver, the disk thread and the streams update a few atomics per round or message, never per
+//! entry. Readers block no other thread, and may see values from slightly different moments. All
+//! counters start at zero with the process.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -10,64 +10,63 @@ use std::time::Duration;
 use quorate_raft::{Event as CoreEvent, NodeId};
 use quorate_replica::Note;
 
-use crate::board::NodeStatus;
-use crate::durations::{DurationCounts, Durations};
+use crate::status::NodeStatus;
 
-/// What a node has counted since its process began, and how it stands.
+/// The counters and gauges of a node.
 #[derive(Clone, Debug)]
 pub struct NodeMetrics {
-    /// What can be seen of it.
+    /// The status summary.
     pub status: NodeStatus,
-    /// The last index of its log.
-    pub last: u64,
-    /// The last index of its log that is synced.
-    pub durable: u64,
-    /// The last index that its newest snapshot covers; 0 if it has none.
-    pub snapshot: u64,
-    /// The bytes of the last snapshot that it wrote; 0 if it wrote none.
+    /// The index of the last log entry.
+    pub last_index: u64,
+    /// The highest index that is synced to disk.
+    pub durable_index: u64,
+    /// The last index covered by the newest snapshot, or 0 without a snapshot.
+    pub snapshot_index: u64,
+    /// The size of the last snapshot written, or 0 before the first.
     pub snapshot_bytes: u64,
-    /// The snapshots that it wrote.
+    /// The number of snapshots written.
     pub snapshots_taken: u64,
-    /// The snapshots of other members that took the place of its state.
+    /// The number of snapshots installed from other members.
     pub snapshots_installed: u64,
-    /// The transfers of other members' snapshots that started over, from the first byte.
+    /// The number of snapshot downloads that restarted from the first byte.
     pub snapshot_transfers_restarted: u64,
-    /// The snapshots that could not be written.
+    /// The number of snapshots that could not be written.
     pub snapshots_failed: u64,
-    /// How often it learned of a leader other than the last one it knew.
+    /// The number of leader changes seen.
     pub leader_changes: u64,
-    /// How often it stood for election.
+    /// The number of elections that this member started.
     pub campaigns: u64,
-    /// Proposals of its clients that are not applied yet.
+    /// The number of local proposals that are not applied yet.
     pub proposals_pending: u64,
-    /// Proposals of its clients that were refused, or whose reply nobody waited for to the end.
+    /// The number of local proposals that failed or that their caller abandoned.
     pub proposals_failed: u64,
-    /// Reads of its clients that wait to be confirmed.
+    /// The number of local reads that wait for confirmation.
     pub reads_waiting: u64,
-    /// Reads of its clients that were refused, or that nobody waited for to the end.
+    /// The number of local reads that failed or that their caller abandoned.
     pub reads_failed: u64,
-    /// How long its writes to the log took, each with the sync that made it durable.
+    /// The durations of log writes, including the sync.
     pub syncs: Durations,
     /// The other members, by id.
     pub peers: Vec<PeerMetrics>,
 }
 
-/// What a node has counted of another member.
+/// The metrics of one peer.
 #[derive(Clone, Debug)]
 pub struct PeerMetrics {
-    /// The other.
+    /// The member id.
     pub id: NodeId,
-    /// Whether the connection to it is up.
+    /// True if the connection to the peer is up.
     pub is_connected: bool,
-    /// The bytes of the messages that were given to the network for it.
+    /// The total size of the messages sent to the peer.
     pub sent_bytes: u64,
-    /// The bytes of the messages that came from it.
+    /// The total size of the messages received from the peer.
     pub received_bytes: u64,
-    /// Messages to it that were dropped: there was no connection, or its queue was full.
+    /// The number of messages dropped because there was no connection or the queue was full.
     pub dropped: u64,
-    /// At a leader, how far the other's log is known to be durable and like this one's.
-    pub matched: Option<u64>,
-    /// At a leader, how long the other took to answer heartbeats.
+    /// The highest index known to be durable on the peer. Only a leader knows it.
+    pub match_index: Option<u64>,
+    /// The heartbeat round-trip times, which only a leader measures.
     pub round_trips: Durations,
 }
 
@@ -75,7 +74,7 @@ const fn micros(micros: u64) -> Duration {
     Duration::from_micros(micros)
 }
 
-/// From 1 ms to 8 s: etcd's bounds, so that dashboards for it fit, and three below them.
+/// etcd's buckets from 1 ms to 8 s, so that its dashboards work, and three smaller ones.
 static SYNC_BOUNDS: [Duration; 17] = [
     micros(125),
     micros(250),
@@ -96,7 +95,7 @@ static SYNC_BOUNDS: [Duration; 17] = [
     micros(8_192_000),
 ];
 
-/// From 0.1 ms to 3 s: etcd's.
+/// etcd's buckets, from 0.1 ms to 3 s.
 static ROUND_TRIP_BOUNDS: [Duration; 16] = [
     micros(100),
     micros(200),
@@ -116,12 +115,12 @@ static ROUND_TRIP_BOUNDS: [Duration; 16] = [
     micros(3_276_800),
 ];
 
-/// What the threads of a node count, but for what belongs to one peer.
+/// The counters that are not specific to a peer.
 #[derive(Debug)]
 pub(crate) struct Counters {
-    last: AtomicU64,
-    durable: AtomicU64,
-    snapshot: AtomicU64,
+    last_index: AtomicU64,
+    durable_index: AtomicU64,
+    snapshot_index: AtomicU64,
     snapshot_bytes: AtomicU64,
     snapshots_taken: AtomicU64,
     snapshots_installed: AtomicU64,
@@ -135,16 +134,16 @@ pub(crate) struct Counters {
     reads_waiting: AtomicU64,
     pub(crate) proposals_failed: AtomicU64,
     pub(crate) reads_failed: AtomicU64,
-    pub(crate) syncs: DurationCounts,
+    pub(crate) syncs: DurationHistogram,
 }
 
-/// What the owner shows after each round.
+/// The gauges that the driver publishes after each round.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Shown {
+pub(crate) struct Gauges {
     pub(crate) leader: Option<NodeId>,
-    pub(crate) last: u64,
-    pub(crate) durable: u64,
-    pub(crate) snapshot: u64,
+    pub(crate) last_index: u64,
+    pub(crate) durable_index: u64,
+    pub(crate) snapshot_index: u64,
     pub(crate) proposals_pending: u64,
     pub(crate) reads_waiting: u64,
 }
@@ -152,9 +151,9 @@ pub(crate) struct Shown {
 impl Default for Counters {
     fn default() -> Self {
         Self {
-            last: AtomicU64::new(0),
-            durable: AtomicU64::new(0),
-            snapshot: AtomicU64::new(0),
+            last_index: AtomicU64::new(0),
+            durable_index: AtomicU64::new(0),
+            snapshot_index: AtomicU64::new(0),
             snapshot_bytes: AtomicU64::new(0),
             snapshots_taken: AtomicU64::new(0),
             snapshots_installed: AtomicU64::new(0),
@@ -167,21 +166,21 @@ impl Default for Counters {
             reads_waiting: AtomicU64::new(0),
             proposals_failed: AtomicU64::new(0),
             reads_failed: AtomicU64::new(0),
-            syncs: DurationCounts::new(&SYNC_BOUNDS),
+            syncs: DurationHistogram::new(&SYNC_BOUNDS),
         }
     }
 }
 
 impl Counters {
-    /// For the owner alone, after each round.
-    pub(crate) fn show(&self, shown: Shown) {
-        self.last.store(shown.last, Ordering::Relaxed);
-        self.durable.store(shown.durable, Ordering::Relaxed);
-        self.snapshot.store(shown.snapshot, Ordering::Relaxed);
-        self.proposals_pending.store(shown.proposals_pending, Ordering::Relaxed);
-        self.reads_waiting.store(shown.reads_waiting, Ordering::Relaxed);
-        // One that is lost and found again is no change: an election that changed nothing.
-        if let Some(leader) = shown.leader.map(NodeId::value)
+    /// Publishes the gauges. Only the driver calls this.
+    pub(crate) fn publish(&self, gauges: Gauges) {
+        self.last_index.store(gauges.last_index, Ordering::Relaxed);
+        self.durable_index.store(gauges.durable_index, Ordering::Relaxed);
+        self.snapshot_index.store(gauges.snapshot_index, Ordering::Relaxed);
+        self.proposals_pending.store(gauges.proposals_pending, Ordering::Relaxed);
+        self.reads_waiting.store(gauges.reads_waiting, Ordering::Relaxed);
+        // The re-election of the same leader is not a leader change.
+        if let Some(leader) = gauges.leader.map(NodeId::value)
             && leader != self.leader.load(Ordering::Relaxed)
         {
             self.leader.store(leader, Ordering::Relaxed);
@@ -189,14 +188,14 @@ impl Counters {
         }
     }
 
-    /// Something happened in the core.
+    /// Records an event of the core.
     pub(crate) fn on_event(&self, event: &CoreEvent) {
         if let CoreEvent::BecameCandidate { .. } = event {
             count(&self.campaigns);
         }
     }
 
-    /// Something happened to the snapshots.
+    /// Records a snapshot event of the replica.
     pub(crate) fn on_note(&self, note: &Note) {
         if let Note::Taken { bytes, .. } = note {
             self.snapshot_bytes.store(*bytes, Ordering::Relaxed);
@@ -214,9 +213,9 @@ impl Counters {
         let load = |number: &AtomicU64| number.load(Ordering::Relaxed);
         NodeMetrics {
             status,
-            last: load(&self.last),
-            durable: load(&self.durable),
-            snapshot: load(&self.snapshot),
+            last_index: load(&self.last_index),
+            durable_index: load(&self.durable_index),
+            snapshot_index: load(&self.snapshot_index),
             snapshot_bytes: load(&self.snapshot_bytes),
             snapshots_taken: load(&self.snapshots_taken),
             snapshots_installed: load(&self.snapshots_installed),
@@ -234,18 +233,18 @@ impl Counters {
     }
 }
 
-/// What is counted of one peer.
+/// The counters of one peer.
 #[derive(Debug)]
 pub(crate) struct PeerCounters {
     sent_bytes: AtomicU64,
     received_bytes: AtomicU64,
     dropped: AtomicU64,
     /// [`NOT_LEADING`], or an index.
-    matched: AtomicU64,
-    round_trips: DurationCounts,
+    match_index: AtomicU64,
+    round_trips: DurationHistogram,
 }
 
-/// Of no peer it is known how far it is.
+/// The match index stored while this member is not the leader.
 const NOT_LEADING: u64 = u64::MAX;
 
 impl Default for PeerCounters {
@@ -254,8 +253,8 @@ impl Default for PeerCounters {
             sent_bytes: AtomicU64::new(0),
             received_bytes: AtomicU64::new(0),
             dropped: AtomicU64::new(0),
-            matched: AtomicU64::new(NOT_LEADING),
-            round_trips: DurationCounts::new(&ROUND_TRIP_BOUNDS),
+            match_index: AtomicU64::new(NOT_LEADING),
+            round_trips: DurationHistogram::new(&ROUND_TRIP_BOUNDS),
         }
     }
 }
@@ -277,25 +276,26 @@ impl PeerCounters {
         self.round_trips.add(time);
     }
 
-    pub(crate) fn show_matched(&self, matched: Option<u64>) {
-        self.matched.store(matched.unwrap_or(NOT_LEADING), Ordering::Relaxed);
+    pub(crate) fn publish_match_index(&self, match_index: Option<u64>) {
+        self.match_index.store(match_index.unwrap_or(NOT_LEADING), Ordering::Relaxed);
     }
 
     pub(crate) fn read(&self, id: NodeId, is_connected: bool) -> PeerMetrics {
-        let matched = self.matched.load(Ordering::Relaxed);
+        let match_index = self.match_index.load(Ordering::Relaxed);
         PeerMetrics {
             id,
             is_connected,
             sent_bytes: self.sent_bytes.load(Ordering::Relaxed),
             received_bytes: self.received_bytes.load(Ordering::Relaxed),
             dropped: self.dropped.load(Ordering::Relaxed),
-            matched: (matched != NOT_LEADING).then_some(matched),
+            match_index: (match_index != NOT_LEADING).then_some(match_index),
             round_trips: self.round_trips.read(),
         }
     }
 }
 
-/// Something that fails unless it succeeds: also when its future is dropped, as a time-out does.
+/// A guard that records a failure unless the request succeeds. It also covers a future that a
+/// timeout drops.
 #[derive(Debug)]
 pub(crate) struct Attempt<'a> {
     failed: &'a AtomicU64,
@@ -307,7 +307,7 @@ impl<'a> Attempt<'a> {
         Self { failed, is_done: false }
     }
 
-    /// It has ended like this.
+    /// Records the outcome and returns it.
     pub(crate) fn end<T, E>(mut self, outcome: Result<T, E>) -> Result<T, E> {
         self.is_done = outcome.is_ok();
         outcome
@@ -326,22 +326,84 @@ fn count(number: &AtomicU64) {
     number.fetch_add(1, Ordering::Relaxed);
 }
 
+/// A lock-free histogram of durations. A reader may see its buckets at slightly different moments.
+#[derive(Debug)]
+pub struct DurationHistogram {
+    bounds: &'static [Duration],
+    /// The size of each bucket, not cumulative. An extra last bucket holds the durations above all
+    /// bounds.
+    counts: Box<[AtomicU64]>,
+    nanos: AtomicU64,
+}
+
+/// The values of a [`DurationHistogram`] histogram.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Durations {
+    /// The cumulative buckets in ascending order: each upper bound, with the number of durations up
+    /// to it.
+    pub at_most: Vec<(Duration, u64)>,
+    /// The number of durations.
+    pub count: u64,
+    /// The sum of all durations.
+    pub sum: Duration,
+}
+
+impl DurationHistogram {
+    /// Creates a histogram with these upper bounds, which must be in ascending order.
+    #[must_use]
+    pub fn new(bounds: &'static [Duration]) -> Self {
+        assert!(bounds.is_sorted(), "the bounds must be in ascending order");
+        let counts = (0..=bounds.len()).map(|_| AtomicU64::new(0)).collect();
+        Self { bounds, counts, nanos: AtomicU64::new(0) }
+    }
+
+    /// Records one duration.
+    pub fn add(&self, duration: Duration) {
+        let bucket = self.bounds.partition_point(|bound| *bound < duration);
+        self.counts[bucket].fetch_add(1, Ordering::Relaxed);
+        // The sum overflows only after 584 years.
+        let nanos = u64::try_from(duration.as_nanos()).unwrap_or(u64::MAX);
+        self.nanos.fetch_add(nanos, Ordering::Relaxed);
+    }
+
+    /// Returns the current values.
+    #[must_use]
+    pub fn read(&self) -> Durations {
+        let mut count = 0;
+        let mut cumulative = self.counts.iter().map(|more| {
+            count += more.load(Ordering::Relaxed);
+            count
+        });
+        let at_most = self.bounds.iter().copied().zip(&mut cumulative).collect();
+        cumulative.for_each(drop);
+        let sum = Duration::from_nanos(self.nanos.load(Ordering::Relaxed));
+        Durations { at_most, count, sum }
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    fn shown(leader: Option<u64>) -> Shown {
+    fn gauges(leader: Option<u64>) -> Gauges {
         let leader = leader.map(NodeId::new);
-        Shown { leader, last: 0, durable: 0, snapshot: 0, proposals_pending: 0, reads_waiting: 0 }
+        Gauges {
+            leader,
+            last_index: 0,
+            durable_index: 0,
+            snapshot_index: 0,
+            proposals_pending: 0,
+            reads_waiting: 0,
+        }
     }
 
     #[test]
-    fn a_leader_that_comes_back_is_no_change_and_another_is() {
+    fn a_re_election_is_not_a_leader_change() {
         let counters = Counters::default();
         let changes = || counters.leader_changes.load(Ordering::Relaxed);
         let seen = [(None, 0), (Some(1), 1), (Some(1), 1), (None, 1), (Some(1), 1), (Some(2), 2)];
         for (leader, expected) in seen {
-            counters.show(shown(leader));
+            counters.publish(gauges(leader));
             assert_eq!(changes(), expected, "after {leader:?}");
         }
     }
@@ -354,17 +416,37 @@ mod tests {
         assert_eq!(Attempt::new(&failed).end(Err::<(), _>(2)), Err(2));
         assert_eq!(failed.load(Ordering::Relaxed), 1);
         drop(Attempt::new(&failed));
-        assert_eq!(failed.load(Ordering::Relaxed), 2, "nobody waited for it");
+        assert_eq!(failed.load(Ordering::Relaxed), 2, "a dropped attempt is a failure");
     }
 
     #[test]
-    fn how_far_a_peer_is_only_a_leader_knows() {
+    fn only_a_leader_reports_a_match_index() {
         let counters = PeerCounters::default();
-        let matched = || counters.read(NodeId::new(1), true).matched;
-        assert_eq!(matched(), None);
-        counters.show_matched(Some(0));
-        assert_eq!(matched(), Some(0));
-        counters.show_matched(None);
-        assert_eq!(matched(), None);
+        let match_index = || counters.read(NodeId::new(1), true).match_index;
+        assert_eq!(match_index(), None);
+        counters.publish_match_index(Some(0));
+        assert_eq!(match_index(), Some(0));
+        counters.publish_match_index(None);
+        assert_eq!(match_index(), None);
+    }
+
+    const BOUNDS: [Duration; 2] = [Duration::from_millis(1), Duration::from_millis(2)];
+
+    #[test]
+    fn histogram_buckets_are_cumulative() {
+        let counts = DurationHistogram::new(&BOUNDS);
+        for micros in [0, 1000, 1001, 2000, 2001, 90_000] {
+            counts.add(Duration::from_micros(micros));
+        }
+        let read = counts.read();
+        assert_eq!(read.at_most, [(BOUNDS[0], 2), (BOUNDS[1], 4)]);
+        assert_eq!((read.count, read.sum), (6, Duration::from_micros(96_002)));
+    }
+
+    #[test]
+    fn a_new_histogram_is_empty() {
+        let read = DurationHistogram::new(&BOUNDS).read();
+        assert_eq!((read.count, read.sum), (0, Duration::ZERO));
+        assert_eq!(read.at_most, [(BOUNDS[0], 0), (BOUNDS[1], 0)]);
     }
 }

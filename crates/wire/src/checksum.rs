@@ -1,13 +1,12 @@
-//! The checksum of a frame: CRC-32C over all that the frame means.
+//! The checksum of a frame: a CRC-32C of its canonical form, which `peer.proto` describes.
 //!
-//! Not over the bytes that travel, since there is more than one way to write the same protobuf
-//! message, and gRPC hides them. The canonical form is described in `peer.proto`; it is fed to the
-//! checksum piece by piece and never built. No two frames have the same form: it begins with the
-//! kind of the frame, each choice is named before its fields, and each length stands before what
-//! varies in length.
+//! The encoded bytes are unsuitable, because a protobuf message has several encodings and gRPC
+//! hides them. The canonical form is hashed incrementally and never built in memory. It is
+//! unambiguous: the frame and each variant begin with a tag, and variable-length data begins with
+//! its length.
 //!
-//! Frames and bodies are taken apart by name, so that a field that is new in the `.proto` file is
-//! an error here until it is added.
+//! Frames are destructured exhaustively, so a new field in the `.proto` file does not compile until
+//! the checksum covers it.
 
 use quorate_proto::peer as wire;
 use quorate_proto::peer::{
@@ -17,7 +16,7 @@ use quorate_proto::peer::{
 
 use crate::{Malformed, Route};
 
-/// The kinds of frames, one for each direction of each stream. The numbers are never used again.
+/// The kinds of frames, one for each direction of each stream. Their codes are never reused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Kind {
     Append,
@@ -55,23 +54,23 @@ impl Kind {
 
 /// A frame that can be checked.
 pub(crate) trait Checked {
-    /// The checksum that it must carry on its way along `route`.
+    /// Returns the checksum of the frame when it is sent on `route`.
     fn checksum_on(&self, route: Route) -> u32;
 }
 
-/// Refuses a frame that came along `route` and says another checksum than it must carry, or none.
+/// Rejects a frame whose checksum is missing, or wrong for `route`.
 pub(crate) fn verify(
-    said: Option<u32>,
+    received: Option<u32>,
     frame: &impl Checked,
     route: Route,
 ) -> Result<(), Malformed> {
-    // Frames without a checksum need not be understood: no version that sends them was released.
-    let said = said.ok_or(Malformed(
-        "it has no checksum: it was damaged on the way, or its sender runs another release",
+    // All releases send checksums, so no fallback is needed.
+    let received = received.ok_or(Malformed(
+        "it has no checksum: it was damaged in transit, or its sender runs another release",
     ))?;
-    if said != frame.checksum_on(route) {
+    if received != frame.checksum_on(route) {
         return Err(Malformed(
-            "its checksum is wrong: it was damaged on the way or came on a wrong stream, or its \
+            "its checksum is wrong: it was damaged in transit or sent on the wrong stream, or its \
              sender runs another release",
         ));
     }
@@ -83,25 +82,25 @@ pub(crate) fn verify(
 struct Sum(u32);
 
 impl Sum {
-    /// What all frames begin with.
+    /// Starts a checksum with the fields that all frames share.
     fn frame(kind: Kind, route: Route, group: u32, term: u64) -> Self {
         let Route { from, to } = route;
         let kind = u64::from(kind.code());
         Self(0).numbers([kind, from.value(), to.value(), u64::from(group), term])
     }
 
-    /// Numbers, each as eight bytes.
+    /// Adds numbers, each as eight bytes.
     fn numbers<const N: usize>(self, numbers: [u64; N]) -> Self {
         let bytes = numbers.map(u64::to_le_bytes);
         Self(crc32c::crc32c_append(self.0, bytes.as_flattened()))
     }
 
-    /// A length, and as many bytes.
+    /// Adds bytes, preceded by their length.
     fn bytes(self, bytes: &[u8]) -> Self {
         Self(crc32c::crc32c_append(self.length(bytes).0, bytes))
     }
 
-    /// How many follow.
+    /// Adds the length of a list.
     fn length<T>(self, list: &[T]) -> Self {
         self.numbers([u64::try_from(list.len()).expect("no list has more than 2^64 elements")])
     }
@@ -115,14 +114,14 @@ impl Checked for wire::AppendEntriesRequest {
             None => sum.numbers([0]),
             Some(append_entries_request::Body::Append(append)) => sum_append(sum, append),
             Some(append_entries_request::Body::Heartbeat(heartbeat)) => {
-                let wire::Heartbeat { commit, round, sent_at } = heartbeat;
-                sum.numbers([4, *commit, *round, *sent_at])
+                let wire::Heartbeat { commit_index, round, sent_at } = heartbeat;
+                sum.numbers([4, *commit_index, *round, *sent_at])
             }
-            Some(append_entries_request::Body::TimeoutNow(is_so)) => {
-                sum.numbers([5, u64::from(*is_so)])
+            Some(append_entries_request::Body::TimeoutNow(flag)) => {
+                sum.numbers([5, u64::from(*flag)])
             }
-            Some(append_entries_request::Body::InstallSnapshot(told)) => {
-                let wire::InstallSnapshot { last_index, last_term } = told;
+            Some(append_entries_request::Body::InstallSnapshot(install)) => {
+                let wire::InstallSnapshot { last_index, last_term } = install;
                 sum.numbers([6, *last_index, *last_term])
             }
         };
@@ -131,13 +130,13 @@ impl Checked for wire::AppendEntriesRequest {
 }
 
 fn sum_append(sum: Sum, append: &wire::Append) -> Sum {
-    let wire::Append { previous_index, previous_term, blocks, commit } = append;
+    let wire::Append { previous_index, previous_term, blocks, commit_index } = append;
     let sum = sum.numbers([3, *previous_index, *previous_term]).length(blocks);
     let sum = blocks.iter().fold(sum, |sum, block| {
         let wire::Block { term, count, entries } = block;
         sum.numbers([*term, u64::from(*count)]).bytes(entries)
     });
-    sum.numbers([*commit])
+    sum.numbers([*commit_index])
 }
 
 impl Checked for wire::AppendEntriesResponse {
@@ -146,20 +145,22 @@ impl Checked for wire::AppendEntriesResponse {
         let sum = Sum::frame(Kind::AppendReply, route, *group, *term);
         let sum = match body {
             None => sum.numbers([0]),
-            Some(append_entries_response::Body::Accepted(matched)) => sum.numbers([3, *matched]),
+            Some(append_entries_response::Body::Accepted(match_index)) => {
+                sum.numbers([3, *match_index])
+            }
             Some(append_entries_response::Body::Rejected(rejected)) => {
-                let wire::Rejected { refused, hint_index, hint_term } = rejected;
-                sum.numbers([4, *refused, *hint_index, *hint_term])
+                let wire::Rejected { rejected, hint_index, hint_term } = rejected;
+                sum.numbers([4, *rejected, *hint_index, *hint_term])
             }
             Some(append_entries_response::Body::Heartbeat(answer)) => {
                 let wire::HeartbeatAnswer { round, sent_at, support } = answer;
                 sum.numbers([5, *round, *sent_at, *support])
             }
-            Some(append_entries_response::Body::HigherTerm(is_so)) => {
-                sum.numbers([6, u64::from(*is_so)])
+            Some(append_entries_response::Body::HigherTerm(flag)) => {
+                sum.numbers([6, u64::from(*flag)])
             }
-            Some(append_entries_response::Body::Digest(noted)) => {
-                let wire::Digest { index, digest } = noted;
+            Some(append_entries_response::Body::Digest(report)) => {
+                let wire::Digest { index, digest } = report;
                 sum.numbers([7, *index, *digest])
             }
         };
@@ -186,11 +187,11 @@ impl Checked for wire::RequestVoteResponse {
                 sum.numbers([3, u64::from(*granted)])
             }
             Some(request_vote_response::Body::PreVote(answer)) => {
-                let wire::PreVoteAnswer { asked, granted } = answer;
-                sum.numbers([4, *asked, u64::from(*granted)])
+                let wire::PreVoteAnswer { next_term, granted } = answer;
+                sum.numbers([4, *next_term, u64::from(*granted)])
             }
-            Some(request_vote_response::Body::HigherTerm(is_so)) => {
-                sum.numbers([5, u64::from(*is_so)])
+            Some(request_vote_response::Body::HigherTerm(flag)) => {
+                sum.numbers([5, u64::from(*flag)])
             }
         };
         sum.0
@@ -204,8 +205,8 @@ impl Checked for wire::ForwardRequest {
         let sum = match body {
             None => sum.numbers([0]),
             Some(forward_request::Body::Proposals(proposals)) => {
-                let wire::Proposals { origin, previous, last, count, entries } = proposals;
-                sum.numbers([3, *origin, *previous, *last, u64::from(*count)]).bytes(entries)
+                let wire::Proposals { incarnation, previous, last, count, entries } = proposals;
+                sum.numbers([3, *incarnation, *previous, *last, u64::from(*count)]).bytes(entries)
             }
             Some(forward_request::Body::ReadIndex(ticket)) => sum.numbers([4, *ticket]),
             Some(forward_request::Body::Snapshot(request)) => {
@@ -228,8 +229,8 @@ impl Checked for wire::ForwardResponse {
                 let wire::ReadIndexAnswer { ticket, index } = answer;
                 sum.numbers([4, *ticket, *index])
             }
-            Some(forward_response::Body::Unwelcome(is_so)) => sum.numbers([5, u64::from(*is_so)]),
-            Some(forward_response::Body::Overloaded(is_so)) => sum.numbers([7, u64::from(*is_so)]),
+            Some(forward_response::Body::DiskFull(flag)) => sum.numbers([5, u64::from(*flag)]),
+            Some(forward_response::Body::Overloaded(flag)) => sum.numbers([7, u64::from(*flag)]),
             Some(forward_response::Body::Snapshot(chunk)) => {
                 let wire::SnapshotChunk { point_index, point_term, file_bytes, offset, bytes } =
                     chunk;
@@ -271,7 +272,7 @@ mod tests {
             previous_index: 8,
             previous_term: 5,
             blocks: vec![block(5, b"abc"), block(6, b"")],
-            commit: 4,
+            commit_index: 4,
         };
         let body = Some(append_entries_request::Body::Append(append));
         let append = wire::AppendEntriesRequest { group: 0, term: 6, body, checksum: None };
@@ -282,24 +283,24 @@ mod tests {
     }
 
     #[test]
-    fn a_frame_without_a_checksum_or_with_another_is_refused() {
+    fn a_missing_or_wrong_checksum_is_rejected() {
         let body = Some(append_entries_response::Body::Accepted(3));
         let frame = wire::AppendEntriesResponse { group: 0, term: 1, body, checksum: None };
-        let refused = |said, frame: &wire::AppendEntriesResponse, route| {
-            verify(said, frame, route).expect_err("it is wrong").to_string()
+        let rejected = |received, frame: &wire::AppendEntriesResponse, route| {
+            verify(received, frame, route).expect_err("it is wrong").to_string()
         };
-        let said = Some(frame.checksum_on(ROUTE));
-        verify(said, &frame, ROUTE).expect("it is right");
-        assert!(refused(None, &frame, ROUTE).contains("no checksum"));
-        assert!(refused(said.map(|sum| sum ^ 1), &frame, ROUTE).contains("checksum is wrong"));
+        let received = Some(frame.checksum_on(ROUTE));
+        verify(received, &frame, ROUTE).expect("it is right");
+        assert!(rejected(None, &frame, ROUTE).contains("no checksum"));
+        assert!(rejected(received.map(|sum| sum ^ 1), &frame, ROUTE).contains("checksum is wrong"));
         let back = Route { from: ROUTE.to, to: ROUTE.from };
-        assert!(refused(said, &frame, back).contains("checksum is wrong"));
+        assert!(rejected(received, &frame, back).contains("checksum is wrong"));
         let later = wire::AppendEntriesResponse { term: 2, ..frame };
-        assert!(refused(said, &later, ROUTE).contains("checksum is wrong"));
+        assert!(rejected(received, &later, ROUTE).contains("checksum is wrong"));
     }
 
     #[test]
-    fn a_kind_is_its_code() {
+    fn kind_codes_round_trip() {
         let kinds: Vec<_> = (0..=u8::MAX).filter_map(|c| Some((c, Kind::from_code(c)?))).collect();
         assert_eq!(kinds.len(), 6);
         assert!(kinds.iter().all(|(code, kind)| kind.code() == *code));

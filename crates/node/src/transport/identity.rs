@@ -1,5 +1,5 @@
-//! Who is at the other end: the metadata of a stream, written by the one who opens it and judged by
-//! the one who is called.
+//! The stream metadata that identifies both ends. The caller writes it, and the receiver validates
+//! it.
 
 use quorate_raft::NodeId;
 use quorate_replica::ConnectionClass;
@@ -7,7 +7,7 @@ use quorate_wire::Route;
 use tonic::metadata::{MetadataMap, MetadataValue};
 use tonic::{Code, Request, Status};
 
-use super::Whoami;
+use super::LocalIdentity;
 use crate::config::check_urls;
 
 const PROTOCOL: &str = "quorate-protocol";
@@ -15,41 +15,40 @@ const CLUSTER: &str = "quorate-cluster";
 const FROM: &str = "quorate-from";
 const TO: &str = "quorate-to";
 
-/// The id of the data directory of whoever says it: of the caller in a request, of the member
-/// called in a reply.
+/// The sender's data directory id, in both requests and responses.
 const DIRECTORY: &str = "quorate-directory";
 
-/// The peer URLs of all members, as the settings of the caller say.
+/// The peer URLs of all members in the caller's configuration.
 const FOUNDERS: &str = "quorate-initial-cluster";
 
-/// Which of the caller's two connections this is.
+/// The class of the connection: control or data.
 const CONNECTION: &str = "quorate-connection";
 const DATA: &str = "data";
 
-/// Where the caller can be called itself: its peer URLs, with commas between them.
+/// The caller's peer URLs, separated by commas.
 const URLS: &str = "quorate-urls";
 
-/// In a refusal: the caller was removed from the cluster, for good.
+/// The marker in a rejection that the caller was permanently removed from the cluster.
 const REMOVED: &str = "quorate-removed";
 
-/// The version of the members' protocol. In versions 1 and 2 data directories had no ids. Version
-/// 0.1.0 has version 1.
+/// The version of the peer protocol. In versions 1 and 2, data directories had no ids. Release
+/// 0.1.0 uses version 1.
 const PROTOCOL_VERSION: u64 = 3;
 
-/// Says who asks whom.
-pub(super) fn introduce<T>(request: &mut Request<T>, whoami: &Whoami, to: NodeId) {
+/// Adds the identities of the caller and the receiver to a request.
+pub(super) fn introduce<T>(request: &mut Request<T>, local: &LocalIdentity, to: NodeId) {
     let metadata = request.metadata_mut();
     let entries = [
         (PROTOCOL, PROTOCOL_VERSION),
-        (CLUSTER, whoami.cluster),
-        (FROM, whoami.member.value()),
+        (CLUSTER, local.cluster),
+        (FROM, local.member.value()),
         (TO, to.value()),
     ];
     for (key, value) in entries {
         put_number(metadata, key, value);
     }
-    name_directory(metadata, whoami.member);
-    if let Ok(founders) = MetadataValue::try_from(&*whoami.founders) {
+    name_directory(metadata, local.member);
+    if let Ok(founders) = MetadataValue::try_from(&*local.founders) {
         metadata.insert(FOUNDERS, founders);
     }
 }
@@ -64,17 +63,17 @@ fn number(metadata: &MetadataMap, key: &str) -> Option<u64> {
     text.and_then(|text| u64::from_str_radix(text, 16).ok())
 }
 
-/// Names the data directory of this member.
+/// Adds this member's data directory id.
 pub(super) fn name_directory(metadata: &mut MetadataMap, member: NodeId) {
     put_number(metadata, DIRECTORY, member.directory());
 }
 
-/// Returns the member called `to` with the data directory that its reply names.
+/// Returns the id `to`, completed with the data directory id from its response.
 pub(super) fn answered_by(metadata: &MetadataMap, to: NodeId) -> NodeId {
     to.in_directory(number(metadata, DIRECTORY).unwrap_or_default())
 }
 
-/// Says which of the two connections the request travels on.
+/// Adds the connection class to a request.
 pub(super) fn name_connection<T>(request: &mut Request<T>, class: ConnectionClass) {
     let name = match class {
         ConnectionClass::Control => "control",
@@ -83,8 +82,8 @@ pub(super) fn name_connection<T>(request: &mut Request<T>, class: ConnectionClas
     request.metadata_mut().insert(CONNECTION, MetadataValue::from_static(name));
 }
 
-/// Returns the connection that a request came on. A caller that names none has only one, and sends
-/// everything on it, as earlier releases do.
+/// Returns the connection class of a request. Earlier releases omit it, because they send
+/// everything on one connection.
 pub(super) fn connection_class(metadata: &MetadataMap) -> ConnectionClass {
     match metadata.get(CONNECTION) {
         Some(name) if name == DATA => ConnectionClass::Data,
@@ -92,24 +91,25 @@ pub(super) fn connection_class(metadata: &MetadataMap) -> ConnectionClass {
     }
 }
 
-/// Says where the one who asks can be called itself.
-pub(super) fn leave_urls<T>(request: &mut Request<T>, urls: &[String]) {
+/// Adds the caller's peer URLs to a request.
+pub(super) fn advertise_urls<T>(request: &mut Request<T>, urls: &[String]) {
     if let Ok(value) = MetadataValue::try_from(urls.join(",")) {
         request.metadata_mut().insert(URLS, value);
     }
 }
 
-/// Where the caller `from` can be called; nothing if it did not say so, as earlier releases.
-pub(super) fn urls_left(metadata: &MetadataMap, from: NodeId) -> Vec<String> {
+/// Returns the peer URLs that the caller advertised. The list is empty if they are invalid or
+/// missing, as in earlier releases.
+pub(super) fn advertised_urls(metadata: &MetadataMap, from: NodeId) -> Vec<String> {
     let urls = metadata.get(URLS).and_then(|value| value.to_str().ok()).unwrap_or_default();
     let urls: Vec<_> = urls.split(',').map(str::to_owned).collect();
     if check_urls(from, &urls).is_ok() { urls } else { Vec::new() }
 }
 
-/// Judges who calls.
+/// Validates the caller's identity and returns the route of the stream.
 pub(super) fn admit(
     metadata: &MetadataMap,
-    whoami: &Whoami,
+    local: &LocalIdentity,
     is_removed: impl Fn(NodeId) -> bool,
 ) -> Result<Route, Status> {
     let number = |key: &str| {
@@ -123,7 +123,7 @@ pub(super) fn admit(
     let protocol = number(PROTOCOL)?;
     if protocol < PROTOCOL_VERSION {
         return Err(Status::failed_precondition(format!(
-            "protocol version {protocol} of the caller is that of an earlier release, such as \
+            "protocol version {protocol} of the caller belongs to an earlier release, such as \
              0.1.0, whose data directories have no ids; this member has version \
              {PROTOCOL_VERSION}. Stop all members, and start them with the same release"
         )));
@@ -136,19 +136,19 @@ pub(super) fn admit(
     }
     let from = NodeId::new(number(FROM)?).in_directory(number(DIRECTORY)?);
     let (cluster, to) = (number(CLUSTER)?, NodeId::new(number(TO)?));
-    if cluster != whoami.cluster {
+    if cluster != local.cluster {
         let founders = metadata.get(FOUNDERS).and_then(|value| value.to_str().ok());
-        return Err(Status::failed_precondition(foreign(cluster, founders, whoami)));
+        return Err(Status::failed_precondition(foreign(cluster, founders, local)));
     }
-    if to.value() != whoami.member.value() {
+    if to.value() != local.member.value() {
         return Err(Status::failed_precondition(format!(
             "this is member {:x}, not member {:x}: a peer URL in --initial-cluster leads to the \
              wrong member",
-            whoami.member.value(),
+            local.member.value(),
             to.value()
         )));
     }
-    if from.value() == whoami.member.value() {
+    if from.value() == local.member.value() {
         return Err(Status::failed_precondition(format!(
             "member {:x} calls itself: each member needs its own name and peer URL in \
              --initial-cluster",
@@ -164,40 +164,40 @@ pub(super) fn admit(
             metadata,
         ));
     }
-    Ok(Route { from, to: whoami.member })
+    Ok(Route { from, to: local.member })
 }
 
-/// Returns why a caller of another cluster is refused.
-fn foreign(caller: u64, theirs: Option<&str>, whoami: &Whoami) -> String {
-    let Whoami { cluster, founded, member, founders } = whoami;
+/// Returns the error message for a caller from another cluster.
+fn foreign(caller: u64, theirs: Option<&str>, local: &LocalIdentity) -> String {
+    let LocalIdentity { cluster, founded, member, founders } = local;
     if caller == *founded {
         let member = member.value();
         return format!(
             "member {member:x} belongs to the cluster {cluster:x}, which began when a member of \
              the caller's cluster {caller:x} was started with --force-new-cluster: both clusters \
-             go on, each with its own data. Keep one of them ('When a majority is lost' in \
+             keep running, each with its own data. Keep one of them ('When a majority is lost' in \
              docs/backup.md)"
         );
     }
     let theirs = theirs.unwrap_or("unknown members");
     if theirs == &**founders {
         return format!(
-            "cluster id {caller:x} of the caller is not {cluster:x}, the one of the member called, \
-             and both name the same members: --initial-cluster-token differs, or one of the two \
-             has the data of another cluster, such as a restored backup"
+            "cluster id {caller:x} of the caller is not {cluster:x}, the receiver's cluster id, \
+             although both list the same members: --initial-cluster-token differs, or one of the \
+             two has the data of another cluster, such as a restored backup"
         );
     }
     format!(
-        "cluster id {caller:x} of the caller is not {cluster:x}, the one of the member called: the \
-         caller's --initial-cluster names {theirs}, the other one {founders}. \
+        "cluster id {caller:x} of the caller is not {cluster:x}, the receiver's cluster id: the \
+         caller's --initial-cluster lists {theirs}, and the receiver's lists {founders}. \
          --initial-cluster and --initial-cluster-token must be the same on all members that found \
-         a cluster. To add a member to a cluster that runs, start it with \
-         '--initial-cluster-state existing'"
+         a cluster. To add a member to a running cluster, start it with '--initial-cluster-state \
+         existing'"
     )
 }
 
-/// Whether a refusal says that the caller is no member any more.
-pub(super) fn says_removed(status: &Status) -> bool {
+/// Returns whether the caller was rejected because it was removed from the cluster.
+pub(super) fn is_removal(status: &Status) -> bool {
     status.code() == Code::FailedPrecondition && status.metadata().contains_key(REMOVED)
 }
 
@@ -205,15 +205,15 @@ pub(super) fn says_removed(status: &Status) -> bool {
 mod tests {
     use super::*;
 
-    fn whoami(cluster: u64, founded: u64, member: u64) -> Whoami {
+    fn local(cluster: u64, founded: u64, member: u64) -> LocalIdentity {
         let member = NodeId::new(member).in_directory(0xd0 + member);
-        Whoami { cluster, founded, member, founders: format!("http://h:{cluster}").into() }
+        LocalIdentity { cluster, founded, member, founders: format!("http://h:{cluster}").into() }
     }
 
     fn call(cluster: u64, from: u64, to: u64) -> Result<Route, Status> {
         let mut request = Request::new(());
-        introduce(&mut request, &whoami(cluster, cluster, from), NodeId::new(to));
-        admit(request.metadata(), &whoami(0xc, 0xa, 1), |peer| peer.value() == 4)
+        introduce(&mut request, &local(cluster, cluster, from), NodeId::new(to));
+        admit(request.metadata(), &local(0xc, 0xa, 1), |peer| peer.value() == 4)
     }
 
     #[test]
@@ -227,18 +227,18 @@ mod tests {
     }
 
     #[test]
-    fn a_caller_says_where_it_can_be_called() {
+    fn a_caller_advertises_its_urls() {
         let urls = ["http://h:1".to_owned(), "http://[::1]:2".to_owned()];
         let (mut request, caller) = (Request::new(()), NodeId::new(2));
-        assert!(urls_left(request.metadata(), caller).is_empty());
-        leave_urls(&mut request, &urls);
-        assert_eq!(urls_left(request.metadata(), caller), urls);
-        leave_urls(&mut request, &["nowhere".to_owned()]);
-        assert!(urls_left(request.metadata(), caller).is_empty());
+        assert!(advertised_urls(request.metadata(), caller).is_empty());
+        advertise_urls(&mut request, &urls);
+        assert_eq!(advertised_urls(request.metadata(), caller), urls);
+        advertise_urls(&mut request, &["nowhere".to_owned()]);
+        assert!(advertised_urls(request.metadata(), caller).is_empty());
     }
 
     #[test]
-    fn a_caller_says_which_connection_it_uses() {
+    fn a_caller_sends_its_connection_class() {
         let mut request = Request::new(());
         assert_eq!(connection_class(request.metadata()), ConnectionClass::Control);
         for class in [ConnectionClass::Data, ConnectionClass::Control] {
@@ -248,7 +248,7 @@ mod tests {
     }
 
     #[test]
-    fn others_are_refused_with_the_reason() {
+    fn others_are_rejected_with_the_reason() {
         let reason =
             |result: Result<Route, Status>| result.expect_err("refused").message().to_owned();
         let foreign = reason(call(0xd, 2, 1));
@@ -258,14 +258,14 @@ mod tests {
         assert!(reason(call(0xc, 2, 3)).contains("this is member 1, not member 3"));
         assert!(reason(call(0xc, 1, 1)).contains("member 1 calls itself"));
         let removed = call(0xc, 4, 1).expect_err("refused");
-        assert!(says_removed(&removed), "{removed}");
-        assert!(!says_removed(&call(0xd, 2, 1).expect_err("refused")));
-        let stranger = admit(&MetadataMap::new(), &whoami(0xc, 0xa, 1), |_| false);
-        assert!(reason(stranger).contains("clients connect to a client URL"));
+        assert!(is_removal(&removed), "{removed}");
+        assert!(!is_removal(&call(0xd, 2, 1).expect_err("refused")));
+        let non_member = admit(&MetadataMap::new(), &local(0xc, 0xa, 1), |_| false);
+        assert!(reason(non_member).contains("clients connect to a client URL"));
         let mut earlier = Request::new(());
-        introduce(&mut earlier, &whoami(0xc, 0xc, 2), NodeId::new(1));
+        introduce(&mut earlier, &local(0xc, 0xc, 2), NodeId::new(1));
         put_number(earlier.metadata_mut(), PROTOCOL, 1);
-        let earlier = admit(earlier.metadata(), &whoami(0xc, 0xa, 1), |_| false);
+        let earlier = admit(earlier.metadata(), &local(0xc, 0xa, 1), |_| false);
         assert!(reason(earlier).contains("an earlier release, such as 0.1.0"));
     }
 }

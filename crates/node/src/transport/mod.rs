@@ -1,8 +1,8 @@
-//! Members talk over gRPC: long-lived streams, made again with growing pauses when they break.
+//! The peer transport: long-lived gRPC streams that reconnect with exponential backoff.
 //!
-//! The streams follow the membership: those to new members are made, those to removed ones end. A
-//! caller that is unknown here may be a member by entries that are still to come, so it is heard,
-//! as Raft wants it; who was removed for good is refused, and told so.
+//! Streams are opened to new members and closed to removed ones. An unknown caller is accepted, as
+//! Raft requires, because the local log may lack the entry that added it. A permanently removed
+//! caller is rejected with that reason.
 //!
 //! Each member opens two connections to each other member. The *control* connection carries small
 //! messages, the *data* connection entries, proposals and parts of snapshots
@@ -10,18 +10,17 @@
 //! heartbeat behind them would come too late. HTTP/2 streams of one connection share these buffers,
 //! so they are not enough.
 //!
-//! Each connection has three streams, one an RPC of Raft: `AppendEntries` for the requests of a
-//! leader, `RequestVote` for those of a candidate, `Forward` for those of a follower with clients.
-//! Answers come back on the stream of the same RPC, on the connection of their own class. A peer is
-//! connected while both connections are up; when one ends, both are replaced. A message that has no
-//! stream, or finds its queue full, is dropped: Raft allows for loss, and a slow peer must hold up
-//! nobody else.
+//! Each connection has three streams: `AppendEntries` for a leader's requests, `RequestVote` for a
+//! candidate's, and `Forward` for a follower's. A reply uses the stream of the same RPC, on the
+//! connection of the reply's class. A peer is connected while both connections are up; if one ends,
+//! both are replaced. If a stream is missing or its queue is full, the message is dropped. Raft
+//! tolerates loss, and a slow peer must not delay the others.
 //!
-//! A stream's metadata names the cluster, the sender and the receiver, and the data directories of
-//! both. What does not fit is refused, and both sides say why. A message for another data directory
-//! of a member than the one that answers is dropped. The messages are encoded, checked and judged
-//! by [`quorate_wire`]: one that was damaged on the way or makes no sense ends the connection it
-//! came on, and never reaches the replica.
+//! A stream's metadata identifies the cluster, the sender, the receiver and their data directories.
+//! On a mismatch the stream is rejected, and both sides log the reason. A message is dropped if the
+//! connected peer has a different data directory than the addressee. [`quorate_wire`] encodes and
+//! validates the messages. A damaged or malformed message closes its connection and never reaches
+//! the replica.
 
 mod identity;
 mod inbound;
@@ -44,56 +43,55 @@ use quorate_wire::Outgoing;
 use tokio::sync::mpsc;
 use tokio::task::JoinHandle;
 
-use crate::config::Peer;
-use crate::inbox::{Event, Inbox};
-use crate::machine::Machine;
+use crate::config::{Names, Peer};
+use crate::driver::Machine;
+use crate::driver::inbox::{Event, Inbox};
 use crate::metrics::{PeerCounters, PeerMetrics};
-use crate::names::Names;
 
-/// Messages that may wait for one stream. The owner gives out entries only while half of it is
-/// free.
+/// The capacity of a stream's queue, in messages. The driver sends entries only while more than
+/// half of it is free.
 const QUEUE_MAX: usize = 16;
 
-/// Entries, requests and answers of one kind to one peer; a message larger than this ends the
-/// connection. A proposal is far smaller, and so is an append, which ends after about a megabyte.
+/// The maximum size of a message; a larger one closes the connection. Proposals and appends are far
+/// smaller.
 const MESSAGE_BYTES_MAX: usize = 64 * 1024 * 1024;
 
-/// HTTP/2 windows: room for what may be under way between two members.
+/// The HTTP/2 windows, sized for the data in flight between two members.
 const STREAM_WINDOW: u32 = 8 * 1024 * 1024;
 const CONNECTION_WINDOW: u32 = 16 * 1024 * 1024;
 
-/// Who this member is on the wire.
+/// This member's identity in the peer protocol.
 #[derive(Clone, Debug)]
-pub(crate) struct Whoami {
+pub(crate) struct LocalIdentity {
     pub(crate) cluster: u64,
     /// The id that the cluster was founded with. It differs after `--force-new-cluster`.
     pub(crate) founded: u64,
     pub(crate) member: NodeId,
-    /// The peer URLs of the members that the settings name, for messages to people.
+    /// The peer URLs of the configured members, for error messages.
     pub(crate) founders: Arc<str>,
 }
 
-/// Returns a member by its number alone, whatever its data directory. A member has one process at a
-/// time, so this is the key of its connections, and all that callers of a node see.
-pub(crate) const fn seat(id: NodeId) -> NodeId {
+/// Returns the id without its data directory. A member runs one process at a time, so connections
+/// are keyed by this id. The public API also uses it.
+pub(crate) const fn member_number(id: NodeId) -> NodeId {
     NodeId::new(id.value())
 }
 
 /// The streams to and from one peer.
 #[derive(Debug, Default)]
-struct Slot {
+struct PeerState {
     id: NodeId,
     names: Names,
-    /// Those that this member opened, with the member that answered; `None` unless both connections
-    /// are up.
+    /// The outbound streams and the id of the member that accepted them. `None` unless both
+    /// connections are up.
     requests: Mutex<Option<(NodeId, ByClass<Requests>)>>,
-    /// Those that the peer opened.
+    /// The inbound streams.
     replies: Mutex<ByClass<Replies>>,
-    /// Where it said that it can be called, when it called last.
-    urls_left: Mutex<Vec<String>>,
-    /// The owner found the queue for entries full and wants to hear when it has room again.
-    wants_room: AtomicBool,
-    /// Whether this is a peer, and not just a caller.
+    /// The URLs that the peer advertised when it last connected.
+    advertised_urls: Mutex<Vec<String>>,
+    /// True if the driver found the append queue full and must be woken when it has capacity.
+    wants_capacity: AtomicBool,
+    /// True for a known peer, false for an unknown caller.
     is_peer: AtomicBool,
     counters: PeerCounters,
 }
@@ -130,14 +128,14 @@ struct Requests {
 
 #[derive(Debug, Default)]
 struct Replies {
-    /// The member that opened them.
+    /// The member that opened these streams.
     caller: NodeId,
     append: Option<mpsc::Sender<AppendEntriesResponse>>,
     vote: Option<mpsc::Sender<RequestVoteResponse>>,
     forward: Option<mpsc::Sender<ForwardResponse>>,
 }
 
-impl Slot {
+impl PeerState {
     /// Returns the name of the peer as the log shows it.
     fn name(&self) -> String {
         self.names.of(self.id)
@@ -150,12 +148,12 @@ impl Replies {
     }
 }
 
-/// The streams to and from all peers. The owner adds and removes links; callers that this member
-/// does not know yet, because its log is behind, get a slot when they call.
+/// The streams to and from all peers. The driver adds and removes peers. A caller that the local
+/// log does not list yet is added when it connects.
 #[derive(Debug, Default)]
 pub(crate) struct Peers {
-    slots: RwLock<BTreeMap<NodeId, Arc<Slot>>>,
-    /// Who was removed for good, and is told so.
+    states: RwLock<BTreeMap<NodeId, Arc<PeerState>>>,
+    /// The permanently removed members, whose connections are rejected.
     removed: RwLock<Removed>,
     names: Names,
 }
@@ -163,25 +161,25 @@ pub(crate) struct Peers {
 /// The former members.
 #[derive(Debug, Default)]
 pub(crate) struct Removed {
-    /// The former members, also former data directories of members.
+    /// The ids of removed members and of replaced data directories.
     pub(crate) ids: BTreeSet<NodeId>,
     /// The numbers of the present members.
     pub(crate) members: BTreeSet<u64>,
 }
 
 impl Removed {
-    /// Returns whether a caller is no member any more. A new data directory of a member may be one
-    /// soon.
+    /// Returns whether a caller was removed. A current member with a new data directory is
+    /// accepted, because it may be about to rejoin.
     fn contains(&self, id: NodeId) -> bool {
         let was_member = || self.ids.iter().any(|removed| removed.value() == id.value());
         self.ids.contains(&id) || !self.members.contains(&id.value()) && was_member()
     }
 }
 
-pub(crate) type Slots = Arc<Peers>;
+pub(crate) type SharedPeers = Arc<Peers>;
 
-/// Peers that are remembered at most: those who come and go, and callers that are not known.
-const SLOTS_MAX: usize = 256;
+/// The maximum number of tracked peers, including unknown callers.
+const PEERS_MAX: usize = 256;
 
 impl Peers {
     pub(crate) fn new(names: Names) -> Self {
@@ -193,41 +191,42 @@ impl Peers {
         self.names.of(id)
     }
 
-    fn get(&self, id: NodeId) -> Option<Arc<Slot>> {
-        self.slots.read().unwrap_or_else(PoisonError::into_inner).get(&seat(id)).cloned()
+    fn get(&self, id: NodeId) -> Option<Arc<PeerState>> {
+        self.states.read().unwrap_or_else(PoisonError::into_inner).get(&member_number(id)).cloned()
     }
 
-    /// The slot of a peer, made if there is none; `None` if there are too many.
-    fn admit(&self, id: NodeId) -> Option<Arc<Slot>> {
-        let id = seat(id);
-        let mut slots = self.slots.write().unwrap_or_else(PoisonError::into_inner);
-        if !slots.contains_key(&id) && SLOTS_MAX <= slots.len() {
+    /// Returns the state of a peer, creating it if needed. Returns `None` if there are too many
+    /// peers.
+    fn admit(&self, id: NodeId) -> Option<Arc<PeerState>> {
+        let id = member_number(id);
+        let mut states = self.states.write().unwrap_or_else(PoisonError::into_inner);
+        if !states.contains_key(&id) && PEERS_MAX <= states.len() {
             return None;
         }
-        let new = || Arc::new(Slot { id, names: self.names.clone(), ..Slot::default() });
-        Some(slots.entry(id).or_insert_with(new).clone())
+        let new = || Arc::new(PeerState { id, names: self.names.clone(), ..PeerState::default() });
+        Some(states.entry(id).or_insert_with(new).clone())
     }
 
-    /// Forgets those who neither are peers nor call.
+    /// Forgets the callers that are not peers and have no open stream.
     fn tidy(&self, is_peer: impl Fn(NodeId) -> bool) {
-        let mut slots = self.slots.write().unwrap_or_else(PoisonError::into_inner);
-        slots.retain(|id, slot| {
-            let replies = lock(&slot.replies);
+        let mut states = self.states.write().unwrap_or_else(PoisonError::into_inner);
+        states.retain(|id, state| {
+            let replies = lock(&state.replies);
             is_peer(*id) || replies.control.is_open() || replies.data.is_open()
         });
     }
 
-    /// What is counted of each peer.
+    /// Returns the metrics of each peer.
     pub(crate) fn metrics(&self) -> Vec<PeerMetrics> {
-        let slots = self.slots.read().unwrap_or_else(PoisonError::into_inner);
-        let peers = slots.iter().filter(|(_, slot)| slot.is_peer.load(Ordering::Relaxed));
-        peers.map(|(id, slot)| slot.counters.read(*id, lock(&slot.requests).is_some())).collect()
+        let states = self.states.read().unwrap_or_else(PoisonError::into_inner);
+        let peers = states.iter().filter(|(_, state)| state.is_peer.load(Ordering::Relaxed));
+        peers.map(|(id, state)| state.counters.read(*id, lock(&state.requests).is_some())).collect()
     }
 
     fn mark(&self, is_peer: impl Fn(NodeId) -> bool) {
-        let slots = self.slots.read().unwrap_or_else(PoisonError::into_inner);
-        for (id, slot) in slots.iter() {
-            slot.is_peer.store(is_peer(*id), Ordering::Relaxed);
+        let states = self.states.read().unwrap_or_else(PoisonError::into_inner);
+        for (id, state) in states.iter() {
+            state.is_peer.store(is_peer(*id), Ordering::Relaxed);
         }
     }
 
@@ -236,14 +235,14 @@ impl Peers {
     }
 }
 
-/// The streams to all peers, and those who keep them up.
+/// The streams to all peers, and the tasks that maintain them.
 pub(crate) struct Transport<M: StateMachine> {
-    whoami: Whoami,
-    /// Where the others reach this member.
+    local: LocalIdentity,
+    /// The peer URLs of this member.
     urls: Arc<[String]>,
-    patience: Patience,
+    timeouts: Timeouts,
     inbox: Arc<Inbox<M>>,
-    slots: Slots,
+    states: SharedPeers,
     links: BTreeMap<NodeId, Link>,
 }
 
@@ -254,43 +253,43 @@ struct Link {
     task: JoinHandle<()>,
 }
 
-/// How patient the transport is.
+/// The timeouts of the transport.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Patience {
-    /// For a connection to come about, and for a sign of life on one.
+pub(crate) struct Timeouts {
+    /// The timeout for connecting, and for a keep-alive response.
     pub(crate) silence_max: Duration,
 }
 
 impl<M: Machine> Transport<M> {
-    /// Listens for the peers; to be called in the runtime that is to carry the streams.
+    /// Starts listening for peers. The streams run in the current runtime.
     pub(crate) fn start(
-        whoami: Whoami,
+        local: LocalIdentity,
         urls: Vec<String>,
         listeners: Vec<std::net::TcpListener>,
-        patience: Patience,
-        slots: Slots,
+        timeouts: Timeouts,
+        states: SharedPeers,
         inbox: &Arc<Inbox<M>>,
     ) -> std::io::Result<Self> {
         for listener in listeners {
-            inbound::start(&whoami, listener, patience, &slots, inbox)?;
+            inbound::start(&local, listener, timeouts, &states, inbox)?;
         }
         let (urls, inbox) = (urls.into(), inbox.clone());
-        Ok(Self { whoami, urls, patience, inbox, slots, links: BTreeMap::new() })
+        Ok(Self { local, urls, timeouts, inbox, states, links: BTreeMap::new() })
     }
 
-    pub(crate) const fn whoami(&self) -> &Whoami {
-        &self.whoami
+    pub(crate) const fn local(&self) -> &LocalIdentity {
+        &self.local
     }
 
-    pub(crate) const fn patience(&self) -> Patience {
-        self.patience
+    pub(crate) const fn timeouts(&self) -> Timeouts {
+        self.timeouts
     }
 
-    /// Connects to these peers, and to no others. Without an address, a connection that is there
-    /// stays; else one is made to where the peer said that it can be called, if it has called.
+    /// Connects to exactly these peers. For a peer without URLs, keeps the existing connection, or
+    /// else uses the URLs that the peer advertised.
     pub(crate) fn connect_to(&mut self, peers: &BTreeMap<NodeId, Option<Vec<String>>>) {
         // Two data directories of one member are at the same address.
-        let by_number = peers.iter().map(|(id, urls)| (seat(*id), urls.clone()));
+        let by_number = peers.iter().map(|(id, urls)| (member_number(*id), urls.clone()));
         let peers: &BTreeMap<NodeId, Option<Vec<String>>> = &by_number.collect();
         let is_over = |id: &NodeId, link: &Link| match peers.get(id) {
             Some(Some(urls)) => *urls != link.urls,
@@ -300,8 +299,8 @@ impl<M: Machine> Transport<M> {
         let over: Vec<_> = self.links.extract_if(.., |id, link| is_over(id, link)).collect();
         for (id, link) in over {
             link.task.abort();
-            if let Some(slot) = self.slots.get(id)
-                && let Some((id, _)) = lock(&slot.requests).take()
+            if let Some(state) = self.states.get(id)
+                && let Some((id, _)) = lock(&state.requests).take()
             {
                 self.inbox.push(Event::Disconnected(id));
             }
@@ -310,40 +309,40 @@ impl<M: Machine> Transport<M> {
             if self.links.contains_key(&id) {
                 continue;
             }
-            let Some(slot) = self.slots.admit(id) else { continue };
-            let urls = urls.clone().unwrap_or_else(|| lock(&slot.urls_left).clone());
+            let Some(state) = self.states.admit(id) else { continue };
+            let urls = urls.clone().unwrap_or_else(|| lock(&state.advertised_urls).clone());
             if urls.is_empty() {
                 continue;
             }
             let (own_urls, peer) = (self.urls.clone(), Peer { id, urls: urls.clone() });
-            let (patience, inbox) = (self.patience, &self.inbox);
-            let task = outbound::start(&self.whoami, own_urls, peer, patience, slot, inbox);
+            let (timeouts, inbox) = (self.timeouts, &self.inbox);
+            let task = outbound::start(&self.local, own_urls, peer, timeouts, state, inbox);
             self.links.insert(id, Link { urls, task });
         }
-        self.slots.tidy(|id| peers.contains_key(&id));
-        self.slots.mark(|id| peers.contains_key(&id));
+        self.states.tidy(|id| peers.contains_key(&id));
+        self.states.mark(|id| peers.contains_key(&id));
     }
 
-    /// These were removed from the cluster: when they call, they are told.
-    pub(crate) fn refuse(&self, removed: Removed) {
-        *self.slots.removed.write().unwrap_or_else(PoisonError::into_inner) = removed;
+    /// Sets the removed members, whose connections are rejected from now on.
+    pub(crate) fn reject(&self, removed: Removed) {
+        *self.states.removed.write().unwrap_or_else(PoisonError::into_inner) = removed;
     }
 
     /// Sends a message, or drops it.
     pub(crate) fn send(&self, message: PeerMessage) {
-        let Some(slot) = self.slots.get(message.to) else { return };
+        let Some(state) = self.states.get(message.to) else { return };
         let (class, mut to) = (message.connection_class(), message.to);
-        let is_question = matches!(
+        let is_vote_request = matches!(
             message.body,
             Body::Raft(RaftMessage::PreVote { .. } | RaftMessage::Vote { .. })
         );
         let outgoing = quorate_wire::encode(message);
-        let (requests, replies) = (lock(&slot.requests), lock(&slot.replies));
-        if is_question
+        let (requests, replies) = (lock(&state.requests), lock(&state.replies));
+        if is_vote_request
             && to.directory() == 0
             && let Some((present, _)) = &*requests
         {
-            // A founder knows the numbers of the others, and not their data directories.
+            // An initial member knows the numbers of its peers, but not their data directories.
             to = *present;
         }
         let requests = requests.as_ref().filter(|(present, _)| *present == to);
@@ -360,52 +359,52 @@ impl<M: Machine> Transport<M> {
             Outgoing::ForwardReply(m) => offer(replies.forward.as_ref(), m),
         };
         match sent {
-            Some(bytes) => slot.counters.on_sent(bytes),
+            Some(bytes) => state.counters.on_sent(bytes),
             None => {
-                slot.counters.on_dropped();
+                state.counters.on_dropped();
                 tracing::trace!("a message was dropped: no connection, or its queue is full");
             }
         }
     }
 
-    /// Shows how far a peer is, which only a leader knows.
-    pub(crate) fn show_matched(&self, peer: NodeId, matched: Option<u64>) {
-        if let Some(slot) = self.slots.get(peer) {
-            slot.counters.show_matched(matched);
+    /// Publishes a peer's match index, which only a leader knows.
+    pub(crate) fn publish_match_index(&self, peer: NodeId, match_index: Option<u64>) {
+        if let Some(state) = self.states.get(peer) {
+            state.counters.publish_match_index(match_index);
         }
     }
 
-    /// A peer took so long to answer a heartbeat.
+    /// Records the round-trip time of a heartbeat.
     pub(crate) fn on_round_trip(&self, peer: NodeId, time: Duration) {
-        if let Some(slot) = self.slots.get(peer) {
-            slot.counters.on_round_trip(time);
+        if let Some(state) = self.states.get(peer) {
+            state.counters.on_round_trip(time);
         }
     }
 
     /// Returns whether this member has a connection to `peer`.
     pub(crate) fn is_connected(&self, peer: NodeId) -> bool {
-        let is_present = |slot: Arc<Slot>| {
-            let requests = lock(&slot.requests);
-            requests.as_ref().is_some_and(|(id, _)| *id == peer || seat(*id) == peer)
+        let is_present = |state: Arc<PeerState>| {
+            let requests = lock(&state.requests);
+            requests.as_ref().is_some_and(|(id, _)| *id == peer || member_number(*id) == peer)
         };
-        self.slots.get(peer).is_some_and(is_present)
+        self.states.get(peer).is_some_and(is_present)
     }
 
-    /// Whether there is room for more entries to `peer`. If not, and there is a connection, the
-    /// inbox hears when there is.
-    pub(crate) fn has_room(&self, peer: NodeId) -> bool {
-        let Some(slot) = self.slots.get(peer) else { return false };
-        let requests = lock(&slot.requests);
+    /// Returns whether the queue to `peer` can accept more entries. If the queue is too full, the
+    /// driver is woken once it has capacity again.
+    pub(crate) fn has_capacity(&self, peer: NodeId) -> bool {
+        let Some(state) = self.states.get(peer) else { return false };
+        let requests = lock(&state.requests);
         let Some((_, requests)) = requests.as_ref().filter(|(id, _)| *id == peer) else {
             return false;
         };
-        let room = requests.data.append.capacity() > QUEUE_MAX / 2;
-        slot.wants_room.store(!room, Ordering::Relaxed);
-        room
+        let has_capacity = requests.data.append.capacity() > QUEUE_MAX / 2;
+        state.wants_capacity.store(!has_capacity, Ordering::Relaxed);
+        has_capacity
     }
 }
 
-/// Queues a message if there is room, and says how long it is.
+/// Queues a message and returns its size, or returns `None` if the message was dropped.
 fn offer<T: Message>(stream: Option<&mpsc::Sender<T>>, message: T) -> Option<usize> {
     let stream = stream?;
     let bytes = message.encoded_len();

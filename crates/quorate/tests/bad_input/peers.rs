@@ -15,9 +15,9 @@ fn of_two_clusters() {
     }
     for member in &mut cluster.members {
         let stderr = &member.process().stderr;
-        let rejected = stderr.wait_for("a caller at the peer URL was refused");
+        let rejected = stderr.wait_for("rejected a connection to the peer URL");
         assert!(rejected.contains("ERROR") && rejected.contains("cluster id "), "{rejected}");
-        let rejected = stderr.wait_for("a peer refused this member");
+        let rejected = stderr.wait_for("a peer rejected this member");
         for text in ["ERROR", "cluster id ", "--initial-cluster-token differs"] {
             assert!(rejected.contains(text), "'{text}' is missing: {rejected}");
         }
@@ -37,9 +37,9 @@ fn with_swapped_urls() {
     }
     for member in &mut cluster.members {
         let stderr = &member.process().stderr;
-        let rejected = stderr.wait_for("a caller at the peer URL was refused");
+        let rejected = stderr.wait_for("rejected a connection to the peer URL");
         assert!(rejected.contains("ERROR") && rejected.contains("this is member "), "{rejected}");
-        let rejected = stderr.wait_for("a peer refused this member");
+        let rejected = stderr.wait_for("a peer rejected this member");
         for text in
             ["ERROR", "this is member ", "a peer URL in --initial-cluster leads to the wrong"]
         {

@@ -132,7 +132,7 @@ fn a_lost_data_directory_is_replaced() {
     cluster.members[index].start();
     let stderr = cluster.members[index].process().stderr.clone();
     assert_eq!(cluster.members[index].ended().code(), Some(1), "{}", stderr.text());
-    assert!(stderr.text().contains("came back with another data directory"), "{}", stderr.text());
+    assert!(stderr.text().contains("rejoined with another data directory"), "{}", stderr.text());
     cluster.members[index].data_dir = data_dir;
     cluster.members[index].start();
     cluster.members[index].wait_until_ready();
@@ -319,7 +319,7 @@ fn forcing_a_new_cluster_does_not_stop_the_old_one() {
     stale.start();
     stale.wait_until_ready();
     others.iter().for_each(wait_for_fork_warning);
-    stale.process().stderr.wait_for("a caller at the peer URL was refused");
+    stale.process().stderr.wait_for("rejected a connection to the peer URL");
     for member in others.iter_mut() {
         assert_eq!(member.process().has_ended(), None, "{}", member.name);
         let keys = succeeds(std::slice::from_ref(member), &["get", "key/", "--prefix"]);

@@ -1,0 +1,128 @@
+//! The driver's event queue, which it processes in batches.
+
+use std::sync::{Mutex, PoisonError};
+use std::time::Duration;
+
+use bytes::Bytes;
+use quorate_log::{RealDisk, SyncFailure, Synced};
+use quorate_raft::{Membership, NodeId};
+use quorate_replica::{Members, PeerMessage, SnapshotDone, StateMachine};
+use tokio::sync::{Notify, oneshot};
+
+use super::pending::TransferWaiter;
+use super::replies::{Query, ReadWaiter, ReplyWaiter};
+use crate::error::Halted;
+use crate::membership::change::{Change, ChangeWaiter};
+use crate::status::NodeDetail;
+
+/// An input of the driver.
+pub(crate) enum Event<M: StateMachine> {
+    /// A client proposes a command.
+    Propose(Bytes, ReplyWaiter<M::Reply>),
+    /// A client wants a linearizable read.
+    Read(ReadWaiter),
+    /// A client wants a read with this maximum staleness.
+    ReadWithin(Duration, ReadWaiter),
+    /// A client wants to run a query on the state machine.
+    Query(Box<dyn Query<M>>, Consistency),
+    /// A client requests a leadership transfer. Without a target, the leader picks the voter that
+    /// can take over soonest.
+    TransferLeadership(Option<NodeId>, TransferWaiter),
+    /// A client requests the membership.
+    Membership(oneshot::Sender<Membership>),
+    /// A client requests the members with their metadata.
+    Members(oneshot::Sender<MembersView>),
+    /// A client requests the detailed status, with at most this number of log entries.
+    Detail(u64, oneshot::Sender<NodeDetail>),
+    /// A client requests a membership change.
+    Change(Change, ChangeWaiter),
+    /// One peer rejected this member as removed from the cluster.
+    Rejected,
+    /// A quorum confirmed that this member was removed or replaced.
+    Removed(Halted),
+    /// A client waits until all earlier proposals are answered.
+    Flush(oneshot::Sender<()>),
+    /// A message from a peer arrived.
+    Message(PeerMessage),
+    /// A connection to a peer was made.
+    Connected(NodeId),
+    /// The connection to a peer broke.
+    Disconnected(NodeId),
+    /// A log write finished.
+    Synced(Result<Synced<RealDisk>, SyncFailure<RealDisk>>),
+    /// A snapshot job finished.
+    SnapshotDone(Box<SnapshotDone<RealDisk>>),
+    /// The application requests a shutdown.
+    Stop,
+}
+
+/// Two views of the members.
+#[derive(Clone, Debug)]
+pub(crate) struct MembersView {
+    /// The membership in effect, which may be uncommitted.
+    pub(crate) current: Members,
+    /// The membership at the applied index.
+    pub(crate) applied: Members,
+}
+
+/// The consistency level of a query.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Consistency {
+    /// The state reflects every command that any member answered before the query.
+    Linearizable,
+    /// The state is the local one, which may be stale.
+    Local,
+}
+
+/// The driver's event queue. Only a push to an empty queue needs to wake the driver.
+///
+/// The queue is bounded by its sources: the waiting requests, the peers' windows, and one disk job.
+pub(crate) struct Inbox<M: StateMachine> {
+    /// `None` after the driver has exited. Later events are dropped, which closes their reply
+    /// channels.
+    events: Mutex<Option<Vec<Event<M>>>>,
+    wake: Notify,
+}
+
+impl<M: StateMachine> Inbox<M> {
+    pub(crate) fn new() -> Self {
+        Self { events: Mutex::new(Some(Vec::new())), wake: Notify::new() }
+    }
+
+    /// Adds an event.
+    pub(crate) fn push(&self, event: Event<M>) {
+        let mut queue = self.events.lock().unwrap_or_else(PoisonError::into_inner);
+        let Some(events) = queue.as_mut() else { return };
+        let first = events.is_empty();
+        events.push(event);
+        drop(queue);
+        if first {
+            self.wake.notify_one();
+        }
+    }
+
+    /// Wakes the driver for a round without an event.
+    pub(crate) fn poke(&self) {
+        self.wake.notify_one();
+    }
+
+    /// Waits for an event or a poke.
+    pub(crate) async fn wait(&self) {
+        self.wake.notified().await;
+    }
+
+    /// Swaps the queued events with `into`, which must be empty.
+    pub(crate) fn take(&self, into: &mut Vec<Event<M>>) {
+        debug_assert!(into.is_empty(), "the previous batch was processed");
+        let mut queue = self.events.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some(events) = queue.as_mut() {
+            std::mem::swap(events, into);
+        }
+    }
+
+    /// Closes the queue and returns the remaining events.
+    pub(crate) fn close(&self) -> Vec<Event<M>> {
+        let mut queue = self.events.lock().unwrap_or_else(PoisonError::into_inner);
+        queue.take().unwrap_or_default()
+    }
+}

@@ -1,0 +1,246 @@
+//! Log messages about a missing leader: the duration of the outage and the number of reachable
+//! voters.
+
+use std::collections::BTreeSet;
+use std::fmt;
+use std::time::Duration;
+
+use quorate_raft::{Instant, Membership, NodeId};
+
+use super::{Driver, Machine};
+use crate::transport::member_number;
+
+/// The number of election timeouts before a missing leader is logged. A healthy cluster elects a
+/// leader sooner.
+const ELECTIONS: u32 = 5;
+
+/// The number of election timeouts before missing initial members are logged.
+const ELECTIONS_AT_FOUNDING: u32 = 2;
+
+/// The longest time between two reports of a missing leader.
+const REPORT_INTERVAL_MAX: Duration = Duration::from_secs(60);
+
+/// The time since this member last knew a leader.
+#[derive(Debug)]
+pub(super) struct Leadership {
+    /// The time at which the leader was lost. `None` while there is a leader.
+    missing_since: Option<Instant>,
+    /// The time of the next report.
+    report_at: Instant,
+    /// The time before the first report.
+    report_delay: Duration,
+    /// True once a leader was seen or its absence was logged.
+    is_reported: bool,
+    /// The missing initial members as last published.
+    founders_missing: Vec<NodeId>,
+}
+
+/// A change that the log reports.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Report {
+    /// There is still no leader after this time.
+    Missing(Duration),
+    /// There is a leader again after this time without one.
+    Back(NodeId, Duration),
+}
+
+impl Leadership {
+    /// Returns the state of a member that has just started, perhaps to found a cluster.
+    pub(super) fn new(now: Instant, election_timeout: Duration, is_blank: bool) -> Self {
+        let report_delay = election_timeout * ELECTIONS;
+        let founding = election_timeout * ELECTIONS_AT_FOUNDING;
+        let report_at = now.after(if is_blank { founding } else { report_delay });
+        Self {
+            missing_since: Some(now),
+            report_at,
+            report_delay,
+            is_reported: false,
+            founders_missing: Vec::new(),
+        }
+    }
+
+    /// Returns the time at which [`Self::update`] must be called next.
+    pub(super) fn deadline(&self) -> Instant {
+        if self.missing_since.is_some() { self.report_at } else { Instant::NEVER }
+    }
+
+    /// Records the leader known at `now`, and returns a report if one is due.
+    pub(super) fn update(&mut self, now: Instant, leader: Option<NodeId>) -> Option<Report> {
+        match (leader, self.missing_since) {
+            (Some(_), None) => None,
+            (Some(leader), Some(since)) => {
+                self.missing_since = None;
+                // The first election after a start is expected, so it is not reported.
+                let is_reported = std::mem::replace(&mut self.is_reported, true);
+                is_reported.then(|| Report::Back(leader, now.since(since)))
+            }
+            (None, None) => {
+                self.missing_since = Some(now);
+                self.report_at = now.after(self.report_delay);
+                None
+            }
+            (None, Some(_)) if now < self.report_at => None,
+            (None, Some(since)) => {
+                let missing = now.since(since);
+                self.report_at = now.after(missing.min(REPORT_INTERVAL_MAX));
+                self.is_reported = true;
+                Some(Report::Missing(missing))
+            }
+        }
+    }
+}
+
+impl<M: Machine> Driver<M> {
+    /// Logs a long absence of a leader, and the end of an absence.
+    pub(super) fn report_leadership(&mut self, now: Instant, leader: Option<NodeId>) {
+        let missing = self.founders_missing();
+        if missing != self.leadership.founders_missing {
+            self.shared.status.publish_founders_missing(&missing);
+            self.leadership.founders_missing.clone_from(&missing);
+        }
+        match self.leadership.update(now, leader) {
+            None => {}
+            Some(Report::Back(leader, missing)) => {
+                let (leader, missing) = (self.shared.peers.name(leader), HumanDuration(missing));
+                tracing::info!("{leader} leads, after {missing} without a leader");
+            }
+            Some(Report::Missing(_)) if !missing.is_empty() => {
+                let names = missing.iter().map(|id| self.shared.peers.name(*id));
+                let names = names.collect::<Vec<_>>().join(", ");
+                tracing::warn!(
+                    "waiting for a leader, or for {names}: a new cluster begins when all its \
+                     initial members run"
+                );
+            }
+            Some(Report::Missing(missing)) => {
+                let own = self.replica.raft().id();
+                let is_reachable = |id| id == own || self.transport.is_connected(id);
+                let reach = Reach::of(self.replica.raft().membership(), is_reachable);
+                let missing = HumanDuration(missing);
+                tracing::warn!(
+                    "no leader for {missing}: {reach}; writes and linearizable reads time out"
+                );
+            }
+        }
+    }
+
+    /// Returns the unreachable initial members while the log is blank.
+    fn founders_missing(&self) -> Vec<NodeId> {
+        if !self.replica.raft().is_blank() {
+            return Vec::new();
+        }
+        let own = member_number(self.replica.raft().id());
+        let founders = self.replica.peers().filter(|id| *id == member_number(*id) && *id != own);
+        founders.filter(|id| !self.transport.is_connected(*id)).collect()
+    }
+}
+
+/// The voters that this member reaches.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+struct Reach {
+    reachable: usize,
+    voters: usize,
+}
+
+impl Reach {
+    /// Computes the reachable voters. In a joint configuration, it picks the half that lacks a
+    /// majority.
+    fn of(membership: &Membership, is_reachable: impl Fn(NodeId) -> bool) -> Self {
+        let count = |voters: &BTreeSet<NodeId>| Self {
+            reachable: voters.iter().filter(|id| is_reachable(**id)).count(),
+            voters: voters.len(),
+        };
+        let (incoming, outgoing) = (count(&membership.incoming), count(&membership.outgoing));
+        let is_outgoing = membership.is_joint() && outgoing.reachable < outgoing.needed();
+        if is_outgoing && incoming.needed() <= incoming.reachable { outgoing } else { incoming }
+    }
+
+    /// Returns the size of a majority.
+    const fn needed(self) -> usize {
+        self.voters / 2 + 1
+    }
+}
+
+impl fmt::Display for Reach {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Self { reachable, voters } = self;
+        write!(f, "{reachable} of {voters} voters reachable, {} needed", self.needed())
+    }
+}
+
+/// A human-readable duration: `36 ms`, `1.4 s`, `76 s`.
+struct HumanDuration(Duration);
+
+impl fmt::Display for HumanDuration {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let millis = self.0.as_millis();
+        let tenths = (millis + 50) / 100;
+        match (tenths / 10, tenths % 10) {
+            (0, _) => write!(f, "{millis} ms"),
+            (seconds @ 1..10, tenth @ 1..) => write!(f, "{seconds}.{tenth} s"),
+            (seconds, _) => write!(f, "{seconds} s"),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const ONE: NodeId = NodeId::new(1);
+    const TWO: NodeId = NodeId::new(2);
+
+    fn at(millis: u64) -> Instant {
+        Instant::new(Duration::from_millis(millis))
+    }
+
+    fn missing(millis: u64) -> Option<Report> {
+        Some(Report::Missing(Duration::from_millis(millis)))
+    }
+
+    #[test]
+    fn a_missing_leader_is_reported_again_and_again_until_there_is_one() {
+        let mut leadership = Leadership::new(at(0), Duration::from_secs(1), false);
+        assert_eq!(leadership.update(at(900), Some(ONE)), None, "the first election is not logged");
+        assert_eq!(leadership.deadline(), Instant::NEVER);
+        assert_eq!(leadership.update(at(10_000), None), None);
+        assert_eq!(leadership.deadline(), at(15_000));
+        assert_eq!(leadership.update(at(14_999), None), None);
+        assert_eq!(leadership.update(at(15_000), None), missing(5_000));
+        assert_eq!(leadership.deadline(), at(20_000));
+        assert_eq!(leadership.update(at(20_000), None), missing(10_000));
+        assert_eq!(leadership.update(at(110_000), None), missing(100_000));
+        assert_eq!(leadership.deadline(), at(170_000), "at least once a minute");
+        let back = Report::Back(TWO, Duration::from_secs(101));
+        assert_eq!(leadership.update(at(111_000), Some(TWO)), Some(back));
+        assert_eq!(leadership.update(at(111_001), Some(TWO)), None);
+    }
+
+    #[test]
+    fn a_member_that_never_finds_a_leader_reports_it_too() {
+        let mut leadership = Leadership::new(at(0), Duration::from_secs(1), false);
+        assert_eq!(leadership.update(at(5_000), None), missing(5_000));
+        let back = Report::Back(ONE, Duration::from_secs(6));
+        assert_eq!(leadership.update(at(6_000), Some(ONE)), Some(back));
+    }
+
+    #[test]
+    fn the_half_without_a_majority_is_counted() {
+        let ids = |ids: &[u64]| ids.iter().copied().map(NodeId::new).collect::<BTreeSet<_>>();
+        let reach = |membership: &Membership, up: &[u64]| {
+            Reach::of(membership, |id| up.contains(&id.value())).to_string()
+        };
+        let three = Membership::of_voters(ids(&[1, 2, 3]));
+        assert_eq!(reach(&three, &[1]), "1 of 3 voters reachable, 2 needed");
+        let joint = Membership { incoming: ids(&[1, 4]), outgoing: ids(&[1, 2, 3]), ..three };
+        assert_eq!(reach(&joint, &[1, 4]), "1 of 3 voters reachable, 2 needed");
+        assert_eq!(reach(&joint, &[1, 2]), "1 of 2 voters reachable, 2 needed");
+    }
+
+    #[test]
+    fn durations_are_short() {
+        let shown = [36, 949, 950, 1_440, 5_003, 9_960, 76_400];
+        let shown = shown.map(|millis| HumanDuration(Duration::from_millis(millis)).to_string());
+        assert_eq!(shown, ["36 ms", "949 ms", "1 s", "1.4 s", "5 s", "10 s", "76 s"]);
+    }
+}

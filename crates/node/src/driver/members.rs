@@ -1,0 +1,307 @@
+//! The driver's membership duties: it starts changes, promotes learners, updates the connections,
+//! and stops a removed member.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use bytes::Bytes;
+use quorate_raft::{EntryId, Event as CoreEvent, Instant, Membership, NodeId, Standing};
+use quorate_replica::{ChangeOutcome, Members};
+use tokio::task::JoinHandle;
+
+use super::inbox::MembersView;
+use super::{Driver, Machine, logging};
+use crate::error::Halted;
+use crate::membership::MemberMetadata;
+use crate::membership::change::{Change, ChangeError, ChangeErrorKind, ChangeReply, ChangeWaiter};
+use crate::membership::removal::RemovalCheck;
+use crate::transport::{Removed, member_number};
+
+/// The number of election timeouts after which a removed leader stops even without a successor.
+const SHUTDOWN_TIMEOUTS_MAX: u32 = 5;
+
+/// The driver's membership state.
+#[derive(Debug)]
+pub(super) struct MembershipState {
+    /// The callers that wait for a change, each with the first entry of that change.
+    waiters: Vec<(EntryId, ChangeWaiter)>,
+    /// The member metadata known at startup, by member number. It is the fallback for members that
+    /// have no metadata in the log.
+    initial: BTreeMap<NodeId, Bytes>,
+    /// The learners that wait for promotion.
+    to_promote: Vec<NodeId>,
+    /// The time of the next promotion attempt.
+    promote_at: Instant,
+    /// The most recent member whose removal is final.
+    last_removed: Option<NodeId>,
+    /// The task that checks with the peers whether this member was removed.
+    removal_check: Option<JoinHandle<()>>,
+    /// The pending shutdown, if this member was removed.
+    shutdown: Option<PendingShutdown>,
+    election_timeout: Duration,
+}
+
+/// The shutdown of a removed member. It is delayed so that the other members learn of the removal
+/// first.
+#[derive(Debug)]
+struct PendingShutdown {
+    halted: Halted,
+    /// The time to stop, unless this member is still the leader.
+    at: Instant,
+    /// The time to stop in any case.
+    latest: Instant,
+}
+
+impl MembershipState {
+    pub(super) fn new(initial: BTreeMap<NodeId, Bytes>, election_timeout: Duration) -> Self {
+        Self {
+            waiters: Vec::new(),
+            initial: initial
+                .into_iter()
+                .map(|(id, context)| (member_number(id), context))
+                .collect(),
+            to_promote: Vec::new(),
+            promote_at: Instant::default(),
+            last_removed: None,
+            removal_check: None,
+            shutdown: None,
+            election_timeout,
+        }
+    }
+
+    /// Returns the time of the next shutdown check.
+    pub(super) fn deadline(&self) -> Instant {
+        self.shutdown.as_ref().map_or(Instant::NEVER, |shutdown| shutdown.at)
+    }
+
+    /// Returns `members`, completed with the metadata known at startup. Before the cluster is
+    /// founded, returns the initial members.
+    fn complete(&self, members: &Members) -> Members {
+        let mut members = members.clone();
+        if members.membership.incoming.is_empty() {
+            members.membership = Membership::of_voters(self.initial.keys().copied());
+        }
+        for id in members.membership.members().collect::<Vec<_>>() {
+            if let Some(known) = self.initial.get(&member_number(id)) {
+                members.contexts.entry(id).or_insert_with(|| known.clone());
+            }
+        }
+        members
+    }
+}
+
+/// Returns the full id of the voter with this number, or else `member`.
+pub(super) fn voter(membership: &Membership, member: NodeId) -> NodeId {
+    let mut voters = membership.incoming.iter().copied();
+    voters.find(|id| id.value() == member.value()).unwrap_or(member)
+}
+
+fn urls(context: &Bytes) -> Vec<String> {
+    MemberMetadata::decode(context).unwrap_or_default().urls
+}
+
+impl<M: Machine> Driver<M> {
+    pub(super) fn members_view(&self) -> MembersView {
+        MembersView {
+            current: self.membership.complete(self.replica.members()),
+            applied: self.membership.complete(self.replica.members_applied()),
+        }
+    }
+
+    /// Starts a change, or redirects the caller to the leader.
+    pub(super) fn on_change(&mut self, now: Instant, change: &Change, waiter: ChangeWaiter) {
+        let members = self.membership.complete(self.replica.members());
+        if !self.replica.raft().is_leader() {
+            let leader = self.replica.raft().leader();
+            let leader = leader.and_then(|id| Some((id, urls(members.contexts.get(&id)?))));
+            waiter.send(ChangeReply::Redirect(leader)).ok();
+            return;
+        }
+        match self.begin_change(now, change, &members) {
+            Ok(entry) => self.membership.waiters.push((entry, waiter)),
+            Err(error) => {
+                waiter.send(ChangeReply::Failed(error)).ok();
+            }
+        }
+    }
+
+    fn begin_change(
+        &mut self,
+        now: Instant,
+        change: &Change,
+        members: &Members,
+    ) -> Result<EntryId, ChangeError> {
+        let plan = change.plan(members)?;
+        let mut contexts = plan.contexts;
+        for id in plan.target.voters.iter().chain(&plan.target.learners) {
+            // Write metadata from the configuration to the log, so that future members know it.
+            if let Some(known) = members.contexts.get(id)
+                && !self.replica.members().contexts.contains_key(id)
+            {
+                contexts.entry(*id).or_insert_with(|| known.clone());
+            }
+        }
+        let entry = self.replica.change_membership(now, &plan.target, contexts)?;
+        logging::change(change, &self.shared.peers);
+        Ok(entry)
+    }
+
+    /// Answers the callers whose change has finished.
+    pub(super) fn answer_changes(&mut self) {
+        let replica = &self.replica;
+        let is_finished = |(entry, _): &mut (EntryId, ChangeWaiter)| {
+            replica.change_outcome(*entry) != ChangeOutcome::Pending
+        };
+        for (entry, waiter) in self.membership.waiters.extract_if(.., is_finished) {
+            let changed = match replica.change_outcome(entry) {
+                ChangeOutcome::Done => ChangeReply::Done,
+                ChangeOutcome::Lost => ChangeReply::Failed(ChangeError::not_leader()),
+                ChangeOutcome::Unknown | ChangeOutcome::Pending => {
+                    let text = "the outcome of the change is unknown; check the member list";
+                    ChangeReply::Failed(ChangeError::new(ChangeErrorKind::Unknown, text))
+                }
+            };
+            waiter.send(changed).ok();
+        }
+    }
+
+    /// Promotes one waiting learner that has caught up, if any.
+    pub(super) fn promote_learners(&mut self, now: Instant) {
+        if self.membership.to_promote.is_empty()
+            || now < self.membership.promote_at
+            || !self.replica.raft().is_leader()
+            || self.replica.raft().is_change_pending()
+        {
+            return;
+        }
+        self.membership.promote_at = now.after(self.heartbeat_interval);
+        let members = self.membership.complete(self.replica.members());
+        for id in self.membership.to_promote.clone() {
+            match self.begin_change(now, &Change::Promote { id }, &members) {
+                Ok(_) => return,
+                Err(error) => tracing::debug!(%error, "a learner is not promoted yet"),
+            }
+        }
+    }
+
+    /// Updates the connections and the waiting learners if the membership has changed.
+    pub(super) fn sync_membership(&mut self, now: Instant, events: &[CoreEvent]) {
+        let is_changed = events.iter().any(|event| {
+            matches!(
+                event,
+                CoreEvent::MembershipChanged { .. } | CoreEvent::MembershipCommitted { .. }
+            )
+        });
+        if events.iter().any(|event| matches!(event, CoreEvent::Removed { .. })) {
+            let (own, members) = (self.replica.raft().id(), self.replica.members());
+            let reason = Halted::of_member(own, &members.membership).unwrap_or(Halted::Removed);
+            self.on_removed(now, reason);
+        }
+        self.reject_removed();
+        if is_changed || !self.peers_and_leader().eq(self.peers.iter().copied()) {
+            self.connect();
+        }
+    }
+
+    /// Returns the peers and the leader. An outdated or lost log may not list the leader, but this
+    /// member needs it to catch up.
+    fn peers_and_leader(&self) -> impl Iterator<Item = NodeId> {
+        let raft = self.replica.raft();
+        let is_unknown = |leader: &NodeId| {
+            *leader != raft.id() && !self.replica.peers().any(|peer| peer == *leader)
+        };
+        self.replica.peers().chain(raft.leader().filter(is_unknown))
+    }
+
+    /// Makes the transport reject the members whose removal is final. A sole member's log is
+    /// committed as written, so its removals apply immediately. Otherwise, former members could
+    /// overwrite the removal before it is applied.
+    pub(super) fn reject_removed(&mut self) {
+        let (current, own) = (self.replica.members(), self.replica.raft().id());
+        let is_sole_member = current.membership == Membership::of_voters([own]);
+        let members = if is_sole_member { current } else { self.replica.members_applied() };
+        let last_removed = members.removed.last().copied();
+        if last_removed != self.membership.last_removed {
+            self.membership.last_removed = last_removed;
+            let (ids, present) = (&members.removed, &members.membership);
+            self.transport.reject(Removed {
+                ids: ids.iter().copied().collect(),
+                members: present.members().map(NodeId::value).collect(),
+            });
+        }
+    }
+
+    /// Connects to the current members.
+    pub(super) fn connect(&mut self) {
+        self.peers = self.peers_and_leader().collect();
+        let own = self.replica.raft().id();
+        let members = self.membership.complete(self.replica.members());
+        let contexts = &members.contexts;
+        let known = |id: &NodeId| contexts.get(id).map(urls).filter(|urls| !urls.is_empty());
+        let mut peers: BTreeMap<_, _> = self.peers.iter().map(|id| (*id, known(id))).collect();
+        let kind = self.replica.raft().standing();
+        if kind == Standing::Stranger {
+            // The membership in the log may be outdated, so also try the members known at startup.
+            for (id, context) in &self.membership.initial {
+                peers.entry(*id).or_insert_with(|| Some(urls(context)));
+            }
+        }
+        peers.retain(|id, _| id.value() != own.value());
+        self.transport.connect_to(&peers);
+        let awaits_promotion = |id: &NodeId| {
+            let context = contexts.get(id).and_then(|context| MemberMetadata::decode(context));
+            context.is_some_and(|context| context.auto_promote)
+        };
+        let learners = members.membership.learners.iter().copied();
+        self.membership.to_promote = learners.filter(awaits_promotion).collect();
+        self.membership.promote_at = Instant::default();
+    }
+
+    /// Handles a peer's claim that this member was removed. A member with a blank log stops. A
+    /// member with data first checks with the other voters.
+    pub(super) fn on_rejected(&mut self) {
+        if !self.stopping && self.replica.raft().is_blank() {
+            self.reason = Halted::NotAFounder;
+            self.stop();
+        }
+        let is_checking =
+            self.membership.removal_check.as_ref().is_some_and(|task| !task.is_finished());
+        if self.stopping || self.membership.shutdown.is_some() || is_checking {
+            return;
+        }
+        let members = self.membership.complete(self.replica.members());
+        let (local, timeouts) = (self.transport.local().clone(), self.transport.timeouts());
+        let removal_check = RemovalCheck::new(local, &members, timeouts);
+        self.membership.removal_check =
+            Some(tokio::spawn(removal_check.run(self.shared.inbox.clone())));
+    }
+
+    /// Schedules the shutdown after the log or a quorum has confirmed that this member was removed
+    /// or replaced.
+    pub(super) fn on_removed(&mut self, now: Instant, halted: Halted) {
+        let election_timeout = self.membership.election_timeout;
+        self.membership.shutdown.get_or_insert_with(|| {
+            if halted == Halted::Replaced {
+                tracing::warn!("this data directory was replaced by a newer one; shutting down");
+            } else {
+                tracing::warn!("removed from the cluster; shutting down");
+            }
+            let latest = now.after(election_timeout * SHUTDOWN_TIMEOUTS_MAX);
+            PendingShutdown { halted, at: now.after(election_timeout), latest }
+        });
+    }
+
+    /// Returns the stop reason if a removed member should stop now. A leader first waits a limited
+    /// time for a successor.
+    pub(super) fn shutdown_due(&mut self, now: Instant) -> Option<Halted> {
+        let shutdown = self.membership.shutdown.as_mut()?;
+        if now < shutdown.at {
+            return None;
+        }
+        if self.replica.raft().is_leader() && now < shutdown.latest {
+            shutdown.at = now.after(self.heartbeat_interval);
+            return None;
+        }
+        Some(shutdown.halted.clone())
+    }
+}

@@ -1,0 +1,439 @@
+//! The driver: the thread that owns the replica, feeds it events and executes its effects.
+
+pub(crate) mod inbox;
+mod io;
+mod leadership;
+mod logging;
+mod members;
+mod pending;
+pub(crate) mod replies;
+mod shutdown;
+mod start;
+
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use quorate_log::{RealDisk, Room, SyncFailure};
+use quorate_raft::{Instant, Message, NodeId, Status};
+use quorate_replica::{Body, Effects, PeerMessage, Refused, Replica, StateMachine};
+use tokio::task::yield_now;
+use tokio::time::sleep_until;
+
+use self::inbox::{Consistency, Event, Inbox};
+use self::io::{DiskThread, SnapshotIo};
+use self::leadership::Leadership;
+use self::logging::PeerWarnings;
+use self::members::{MembershipState, voter};
+use self::pending::{PendingRequests, PendingTransfers};
+use self::replies::{Answers, Outbox, Reader, ReplyWaiter};
+use self::shutdown::Failure;
+pub(crate) use self::start::start;
+use crate::error::{Error, Halted};
+use crate::metrics::{Counters, Gauges};
+use crate::status::{NodeDetail, SharedStatus, Space};
+use crate::transport::{SharedPeers, Transport, member_number};
+
+/// The maximum number of rounds before the driver yields to the peer streams.
+const ROUNDS_IN_A_ROW: u32 = 8;
+
+/// The state that the driver shares with the rest of the node.
+pub(crate) struct Shared<M: Machine> {
+    pub(crate) inbox: Arc<Inbox<M>>,
+    pub(crate) outbox: Arc<Outbox<M::Reply>>,
+    pub(crate) status: Arc<SharedStatus>,
+    pub(crate) counters: Arc<Counters>,
+    pub(crate) peers: SharedPeers,
+}
+
+impl<M: Machine> Drop for Shared<M> {
+    /// Fails all queued and future requests, even if the driver panicked.
+    fn drop(&mut self) {
+        drop(self.inbox.close());
+        self.outbox.deliver(&mut Answers { is_last: true, ..Answers::default() });
+    }
+}
+
+/// The event loop of a node.
+///
+/// This file has the loop itself. Further methods are in `start.rs`, `shutdown.rs`, `members.rs`
+/// (membership) and `leadership.rs` (log messages about a missing leader).
+struct Driver<M: Machine> {
+    replica: Replica<RealDisk, M>,
+    transport: Transport<M>,
+    membership: MembershipState,
+    leadership: Leadership,
+    disk: DiskThread,
+    snapshot_io: SnapshotIo,
+    shared: Shared<M>,
+    clock: Clock,
+    pending: PendingRequests<M>,
+    transfers: PendingTransfers,
+    peers: Vec<NodeId>,
+    sync_in_flight: bool,
+    /// The disk space as last published.
+    space: Space,
+    peer_warnings: PeerWarnings,
+    /// The heartbeat interval. A timer that is late by more than this indicates a stall.
+    heartbeat_interval: Duration,
+    stopping: bool,
+    /// The reason to report after a clean shutdown.
+    reason: Halted,
+    data_dir: PathBuf,
+    /// This buffer and the following ones are reused between rounds.
+    events: Vec<Event<M>>,
+    commands: Vec<Bytes>,
+    proposers: Vec<ReplyWaiter<M::Reply>>,
+    readers: Vec<Reader<M>>,
+    answers: Answers<M::Reply>,
+}
+
+impl<M: Machine> Driver<M> {
+    /// Runs the event loop, and returns the reason why it stopped.
+    async fn run(mut self) -> Halted {
+        let mut rounds = 0;
+        let reason = loop {
+            match self.round() {
+                Ok(NextRound::Now) => yield_now().await,
+                Ok(NextRound::Later) => self.wait().await,
+                Ok(NextRound::Never) => break self.reason.clone(),
+                Err(failure) => break Halted::Failed(failure.reason()),
+            }
+            rounds = (rounds + 1) % ROUNDS_IN_A_ROW;
+            if rounds == 0 {
+                yield_now().await;
+            }
+        };
+        self.halt(reason)
+    }
+
+    async fn wait(&self) {
+        let mut deadline = self.replica.deadline();
+        if !self.stopping {
+            deadline = deadline.min(self.membership.deadline()).min(self.leadership.deadline());
+        }
+        tokio::select! {
+            biased;
+            () = self.shared.inbox.wait() => {}
+            () = sleep_until(self.clock.at(deadline)) => {}
+        }
+        if self.clock.now().since(deadline) > self.heartbeat_interval {
+            // The process was paused or busy. Read the messages that are waiting in the sockets
+            // before a timer concludes that the peers are silent.
+            yield_now().await;
+            yield_now().await;
+        }
+    }
+
+    /// Handles the queued events and executes their effects.
+    fn round(&mut self) -> Result<NextRound, Failure> {
+        let mut events = std::mem::take(&mut self.events);
+        self.shared.inbox.take(&mut events);
+        // Read the clock only after collecting the events, because leases are measured from this
+        // time.
+        let now = self.clock.now();
+        for event in events.drain(..) {
+            self.handle_event(now, event)?;
+        }
+        self.events = events;
+        if !self.stopping
+            && let Some(reason) = self.shutdown_due(now)
+        {
+            self.reason = reason;
+            self.stop();
+        }
+        if self.stopping && !self.sync_in_flight && self.snapshot_io.is_idle() {
+            return Ok(NextRound::Never);
+        }
+        self.propose(now);
+        self.read(now);
+        self.promote_learners(now);
+        if self.replica.deadline() <= now {
+            self.replica.timeout(now);
+        }
+        let effects = self.replica.effects(now).map_err(Failure::Log)?;
+        self.execute_effects(now, effects)
+    }
+
+    fn handle_event(&mut self, now: Instant, event: Event<M>) -> Result<(), Failure> {
+        match event {
+            Event::Propose(command, waiter) => {
+                self.commands.push(command);
+                self.proposers.push(waiter);
+            }
+            Event::ReadWithin(staleness, waiter) => {
+                if self.replica.is_fresh(now, staleness) {
+                    self.answers.reads.push((waiter, Ok(())));
+                } else {
+                    self.readers.push(Reader::Confirm(waiter));
+                }
+            }
+            Event::Read(waiter) => self.readers.push(Reader::Confirm(waiter)),
+            Event::Query(query, Consistency::Linearizable) => {
+                self.readers.push(Reader::Query(query))
+            }
+            Event::Query(query, Consistency::Local) => {
+                Reader::Query(query).serve(self.replica.machine(), &mut self.answers);
+            }
+            Event::Membership(waiter) => {
+                waiter.send(self.members_view().current.membership).ok();
+            }
+            Event::Members(waiter) => {
+                waiter.send(self.members_view()).ok();
+            }
+            Event::Detail(entries_max, waiter) => {
+                waiter.send(NodeDetail::of(&self.replica, now, entries_max)).ok();
+            }
+            Event::Change(change, waiter) => self.on_change(now, &change, waiter),
+            Event::Rejected => self.on_rejected(),
+            Event::Removed(reason) => self.on_removed(now, reason),
+            Event::TransferLeadership(to, waiter) => {
+                let to = to.map(|to| voter(self.replica.raft().membership(), to));
+                self.transfers.add(self.replica.transfer(now, to), waiter);
+            }
+            Event::Flush(waiter) => {
+                // Propose the earlier commands of this round now, so that they have sequence
+                // numbers.
+                self.propose(now);
+                self.pending.flush(waiter);
+            }
+            Event::Message(message) => {
+                self.record_round_trip(now, &message);
+                self.replica.receive(now, message);
+            }
+            Event::Connected(peer) => self.replica.connected(now, peer),
+            Event::Disconnected(peer) => self.replica.disconnected(now, peer),
+            Event::Synced(Ok(synced)) => {
+                self.sync_in_flight = false;
+                self.replica.synced(now, synced);
+            }
+            // The shutdown aborted a write that was waiting for disk space.
+            Event::Synced(Err(SyncFailure::Full { .. })) if self.stopping => {
+                self.sync_in_flight = false
+            }
+            Event::Synced(Err(failure)) => return Err(Failure::Disk(failure)),
+            Event::SnapshotDone(done) => {
+                self.snapshot_io.on_done();
+                self.replica.snapshot_done(now, *done);
+            }
+            Event::Stop => self.stop(),
+        }
+        Ok(())
+    }
+
+    fn stop(&mut self) {
+        self.stopping = true;
+        self.disk.end();
+        self.snapshot_io.end();
+    }
+
+    /// Proposes the commands of this round as one batch.
+    fn propose(&mut self, now: Instant) {
+        if self.commands.is_empty() {
+            return;
+        }
+        match self.replica.propose(now, self.commands.drain(..)) {
+            Ok(first) => self.pending.propose(first, self.proposers.drain(..)),
+            Err(rejected) => self.reject(rejected),
+        }
+    }
+
+    fn reject(&mut self, rejected: Refused) {
+        self.commands.clear();
+        let rejections = self.proposers.drain(..).map(|waiter| (waiter, Err(rejected.into())));
+        self.answers.replies.extend(rejections);
+    }
+
+    /// Requests one read index for all reads of this round.
+    fn read(&mut self, now: Instant) {
+        if self.readers.is_empty() {
+            return;
+        }
+        if !self.pending.has_capacity(self.readers.len()) {
+            for reader in self.readers.drain(..) {
+                reader.reject(Error::Rejected(Refused::Overloaded), &mut self.answers);
+            }
+            return;
+        }
+        let ticket = self.replica.read(now);
+        self.pending.read(ticket, std::mem::take(&mut self.readers));
+    }
+
+    fn execute_effects(
+        &mut self,
+        now: Instant,
+        effects: Effects<RealDisk, M::Reply>,
+    ) -> Result<NextRound, Failure> {
+        let Effects {
+            messages,
+            job,
+            snapshot_jobs,
+            unanswered,
+            replies,
+            reads,
+            events,
+            notes,
+            more,
+        } = effects;
+        if let Some(job) = job {
+            self.sync_in_flight = true;
+            self.disk.submit(job);
+        }
+        for job in snapshot_jobs {
+            self.snapshot_io.submit(job);
+        }
+        self.sync_membership(now, &events);
+        for message in messages {
+            self.transport.send(message);
+        }
+        for index in 0..self.peers.len() {
+            self.replicate(now, self.peers[index])?;
+        }
+        for event in events {
+            self.shared.counters.on_event(&event);
+            if !self.stopping {
+                logging::event(&event, &self.shared.peers);
+            }
+            self.peer_warnings.event(now, &event, &self.shared.peers);
+        }
+        for note in &notes {
+            self.shared.counters.on_note(note);
+            logging::note(note, &self.shared.peers);
+        }
+        for (sequence, reply) in replies {
+            self.pending.reply(sequence, reply, &mut self.answers);
+        }
+        if let Some(through) = unanswered {
+            self.pending.fail_unknown(through, &mut self.answers);
+        }
+        if let Some(ticket) = reads {
+            self.pending.serve(ticket, self.replica.machine(), &mut self.answers);
+        }
+        let applied = self.replica.applied().index.value();
+        let status = self.replica.status();
+        if !self.stopping {
+            self.report_leadership(now, status.leader);
+        }
+        // Publish the status first, because a client may read it right after its reply.
+        self.shared.status.publish(&status, applied);
+        self.publish_space(now);
+        self.publish_metrics(&status);
+        self.answer_changes();
+        self.transfers.answer(&status, self.replica.raft().transferring());
+        self.pending.answer_flushes();
+        self.shared.outbox.deliver(&mut self.answers);
+        Ok(if more { NextRound::Now } else { NextRound::Later })
+    }
+
+    /// Records the round-trip time of a heartbeat, including the peer's processing. A stale or
+    /// forged timestamp affects only this metric.
+    fn record_round_trip(&self, now: Instant, message: &PeerMessage) {
+        if let Body::Raft(Message::HeartbeatReply { sent_at, .. }) = &message.body {
+            self.transport.on_round_trip(message.from, now.since(*sent_at));
+        }
+    }
+
+    /// Publishes the gauges after a round.
+    fn publish_metrics(&self, status: &Status) {
+        self.shared.counters.publish(Gauges {
+            leader: status.leader,
+            last_index: status.last.index.value(),
+            durable_index: status.durable.value(),
+            snapshot_index: self.replica.snapshot_point().index.value(),
+            proposals_pending: self.replica.proposals_left(),
+            reads_waiting: self.pending.reads() as u64,
+        });
+        for &peer in &self.peers {
+            let match_index = self.replica.raft().matched(peer);
+            self.transport.publish_match_index(peer, match_index.map(|index| index.value()));
+        }
+    }
+
+    /// Publishes which disks are full.
+    fn publish_space(&mut self, now: Instant) {
+        let space = Space {
+            disk_full: self.replica.log().room() == Room::Full,
+            rejects_writes: !self.replica.has_room(now),
+            full: self.replica.members_without_room(now).map(member_number).collect(),
+        };
+        if space == self.space {
+            return;
+        }
+        match (self.space.disk_full, space.disk_full) {
+            (false, true) => {
+                tracing::error!("the disk is full: writes are rejected; free some space");
+            }
+            (true, false) => tracing::info!("the disk has space again: writes are accepted"),
+            (false, false) | (true, true) => {}
+        }
+        self.shared.status.publish_space(&space);
+        self.space = space;
+    }
+
+    /// Sends pending entries to a peer while its stream has capacity.
+    fn replicate(&mut self, now: Instant, peer: NodeId) -> Result<(), Failure> {
+        while self.transport.has_capacity(peer) {
+            let Some(message) = self.replica.pull(now, peer).map_err(Failure::Log)? else { break };
+            self.transport.send(message);
+        }
+        Ok(())
+    }
+}
+
+/// The time of the driver's next round.
+enum NextRound {
+    /// Immediately, because more entries are ready to apply.
+    Now,
+    /// After the next event or timeout.
+    Later,
+    /// Never, because the node is shutting down and no job is in flight.
+    Never,
+}
+
+/// The core's clock, which measures the time since the node started.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Clock {
+    epoch: tokio::time::Instant,
+}
+
+impl Clock {
+    pub(crate) fn start() -> Self {
+        Self { epoch: tokio::time::Instant::now() }
+    }
+
+    pub(crate) fn now(self) -> Instant {
+        Instant::new(self.epoch.elapsed())
+    }
+
+    pub(crate) fn at(self, instant: Instant) -> tokio::time::Instant {
+        // Cap distant deadlines, so that they stay within the range of the timer.
+        const FAR: Duration = Duration::from_secs(60 * 60 * 24 * 365);
+        self.epoch + instant.since_origin().min(FAR)
+    }
+}
+
+/// A state machine that can move to the driver thread, and whose replies can be sent to other
+/// threads.
+pub(crate) trait Machine: StateMachine<Reply: Send + 'static> + Send + 'static {}
+
+impl<M: StateMachine<Reply: Send + 'static> + Send + 'static> Machine for M {}
+
+/// An empty state machine for tests.
+#[cfg(test)]
+pub(crate) struct EmptyMachine;
+
+#[cfg(test)]
+impl StateMachine for EmptyMachine {
+    type Reply = ();
+
+    fn apply(&mut self, _: &[quorate_replica::Command], _: &mut Vec<()>) {}
+
+    fn snapshot(&self) -> quorate_replica::WriteOut {
+        Box::new(|_| Ok(()))
+    }
+
+    fn restore(&mut self, _: &mut dyn std::io::Read) -> std::io::Result<()> {
+        Ok(())
+    }
+}

@@ -1,0 +1,211 @@
+//! Queries of the state machine, and the batched delivery of replies.
+//!
+//! Waking a task on another thread costs a system call. The driver therefore delivers all replies
+//! of a round with one wake-up, and a task in the clients' runtime completes the requests.
+
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::sync::{Arc, Mutex, PoisonError};
+use std::thread;
+
+use tokio::sync::{Notify, oneshot};
+
+use crate::error::Error;
+
+/// A caller that waits for the reply to a command.
+pub(crate) type ReplyWaiter<R> = oneshot::Sender<Result<R, Error>>;
+
+/// A caller that waits for a read to be confirmed.
+pub(crate) type ReadWaiter = oneshot::Sender<Result<(), Error>>;
+
+/// A batch of results with their reply channels.
+pub(crate) struct Answers<R> {
+    pub(crate) replies: Vec<(ReplyWaiter<R>, Result<R, Error>)>,
+    pub(crate) reads: Vec<(ReadWaiter, Result<(), Error>)>,
+    pub(crate) queries: Vec<Box<dyn Finished>>,
+    /// True in the last batch before the driver exits.
+    pub(crate) is_last: bool,
+}
+
+impl<R> Default for Answers<R> {
+    fn default() -> Self {
+        Self { replies: Vec::new(), reads: Vec::new(), queries: Vec::new(), is_last: false }
+    }
+}
+
+impl<R> Answers<R> {
+    pub(crate) fn is_empty(&self) -> bool {
+        self.replies.is_empty() && self.reads.is_empty() && self.queries.is_empty() && !self.is_last
+    }
+
+    /// Completes all requests, skipping callers that have stopped waiting.
+    pub(crate) fn complete(&mut self) {
+        for (waiter, reply) in self.replies.drain(..) {
+            waiter.send(reply).ok();
+        }
+        for (waiter, answer) in self.reads.drain(..) {
+            waiter.send(answer).ok();
+        }
+        for query in self.queries.drain(..) {
+            query.deliver();
+        }
+    }
+}
+
+/// The queue from the driver to the clients' runtime.
+pub(crate) struct Outbox<R> {
+    answers: Mutex<Answers<R>>,
+    wake: Notify,
+}
+
+impl<R: Send + 'static> Outbox<R> {
+    /// Creates the queue, and spawns the task that completes requests in the current runtime.
+    pub(crate) fn start() -> Arc<Self> {
+        let outbox = Arc::new(Self { answers: Mutex::default(), wake: Notify::new() });
+        tokio::spawn(outbox.clone().complete_all());
+        outbox
+    }
+
+    async fn complete_all(self: Arc<Self>) {
+        let mut answers = Answers::default();
+        while !answers.is_last {
+            self.wake.notified().await;
+            let mut queue = self.answers.lock().unwrap_or_else(PoisonError::into_inner);
+            std::mem::swap(&mut *queue, &mut answers);
+            drop(queue);
+            answers.complete();
+        }
+    }
+
+    /// Delivers the replies of one round, and leaves `round` empty.
+    pub(crate) fn deliver(&self, round: &mut Answers<R>) {
+        if round.is_empty() {
+            return;
+        }
+        let mut answers = self.answers.lock().unwrap_or_else(PoisonError::into_inner);
+        if answers.is_empty() {
+            std::mem::swap(&mut *answers, round);
+        } else {
+            answers.replies.append(&mut round.replies);
+            answers.reads.append(&mut round.reads);
+            answers.queries.append(&mut round.queries);
+            answers.is_last |= round.is_last;
+        }
+        drop(answers);
+        self.wake.notify_one();
+    }
+}
+
+/// A finished query whose result awaits delivery.
+pub(crate) trait Finished: Send {
+    /// Sends the result to the caller. Call this in the clients' runtime.
+    fn deliver(self: Box<Self>);
+
+    /// Returns whether the caller has stopped waiting.
+    fn is_abandoned(&self) -> bool;
+}
+
+/// A closure that reads the state machine on the driver thread.
+///
+/// One allocation holds the closure, its result and the reply channel, so a query costs the driver
+/// no more than a reply.
+pub(crate) trait Query<M>: Finished {
+    /// Runs the closure and stores its result.
+    fn run(&mut self, machine: &M);
+
+    /// Stores an error instead of running the closure.
+    fn fail(&mut self, error: Error);
+}
+
+/// The result of a query. A panic in the closure is resumed in the caller.
+type QueryResult<T> = thread::Result<Result<T, Error>>;
+
+struct ClosureQuery<F, T> {
+    /// The closure, or `None` after it has run.
+    closure: Option<F>,
+    result: Option<QueryResult<T>>,
+    waiter: oneshot::Sender<QueryResult<T>>,
+}
+
+/// Creates a query and the receiver of its result.
+pub(crate) fn new_query<M, T, F>(
+    closure: F,
+) -> (Box<dyn Query<M>>, oneshot::Receiver<QueryResult<T>>)
+where
+    T: Send + 'static,
+    F: FnOnce(&M) -> T + Send + 'static,
+{
+    let (waiter, result) = oneshot::channel();
+    (Box::new(ClosureQuery { closure: Some(closure), result: None, waiter }), result)
+}
+
+impl<F: Send, T: Send> Finished for ClosureQuery<F, T> {
+    fn deliver(self: Box<Self>) {
+        if let Some(result) = self.result {
+            // The caller may have stopped waiting.
+            self.waiter.send(result).ok();
+        }
+    }
+
+    fn is_abandoned(&self) -> bool {
+        self.waiter.is_closed()
+    }
+}
+
+impl<M, F, T> Query<M> for ClosureQuery<F, T>
+where
+    F: FnOnce(&M) -> T + Send,
+    T: Send,
+{
+    fn run(&mut self, machine: &M) {
+        if let Some(closure) = self.closure.take() {
+            // The closure only reads, so a panic leaves the state intact and must not stop the
+            // member.
+            self.result = Some(catch_unwind(AssertUnwindSafe(|| Ok(closure(machine)))));
+        }
+    }
+
+    fn fail(&mut self, error: Error) {
+        self.result = Some(Ok(Err(error)));
+    }
+}
+
+/// A pending read.
+pub(crate) enum Reader<M> {
+    /// The caller reads the state itself, once the driver confirms that it is up to date.
+    Confirm(ReadWaiter),
+    /// The driver runs the query.
+    Query(Box<dyn Query<M>>),
+}
+
+impl<M> Reader<M> {
+    /// Returns whether the caller has stopped waiting.
+    pub(crate) fn is_abandoned(&self) -> bool {
+        match self {
+            Self::Confirm(waiter) => waiter.is_closed(),
+            Self::Query(query) => query.is_abandoned(),
+        }
+    }
+
+    /// Serves the read. The state must be up to date.
+    pub(crate) fn serve<R>(self, machine: &M, answers: &mut Answers<R>) {
+        match self {
+            Self::Confirm(waiter) => answers.reads.push((waiter, Ok(()))),
+            Self::Query(query) if query.is_abandoned() => {}
+            Self::Query(mut query) => {
+                query.run(machine);
+                answers.queries.push(query);
+            }
+        }
+    }
+
+    /// Fails the read with `error`.
+    pub(crate) fn reject<R>(self, error: Error, answers: &mut Answers<R>) {
+        match self {
+            Self::Confirm(waiter) => answers.reads.push((waiter, Err(error))),
+            Self::Query(mut query) => {
+                query.fail(error);
+                answers.queries.push(query);
+            }
+        }
+    }
+}

@@ -1,0 +1,89 @@
+//! The shutdown of the driver.
+
+use quorate_log::{RealDisk, SyncFailure, remove_blank};
+use quorate_replica::Fatal;
+
+use super::inbox::Event;
+use super::replies::Reader;
+use super::{Driver, Machine};
+use crate::error::{Error, Halted};
+
+/// A fatal error that stops the driver.
+pub(super) enum Failure {
+    Log(Fatal),
+    Disk(SyncFailure<RealDisk>),
+}
+
+impl Failure {
+    pub(super) fn reason(self) -> String {
+        match self {
+            Self::Log(fatal) => fatal.to_string(),
+            Self::Disk(failure) => failure.to_string(),
+        }
+    }
+}
+
+impl<M: Machine> Driver<M> {
+    /// Fails all pending requests and, after a clean stop, closes the log. Returns the final stop
+    /// reason.
+    pub(super) fn halt(mut self, mut reason: Halted) -> Halted {
+        for event in self.shared.inbox.close() {
+            match event {
+                Event::Propose(_, waiter) => self.proposers.push(waiter),
+                Event::Read(waiter) | Event::ReadWithin(_, waiter) => {
+                    self.readers.push(Reader::Confirm(waiter));
+                }
+                Event::Query(query, _) => self.readers.push(Reader::Query(query)),
+                // A failed sync is the root cause of any later failure.
+                Event::Synced(Err(failure)) if matches!(reason, Halted::Failed(_)) => {
+                    reason = Halted::Failed(Failure::Disk(failure).reason());
+                }
+                Event::Message(_)
+                | Event::Connected(_)
+                | Event::Disconnected(_)
+                | Event::Synced(_)
+                | Event::SnapshotDone(_)
+                // Dropping these events closes their reply channels, if any.
+                | Event::TransferLeadership(..)
+                | Event::Membership(_)
+                | Event::Members(_)
+                | Event::Detail(..)
+                | Event::Change(..)
+                | Event::Rejected
+                | Event::Removed(_)
+                | Event::Flush(_)
+                | Event::Stop => {}
+            }
+        }
+        if let Halted::Failed(reason) = &reason {
+            tracing::error!(reason, "stopping after a fatal error");
+            // Reads from the failed round may have seen a wrong state. Dropping the queries closes
+            // their reply channels.
+            self.answers.reads.iter_mut().for_each(|(_, answer)| *answer = Err(Error::Stopped));
+            self.answers.queries.clear();
+        }
+        self.pending.reject_all(&mut self.answers);
+        for waiter in self.proposers {
+            self.answers.replies.push((waiter, Err(Error::Stopped)));
+        }
+        for reader in self.readers {
+            reader.reject(Error::Stopped, &mut self.answers);
+        }
+        self.answers.is_last = true;
+        self.shared.outbox.deliver(&mut self.answers);
+        if matches!(reason, Halted::Failed(_)) {
+            return reason;
+        }
+        let closed = self.replica.into_log().close().map_err(|error| error.to_string());
+        if let Err(error) = closed {
+            tracing::warn!(error, "unclean shutdown: the log was not closed");
+        } else if reason == Halted::NotAFounder
+            && let Ok(disk) = RealDisk::at(&self.data_dir)
+            && let Err(error) = remove_blank(&disk)
+        {
+            let path = self.data_dir.display();
+            tracing::warn!(%error, "cannot empty the data directory {path}; delete it manually");
+        }
+        reason
+    }
+}

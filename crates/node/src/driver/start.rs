@@ -1,0 +1,222 @@
+//! The startup of the driver: its thread and runtime, the replica's settings, the I/O threads and
+//! the transport.
+
+use std::collections::BTreeMap;
+use std::hash::{BuildHasher, RandomState};
+use std::path::Path;
+use std::thread;
+
+use quorate_log::{Identity, Options, RealDisk, identity};
+use quorate_raft::{Config, Membership};
+use quorate_replica::{CheckPolicy, Members, Replica, Setup};
+use tokio::sync::{oneshot, watch};
+
+use super::io::{DiskThread, SnapshotIo};
+use super::leadership::Leadership;
+use super::logging::PeerWarnings;
+use super::members::MembershipState;
+use super::pending::{PendingRequests, PendingTransfers};
+use super::replies::Answers;
+use super::{Clock, Driver, Machine, Shared, logging};
+use crate::config::NodeConfig;
+use crate::error::{Halted, StartError};
+use crate::membership::MemberMetadata;
+use crate::membership::join::RejoinCheck;
+use crate::status::Space;
+use crate::transport::{LocalIdentity, Timeouts, Transport};
+
+/// Starts the driver thread. Returns the member's identity once the log is open and the peer URL is
+/// served. `halt` later receives the stop reason.
+pub(crate) async fn start<M>(
+    config: NodeConfig,
+    machine: M,
+    shared: Shared<M>,
+    halt: watch::Sender<Option<Halted>>,
+) -> Result<LocalIdentity, StartError>
+where
+    M: Machine,
+{
+    let (opened, open) = oneshot::channel();
+    let io = |what| move |error| StartError::Io { what, error };
+    thread::Builder::new()
+        .name("quorate-driver".into())
+        .spawn(move || {
+            let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
+            let runtime = match runtime {
+                Ok(runtime) => runtime,
+                Err(error) => {
+                    drop(opened.send(Err(io("cannot create a runtime")(error))));
+                    return;
+                }
+            };
+            let ended = runtime.block_on(async move {
+                match Driver::open(config, machine, shared) {
+                    Ok(driver) => {
+                        drop(opened.send(Ok(driver.transport.local().clone())));
+                        Some(driver.run().await)
+                    }
+                    Err(error) => {
+                        drop(opened.send(Err(error)));
+                        None
+                    }
+                }
+            });
+            // Release the peer port before reporting the stop, so that the caller can restart the
+            // member immediately. Do not wait for pending DNS lookups.
+            runtime.shutdown_background();
+            halt.send_replace(ended);
+        })
+        .map_err(io("cannot start a thread"))?;
+    open.await.unwrap_or_else(|_| {
+        Err(io("the member's thread ended early")(std::io::ErrorKind::Other.into()))
+    })
+}
+
+impl<M: Machine> Driver<M> {
+    /// Opens the data directory and starts serving the peers.
+    fn open(config: NodeConfig, machine: M, shared: Shared<M>) -> Result<Self, StartError> {
+        let io = |what| move |error| StartError::Io { what, error };
+        let clock = Clock::start();
+        let above = config.data_dir.parent().unwrap_or(Path::new(""));
+        let disk = std::fs::create_dir_all(above).and_then(|()| RealDisk::at(&config.data_dir));
+        let disk = disk.map_err(|error| StartError::DataDir {
+            path: config.data_dir.display().to_string(),
+            error,
+        })?;
+        let found = identity(&disk).map_err(|error| StartError::Open(error.into()))?;
+        let directory = found.map_or_else(new_directory, |found| found.directory);
+        let setup = setup(&config, directory);
+        let mut first = setup.founders.contexts.clone();
+        first.extend(setup.bootstrap.contexts.clone());
+        let others = RejoinCheck::of(&config);
+        let mut may_rejoin =
+            |cluster, reason: &str| others.may_rejoin(cluster, reason).then(new_directory);
+        let opened = Replica::open_or_replace(setup, disk, machine, clock.now(), &mut may_rejoin);
+        let (replica, notes) = opened.map_err(StartError::Open)?;
+        notes.iter().for_each(|note| logging::note(note, &shared.peers));
+        let disk = DiskThread::start(&shared.inbox, &shared.counters)
+            .map_err(io("cannot start a thread"))?;
+        let snapshot_io = SnapshotIo::start(&shared.inbox).map_err(io("cannot start a thread"))?;
+        let (cluster, founded) = (replica.cluster(), config.cluster);
+        let member = replica.raft().id();
+        let urls = config.peers.iter().flat_map(|peer| &peer.urls).chain(&config.urls);
+        let mut urls: Vec<_> = urls.map(String::as_str).collect();
+        urls.sort_unstable();
+        let local = LocalIdentity { cluster, founded, member, founders: urls.join(",").into() };
+        let timeouts = Timeouts { silence_max: config.timing.election_timeout_max };
+        let (urls, listeners) = (config.urls, config.listeners);
+        let peers = shared.peers.clone();
+        let transport = Transport::start(local, urls, listeners, timeouts, peers, &shared.inbox)
+            .map_err(io("cannot serve the peer URL"))?;
+        let timeout = config.timing.election_timeout;
+        let leadership = Leadership::new(clock.now(), timeout, replica.raft().is_blank());
+        let mut driver = Self {
+            replica,
+            transport,
+            membership: MembershipState::new(first, timeout),
+            leadership,
+            disk,
+            snapshot_io,
+            shared,
+            clock,
+            pending: PendingRequests::new(),
+            transfers: PendingTransfers::default(),
+            peers: Vec::new(),
+            sync_in_flight: false,
+            space: Space::default(),
+            peer_warnings: PeerWarnings::default(),
+            heartbeat_interval: config.timing.heartbeat_interval,
+            stopping: false,
+            reason: Halted::Requested,
+            data_dir: config.data_dir,
+            events: Vec::new(),
+            commands: Vec::new(),
+            proposers: Vec::new(),
+            readers: Vec::new(),
+            answers: Answers::default(),
+        };
+        // This must happen before the first connection is accepted.
+        driver.reject_removed();
+        driver.connect();
+        Ok(driver)
+    }
+}
+
+/// The maximum payload bytes and entries in one append. A single entry may exceed the byte limit.
+const APPEND_BYTES_MAX: u64 = 1024 * 1024;
+const APPEND_ENTRIES_MAX: u64 = 16 * 1024;
+
+/// The maximum number and total size of appends in flight to one peer.
+const INFLIGHT_APPENDS_MAX: usize = 16;
+const INFLIGHT_BYTES_MAX: u64 = 8 * 1024 * 1024;
+
+/// The log space reserved for a full disk. A follower may receive all appends in flight before it
+/// detects a full disk, and must still be able to persist a vote.
+const RESERVE_BYTES: u64 = INFLIGHT_BYTES_MAX + 2 * APPEND_BYTES_MAX;
+
+/// The maximum number and total size of pending local proposals.
+const PROPOSALS_MAX: u64 = 16 * 1024;
+const PROPOSAL_BYTES_MAX: u64 = 64 * 1024 * 1024;
+
+/// Returns the replica's settings for one incarnation. `directory` is the id of the data directory.
+fn setup(config: &NodeConfig, directory: u64) -> Setup {
+    let identity = Identity { cluster: config.cluster, member: config.member.value(), directory };
+    let (founders, bootstrap) = match &config.joined {
+        Some(joined) => (Members::default(), joined.members.clone()),
+        None if config.founds => (configured_members(config), Members::default()),
+        // The membership comes from the log or from the leader.
+        None => (Members::default(), Members::default()),
+    };
+    Setup {
+        identity,
+        raft: Config {
+            id: identity.node(),
+            election_timeout_min: config.timing.election_timeout,
+            election_timeout_max: config.timing.election_timeout_max,
+            heartbeat_interval: config.timing.heartbeat_interval,
+            append_bytes_max: APPEND_BYTES_MAX,
+            append_entries_max: APPEND_ENTRIES_MAX,
+            inflight_appends_max: INFLIGHT_APPENDS_MAX,
+            inflight_bytes_max: INFLIGHT_BYTES_MAX,
+            lease: config.lease,
+            seed: random(),
+        },
+        log: Options {
+            ahead_bytes: 2 * RESERVE_BYTES,
+            reserve_bytes: RESERVE_BYTES,
+            ..Options::default()
+        },
+        snapshots: config.snapshots,
+        checks: CheckPolicy::default(),
+        founders,
+        bootstrap,
+        force_new_cluster: config.force_new_cluster,
+        origin: random(),
+        proposals_max: PROPOSALS_MAX,
+        proposal_bytes_max: PROPOSAL_BYTES_MAX,
+    }
+}
+
+/// Returns the configured members, identified by number only.
+fn configured_members(config: &NodeConfig) -> Members {
+    let everyone = config.peers.iter().map(|peer| (peer.id, &peer.urls));
+    let everyone = everyone.chain([(config.member, &config.urls)]);
+    let contexts: BTreeMap<_, _> = everyone
+        .map(|(id, urls)| (id, MemberMetadata { urls: urls.clone(), auto_promote: false }.encode()))
+        .collect();
+    let membership = Membership::of_voters(contexts.keys().copied());
+    Members { contexts, ..membership.into() }
+}
+
+/// Returns an id for a new data directory.
+fn new_directory() -> u64 {
+    random().max(1)
+}
+
+/// Returns a random number that is unique to this incarnation. It hashes the time and the process
+/// id with keys from the operating system.
+fn random() -> u64 {
+    let now = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH);
+    let now = now.unwrap_or_default().as_nanos();
+    RandomState::new().hash_one((now, std::process::id()))
+}

@@ -1,0 +1,252 @@
+//! Joining a running cluster: as a new member, or after the log was damaged.
+//!
+//! **Invariant.** A new member starts with an empty log and a committed membership that excludes
+//! it. It learns of its own addition from the log.
+
+use std::path::Path;
+use std::thread;
+use std::time::Duration;
+
+use bytes::Bytes;
+use quorate_log::{IDENTITY_FILE, RealDisk, SET_ASIDE_FILE, identity, remove_blank};
+use quorate_raft::{Membership, NodeId};
+use quorate_replica::Members;
+use tokio::time::{Instant, sleep};
+
+use crate::config::{NodeConfig, Timing};
+use crate::error::StartError;
+use crate::membership::MemberMetadata;
+use crate::transport::{Timeouts, members};
+
+/// The time for which a joining member retries. Its peers may still be starting, or may not know it
+/// yet.
+const JOIN_TIMEOUT: Duration = Duration::from_secs(10);
+const JOIN_RETRY_INTERVAL: Duration = Duration::from_millis(200);
+
+/// The identity stored in a data directory.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct StoredIdentity {
+    /// The id that the cluster was founded with.
+    pub cluster: u64,
+    /// The number of the member.
+    pub member: NodeId,
+}
+
+impl StoredIdentity {
+    /// Returns the identity stored in a data directory, if any. `cluster` is the configured cluster
+    /// id. A blank log of another cluster is deleted, because that cluster was never founded.
+    ///
+    /// # Errors
+    /// Fails if the identity file cannot be read.
+    pub fn load(data_dir: &Path, cluster: u64) -> Result<Option<Self>, StartError> {
+        if is_vacant(data_dir) {
+            return Ok(None);
+        }
+        let path = || data_dir.display().to_string();
+        let disk = RealDisk::at(data_dir);
+        let disk = disk.map_err(|error| StartError::DataDir { path: path(), error })?;
+        let found = identity(&disk).map_err(|error| StartError::Open(error.into()))?;
+        let is_other = found.is_some_and(|found| found.cluster != cluster);
+        // Any problem with the log is reported when the member opens it.
+        if is_other && remove_blank(&disk).unwrap_or(false) {
+            return Ok(None);
+        }
+        Ok(found.map(|found| Self { cluster: found.cluster, member: NodeId::new(found.member) }))
+    }
+}
+
+/// Returns whether a directory is missing or contains no member data. Unrelated files, such as
+/// `lost+found`, are ignored.
+#[must_use]
+pub fn is_vacant(data_dir: &Path) -> bool {
+    ![IDENTITY_FILE, SET_ASIDE_FILE].iter().any(|name| data_dir.join(name).exists())
+}
+
+/// The initial state of a member that joins a running cluster.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Joined {
+    /// The cluster's id.
+    pub cluster: u64,
+    /// This member's id.
+    pub member: NodeId,
+    /// The other members at the time of joining.
+    pub members: Members,
+}
+
+/// The reason why a member cannot join.
+#[derive(Debug, thiserror::Error)]
+pub enum JoinError {
+    /// No member responded.
+    #[error(
+        "no member of the cluster answers ({reason}); specify the peer URL of a running member"
+    )]
+    Unreachable {
+        /// The last error.
+        reason: String,
+    },
+    /// The cluster does not know the member.
+    #[error(
+        "no member of the cluster has the peer URL {urls}; add it first ('quorate member add'), \
+         with the URL that it is started with"
+    )]
+    Unknown {
+        /// Its URLs.
+        urls: String,
+    },
+}
+
+impl Joined {
+    /// Polls the member list at `peer_urls` until it contains a member with one of the `own` URLs.
+    ///
+    /// # Errors
+    /// Fails if no peer responds, or if the member was not added.
+    pub async fn find(
+        peer_urls: &[String],
+        own: &[String],
+        timing: Timing,
+    ) -> Result<Self, JoinError> {
+        let timeouts = Timeouts { silence_max: timing.election_timeout_max };
+        let ends_at = Instant::now() + JOIN_TIMEOUT;
+        let mut is_logged = false;
+        loop {
+            let mut failed =
+                JoinError::Unreachable { reason: "no other peer URL is configured".to_owned() };
+            for url in peer_urls.iter().filter(|url| !own.contains(url)) {
+                match members::list(url, timeouts).await {
+                    Ok((cluster, members)) => match find_own(&members, own) {
+                        Some(member) => return Ok(Self::begin(cluster, member, members)),
+                        None => failed = JoinError::Unknown { urls: own.join(",") },
+                    },
+                    Err(status) if matches!(failed, JoinError::Unreachable { .. }) => {
+                        let reason = format!("{url}: {}", status.message());
+                        failed = JoinError::Unreachable { reason };
+                    }
+                    Err(_) => {}
+                }
+            }
+            if ends_at <= Instant::now() {
+                return Err(failed);
+            }
+            if !std::mem::replace(&mut is_logged, true) {
+                let seconds = JOIN_TIMEOUT.as_secs();
+                tracing::info!(reason = %failed, "cannot join yet; retrying for {seconds} s");
+            }
+            sleep(JOIN_RETRY_INTERVAL).await;
+        }
+    }
+
+    fn begin(cluster: u64, member: NodeId, mut members: Members) -> Self {
+        // Exclude this member. Otherwise, replaying older memberships would look like its removal.
+        let member = NodeId::new(member.value());
+        let Membership { incoming, outgoing, learners, learners_next } = &mut members.membership;
+        for all in [incoming, outgoing, learners, learners_next] {
+            all.retain(|id| id.value() != member.value());
+        }
+        members.contexts.retain(|id, _| id.value() != member.value());
+        Self { cluster, member, members }
+    }
+}
+
+/// Returns the member that has one of these URLs.
+fn find_own(members: &Members, own: &[String]) -> Option<NodeId> {
+    let is_own = |context: &Bytes| {
+        let known = MemberMetadata::decode(context).unwrap_or_default().urls;
+        known.iter().any(|url| own.contains(url))
+    };
+    let found = members.contexts.iter().find(|(_, context)| is_own(context));
+    found.map(|(id, _)| *id).filter(|id| members.membership.is_member(*id))
+}
+
+/// The check whether a member with a damaged log may rejoin the cluster.
+///
+/// **Invariant.** A positive result comes from a leader that a quorum of the other members has
+/// confirmed.
+pub(crate) struct RejoinCheck {
+    member: NodeId,
+    urls: Vec<String>,
+    timing: Timing,
+}
+
+impl RejoinCheck {
+    /// Creates a check that contacts the configured peers.
+    pub(crate) fn of(config: &NodeConfig) -> Self {
+        let urls = config.peers.iter().flat_map(|peer| peer.urls.clone());
+        let urls = urls.filter(|url| !config.urls.contains(url)).collect();
+        Self { member: config.member, urls, timing: config.timing }
+    }
+
+    /// Returns whether `cluster` is available and still lists this member. `reason` describes the
+    /// damage, for the log message. Blocks the calling thread.
+    pub(crate) fn may_rejoin(&self, cluster: u64, reason: &str) -> bool {
+        if self.urls.is_empty() {
+            return false;
+        }
+        tracing::warn!("{reason}; asking the other members whether this member may rejoin");
+        // Use a new thread, because the calling thread may already be inside a runtime.
+        let ask = || {
+            let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
+            runtime.is_ok_and(|runtime| runtime.block_on(self.ask(cluster)))
+        };
+        thread::scope(|scope| scope.spawn(ask).join().unwrap_or(false))
+    }
+
+    async fn ask(&self, cluster: u64) -> bool {
+        let timeouts = Timeouts { silence_max: self.timing.election_timeout_max };
+        let ends_at = Instant::now() + JOIN_TIMEOUT;
+        loop {
+            for url in &self.urls {
+                if let Ok((founded, members)) = members::list(url, timeouts).await
+                    && members.cluster(founded) == cluster
+                {
+                    let mut members = members.membership.members();
+                    return members.any(|id| id.value() == self.member.value());
+                }
+            }
+            if ends_at <= Instant::now() {
+                return false;
+            }
+            sleep(JOIN_RETRY_INTERVAL).await;
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn members() -> Members {
+        let context =
+            |url: &str| MemberMetadata { urls: vec![url.into()], auto_promote: true }.encode();
+        let (one, two) = (NodeId::new(1).in_directory(7), NodeId::new(2));
+        Members {
+            contexts: [(one, context("http://h:1")), (two, context("http://h:2"))].into(),
+            ..Membership { learners: [two].into(), ..Membership::of_voters([one]) }.into()
+        }
+    }
+
+    /// This also applies to a voter that has lost its data directory.
+    #[test]
+    fn a_joining_member_excludes_itself() {
+        for (url, number) in [("http://h:1", 1), ("http://h:2", 2)] {
+            let own = find_own(&members(), &[url.to_owned()]).expect("it is a member");
+            let joined = Joined::begin(7, own, members());
+            assert_eq!((joined.cluster, joined.member), (7, NodeId::new(number)));
+            assert!(joined.members.membership.members().all(|id| id.value() != number));
+            assert_eq!(joined.members.contexts.len(), 1);
+        }
+        assert_eq!(find_own(&members(), &["http://h:3".to_owned()]), None);
+    }
+
+    #[test]
+    fn unrelated_files_are_ignored() {
+        let dir = tempfile::tempdir().unwrap();
+        assert!(is_vacant(&dir.path().join("missing")));
+        std::fs::create_dir(dir.path().join("lost+found")).unwrap();
+        std::fs::write(dir.path().join("README"), "").unwrap();
+        assert!(is_vacant(dir.path()));
+        assert_eq!(StoredIdentity::load(dir.path(), 1).unwrap(), None);
+        std::fs::write(dir.path().join(IDENTITY_FILE), "damaged").unwrap();
+        assert!(!is_vacant(dir.path()));
+        assert!(StoredIdentity::load(dir.path(), 1).is_err());
+    }
+}

@@ -1,0 +1,300 @@
+//! The status of a node: a summary that any thread can read, and a detailed view from the driver.
+
+use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, Ordering};
+use std::sync::{Mutex, PoisonError};
+use std::time::Duration;
+
+use bytes::Bytes;
+use quorate_log::{EntryKind, Log, RealDisk};
+use quorate_raft::{FlowName, Index, Instant, NodeId, RoleName, Standing, Status};
+use quorate_replica::Replica;
+
+use crate::driver::Machine;
+use crate::transport::member_number;
+
+/// A summary of a node's state. The fields may be from slightly different moments. Before the
+/// driver's first round, all numbers are zero and there is no leader.
+///
+/// A member whose `role` is [`RoleName::Leader`] may have been deposed without knowing it. Use the
+/// status for display and hints, never for safety.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct NodeStatus {
+    /// The role in the current term.
+    pub role: RoleName,
+    /// The current term (§5.1), which increases with each election.
+    pub term: u64,
+    /// The leader of the current term, if known. It may be this member.
+    pub leader: Option<NodeId>,
+    /// The highest index known to be committed.
+    pub commit_index: u64,
+    /// The highest index applied to the state machine.
+    pub applied_index: u64,
+    /// The kind of this member in the current membership: voter, learner or non-member.
+    pub member_kind: Standing,
+    /// True if the local disk is full. Proposals are then rejected, but reads are still served.
+    pub disk_full: bool,
+    /// True if proposals are rejected because a disk is full: the local one, the leader's, or those
+    /// of a majority.
+    pub rejects_writes: bool,
+}
+
+/// The status that the driver publishes for other threads.
+#[derive(Debug, Default)]
+pub(crate) struct SharedStatus {
+    /// The position of the role in [`ROLES`].
+    role: AtomicU8,
+    term: AtomicU64,
+    leader: AtomicU64,
+    commit_index: AtomicU64,
+    applied_index: AtomicU64,
+    /// The position of the member kind in [`MEMBER_KINDS`].
+    member_kind: AtomicU8,
+    disk_full: AtomicBool,
+    rejects_writes: AtomicBool,
+    /// The members whose disks are full, as far as this one knows.
+    full: Mutex<Vec<NodeId>>,
+    /// The initial members that must start before the cluster can be founded.
+    founders_missing: Mutex<Vec<NodeId>>,
+}
+
+/// The disk space in the cluster, as far as this member knows.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Space {
+    /// This member's disk is full.
+    pub(crate) disk_full: bool,
+    /// This member rejects proposals because a disk is full.
+    pub(crate) rejects_writes: bool,
+    /// The members whose disks are full.
+    pub(crate) full: Vec<NodeId>,
+}
+
+/// The value of `leader` while no leader is known.
+const NO_LEADER: u64 = 0;
+
+/// The roles by their code. Code 0 is the initial role.
+const ROLES: [RoleName; 4] =
+    [RoleName::Follower, RoleName::PreCandidate, RoleName::Candidate, RoleName::Leader];
+
+const fn role_code(role: RoleName) -> u8 {
+    match role {
+        RoleName::Follower => 0,
+        RoleName::PreCandidate => 1,
+        RoleName::Candidate => 2,
+        RoleName::Leader => 3,
+    }
+}
+
+/// The member kinds by their code.
+const MEMBER_KINDS: [Standing; 3] = [Standing::Voter, Standing::Learner, Standing::Stranger];
+
+const fn kind_code(member_kind: Standing) -> u8 {
+    match member_kind {
+        Standing::Voter => 0,
+        Standing::Learner => 1,
+        Standing::Stranger => 2,
+    }
+}
+
+impl SharedStatus {
+    pub(crate) fn publish(&self, status: &Status, applied_index: u64) {
+        self.role.store(role_code(status.role), Ordering::Relaxed);
+        self.term.store(status.term.value(), Ordering::Relaxed);
+        let leader = status.leader.map_or(NO_LEADER, NodeId::value);
+        self.leader.store(leader, Ordering::Relaxed);
+        self.commit_index.store(status.commit.value(), Ordering::Relaxed);
+        self.applied_index.store(applied_index, Ordering::Relaxed);
+        self.member_kind.store(kind_code(status.standing), Ordering::Relaxed);
+    }
+
+    /// Publishes the disk space, which rarely changes.
+    pub(crate) fn publish_space(&self, space: &Space) {
+        self.disk_full.store(space.disk_full, Ordering::Relaxed);
+        self.rejects_writes.store(space.rejects_writes, Ordering::Relaxed);
+        self.full.lock().unwrap_or_else(PoisonError::into_inner).clone_from(&space.full);
+    }
+
+    /// Returns the members whose disks are known to be full.
+    pub(crate) fn full(&self) -> Vec<NodeId> {
+        self.full.lock().unwrap_or_else(PoisonError::into_inner).clone()
+    }
+
+    pub(crate) fn publish_founders_missing(&self, missing: &[NodeId]) {
+        let mut shown = self.founders_missing.lock().unwrap_or_else(PoisonError::into_inner);
+        *shown = missing.to_vec();
+    }
+
+    pub(crate) fn founders_missing(&self) -> Vec<NodeId> {
+        self.founders_missing.lock().unwrap_or_else(PoisonError::into_inner).clone()
+    }
+
+    /// Returns the published status. The fields may be from slightly different moments.
+    pub(crate) fn read(&self) -> NodeStatus {
+        let leader = self.leader.load(Ordering::Relaxed);
+        NodeStatus {
+            role: ROLES[usize::from(self.role.load(Ordering::Relaxed))],
+            term: self.term.load(Ordering::Relaxed),
+            leader: (leader != NO_LEADER).then(|| NodeId::new(leader)),
+            commit_index: self.commit_index.load(Ordering::Relaxed),
+            applied_index: self.applied_index.load(Ordering::Relaxed),
+            member_kind: MEMBER_KINDS[usize::from(self.member_kind.load(Ordering::Relaxed))],
+            disk_full: self.disk_full.load(Ordering::Relaxed),
+            rejects_writes: self.rejects_writes.load(Ordering::Relaxed),
+        }
+    }
+}
+
+/// The maximum number of log bytes read for display. The newest entry is included regardless of its
+/// size.
+const SHOWN_BYTES_MAX: u64 = 256 * 1024;
+
+/// A detailed and consistent view of a node. Use it for display, never for safety.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct NodeDetail {
+    /// The role in the current term.
+    pub role: RoleName,
+    /// The current term (§5.1).
+    pub term: u64,
+    /// The candidate that this member voted for in the current term.
+    pub voted_for: Option<NodeId>,
+    /// The leader of the current term, if known.
+    pub leader: Option<NodeId>,
+    /// The index just before the first log entry. A snapshot covers the entries up to it.
+    pub base_index: u64,
+    /// The index of the last log entry.
+    pub last_index: u64,
+    /// The highest index that is durable on this member.
+    pub durable_index: u64,
+    /// The highest index known to be committed.
+    pub commit_index: u64,
+    /// The highest index applied to the state machine.
+    pub applied_index: u64,
+    /// The last index covered by the newest snapshot, or 0 without a snapshot.
+    pub snapshot_index: u64,
+    /// The kind of this member in the current membership.
+    pub member_kind: Standing,
+    /// The election timer. `None` on a leader, on a learner, and on a new member that has not
+    /// caught up.
+    pub election_timer: Option<TimerDetail>,
+    /// The replication progress of each peer. The list is empty unless this member is the leader.
+    pub peers: Vec<PeerDetail>,
+    /// The last entries of the log, oldest first.
+    pub entries: Vec<EntryDetail>,
+}
+
+/// The state of a timer.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct TimerDetail {
+    /// The time since the timer was set.
+    pub elapsed: Duration,
+    /// The total duration of the timer.
+    pub limit: Duration,
+}
+
+/// A peer, as its leader sees it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct PeerDetail {
+    /// The member id.
+    pub id: NodeId,
+    /// The highest index known to be durable on the peer.
+    pub match_index: u64,
+    /// The index of the next entry to send.
+    pub next_index: u64,
+    /// The replication state.
+    pub state: FlowName,
+    /// The time since the last message from the peer.
+    pub silence: Duration,
+}
+
+/// An entry of the log.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct EntryDetail {
+    /// Its index.
+    pub index: u64,
+    /// Its term.
+    pub term: u64,
+    /// True if the entry is known to be committed.
+    pub is_committed: bool,
+    /// The kind of the entry.
+    pub kind: EntryKind,
+    /// The payload. It shares memory with the log's cache, so do not keep it.
+    pub body: Bytes,
+}
+
+impl NodeDetail {
+    /// Captures the state at `now`, with at most `entries_max` entries.
+    pub(crate) fn of<M: Machine>(
+        replica: &Replica<RealDisk, M>,
+        now: Instant,
+        entries_max: u64,
+    ) -> Self {
+        let status = replica.status();
+        let raft = replica.raft();
+        let timer = raft.election_timer().map(|timer| TimerDetail {
+            elapsed: now.since(timer.set_at),
+            limit: timer.due_at.since(timer.set_at),
+        });
+        let peers = raft.peer_views().into_iter().map(|peer| PeerDetail {
+            id: member_number(peer.id),
+            match_index: peer.matched.value(),
+            next_index: peer.next.value(),
+            state: peer.flow,
+            silence: now.since(peer.heard_at),
+        });
+        Self {
+            role: status.role,
+            term: status.term.value(),
+            voted_for: status.vote.map(member_number),
+            leader: status.leader.map(member_number),
+            base_index: status.base.index.value(),
+            last_index: status.last.index.value(),
+            durable_index: status.durable.value(),
+            commit_index: status.commit.value(),
+            applied_index: replica.applied().index.value(),
+            snapshot_index: replica.snapshot_point().index.value(),
+            member_kind: status.standing,
+            election_timer: timer,
+            peers: peers.collect(),
+            entries: last_entries(replica.log(), status.commit, entries_max),
+        }
+    }
+}
+
+/// Returns the last entries of the log, within [`SHOWN_BYTES_MAX`]. If the log cannot be read, the
+/// result is empty; replication or apply reports the error.
+fn last_entries(log: &Log<RealDisk>, commit_index: Index, entries_max: u64) -> Vec<EntryDetail> {
+    let (base, end) = (log.base().index, log.last().index.next());
+    let oldest = end.value().saturating_sub(entries_max).max(base.value() + 1);
+    let fits = |&first: &u64| {
+        let (count, bytes) = log.fit(Index::new(first), end.value() - first, u64::MAX);
+        count == end.value() - first && bytes <= SHOWN_BYTES_MAX
+    };
+    let Some(newest) = end.value().checked_sub(1).filter(|newest| oldest <= *newest) else {
+        return Vec::new();
+    };
+    let first = (oldest..newest).find(fits).unwrap_or(newest);
+    let blocks = log.read(Index::new(first), end, u64::MAX).unwrap_or_default();
+    let entries = blocks.iter().flat_map(|block| block.entries());
+    let detail = |entry: quorate_log::Entry| EntryDetail {
+        index: entry.id.index.value(),
+        term: entry.id.term.value(),
+        is_committed: entry.id.index <= commit_index,
+        kind: entry.kind,
+        body: entry.body,
+    };
+    entries.map(detail).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn role_and_kind_codes_round_trip() {
+        for role in ROLES {
+            assert_eq!(ROLES[usize::from(role_code(role))], role);
+        }
+        for member_kind in MEMBER_KINDS {
+            assert_eq!(MEMBER_KINDS[usize::from(kind_code(member_kind))], member_kind);
+        }
+    }
+}

@@ -1,0 +1,365 @@
+//! Membership changes in a running in-process cluster.
+
+use std::io::{self, Read};
+use std::net::TcpListener;
+use std::time::Duration;
+
+use quorate_node::{
+    ChangeErrorKind, Command, Halted, MemberInfo, Node, NodeBuilder, NodeId, SnapshotPolicy,
+    Standing, StateMachine, Timing, Wants, WriteOut,
+};
+use tempfile::TempDir;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::TcpStream;
+use tokio::time::timeout;
+
+const TIMEOUT: Duration = Duration::from_secs(60);
+
+/// Joins the commands into a text, without the zeros at their ends.
+#[derive(Default)]
+struct Text(String);
+
+impl StateMachine for Text {
+    type Reply = usize;
+
+    fn apply(&mut self, commands: &[Command], replies: &mut Vec<usize>) {
+        for command in commands {
+            self.0.push_str(String::from_utf8_lossy(&command.body).trim_end_matches('\0'));
+            if command.wants == Wants::Reply {
+                replies.push(self.0.len());
+            }
+        }
+    }
+
+    fn snapshot(&self) -> WriteOut {
+        let text = self.0.clone();
+        Box::new(move |out| out.write_all(text.as_bytes()))
+    }
+
+    fn restore(&mut self, from: &mut dyn Read) -> io::Result<()> {
+        let mut text = String::new();
+        from.read_to_string(&mut text)?;
+        self.0 = text;
+        Ok(())
+    }
+}
+
+/// Returns a free address and its listener.
+fn listener() -> (String, TcpListener) {
+    let address = quorate_ports::free_address();
+    let listener = TcpListener::bind(&address).expect("the port is free");
+    (address, listener)
+}
+
+fn builder(dir: &TempDir, id: u64) -> NodeBuilder<Text> {
+    let timing = Timing::new(Duration::from_millis(50), Duration::from_millis(500));
+    let snapshots = SnapshotPolicy { log_bytes: 8 << 20, trailing_bytes: 0, ..Default::default() };
+    let node = Node::builder(id, dir.path().join(id.to_string()), Text::default());
+    node.timing(timing).snapshots(snapshots)
+}
+
+async fn cluster(dir: &TempDir) -> (Vec<Node<Text>>, Vec<String>) {
+    let (addresses, listeners): (Vec<_>, Vec<_>) = (0..3).map(|_| listener()).unzip();
+    let mut nodes = Vec::new();
+    for (id, listener) in (1..).zip(listeners) {
+        let node = builder(dir, id).members((1..).zip(addresses.clone())).listener(listener);
+        nodes.push(node.start().await.expect("it starts"));
+    }
+    (nodes, addresses)
+}
+
+/// Starts an added member with an empty data directory.
+async fn join(
+    dir: &TempDir,
+    id: u64,
+    (address, listener): (String, TcpListener),
+    contacts: &[String],
+) -> Node<Text> {
+    let node = builder(dir, id).members([(id, address)]).join(contacts).listener(listener);
+    node.start().await.expect("it joins")
+}
+
+async fn propose(node: &Node<Text>, command: &'static str) -> usize {
+    timeout(TIMEOUT, node.propose(command)).await.expect("in time").expect("it is accepted")
+}
+
+async fn text(node: &Node<Text>) -> String {
+    timeout(TIMEOUT, node.read(|text| text.0.clone())).await.expect("in time").expect("it reads")
+}
+
+/// Promotes a learner as soon as it has caught up.
+async fn promote(node: &Node<Text>, id: u64) {
+    let promoted = async {
+        loop {
+            match node.promote(id).await {
+                Ok(()) => return,
+                // The leader may still be recording the learner's data directory.
+                Err(error)
+                    if [ChangeErrorKind::NotReady, ChangeErrorKind::InProgress]
+                        .contains(&error.kind) =>
+                {
+                    tokio::time::sleep(Duration::from_millis(20)).await;
+                }
+                Err(error) => panic!("{error}"),
+            }
+        }
+    };
+    timeout(TIMEOUT, promoted).await.expect("it catches up");
+}
+
+/// Waits until the member's new data directory is a voter.
+async fn votes(node: &Node<Text>) {
+    let voting = async {
+        while node.status().member_kind != Standing::Voter
+            || node.membership().await.expect("it runs").is_joint()
+        {
+            tokio::time::sleep(Duration::from_millis(20)).await;
+        }
+    };
+    timeout(TIMEOUT, voting).await.expect("it gets the vote");
+}
+
+async fn ids(node: &Node<Text>) -> Vec<u64> {
+    let members = node.members().await.expect("it runs");
+    members.iter().map(|member| member.id.value()).collect()
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn all_members_are_replaced_and_nothing_is_lost() {
+    let dir = tempfile::tempdir().unwrap();
+    let (mut nodes, mut addresses) = cluster(&dir).await;
+    let mut expected = String::new();
+    for id in 4..=6 {
+        propose(&nodes[0], "a").await;
+        let (address, listener) = listener();
+        timeout(TIMEOUT, nodes[1].add_learner(id, &address)).await.unwrap().unwrap();
+        let node = join(&dir, id, (address.clone(), listener), &addresses).await;
+        promote(&nodes[2], id).await;
+        let old = nodes.remove(0);
+        addresses.remove(0);
+        timeout(TIMEOUT, node.remove(id - 3)).await.unwrap().unwrap();
+        let halted = timeout(TIMEOUT, old.stopped()).await.expect("it learns of it");
+        assert_eq!(halted, Halted::Removed);
+        nodes.push(node);
+        addresses.push(address);
+        propose(&nodes[0], "b").await;
+        expected.push_str("ab");
+    }
+    for node in &nodes {
+        assert_eq!(text(node).await, expected);
+        assert_eq!(ids(node).await, [4, 5, 6]);
+        assert_eq!(node.status().member_kind, Standing::Voter);
+    }
+    let urls: Vec<_> = addresses.iter().map(|address| vec![format!("http://{address}")]).collect();
+    let known = nodes[0].members().await.unwrap();
+    assert_eq!(known.into_iter().map(|MemberInfo { urls, .. }| urls).collect::<Vec<_>>(), urls);
+}
+
+/// Replaces members 2 and 3, and returns the new members.
+async fn replace_two(
+    dir: &TempDir,
+    nodes: Vec<Node<Text>>,
+    contacts: &[String],
+) -> Vec<Node<Text>> {
+    let mut newcomers: Vec<Node<Text>> = Vec::new();
+    for (id, old) in [(4, 2), (5, 3)] {
+        let (address, listener) = listener();
+        let contact = newcomers.first().unwrap_or(&nodes[2]);
+        let added = timeout(TIMEOUT, contact.add_learner(id, &address)).await;
+        added.expect("in time").expect("it is added");
+        let node = join(dir, id, (address, listener), contacts).await;
+        promote(&node, id).await;
+        let removed = timeout(TIMEOUT, node.remove(old)).await;
+        removed.expect("in time").expect("it is removed");
+        newcomers.push(node);
+    }
+    propose(&newcomers[1], "b").await;
+    newcomers
+}
+
+/// All peers that the member knows were removed, so it does not know the current leader.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_lost_directory_is_replaced_by_members_that_came_later() {
+    let dir = tempfile::tempdir().unwrap();
+    let (nodes, addresses) = cluster(&dir).await;
+    propose(&nodes[0], "a").await;
+    let first = nodes[0].clone();
+    let newcomers = replace_two(&dir, nodes, &addresses).await;
+    // Its port is free at once.
+    first.stop().await;
+    std::fs::remove_dir_all(dir.path().join("1")).unwrap();
+    let first = builder(&dir, 1).members((1..).zip(addresses.clone())).start().await.unwrap();
+    assert_eq!(text(&first).await, "ab");
+    assert_eq!(ids(&first).await, [1, 4, 5]);
+    votes(&first).await;
+    newcomers[0].stop().await;
+    propose(&first, "c").await;
+    assert_eq!(text(&newcomers[1]).await, "abc");
+}
+
+/// As above, but the member was down until the entries it needs were compacted.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_member_catches_up_after_all_its_peers_were_replaced() {
+    let dir = tempfile::tempdir().unwrap();
+    let (nodes, addresses) = cluster(&dir).await;
+    propose(&nodes[0], "a").await;
+    // A member must catch up once before it can vote for a new leader.
+    for node in &nodes {
+        assert_eq!(text(node).await, "a");
+    }
+    nodes[0].stop().await;
+    let newcomers = replace_two(&dir, nodes, &addresses).await;
+    for node in &newcomers {
+        // The log is compacted in segments of 32 MiB.
+        while node.detail(0).await.unwrap().base_index == 0 {
+            timeout(TIMEOUT, node.propose(vec![0; 8 << 20])).await.unwrap().unwrap();
+        }
+    }
+    let first = builder(&dir, 1).members((1..).zip(addresses.clone())).start().await.unwrap();
+    assert_eq!(text(&first).await, "ab");
+    newcomers[0].stop().await;
+    propose(&first, "c").await;
+    assert_eq!(text(&newcomers[1]).await, "abc");
+}
+
+/// Starts a proxy to `to` and returns its address. Requests are delayed by `delay`, responses are
+/// not.
+async fn delaying_proxy(to: String, delay: Duration) -> String {
+    let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.expect("a port is free");
+    let address = listener.local_addr().expect("it is bound").to_string();
+    tokio::spawn(async move {
+        while let Ok((near, _)) = listener.accept().await {
+            let Ok(far) = TcpStream::connect(&to).await else { continue };
+            let (mut from_near, mut to_near) = near.into_split();
+            let (mut from_far, mut to_far) = far.into_split();
+            tokio::spawn(async move { tokio::io::copy(&mut from_far, &mut to_near).await });
+            tokio::spawn(async move {
+                let mut bytes = vec![0; 64 * 1024];
+                while let Ok(count @ 1..) = from_near.read(&mut bytes).await {
+                    tokio::time::sleep(delay).await;
+                    if to_far.write_all(&bytes[..count]).await.is_err() {
+                        return;
+                    }
+                }
+            });
+        }
+    });
+    address
+}
+
+/// Starts three members. `far` lists member ids with the delay of their inbound messages, in
+/// milliseconds. The delays are far below the election timeout.
+async fn cluster_with_delays(dir: &TempDir, far: &[(usize, u64)]) -> Vec<Node<Text>> {
+    let (mut addresses, listeners): (Vec<_>, Vec<_>) = (0..3).map(|_| listener()).unzip();
+    for (id, delay) in far {
+        let address = &mut addresses[id - 1];
+        *address = delaying_proxy(address.clone(), Duration::from_millis(*delay)).await;
+    }
+    let mut nodes = Vec::new();
+    for (id, listener) in (1..).zip(listeners) {
+        let node = builder(dir, id).members((1..).zip(addresses.clone())).listener(listener);
+        nodes.push(node.start().await.expect("it starts"));
+    }
+    nodes
+}
+
+/// The delays keep the first change uncommitted until the second one arrives.
+#[tokio::test(flavor = "multi_thread")]
+async fn of_two_changes_at_once_the_second_is_rejected() {
+    let dir = tempfile::tempdir().unwrap();
+    let nodes = cluster_with_delays(&dir, &[(2, 40), (3, 40)]).await;
+    propose(&nodes[0], "a").await;
+    for (id, node) in (2..).zip(&nodes[1..]) {
+        if node.status().leader == Some(NodeId::new(id)) {
+            node.transfer_leadership(Some(NodeId::new(1))).await.unwrap();
+        }
+    }
+    propose(&nodes[0], "b").await;
+    let (one, other) = timeout(TIMEOUT, async {
+        tokio::join!(nodes[0].add_learner(8, "127.0.0.1:1"), nodes[0].add_learner(9, "127.0.0.1:2"))
+    })
+    .await
+    .unwrap();
+    one.unwrap();
+    let rejected = other.unwrap_err();
+    assert_eq!(rejected.kind, ChangeErrorKind::InProgress, "{rejected}");
+    assert_eq!(ids(&nodes[0]).await, [1, 2, 3, 8]);
+}
+
+/// This must also hold on a lagging follower, because etcd's clients look for the new member in the
+/// response.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_change_is_visible_on_the_member_that_requested_it() {
+    let dir = tempfile::tempdir().unwrap();
+    let nodes = cluster_with_delays(&dir, &[(3, 150)]).await;
+    propose(&nodes[2], "a").await;
+    if nodes[2].status().leader == Some(NodeId::new(3)) {
+        nodes[2].transfer_leadership(Some(NodeId::new(1))).await.unwrap();
+    }
+    propose(&nodes[2], "b").await;
+    // A learner can be added even if it is unreachable.
+    timeout(TIMEOUT, nodes[2].add_learner(9, "127.0.0.1:1")).await.unwrap().unwrap();
+    assert_eq!(ids(&nodes[2]).await, [1, 2, 3, 9]);
+    timeout(TIMEOUT, nodes[2].remove(9)).await.unwrap().unwrap();
+    assert_eq!(ids(&nodes[2]).await, [1, 2, 3]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_member_that_joined_starts_again_without_asking_anybody() {
+    let dir = tempfile::tempdir().unwrap();
+    let (nodes, addresses) = cluster(&dir).await;
+    let (address, listener) = listener();
+    nodes[0].add_learner(9, &address).await.unwrap();
+    let node = join(&dir, 9, (address.clone(), listener), &addresses).await;
+    propose(&nodes[0], "a").await;
+    assert_eq!(text(&node).await, "a");
+    assert_eq!(node.status().member_kind, Standing::Learner);
+    node.stop().await;
+    propose(&nodes[0], "b").await;
+    let again = builder(&dir, 9).members([(9, address)]).join(["127.0.0.1:1"]);
+    let node = again.start().await.expect("it knows all it needs");
+    assert_eq!(text(&node).await, "ab");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_member_removed_while_down_stops_after_its_restart() {
+    let dir = tempfile::tempdir().unwrap();
+    let (nodes, addresses) = cluster(&dir).await;
+    propose(&nodes[0], "a").await;
+    nodes[2].stop().await;
+    // This commit proves that the leader reaches the remaining follower.
+    propose(&nodes[0], "b").await;
+    timeout(TIMEOUT, nodes[0].remove(3)).await.unwrap().unwrap();
+    assert_eq!(ids(&nodes[0]).await, [1, 2]);
+    let back = builder(&dir, 3).members((1..).zip(addresses.clone()));
+    let back = back.start().await.expect("it starts");
+    let halted = timeout(TIMEOUT, back.stopped()).await.expect("it learns of its removal");
+    assert_eq!(halted, Halted::Removed);
+    propose(&nodes[1], "c").await;
+    let rejected = nodes[0].add_learner(3, &addresses[2]).await.unwrap_err();
+    assert_eq!(rejected.kind, ChangeErrorKind::WasRemoved, "{rejected}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn invalid_changes_are_rejected_at_any_member() {
+    let dir = tempfile::tempdir().unwrap();
+    let (nodes, addresses) = cluster(&dir).await;
+    propose(&nodes[0], "a").await;
+    for node in &nodes {
+        let kind = |result: Result<(), quorate_node::ChangeError>| result.unwrap_err().kind;
+        assert_eq!(kind(node.add_learner(1, "h:1").await), ChangeErrorKind::Exists);
+        let taken = node.add_learner(7, &addresses[0]).await;
+        assert_eq!(kind(taken), ChangeErrorKind::AddressTaken);
+        assert_eq!(kind(node.add_learner(7, "h").await), ChangeErrorKind::Invalid);
+        assert_eq!(kind(node.remove(7).await), ChangeErrorKind::NotFound);
+        assert_eq!(kind(node.promote(1).await), ChangeErrorKind::NotALearner);
+        assert_eq!(kind(node.update(7, "h:1").await), ChangeErrorKind::NotFound);
+    }
+    let (address, _listener) = listener();
+    nodes[0].add_learner(7, &address).await.unwrap();
+    let rejected = nodes[1].promote(7).await.unwrap_err();
+    assert_eq!(rejected.kind, ChangeErrorKind::NotReady, "{rejected}");
+    // The other members learn of the change asynchronously.
+    nodes[2].linearize().await.unwrap();
+    assert_eq!(ids(&nodes[2]).await, [1, 2, 3, 7]);
+}

@@ -1,0 +1,278 @@
+//! Tests of the embedding API, with all members in one process.
+
+use std::io::{self, Read};
+use std::net::TcpListener;
+use std::path::Path;
+use std::time::Duration;
+
+use quorate_node::{
+    COMMAND_BYTES_MAX, Command, ConfigError, EntryKind, Error, Halted, LeadershipTransferError,
+    Node, NodeBuilder, NodeId, RoleName, StartError, StateMachine, TransferError, Wants, WriteOut,
+};
+use tempfile::TempDir;
+use tokio::time::timeout;
+
+const TIMEOUT: Duration = Duration::from_secs(60);
+
+/// Joins the commands into a text; the word `panic` makes it panic.
+#[derive(Default)]
+struct Text(String);
+
+impl StateMachine for Text {
+    type Reply = usize;
+
+    fn apply(&mut self, commands: &[Command], replies: &mut Vec<usize>) {
+        for command in commands {
+            assert!(command.body != "panic", "a deliberate panic");
+            self.0.push_str(&String::from_utf8_lossy(&command.body));
+            if command.wants == Wants::Reply {
+                replies.push(self.0.len());
+            }
+        }
+    }
+
+    fn snapshot(&self) -> WriteOut {
+        let text = self.0.clone();
+        Box::new(move |out| out.write_all(text.as_bytes()))
+    }
+
+    fn restore(&mut self, from: &mut dyn Read) -> io::Result<()> {
+        let mut text = String::new();
+        from.read_to_string(&mut text)?;
+        self.0 = text;
+        Ok(())
+    }
+}
+
+/// Returns free addresses and their listeners.
+fn listeners(count: usize) -> Vec<(String, TcpListener)> {
+    let listeners = (0..count).map(|_| {
+        let address = quorate_ports::free_address();
+        let listener = TcpListener::bind(&address).expect("the port is free");
+        (address, listener)
+    });
+    listeners.collect()
+}
+
+fn directory(dir: &TempDir, id: u64) -> std::path::PathBuf {
+    dir.path().join(id.to_string())
+}
+
+fn single(dir: &Path, address: &str) -> NodeBuilder<Text> {
+    Node::builder(1, dir, Text::default()).members([(1, address)])
+}
+
+async fn cluster(dir: &TempDir) -> Vec<Node<Text>> {
+    let listeners = listeners(3);
+    let addresses: Vec<_> = listeners.iter().map(|(address, _)| address.clone()).collect();
+    let mut nodes = Vec::new();
+    for (id, (_, listener)) in (1..).zip(listeners) {
+        let node = Node::builder(id, directory(dir, id), Text::default())
+            .members((1..).zip(addresses.clone()))
+            .listener(listener)
+            .start()
+            .await;
+        nodes.push(node.expect("it starts"));
+    }
+    nodes
+}
+
+async fn text(node: &Node<Text>) -> String {
+    timeout(TIMEOUT, node.read(|text| text.0.clone())).await.expect("in time").expect("it reads")
+}
+
+async fn propose(node: &Node<Text>, command: &'static str) -> Result<usize, Error> {
+    timeout(TIMEOUT, node.propose(command)).await.expect("in time")
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn any_member_accepts_commands_and_serves_reads() {
+    let dir = tempfile::tempdir().unwrap();
+    let nodes = cluster(&dir).await;
+    for (node, (command, length)) in nodes.iter().zip([("ab", 2), ("c", 3), ("def", 6)]) {
+        assert_eq!(propose(node, command).await, Ok(length));
+    }
+    for node in &nodes {
+        assert_eq!(text(node).await, "abcdef");
+    }
+    let ids: Vec<_> = nodes[0].membership().await.unwrap().members().collect();
+    assert_eq!(ids, [1, 2, 3].map(NodeId::new));
+}
+
+/// Waits until a member is the leader or has an election timer. A new member has no timer until it
+/// has caught up.
+async fn may_lead(node: &Node<Text>) {
+    let settled = async {
+        loop {
+            let detail = node.detail(0).await.expect("it runs");
+            if detail.role == RoleName::Leader || detail.election_timer.is_some() {
+                return;
+            }
+            tokio::time::sleep(Duration::from_millis(5)).await;
+        }
+    };
+    timeout(TIMEOUT, settled).await.expect("it catches up");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn detail_shows_the_log_the_peers_and_the_timer() {
+    let dir = tempfile::tempdir().unwrap();
+    let nodes = cluster(&dir).await;
+    for command in ["a", "b", "c"] {
+        propose(&nodes[0], command).await.unwrap();
+    }
+    let mut leaders = 0;
+    for node in &nodes {
+        // The read ensures that this member has applied all three commands.
+        assert_eq!(text(node).await, "abc");
+        may_lead(node).await;
+        let detail = timeout(TIMEOUT, node.detail(20)).await.expect("in time").expect("it runs");
+        let commands = detail.entries.iter().filter(|entry| entry.kind == EntryKind::Command);
+        let bodies: Vec<_> = commands.map(|entry| &entry.body[..]).collect();
+        assert_eq!(bodies, [b"a", b"b", b"c"]);
+        assert!(detail.entries.iter().all(|entry| entry.is_committed));
+        assert_eq!(detail.entries.last().map(|entry| entry.index), Some(detail.last_index));
+        let last = timeout(TIMEOUT, node.detail(1)).await.expect("in time").expect("it runs");
+        assert_eq!(last.entries, detail.entries[detail.entries.len() - 1..], "the last one");
+        assert_eq!(
+            (detail.commit_index, detail.applied_index),
+            (detail.last_index, detail.last_index)
+        );
+        let is_leader = detail.role == RoleName::Leader;
+        assert_eq!(detail.election_timer.is_none(), is_leader);
+        assert_eq!(detail.peers.len(), if is_leader { 2 } else { 0 });
+        for peer in &detail.peers {
+            assert!(peer.match_index < peer.next_index, "{peer:?}");
+        }
+        leaders += u32::from(is_leader);
+    }
+    assert_eq!(leaders, 1);
+    nodes[0].stop().await;
+    assert_eq!(nodes[0].detail(2).await, Err(Error::Stopped));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn leadership_is_transferred_to_the_target() {
+    let dir = tempfile::tempdir().unwrap();
+    let nodes = cluster(&dir).await;
+    propose(&nodes[0], "a").await.unwrap();
+    let leader = nodes.iter().find(|node| node.status().role == RoleName::Leader).unwrap();
+    let old = leader.status().leader.unwrap();
+    let to = NodeId::new(old.value() % 3 + 1);
+    assert_eq!(timeout(TIMEOUT, leader.transfer_leadership(Some(to))).await.unwrap(), Ok(to));
+    assert_eq!(leader.status().leader, Some(to));
+    let rejected = leader.transfer_leadership(None).await;
+    let leader = Some(to);
+    assert_eq!(
+        rejected,
+        Err(LeadershipTransferError::Rejected(TransferError::NotLeader { leader }))
+    );
+    assert_eq!(text(&nodes[0]).await, "a");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn acknowledged_commands_survive_a_restart() {
+    let dir = tempfile::tempdir().unwrap();
+    let (address, listener) = listeners(1).remove(0);
+    let node = single(dir.path(), &address).listener(listener).start().await.unwrap();
+    assert_eq!(propose(&node, "kept").await, Ok(4));
+    assert_eq!(node.stop().await, Halted::Requested);
+    assert_eq!(propose(&node, "late").await, Err(Error::Stopped));
+    assert_eq!(node.read(|_| ()).await, Err(Error::Stopped));
+    assert_eq!(node.stale_read(|_| ()).await, Err(Error::Stopped));
+    assert_eq!(node.membership().await, Err(Error::Stopped));
+
+    // The address may change across a restart.
+    let (address, listener) = listeners(1).remove(0);
+    let node = single(dir.path(), &address).listener(listener).start().await.unwrap();
+    assert_eq!(text(&node).await, "kept");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_stale_read_needs_no_leader() {
+    let dir = tempfile::tempdir().unwrap();
+    let (address, listener) = listeners(1).remove(0);
+    // The second member never starts.
+    let node = Node::builder(1, dir.path(), Text::default())
+        .members([(1, address.as_str()), (2, "127.0.0.1:1")])
+        .listener(listener)
+        .start()
+        .await
+        .unwrap();
+    let stale = timeout(TIMEOUT, node.stale_read(|text| text.0.clone())).await;
+    assert_eq!(stale.expect("in time"), Ok(String::new()));
+    assert_eq!(node.status().leader, None);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_panic_in_a_query_propagates_to_the_caller() {
+    let dir = tempfile::tempdir().unwrap();
+    let (address, listener) = listeners(1).remove(0);
+    let node = single(dir.path(), &address).listener(listener).start().await.unwrap();
+    let reader = node.clone();
+    let read = tokio::spawn(async move { reader.read(|_| -> () { panic!("my own") }).await });
+    let error = read.await.expect_err("the task panicked");
+    assert_eq!(error.into_panic().downcast_ref::<&str>(), Some(&"my own"));
+    assert_eq!(propose(&node, "on").await, Ok(2));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_machine_that_panics_stops_the_member_and_nobody_waits_for_ever() {
+    let dir = tempfile::tempdir().unwrap();
+    let (address, listener) = listeners(1).remove(0);
+    let node = single(dir.path(), &address).listener(listener).start().await.unwrap();
+    assert_eq!(propose(&node, "panic").await, Err(Error::Stopped));
+    let Halted::Failed(reason) = timeout(TIMEOUT, node.stopped()).await.unwrap() else {
+        panic!("expected a failure");
+    };
+    assert!(reason.contains("panicked"), "{reason}");
+    assert_eq!(propose(&node, "late").await, Err(Error::Stopped));
+    assert_eq!(timeout(TIMEOUT, node.read(|_| ())).await.unwrap(), Err(Error::Stopped));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_command_that_is_too_long_is_rejected() {
+    let dir = tempfile::tempdir().unwrap();
+    let (address, listener) = listeners(1).remove(0);
+    let node = single(dir.path(), &address).listener(listener).start().await.unwrap();
+    let bytes = COMMAND_BYTES_MAX + 1;
+    assert_eq!(node.propose(vec![0; bytes]).await, Err(Error::TooLarge { bytes }));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn settings_that_cannot_work_leave_no_trace() {
+    let dir = tempfile::tempdir().unwrap();
+    let data = dir.path().join("data");
+    let (address, listener) = listeners(1).remove(0);
+
+    let non_member = Node::builder(2, &data, Text::default()).members([(1, address.as_str())]);
+    let error = non_member.start().await.unwrap_err();
+    assert!(matches!(error, StartError::Config(ConfigError::NotAMember { .. })), "{error}");
+
+    let error = single(&data, "nowhere").start().await.unwrap_err();
+    assert!(matches!(error, StartError::Config(ConfigError::Address { .. })), "{error}");
+
+    let error = single(&data, &address).start().await.unwrap_err();
+    assert!(matches!(&error, StartError::Listen { .. }), "{error}");
+    assert!(error.to_string().starts_with(&format!("cannot listen on {address}")), "{error}");
+    drop(listener);
+    assert!(!data.exists());
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_directory_of_another_member_or_in_use_is_rejected() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut listeners = listeners(3);
+    let members = || [(1, "127.0.0.1:1"), (2, "127.0.0.1:2")];
+    let mut builder = |id: u64| {
+        let listener = listeners.pop().unwrap().1;
+        let builder = Node::builder(id, dir.path(), Text::default());
+        builder.members(members()).listener(listener)
+    };
+    let node = builder(1).start().await.unwrap();
+    let in_use = builder(1).start().await.unwrap_err();
+    assert!(matches!(in_use, StartError::Open(_) | StartError::DataDir { .. }), "{in_use}");
+    node.stop().await;
+    let other = builder(2).start().await.unwrap_err();
+    assert!(matches!(other, StartError::Open(_)), "{other}");
+}
