@@ -1,6 +1,6 @@
-//! Group commit on a real disk, against the same bytes written and synced by hand.
+//! Compares group commit on a real disk with raw writes and syncs of the same size.
 //!
-//! `cargo bench -p quorate-log`; the files lie in the directory for temporary files, so set
+//! Run `cargo bench -p quorate-log`. The files are created in the temporary directory, so set
 //! `TMPDIR` to measure another disk.
 #![expect(clippy::disallowed_methods, reason = "a benchmark measures time and writes files")]
 #![expect(clippy::print_stdout, reason = "a benchmark prints")]
@@ -13,9 +13,9 @@ use std::time::{Duration, Instant};
 use quorate_log::{Block, BlockBuilder, EntryKind, Identity, Log, Options, RealDisk};
 use quorate_raft::{HardState, Index, NodeId, Term};
 
-/// The body of an entry.
+/// The size of an entry's body.
 const BODY_BYTES: usize = 256;
-/// How often each batch is written.
+/// The number of times each batch is written.
 const ROUNDS: u64 = 400;
 
 fn main() {
@@ -43,7 +43,7 @@ fn main() {
     measure_opening(directory.path());
 }
 
-/// How long each group commit of `count` entries takes, ascending.
+/// Returns the block size and the sorted durations of group commits of `count` entries.
 fn measure_log(path: &Path, count: u32) -> (usize, Vec<Duration>) {
     let disk = RealDisk::at(path).expect("a directory");
     let identity = Identity { cluster: 1, member: 1, directory: 1 };
@@ -54,34 +54,34 @@ fn measure_log(path: &Path, count: u32) -> (usize, Vec<Duration>) {
         let block = block.clone().at(log.last().index.next(), Term::new(1));
         let start = Instant::now();
         log.append(None, &[block]);
-        let job = log.begin_sync().expect("something waits");
-        let synced = job.run().expect("a sound disk");
+        let job = log.begin_sync().expect("a write is pending");
+        let synced = job.run().expect("a working disk");
         log.finish_sync(synced);
         times.push(start.elapsed());
     }
-    log.close().expect("a sound disk");
+    log.close().expect("a working disk");
     times.sort();
     (block.bytes().len(), times)
 }
 
-/// How long it takes to append as many bytes to a file and sync it, ascending.
+/// Returns the sorted durations of appending `length` bytes to a plain file and syncing it.
 fn measure_hand(path: &Path, length: usize, zeros: usize) -> Vec<Duration> {
     let mut options = OpenOptions::new();
     let file = options.create(true).truncate(true).write(true).open(path).expect("a file");
-    file.write_all_at(&vec![0; zeros], 0).expect("a sound disk");
-    file.sync_all().expect("a sound disk");
+    file.write_all_at(&vec![0; zeros], 0).expect("a working disk");
+    file.sync_all().expect("a working disk");
     let bytes = vec![7; length];
     let mut offset = 0;
     let mut times = Vec::new();
     for _ in 0..ROUNDS {
         let start = Instant::now();
-        file.write_all_at(&bytes, offset).expect("a sound disk");
-        file.sync_data().expect("a sound disk");
+        file.write_all_at(&bytes, offset).expect("a working disk");
+        file.sync_data().expect("a working disk");
         times.push(start.elapsed());
         offset += u64::try_from(length).expect("a small number");
     }
     drop(file);
-    std::fs::remove_file(path).expect("a sound disk");
+    std::fs::remove_file(path).expect("a working disk");
     times.sort();
     times
 }
@@ -98,8 +98,8 @@ fn measure_opening(path: &Path) {
             for _ in 0..1024 {
                 let block = batch(947).at(log.last().index.next(), Term::new(1));
                 log.append(None, &[block]);
-                let job = log.begin_sync().expect("something waits");
-                let synced = job.run().expect("a sound disk");
+                let job = log.begin_sync().expect("a write is pending");
+                let synced = job.run().expect("a working disk");
                 log.finish_sync(synced);
             }
         }

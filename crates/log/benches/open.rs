@@ -1,6 +1,6 @@
-//! Opening a log of 500 MB whose files are in the page cache: what recovery itself costs.
+//! Measures the cost of recovery by opening a 500 MB log that is in the page cache.
 //!
-//! `cargo bench -p quorate-log --bench open`; the files lie in the directory for temporary files.
+//! Run `cargo bench -p quorate-log --bench open`. The files are created in the temporary directory.
 #![expect(clippy::disallowed_methods, reason = "a benchmark measures time")]
 #![expect(clippy::print_stdout, reason = "a benchmark prints")]
 
@@ -15,10 +15,10 @@ const IDENTITY: Identity = Identity { cluster: 1, member: 1, directory: 1 };
 /// The payload of the log.
 const LOG_BYTES: usize = 500_000_000;
 
-/// What is written by one job.
+/// The number of bytes that one job writes.
 const JOB_BYTES: usize = 8 << 20;
 
-/// How often each log is opened.
+/// The number of times each log is opened.
 const ROUNDS: usize = 7;
 
 fn main() {
@@ -37,11 +37,11 @@ fn main() {
             mean.as_millis(),
             megabytes / best.as_secs_f64(),
         );
-        std::fs::remove_dir_all(&path).expect("a sound disk");
+        std::fs::remove_dir_all(&path).expect("a working disk");
     }
 }
 
-/// Writes the log, of copies of one block.
+/// Fills the log with copies of one block.
 fn fill(path: &Path, block: &Block) {
     let disk = RealDisk::at(path).expect("a directory");
     let (mut log, _) = Log::open(disk, IDENTITY, Options::default()).expect("a new log");
@@ -51,22 +51,22 @@ fn fill(path: &Path, block: &Block) {
         written += block.bytes().len();
         waiting += block.bytes().len();
         if waiting >= JOB_BYTES || written >= LOG_BYTES {
-            let job = log.begin_sync().expect("something waits");
-            let synced = job.run().expect("a sound disk");
+            let job = log.begin_sync().expect("a write is pending");
+            let synced = job.run().expect("a working disk");
             log.finish_sync(synced);
             waiting = 0;
         }
     }
-    log.close().expect("a sound disk");
+    log.close().expect("a working disk");
 }
 
 fn open(path: &Path) -> Duration {
     let disk = RealDisk::at(path).expect("a directory");
     let start = Instant::now();
-    let (log, recovered) = Log::open(disk, IDENTITY, Options::default()).expect("a sound log");
+    let (log, recovered) = Log::open(disk, IDENTITY, Options::default()).expect("a valid log");
     let took = start.elapsed();
-    assert!(recovered.notes.is_empty(), "it was closed in order");
-    log.close().expect("a sound disk");
+    assert!(recovered.notes.is_empty(), "the log was closed cleanly");
+    log.close().expect("a working disk");
     took
 }
 

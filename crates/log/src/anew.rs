@@ -1,12 +1,11 @@
-//! Beginning again where a log is damaged.
+//! Replacing a damaged log with an empty one.
 //!
-//! **Invariants.** A log that was set aside is not mistaken for one that never was: from the first
-//! change to the last there is either [`SET_ASIDE_FILE`], with which the directory does not open,
-//! or a new log with another directory id. After a crash on the way [`Log::begin_anew`] goes on
-//! from wherever it was.
+//! **Invariant.** A quarantined log is never mistaken for a new data directory. At every step,
+//! either [`QUARANTINE_FILE`] prevents opening, or a new log with another directory id exists.
+//! After a crash, [`Log::quarantine_and_recreate`] resumes the interrupted work.
 //!
-//! The damaged files stay under other names, until a person removes them: they may hold what nobody
-//! else has any more.
+//! The damaged files are renamed and kept until an operator removes them, because they may hold the
+//! only copy of some data.
 
 use crate::disk::Disk;
 use crate::error::{FormatError, OpenError};
@@ -16,15 +15,15 @@ use crate::open::{Recovered, check_identity, io_error, lock};
 use crate::options::{Identity, Options};
 use crate::writer::Writer;
 
-/// What is added to the name of a file that is set aside, before a number.
+/// The suffix of a quarantined file. A number follows it.
 const DAMAGED: &str = ".damaged-";
 
 impl<D: Disk> Log<D> {
-    /// Sets the log of the member `identity` aside, which [`Self::open`] found damaged, and begins
-    /// an empty one with another `directory` id. Snapshots stay.
+    /// Quarantines a log that [`Self::open`] found damaged, and creates an empty log with a new
+    /// `directory` id. Snapshots are kept.
     ///
     /// # Errors
-    /// If the directory is somebody else's, or it is not certain whose; if the disk fails.
+    /// If the data directory cannot be shown to belong to `identity`, or if the disk fails.
     ///
     /// # Panics
     /// If `options` contradict each other.
@@ -57,7 +56,7 @@ fn set_aside<D: Disk>(disk: &D, identity: Identity) -> Result<(), OpenError> {
         let file = disk.path_of(IDENTITY_FILE);
         return Err(OpenError::Damaged { file, offset: 0, what: FormatError::Missing });
     }
-    // Also if another process renamed it: that one may have ended before this was durable.
+    // Sync even if an earlier process did the rename: it may have exited before its own sync.
     disk.sync_dir().map_err(io_error(disk, ""))?;
     for name in names.iter().filter(|name| segment_number(name).is_some() || *name == SEAL_FILE) {
         let mut asides = (1..).map(|number: u32| format!("{name}{DAMAGED}{number}"));

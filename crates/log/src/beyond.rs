@@ -8,18 +8,18 @@ use crate::options::Identity;
 use crate::recover::{Recovery, open};
 use crate::scan::{Window, for_each_header};
 
-/// What lies beyond the end.
+/// The result of scanning past the tail of the log.
 #[derive(Default)]
 pub(crate) struct Beyond {
-    /// Something says that the end was not the end: more was durable.
+    /// True if a header proves that data past the tail was once durable.
     pub(crate) is_proof: bool,
-    /// There are records of the latest opening.
+    /// True if records of the latest incarnation were found.
     pub(crate) has_records: bool,
 }
 
 impl Recovery {
-    /// Looks at everything beyond the tail for sound headers, and for proof that the tail was
-    /// durable once.
+    /// Scans everything past the tail for valid headers, and for proof that the durable log was
+    /// longer.
     pub(crate) fn look_beyond<D: Disk>(
         &self,
         disk: &D,

@@ -1,25 +1,24 @@
-//! Entries in a row of one term, encoded once: the same bytes go to the disk, to the peers and to
-//! the state machine.
+//! Blocks: consecutive entries of one term, encoded once. The disk, the peers and the state machine
+//! all receive the same bytes.
 //!
-//! **Invariant:** the bytes of a [`Block`] are exactly `count` well-formed entries, `count` is at
-//! least 1, and no index in it overflows. Whoever makes one from foreign bytes goes through
-//! [`Block::parse`].
+//! **Invariant:** a [`Block`] holds exactly `count` well-formed entries, `count` is at least 1, and
+//! no index overflows. Untrusted bytes must pass through [`Block::parse`].
 
 use bytes::{Bytes, BytesMut};
 use quorate_raft::{EntryId, Index, Term};
 
 use crate::number::{field, narrow, u32_at, u64_at, wide};
 
-/// What an entry is for.
+/// The purpose of an entry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum EntryKind {
-    /// Changes nothing: a new leader's first entry.
+    /// The first entry of a new leader. It changes nothing.
     NoOp,
     /// A command for the state machine.
     Command,
-    /// A membership; the member acts on it as soon as it is in the log.
+    /// A membership change. It is in effect as soon as it is in the log.
     Membership,
-    /// About the comparison of the members' states; changes none of them.
+    /// A step of the consistency check between members. It does not change their state.
     Check,
 }
 
@@ -47,19 +46,23 @@ impl EntryKind {
 /// One entry of a block; the body shares the block's memory.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Entry {
-    /// Its term and index.
+    /// The term and index.
     pub id: EntryId,
-    /// What it is for.
+    /// The purpose of the entry.
     pub kind: EntryKind,
-    /// Who proposed it; with `sequence` it finds the proposal that waits for the answer.
+    /// The incarnation of the proposing member. Together with `sequence`, it identifies the
+    /// proposal.
     pub origin: u64,
-    /// The number its proposer gave it.
+    /// The sequence number assigned by the proposer.
     pub sequence: u64,
-    /// What is proposed.
+    /// The payload.
     pub body: Bytes,
 }
 
-/// Entries in a row of one term, in their encoded form. Cloning copies no payload.
+/// Consecutive entries of one term, in encoded form. Cloning does not copy the payload.
+///
+/// The first index and the term are not part of the bytes. A proposer can therefore encode a block
+/// early, and the leader assigns both with [`Block::at`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Block {
     first: Index,
@@ -68,27 +71,27 @@ pub struct Block {
     bytes: Bytes,
 }
 
-/// Bytes that are not the block they are said to be: the sender or the disk is to blame.
+/// The reason why bytes from a peer or a disk are not a valid block.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Malformed {
-    /// A block without entries.
+    /// The block has no entries.
     #[error("the block has no entries; its sender must not send empty blocks")]
     Empty,
-    /// Longer than any block can be.
+    /// The block exceeds [`Block::BYTES_MAX`].
     #[error(
-        "the block is {0} bytes long, beyond the limit of {max}; its sender must split it",
+        "the block is {0} bytes long, over the limit of {max}; its sender must split it",
         max = Block::BYTES_MAX
     )]
     TooLong(u64),
-    /// The indexes run out of their range.
-    #[error("the block's indexes overflow; its sender made up the first index")]
+    /// An index overflows.
+    #[error("the block's indexes overflow; its sender used an invalid first index")]
     IndexOverflow,
-    /// The entries end early, late, or in the middle of an entry.
+    /// The entry lengths do not add up to the length of the block.
     #[error(
-        "entry {entry} of the block does not end where it says; its sender or the link is broken"
+        "entry {entry} of the block has an invalid length; the sender or the connection is faulty"
     )]
     Framing {
-        /// Which entry, counted from 0.
+        /// The zero-based position of the entry.
         entry: u32,
     },
     /// An entry of a kind that this version does not know.
@@ -97,28 +100,28 @@ pub enum Malformed {
          sender's version"
     )]
     UnknownKind {
-        /// Which entry, counted from 0.
+        /// The zero-based position of the entry.
         entry: u32,
-        /// Its kind.
+        /// The unknown kind code.
         kind: u8,
     },
 }
 
 impl Block {
-    /// The longest encoded form of a block.
+    /// The maximum encoded size of a block.
     pub const BYTES_MAX: u64 = 256 << 20;
 
-    /// The longest body of one entry.
+    /// The maximum size of an entry's body.
     pub const BODY_BYTES_MAX: u64 = Self::BYTES_MAX - wide(FRAME_BYTES);
 
-    /// Takes bytes from a peer or a disk, and checks that they are `count` entries.
+    /// Parses bytes from a peer or a disk, and checks that they hold `count` entries.
     pub fn parse(first: Index, term: Term, count: u32, bytes: Bytes) -> Result<Self, Malformed> {
         Self::walk(first, count, &bytes, |_, _, _| {})?;
         Ok(Self { first, term, count, bytes })
     }
 
-    /// Checks that bytes are `count` entries from `first` on, and shows each entry's index, kind
-    /// and body on the way. What was shown is good only if the whole is.
+    /// Checks that `bytes` hold `count` entries, and calls `visit` with the index, kind and body of
+    /// each. On an error, the caller must discard the visited entries.
     pub(crate) fn walk<'a>(
         first: Index,
         count: u32,
@@ -154,71 +157,71 @@ impl Block {
         if left.is_empty() { Ok(()) } else { Err(Malformed::Framing { entry: count - 1 }) }
     }
 
-    /// A block whose framing was checked before, at most cut short since.
+    /// Creates a block from bytes whose framing has already been checked.
     pub(crate) fn checked_before(first: Index, term: Term, count: u32, bytes: Bytes) -> Self {
         assert!(count > 0, "a block holds at least one entry");
         Self { first, term, count, bytes }
     }
 
-    /// The index of the first entry.
+    /// Returns the index of the first entry.
     #[must_use]
     pub const fn first(&self) -> Index {
         self.first
     }
 
-    /// The term of every entry in it.
+    /// Returns the term shared by all entries.
     #[must_use]
     pub const fn term(&self) -> Term {
         self.term
     }
 
-    /// How many entries it holds, at least 1.
+    /// Returns the number of entries, which is at least 1.
     #[must_use]
     pub const fn count(&self) -> u32 {
         self.count
     }
 
-    /// The entries as they are stored and sent.
+    /// Returns the encoded entries, as they are stored and sent.
     #[must_use]
     pub const fn bytes(&self) -> &Bytes {
         &self.bytes
     }
 
-    /// The length of [`Self::bytes`].
+    /// Returns the length of [`Self::bytes`].
     #[must_use]
     pub const fn bytes_len(&self) -> u64 {
         wide(self.bytes.len())
     }
 
-    /// The last entry.
+    /// Returns the id of the last entry.
     #[must_use]
     pub fn last(&self) -> EntryId {
         EntryId::new(self.term, self.next().previous())
     }
 
-    /// The index after the last entry.
+    /// Returns the index after the last entry.
     #[must_use]
     pub const fn next(&self) -> Index {
         self.first.plus(self.count as u64)
     }
 
-    /// The entries in order.
+    /// Returns an iterator over the entries.
     #[must_use]
     pub fn entries(&self) -> Entries {
         Entries { next: EntryId::new(self.term, self.first), left: self.bytes.clone() }
     }
 
-    /// The same entries at another place: a leader puts what a follower forwarded into its log.
+    /// Assigns a new first index and term. A leader uses this to append a forwarded block.
     #[must_use]
     pub fn at(self, first: Index, term: Term) -> Self {
         assert!(first.value().checked_add(u64::from(self.count)).is_some(), "an index overflows");
         Self { first, term, ..self }
     }
 
-    /// The entries from `from` to before `to`, which must be at least one and lie in the block.
+    /// Returns the entries in `from..to`. The range must be non-empty and within the block.
     #[must_use]
     pub fn slice(&self, from: Index, to: Index) -> Self {
-        assert!(self.first <= from && to <= self.next(), "a slice reaches beyond its block");
+        assert!(self.first <= from && to <= self.next(), "the slice must lie within the block");
         assert!(from < to, "a block holds at least one entry");
         let start = self.offset_of(0, from.since(self.first));
         let end = if to == self.next() {
@@ -226,18 +229,18 @@ impl Block {
         } else {
             self.offset_of(start, to.since(from))
         };
-        let count = u32::try_from(to.since(from)).expect("a part is not larger than the whole");
+        let count = u32::try_from(to.since(from)).expect("a subrange of a block fits in u32");
         Self { first: from, term: self.term, count, bytes: self.bytes.slice(start..end) }
     }
 
-    /// How many entries from the first on fit into `bytes_max`, and how long they are; one always
-    /// fits.
+    /// Returns the number and total size of the leading entries that fit into `bytes_max`. The
+    /// first entry is always included.
     #[must_use]
     pub fn prefix(&self, bytes_max: u64) -> (u32, u64) {
         self.prefix_within(u64::from(self.count), bytes_max)
     }
 
-    /// As [`Self::prefix`], but of `count_max` entries at most; one always fits.
+    /// Works like [`Self::prefix`], with an additional limit of `count_max` entries.
     pub(crate) fn prefix_within(&self, count_max: u64, bytes_max: u64) -> (u32, u64) {
         if self.bytes_len() <= bytes_max && u64::from(self.count) <= count_max {
             return (self.count, self.bytes_len());
@@ -255,7 +258,7 @@ impl Block {
         (count, wide(end))
     }
 
-    /// Where the entry `skip` entries after the one at `offset` begins.
+    /// Returns the byte offset reached by skipping `skip` entries from `offset`.
     fn offset_of(&self, mut offset: usize, skip: u64) -> usize {
         for _ in 0..skip {
             offset += LENGTH_BYTES + narrow(u64::from(u32_at(&self.bytes, offset)));
@@ -264,7 +267,7 @@ impl Block {
     }
 }
 
-/// The entries of a block in order; see [`Block::entries`].
+/// The iterator returned by [`Block::entries`].
 #[derive(Clone, Debug)]
 pub struct Entries {
     next: EntryId,
@@ -289,7 +292,7 @@ impl Iterator for Entries {
     }
 }
 
-/// Encodes the entries of a block.
+/// An encoder for the entries of a block.
 #[derive(Debug, Default)]
 pub struct BlockBuilder {
     count: u32,
@@ -297,14 +300,14 @@ pub struct BlockBuilder {
 }
 
 impl BlockBuilder {
-    /// A builder without entries.
+    /// Creates an empty builder.
     #[must_use]
     pub fn new() -> Self {
         Self::default()
     }
 
-    /// Adds an entry. The body and the block must keep within [`Block::BODY_BYTES_MAX`] and
-    /// [`Block::BYTES_MAX`]; whoever takes proposals bounds them far below.
+    /// Adds an entry. The body must not exceed [`Block::BODY_BYTES_MAX`], and the block must not
+    /// exceed [`Block::BYTES_MAX`]. Callers enforce much lower limits on proposals.
     pub fn push(&mut self, kind: EntryKind, origin: u64, sequence: u64, body: &[u8]) {
         let length = FRAME_BYTES + body.len();
         assert!(wide(self.bytes.len() + length) <= Block::BYTES_MAX, "a block grew too long");
@@ -317,25 +320,25 @@ impl BlockBuilder {
         self.count += 1;
     }
 
-    /// Whether nothing was added yet.
+    /// Returns true if no entry has been added.
     #[must_use]
     pub const fn is_empty(&self) -> bool {
         self.count == 0
     }
 
-    /// How many entries were added.
+    /// Returns the number of entries.
     #[must_use]
     pub const fn count(&self) -> u32 {
         self.count
     }
 
-    /// The length of the encoded entries.
+    /// Returns the size of the encoded entries.
     #[must_use]
     pub fn bytes_len(&self) -> u64 {
         wide(self.bytes.len())
     }
 
-    /// The block of what was added, which must be at least one entry.
+    /// Returns the finished block. The builder must not be empty.
     #[must_use]
     pub fn finish(self, first: Index, term: Term) -> Block {
         assert!(self.count > 0, "a block holds at least one entry");
@@ -344,11 +347,11 @@ impl BlockBuilder {
     }
 }
 
-/// The length field of an entry; it counts what follows it.
+/// The size of an entry's length field. The length excludes the field itself.
 const LENGTH_BYTES: usize = 4;
 
-/// Kind, origin and sequence.
+/// The size of the kind, incarnation and sequence fields.
 const FIXED_BYTES: usize = 1 + 8 + 8;
 
-/// All of an entry but its body.
+/// The size of an entry without its body.
 const FRAME_BYTES: usize = LENGTH_BYTES + FIXED_BYTES;

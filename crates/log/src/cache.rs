@@ -1,8 +1,8 @@
-//! The youngest blocks, in memory.
+//! An in-memory cache of the most recent blocks.
 //!
-//! **Invariants.** The blocks are consecutive and end with the log's last entry; only the oldest
-//! are given up, compacted or not; a reset forgets all. A block that is not durable yet is never
-//! given up, since it can be read from nowhere else.
+//! **Invariants.** The blocks are consecutive and end with the log's last entry. Eviction starts
+//! with the oldest block and is independent of compaction. A reset clears the cache. A block is
+//! never evicted before it is durable, because the cache holds the only readable copy.
 
 use std::collections::VecDeque;
 
@@ -11,7 +11,6 @@ use quorate_raft::Index;
 use crate::block::Block;
 use crate::log::Sequence;
 
-/// The youngest blocks of a log.
 #[derive(Debug)]
 pub(crate) struct Cache {
     blocks: VecDeque<(Sequence, Block)>,
@@ -24,35 +23,35 @@ impl Cache {
         Self { blocks: VecDeque::new(), bytes: 0, bytes_max }
     }
 
-    /// Adds a block; whatever was at its first index and beyond is forgotten.
+    /// Adds a block, replacing all entries at or after its first index.
     pub(crate) fn push(&mut self, sequence: Sequence, block: Block) {
         self.truncate(block.first());
         self.bytes += block.bytes_len();
         self.blocks.push_back((sequence, block));
     }
 
-    /// Gives up the oldest blocks that are durable, until the rest fits.
+    /// Evicts the oldest durable blocks until the cache is within its limit.
     pub(crate) fn shrink(&mut self, durable: Sequence) {
         while self.bytes > self.bytes_max
             && self.blocks.front().is_some_and(|&(sequence, _)| sequence <= durable)
         {
-            let (_, block) = self.blocks.pop_front().expect("there is a first one");
+            let (_, block) = self.blocks.pop_front().expect("the cache is not empty");
             self.bytes -= block.bytes_len();
         }
     }
 
-    /// Forgets everything: none of it counts any more.
     pub(crate) fn clear(&mut self) {
         self.blocks.clear();
         self.bytes = 0;
     }
 
-    /// The first index that is here, if any is.
+    /// Returns the first cached index.
     pub(crate) fn first(&self) -> Option<Index> {
         self.blocks.front().map(|(_, block)| block.first())
     }
 
-    /// The block that holds an index, and all after it; none if the index was given up.
+    /// Returns the block that holds `index` and all later blocks, or nothing if `index` was
+    /// evicted.
     pub(crate) fn from(&self, index: Index) -> impl Iterator<Item = &Block> {
         let held = self.first().is_some_and(|first| first <= index);
         let start = if held {

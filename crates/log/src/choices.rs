@@ -1,12 +1,12 @@
-//! What a crash takes and leaves: all possibilities in turn, or some by a seed.
+//! Selection of the unsynced writes that survive a simulated crash, exhaustively or by seed.
 
-/// Answers questions of the kind "which of these n?", for [`crate::MemDisk::crash`].
+/// A sequence of choices that determines the outcome of [`crate::MemDisk::crash`].
 #[derive(Clone, Debug)]
 pub struct Choices {
     source: Source,
-    /// The answers given so far, each with the number of possibilities.
+    /// The choices already made, each with its number of possibilities.
     given: Vec<(usize, usize)>,
-    /// How many of `given` belong to the current round.
+    /// The number of choices made in the current round.
     at: usize,
 }
 
@@ -14,7 +14,7 @@ pub struct Choices {
 enum Source {
     First,
     Last,
-    /// The state of a generator, and how many in 256 answers are the first, or the last.
+    /// The generator state, and the odds out of 256 of forcing the first or the last possibility.
     Random {
         state: u64,
         first: u64,
@@ -23,20 +23,20 @@ enum Source {
 }
 
 impl Choices {
-    /// Always the first possibility: a crash loses whatever was not synced. [`Self::advance`] goes
-    /// through all the others.
+    /// Always picks the first possibility, so a crash loses all unsynced data. [`Self::advance`]
+    /// enumerates the other outcomes.
     #[must_use]
     pub const fn first() -> Self {
         Self { source: Source::First, given: Vec::new(), at: 0 }
     }
 
-    /// Always the last possibility: a crash loses nothing.
+    /// Always picks the last possibility, so a crash loses nothing.
     #[must_use]
     pub const fn last() -> Self {
         Self { source: Source::Last, given: Vec::new(), at: 0 }
     }
 
-    /// At random. A third of the seeds prefer the first possibility, a third the last.
+    /// Picks at random. A third of the seeds favour the first possibility, and a third the last.
     #[must_use]
     pub const fn seeded(seed: u64) -> Self {
         let (first, last) = match seed % 3 {
@@ -47,12 +47,12 @@ impl Choices {
         Self { source: Source::Random { state: seed, first, last }, given: Vec::new(), at: 0 }
     }
 
-    /// One of `0..possibilities`.
+    /// Returns a number in `0..possibilities`.
     pub fn pick(&mut self, possibilities: usize) -> usize {
         assert!(possibilities > 0, "there is nothing to choose from");
         let answer = match self.given.get(self.at) {
             Some(&(answer, before)) => {
-                assert_eq!(before, possibilities, "the same questions lead to the same answers");
+                assert_eq!(before, possibilities, "each round must offer the same choices");
                 answer
             }
             None => {
@@ -65,8 +65,8 @@ impl Choices {
         answer
     }
 
-    /// Begins the next round: the same questions, with answers not given in this order before.
-    /// False once every combination was given. Meant for [`Self::first`].
+    /// Starts a round with the next combination of choices. Returns false once all combinations
+    /// have been tried. Use it with [`Self::first`].
     pub fn advance(&mut self) -> bool {
         self.given.truncate(self.at);
         self.at = 0;
@@ -99,7 +99,7 @@ impl Choices {
     }
 }
 
-/// The next number of the generator SplitMix64.
+/// Returns the next SplitMix64 number.
 fn random(state: &mut u64) -> u64 {
     *state = state.wrapping_add(0x9e37_79b9_7f4a_7c15);
     let mut number = *state;

@@ -1,8 +1,7 @@
-//! A log that begins later: forgetting what a snapshot covers, and going on after one.
+//! Log compaction, and resetting the log after a snapshot is installed.
 //!
-//! **Invariants.** Only whole segments go, and only such as nothing on the disk relies on any more
-//! when [`Log::compact`] is called: the job that removes them may do it whatever becomes of its own
-//! records.
+//! **Invariants.** Only whole segments are removed. Nothing on disk depends on them when
+//! [`Log::compact`] is called. A sync job may therefore remove them even if its own write fails.
 
 use quorate_raft::{EntryId, Index};
 
@@ -11,28 +10,28 @@ use crate::format::{RecordHeader, RecordKind};
 use crate::log::{Log, Sequence};
 
 impl<D: Disk> Log<D> {
-    /// The entry right before the first one; [`EntryId::ZERO`] if the log has all its entries.
+    /// Returns the entry just before the first one, or [`EntryId::ZERO`] if the log is complete.
     #[must_use]
     pub const fn base(&self) -> EntryId {
         self.records.base()
     }
 
-    /// Forgets entries up to `through`, which a durable snapshot covers. Only whole segments go, so
-    /// some of these entries may stay: [`Self::base`] says after which one the log begins now. Does
-    /// nothing if it begins after `through` already.
+    /// Discards entries up to `through`, which a durable snapshot must cover. Only whole segments
+    /// are removed, so some of these entries may remain; see [`Self::base`]. Discards nothing if
+    /// the log already starts after `through`.
     ///
-    /// Never touches the disk: the next job removes the files, after its own sync. If the disk does
-    /// not let it, [`Self::has_leftovers`] says so afterwards and nothing else is harmed; the first
-    /// job after the next call tries again, be the call for the same entry. After an opening, call
-    /// this again: what was to be removed before may still be there.
+    /// This call does no I/O: the next sync job removes the files after its own sync. A failed
+    /// removal is harmless and is reported by [`Self::has_leftovers`]. To retry it, call this
+    /// function again, with the same index or a later one. Also call it after opening the log,
+    /// because compacted segments may still exist.
     ///
     /// # Panics
-    /// If not everything up to `through` is durable in this log: a bug of the caller.
+    /// If the entries up to `through` are not all durable in this log.
     pub fn compact(&mut self, through: Index) {
         if through >= self.base().index {
             let position = self.records.position_of(through);
             let is_durable = position.is_some_and(|position| position < self.durable_end);
-            assert!(is_durable, "what is compacted must be durable");
+            assert!(is_durable, "compacted entries must be durable");
             if self.records.compact(through, self.durable_end.segment()) {
                 self.readers.forget_before(self.records.first_segment());
             }
@@ -40,22 +39,24 @@ impl<D: Disk> Log<D> {
         self.removal_waits = self.has_leftovers();
     }
 
-    /// Whether segments that were given up are still there, as of the last job that succeeded.
+    /// Returns true if compacted segments were still on disk after the last successful job.
     #[must_use]
     pub const fn has_leftovers(&self) -> bool {
         self.oldest < self.records.first_segment()
     }
 
-    /// Whatever the log holds no longer counts, and it goes on after `base`, the last entry of a
-    /// snapshot that is durable: a change like an append, in the order of the calls. Visible at
-    /// once; durable once [`Self::finish_sync`] says so, and only then may [`Self::compact`] be
-    /// called for `base`, which gives back the space of what was replaced. Never touches the disk.
+    /// Discards all entries and continues the log after `base`, the last entry of a durable
+    /// snapshot. This call does no I/O.
+    ///
+    /// A reset is ordered with the appends. It is visible immediately, and durable once
+    /// [`Self::finish_sync`] reports it. Only then may you call [`Self::compact`] with `base` to
+    /// free the disk space.
     ///
     /// # Panics
-    /// If `base` is no entry, or lies before the base there is: a bug of the caller.
+    /// If the index of `base` is zero or is below the current base.
     pub fn reset(&mut self, base: EntryId) -> Sequence {
         assert!(base.index > Index::ZERO, "a snapshot ends with an entry");
-        assert!(base.index >= self.base().index, "a snapshot older than the log's beginning");
+        assert!(base.index >= self.base().index, "the snapshot is older than the base");
         self.appended = self.appended.next();
         let header = RecordHeader {
             first: base.index.value(),

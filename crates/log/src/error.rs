@@ -1,4 +1,4 @@
-//! What can go wrong, each with its cause and its mend in one line.
+//! Errors of the log. Each message states the cause and the fix in one line.
 
 use std::io;
 
@@ -8,10 +8,10 @@ use crate::disk::Disk;
 use crate::options::Identity;
 use crate::sync::SyncJob;
 
-/// Why a log does not open. Nothing was changed, and nothing was lost by trying.
+/// An error opening a log. The failed attempt does not change or lose any data.
 #[derive(Debug, thiserror::Error)]
 pub enum OpenError {
-    /// Another process has it.
+    /// Another process holds the directory lock.
     #[error(
         "{directory} is in use by another process; stop that process, or use another directory"
     )]
@@ -19,202 +19,203 @@ pub enum OpenError {
         /// The directory.
         directory: String,
     },
-    /// The directory is another member's.
+    /// The data directory belongs to another member.
     #[error(
         "{file} belongs to member {:x} of cluster {:x}, not to member {:x} of cluster {:x}; \
          correct the configured directory or identity",
         found.member, found.cluster, expected.member, expected.cluster
     )]
     Foreign {
-        /// The file that says so.
+        /// The file that holds the identity.
         file: String,
-        /// What it says.
+        /// The identity in the file.
         found: Identity,
-        /// What was asked for.
+        /// The identity that the caller passed.
         expected: Identity,
     },
-    /// A later version wrote here.
+    /// A later version wrote the file.
     #[error(
         "{file} at offset {offset} was written by a later version ({what}); \
          start that version or a later one"
     )]
     Newer {
-        /// The file.
+        /// The path of the file.
         file: String,
-        /// Where in it.
+        /// The byte offset in the file.
         offset: u64,
-        /// What is not known.
+        /// The unsupported feature.
         what: FormatError,
     },
-    /// What was synced is no longer there, or no longer as it was.
+    /// Durable data is missing or has changed.
     #[error(
         "{file} is damaged at offset {offset} ({what}), in a part that was durable, so entries or \
          a vote may be lost; restore the file from a backup, or start the member with an empty \
-         data directory: the other members bring it up"
+         data directory: it then catches up from the other members"
     )]
     Damaged {
-        /// The file.
+        /// The path of the file.
         file: String,
-        /// Where in it.
+        /// The byte offset in the file.
         offset: u64,
-        /// What is wrong there.
+        /// The kind of damage.
         what: FormatError,
     },
-    /// The disk had no room for the record of this opening.
+    /// There is no disk space for the first record of the new incarnation.
     #[error("{file} cannot grow because the disk or the quota is full ({error}); free some space")]
     Full {
-        /// The file.
+        /// The path of the file.
         file: String,
-        /// What the disk said.
+        /// The underlying I/O error.
         error: io::Error,
     },
     /// The disk failed.
     #[error("{file} cannot be used ({error}); check the disk and its permissions")]
     Io {
-        /// The file.
+        /// The path of the file.
         file: String,
-        /// What the disk said.
+        /// The underlying I/O error.
         error: io::Error,
     },
 }
 
-/// What is wrong with bytes on the disk.
+/// The reason why bytes on disk are invalid.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum FormatError {
-    /// Nothing was ever written here, or it was wiped.
-    #[error("nothing is there")]
+    /// The bytes were never written, or were erased.
+    #[error("the data is missing")]
     Blank,
     /// A checksum is wrong.
     #[error("a checksum is wrong")]
     Checksum,
-    /// A file that must be there is not.
+    /// A required file is missing.
     #[error("the file is missing")]
     Missing,
-    /// A hard state of version 0.1.0 whose member had lost its disk and was still being brought up.
-    #[error("the member had lost its disk, and version 0.1.0 had not brought it up again yet")]
+    /// Version 0.1.0 wrote the hard state while the member was rejoining after the loss of its
+    /// disk.
+    #[error("the member lost its disk under version 0.1.0 and had not caught up yet")]
     Forgetful,
-    /// Sound bytes that belong elsewhere: a write or a read went astray.
-    #[error("the record belongs to another place")]
+    /// Valid bytes were found at the wrong position: a write or a read was misdirected.
+    #[error("the record belongs at another position")]
     Misplaced,
-    /// Sound bytes of an earlier life of the log.
-    #[error("the record is from an earlier opening of the log")]
+    /// Valid bytes are left over from an earlier incarnation.
+    #[error("the record is left over from an earlier run")]
     Stale,
-    /// Sound bytes that contradict those before them.
+    /// Valid bytes contradict the preceding records.
     #[error("the record does not continue the log before it")]
     OutOfOrder,
-    /// Sound bytes that are not entries.
+    /// The checksum is correct, but the entries cannot be parsed.
     #[error("the entries of the record are malformed")]
     Entries,
-    /// A version of the format that is not known here.
+    /// The format version is not supported.
     #[error("format version {0}")]
     Version(u32),
-    /// A kind of record, a flag or a group that is not known here.
+    /// The record has an unknown kind, flag or group.
     #[error("record of unknown kind")]
     Kind,
 }
 
-/// Why entries cannot be read.
+/// An error reading entries.
 #[derive(Debug, thiserror::Error)]
 pub enum ReadError {
-    /// The log does not have them: the caller asked wrongly.
+    /// The range is not in the log. This is a bug in the caller.
     #[error(
-        "entries {from} to before {to} were asked for, but the log ends at {last}; a bug of the \
+        "entries {from}..{to} were requested, but the log ends at {last}; this is a bug in the \
          caller"
     )]
     OutOfRange {
-        /// The first that was asked for.
+        /// The first requested index.
         from: Index,
-        /// The one after the last that was asked for.
+        /// The exclusive end of the requested range.
         to: Index,
-        /// The last there is.
+        /// The last index of the log.
         last: Index,
     },
-    /// The log begins later: a snapshot has them.
+    /// The entries were compacted into a snapshot.
     #[error(
-        "entries from {from} on were asked for, but the log begins after {base}; send a snapshot \
+        "entry {from} was requested, but the log is compacted up to {base}; send a snapshot \
          instead"
     )]
     Compacted {
-        /// The first that was asked for.
+        /// The first requested index.
         from: Index,
-        /// The one before the first there is.
+        /// The index just before the first entry of the log.
         base: Index,
     },
-    /// What is on the disk is not what was written.
+    /// The data on disk has changed since it was written.
     #[error(
         "{file} is damaged at offset {offset} ({what}); stop this member, and restore the file \
          from a backup or let the member join its cluster again with an empty directory"
     )]
     Damaged {
-        /// The file.
+        /// The path of the file.
         file: String,
-        /// Where in it.
+        /// The byte offset in the file.
         offset: u64,
-        /// What is wrong there.
+        /// The kind of damage.
         what: FormatError,
     },
     /// The disk failed.
     #[error("{file} cannot be read at offset {offset} ({error}); check the disk")]
     Io {
-        /// The file.
+        /// The path of the file.
         file: String,
-        /// Where in it.
+        /// The byte offset in the file.
         offset: u64,
-        /// What the disk said.
+        /// The underlying I/O error.
         error: io::Error,
     },
-    /// A write or a sync failed before.
+    /// An earlier write or sync failed.
     #[error(
-        "the log stopped after a failed write or sync; restart the member once the disk is sound"
+        "the log stopped after a failed write or sync; repair the disk, then restart the member"
     )]
     Stopped,
 }
 
-/// Why a sync job did not succeed.
+/// The failure of a sync job.
 #[derive(Debug, thiserror::Error)]
 pub enum SyncFailure<D: Disk> {
-    /// The disk or the quota is full. Nothing was lost: the job can be run again later.
+    /// The disk or the quota is full. Nothing was lost, and the job can be retried.
     #[error("{file} cannot grow because the disk or the quota is full ({error}); free some space")]
     Full {
-        /// The job, to be run again.
+        /// The job to retry.
         job: Box<SyncJob<D>>,
-        /// The file.
+        /// The path of the file.
         file: String,
-        /// What the disk said.
+        /// The underlying I/O error.
         error: io::Error,
     },
-    /// The disk failed; what is durable is unknown. The log takes part in nothing any more.
+    /// The disk failed, so durability is unknown. The log stops permanently.
     #[error("{file} could not be made durable ({error}); stop this member and check the disk")]
     Failed {
-        /// The file.
+        /// The path of the file.
         file: String,
-        /// What the disk said.
+        /// The underlying I/O error.
         error: io::Error,
     },
 }
 
-/// Why a log could not be closed in order. It opens again all the same.
+/// An error closing a log. The log can still be opened again.
 #[derive(Debug, thiserror::Error)]
 pub enum CloseError {
-    /// A sync job is still out: the caller closed too early.
-    #[error("a sync job is still under way; wait for it before closing")]
+    /// A sync job is still in progress.
+    #[error("a sync job is still in progress; wait for it before closing")]
     JobUnderWay,
-    /// A write or a sync failed before.
+    /// An earlier write or sync failed.
     #[error(
-        "the log stopped after a failed write or sync; restart the member once the disk is sound"
+        "the log stopped after a failed write or sync; repair the disk, then restart the member"
     )]
     Stopped,
     /// The disk failed, or it is full.
-    #[error("{file} could not be closed in order ({error}); check the disk")]
+    #[error("{file} could not be closed cleanly ({error}); check the disk")]
     Io {
-        /// The file.
+        /// The path of the file.
         file: String,
-        /// What the disk said.
+        /// The underlying I/O error.
         error: io::Error,
     },
 }
 
-/// Whether an error means that the disk or the quota is full.
+/// Returns true if the error means that the disk or the quota is full.
 pub(crate) fn is_full(error: &io::Error) -> bool {
     matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded)
 }

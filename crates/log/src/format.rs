@@ -1,7 +1,8 @@
-//! The bytes on the disk: identity file, segment headers, record headers (`docs/log-format.md`).
+//! The on-disk format of the identity file, segment headers and record headers
+//! (`docs/log-format.md`).
 //!
-//! Everything here is pure: bytes in, bytes out. Whether a sound header is the right one at its
-//! place is for the reader to judge.
+//! This module does no I/O. The caller must check that a valid header is consistent with the rest
+//! of the log.
 
 use quorate_raft::{EntryId, HardState, Index, NodeId, Term};
 
@@ -9,117 +10,110 @@ use crate::error::FormatError;
 use crate::number::{put_u32, put_u64, u32_at, u64_at};
 use crate::options::Identity;
 
-/// The version of all that is written.
+/// The current format version.
 pub(crate) const VERSION: u32 = 1;
 
 /// The name of the identity file.
 pub const IDENTITY_FILE: &str = "identity";
 
-/// The name of the identity file until it is complete.
+/// The name of the identity file while it is being written.
 pub(crate) const IDENTITY_FILE_NEW: &str = "identity.new";
 
-/// The name of the identity file while the log is set aside, until there is another.
+/// The name of the old identity file while a damaged log is being replaced.
 pub const SET_ASIDE_FILE: &str = "identity.set-aside";
 
-/// The name of the file that says up to where a log was durable when it was closed.
+/// The name of the file that records the durable end of the log at the last clean shutdown.
 pub(crate) const SEAL_FILE: &str = "sealed";
 
-/// The length of the identity file.
 pub(crate) const IDENTITY_BYTES: usize = 64;
 
-/// The length of a segment's header.
 pub(crate) const SEGMENT_HEADER_BYTES: usize = 128;
 
-/// The length of a record's header.
 pub(crate) const RECORD_HEADER_BYTES: usize = 64;
 
-/// Records begin at multiples of this.
+/// The alignment of records, in bytes.
 pub(crate) const ALIGNMENT: u64 = 8;
 
-/// The name of a segment.
 pub(crate) fn segment_name(number: u32) -> String {
     format!("log-{number:016x}.seg")
 }
 
-/// The number in the name of a segment, if it is one.
+/// Returns the number of the segment named `name`, or `None` for other files.
 pub(crate) fn segment_number(name: &str) -> Option<u32> {
     let digits = name.strip_prefix("log-")?.strip_suffix(".seg")?;
     let number = u32::from_str_radix(digits, 16).ok()?;
     (segment_name(number) == name).then_some(number)
 }
 
-/// A place in the log: a segment and an offset in it. Ordered as the log is written.
+/// A segment number and an offset in that segment. Positions sort in write order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Position(u64);
 
 impl Position {
-    /// Before everything.
+    /// The position before all records.
     pub(crate) const ZERO: Self = Self(0);
 
     pub(crate) const fn new(segment: u32, offset: u32) -> Self {
         Self(((segment as u64) << 32) | offset as u64)
     }
 
-    /// The segment's number; the first is 1.
+    /// Returns the segment number. Numbers start at 1.
     pub(crate) fn segment(self) -> u32 {
-        u32::try_from(self.0 >> 32).expect("half of 64 bits are 32")
+        u32::try_from(self.0 >> 32).expect("the upper half fits in u32")
     }
 
     pub(crate) const fn offset(self) -> u64 {
         self.0 & 0xffff_ffff
     }
 
-    /// The place `bytes` further in the same segment.
+    /// Returns the position `bytes` further into the same segment.
     pub(crate) fn plus(self, bytes: u64) -> Self {
         let offset = u32::try_from(self.offset() + bytes).expect("a segment is bounded");
         Self::new(self.segment(), offset)
     }
 }
 
-/// What a record of `body` bytes takes, padding included.
+/// Returns the on-disk size of a record with a body of `body` bytes, including padding.
 pub(crate) const fn record_bytes(body: u64) -> u64 {
     (RECORD_HEADER_BYTES as u64 + body).next_multiple_of(ALIGNMENT)
 }
 
-/// What a record is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum RecordKind {
-    /// The log was opened: the first record of each incarnation, durable before its second.
+    /// The first record of an incarnation. It is durable before the second one is written.
     Opened,
     /// A term and vote.
     HardState,
     /// A block of entries.
     Block,
-    /// Everything before this place is durable. The next record is written in its place.
+    /// Proof that everything before it is durable. The next record overwrites it.
     Marker,
-    /// Whatever the log held no longer counts: it goes on after an entry.
+    /// A reset: all earlier entries are discarded, and the log continues after a given entry.
     Base,
 }
 
-/// The header of a record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct RecordHeader {
     pub(crate) kind: RecordKind,
-    /// Where this record is: a record elsewhere went astray.
+    /// The record's own position, stored to detect misdirected writes.
     pub(crate) position: Position,
-    /// Everything before this place was durable when this record was written.
+    /// The durable end of the log when this record was written.
     pub(crate) synced: Position,
-    /// Which opening of the log wrote it; never less than that of any record before it.
+    /// The incarnation that wrote the record. It never decreases along the log.
     pub(crate) incarnation: u32,
     /// The length of the body, without padding.
     pub(crate) body_bytes: u32,
     pub(crate) body_crc: u32,
-    /// The number of entries; of a hard state: its flags.
+    /// The number of entries, or the flags of a hard state.
     pub(crate) count: u32,
-    /// The index of the first entry, or of the base; of a hard state: the number of the member that
-    /// got the vote. The id of its data directory is the body, unless it is 0.
+    /// The index of the first entry or of the base. In a hard state, this is the number of the
+    /// member voted for. The body then holds that member's directory id, unless the id is 0.
     pub(crate) first: u64,
     /// The term of the entries, of the base or of the hard state.
     pub(crate) term: u64,
 }
 
 impl RecordHeader {
-    /// The header's bytes.
     pub(crate) fn encode(&self) -> [u8; RECORD_HEADER_BYTES] {
         let mut bytes = [0; RECORD_HEADER_BYTES];
         bytes[0..4].copy_from_slice(&RECORD_MAGIC);
@@ -143,7 +137,7 @@ impl RecordHeader {
         bytes
     }
 
-    /// Takes the header in `bytes`, and checks that it was written as one and at `position`.
+    /// Decodes a header, and checks that it is valid and was written for `position`.
     pub(crate) fn decode(bytes: &[u8], position: Position) -> Result<Self, FormatError> {
         let bytes = &bytes[..bytes.len().min(RECORD_HEADER_BYTES)];
         if bytes.len() < RECORD_HEADER_BYTES || bytes[0..4] != RECORD_MAGIC {
@@ -163,7 +157,7 @@ impl RecordHeader {
             5 => RecordKind::Base,
             0 | 6.. => return Err(FormatError::Kind),
         };
-        // Flags and a group, for later versions.
+        // These bytes are reserved for flags and a group number in later versions.
         if bytes[9..16] != [0; 7] {
             return Err(FormatError::Kind);
         }
@@ -180,14 +174,14 @@ impl RecordHeader {
         })
     }
 
-    /// The record's full length on the disk.
+    /// Returns the on-disk size of the record.
     pub(crate) fn bytes(&self) -> u64 {
         record_bytes(u64::from(self.body_bytes))
     }
 
-    /// The hard state in a record of that kind with this body.
+    /// Decodes the hard state of a [`RecordKind::HardState`] record.
     pub(crate) fn hard_state(&self, body: &[u8]) -> Result<HardState, FormatError> {
-        assert_eq!(self.kind, RecordKind::HardState, "another record holds no hard state");
+        assert_eq!(self.kind, RecordKind::HardState, "the record must be a hard state");
         let directory = match body {
             [] => 0,
             _ => u64::from_le_bytes(body.try_into().map_err(|_| FormatError::OutOfOrder)?),
@@ -195,33 +189,32 @@ impl RecordHeader {
         Ok(hard_state(self.term, self.count, NodeId::new(self.first).in_directory(directory)))
     }
 
-    /// Returns whether a hard state is that of a member that had lost its disk (version 0.1.0).
+    /// Returns true if this hard state has the [`REJOINING`] flag.
     pub(crate) const fn is_forgetful(&self) -> bool {
         self.count & NEWBORN != 0
     }
 
-    /// Whether bytes may be the beginning of a header: a quick test before [`Self::decode`].
+    /// Returns true if `bytes` may start a header. This is a cheap filter for [`Self::decode`].
     pub(crate) fn may_begin(bytes: &[u8]) -> bool {
         bytes.starts_with(&RECORD_MAGIC)
     }
 }
 
-/// The header of a segment.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct SegmentHeader {
     pub(crate) identity: Identity,
     pub(crate) number: u32,
-    /// Which opening of the log wrote it.
+    /// The incarnation that wrote the header.
     pub(crate) incarnation: u32,
-    /// Where the segment before this one ends: nothing is missing between the two.
+    /// The end of the previous segment, stored to detect missing records between the two.
     pub(crate) previous_end: Position,
-    /// Everything before this place was durable when the segment was begun.
+    /// The durable end of the log when this segment was started.
     pub(crate) synced: Position,
     /// The last entry before this segment.
     pub(crate) last: EntryId,
-    /// The hard state before this segment: earlier segments are not needed for it.
+    /// The hard state before this segment, repeated here so that earlier segments can be removed.
     pub(crate) hard_state: HardState,
-    /// Whether version 0.1.0 noted with the hard state that the member had lost its disk.
+    /// True if the hard state has the [`REJOINING`] flag.
     pub(crate) is_forgetful: bool,
 }
 
@@ -249,7 +242,7 @@ impl SegmentHeader {
         bytes
     }
 
-    /// Takes the header in `bytes`, and checks that it was written as that of segment `number`.
+    /// Decodes a header, and checks that it is valid and was written for segment `number`.
     pub(crate) fn decode(bytes: &[u8], number: u32) -> Result<Self, FormatError> {
         let bytes = &bytes[..bytes.len().min(SEGMENT_HEADER_BYTES)];
         if bytes.len() < SEGMENT_HEADER_BYTES {
@@ -278,7 +271,7 @@ impl SegmentHeader {
     }
 }
 
-/// The content of the identity file.
+/// Encodes the content of the identity file.
 pub(crate) fn encode_identity(identity: Identity) -> [u8; IDENTITY_BYTES] {
     let mut bytes = [0; IDENTITY_BYTES];
     bytes[0..8].copy_from_slice(&IDENTITY_MAGIC);
@@ -291,7 +284,7 @@ pub(crate) fn encode_identity(identity: Identity) -> [u8; IDENTITY_BYTES] {
     bytes
 }
 
-/// The identity in the content of the identity file.
+/// Decodes the content of the identity file.
 pub(crate) fn decode_identity(bytes: &[u8]) -> Result<Identity, FormatError> {
     if bytes.len() < IDENTITY_BYTES {
         return Err(FormatError::Checksum);
@@ -302,7 +295,7 @@ pub(crate) fn decode_identity(bytes: &[u8]) -> Result<Identity, FormatError> {
     Ok(Identity { cluster, member, directory })
 }
 
-/// Magic, checksum, version: the start of every file, in this place in every version to come.
+/// Checks the magic, checksum and version of a file. Their offsets must never change.
 fn check_file_header(bytes: &[u8], magic: [u8; 8]) -> Result<(), FormatError> {
     if bytes[0..8] != magic {
         return Err(blank_or_bad(bytes));
@@ -316,23 +309,22 @@ fn check_file_header(bytes: &[u8], magic: [u8; 8]) -> Result<(), FormatError> {
     }
 }
 
-/// What bytes are that are no header.
+/// Returns the error for bytes that are not a header.
 fn blank_or_bad(bytes: &[u8]) -> FormatError {
     if bytes.iter().all(|&byte| byte == 0) { FormatError::Blank } else { FormatError::Checksum }
 }
 
-/// In the flags of a hard state: there is a vote.
+/// The hard state flag that is set if the member has voted.
 const HAS_VOTE: u32 = 1;
-/// In the flags of a hard state of version 0.1.0: the member lost its disk, or its cluster was not
-/// founded yet. It may have forgotten a vote. If the last hard state is one of these, the log is of
-/// no use.
+/// A hard state flag of version 0.1.0: the member had lost its disk, or its cluster was not yet
+/// founded. The member may have forgotten a vote. If the last hard state has this flag, the log is
+/// unusable.
 const NEWBORN: u32 = 2;
 
 fn hard_state(term: u64, flags: u32, vote: NodeId) -> HardState {
     HardState { term: Term::new(term), vote: (flags & HAS_VOTE != 0).then_some(vote) }
 }
 
-/// What is written of a hard state beside its numbers.
 pub(crate) fn hard_state_flags(state: HardState) -> u32 {
     if state.vote.is_some() { HAS_VOTE } else { 0 }
 }

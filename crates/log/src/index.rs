@@ -1,8 +1,8 @@
-//! Where the entries are: the records that hold them, and the terms they have.
+//! The in-memory index, which maps log indexes to records and terms.
 //!
-//! **Invariants.** The records cover every index after the base up to the last without gap or
-//! overlap. Terms never fall. A record may be longer on the disk than what counts of it: a later
-//! record replaced its tail. The first one may begin with the base.
+//! **Invariants.** The records cover every entry after the base, without gaps or overlaps. Terms
+//! never decrease. A record on disk may end with entries that a later record has replaced. The
+//! first record may start with the base itself.
 
 use quorate_raft::{EntryId, Index, Run, Term};
 
@@ -14,17 +14,17 @@ use crate::segments::Segments;
 pub(crate) struct Record {
     pub(crate) first: Index,
     pub(crate) term: Term,
-    /// The entries that count: as many as it holds, or fewer.
+    /// The number of entries that have not been replaced.
     pub(crate) count: u32,
-    /// The entries that it holds.
+    /// The number of entries on disk.
     pub(crate) count_stored: u32,
-    /// The length of the encoded entries that it holds.
+    /// The size of the encoded entries on disk.
     pub(crate) body_bytes: u32,
     pub(crate) position: Position,
 }
 
 impl Record {
-    /// The index after the last entry that counts.
+    /// Returns the index after the last entry that has not been replaced.
     pub(crate) fn next(&self) -> Index {
         self.first.plus(u64::from(self.count))
     }
@@ -35,7 +35,7 @@ impl Record {
 pub(crate) struct Records {
     /// The entry before the first one.
     base: EntryId,
-    /// Where the record is that says so; zero if the base is the beginning of a segment.
+    /// The position of the reset record that set the base, or zero if a segment header set it.
     base_position: Position,
     records: Vec<Record>,
     /// The first index of each term, ascending.
@@ -44,7 +44,7 @@ pub(crate) struct Records {
 }
 
 impl Records {
-    /// No records, in a log whose first segment is `segment` and that begins after `base`.
+    /// Creates an empty index for a log that starts in `segment`, after the entry `base`.
     pub(crate) const fn new(segment: u32, base: EntryId) -> Self {
         Self {
             base,
@@ -55,24 +55,23 @@ impl Records {
         }
     }
 
-    /// The entry before the first one, or [`EntryId::ZERO`].
     pub(crate) const fn base(&self) -> EntryId {
         self.base
     }
 
-    /// The first segment that is needed.
+    /// Returns the first segment that is still needed.
     pub(crate) const fn first_segment(&self) -> u32 {
         self.segments.first()
     }
 
-    /// The last entry; the base if there is none.
+    /// Returns the last entry, or the base if the log is empty.
     pub(crate) fn last(&self) -> EntryId {
         self.records
             .last()
             .map_or(self.base, |record| EntryId::new(record.term, record.next().previous()))
     }
 
-    /// The term of an entry or of the base; those before the base and beyond the last have none.
+    /// Returns the term of an entry or of the base, or `None` for any other index.
     pub(crate) fn term_at(&self, index: Index) -> Option<Term> {
         if index < self.base.index || index > self.last().index {
             return None;
@@ -84,47 +83,48 @@ impl Records {
         after.checked_sub(1).map(|at| self.terms[at].1)
     }
 
-    /// Whether entries of `term` may follow the one before `first`.
+    /// Returns true if entries of `term` may be appended at index `first`.
     pub(crate) fn accepts(&self, first: Index, term: Term) -> bool {
         first > Index::ZERO
             && self.term_at(first.previous()).is_some_and(|previous| previous <= term)
     }
 
-    /// Adds a record; whatever was at its first index and beyond no longer counts.
+    /// Adds a record, replacing all entries at or after its first index.
     pub(crate) fn push(&mut self, record: Record) {
         assert!(self.accepts(record.first, record.term), "a record does not continue the log");
         self.add(record);
     }
 
-    /// Whether a record may replace the base itself. Only recovery finds such: the header of the
-    /// first segment names an entry that was replaced when the segment was written.
+    /// Returns true if a record that starts at `first` may replace the base itself. This happens
+    /// only in recovery, if the header of the first segment names an entry that was replaced
+    /// afterwards.
     pub(crate) fn may_replace_base(&self, first: Index) -> bool {
         let is_header = self.base_position == Position::ZERO;
         is_header && first > Index::ZERO && first <= self.base.index
     }
 
-    /// Adds a record that replaces the base itself. Nothing is known of what was before the record,
-    /// so its first entry becomes the base.
+    /// Adds a record that replaces the base itself. The preceding entry is unknown, so the record's
+    /// first entry becomes the base.
     pub(crate) fn push_over_base(&mut self, record: Record) {
         assert!(self.may_replace_base(record.first), "a record does not replace the base");
         self.clear(EntryId::new(record.term, record.first));
         self.add(record);
     }
 
-    /// Takes note that the next records are in another segment.
+    /// Records the start of a new segment.
     pub(crate) fn begin_segment(&mut self, number: u32) {
         self.segments.begin(number, self.last());
     }
 
-    /// Goes on after `base`, as the record at `position` says.
+    /// Applies the reset record at `position`: the log continues after `base`.
     pub(crate) fn reset(&mut self, base: EntryId, position: Position) {
         self.clear(base);
         self.base_position = position;
         self.segments.on_reset(base);
     }
 
-    /// Forgets what is in segments that need not be kept for an entry beyond `through`, and that
-    /// are before the segment `written`. Says whether there are such.
+    /// Drops the segments before `written` that no entry after `through` needs. Returns true if any
+    /// segment was dropped.
     pub(crate) fn compact(&mut self, through: Index, written: u32) -> bool {
         let Some(base) = self.segments.compact(through, written) else { return false };
         if base != self.base {
@@ -134,14 +134,14 @@ impl Records {
         let first = base.index.next();
         let gone = self.records.partition_point(|record| record.next() <= first);
         self.records.drain(..gone);
-        // The last term that begins at or before the first entry is the one it has.
+        // Keep the term of the new first entry: the last term that starts at or before it.
         let begun = self.terms.partition_point(|&(begin, _)| begin <= first);
         self.terms.drain(..begun.saturating_sub(1));
         true
     }
 
-    /// Where the record is that holds an entry, or that made it the base; zero for a base that no
-    /// record made.
+    /// Returns the position of the record that holds `index`. For the base, returns the position of
+    /// the reset record, or zero without one.
     pub(crate) fn position_of(&self, index: Index) -> Option<Position> {
         if index == self.base.index {
             return Some(self.base_position);
@@ -165,18 +165,18 @@ impl Records {
         self.records.push(record);
     }
 
-    /// The record that holds an index, and all after it.
+    /// Returns the record that holds `index` and all later records.
     pub(crate) fn from(&self, index: Index) -> &[Record] {
         let at = self.records.partition_point(|record| record.next() <= index);
         &self.records[at..]
     }
 
-    /// The terms of all entries after the base.
+    /// Returns the terms of all entries after the base.
     pub(crate) fn runs(&self) -> Vec<Run> {
         let end = self.last().index.next();
         let nexts = self.terms.iter().skip(1).map(|&(first, _)| first).chain([end]);
         let start = self.base.index.next();
-        // The first term may have begun with the base or before it.
+        // The first term may have started at or before the base.
         let runs = self.terms.iter().zip(nexts).map(|(&(first, term), next)| {
             let first = first.max(start);
             Run { term, count: next.max(start).since(first) }
@@ -192,7 +192,7 @@ impl Records {
             && record.next() > from
         {
             let left = from.since(record.first);
-            record.count = u32::try_from(left).expect("a part is not larger than the whole");
+            record.count = u32::try_from(left).expect("a subrange of a block fits in u32");
         }
         while self.terms.last().is_some_and(|&(first, _)| first >= from) {
             self.terms.pop();

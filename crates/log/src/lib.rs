@@ -1,27 +1,30 @@
 //! The durable log of a member: its identity, its term and vote, its entries.
 //!
-//! A log is a directory with an identity file and numbered segments. Segments are only ever
-//! appended to: a record that begins at or below the last index makes the suffix it replaces
-//! invisible, so there is no moment between a truncation and an append. What lies on the disk is
-//! described byte by byte in `docs/log-format.md`.
+//! A log is a directory with an identity file and numbered, append-only segments. Conflicting
+//! entries are never truncated on disk. Instead, a record that starts at or below the last index
+//! supersedes the old suffix, so truncating and appending are one atomic step. `docs/log-format.md`
+//! specifies the format.
 //!
-//! - A [`Block`] is what is written, sent and applied: entries of one term, encoded once.
-//! - [`Log`] is owned by one thread and never waits for a disk, except in [`Log::open`] and where
-//!   [`Log::read`] misses the cache. [`Log::append`] changes memory only; [`Log::begin_sync`] hands
-//!   out everything that waits as one [`SyncJob`], which any thread may run; [`Log::finish_sync`]
-//!   makes the success known.
-//! - [`Disk`] is all that the log knows of files. [`RealDisk`] is a directory of the operating
-//!   system, [`MemDisk`] one in memory that can crash, tear, rot and fail.
+//! - A [`Block`] holds entries of one term. It is encoded once, then written, sent and applied.
+//! - [`Log`] is owned by one thread. While it is open, it blocks on the disk only if [`Log::read`]
+//!   misses the cache.
+//! - [`Log::append`] only changes memory. [`Log::begin_sync`] returns all pending writes as one
+//!   [`SyncJob`], which any thread may run. [`Log::finish_sync`] records the job's success.
+//! - [`Disk`] is the file system interface. [`RealDisk`] implements it with real files. [`MemDisk`]
+//!   simulates crashes, torn writes, bit rot and I/O errors in memory.
 //!
-//! **Invariants.** What `finish_sync` has reported survives every crash. What a crash leaves is a
-//! prefix of what was appended, record by record. Bytes whose checksum or place is wrong are never
-//! returned as data. Damage that is proven to lie below what was synced is never cut off: the log
-//! refuses to open. After a failed sync nothing is ever reported durable again.
+//! **Invariants.**
+//! - Data that `finish_sync` has reported as durable survives every crash.
+//! - After a crash, the log holds a prefix of the appended records.
+//! - Bytes with a wrong checksum or position are never returned as data.
+//! - If damaged data is proven to have been durable, opening fails. Such data is never dropped.
+//! - After a failed sync, nothing is reported as durable again.
 //!
-//! A log may begin later than with its first entry: [`Log::compact`] forgets what a snapshot
-//! covers, [`Log::reset`] goes on after one. Whether there is a snapshot is for the owner to know.
+//! [`Log::compact`] discards entries that a snapshot covers, and [`Log::reset`] continues the log
+//! after an installed snapshot. The caller must ensure that the snapshot exists.
 //!
-//! **Left out.** Several Raft groups in one log (the format has a place for the group's number).
+//! **Not supported:** several Raft groups in one log. The format reserves a field for a group
+//! number.
 
 mod anew;
 mod beyond;

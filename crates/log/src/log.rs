@@ -1,8 +1,7 @@
-//! The log as its owner sees it: append, sync, last, terms. Reading is in `read.rs`, opening in
-//! `open.rs`.
+//! The [`Log`] type: appending, syncing and closing.
 //!
-//! **Invariants.** Records get their places in the order of the appends. At most one sync job is
-//! out; only it writes. What is not durable is in the cache.
+//! **Invariants.** Records are assigned positions in append order. At most one sync job is in
+//! progress, and only that job writes. Entries that are not yet durable are always in the cache.
 
 use std::fmt;
 use std::sync::Arc;
@@ -26,39 +25,43 @@ use crate::removal::Removal;
 use crate::sync::{SyncJob, Synced};
 use crate::writer::{Pending, Shared, Writer};
 
-/// Numbers the appends of one opened log, from 1 on. A sync makes everything up to one durable.
+/// The number of an append, starting at 1 each time the log is opened. A sync makes all appends up
+/// to some sequence durable.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Sequence(u64);
 
 impl Sequence {
-    /// Before the first append.
+    /// The sequence before the first append.
     pub const ZERO: Self = Self(0);
 
     pub(crate) const fn next(self) -> Self {
         Self(self.0 + 1)
     }
 
-    /// The plain number.
+    /// Returns the sequence as an integer.
     #[must_use]
     pub const fn value(self) -> u64 {
         self.0
     }
 }
 
-/// Whether there is space for proposals.
+/// The availability of disk space for proposals.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Room {
-    /// There is.
+    /// Proposals can be accepted.
     Enough,
-    /// The disk or the quota is full. What is left is for terms and votes, and for entries as long
-    /// as [`Log::has_room_for`] them.
+    /// The disk or the quota is full. The remaining reserve is for terms, votes, and entries that
+    /// [`Log::has_space_for`] accepts.
     Full,
 }
 
-/// Only terms and votes may use this part of the reserve: a quarter.
+/// The divisor for the part of the reserve that only terms and votes may use.
 const VOTES_SHARE: u64 = 4;
 
-/// A durable log over a disk; see the crate's documentation.
+/// A durable Raft log; see the crate documentation.
+///
+/// Further methods are in `recovery/open.rs`, `recovery/quarantine.rs`, `segments/read.rs` and
+/// `segments/compact.rs`.
 pub struct Log<D: Disk> {
     pub(crate) readers: Readers<D>,
     pub(crate) records: Records,
@@ -66,27 +69,27 @@ pub struct Log<D: Disk> {
     hard_state: HardState,
     identity: Identity,
     options: Options,
-    /// Which opening of this log this is.
+    /// The current incarnation, which increases each time the log is opened.
     incarnation: u32,
-    /// Where the next record goes.
+    /// The position of the next record.
     tail: Position,
-    /// The bytes that records have taken since the log was opened.
+    /// The disk space consumed since the log was opened.
     placed: u64,
     pending: Vec<Pending>,
     pub(crate) appended: Sequence,
     durable: Sequence,
-    /// Everything before this place is durable.
+    /// The end of the durable records.
     pub(crate) durable_end: Position,
-    /// The first segment that is there, as of the last job that succeeded.
+    /// The oldest segment on disk after the last successful job.
     pub(crate) oldest: u32,
-    /// The next job is to remove segments.
+    /// True if the next job must remove compacted segments.
     pub(crate) removal_waits: bool,
-    /// What writes; gone while a job is out.
+    /// The writer, or `None` while a sync job owns it.
     writer: Option<Box<Writer<D>>>,
     shared: Arc<Shared>,
 }
 
-/// What recovery found and the log goes on from.
+/// The state of a log that was just created or recovered.
 #[derive(Debug)]
 pub(crate) struct Foundation {
     pub(crate) records: Records,
@@ -125,47 +128,47 @@ impl<D: Disk> Log<D> {
         }
     }
 
-    /// The last entry, durable or not; [`Self::base`] in a log without any.
+    /// Returns the last entry, durable or not, or [`Self::base`] if the log is empty.
     #[must_use]
     pub fn last(&self) -> EntryId {
         self.records.last()
     }
 
-    /// The term of the entry at `index`, that of [`Self::base`] included: none beyond the last, and
-    /// none before the base, where it is not known any more.
+    /// Returns the term of the entry at `index`, or `None` before [`Self::base`] or after the last
+    /// entry.
     #[must_use]
     pub fn term_at(&self, index: Index) -> Option<Term> {
         self.records.term_at(index)
     }
 
-    /// The latest term and vote, durable or not.
+    /// Returns the latest term and vote, durable or not.
     #[must_use]
     pub const fn hard_state(&self) -> HardState {
         self.hard_state
     }
 
-    /// The latest append.
+    /// Returns the sequence of the latest append.
     #[must_use]
     pub const fn appended(&self) -> Sequence {
         self.appended
     }
 
-    /// The append up to which everything is durable.
+    /// Returns the sequence up to which all appends are durable.
     #[must_use]
     pub const fn durable(&self) -> Sequence {
         self.durable
     }
 
-    /// Whether there is space for proposals: as of the latest job that ran, less what was appended
-    /// since.
+    /// Returns whether there is disk space for proposals. The result reflects the latest job and
+    /// all appends since.
     #[must_use]
     pub fn room(&self) -> Room {
         let reserve = self.options.reserve_bytes;
         if self.shared.is_full(self.placed + reserve) { Room::Full } else { Room::Enough }
     }
 
-    /// Returns whether a full disk keeps enough space for terms and votes if these blocks are
-    /// appended next. Always true while the disk has more space.
+    /// Returns true if appending these blocks leaves enough space for terms and votes. Always
+    /// returns true while preallocation succeeds.
     #[must_use]
     pub fn has_room_for<'a>(&self, blocks: impl IntoIterator<Item = &'a Block>) -> bool {
         let (mut placed, mut used) = (self.placed, self.tail.offset());
@@ -182,19 +185,21 @@ impl<D: Disk> Log<D> {
         !self.shared.is_full(placed + self.options.reserve_bytes / VOTES_SHARE)
     }
 
-    /// Whether a write or a sync failed for good: the member must stop.
+    /// Returns true if a write or a sync has failed permanently. The member must then stop.
     #[must_use]
     pub fn is_stopped(&self) -> bool {
         self.shared.is_stopped()
     }
 
-    /// Adds a term and vote and blocks, in this order; each block replaces whatever is at its first
-    /// index and beyond. Visible at once; durable once [`Self::finish_sync`] says so. Never touches
-    /// the disk.
+    /// Appends the hard state, then the blocks. Each block replaces all entries at or after its
+    /// first index.
+    ///
+    /// This call does no I/O. The change is visible immediately, and durable once
+    /// [`Self::finish_sync`] reports it.
     ///
     /// # Panics
-    /// If the term falls, or a block leaves a gap, or replaces [`Self::base`], or its term is below
-    /// that of the entry before it: a bug of the caller.
+    /// If the term of the hard state or of the entries decreases, or if a block leaves a gap or
+    /// replaces [`Self::base`].
     pub fn append<'a>(
         &mut self,
         hard_state: Option<HardState>,
@@ -210,14 +215,14 @@ impl<D: Disk> Log<D> {
         self.appended
     }
 
-    /// Everything that waits, as one job; none if nothing waits or a job is out. What
-    /// [`Self::compact`] gave up waits, too.
+    /// Returns a job with all pending writes and segment removals. Returns `None` if nothing is
+    /// pending or a job is in progress.
     pub fn begin_sync(&mut self) -> Option<SyncJob<D>> {
         if self.pending.is_empty() && !self.removal_waits { None } else { self.job() }
     }
 
-    /// A job that writes nothing but tries again to get space, while [`Self::room`] is
-    /// [`Room::Full`] and no job is out.
+    /// Returns a job that only retries preallocation. Returns `None` unless the disk is
+    /// [`DiskSpace::Full`], no write is pending and no job is in progress.
     pub fn begin_allocate(&mut self) -> Option<SyncJob<D>> {
         match self.room() {
             Room::Full if self.pending.is_empty() => self.job(),
@@ -225,13 +230,13 @@ impl<D: Disk> Log<D> {
         }
     }
 
-    /// Takes note that a job succeeded. Everything up to the returned append is durable.
+    /// Records that a job succeeded. Returns the sequence up to which all appends are durable.
     pub fn finish_sync(&mut self, synced: Synced<D>) -> Sequence {
         let Synced { writer, sequence, end } = synced;
         self.oldest = writer.removal.oldest();
         self.removal_waits &= self.oldest < self.records.first_segment();
-        assert!(self.writer.is_none(), "a job succeeded that was never out");
-        assert!(self.durable <= sequence, "durability goes backwards");
+        assert!(self.writer.is_none(), "no sync job is in progress");
+        assert!(self.durable <= sequence, "the durable sequence must not decrease");
         assert!(sequence <= self.appended, "more is durable than was appended");
         self.writer = Some(writer);
         self.durable = sequence;
@@ -240,8 +245,8 @@ impl<D: Disk> Log<D> {
         self.durable
     }
 
-    /// Makes everything durable, the proof of it included, so that damage to the last record cannot
-    /// be taken for a torn write. A log that is just dropped opens again as well.
+    /// Syncs and seals the log, so that later damage to the last record is not mistaken for a torn
+    /// write. A log that is simply dropped can also be opened again.
     pub fn close(mut self) -> Result<(), CloseError> {
         if self.is_stopped() {
             return Err(CloseError::Stopped);
@@ -259,7 +264,7 @@ impl<D: Disk> Log<D> {
     }
 
     fn append_hard_state(&mut self, state: HardState) {
-        assert!(self.hard_state.term <= state.term, "a term never falls");
+        assert!(self.hard_state.term <= state.term, "the term must not decrease");
         let vote = state.vote.unwrap_or_default();
         let body = match vote.directory() {
             0 => Bytes::new(),
@@ -301,13 +306,13 @@ impl<D: Disk> Log<D> {
         self.cache.shrink(self.durable);
     }
 
-    /// Adds the record that begins this incarnation.
+    /// Appends the first record of this incarnation.
     pub(crate) fn append_opened(&mut self) {
         let header = self.blank_header(RecordKind::Opened);
         self.place_record(header);
     }
 
-    /// Adds a record without a body, and says where it is.
+    /// Appends a record without a body and returns its position.
     pub(crate) fn place_record(&mut self, header: RecordHeader) -> Position {
         let position = self.make_room(wide(RECORD_HEADER_BYTES));
         self.place(header, position, Bytes::new());
@@ -320,7 +325,8 @@ impl<D: Disk> Log<D> {
         self.placed += header.bytes();
     }
 
-    /// The place of a record of `bytes`; begins a segment where the current one is used up.
+    /// Returns the position for a record of size `bytes`. Starts a new segment if the record does
+    /// not fit.
     fn make_room(&mut self, bytes: u64) -> Position {
         let used = self.tail.offset();
         let begun = used > wide(SEGMENT_HEADER_BYTES);
@@ -348,7 +354,7 @@ impl<D: Disk> Log<D> {
             is_forgetful: false,
         }));
         self.records.begin_segment(number);
-        // What is left of the segment before is of no use any more.
+        // The rest of the previous segment stays unused.
         let left = self.options.segment_bytes.saturating_sub(previous_end.offset());
         self.placed += left + wide(SEGMENT_HEADER_BYTES);
         self.tail = Position::new(number, field(SEGMENT_HEADER_BYTES));
@@ -371,7 +377,7 @@ impl<D: Disk> Log<D> {
         })
     }
 
-    /// The proof that everything so far is durable, to be written once it is.
+    /// Returns the marker to write once all current records are durable.
     fn marker(&self) -> RecordHeader {
         RecordHeader {
             position: self.tail,
@@ -380,7 +386,7 @@ impl<D: Disk> Log<D> {
         }
     }
 
-    /// A header without content; what is known only later is zero.
+    /// Returns a header with only the kind and the incarnation set.
     pub(crate) fn blank_header(&self, kind: RecordKind) -> RecordHeader {
         RecordHeader {
             kind,

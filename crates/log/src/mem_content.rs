@@ -1,14 +1,14 @@
-//! What a [`crate::MemDisk`] knows of a file: what a process sees, and what a crash may leave.
+//! The content of a [`crate::MemDisk`] file: the visible bytes, and the versions a crash may leave.
 //!
-//! There is one image: what a process sees. What the disk holds is known by the difference, so that
-//! a sync, which a simulator runs millions of times, has nothing to copy:
-//! - A write saves the sectors that it overwrites. Of a sector that was written `n` times since the
-//!   last sync there are then `n + 1` versions: the `n` that were saved, the durable one first, and
-//!   the last one. A sync forgets what was saved, and keeps the memory for the next time.
-//! - The last version is what a process sees, unless the sector is stale: its last write was lost,
-//!   or a failed sync forgot it. What no longer waits for a sync is kept then as the last version.
+//! Only the visible bytes are stored in full. Other versions are stored as differences, so a sync
+//! copies nothing. This matters because a simulator syncs millions of times.
+//! - A write saves the sectors that it overwrites. After `n` unsynced writes, a sector has `n + 1`
+//!   versions: the `n` saved ones, starting with the durable one, and the latest. A sync discards
+//!   the saved versions and reuses their memory.
+//! - The latest version normally equals the visible bytes. A sector is *stale* if its last write
+//!   was lost or was dropped by a failed sync. Its latest version is then stored separately.
 //!
-//! **Invariant.** Bytes beyond `held` are zero in every version of every sector.
+//! **Invariant.** Bytes past the end of `held` are zero in every version of every sector.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -16,36 +16,36 @@ use std::ops::Range;
 use crate::choices::Choices;
 use crate::number::wide;
 
-/// The unit in which a crash keeps or loses what was written.
+/// The unit in which a crash keeps or loses written data.
 pub(crate) const SECTOR_BYTES: usize = 512;
 
 type Sector = [u8; SECTOR_BYTES];
 
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Content {
-    /// What a process sees, as far as it was ever written; the rest of the file reads as zeros.
+    /// The visible bytes, up to the last one written. The rest of the file reads as zeros.
     held: Vec<u8>,
     length: usize,
     length_durable: usize,
     /// The writes since the last sync, in order.
     writes: Vec<Write>,
-    /// What they overwrote.
+    /// The sectors that those writes overwrote.
     saved: Vec<u8>,
-    /// The last version of each sector whose last version is not what a process sees.
+    /// The latest version of each stale sector.
     stale: BTreeMap<usize, Box<Sector>>,
 }
 
-/// A write that was not synced yet.
+/// An unsynced write.
 #[derive(Clone, Debug)]
 struct Write {
     /// The sectors it touched.
     sectors: Range<usize>,
-    /// Where in `saved` their previous versions lie, one after another; what is missing is zero.
+    /// The range of `Content::saved` that holds their previous versions. Missing bytes are zero.
     saved: Range<usize>,
 }
 
 impl Content {
-    /// A file that is durable as it is.
+    /// Creates a file with durable content.
     pub(crate) fn durable(bytes: Vec<u8>) -> Self {
         Self { length: bytes.len(), length_durable: bytes.len(), held: bytes, ..Self::default() }
     }
@@ -54,14 +54,14 @@ impl Content {
         self.length
     }
 
-    /// All that a process sees.
+    /// Returns all visible bytes.
     pub(crate) fn bytes(&self) -> Vec<u8> {
         let mut bytes = vec![0; self.length];
         self.read(&mut bytes, 0);
         bytes
     }
 
-    /// Reads what a process sees, and says how much.
+    /// Reads visible bytes and returns the number read.
     pub(crate) fn read(&self, buffer: &mut [u8], offset: usize) -> usize {
         let count = buffer.len().min(self.length.saturating_sub(offset));
         let held = self.held.get(offset..).unwrap_or_default();
@@ -71,7 +71,7 @@ impl Content {
         count
     }
 
-    /// A write to the page cache.
+    /// Writes to the simulated page cache.
     pub(crate) fn write(&mut self, bytes: &[u8], offset: usize) {
         if bytes.is_empty() {
             return;
@@ -90,8 +90,8 @@ impl Content {
         self.put(bytes, offset);
     }
 
-    /// A write that a process sees, but that never arrives. A later write to one of its sectors
-    /// takes along what this one left there.
+    /// Makes a write visible but never durable. A later write to one of its sectors persists that
+    /// whole sector, including these bytes.
     pub(crate) fn write_lost(&mut self, bytes: &[u8], offset: usize) {
         for sector in sectors(offset, bytes.len()) {
             let held = &self.held;
@@ -102,21 +102,21 @@ impl Content {
         self.put(bytes, offset);
     }
 
-    /// Makes the file longer, with zeros.
+    /// Extends the file with zeros.
     pub(crate) fn extend(&mut self, length: usize) {
         self.length = self.length.max(length);
     }
 
-    /// A sync.
+    /// Simulates a successful sync.
     pub(crate) fn make_durable(&mut self) {
         self.length_durable = self.length;
         self.writes.clear();
         self.saved.clear();
     }
 
-    /// A failed sync: what was written stays visible, but no later sync makes it durable.
+    /// Simulates a failed sync. The writes stay visible, but no later sync makes them durable.
     pub(crate) fn forget_writes(&mut self) {
-        // Backwards: of a sector that was written more than once, the oldest version is durable.
+        // Iterate backwards so that the oldest version of each sector, the durable one, wins.
         for write in self.writes.iter().rev() {
             for sector in write.sectors.clone() {
                 self.stale.insert(sector, Box::new(self.overwritten(write, sector)));
@@ -126,7 +126,8 @@ impl Content {
         self.saved.clear();
     }
 
-    /// Flips bits of a byte in every version of its sector. False if there is no such byte.
+    /// Flips bits of a byte in every version of its sector. Returns false if `offset` is out of
+    /// range.
     pub(crate) fn rot(&mut self, offset: usize, mask: u8) -> bool {
         if offset >= self.length {
             return false;
@@ -140,7 +141,7 @@ impl Content {
         for write in self.writes.iter_mut().filter(|write| write.sectors.contains(&sector)) {
             let at = offset - write.sectors.start * SECTOR_BYTES;
             if at >= write.saved.len() {
-                // A zero that was not saved: save it all once more, with the zeros.
+                // The byte is an implicit zero. Copy the saved range and pad it up to that byte.
                 let from = self.saved.len();
                 self.saved.extend_from_within(write.saved.clone());
                 self.saved.resize(from + at + 1, 0);
@@ -151,12 +152,12 @@ impl Content {
         true
     }
 
-    /// Whether the worst crash may leave less than a process sees.
+    /// Returns true if a crash could lose visible data.
     pub(crate) fn has_unsynced(&self) -> bool {
         self.length != self.length_durable || !self.writes.is_empty() || !self.stale.is_empty()
     }
 
-    /// The number of possibilities in each question that [`Self::crash`] asks.
+    /// Returns the number of possible outcomes of [`Self::crash`].
     pub(crate) fn crash_ways(&self) -> u64 {
         let length = if self.length == self.length_durable { 1 } else { 2 };
         let saved = self.saved_versions();
@@ -164,7 +165,7 @@ impl Content {
         sectors.fold(length, u64::saturating_mul)
     }
 
-    /// What a loss of power leaves.
+    /// Returns the content after a power failure.
     pub(crate) fn crash(&self, choices: &mut Choices) -> Self {
         let is_length_kept = self.length != self.length_durable && choices.pick(2) == 1;
         let length = if is_length_kept { self.length } else { self.length_durable };
@@ -173,7 +174,7 @@ impl Content {
             put_sector(&mut held, sector, last);
         }
         for versions in by_sector(&self.saved_versions()) {
-            // All that were saved, and the last one.
+            // Choose among the saved versions and the latest one.
             let kept = choices.pick(versions.len() + 1);
             if let Some(&(sector, write)) = versions.get(kept) {
                 put_sector(&mut held, sector, &self.overwritten(&self.writes[write], sector));
@@ -192,7 +193,7 @@ impl Content {
         self.held[offset..end].copy_from_slice(bytes);
     }
 
-    /// Each sector of each write that waits, with the number of the write; ascending.
+    /// Returns a sorted `(sector, write)` pair for each sector of each unsynced write.
     fn saved_versions(&self) -> Vec<(usize, usize)> {
         let writes = self.writes.iter().enumerate();
         let mut versions: Vec<_> = writes
@@ -202,14 +203,14 @@ impl Content {
         versions
     }
 
-    /// The version of a sector that a write put an end to.
+    /// Returns the version of `sector` that `write` overwrote.
     fn overwritten(&self, write: &Write, sector: usize) -> Sector {
         let at = sector - write.sectors.start;
         padded(part_of(&self.saved[write.saved.clone()], &(at..at + 1)))
     }
 }
 
-/// The sectors that bytes at an offset touch.
+/// Returns the sectors that a byte range touches.
 pub(crate) const fn sectors(offset: usize, length: usize) -> Range<usize> {
     offset / SECTOR_BYTES..(offset + length).div_ceil(SECTOR_BYTES)
 }
@@ -218,7 +219,7 @@ fn by_sector(versions: &[(usize, usize)]) -> impl Iterator<Item = &[(usize, usiz
     versions.chunk_by(|one, next| one.0 == next.0)
 }
 
-/// As much of some sectors as there is.
+/// Returns the part of `bytes` that lies within `sectors`.
 fn part_of<'a>(bytes: &'a [u8], sectors: &Range<usize>) -> &'a [u8] {
     let place = |sector: usize| bytes.len().min(sector * SECTOR_BYTES);
     &bytes[place(sectors.start)..place(sectors.end)]
@@ -230,7 +231,7 @@ fn padded(bytes: &[u8]) -> Sector {
     sector
 }
 
-/// Puts a sector in its place, as far as that reaches; what is cut off is zero.
+/// Copies a sector into `bytes`. Any part past the end of `bytes` is zero and is skipped.
 fn put_sector(bytes: &mut [u8], sector: usize, version: &Sector) {
     let start = bytes.len().min(sector * SECTOR_BYTES);
     let end = bytes.len().min(start + SECTOR_BYTES);

@@ -1,10 +1,11 @@
-//! A directory in memory that can crash, tear, rot, fill up and fail: deterministic, for tests and
-//! simulators.
+//! A deterministic in-memory disk for tests and simulators. It simulates crashes, torn writes, bit
+//! rot, a full disk and I/O errors.
 //!
-//! It keeps apart what a process sees and what a crash leaves. Of each sector that was written
-//! since it was last synced, every version is kept, and a crash leaves any one of them; of the
-//! names, any subset of the changes. A failed sync forgets that the sectors were written, as Linux
-//! does: they stay visible, a later sync succeeds without them, and a crash loses them.
+//! The disk distinguishes visible data from durable data. A crash leaves any version that a sector
+//! has had since its last sync, and any subset of the unsynced directory changes.
+//!
+//! As on Linux, a failed sync marks dirty sectors as clean. They stay visible, a later sync
+//! succeeds without writing them, and a crash loses them.
 
 use std::io;
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -18,7 +19,7 @@ use crate::mem_names::NameChange;
 use crate::mem_state::{State, lock};
 use crate::number::{narrow, wide};
 
-/// A directory in memory. Clones are handles of the same directory.
+/// An in-memory directory. Clones refer to the same directory.
 #[derive(Clone, Debug)]
 pub struct MemDisk {
     state: Arc<Mutex<State>>,
@@ -37,48 +38,47 @@ impl Default for MemDisk {
 }
 
 impl MemDisk {
-    /// The unit in which a crash keeps or loses what was written.
+    /// The unit in which a crash keeps or loses written data.
     pub const SECTOR_BYTES: usize = SECTOR_BYTES;
 
-    /// An empty directory that records what is done to it.
+    /// Creates an empty directory that records its operations.
     #[must_use]
     pub fn new() -> Self {
         Self::of(State::recorded())
     }
 
-    /// An empty directory that records nothing, and so can be used for as long as one likes.
+    /// Creates an empty directory that does not record operations, for long runs.
     #[must_use]
     pub fn unrecorded() -> Self {
         Self::of(State::default())
     }
 
-    /// The disk as a crash at this moment could leave it; `choices` says what is kept. Of the
-    /// faults only broken sectors survive.
+    /// Returns a copy of the disk after a crash. `choices` selects the unsynced data that survives.
+    /// All faults except broken sectors are cleared.
     #[must_use]
     pub fn crash(&self, choices: &mut Choices) -> Self {
         Self::of(self.state().crash(choices))
     }
 
-    /// In how many ways a crash at this moment could end, as far as that can be counted.
+    /// Returns the number of possible outcomes of a crash, saturating at `u64::MAX`.
     #[must_use]
     pub fn crash_ways(&self) -> u64 {
         self.state().crash_ways()
     }
 
-    /// A disk of its own with the same content, what waits for a sync included, without faults and
-    /// not locked: for looking at what is there without disturbing it.
+    /// Returns an independent, unlocked copy without faults. The copy includes the unsynced writes.
     #[must_use]
     pub fn fork(&self) -> Self {
         Self::of(self.state().fork())
     }
 
-    /// What was done so far, reading and locking excepted. Nothing if it is not recorded.
+    /// Returns the recorded operations. Reads and locks are never recorded.
     #[must_use]
     pub fn operations(&self) -> Vec<Operation> {
         self.state().operations.clone().unwrap_or_default()
     }
 
-    /// The names and lengths of all files as a process sees them, in order of the names.
+    /// Returns the names and lengths of all visible files, sorted by name.
     #[must_use]
     pub fn files(&self) -> Vec<(String, u64)> {
         let state = self.state();
@@ -86,7 +86,7 @@ impl MemDisk {
         state.names.iter().map(|(name, file)| (name.to_owned(), length(file))).collect()
     }
 
-    /// The content of a file as a process sees it; broken sectors are no obstacle.
+    /// Returns the visible content of a file, including broken sectors.
     #[must_use]
     pub fn content(&self, name: &str) -> Option<Vec<u8>> {
         let state = self.state();
@@ -94,7 +94,7 @@ impl MemDisk {
         Some(state.files[file].bytes())
     }
 
-    /// Gives a file another, durable content, or makes it: damage of any kind. Handles stay valid.
+    /// Durably replaces or creates a file, to simulate arbitrary damage. Open handles stay valid.
     pub fn set_content(&self, name: &str, bytes: Vec<u8>) {
         let mut state = self.state();
         let file = state.names.find(name).unwrap_or_else(|| state.make());
@@ -105,8 +105,8 @@ impl MemDisk {
         }
     }
 
-    /// Whether the worst crash would lose something that a process sees: a write, a length or a
-    /// name that was not synced, a write that a failed sync forgot, or one that the disk lost.
+    /// Returns true if a crash could lose a visible write, file length or directory change. This
+    /// includes lost writes and writes dropped by a failed sync.
     #[must_use]
     pub fn unsynced(&self) -> bool {
         self.state().has_unsynced()
@@ -121,34 +121,32 @@ impl MemDisk {
     }
 }
 
-/// Faults. Unless they say otherwise, they end with a crash, or with [`Self::recover`].
+/// Fault injection. Unless noted otherwise, a fault lasts until a crash or [`Self::recover`].
 impl MemDisk {
-    /// Lets so many more operations succeed, reading excepted; then everything fails. Models a
-    /// power failure: only the disk that [`Self::crash`] returns works again.
+    /// Simulates a power failure after `operations` more operations, excluding reads. All later
+    /// operations fail; continue with the disk that [`Self::crash`] returns.
     pub fn cut_power_after(&self, operations: u64) {
         self.state().faults_mut().power_left = Some(operations);
     }
 
-    /// Lets files grow by so many more bytes together; without a number, for ever. Models a file
-    /// system that others fill up and clear.
+    /// Limits the total further growth of all files to `bytes`. `None` removes the limit.
     pub fn limit_space(&self, bytes: Option<u64>) {
         self.state().faults_mut().space_left = bytes;
     }
 
-    /// Lets one operation of a kind fail, after `skip` more that succeed. Models a hiccup.
+    /// Fails one operation of `kind`, after `skip` successful ones. Simulates a transient error.
     pub fn fail(&self, kind: OperationKind, skip: u64, fault: Fault) {
         self.state().faults_mut().fail(kind, skip, fault);
     }
 
-    /// Lets every operation of a kind fail. Models a device that is gone, or a file system that
-    /// was remounted for reading only after an error.
+    /// Fails every operation of `kind`. Simulates a lost device, or a file system that was
+    /// remounted read-only.
     pub fn fail_always(&self, kind: OperationKind, fault: Fault) {
         self.state().faults_mut().fail_always(kind, fault);
     }
 
-    /// Flips the bits of `mask` in one byte of a file: in what processes see, in what is durable
-    /// and in all that a crash could leave instead. False if there is no such byte. Models bits
-    /// that decay unnoticed by the device; nothing mends them but another write.
+    /// Simulates silent bit rot by flipping the bits of `mask` in every version of one byte. Only
+    /// another write repairs it. Returns false if the byte does not exist.
     pub fn rot(&self, name: &str, offset: u64, mask: u8) -> bool {
         let mut state = self.state();
         let (Some(file), Ok(offset)) = (state.names.find(name), usize::try_from(offset)) else {
@@ -157,10 +155,11 @@ impl MemDisk {
         state.files[file].rot(offset, mask)
     }
 
-    /// Lets reads that touch a sector of a file fail (EIO) until some of it is written again.
-    /// Survives a crash. Models a latent sector error: the device notices the damage itself, and
-    /// finds another place for the sector with the next write. A write of a part leaves the rest as
-    /// it was, as if it still was in the page cache. Does nothing if there is no such file.
+    /// Simulates a latent sector error: reads of the sector fail with EIO until any part of it is
+    /// rewritten. The fault survives a crash.
+    ///
+    /// A partial write preserves the rest of the sector, as if it were still in the page cache.
+    /// Does nothing if the file does not exist.
     pub fn break_sector(&self, name: &str, sector: u64) {
         let mut state = self.state();
         if let Some(file) = state.names.find(name) {
@@ -168,27 +167,26 @@ impl MemDisk {
         }
     }
 
-    /// Lets one write be lost, after `skip` more that go well: it succeeds and is visible, but is
-    /// never durable, even though later syncs succeed. Models a disk that lies about what it has
-    /// written: after a crash the old sectors are there. The file's length is not lost. A later
-    /// write to one of the sectors takes along what is visible of the sector, as the page cache
-    /// does.
+    /// Silently loses one write, after `skip` successful ones. The write is visible and later syncs
+    /// succeed, but a crash restores the old sectors. The file length is not affected.
+    ///
+    /// As with a page cache, a later write to one of the sectors persists that whole sector.
     pub fn lose_write(&self, skip: u64) {
         self.state().faults_mut().lie(skip, Lie::Lost);
     }
 
-    /// Lets one write go astray, after `skip` more that go well: it succeeds, but its bytes land,
-    /// and become durable, `by` bytes further, while the right place keeps what was there. Models a
-    /// disk that addresses the wrong sectors: the distance is rounded up to whole sectors, at least
-    /// one, and counts on from the beginning where the file ended before the write. If that is the
-    /// right place, it is one sector more. If the file has no other place for the write, the next
-    /// write goes astray in its stead. The file's length becomes what it should be.
+    /// Silently misdirects one write, after `skip` successful ones. The data lands `by` bytes
+    /// further into the file. The file length changes as if the write were correct.
+    ///
+    /// The distance is rounded up to whole sectors, at least one, and wraps around at the old end
+    /// of the file. If that yields the correct offset, one sector is added. If the write fits at no
+    /// other offset, the next write is misdirected instead.
     pub fn misdirect_write(&self, skip: u64, by: u64) {
         self.state().faults_mut().lie(skip, Lie::Astray { by });
     }
 
-    /// Ends all faults, those to come included; what they did to the content stays. Power that is
-    /// already cut stays cut. Models the repair of a machine under a running process.
+    /// Clears all active and scheduled faults, as if the machine were repaired while running.
+    /// Existing damage remains, and so does a power failure that has already happened.
     pub fn recover(&self) {
         let mut state = self.state();
         state.faults = state.faults.as_ref().and_then(|faults| faults.recover());

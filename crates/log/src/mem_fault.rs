@@ -1,5 +1,4 @@
-//! What can be done to a [`crate::MemDisk`], and how it fails: the faults that were set, and when
-//! their time comes.
+//! The operations of a [`crate::MemDisk`], and the faults injected into them.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -8,16 +7,16 @@ use std::ops::Range;
 use crate::mem_content::SECTOR_BYTES;
 use crate::number::{narrow, wide};
 
-/// What was done to a disk.
+/// A recorded disk operation.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Operation {
-    /// What.
+    /// The kind of operation.
     pub kind: OperationKind,
-    /// To which file; empty for the directory.
+    /// The file name, or an empty string for the directory.
     pub name: String,
-    /// From where on.
+    /// The start of the affected range.
     pub offset: u64,
-    /// How far.
+    /// The length of the affected range.
     pub length: u64,
 }
 
@@ -26,7 +25,7 @@ pub struct Operation {
 pub enum OperationKind {
     /// [`crate::DiskFile::read_at`]; not recorded.
     Read,
-    /// [`crate::Disk::create`] of a file that was not there.
+    /// [`crate::Disk::create`] of a new file.
     Create,
     /// [`crate::DiskFile::write_at`].
     Write,
@@ -42,7 +41,7 @@ pub enum OperationKind {
     SyncDir,
 }
 
-/// How an operation fails. A failing write writes half of its bytes.
+/// The failure of an operation. A failing write writes half of its bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Fault {
     /// The device failed (EIO).
@@ -51,7 +50,7 @@ pub enum Fault {
     Full,
     /// The quota is used up (EDQUOT).
     Quota,
-    /// The power fails before the operation; nothing works from then on.
+    /// The power fails before the operation, and all later operations fail too.
     Power,
 }
 
@@ -66,29 +65,29 @@ impl Fault {
     }
 }
 
-/// What becomes of a write that was acknowledged.
+/// A fault in a write that reports success.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Lie {
-    /// It never arrives.
+    /// The write never reaches the disk.
     Lost,
-    /// It arrives so many bytes further.
+    /// The write lands `by` bytes further into the file.
     Astray { by: u64 },
 }
 
-/// The faults that were set. A disk without any has none of these.
+/// The active and scheduled faults of a disk.
 #[derive(Debug, Default)]
 pub(crate) struct Faults {
     /// Operations until the power fails.
     pub(crate) power_left: Option<u64>,
     /// Bytes by which files may still grow.
     pub(crate) space_left: Option<u64>,
-    /// For each kind: after how many more operations one fails, and how.
+    /// One-time faults, each with the number of operations of its kind to skip first.
     once: Vec<(OperationKind, u64, Fault)>,
-    /// The kinds that always fail, and how.
+    /// Permanent faults, by kind of operation.
     always: BTreeMap<OperationKind, Fault>,
-    /// After how many more good writes one is not what it seems, and how.
+    /// Silent faults, each with the number of successful writes to skip first.
     lies: Vec<(u64, Lie)>,
-    /// Files and their sectors that cannot be read.
+    /// The unreadable sectors, as `(file, sector)` pairs.
     broken: BTreeSet<(usize, usize)>,
 }
 
@@ -109,7 +108,7 @@ impl Faults {
         self.broken.insert((file, sector));
     }
 
-    /// Sectors that were written can be read again.
+    /// Makes rewritten sectors readable again.
     pub(crate) fn mend(&mut self, file: usize, sectors: Range<usize>) {
         if !self.broken.is_empty() {
             self.broken.retain(|&(at, sector)| at != file || !sectors.contains(&sector));
@@ -124,19 +123,19 @@ impl Faults {
         self.power_left == Some(0)
     }
 
-    /// What a crash leaves of them: only what is broken stays so.
+    /// Returns the faults that survive a crash: only the broken sectors.
     pub(crate) fn crash(&self) -> Option<Box<Self>> {
         let broken = self.broken.clone();
         (!broken.is_empty()).then(|| Box::new(Self { broken, ..Self::default() }))
     }
 
-    /// What a recovery leaves of them: where there is no power, only a crash brings it back.
+    /// Returns the faults that survive a repair: only a power failure that has already happened.
     pub(crate) fn recover(&self) -> Option<Box<Self>> {
         let power_left = Some(0);
         self.has_no_power().then(|| Box::new(Self { power_left, ..Self::default() }))
     }
 
-    /// Counts an operation that has power, and lets it fail if its time has come.
+    /// Advances the countdowns by one operation, and fails if a fault is due. The power must be on.
     pub(crate) fn on_operation(&mut self, kind: OperationKind) -> Result<(), Fault> {
         if kind != OperationKind::Read {
             self.power_left = self.power_left.map(|left| left - 1);
@@ -161,9 +160,9 @@ impl Faults {
         due.map(|at| self.once.remove(at).2)
     }
 
-    /// Takes note of a write that goes well, of so many bytes at `offset` of a file of `length`
-    /// bytes, and says where it goes: `None` if it is lost. Of the faults that are due, the first
-    /// that was set comes first; the others wait for the next write.
+    /// Returns the offset at which a successful write lands, or `None` if it is lost. `bytes` is
+    /// the size of the write, and `length` is the size of the file. If several faults are due, the
+    /// oldest applies and the others wait.
     pub(crate) fn place_of(&mut self, offset: usize, bytes: usize, length: usize) -> Option<usize> {
         let mut due = None;
         for (at, (skip, _)) in self.lies.iter_mut().enumerate() {
@@ -177,7 +176,7 @@ impl Faults {
             Lie::Lost => None,
             Lie::Astray { by } => match astray(by, offset, bytes, length) {
                 Some(place) => Some(place),
-                // The next write may have another place.
+                // Keep the fault for the next write, which may fit elsewhere.
                 None => return Some(offset),
             },
         };
@@ -185,20 +184,20 @@ impl Faults {
         place
     }
 
-    /// How long a file of `held` bytes can become, if it is to have `length` bytes.
+    /// Returns the length, at most `length`, to which a file of `held` bytes may grow.
     pub(crate) fn grant(&self, held: usize, length: usize) -> usize {
         let left = self.space_left.unwrap_or(u64::MAX);
         narrow(wide(length).min(wide(held).saturating_add(left)))
     }
 
-    /// Takes the space by which a file grew.
+    /// Subtracts the growth of a file from the free space.
     pub(crate) fn on_growth(&mut self, bytes: usize) {
         self.space_left = self.space_left.map(|left| left - wide(bytes));
     }
 }
 
-/// Another place in the file for as many bytes, `by` bytes further, with its sectors cut in the
-/// same way; beyond the end it goes on at the beginning. `None`: there is no other place.
+/// Returns a wrong offset for a write: `by` bytes further, rounded up to whole sectors and wrapped
+/// at the end of the file. Returns `None` if the write fits nowhere else.
 fn astray(by: u64, offset: usize, bytes: usize, length: usize) -> Option<usize> {
     let within = offset % SECTOR_BYTES;
     let last = length.checked_sub(within + bytes)? / SECTOR_BYTES;
@@ -216,22 +215,22 @@ mod tests {
 
     #[test]
     fn a_write_goes_astray_by_whole_sectors_inside_the_file() {
-        // Rounded up, and at least one sector.
+        // The distance is rounded up, to at least one sector.
         assert_eq!(astray(512, 0, 100, 4096), Some(512));
         assert_eq!(astray(1, 700, 100, 4096), Some(1212));
         assert_eq!(astray(0, 700, 100, 4096), Some(1212));
-        // Beyond the end the count goes on at the beginning: there are 8 places for it, or 7.
+        // The offset wraps around. These writes fit at 8 or 7 offsets.
         assert_eq!(astray(1024, 3584, 512, 4096), Some(512));
         assert_eq!(astray(1024, 3072, 513, 4096), Some(512));
         assert_eq!(astray(u64::MAX, 0, 512, 4096), Some(512));
-        // Not the right place.
+        // The correct offset is skipped.
         assert_eq!(astray(4096, 512, 512, 4096), Some(1024));
         assert_eq!(astray(4096, 3584, 512, 4096), Some(0));
-        // A write that makes the file longer lands in what there was.
+        // A write that extends the file lands within the old length.
         assert_eq!(astray(512, 4096, 512, 4096), Some(512));
-        // Also there it moves by at least one sector.
+        // Such a write also moves by at least one sector.
         assert_eq!(astray(0, 1024, 1536, 2535), Some(512));
-        // There is no other place.
+        // The first two writes fit nowhere else.
         assert_eq!(astray(512, 0, 512, 1023), None);
         assert_eq!(astray(512, 0, 512, 100), None);
         assert_eq!(astray(512, 512, 512, 512), Some(0));

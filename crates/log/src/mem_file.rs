@@ -1,4 +1,4 @@
-//! A file of a [`crate::MemDisk`]: what a handle can do, and how it fails.
+//! File handles of a [`crate::MemDisk`].
 
 use std::io;
 use std::sync::{Arc, Mutex};
@@ -72,7 +72,7 @@ impl DiskFile for MemFile {
 }
 
 impl State {
-    /// A write to a disk that may have faults.
+    /// Writes to a file, applying the injected faults.
     fn write(
         &mut self,
         file: usize,
@@ -105,7 +105,7 @@ impl State {
             }
             None => content.write_lost(bytes, offset),
         }
-        // Wherever the bytes went: the length is right.
+        // The file length is correct even if the write was lost or misdirected.
         content.extend(offset + granted);
         faults.on_growth(content.length() - held);
         result

@@ -1,15 +1,15 @@
-//! What a [`crate::MemDisk`] knows of names: what a process sees, and what a crash may leave.
+//! The directory entries of a [`crate::MemDisk`], both visible and durable.
 
 use std::collections::BTreeMap;
 
 use crate::choices::Choices;
 
-/// The names of a directory and the files that they stand for.
+/// The mapping from names to file numbers.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Names {
     seen: BTreeMap<String, usize>,
     durable: BTreeMap<String, usize>,
-    /// What happened since the last sync, in order; a crash keeps or loses each by itself.
+    /// The unsynced changes, in order. A crash keeps or loses each independently.
     changes: Vec<NameChange>,
 }
 
@@ -21,12 +21,12 @@ pub(crate) enum NameChange {
 }
 
 impl Names {
-    /// What a process finds under a name.
+    /// Returns the file that is visible under `name`.
     pub(crate) fn find(&self, name: &str) -> Option<usize> {
         self.seen.get(name).copied()
     }
 
-    /// What a process sees, in order of the names.
+    /// Returns the visible files, sorted by name.
     pub(crate) fn iter(&self) -> impl Iterator<Item = (&str, usize)> {
         self.seen.iter().map(|(name, &file)| (name.as_str(), file))
     }
@@ -36,30 +36,30 @@ impl Names {
         self.changes.push(change);
     }
 
-    /// Gives a name to a file, durably, whatever happened to the name.
+    /// Durably links `name` to `file`, and discards unsynced changes to that name.
     pub(crate) fn settle(&mut self, name: &str, file: usize) {
         self.seen.insert(name.to_owned(), file);
         self.durable.insert(name.to_owned(), file);
         self.changes.retain(|change| !change.is_about(name));
     }
 
-    /// A sync.
+    /// Simulates a directory sync.
     pub(crate) fn make_durable(&mut self) {
         self.durable.clone_from(&self.seen);
         self.changes.clear();
     }
 
-    /// Whether a crash may leave less than a process sees.
+    /// Returns true if a crash could lose a visible change.
     pub(crate) fn has_unsynced(&self) -> bool {
         !self.changes.is_empty() || self.seen != self.durable
     }
 
-    /// The number of possibilities in each question that [`Self::crash`] asks.
+    /// Returns the number of possibilities for each choice that [`Self::crash`] makes.
     pub(crate) fn crash_ways(&self) -> impl Iterator<Item = u64> {
         self.changes.iter().map(|_| 2)
     }
 
-    /// What a loss of power leaves.
+    /// Returns the directory after a power failure.
     pub(crate) fn crash(&self, choices: &mut Choices) -> Self {
         let mut names = self.durable.clone();
         for change in &self.changes {

@@ -1,4 +1,4 @@
-//! What all handles of a [`crate::MemDisk`] share.
+//! The state shared by all handles of a [`crate::MemDisk`].
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
@@ -9,13 +9,13 @@ use crate::mem_names::Names;
 
 #[derive(Debug, Default)]
 pub(crate) struct State {
-    /// By number. None is ever forgotten, since a handle may outlive its name.
+    /// The files, by number. They are never removed, because a handle may outlive the file's name.
     pub(crate) files: Vec<Content>,
     pub(crate) names: Names,
     pub(crate) is_locked: bool,
-    /// What was done, if that is recorded.
+    /// The past operations, if recording is enabled.
     pub(crate) operations: Option<Vec<Operation>>,
-    /// None as long as no fault was set, so that a sound disk has one thing to check.
+    /// `None` until a fault is injected, so that a healthy disk needs only one check.
     pub(crate) faults: Option<Box<Faults>>,
 }
 
@@ -24,7 +24,7 @@ impl State {
         Self { operations: Some(Vec::new()), ..Self::default() }
     }
 
-    /// What a loss of power leaves.
+    /// Returns the state after a power failure.
     pub(crate) fn crash(&self, choices: &mut Choices) -> Self {
         let names = self.names.crash(choices);
         let mut files: Vec<_> = self.files.iter().map(|content| content.crash(choices)).collect();
@@ -32,7 +32,7 @@ impl State {
         names.iter().for_each(|(_, file)| is_named[file] = true);
         for (content, is_named) in files.iter_mut().zip(is_named) {
             if !is_named {
-                // There are no handles any more; only the number stays taken.
+                // No handle survives a crash, so free the content. The number stays reserved.
                 *content = Content::default();
             }
         }
@@ -41,7 +41,7 @@ impl State {
         Self { files, names, is_locked: false, operations, faults }
     }
 
-    /// The same content without anything else.
+    /// Returns a copy without the lock, the faults and the recorded operations.
     pub(crate) fn fork(&self) -> Self {
         let (files, names) = (self.files.clone(), self.names.clone());
         let operations = self.operations.is_some().then(Vec::new);
@@ -53,13 +53,13 @@ impl State {
         self.names.crash_ways().chain(contents).fold(1, u64::saturating_mul)
     }
 
-    /// Whether the worst crash may leave less than a process sees.
+    /// Returns true if a crash could lose visible data.
     pub(crate) fn has_unsynced(&self) -> bool {
         let is_unsynced = |(_, file): (&str, usize)| self.files[file].has_unsynced();
         self.names.has_unsynced() || self.names.iter().any(is_unsynced)
     }
 
-    /// Makes a file without a name.
+    /// Creates a file without a name.
     pub(crate) fn make(&mut self) -> usize {
         self.files.push(Content::default());
         self.files.len() - 1
@@ -73,7 +73,7 @@ impl State {
         self.faults.as_ref().is_some_and(|faults| faults.has_no_power())
     }
 
-    /// Takes note of an operation, and lets it fail if its time has come.
+    /// Records an operation, and fails if a fault is due.
     pub(crate) fn begin(
         &mut self,
         kind: OperationKind,
@@ -94,6 +94,6 @@ impl State {
 }
 
 pub(crate) fn lock(state: &Mutex<State>) -> MutexGuard<'_, State> {
-    // A test that panicked elsewhere is the one to look at; the state is only for looking at then.
+    // Ignore poisoning: a second panic would only hide the test failure that caused it.
     state.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -1,7 +1,7 @@
-//! Opening a log: the lock, the identity, recovery, and the record that begins an incarnation.
+//! Opening a log: locking, checking the identity, recovering, and starting a new incarnation.
 //!
-//! **Invariants.** The identity file appears last when a directory is created, so a directory with
-//! one is complete. Nothing of a new incarnation is written before its first record is durable.
+//! **Invariants.** The identity file is created last, so a directory that has one is complete. An
+//! incarnation writes no other record until its first record is durable.
 
 use std::fmt;
 use std::io;
@@ -23,37 +23,36 @@ use crate::scan::holds_more_than_a_beginning;
 use crate::snapshot_format::parse_name;
 use crate::writer::Writer;
 
-/// What was in the log when it was opened.
+/// The content of the log when it was opened.
 #[derive(Clone, Debug)]
 pub struct Recovered {
     /// The latest term and vote.
     pub hard_state: HardState,
-    /// The entry right before the first one; [`EntryId::ZERO`] if the log has all its entries. A
-    /// member whose snapshot does not reach it has lost entries, and must not go on.
+    /// The entry just before the first one, or [`EntryId::ZERO`] if the log is complete. If no
+    /// snapshot covers the base, the member has lost entries and must not start.
     pub base: EntryId,
     /// The terms of the entries after the base.
     pub runs: Vec<Run>,
     /// The bodies of the membership entries after the base, by index.
     pub memberships: Vec<(Index, Bytes)>,
-    /// What an operator may want to know.
+    /// Findings to report to the operator.
     pub notes: Vec<Note>,
-    /// Whether the log was made just now.
+    /// True if the log was newly created.
     pub created: bool,
-    /// Counts the openings of this log, from 1 on. May leave numbers out.
+    /// A number that starts at 1 and increases each time the log is opened. It may skip values.
     pub incarnation: u64,
 }
 
-/// Something found while opening that needs no action.
+/// A finding of recovery that requires no action.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Note {
-    /// A write that was under way when the machine stopped, and that nobody was told had succeeded,
-    /// is incomplete and was dropped.
+    /// An incomplete write was dropped. It was interrupted by a crash and never acknowledged.
     TornTail {
-        /// The file.
+        /// The path of the file.
         file: String,
-        /// Where in it the log ends.
+        /// The offset at which the log now ends.
         offset: u64,
-        /// What is wrong there.
+        /// The kind of damage.
         what: FormatError,
     },
 }
@@ -71,7 +70,7 @@ impl fmt::Display for Note {
 }
 
 impl<D: Disk> Log<D> {
-    /// Opens the log in a directory, or creates it in an empty one, for the member `identity`.
+    /// Opens the log of the member `identity`, or creates it if the directory is empty.
     ///
     /// # Panics
     /// If `options` contradict each other.
@@ -96,7 +95,7 @@ impl<D: Disk> Log<D> {
         }
     }
 
-    /// Makes a log without entries; the identity comes last.
+    /// Creates an empty log. The identity file is written last.
     pub(crate) fn create(
         disk: &D,
         identity: Identity,
@@ -152,20 +151,20 @@ impl<D: Disk> Log<D> {
         Ok((log, recovered))
     }
 
-    /// Makes the first record of this incarnation durable, alone.
+    /// Persists the first record of this incarnation in a sync of its own.
     fn begin_incarnation(&mut self) -> Result<(), OpenError> {
         self.append_opened();
-        let job = self.begin_sync().expect("a record waits and no job is out");
+        let job = self.begin_sync().expect("a record is pending and no job is in progress");
         let synced = job.run().map_err(|failure| failure.into_open())?;
         self.finish_sync(synced);
         Ok(())
     }
 }
 
-/// Returns whose log is in a directory, if there is one, or one that was set aside.
+/// Returns the identity of the log in a directory, even if the log is quarantined.
 ///
 /// # Errors
-/// If the file that says so is damaged or of a later version, or the disk fails.
+/// If the identity file is damaged or from a later version, or if the disk fails.
 pub fn identity<D: Disk>(disk: &D) -> Result<Option<Identity>, OpenError> {
     let names = disk.list().map_err(io_error(disk, ""))?;
     let is_there = |file: &&str| names.iter().any(|name| name == *file);
@@ -173,17 +172,17 @@ pub fn identity<D: Disk>(disk: &D) -> Result<Option<Identity>, OpenError> {
     name.map(|name| read_identity(disk, name)).transpose()
 }
 
-/// Removes a log that holds no more than the founding entry, so that the directory can be that of
-/// another member. Returns whether it was one.
+/// Removes the log if it is blank, which means that it holds at most the founding entry. Another
+/// member can then use the directory. Returns true if the log was removed.
 ///
 /// # Errors
-/// As [`Log::open`].
+/// The same as for [`Log::open`].
 pub fn remove_blank<D: Disk>(disk: &D) -> Result<bool, OpenError> {
     let mut names = disk.list().map_err(io_error(disk, ""))?;
     names.retain(|name| *name == SEAL_FILE || segment_number(name).is_some());
     let segments = names.iter().filter(|name| **name != SEAL_FILE).count();
     let Some(identity) = identity(disk)? else { return Ok(false) };
-    // A log of several segments takes long to read, and has entries.
+    // A log with several segments has entries, and reading it would be slow.
     if 1 < segments {
         return Ok(false);
     }
@@ -192,7 +191,7 @@ pub fn remove_blank<D: Disk>(disk: &D) -> Result<bool, OpenError> {
     let is_blank = log.last().index <= founding.min(Index::new(1));
     drop(log);
     if is_blank {
-        // The identity goes first, durably: the rest alone is that of an unfinished creation.
+        // Durably remove the identity first. The other files then look like an unfinished creation.
         names.insert(0, IDENTITY_FILE.to_owned());
         for name in names {
             disk.remove(&name).map_err(io_error(disk, &name))?;
@@ -212,7 +211,7 @@ pub(crate) fn lock<D: Disk>(disk: &D) -> Result<D::Lock, OpenError> {
     })
 }
 
-/// Whether the directory is that of `expected`, by its identity file, whatever that is called.
+/// Checks that the identity file `name` holds `expected`.
 pub(crate) fn check_identity<D: Disk>(
     disk: &D,
     name: &str,
@@ -245,9 +244,8 @@ fn read_identity<D: Disk>(disk: &D, name: &str) -> Result<Identity, OpenError> {
     })
 }
 
-/// Without an identity there may be the remains of a creation that a crash cut short, no more. A
-/// snapshot is none of them, not even one in the making: a member with a log writes or receives it.
-/// Nor is a log that was set aside.
+/// Checks that a directory without an identity holds at most the remains of an interrupted
+/// creation. A quarantined log or any snapshot file, even a partial one, proves that a log existed.
 fn check_empty<D: Disk>(disk: &D, names: &[String], segments: &[u32]) -> Result<(), OpenError> {
     let has_history = names.iter().any(|name| parse_name(name).is_some() || name == SET_ASIDE_FILE);
     let is_beginning = match segments {
@@ -276,7 +274,7 @@ fn write_identity<D: Disk>(disk: &D, identity: Identity) -> Result<(), OpenError
     disk.sync_dir().map_err(io_error(disk, ""))
 }
 
-/// Turns an error of the disk into ours.
+/// Returns a function that converts an I/O error on file `name` to an [`OpenError`].
 pub(crate) fn io_error<D: Disk>(disk: &D, name: &str) -> impl FnOnce(io::Error) -> OpenError {
     move |error| {
         let file = disk.path_of(name);

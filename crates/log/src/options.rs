@@ -1,40 +1,40 @@
-//! What a log belongs to, and how it is sized.
+//! The identity and the size settings of a log.
 
 use quorate_raft::NodeId;
 
-/// What a directory is bound to when it is created, for good.
+/// The permanent identity that a data directory receives when it is created.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Identity {
-    /// The cluster.
+    /// The cluster id.
     pub cluster: u64,
-    /// The number of the member of that cluster.
+    /// The member's number within the cluster.
     pub member: u64,
-    /// The id that the directory itself got when it was created; 0 before version 0.2.
+    /// The id of the data directory itself, or 0 if it was created before version 0.2.
     pub directory: u64,
 }
 
 impl Identity {
-    /// Returns the member that this directory makes.
+    /// Returns the Raft node id, which combines the member number and the directory id.
     #[must_use]
     pub const fn node(self) -> NodeId {
         NodeId::new(self.member).in_directory(self.directory)
     }
 }
 
-/// The sizes of a log. They may change from one opening to the next.
+/// The size settings of a log. They may differ each time the log is opened.
 #[derive(Clone, Copy, Debug)]
 pub struct Options {
-    /// A segment that would grow beyond this is followed by a new one. A record that is longer than
-    /// this by itself gets a segment of its own.
+    /// The maximum size of a segment. A larger record gets a segment of its own.
     pub segment_bytes: u64,
-    /// The encoded entries kept in memory. Those not yet durable are kept in any case.
+    /// The size of the entry cache. Entries that are not yet durable are cached regardless.
     pub cache_bytes: u64,
-    /// How far ahead of the last record space is reserved on the disk, in one step. At least twice
+    /// The disk space preallocated after the last record in one step. It must be at least twice
     /// `reserve_bytes`.
     pub ahead_bytes: u64,
-    /// When space can no longer be reserved and less than this is left, [`crate::Log::room`] turns
-    /// [`crate::Room::Full`]. A quarter of it is for terms and votes alone. The other three
-    /// quarters must hold what can be appended before the owner looks at the room again.
+    /// The reserve for a full disk. If preallocation fails and less than this remains,
+    /// [`crate::Log::disk_space`] returns [`crate::DiskSpace::Full`]. A quarter is only for terms
+    /// and votes. The rest must hold everything appended before the caller checks the disk space
+    /// again.
     pub reserve_bytes: u64,
 }
 
@@ -50,14 +50,14 @@ impl Default for Options {
 }
 
 impl Options {
-    /// The largest permitted [`Self::segment_bytes`]: offsets in a segment take 32 bits, with room
-    /// for one record beyond the limit.
+    /// The upper limit for [`Self::segment_bytes`]. Offsets have 32 bits, and must allow for one
+    /// record past the limit.
     pub const SEGMENT_BYTES_MAX: u64 = 1 << 30;
 
-    /// Panics if the sizes contradict each other: they are the program's, not its user's.
+    /// Panics if the sizes are inconsistent. They are set by the program, not by the user.
     pub(crate) fn check(&self) {
         assert!(self.segment_bytes >= 1024, "a segment must hold a few records");
-        assert!(self.segment_bytes <= Self::SEGMENT_BYTES_MAX, "a segment outgrows its offsets");
-        assert!(self.reserve_bytes <= self.ahead_bytes / 2, "the reserve outgrows what is ahead");
+        assert!(self.segment_bytes <= Self::SEGMENT_BYTES_MAX, "segment_bytes is too large");
+        assert!(self.reserve_bytes <= self.ahead_bytes / 2, "reserve_bytes exceeds ahead_bytes / 2");
     }
 }

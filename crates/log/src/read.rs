@@ -15,7 +15,7 @@ use crate::index::Record;
 use crate::log::Log;
 use crate::number::{narrow, wide};
 
-/// The segments that were read from, open.
+/// The segment files that are open for reading.
 #[derive(Debug)]
 pub(crate) struct Readers<D: Disk> {
     disk: D,
@@ -23,12 +23,13 @@ pub(crate) struct Readers<D: Disk> {
 }
 
 impl<D: Disk> Log<D> {
-    /// The entries from `from` to before `to`, as blocks of one term each; fewer if they would be
-    /// longer than `bytes_max`, but at least one entry if there is one to read.
+    /// Returns the entries in `from..to` as blocks. The result is limited to `bytes_max`, but holds
+    /// at least one entry unless the range is empty.
     ///
     /// # Errors
-    /// [`ReadError::Compacted`] if `from` is not after [`Self::base`]; [`ReadError::OutOfRange`] if
-    /// there never was such a range; else what is wrong with the disk or the log.
+    /// [`ReadError::Compacted`] if `from` is not after [`Self::base`], and
+    /// [`ReadError::OutOfRange`] if the range is invalid. Other errors indicate a failed disk or a
+    /// damaged log.
     pub fn read(&self, from: Index, to: Index, bytes_max: u64) -> Result<Vec<Block>, ReadError> {
         if self.is_stopped() {
             return Err(ReadError::Stopped);
@@ -63,10 +64,11 @@ impl<D: Disk> Log<D> {
         Ok(blocks)
     }
 
-    /// How many entries from `first` on fit into `count_max` and `bytes_max`, and how long they
-    /// are; one always fits, and there are none before the first or beyond the last. Exact for what
-    /// is in the cache; of what is only on the disk, the length is estimated from that of its
-    /// record.
+    /// Returns the number and total size of the entries, starting at `first`, that fit both limits.
+    /// The first entry is always included. Returns zeros if `first` is not in the log.
+    ///
+    /// Sizes are exact for cached entries. For other entries, they are estimated from the record
+    /// size.
     #[must_use]
     pub fn fit(&self, first: Index, count_max: u64, bytes_max: u64) -> (u64, u64) {
         if first <= self.base().index {
@@ -108,7 +110,7 @@ impl<D: Disk> Log<D> {
         (count, bytes)
     }
 
-    /// The entries from `index` to the end of the block that holds it.
+    /// Returns the entries from `index` to the end of its block.
     fn block_from(&self, index: Index) -> Result<Block, ReadError> {
         let block = match self.cache.from(index).next() {
             Some(block) => block.clone(),
@@ -126,7 +128,7 @@ impl<D: Disk> Readers<D> {
         Self { disk, files: Mutex::default() }
     }
 
-    /// What counts of a record, from the disk.
+    /// Reads a record from disk, omitting entries that have been replaced.
     fn read(&self, record: &Record) -> Result<Block, ReadError> {
         let offset = record.position.offset();
         let file = || self.disk.path_of(&segment_name(record.position.segment()));
@@ -161,7 +163,7 @@ impl<D: Disk> Readers<D> {
         Ok(file)
     }
 
-    /// Closes the segments before `first`, so that their space can be given back.
+    /// Closes the segments before `first`, so that removing them frees their disk space.
     pub(crate) fn forget_before(&self, first: u32) {
         let mut files = self.files();
         let kept = files.split_off(&first);
@@ -169,12 +171,12 @@ impl<D: Disk> Readers<D> {
     }
 
     fn files(&self) -> MutexGuard<'_, BTreeMap<u32, Arc<D::File>>> {
-        // A panic elsewhere leaves the map whole: what is missing is opened again.
+        // The map stays valid after a panic, because missing files are simply reopened.
         self.files.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-/// Checks that `bytes` are what was written as `record`.
+/// Checks that `bytes` are an intact copy of `record`.
 fn check(bytes: &[u8], record: &Record) -> Result<(), FormatError> {
     let length = RECORD_HEADER_BYTES + narrow(u64::from(record.body_bytes));
     if bytes.len() < length {

@@ -1,5 +1,5 @@
-//! A directory of the operating system. The only place of this crate that touches files.
-#![expect(clippy::disallowed_methods, reason = "this is the one place that touches files")]
+//! The [`Disk`] backed by the file system. No other module of this crate accesses files directly.
+#![expect(clippy::disallowed_methods, reason = "only this module accesses files")]
 
 use std::fs::{DirBuilder, File, OpenOptions};
 use std::io;
@@ -13,7 +13,7 @@ use rustix::io::Errno;
 use crate::disk::{Disk, DiskFile};
 use crate::number::{narrow, wide};
 
-/// A directory of the operating system, private to its owner.
+/// A file system directory that only its owner can access.
 #[derive(Clone, Debug)]
 pub struct RealDisk {
     path: Arc<Path>,
@@ -21,12 +21,12 @@ pub struct RealDisk {
 }
 
 impl RealDisk {
-    /// Takes a directory, and makes it if there is none. The directory above it must exist.
+    /// Opens a directory, and creates it if it is missing. The parent directory must exist.
     pub fn at(path: impl Into<PathBuf>) -> io::Result<Self> {
         let path = path.into();
         match DirBuilder::new().mode(0o700).create(&path) {
             Ok(()) => {
-                // The new name is durable only once the directory that holds it is.
+                // The new directory is durable only after its parent is synced.
                 if let Some(parent) = path.canonicalize()?.parent() {
                     File::open(parent)?.sync_all()?;
                 }
@@ -63,7 +63,7 @@ impl Disk for RealDisk {
     fn list(&self) -> io::Result<Vec<String>> {
         let mut names = Vec::new();
         for entry in std::fs::read_dir(&self.path)? {
-            // A name that is not text is none of ours.
+            // The log never creates names that are not UTF-8.
             if let Ok(name) = entry?.file_name().into_string() {
                 names.push(name);
             }
@@ -128,7 +128,7 @@ impl DiskFile for RealFile {
             match rustix::fs::fallocate(&self.0, FallocateFlags::empty(), old, length - old) {
                 Ok(()) => return Ok(()),
                 Err(Errno::INTR) => {}
-                // Not every file system can reserve; writing zeros takes the space as well.
+                // Not every file system supports `fallocate`. Writing zeros also reserves space.
                 Err(Errno::OPNOTSUPP | Errno::NOSYS) => return self.write_zeros(old, length),
                 Err(error) => return Err(error.into()),
             }
@@ -157,11 +157,11 @@ impl RealFile {
     }
 }
 
-/// The lock of a [`RealDisk`]; the operating system lets go of it with the process.
+/// The lock of a [`RealDisk`]. The operating system releases it when the process exits.
 #[derive(Debug)]
 pub struct RealLock {
     _file: File,
 }
 
-/// The most zeros written at once.
+/// The maximum size of one write of zeros.
 const ZEROS_BYTES_MAX: u64 = 256 << 10;

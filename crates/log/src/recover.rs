@@ -1,9 +1,9 @@
-//! Recovery: reading a log from its beginning to where it ends, and judging why it ends there.
+//! Recovery: reading the whole log, and distinguishing a torn write from damage.
 //!
-//! The decision table is in `docs/log-format.md`. In short: the log ends at the first place that
-//! does not hold the record that must come next. If anything beyond that place proves that it was
-//! durable, it is damage and the log does not open. Otherwise a write was under way there, and it
-//! and all that came with it is dropped.
+//! The log ends at the first position that does not hold the expected record. If later data proves
+//! that this position was durable, the log is damaged and does not open. Otherwise a crash
+//! interrupted a write there, and the rest of that write is dropped. `docs/log-format.md` has the
+//! full decision table.
 
 use std::io;
 
@@ -23,32 +23,32 @@ use crate::open::{Note, io_error};
 use crate::options::Identity;
 use crate::scan::Window;
 
-/// What a log holds, as far as it has been read.
+/// The state rebuilt from the records that have been read.
 #[derive(Debug)]
 pub(crate) struct Recovery {
     pub(crate) records: Records,
     pub(crate) hard_state: HardState,
-    /// Whether version 0.1.0 wrote the hard state while the member had lost its disk.
+    /// True if version 0.1.0 wrote the hard state while the member was rejoining.
     is_forgetful: bool,
     pub(crate) memberships: Vec<(Index, Bytes)>,
     pub(crate) notes: Vec<Note>,
-    /// Where the log ends.
+    /// The end of the log.
     pub(crate) tail: Position,
-    /// Everything before this place is proven to have been durable.
+    /// The position up to which the log is proven to have been durable.
     synced: Position,
-    /// The latest opening whose record was read.
+    /// The incarnation of the latest `Opened` record.
     pub(crate) incarnation: u32,
-    /// Nothing below this belongs here any more.
+    /// The incarnation of the latest segment header. Records of earlier incarnations are stale.
     incarnation_min: u32,
-    /// Where each segment ends, from the first one that is there on.
+    /// The end offset of each segment that has been read.
     ends: Vec<u64>,
 }
 
-/// Why reading ended.
+/// The reason why reading a segment stopped.
 enum Stop {
-    /// The record that must come next is not there.
+    /// The next record is missing or invalid.
     End(FormatError),
-    /// A marker, which the next record would have replaced.
+    /// A marker was found. A further record would have overwritten it.
     Marker,
 }
 
@@ -105,15 +105,14 @@ impl Recovery {
         }
     }
 
-    /// The number of the opening that follows.
     pub(crate) fn next_incarnation(&self) -> u32 {
         let latest = self.incarnation.max(self.incarnation_min);
-        latest.checked_add(1).expect("fewer than 2^32 openings")
+        latest.checked_add(1).expect("fewer than 2^32 incarnations")
     }
 
-    /// Writes again what is not proven to be durable, and syncs it. A sync may have failed before
-    /// this process began: then the page cache shows what the disk does not have, and only a new
-    /// write makes the system try again.
+    /// Rewrites and syncs the records that are not proven durable. If a sync failed in an earlier
+    /// process, the page cache may hold data that the disk lacks. Only a new write makes the kernel
+    /// retry.
     pub(crate) fn secure<D: Disk>(&self, disk: &D) -> Result<(), OpenError> {
         if self.synced == self.tail {
             return Ok(());
@@ -137,7 +136,7 @@ impl Recovery {
         disk.sync_dir().map_err(io_error(disk, ""))
     }
 
-    /// Takes the header of a segment; the inner error says why the log does not go on there.
+    /// Reads a segment header. An inner error means that the log does not continue in this segment.
     fn read_header<D: Disk>(
         &mut self,
         disk: &D,
@@ -184,8 +183,8 @@ impl Recovery {
         Ok(Ok(()))
     }
 
-    /// Takes over what the first segment that is there says of those that were removed, unless they
-    /// cannot have ended as it says.
+    /// Adopts the base and hard state from the first segment of a compacted log. Does nothing if
+    /// the header's `previous_end` is impossible.
     fn inherit(&mut self, header: &SegmentHeader) {
         let end = header.previous_end;
         let has_header = end.offset() >= wide(SEGMENT_HEADER_BYTES);
@@ -197,7 +196,7 @@ impl Recovery {
         }
     }
 
-    /// Takes the records of the segment in which the tail is.
+    /// Reads the records of the segment that contains the tail.
     fn read_records<D: Disk>(
         &mut self,
         disk: &D,
@@ -240,14 +239,14 @@ impl Recovery {
         }
     }
 
-    /// Whether a record is left over from an opening before the current one.
+    /// Returns true if a record is left over from an earlier incarnation.
     fn is_stale(&self, header: &RecordHeader) -> bool {
         let is_repeated =
             header.kind == RecordKind::Opened && header.incarnation <= self.incarnation;
         header.incarnation < self.incarnation.max(self.incarnation_min) || is_repeated
     }
 
-    /// Takes a sound record; an error means that it cannot follow what was before it.
+    /// Applies a record with valid checksums. Fails if the record contradicts the earlier ones.
     fn take(&mut self, header: &RecordHeader, body: &[u8]) -> Result<(), FormatError> {
         if header.kind == RecordKind::Marker {
             return Ok(());
@@ -260,7 +259,7 @@ impl Recovery {
             return Ok(());
         }
         if self.incarnation == 0 && self.records.first_segment() > 1 {
-            // The record of the opening that began this segment was removed with those before.
+            // Compaction removed the `Opened` record of the incarnation that started this segment.
             self.incarnation = self.incarnation_min;
         }
         if header.incarnation != self.incarnation {
@@ -323,7 +322,7 @@ impl Recovery {
         Ok(())
     }
 
-    /// Decides whether the end of the log is where it was left, a torn write, or damage.
+    /// Decides whether the log ends cleanly, with a torn write, or with damage.
     fn judge<D: Disk>(
         &mut self,
         disk: &D,
@@ -339,7 +338,7 @@ impl Recovery {
         };
         let has_next = segments.contains(&(self.tail.segment() + 1));
         let is_next_bad = has_next && next != FormatError::Blank && next != FormatError::Stale;
-        // Where it seems to be wrong: here, or where the next segment should begin.
+        // Report the likelier location: the tail, or the header of the next segment.
         let is_end_here = matches!(here, None | Some(FormatError::Blank | FormatError::Stale));
         let (place, what) = if is_end_here && is_next_bad && next != FormatError::OutOfOrder {
             (Position::new(self.tail.segment() + 1, 0), next)
@@ -347,7 +346,7 @@ impl Recovery {
             (self.tail, here.unwrap_or(next))
         };
         let name = segment_name(place.segment());
-        // A directory with an identity was completely created: with the first opening in it.
+        // The identity file is written last, so an intact log has at least one incarnation.
         let is_created = self.incarnation > 0;
         let beyond = self.look_beyond(disk, identity, segments)?;
         if beyond.is_proof || self.synced > self.tail || !is_created {
@@ -362,7 +361,7 @@ impl Recovery {
     }
 }
 
-/// Up to where the log was durable when it was last closed in order, if that is known.
+/// Returns the durable end of the log at the last clean shutdown, or zero if it is unknown.
 fn read_seal<D: Disk>(disk: &D) -> Result<Position, OpenError> {
     let file = match disk.open(SEAL_FILE) {
         Ok(file) => file,
@@ -371,7 +370,7 @@ fn read_seal<D: Disk>(disk: &D) -> Result<Position, OpenError> {
     };
     let mut bytes = [0; RECORD_HEADER_BYTES];
     let read = file.read_at(&mut bytes, 0).map_err(io_error(disk, SEAL_FILE))?;
-    // A seal that a crash tore proves nothing, and nothing hangs on it.
+    // A torn seal is ignored, because the seal is only additional evidence.
     let seal = RecordHeader::decode(&bytes[..read], Position::ZERO);
     Ok(seal.map_or(Position::ZERO, |seal| seal.synced))
 }

@@ -9,10 +9,13 @@ use std::io;
 use crate::disk::Disk;
 use crate::format::segment_name;
 
-/// Which segments are there.
+/// The removal of compacted segments, oldest first.
+///
+/// Each removal is durable before the next one starts, so a crash never leaves a gap. Removals by
+/// an earlier process are durable too, because opening the log syncs the directory.
 #[derive(Debug)]
 pub(crate) struct Removal {
-    /// The first segment that is there.
+    /// The oldest segment on disk.
     oldest: u32,
 }
 
@@ -21,19 +24,18 @@ impl Removal {
         Self { oldest }
     }
 
-    /// The first segment that is there.
     pub(crate) const fn oldest(&self) -> u32 {
         self.oldest
     }
 
-    /// Removes the segments before `first`, until one cannot be removed; that one is tried again
-    /// next time. Says whether any is gone. An error is one of a sync.
+    /// Removes the segments before `first`, and returns true if any was removed. Stops at a segment
+    /// that cannot be removed, which the next call retries. Fails only if a sync fails.
     pub(crate) fn run<D: Disk>(&mut self, disk: &D, first: u32) -> io::Result<bool> {
         let before = self.oldest;
         while self.oldest < first {
             match disk.remove(&segment_name(self.oldest)) {
                 Ok(()) => {}
-                // An attempt that failed did it all the same.
+                // An earlier attempt may have removed the file despite reporting an error.
                 Err(error) if error.kind() == io::ErrorKind::NotFound => {}
                 Err(_) => break,
             }

@@ -6,7 +6,7 @@ use crate::disk::DiskFile;
 use crate::format::{ALIGNMENT, Position, RECORD_HEADER_BYTES, RecordHeader, RecordKind};
 use crate::number::{narrow, wide};
 
-/// Whether the first segment holds anything that a creation cut short does not leave.
+/// Returns true if the first segment holds more than an interrupted creation could have written.
 pub(crate) fn holds_more_than_a_beginning<F: DiskFile>(file: &F) -> io::Result<bool> {
     let mut found = false;
     for_each_header(&mut Window::new(file), 1, 0, |header| {
@@ -18,8 +18,8 @@ pub(crate) fn holds_more_than_a_beginning<F: DiskFile>(file: &F) -> io::Result<b
     Ok(found)
 }
 
-/// Calls `visit` for every sound record header from `start` on that is at its place, whatever is
-/// between them, until it says no.
+/// Calls `visit` for each valid record header at or after `start`, skipping any bytes in between.
+/// Stops when `visit` returns false.
 pub(crate) fn for_each_header<F: DiskFile>(
     window: &mut Window<'_, F>,
     number: u32,
@@ -51,13 +51,13 @@ pub(crate) fn for_each_header<F: DiskFile>(
     Ok(())
 }
 
-/// Reads a file from front to back in large steps, each byte once.
+/// A buffer for reading a file sequentially in large pieces, each byte only once.
 pub(crate) struct Window<'a, F> {
     file: &'a F,
-    /// Where in the file the buffer begins.
+    /// The file offset of the start of the buffer.
     start: u64,
     buffer: Vec<u8>,
-    /// How much of the buffer was read; what is beyond is of no meaning.
+    /// The number of valid bytes in the buffer.
     held: usize,
 }
 
@@ -66,7 +66,7 @@ impl<'a, F: DiskFile> Window<'a, F> {
         Self { file, start: 0, buffer: Vec::new(), held: 0 }
     }
 
-    /// The bytes at `offset`: as many as asked for, or fewer at the end of the file.
+    /// Returns `length` bytes at `offset`, or fewer at the end of the file.
     pub(crate) fn bytes(&mut self, offset: u64, length: usize) -> io::Result<&[u8]> {
         let end = self.start + wide(self.held);
         if offset < self.start || offset + wide(length) > end {
@@ -77,7 +77,7 @@ impl<'a, F: DiskFile> Window<'a, F> {
         Ok(&self.buffer[from..to])
     }
 
-    /// Fills the buffer from `offset` on, with what it holds of that and then from the file.
+    /// Refills the buffer from `offset`, reusing the bytes that it already holds.
     fn read(&mut self, offset: u64, length: usize) -> io::Result<()> {
         let end = self.start + wide(self.held);
         let kept = if self.start <= offset && offset < end {
@@ -86,7 +86,7 @@ impl<'a, F: DiskFile> Window<'a, F> {
         } else {
             0
         };
-        // Should the file fail, the rest is still good.
+        // Update these first, so that the buffer stays valid if the read fails.
         (self.start, self.held) = (offset, kept);
         let left = self.file.length()?.saturating_sub(offset);
         let wanted = narrow(wide(length.max(WINDOW_BYTES)).min(left));
@@ -100,7 +100,7 @@ impl<'a, F: DiskFile> Window<'a, F> {
     }
 }
 
-/// How much is read at once.
+/// The size of one read.
 const WINDOW_BYTES: usize = 256 << 10;
 
 #[cfg(test)]
@@ -109,7 +109,7 @@ mod tests {
 
     use super::*;
 
-    /// A file that counts what is read of it.
+    /// A file that tracks the number of bytes read.
     #[derive(Debug)]
     struct Counted {
         bytes: Vec<u8>,
@@ -151,7 +151,7 @@ mod tests {
             let mut window = Window::new(&file);
             let mut at = 0;
             while at < length {
-                // A header, and then all of a record.
+                // Read a header and then the whole record, as recovery does.
                 let end = length.min(at + record);
                 assert_eq!(
                     window.bytes(wide(at), 64).unwrap(),

@@ -1,24 +1,26 @@
-//! The segments of a log, and what it would begin after if it began with one of them.
+//! The segment files of an open log. This file tracks which segments can be compacted, and removes
+//! them.
 //!
-//! **Invariants.** Segments ascend, and so do their bases. The base of a segment is what recovery
-//! would find if the segments before it were gone, so it changes with what is written later.
+//! The *base* of a segment is the log base that recovery would find if all earlier segments were
+//! removed. Later records can therefore change it.
+//!
+//! **Invariant.** Segments are in ascending order, and so are their bases.
 
 use quorate_raft::{EntryId, Index, Term};
 
-/// The segments of a log.
 #[derive(Debug)]
 pub(crate) struct Segments {
-    /// The first that is still needed.
+    /// The first segment that is still needed.
     first: u32,
-    /// Those after it.
+    /// The segments after `first`.
     starts: Vec<Start>,
 }
 
-/// A segment with which the log could begin.
+/// A segment that could become the first one.
 #[derive(Clone, Copy, Debug)]
 struct Start {
     number: u32,
-    /// The entry before the first one, if the log began here.
+    /// The base of the log in that case.
     base: EntryId,
 }
 
@@ -27,21 +29,19 @@ impl Segments {
         Self { first, starts: Vec::new() }
     }
 
-    /// The first segment that is still needed.
     pub(crate) const fn first(&self) -> u32 {
         self.first
     }
 
-    /// Takes note of a segment that begins after the entry `last`.
+    /// Records a new segment that starts after the entry `last`.
     pub(crate) fn begin(&mut self, number: u32, last: EntryId) {
         if number > self.first {
             self.starts.push(Start { number, base: last });
         }
     }
 
-    /// Takes note of a block. Who begins with a segment whose base the block replaces knows of the
-    /// entries before the block nothing, not even their terms: the first entry of the block becomes
-    /// the base.
+    /// Records a block. If it replaces a segment's base, its first entry becomes that base.
+    /// Recovery from that segment would not know the term of any earlier entry.
     pub(crate) fn on_block(&mut self, first: Index, term: Term) {
         for start in self.starts.iter_mut().rev() {
             if start.base.index < first {
@@ -51,15 +51,15 @@ impl Segments {
         }
     }
 
-    /// Takes note of a reset: it is what counts, wherever the log begins.
+    /// Records a reset, which sets the base of every existing segment.
     pub(crate) fn on_reset(&mut self, base: EntryId) {
         for start in &mut self.starts {
             start.base = base;
         }
     }
 
-    /// Begins as late as possible: with a segment up to `written`, and with all entries beyond
-    /// `through`. Returns the new base, or nothing if the log cannot begin later than it does.
+    /// Drops as many leading segments as possible, keeping segment `written` and all entries after
+    /// `through`. Returns the new base, or `None` if no segment can be dropped.
     pub(crate) fn compact(&mut self, through: Index, written: u32) -> Option<EntryId> {
         let may_begin = |start: &Start| start.number <= written && start.base.index <= through;
         let count = self.starts.partition_point(may_begin);
@@ -102,7 +102,7 @@ mod tests {
         segments.begin(4, id(1, 20));
         segments.on_block(Index::new(21), Term::new(2));
         segments.on_block(Index::new(8), Term::new(2));
-        // The entries from 8 on lie behind the beginning of segment 4 now.
+        // Entries 8 and later are now in segment 4.
         assert_eq!(segments.compact(Index::new(7), 9), Some(id(1, 5)));
         assert_eq!(segments.first(), 2);
         assert_eq!(segments.compact(Index::new(8), 9), Some(id(2, 8)));

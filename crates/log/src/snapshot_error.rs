@@ -1,108 +1,108 @@
-//! What can be wrong with a snapshot file, each with its cause and its mend in one line.
+//! Errors of snapshot files. Each message states the cause and the fix in one line.
 
 use std::io;
 
 use quorate_raft::EntryId;
 
-/// Why a snapshot file is of no use.
+/// The reason why a snapshot file cannot be used.
 #[derive(Debug, thiserror::Error)]
 pub enum SnapshotError {
     /// The disk failed, or it is full.
     #[error("{file} cannot be used at offset {offset} ({error}); check the disk")]
     Io {
-        /// The file.
+        /// The path of the file.
         file: String,
-        /// Where in it; 0 where that means nothing.
+        /// The byte offset in the file, or 0 if not applicable.
         offset: u64,
-        /// What the disk said.
+        /// The underlying I/O error.
         error: io::Error,
     },
-    /// The bytes are not those that were written.
+    /// The data has changed since it was written.
     #[error("{file} is damaged at offset {offset} ({what}); {}", mend(*is_removed))]
     Damaged {
-        /// The file.
+        /// The path of the file.
         file: String,
-        /// Where in it.
+        /// The byte offset in the file.
         offset: u64,
-        /// What is wrong there.
+        /// The kind of damage.
         what: SnapshotDamage,
-        /// Whether it is gone: what was being received is asked for again.
+        /// True if the file was a download and has been removed, so it must be requested again.
         is_removed: bool,
     },
-    /// It is the snapshot of another cluster.
+    /// The snapshot belongs to another cluster.
     #[error(
-        "{file} is of cluster {found:x} (at offset 16), not of cluster {expected:x}; remove the \
+        "{file} belongs to cluster {found:x} (at offset 16), not to {expected:x}; remove the \
          file, or correct the configured directory or peers"
     )]
     Foreign {
-        /// The file.
+        /// The path of the file.
         file: String,
-        /// What it says.
+        /// The cluster id in the file.
         found: u64,
-        /// What was asked for.
+        /// The id of this cluster.
         expected: u64,
     },
-    /// A later version wrote it.
+    /// A later version wrote the file.
     #[error(
         "{file} was written by a later version (format version {version} at offset 12); start \
          that version or a later one"
     )]
     Newer {
-        /// The file.
+        /// The path of the file.
         file: String,
         /// The version of its format.
         version: u32,
     },
-    /// It stands for another entry than it should.
+    /// The snapshot ends at an unexpected entry.
     #[error(
-        "{file} stands for entry {found} (at offset 24), not for {expected} as announced; a \
-         mistake of whoever sent or renamed it: remove the file"
+        "{file} ends at entry {found} (at offset 24), not at {expected} as announced; it was \
+         sent or renamed by mistake, so remove the file"
     )]
     Mismatch {
-        /// The file.
+        /// The path of the file.
         file: String,
-        /// What it says.
+        /// The entry in the file's header.
         found: EntryId,
-        /// What its name or its sender says.
+        /// The entry in the file name, or the one announced by the sender.
         expected: EntryId,
     },
-    /// It is longer than allowed, or than announced.
-    #[error("{file} would have {bytes} bytes, more than {bytes_max}; it is not taken")]
+    /// The file is larger than allowed or announced.
+    #[error("{file} was rejected: its size of {bytes} bytes exceeds the limit of {bytes_max}")]
     TooLarge {
-        /// The file.
+        /// The path of the file.
         file: String,
-        /// How long it would be.
+        /// The size that the file would have.
         bytes: u64,
-        /// How long it may be.
+        /// The size limit.
         bytes_max: u64,
     },
 }
 
-/// What is wrong with the bytes of a snapshot file.
+/// The kind of damage in a snapshot file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum SnapshotDamage {
-    /// It does not begin as every snapshot does.
-    #[error("it does not begin like a snapshot")]
+    /// The magic number is wrong.
+    #[error("it does not start with a snapshot header")]
     Magic,
     /// The checksum of the header is wrong.
     #[error("the checksum of the header is wrong")]
     Checksum,
-    /// The description of the replica is not as it was written.
-    #[error("the checksum of the meta part is wrong")]
+    /// The metadata is corrupt.
+    #[error("the checksum of the metadata is wrong")]
     Meta,
-    /// A chunk is not as it was written, or it belongs elsewhere or into another file.
-    #[error("chunk {number} is not the one that belongs here")]
+    /// A chunk is corrupt, out of order, or from another file.
+    #[error("chunk {number} is not valid")]
     Chunk {
-        /// Its number, from 0 on.
+        /// The zero-based chunk number.
         number: u64,
     },
-    /// The footer is missing, or that of another file.
-    #[error("the footer is not the one that belongs here")]
+    /// The footer is missing, corrupt, or from another file.
+    #[error("the footer is not valid")]
     Footer,
-    /// It ends early.
+    /// The file ends early.
     #[error("the file ends early")]
     Cut,
-    /// No file has this length.
+    /// The file length does not match the layout.
     #[error("the length of the file is wrong")]
     Length,
 }
@@ -116,7 +116,7 @@ impl SnapshotError {
         Self::Damaged { file: file.to_owned(), offset, what, is_removed: false }
     }
 
-    /// Says that the file is no longer there.
+    /// Records in the error that the file has been removed.
     pub(crate) fn removed(mut self) -> Self {
         if let Self::Damaged { is_removed, .. } = &mut self {
             *is_removed = true;
@@ -126,7 +126,7 @@ impl SnapshotError {
 }
 
 impl From<SnapshotError> for io::Error {
-    /// Keeps the kind of what the disk said; everything else is [`io::ErrorKind::InvalidData`].
+    /// Preserves the kind of an I/O error. Other errors become [`io::ErrorKind::InvalidData`].
     fn from(error: SnapshotError) -> Self {
         let kind = match &error {
             SnapshotError::Io { error, .. } => error.kind(),
@@ -142,8 +142,8 @@ impl From<SnapshotError> for io::Error {
 
 const fn mend(is_removed: bool) -> &'static str {
     if is_removed {
-        "it was removed, and is to be asked for again"
+        "it was removed and will be requested again"
     } else {
-        "remove the file: this member goes on with an older one and its log, or is sent another"
+        "remove the file: this member then uses an older snapshot and its log, or fetches a new one"
     }
 }

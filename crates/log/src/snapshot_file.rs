@@ -1,8 +1,8 @@
 //! Reading snapshot files.
 //!
-//! **Invariants.** What is open had a sound header, meta part and footer, and a length that fits
-//! them. No byte of the body is given out before the checksum of its chunk was found right; that
-//! checksum goes on from chunk to chunk, so a chunk that is right stands behind the right ones.
+//! **Invariants.** An open file has a valid header, metadata, footer and length. No byte of the
+//! body is returned before its chunk's checksum is verified. The checksums are chained, so each one
+//! also verifies the order of the chunks.
 
 use std::fmt;
 use std::io::{self, Read};
@@ -18,7 +18,7 @@ use crate::snapshot_format::{
     SNAPSHOT_META_BYTES_MAX, check_chunk, parse_name,
 };
 
-/// A complete snapshot. It stays readable when its name is removed.
+/// A complete snapshot. It stays readable after its file is removed from the directory.
 pub struct SnapshotFile<D: Disk> {
     file: D::File,
     name: String,
@@ -29,12 +29,12 @@ pub struct SnapshotFile<D: Disk> {
 }
 
 impl<D: Disk> SnapshotFile<D> {
-    /// Opens a complete snapshot of a cluster; `name` is as [`crate::snapshots`] says it. Checks
-    /// header, meta part and footer; the chunks are checked as they are read.
+    /// Opens a complete snapshot by the name that [`crate::snapshots`] returns. Verifies the
+    /// header, metadata and footer. Chunks are verified as they are read.
     ///
     /// # Errors
-    /// If there is no such file, if it is damaged, of another cluster or of a later version, or if
-    /// it stands for another entry than its name says.
+    /// If the file is missing, damaged, from another cluster or from a later version, or if its
+    /// name does not match its header.
     pub fn open(disk: &D, identity: Identity, name: &str) -> Result<Self, SnapshotError> {
         let Some((NameKind::Complete, point)) = parse_name(name) else {
             let error = io::Error::new(io::ErrorKind::InvalidInput, "not the name of a snapshot");
@@ -45,7 +45,7 @@ impl<D: Disk> SnapshotFile<D> {
         Ok(found)
     }
 
-    /// Opens a file whatever its name, its cluster and its point are.
+    /// Opens a file without checking its name, cluster or point.
     pub(crate) fn open_any(disk: &D, name: &str) -> Result<Self, SnapshotError> {
         let path = disk.path_of(name);
         let file = disk.open(name).map_err(|error| SnapshotError::io(&path, 0, error))?;
@@ -73,62 +73,61 @@ impl<D: Disk> SnapshotFile<D> {
         Ok(())
     }
 
-    /// The same file after it was renamed.
+    /// Updates the name and path after a rename.
     pub(crate) fn renamed(self, disk: &D, name: String) -> Self {
         Self { path: disk.path_of(&name), name, ..self }
     }
 
-    /// The last entry that the snapshot stands for.
+    /// Returns the last entry that the snapshot covers.
     #[must_use]
     pub const fn point(&self) -> EntryId {
         self.head.header.point
     }
 
-    /// What the replica keeps beside the body.
+    /// Returns the replica's metadata.
     #[must_use]
     pub fn meta(&self) -> &[u8] {
         &self.head.meta
     }
 
-    /// The length of the body.
+    /// Returns the length of the body.
     #[must_use]
     pub const fn body_bytes(&self) -> u64 {
         self.layout.body_bytes()
     }
 
-    /// The length of the file.
+    /// Returns the length of the file.
     #[must_use]
     pub const fn file_bytes(&self) -> u64 {
         self.footer.file_bytes
     }
 
-    /// The name in the directory.
+    /// Returns the file name.
     #[must_use]
     pub fn name(&self) -> &str {
         &self.name
     }
 
-    /// Reads the body from its beginning. Damage is an error of kind
-    /// [`io::ErrorKind::InvalidData`] that names file and offset, and holds a [`SnapshotError`].
-    /// Whoever reads to the end has seen a body that is whole.
+    /// Returns a reader for the body. The whole body is verified once the reader reaches the end.
+    /// Damage is reported as [`io::ErrorKind::InvalidData`], wrapping a [`SnapshotError`].
     #[must_use]
     pub fn reader(&self) -> SnapshotReader<'_, D> {
         let chunks = Chunks::new(&self.file, &self.path, self.layout, self.head.crc);
         SnapshotReader { file: self, chunks, at: 0 }
     }
 
-    /// Reads the whole body and forgets it.
+    /// Reads and verifies the whole body.
     ///
     /// # Errors
-    /// If a chunk cannot be read or is not as it was written.
+    /// If a chunk is unreadable or damaged.
     pub fn verify(&self) -> Result<(), SnapshotError> {
         let mut reader = self.reader();
         while reader.advance()? {}
         Ok(())
     }
 
-    /// Reads bytes of the file as they lie there, unchecked: whoever receives them checks them.
-    /// Says how many; less than asked for only at the end of the file.
+    /// Reads raw bytes for transfer to a peer, which must verify them. Returns the number of bytes
+    /// read. Reads are short only at the end of the file.
     ///
     /// # Errors
     /// If the disk fails.
@@ -153,17 +152,17 @@ impl<D: Disk> fmt::Debug for SnapshotFile<D> {
     }
 }
 
-/// Reads the body of a [`SnapshotFile`], and checks it.
+/// A verifying reader for the body of a [`SnapshotFile`].
 #[derive(Debug)]
 pub struct SnapshotReader<'a, D: Disk> {
     file: &'a SnapshotFile<D>,
     chunks: Chunks<'a, D::File>,
-    /// How much of the chunk was given out, its header included.
+    /// The read offset in the current chunk, including its header.
     at: usize,
 }
 
 impl<D: Disk> SnapshotReader<'_, D> {
-    /// Goes on to the next chunk. False: there is none, and all were those that were written.
+    /// Advances to the next chunk. After the last one, verifies the footer and returns false.
     fn advance(&mut self) -> Result<bool, SnapshotError> {
         self.at = CHUNK_HEADER_BYTES;
         if self.chunks.advance()? {
@@ -187,11 +186,11 @@ impl<D: Disk> Read for SnapshotReader<'_, D> {
     }
 }
 
-/// The sound beginning of a file: header and meta part.
+/// The verified header and metadata of a file.
 #[derive(Debug)]
 pub(crate) struct Head {
     pub(crate) header: Header,
-    /// The checksum of the header, which that of the first chunk continues.
+    /// The header checksum, which seeds the checksum of the first chunk.
     pub(crate) crc: u32,
     meta: Vec<u8>,
     bytes: [u8; HEADER_BYTES],
@@ -219,7 +218,7 @@ impl Head {
         Ok(Self { header, crc: Header::checksum_of(&bytes), meta, bytes })
     }
 
-    /// Where everything is in a file of that length.
+    /// Returns the layout of a file of size `file_bytes`.
     pub(crate) fn layout(&self, path: &str, file_bytes: u64) -> Result<Layout, SnapshotError> {
         let layout = Layout::of(self.header.meta_bytes, file_bytes);
         layout.ok_or_else(|| SnapshotError::damaged(path, file_bytes, SnapshotDamage::Length))
@@ -238,26 +237,26 @@ impl Head {
         footer.map_err(|what| SnapshotError::damaged(path, layout.footer_start, what))
     }
 
-    /// As it lies in the file.
+    /// Returns the header and metadata as they are stored.
     pub(crate) fn to_bytes(&self) -> Vec<u8> {
         [&self.bytes[..], &self.meta].concat()
     }
 }
 
-/// A sound footer in a file of another length.
+/// The damage reported if a valid footer does not match the file length.
 const DISAGREES: SnapshotDamage = SnapshotDamage::Length;
 
-/// Goes through the chunks of a file from the first on, and checks each.
+/// A cursor that reads and verifies the chunks of a file in order.
 #[derive(Debug)]
 pub(crate) struct Chunks<'a, F> {
     file: &'a F,
     path: &'a str,
     layout: Layout,
-    /// How many were right.
+    /// The number of verified chunks.
     sound: u64,
-    /// The checksum of the last that was right.
+    /// The checksum of the last verified chunk.
     crc: u32,
-    /// The last that was right, with its header.
+    /// The last verified chunk, including its header.
     chunk: Vec<u8>,
 }
 
@@ -266,9 +265,9 @@ impl<'a, F: DiskFile> Chunks<'a, F> {
         Self { file, path, layout, sound: 0, crc, chunk: Vec::new() }
     }
 
-    /// Goes on to the next chunk. False: there is none.
+    /// Advances to the next chunk. Returns false after the last one.
     pub(crate) fn advance(&mut self) -> Result<bool, SnapshotError> {
-        // Bytes that turn out wrong are not left where they could be taken for right ones.
+        // Move the buffer out, so that an error cannot expose unverified bytes.
         let mut chunk = std::mem::take(&mut self.chunk);
         if self.sound == self.layout.chunks {
             return Ok(false);
@@ -283,12 +282,12 @@ impl<'a, F: DiskFile> Chunks<'a, F> {
         Ok(true)
     }
 
-    /// The current chunk with its header; nothing before the first and after damage.
+    /// Returns the current chunk with its header. It is empty at the start and after an error.
     pub(crate) fn chunk(&self) -> &[u8] {
         &self.chunk
     }
 
-    /// Where the next chunk begins, or the footer.
+    /// Returns the offset of the next chunk, or of the footer after the last chunk.
     pub(crate) fn next_start(&self) -> u64 {
         if self.sound == self.layout.chunks {
             return self.layout.footer_start;
@@ -296,7 +295,7 @@ impl<'a, F: DiskFile> Chunks<'a, F> {
         self.layout.chunk(self.sound).0
     }
 
-    /// Whether a footer stands for the chunks that were passed.
+    /// Checks that the footer matches the chunks that were read.
     pub(crate) fn check_end(&self, footer: &Footer) -> Result<(), SnapshotError> {
         if footer.last_crc == self.crc {
             return Ok(());

@@ -1,39 +1,35 @@
-//! The bytes of a snapshot file: names, header, chunks, footer (`docs/snapshot-file.md`).
+//! The snapshot file format: names, header, chunks and footer (`docs/snapshot-file.md`).
 //!
-//! Everything here is pure: bytes in, bytes out. Whether what is sound belongs where it is found
-//! is for the reader to judge.
+//! This module does no I/O. The caller must check that a valid file is the expected one.
 
 use quorate_raft::{EntryId, Index, Term};
 
 use crate::number::{field, put_u32, put_u64, u32_at, u64_at, wide};
 use crate::snapshot_error::SnapshotDamage;
 
-/// The version of all that is written.
+/// The current format version.
 const VERSION: u32 = 1;
 
-/// The length of the header.
 pub(crate) const HEADER_BYTES: usize = 128;
 
-/// The length of what stands before the payload of a chunk.
 pub(crate) const CHUNK_HEADER_BYTES: usize = 16;
 
-/// The payload of every chunk but the last, which may have less.
+/// The payload size of a chunk. Only the last chunk may be smaller.
 pub(crate) const PAYLOAD_BYTES: usize = 64 << 10;
 
-/// The length of the footer.
 pub(crate) const FOOTER_BYTES: usize = 64;
 
-/// The largest permitted meta part of a snapshot.
+/// The maximum size of a snapshot's metadata.
 pub const SNAPSHOT_META_BYTES_MAX: usize = 1 << 20;
 
-/// What a name says of a file.
+/// The state of a snapshot file, as indicated by its extension.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum NameKind {
-    /// It is complete.
+    /// The file is complete.
     Complete,
-    /// It is being received.
+    /// The file is being downloaded.
     Part,
-    /// It is being written.
+    /// The file is being written locally.
     Temporary,
 }
 
@@ -49,13 +45,12 @@ impl NameKind {
     }
 }
 
-/// The name of the snapshot of `point`.
 pub(crate) fn file_name(kind: NameKind, point: EntryId) -> String {
     let (index, term) = (point.index.value(), point.term.value());
     format!("snapshot-{index:016x}-{term:016x}{}", kind.ending())
 }
 
-/// What a name says, if it is that of a snapshot.
+/// Parses the name of a snapshot file. Returns `None` for other files.
 pub(crate) fn parse_name(name: &str) -> Option<(NameKind, EntryId)> {
     let kind = NameKind::ALL.into_iter().find(|kind| name.ends_with(kind.ending()))?;
     let digits = name.strip_prefix("snapshot-")?.strip_suffix(kind.ending())?;
@@ -65,7 +60,7 @@ pub(crate) fn parse_name(name: &str) -> Option<(NameKind, EntryId)> {
     (file_name(kind, point) == name).then_some((kind, point))
 }
 
-/// Snapshots are ordered by how much of the log they stand for.
+/// Returns a key that sorts snapshots from oldest to newest.
 pub(crate) const fn age(point: EntryId) -> (u64, u64) {
     (point.index.value(), point.term.value())
 }
@@ -74,7 +69,7 @@ pub(crate) const fn age(point: EntryId) -> (u64, u64) {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Header {
     pub(crate) cluster: u64,
-    /// The last entry that the snapshot stands for.
+    /// The last entry that the snapshot covers.
     pub(crate) point: EntryId,
     pub(crate) meta_bytes: u32,
     pub(crate) meta_crc: u32,
@@ -95,7 +90,7 @@ impl Header {
         bytes
     }
 
-    /// Takes the header in `bytes`, and checks that it was written as one.
+    /// Decodes and verifies a header.
     pub(crate) fn decode(bytes: &[u8; HEADER_BYTES]) -> Result<Self, HeaderError> {
         if bytes[0..8] != HEADER_MAGIC {
             return Err(HeaderError::Damaged(SnapshotDamage::Magic));
@@ -116,21 +111,20 @@ impl Header {
         })
     }
 
-    /// The checksum of an encoded header: where those of the chunks begin.
+    /// Returns the checksum of an encoded header, which seeds the chunk checksums.
     pub(crate) fn checksum_of(bytes: &[u8; HEADER_BYTES]) -> u32 {
         u32_at(bytes, 8)
     }
 }
 
-/// Why bytes are no header.
+/// An error decoding a header.
 pub(crate) enum HeaderError {
     Damaged(SnapshotDamage),
-    /// A sound header of a version that is not known here.
+    /// The header is valid, but its version is not supported.
     Version(u32),
 }
 
-/// Puts its header before the payload in `chunk`, which begins with room for one. Returns the
-/// checksum that the next chunk continues.
+/// Fills in the header at the start of `chunk`. Returns the checksum, which seeds the next one.
 pub(crate) fn seal_chunk(chunk: &mut [u8], number: u64, previous: u32) -> u32 {
     let payload = field(chunk.len() - CHUNK_HEADER_BYTES);
     put_u64(chunk, 0, number);
@@ -140,8 +134,8 @@ pub(crate) fn seal_chunk(chunk: &mut [u8], number: u64, previous: u32) -> u32 {
     crc
 }
 
-/// Whether `chunk`, header included, is the one of that number that continues `previous`. Returns
-/// the checksum that the next chunk continues.
+/// Verifies the number, length and checksum of `chunk`, given the `previous` checksum. Returns the
+/// chunk's checksum, which seeds the next one.
 pub(crate) fn check_chunk(chunk: &[u8], number: u64, previous: u32) -> Result<u32, SnapshotDamage> {
     let crc = chunk_checksum(chunk, previous);
     let payload = wide(chunk.len() - CHUNK_HEADER_BYTES);
@@ -162,17 +156,17 @@ fn chunk_checksum(chunk: &[u8], previous: u32) -> u32 {
 /// The footer of a snapshot file. A file without one is not complete.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Footer {
-    /// The checksum of the last chunk; without chunks, that of the header.
+    /// The checksum of the last chunk, or of the header if the body is empty.
     pub(crate) last_crc: u32,
     pub(crate) chunks: u64,
-    /// The payload of all chunks.
+    /// The total payload size.
     pub(crate) body_bytes: u64,
-    /// The whole file, this footer included.
+    /// The file size, including this footer.
     pub(crate) file_bytes: u64,
 }
 
 impl Footer {
-    /// The footer of the file whose header has that checksum.
+    /// Encodes the footer, seeding its checksum with `header_crc`.
     pub(crate) fn encode(&self, header_crc: u32) -> [u8; FOOTER_BYTES] {
         let mut bytes = [0; FOOTER_BYTES];
         bytes[0..8].copy_from_slice(&FOOTER_MAGIC);
@@ -185,7 +179,7 @@ impl Footer {
         bytes
     }
 
-    /// Takes the footer in `bytes`, and checks that it belongs to the header of that checksum.
+    /// Decodes a footer, and checks that it belongs to the header with checksum `header_crc`.
     pub(crate) fn decode(
         bytes: &[u8; FOOTER_BYTES],
         header_crc: u32,
@@ -204,12 +198,12 @@ impl Footer {
     }
 }
 
-/// Where everything is in a file whose length is known: there is one way only.
+/// The layout of a file, which follows from the sizes of the file and of its metadata.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Layout {
-    /// Where the first chunk begins.
+    /// The offset of the first chunk.
     pub(crate) body_start: u64,
-    /// Where the footer begins.
+    /// The offset of the footer.
     pub(crate) footer_start: u64,
     pub(crate) chunks: u64,
 }
@@ -218,30 +212,30 @@ impl Layout {
     /// The length of the shortest file.
     pub(crate) const FILE_BYTES_MIN: u64 = wide(HEADER_BYTES + FOOTER_BYTES);
 
-    /// The layout of a file of that length. None: no file has it.
+    /// Returns the layout for the given sizes, or `None` if no valid file has them.
     pub(crate) fn of(meta_bytes: u32, file_bytes: u64) -> Option<Self> {
         let body_start = wide(HEADER_BYTES) + u64::from(meta_bytes);
         let footer_start = file_bytes.checked_sub(wide(FOOTER_BYTES))?;
         let length = footer_start.checked_sub(body_start)?;
         let chunks = length.div_ceil(CHUNK_BYTES);
         let layout = Self { body_start, footer_start, chunks };
-        // A chunk has a payload.
+        // A chunk's payload is never empty.
         let is_whole = chunks == 0 || layout.chunk(chunks - 1).1 > wide(CHUNK_HEADER_BYTES);
         is_whole.then_some(layout)
     }
 
-    /// Where a chunk begins, and its length with its header.
+    /// Returns the offset and length of a chunk, including its header.
     pub(crate) fn chunk(&self, number: u64) -> (u64, u64) {
         let start = self.body_start + number * CHUNK_BYTES;
         (start, CHUNK_BYTES.min(self.footer_start - start))
     }
 
-    /// The payload of all chunks.
+    /// Returns the total payload size.
     pub(crate) const fn body_bytes(&self) -> u64 {
         self.footer_start - self.body_start - self.chunks * wide(CHUNK_HEADER_BYTES)
     }
 
-    /// Whether a footer says the same.
+    /// Returns true if the footer matches this layout.
     pub(crate) const fn agrees(&self, footer: &Footer) -> bool {
         footer.chunks == self.chunks
             && footer.body_bytes == self.body_bytes()

@@ -1,7 +1,8 @@
-//! A snapshot that is being received from a peer, over restarts.
+//! Downloading a snapshot from a peer. A download can resume after a restart.
 //!
-//! **Invariants.** What [`SnapshotPart::received`] counts was written in this life of the process,
-//! or was found right and written again. A file with a final name was checked to its last byte.
+//! **Invariants.** All bytes up to [`SnapshotDownload::received`] were written by this process.
+//! Bytes from an earlier process are verified and rewritten. A file gets its final name only after
+//! it is fully verified.
 
 use std::fmt;
 use std::io;
@@ -16,8 +17,8 @@ use crate::snapshot_file::{Chunks, Head, SnapshotFile};
 use crate::snapshot_format::{Layout, NameKind, file_name};
 use crate::snapshot_shelf::remove_where;
 
-/// A snapshot of which a part is here. Whoever drops it leaves the part for
-/// [`SnapshotPart::begin`] to go on with.
+/// A partly received snapshot. If it is dropped, the partial file remains, and
+/// [`SnapshotDownload::begin`] resumes it.
 pub struct SnapshotPart<D: Disk> {
     disk: D,
     file: D::File,
@@ -28,32 +29,31 @@ pub struct SnapshotPart<D: Disk> {
     received: u64,
 }
 
-/// What became of bytes that were received.
+/// The outcome of [`SnapshotDownload::write_at`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Received {
-    /// They were the next ones.
+    /// The bytes start at the expected offset and were written.
     Taken,
-    /// They begin before the next ones: a message came twice. They were ignored.
+    /// The bytes start before the expected offset and were ignored.
     Known,
-    /// They come later than the next ones, and were refused.
+    /// The bytes start after the expected offset and were rejected.
     Gap {
-        /// Where the next ones begin.
+        /// The expected offset.
         wanted: u64,
     },
 }
 
 impl<D: Disk> SnapshotPart<D> {
-    /// Begins to receive the snapshot of `point`, a file of `file_bytes` bytes, or goes on with
-    /// what is here of it. Parts of other snapshots are dropped: the last that was begun counts.
+    /// Starts or resumes the download of the snapshot at `point`, whose size is `file_bytes`.
+    /// Removes partial downloads of other snapshots.
     ///
-    /// What is here from before is read and checked from its beginning, up to the last chunk that
-    /// is right. It is also written again: if a sync failed before the process began, the system
-    /// shows what the disk does not have.
+    /// Existing data is verified and kept up to the last valid chunk. It is also rewritten: after a
+    /// failed sync in an earlier process, the page cache may hold data that the disk lacks.
     ///
     /// # Errors
-    /// [`SnapshotError::TooLarge`] if the file would be longer than `file_bytes_max`, before
-    /// anything is touched; [`SnapshotError::Damaged`] if no snapshot is so short;
-    /// [`SnapshotError::Io`] if the disk fails or is full.
+    /// - [`SnapshotError::TooLarge`] if `file_bytes` exceeds `file_bytes_max`. No file is changed.
+    /// - [`SnapshotError::Damaged`] if `file_bytes` is too small for a snapshot.
+    /// - [`SnapshotError::Io`] if the disk fails or is full.
     pub fn begin(
         disk: &D,
         point: EntryId,
@@ -76,7 +76,7 @@ impl<D: Disk> SnapshotPart<D> {
         let disk = disk.clone();
         let mut part = Self { disk, file, point, name, path, file_bytes, received: 0 };
         if !part.resume()? {
-            // What cannot be read or cut is not mended by writing over it.
+            // Overwriting cannot repair a file that is unreadable or too long.
             part.disk.remove(&part.name).map_err(in_file(&part.path, 0))?;
             part.file = part.disk.create(&part.name).map_err(in_file(&part.path, 0))?;
             part.received = 0;
@@ -84,35 +84,35 @@ impl<D: Disk> SnapshotPart<D> {
         Ok(part)
     }
 
-    /// How much of the file is here, from its beginning.
+    /// Returns the number of bytes received.
     #[must_use]
     pub const fn received(&self) -> u64 {
         self.received
     }
 
-    /// How long the file will be.
+    /// Returns the size of the complete file.
     #[must_use]
     pub const fn file_bytes(&self) -> u64 {
         self.file_bytes
     }
 
-    /// The last entry that the snapshot is to stand for.
+    /// Returns the last entry that the snapshot is expected to cover.
     #[must_use]
     pub const fn point(&self) -> EntryId {
         self.point
     }
 
-    /// Whether nothing is missing: then comes [`SnapshotPart::finish`].
+    /// Returns true if all bytes have been received. Call [`SnapshotDownload::finish`] next.
     #[must_use]
     pub const fn is_complete(&self) -> bool {
         self.received == self.file_bytes
     }
 
-    /// Takes bytes of the file if they are the next ones.
+    /// Writes `bytes` if `offset` is the next expected offset.
     ///
     /// # Errors
-    /// [`SnapshotError::TooLarge`] if they reach beyond the announced end; [`SnapshotError::Io`] if
-    /// the disk fails or is full. The same bytes may be tried again then.
+    /// [`SnapshotError::TooLarge`] if the bytes extend past the announced size.
+    /// [`SnapshotError::Io`] if the disk fails or is full; the write may then be retried.
     pub fn write_at(&mut self, offset: u64, bytes: &[u8]) -> Result<Received, SnapshotError> {
         if offset > self.received {
             return Ok(Received::Gap { wanted: self.received });
@@ -130,19 +130,18 @@ impl<D: Disk> SnapshotPart<D> {
         Ok(Received::Taken)
     }
 
-    /// Checks every byte, makes the file durable, and puts it in its place, instead of a snapshot
-    /// of the same entry if there is one.
+    /// Verifies the whole file, syncs it and renames it to its final name. Replaces any snapshot
+    /// with the same point.
     ///
     /// # Errors
-    /// If bytes are missing or damaged, of another cluster, of a later version or of another entry
-    /// than announced, and if the disk fails. Whatever it is, the part is removed, so that the file
-    /// is asked for from its beginning. Only if the very last step failed, the sync of the
-    /// directory, the file is in its place, but a crash may undo that.
+    /// If the file is incomplete or damaged, if its cluster, version or point is wrong, or if the
+    /// disk fails. The partial file is then removed, so the download starts over. If only the final
+    /// directory sync fails, the file keeps its final name, but a crash may undo the rename.
     pub fn finish(self, identity: Identity) -> Result<SnapshotFile<D>, SnapshotError> {
         let name = file_name(NameKind::Complete, self.point);
         let path = self.disk.path_of(&name);
         let checked = self.check(identity).and_then(|checked| {
-            // After a sync that failed nothing is known of the file, so it is removed as well.
+            // A failed sync leaves the content unknown, so it also leads to removal.
             self.file.sync_data().map_err(in_file(&self.path, 0))?;
             self.disk.rename(&self.name, &name).map_err(in_file(&path, 0))?;
             Ok(checked)
@@ -154,13 +153,13 @@ impl<D: Disk> SnapshotPart<D> {
             }
             Err(error) => match self.disk.remove(&self.name) {
                 Ok(()) => Err(error.removed()),
-                // The next time it begins it is checked.
+                // The next `begin` verifies the remaining file.
                 Err(_) => Err(error),
             },
         }
     }
 
-    /// Gives the snapshot up, and removes what is here of it.
+    /// Aborts the download and removes the partial file.
     ///
     /// # Errors
     /// If the disk fails.
@@ -179,8 +178,8 @@ impl<D: Disk> SnapshotPart<D> {
         Ok(checked)
     }
 
-    /// Finds out how much of the file is right, and writes that again. False: the file had better
-    /// be made anew.
+    /// Finds and rewrites the valid prefix of the file. Returns false if the file must be
+    /// recreated.
     fn resume(&mut self) -> Result<bool, SnapshotError> {
         let length = self.file.length().map_err(in_file(&self.path, 0))?;
         if length > self.file_bytes {
@@ -231,7 +230,7 @@ impl<D: Disk> fmt::Debug for SnapshotPart<D> {
     }
 }
 
-/// Whether the bytes are wrong or missing, and the disk is not.
+/// Returns true if the error is about invalid or missing data rather than a failing disk.
 const fn is_of_bytes(error: &SnapshotError) -> bool {
     !matches!(error, SnapshotError::Io { .. })
 }

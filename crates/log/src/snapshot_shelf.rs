@@ -1,4 +1,4 @@
-//! Which snapshots a directory holds, and removing those that are no longer needed.
+//! Listing and pruning the snapshots in a data directory.
 
 use std::io;
 
@@ -13,26 +13,27 @@ use crate::snapshot_format::{NameKind, age, parse_name};
 /// A snapshot in a directory.
 #[derive(Debug)]
 pub struct FoundSnapshot<D: Disk> {
-    /// The name in the directory.
+    /// The file name.
     pub name: String,
-    /// The last entry that it stands for, as the name says.
+    /// The last entry that the snapshot covers, according to the file name.
     pub point: EntryId,
-    /// The file, or why it is of no use. It is left where it is all the same.
+    /// The open file, or the reason why it is unusable. Unusable files are not removed.
     pub file: Result<SnapshotFile<D>, SnapshotError>,
 }
 
-/// All snapshots of a directory that are complete, the newest first, each opened as
-/// [`SnapshotFile::open`] does. What is listed survives a crash.
+/// Opens all complete snapshots with [`SnapshotFile::open`] and returns them, newest first. Every
+/// listed file is durable.
 ///
 /// # Errors
-/// If the directory cannot be read or synced. What is wrong with a file is said in its place.
+/// If the directory cannot be read or synced. Errors of individual files are returned in
+/// [`FoundSnapshot::file`].
 pub fn snapshots<D: Disk>(disk: &D, identity: Identity) -> io::Result<Vec<FoundSnapshot<D>>> {
     let mut names = names(disk)?;
     names.retain(|(_, kind, _)| *kind == NameKind::Complete);
     if names.is_empty() {
         return Ok(Vec::new());
     }
-    // The process that put a file in its place may have ended before the directory was synced.
+    // The process that renamed a file may have exited before it synced the directory.
     disk.sync_dir().map_err(|error| in_directory(disk, error))?;
     let found = |(point, _, name): (EntryId, NameKind, String)| {
         let file = SnapshotFile::open(disk, identity, &name);
@@ -41,20 +42,19 @@ pub fn snapshots<D: Disk>(disk: &D, identity: Identity) -> io::Result<Vec<FoundS
     Ok(names.into_iter().rev().map(found).collect())
 }
 
-/// Removes the snapshots that are older than `keep`, sound or not, and what was being written or
-/// received of snapshots that are not newer than it: what still works on those fails in the end.
-/// The oldest go first.
+/// Removes all snapshots older than `keep`, oldest first. Also removes unfinished files that are
+/// not newer than `keep`. A writer or download that still uses such a file fails when it finishes.
 ///
 /// # Errors
-/// If the disk fails: some are removed then. [`io::ErrorKind::NotFound`] if there are snapshots,
-/// but neither that of `keep` nor a newer one would be left: nothing is removed then.
+/// If the disk fails; some files may already be removed. If snapshots exist but all are older than
+/// `keep`, removes nothing and returns [`io::ErrorKind::NotFound`].
 pub fn prune<D: Disk>(disk: &D, keep: EntryId) -> io::Result<()> {
     let names = names(disk)?;
     let mut complete = names.iter().filter(|(_, kind, _)| *kind == NameKind::Complete).peekable();
     if complete.peek().is_some() && complete.all(|(point, _, _)| age(*point) < age(keep)) {
         let directory = disk.path_of("");
         let what = format!(
-            "{directory} has no snapshot of entry {keep} or of a later one, so the older ones stay"
+            "{directory} has no snapshot at or after entry {keep}, so the older ones are kept"
         );
         return Err(io::Error::new(io::ErrorKind::NotFound, what));
     }
@@ -65,8 +65,8 @@ pub fn prune<D: Disk>(disk: &D, keep: EntryId) -> io::Result<()> {
     Ok(())
 }
 
-/// Removes what a crash left of snapshots that were being written. Is meant for the start of a
-/// member: nothing may be being written. What was being received stays, to be gone on with.
+/// Removes the temporary files of snapshot writes that a crash interrupted. Call it at startup,
+/// while no snapshot is being written. Partial downloads are kept so that they can resume.
 ///
 /// # Errors
 /// If the disk fails.
@@ -74,8 +74,8 @@ pub fn sweep_snapshots<D: Disk>(disk: &D) -> io::Result<()> {
     Ok(remove_where(disk, |kind, _| kind == NameKind::Temporary)?)
 }
 
-/// Returns the last entry of the snapshot that was being received when the process ended, if a part
-/// of one is there. [`SnapshotPart::begin`](crate::SnapshotPart::begin) continues it.
+/// Returns the point of a partly downloaded snapshot, if one exists.
+/// [`SnapshotDownload::begin`](crate::SnapshotDownload::begin) resumes the download.
 ///
 /// # Errors
 /// If the directory cannot be read.
@@ -85,7 +85,7 @@ pub fn begun_snapshot<D: Disk>(disk: &D) -> io::Result<Option<EntryId>> {
     Ok(newest.map(|(point, ..)| point))
 }
 
-/// Removes the files of snapshots that `is_unneeded`, the oldest first.
+/// Removes the snapshot files for which `is_unneeded` returns true, oldest first.
 pub(crate) fn remove_where<D: Disk>(
     disk: &D,
     is_unneeded: impl Fn(NameKind, EntryId) -> bool,
@@ -95,7 +95,7 @@ pub(crate) fn remove_where<D: Disk>(
     for (_, _, name) in &names {
         match disk.remove(name) {
             Ok(()) => {}
-            // Another thread may have put it in its place, or given it up.
+            // Another thread may have renamed or removed the file.
             Err(error) if error.kind() == io::ErrorKind::NotFound => {}
             Err(error) => return Err(SnapshotError::io(&disk.path_of(name), 0, error)),
         }
@@ -106,7 +106,7 @@ pub(crate) fn remove_where<D: Disk>(
     disk.sync_dir().map_err(|error| in_directory(disk, error))
 }
 
-/// The files of snapshots, the oldest first.
+/// Returns all snapshot files, oldest first.
 fn names<D: Disk>(disk: &D) -> Result<Vec<(EntryId, NameKind, String)>, SnapshotError> {
     let names = disk.list().map_err(|error| in_directory(disk, error))?;
     let parse = |name: String| parse_name(&name).map(|(kind, point)| (point, kind, name));

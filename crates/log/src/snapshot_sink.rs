@@ -1,9 +1,8 @@
-//! Writing the bytes of a snapshot file to wherever bytes go in order, as into a backup that leaves
-//! over the network. For files of the member's own directory there is
-//! [`SnapshotWriter`](crate::SnapshotWriter).
+//! Writing a snapshot to a byte stream, such as a backup sent over the network. For files in the
+//! data directory, use [`SnapshotWriter`](crate::SnapshotWriter).
 //!
-//! **Invariants.** What goes out is byte for byte what [`SnapshotWriter`](crate::SnapshotWriter)
-//! puts into a file. No more than a chunk waits in memory.
+//! **Invariants.** The output is identical to that of `SnapshotWriter`. At most one chunk is
+//! buffered.
 
 use std::io::{self, Write};
 
@@ -15,33 +14,33 @@ use crate::snapshot_format::{
     SNAPSHOT_META_BYTES_MAX, seal_chunk,
 };
 
-/// A snapshot on its way out: the body goes in through [`Write`], then [`Self::finish`] ends it.
-/// After an error of what it writes to, it is of no use.
+/// A streaming snapshot encoder. Write the body through [`Write`], then call [`Self::finish`]. The
+/// sink is unusable after an error of the underlying writer.
 #[derive(Debug)]
 pub struct SnapshotSink<W> {
     out: W,
     header_crc: u32,
     meta_bytes: u32,
-    /// Room for a header, and the payload that waits for more.
+    /// The current chunk: space for its header, followed by the buffered payload.
     chunk: Vec<u8>,
-    /// How many chunks went out.
+    /// The number of chunks written.
     chunks: u64,
-    /// The checksum of the last of them, or of the header.
+    /// The checksum of the last chunk written, or initially of the header.
     crc: u32,
-    /// How many bytes went out.
+    /// The number of bytes written.
     end: u64,
 }
 
 impl<W: Write> SnapshotSink<W> {
-    /// Begins the snapshot of a cluster's entries up to `point`. `meta` is for who reads it, at
-    /// most [`SNAPSHOT_META_BYTES_MAX`].
+    /// Starts a snapshot that covers the entries up to `point`. `meta` is opaque metadata of at
+    /// most [`SNAPSHOT_META_BYTES_MAX`] bytes.
     ///
     /// # Errors
-    /// Those of `out`; [`io::ErrorKind::InvalidInput`] if `meta` is too long.
+    /// Any error of `out`, or [`io::ErrorKind::InvalidInput`] if `meta` is too long.
     pub fn create(out: W, cluster: u64, point: EntryId, meta: &[u8]) -> io::Result<Self> {
         if meta.len() > SNAPSHOT_META_BYTES_MAX {
             let (bytes, bytes_max) = (meta.len(), SNAPSHOT_META_BYTES_MAX);
-            let what = format!("the meta part has {bytes} bytes, more than {bytes_max}");
+            let what = format!("the metadata has {bytes} bytes, more than {bytes_max}");
             return Err(io::Error::new(io::ErrorKind::InvalidInput, what));
         }
         let meta_bytes = field(meta.len());
@@ -56,17 +55,17 @@ impl<W: Write> SnapshotSink<W> {
         Ok(sink)
     }
 
-    /// Writes what is left and the footer. Gives back what was written to, not flushed, and how
-    /// many bytes went there.
+    /// Writes the last chunk and the footer. Returns the underlying writer, unflushed, and the
+    /// number of bytes written.
     ///
     /// # Errors
-    /// Those of what is written to.
+    /// Any error of the underlying writer.
     pub fn finish(mut self) -> io::Result<(W, u64)> {
         if self.chunk.len() > CHUNK_HEADER_BYTES {
             self.write_chunk()?;
         }
         let file_bytes = self.end + wide(FOOTER_BYTES);
-        let layout = Layout::of(self.meta_bytes, file_bytes).expect("what is written has a layout");
+        let layout = Layout::of(self.meta_bytes, file_bytes).expect("the written file is valid");
         assert_eq!(layout.chunks, self.chunks, "every chunk but the last is full");
         let body_bytes = layout.body_bytes();
         let footer = Footer { last_crc: self.crc, chunks: self.chunks, body_bytes, file_bytes };
@@ -101,7 +100,8 @@ impl<W: Write> Write for SnapshotSink<W> {
         Ok(count)
     }
 
-    /// Does nothing: a chunk goes out when it is full, and [`SnapshotSink::finish`] sends the last.
+    /// Does nothing. Chunks are written when full, and [`SnapshotSink::finish`] writes the last
+    /// one.
     fn flush(&mut self) -> io::Result<()> {
         Ok(())
     }

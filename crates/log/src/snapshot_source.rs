@@ -1,9 +1,8 @@
-//! Reading a snapshot file from wherever its bytes come in order, as out of a backup.
+//! Reading a snapshot from a byte stream, such as a backup.
 //!
-//! **Invariants.** Those of [`SnapshotFile`](crate::SnapshotFile): no byte of the body is given out
-//! before the checksum of its chunk was found right, and whoever has read to the end has read the
-//! whole body and nothing else. Exactly the bytes of the file are taken from the source, never one
-//! behind it.
+//! **Invariants.** As with [`SnapshotFile`](crate::SnapshotFile), no byte of the body is returned
+//! before its chunk's checksum is verified. The whole body is verified once the reader reaches the
+//! end. Bytes that follow the snapshot in the stream are never consumed.
 
 use std::io::{self, Read};
 
@@ -16,35 +15,35 @@ use crate::snapshot_format::{
     SNAPSHOT_META_BYTES_MAX, check_chunk,
 };
 
-/// A snapshot on its way in: header and meta part are read, the body comes through [`Read`]. Damage
-/// is an error of kind [`io::ErrorKind::InvalidData`] that holds a [`SnapshotError`].
+/// A streaming snapshot decoder. Read the body through [`Read`]. Damage is reported as
+/// [`io::ErrorKind::InvalidData`], wrapping a [`SnapshotError`].
 #[derive(Debug)]
 pub struct SnapshotSource<R> {
     from: R,
-    /// What a person calls it, for messages.
+    /// The name of the source, for use in messages.
     path: String,
     header: Header,
     header_crc: u32,
     meta: Vec<u8>,
     layout: Layout,
-    /// How many chunks were right.
+    /// The number of verified chunks.
     sound: u64,
-    /// The checksum of the last that was right, or of the header.
+    /// The checksum of the last verified chunk, or initially of the header.
     crc: u32,
-    /// The last that was right, with its header.
+    /// The last verified chunk, including its header.
     chunk: Vec<u8>,
-    /// How much of it was given out, its header included.
+    /// The read offset in `chunk`.
     at: usize,
-    /// Whether the footer was found right.
+    /// True once the footer is verified.
     is_ended: bool,
 }
 
 impl<R: Read> SnapshotSource<R> {
-    /// Begins to read a file of `file_bytes`, which `path` names in messages.
+    /// Reads the header and metadata of a snapshot of size `file_bytes`. Messages use `path`.
     ///
     /// # Errors
-    /// If the source fails, or header and meta part are damaged, of a later version, or not those
-    /// of a file of that length.
+    /// If reading fails, or if the header or metadata is damaged, from a later version, or
+    /// inconsistent with `file_bytes`.
     pub fn open(mut from: R, path: &str, file_bytes: u64) -> Result<Self, SnapshotError> {
         let mut bytes = [0; HEADER_BYTES];
         fill(&mut from, path, 0, &mut bytes)?;
@@ -74,33 +73,34 @@ impl<R: Read> SnapshotSource<R> {
         Ok(Self { from, path, header, header_crc, meta, layout, sound, crc, chunk, at, is_ended })
     }
 
-    /// The cluster that it is of.
+    /// Returns the cluster id.
     #[must_use]
     pub const fn cluster(&self) -> u64 {
         self.header.cluster
     }
 
-    /// The last entry that it stands for.
+    /// Returns the last entry that the snapshot covers.
     #[must_use]
     pub const fn point(&self) -> EntryId {
         self.header.point
     }
 
-    /// What stands beside the body.
+    /// Returns the metadata.
     #[must_use]
     pub fn meta(&self) -> &[u8] {
         &self.meta
     }
 
-    /// The source, which stands behind the file if the body was read to its end.
+    /// Returns the underlying reader. If the whole body was read, it is positioned after the
+    /// footer.
     #[must_use]
     pub fn into_inner(self) -> R {
         self.from
     }
 
-    /// Goes on to the next chunk. False: there is none, and all were those that were written.
+    /// Advances to the next chunk. After the last one, verifies the footer and returns false.
     fn advance(&mut self) -> Result<bool, SnapshotError> {
-        // Bytes that turn out wrong are not left where they could be taken for right ones.
+        // Move the buffer out, so that an error cannot expose unverified bytes.
         let mut chunk = std::mem::take(&mut self.chunk);
         self.at = CHUNK_HEADER_BYTES;
         if self.is_ended {
@@ -150,7 +150,7 @@ impl<R: Read> Read for SnapshotSource<R> {
     }
 }
 
-/// Fills the buffer with the bytes at `offset`, which are the next.
+/// Fills the buffer from the stream. `offset` is the current position, for use in errors.
 fn fill(
     from: &mut impl Read,
     path: &str,

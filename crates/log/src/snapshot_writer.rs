@@ -1,7 +1,7 @@
 //! Writing a snapshot file.
 //!
-//! **Invariants.** The file has a temporary name until all of it is durable, so what has a final
-//! name is complete, whenever a crash comes. At most one snapshot is being written at a time.
+//! **Invariants.** The file keeps a temporary name until it is fully durable. A file with a final
+//! name is therefore complete after any crash. At most one snapshot is written at a time.
 
 use std::fmt;
 use std::io::{self, Write};
@@ -19,15 +19,15 @@ use crate::snapshot_format::{
 };
 use crate::snapshot_shelf::remove_where;
 
-/// So much is synced at a time. What waits for a sync is in the way of the log's: the file system
-/// may write all of it first, and a member's clients wait for that.
+/// The number of bytes between syncs. The file system may flush all dirty snapshot data before it
+/// syncs the log, which delays clients.
 const SYNC_BYTES: u64 = 4 * 1024 * 1024;
 
-/// A snapshot that is being written: the body goes in through [`Write`], then
-/// [`SnapshotWriter::finish`] puts the file in its place. Whoever drops it instead gives it up.
+/// A writer for a snapshot file. Write the body through [`Write`], then call
+/// [`SnapshotWriter::finish`]. Dropping the writer discards the snapshot.
 ///
-/// A write that failed may be tried again, as when the disk was full. After a failed sync there is
-/// no way on: what is durable is unknown, whatever a later sync says.
+/// A failed write may be retried, for example after freeing disk space. A failed sync is fatal,
+/// because durability is unknown even if a later sync succeeds.
 pub struct SnapshotWriter<D: Disk> {
     disk: D,
     file: D::File,
@@ -36,33 +36,33 @@ pub struct SnapshotWriter<D: Disk> {
     path: String,
     header_crc: u32,
     meta_bytes: u32,
-    /// Room for a header, and the payload that waits for more.
+    /// The current chunk: space for its header, followed by the buffered payload.
     chunk: Vec<u8>,
-    /// How many chunks are written.
+    /// The number of chunks written.
     chunks: u64,
-    /// The checksum of the last of them, or of the header.
+    /// The checksum of the last chunk written, or initially of the header.
     crc: u32,
-    /// How much of the file is written.
+    /// The number of bytes written.
     end: u64,
-    /// How much of it is durable.
+    /// The number of durable bytes.
     synced: u64,
-    /// Whether a sync failed.
     is_lost: bool,
-    /// Whether the temporary name is gone.
+    /// True once the file has its final name.
     is_renamed: bool,
 }
 
 impl<D: Disk> SnapshotWriter<D> {
-    /// Begins the snapshot of all entries up to `point`. Removes what an earlier attempt left, so
-    /// no other snapshot of this directory may be being written. `meta` is for the replica, at most
-    /// [`SNAPSHOT_META_BYTES_MAX`].
+    /// Starts a snapshot that covers the entries up to `point`. `meta` is opaque metadata of at
+    /// most [`SNAPSHOT_META_BYTES_MAX`] bytes.
+    ///
+    /// Removes all temporary snapshot files, so no other writer may be active in this directory.
     ///
     /// # Errors
     /// If the disk fails or is full; [`io::ErrorKind::InvalidInput`] if `meta` is too long.
     pub fn create(disk: &D, identity: Identity, point: EntryId, meta: &[u8]) -> io::Result<Self> {
         if meta.len() > SNAPSHOT_META_BYTES_MAX {
             let (bytes, bytes_max) = (meta.len(), SNAPSHOT_META_BYTES_MAX);
-            let what = format!("the meta part has {bytes} bytes, more than {bytes_max}");
+            let what = format!("the metadata has {bytes} bytes, more than {bytes_max}");
             return Err(io::Error::new(io::ErrorKind::InvalidInput, what));
         }
         remove_where(disk, |kind, _| kind == NameKind::Temporary)?;
@@ -97,19 +97,19 @@ impl<D: Disk> SnapshotWriter<D> {
         Ok(writer)
     }
 
-    /// Makes the snapshot durable and puts it in its place, instead of one of the same entry if
-    /// there is one.
+    /// Syncs the snapshot and renames it to its final name. Replaces any snapshot with the same
+    /// point.
     ///
     /// # Errors
-    /// If the disk fails or is full. The snapshot is lost then, unless it was the very last step
-    /// that failed, the sync of the directory; no other snapshot is touched.
+    /// If the disk fails or is full. The snapshot is then discarded, unless only the final
+    /// directory sync failed. Other snapshots are not affected.
     pub fn finish(mut self) -> io::Result<SnapshotFile<D>> {
         if self.chunk.len() > CHUNK_HEADER_BYTES {
             self.write_chunk()?;
         }
         self.write_footer()?;
         self.sync()?;
-        // Whoever broke the rule of one writer could have put another file under the name.
+        // Reopen by name: a second writer, although forbidden, could have replaced the file.
         let written = SnapshotFile::open_any(&self.disk, &self.name)?;
         let name = file_name(NameKind::Complete, self.point);
         let path = self.disk.path_of(&name);
@@ -145,7 +145,7 @@ impl<D: Disk> SnapshotWriter<D> {
 
     fn write_footer(&mut self) -> io::Result<()> {
         let file_bytes = self.end + wide(FOOTER_BYTES);
-        let layout = Layout::of(self.meta_bytes, file_bytes).expect("what is written has a layout");
+        let layout = Layout::of(self.meta_bytes, file_bytes).expect("the written file is valid");
         assert_eq!(layout.chunks, self.chunks, "every chunk but the last is full");
         let footer = Footer {
             last_crc: self.crc,
@@ -156,10 +156,10 @@ impl<D: Disk> SnapshotWriter<D> {
         self.put(&footer.encode(self.header_crc))
     }
 
-    /// Writes at the end, all or, as far as anyone will notice, nothing.
+    /// Appends `bytes`. After an error, a retry overwrites any partial write.
     fn put(&mut self, bytes: &[u8]) -> io::Result<()> {
         if self.is_lost {
-            let error = io::Error::other("a sync failed before; write another snapshot");
+            let error = io::Error::other("an earlier sync failed; write a new snapshot");
             return Err(SnapshotError::io(&self.path, self.end, error).into());
         }
         let written = self.file.write_at(bytes, self.end);
@@ -193,8 +193,7 @@ impl<D: Disk> Write for SnapshotWriter<D> {
 impl<D: Disk> Drop for SnapshotWriter<D> {
     fn drop(&mut self) {
         if !self.is_renamed {
-            // A file that was given up should not fill the disk. If it cannot be removed now, the
-            // next writer does it.
+            // Free the disk space. If the removal fails, the next writer retries it.
             drop(self.disk.remove(&self.name));
         }
     }

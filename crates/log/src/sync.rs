@@ -1,4 +1,4 @@
-//! A sync job: what one write and one sync make durable together.
+//! Sync jobs, which persist a batch of appends together (group commit).
 
 use crate::disk::Disk;
 use crate::error::{CloseError, OpenError, SyncFailure};
@@ -6,45 +6,44 @@ use crate::format::{Position, RecordHeader};
 use crate::log::Sequence;
 use crate::writer::{Pending, Writer};
 
-/// Everything that waited when it was taken. May be run on any thread; a job that is dropped
-/// instead leaves its log without durability, since a write of unknown outcome may not be repeated.
+/// A batch of pending writes, which any thread may run. If a job is dropped, its log can never sync
+/// again, because a write with an unknown outcome must not be repeated.
 #[derive(Debug)]
 #[must_use = "nothing becomes durable unless the job is run"]
 pub struct SyncJob<D: Disk> {
     pub(crate) writer: Box<Writer<D>>,
     pub(crate) pending: Vec<Pending>,
-    /// The latest append among them.
+    /// The latest append in the batch.
     pub(crate) sequence: Sequence,
-    /// Everything before this place was durable before.
+    /// The durable end of the log before this job.
     pub(crate) synced: Position,
-    /// To be written once everything is durable; its place is the end.
+    /// The marker to write after the sync. Its position is the end of the batch.
     pub(crate) marker: RecordHeader,
-    /// The segments before this one are to be removed.
+    /// The first segment to keep. The job removes all earlier ones.
     pub(crate) keep_from: u32,
 }
 
 /// The proof that a job succeeded, for [`crate::Log::finish_sync`].
 #[derive(Debug)]
-#[must_use = "the log does not know of its success yet"]
+#[must_use = "pass the result to `Log::finish_sync`"]
 pub struct Synced<D: Disk> {
     pub(crate) writer: Box<Writer<D>>,
     pub(crate) sequence: Sequence,
-    /// Everything before this place is durable.
+    /// The new durable end of the log.
     pub(crate) end: Position,
 }
 
 impl<D: Disk> SyncJob<D> {
-    /// The append up to which this job makes everything durable.
+    /// Returns the sequence of the last append that this job persists.
     #[must_use]
     pub const fn sequence(&self) -> Sequence {
         self.sequence
     }
 
-    /// Writes and syncs, and then removes what [`crate::Log::compact`] gave up. Blocks for as long
-    /// as the disk takes.
+    /// Writes and syncs the batch, then removes compacted segments. Blocks on disk I/O.
     ///
     /// # Errors
-    /// What to do with a failure stands with [`SyncFailure`]'s variants.
+    /// See the variants of [`SyncFailure`].
     pub fn run(mut self) -> Result<Synced<D>, SyncFailure<D>> {
         match self.writer.write(&self.pending, self.synced, self.marker, self.keep_from) {
             Ok(()) => {

@@ -1,9 +1,9 @@
-//! What writes: encodes what waits, gets space for it, writes it, syncs it, and proves it.
+//! The writer, which encodes pending records, preallocates space, writes, syncs and adds markers.
 //!
-//! Owned by whoever runs the sync job, so that no lock is needed between it and the log.
+//! A sync job owns the writer while it runs, so the log and the writer need no lock.
 //!
-//! **Invariants.** A record has its place before it comes here, so a job that is run again after a
-//! full disk writes the same bytes to the same places. No sync is ever tried again.
+//! **Invariants.** The log assigns positions in advance. A job that is retried after a full disk
+//! therefore writes the same bytes to the same positions. A failed sync is never retried.
 
 use std::io;
 use std::sync::Arc;
@@ -20,25 +20,24 @@ use crate::number::{narrow, wide};
 use crate::options::Options;
 use crate::removal::Removal;
 
-/// Something to be written; what it lacks is filled in when it is.
+/// An item waiting to be written. [`encode`] fills in its remaining fields.
 #[derive(Clone, Debug)]
 pub(crate) enum Pending {
-    /// The beginning of a segment.
+    /// The header of a new segment.
     Segment(SegmentHeader),
     /// A record.
     Record {
-        /// Its header, without what is proven and the body's checksum.
+        /// The header, still without `synced` and `body_crc`.
         header: RecordHeader,
-        /// Its body.
         body: Bytes,
     },
 }
 
-/// What the log and the writer both know.
+/// The state shared by the log and the writer.
 #[derive(Debug)]
 pub(crate) struct Shared {
-    /// The bytes that certainly fit, counted since the log was opened. `u64::MAX` while the disk
-    /// has more space.
+    /// The number of bytes guaranteed to fit, measured from when the log was opened. It is
+    /// `u64::MAX` while preallocation succeeds.
     placed_max: AtomicU64,
     stopped: AtomicBool,
 }
@@ -50,7 +49,7 @@ impl Default for Shared {
 }
 
 impl Shared {
-    /// Returns whether the disk lacks space for `placed` bytes, counted since the log was opened.
+    /// Returns true if the disk lacks space for `consumed` bytes, measured like `consumed_max`.
     pub(crate) fn is_full(&self, placed: u64) -> bool {
         self.placed_max.load(Ordering::Acquire) < placed
     }
@@ -68,7 +67,7 @@ impl Shared {
     }
 }
 
-/// A failure, and whether the job may be run again.
+/// An I/O error of a job. The job may be retried unless the error is fatal.
 #[derive(Debug)]
 pub(crate) struct Trouble {
     pub(crate) file: String,
@@ -80,17 +79,17 @@ pub(crate) struct Trouble {
 #[derive(Debug)]
 pub(crate) struct Writer<D: Disk> {
     disk: D,
-    /// Held as long as something may write.
+    /// The directory lock, held for as long as writes are possible.
     _lock: D::Lock,
     options: Options,
     current: Option<Segment<D::File>>,
-    /// The segment after the current one, so that a full disk is noticed before it is needed.
+    /// The next segment, preallocated so that a full disk is detected early.
     spare: Option<Segment<D::File>>,
-    /// A file was made, or taken over from an earlier process, whose name may not be durable yet.
+    /// True if the directory needs a sync, because a segment was created or inherited from an
+    /// earlier process.
     has_new_names: bool,
-    /// The bytes placed since the log was opened, up to the end of the job.
+    /// The disk space consumed since the log was opened, including the current job.
     pub(crate) placed: u64,
-    /// Which segments are there.
     pub(crate) removal: Removal,
     shared: Arc<Shared>,
 }
@@ -100,9 +99,9 @@ pub(crate) struct Writer<D: Disk> {
 struct Segment<F> {
     number: u32,
     file: F,
-    /// Space is reserved up to here.
+    /// The end of the preallocated range.
     allocated: u64,
-    /// Zeros are written up to here.
+    /// The end of the range prefilled with zeros.
     zeroed: u64,
 }
 
@@ -111,7 +110,7 @@ struct Chunk {
     number: u32,
     start: u64,
     bytes: Vec<u8>,
-    /// If it begins its segment: where the segment before ends.
+    /// The end of the previous segment, if this chunk starts a new one.
     previous_end: Option<Position>,
 }
 
@@ -144,8 +143,7 @@ impl<D: Disk> Writer<D> {
         Arc::clone(&self.shared)
     }
 
-    /// Makes everything in `pending` durable, and then writes the marker that says so. Then removes
-    /// the segments before `keep_from`.
+    /// Persists `pending`, writes the marker, and then removes the segments before `keep_from`.
     pub(crate) fn write(
         &mut self,
         pending: &[Pending],
@@ -168,8 +166,8 @@ impl<D: Disk> Writer<D> {
         result
     }
 
-    /// Makes the proof that everything is durable durable too, and in a file of its own: there it
-    /// outlives the loss of the last segment.
+    /// Persists the final marker, and copies it to the seal file. The copy survives the loss of the
+    /// last segment.
     pub(crate) fn seal(&mut self, marker: RecordHeader) -> Result<(), CloseError> {
         let result = self.mark(marker).and_then(|()| self.sync_current()).and_then(|()| {
             let seal = RecordHeader { position: Position::ZERO, ..marker };
@@ -203,14 +201,14 @@ impl<D: Disk> Writer<D> {
             self.has_new_names = false;
         }
         match self.prove(chunks, marker) {
-            // Without space for it, the proof comes with the next job.
+            // If there is no space for the marker, the next job's records provide the proof.
             Err(trouble) if !trouble.is_final => Ok(()),
             result => result,
         }
     }
 
-    /// Removes the segments before `first`, after a write of that `result`. Nothing needs them,
-    /// whatever became of the write; a full disk may get the room that was missing.
+    /// Removes the segments before `first`, unless the write's `result` is fatal. If the disk was
+    /// full, retries the write or the preallocation with the freed space.
     fn remove(
         &mut self,
         first: u32,
@@ -231,8 +229,8 @@ impl<D: Disk> Writer<D> {
         }
     }
 
-    /// Writes markers, now that everything is durable: at the tail, and where segments were left,
-    /// so that the loss of the one that follows is noticed. They become durable by and by.
+    /// Writes markers after a sync: at the tail, and at the end of each finished segment. The
+    /// latter reveal the loss of the following segment. Markers are not synced.
     fn prove(&self, chunks: &[Chunk], marker: RecordHeader) -> Result<(), Trouble> {
         for position in chunks.iter().filter_map(|chunk| chunk.previous_end) {
             if position.offset() > 0 {
@@ -246,7 +244,7 @@ impl<D: Disk> Writer<D> {
         self.mark(marker)
     }
 
-    /// Makes `number` the current segment, and returns the one that was.
+    /// Switches to segment `number`. Returns the previous segment if it is a different one.
     fn enter(&mut self, number: u32) -> Result<Option<Segment<D::File>>, Trouble> {
         if self.current.as_ref().is_some_and(|segment| segment.number == number) {
             return Ok(None);
@@ -266,14 +264,14 @@ impl<D: Disk> Writer<D> {
         Ok(Segment { number, file, allocated, zeroed: 0 })
     }
 
-    /// Gets space for a current segment that ends at `end`, and some ahead.
+    /// Preallocates the current segment up to `end`, and further ahead if possible.
     fn reserve(&mut self, end: u64) -> Result<(), Trouble> {
         let ahead = self.options.ahead_bytes;
         let capacity = self.options.segment_bytes.max(end);
-        // A marker stands behind the last record, wherever that ends.
+        // The last record is always followed by a marker.
         let marker = wide(RECORD_HEADER_BYTES);
         let needed = end + marker;
-        let mut current = self.current.take().expect("a segment was entered");
+        let mut current = self.current.take().expect("a segment is open");
         let comfortable = needed.max((capacity + marker).min(end + ahead / 2));
         let wanted = needed.max((capacity + marker).min(end + ahead));
         let grown = if current.allocated < comfortable {
@@ -292,7 +290,7 @@ impl<D: Disk> Writer<D> {
         Ok(())
     }
 
-    /// Grows a segment to `wanted`, or at least to `needed`; says whether it was the former.
+    /// Extends a segment to `wanted`, or at least to `needed`. Returns true if it reached `wanted`.
     fn grow(
         &self,
         segment: &mut Segment<D::File>,
@@ -315,7 +313,7 @@ impl<D: Disk> Writer<D> {
         Ok(false)
     }
 
-    /// Sees to the segment after `number`; says whether it has its space.
+    /// Creates and preallocates the segment after `number`. Returns false if the disk is full.
     fn prepare_spare(&mut self, number: u32) -> Result<bool, Trouble> {
         let Some(next) = number.checked_add(1) else { return Ok(true) };
         if self.spare.is_none() {
@@ -325,7 +323,7 @@ impl<D: Disk> Writer<D> {
                 Err(trouble) => return Err(trouble),
             }
         }
-        let mut spare = self.spare.take().expect("just made");
+        let mut spare = self.spare.take().expect("the spare was just created");
         let whole = self.options.segment_bytes + wide(RECORD_HEADER_BYTES);
         let wanted = self.options.ahead_bytes.min(whole);
         let grown =
@@ -334,12 +332,13 @@ impl<D: Disk> Writer<D> {
         grown
     }
 
-    /// Writes a chunk, and zeros behind a small one, into which the next ones are written. The
-    /// zeros go page by page: what is written in one piece becomes one large piece of the page
-    /// cache, which would count as written whole each time a small record in it is.
+    /// Writes a chunk. After a small chunk, prefills the space for the next ones with zeros.
+    ///
+    /// The zeros are written page by page. One large write would create a large folio in the page
+    /// cache, and every small record would dirty all of it.
     fn put(&mut self, chunk: &Chunk) -> Result<(), Trouble> {
         let name = segment_name(chunk.number);
-        let segment = self.current.as_mut().expect("a segment was entered");
+        let segment = self.current.as_mut().expect("a segment is open");
         let mut result = segment.file.write_at(&chunk.bytes, chunk.start);
         let end = chunk.end() + wide(RECORD_HEADER_BYTES);
         if segment.zeroed < end && wide(chunk.bytes.len()) <= ZEROED_CHUNK_BYTES_MAX {
@@ -355,30 +354,30 @@ impl<D: Disk> Writer<D> {
     }
 
     fn mark(&self, marker: RecordHeader) -> Result<(), Trouble> {
-        let current = self.current.as_ref().expect("a segment was entered");
-        assert_eq!(current.number, marker.position.segment(), "the marker goes where the tail is");
+        let current = self.current.as_ref().expect("a segment is open");
+        assert_eq!(current.number, marker.position.segment(), "the marker must be at the tail");
         let result = current.file.write_at(&marker.encode(), marker.position.offset());
         result.map_err(|error| self.trouble(&segment_name(current.number), error))
     }
 
     fn sync_current(&self) -> Result<(), Trouble> {
-        let current = self.current.as_ref().expect("a segment was entered");
+        let current = self.current.as_ref().expect("a segment is open");
         let result = current.file.sync_data();
         result.map_err(|error| self.failed(&segment_name(current.number), error))
     }
 
-    /// An error that the job may outlive if it only means a full disk.
+    /// Returns an error that is fatal unless the disk is merely full.
     fn trouble(&self, name: &str, error: io::Error) -> Trouble {
         Trouble { file: self.disk.path_of(name), is_final: !is_full(&error), error }
     }
 
-    /// An error that the job does not outlive, whatever it is.
+    /// Returns an error that is always fatal.
     fn failed(&self, name: &str, error: io::Error) -> Trouble {
         Trouble { file: self.disk.path_of(name), is_final: true, error }
     }
 }
 
-/// Encodes what is pending; consecutive records become one chunk.
+/// Encodes the pending items into one chunk per segment.
 fn encode(pending: &[Pending], synced: Position) -> Vec<Chunk> {
     let mut chunks: Vec<Chunk> = Vec::new();
     for item in pending {
@@ -408,13 +407,14 @@ fn encode(pending: &[Pending], synced: Position) -> Vec<Chunk> {
     chunks
 }
 
-/// How many zeros are written behind a small chunk: later ones then change no extent of the file,
-/// which makes their sync cheaper.
+/// The number of zeros written after a small chunk. Later chunks then change no file extent, which
+/// makes their sync cheaper.
 const ZERO_BYTES: u64 = 256 << 10;
 
-/// In pieces of a page.
+/// The size of one write of zeros.
 const PAGE_BYTES: u64 = 4 << 10;
 static ZEROS: [u8; 4 << 10] = [0; 4 << 10];
 
-/// Beyond this, writing everything twice costs more than it saves.
+/// The largest chunk that is followed by zeros. For larger ones, writing twice costs more than it
+/// saves.
 const ZEROED_CHUNK_BYTES_MAX: u64 = 32 << 10;

@@ -1,4 +1,4 @@
-//! A damaged log is set aside, and the one that takes its place has another directory id.
+//! A damaged log is quarantined, and its replacement has a new directory id.
 
 use quorate_log::{
     Choices, Disk, Identity, Log, MemDisk, OpenError, Recovered, identity, remove_blank,
@@ -7,7 +7,7 @@ use quorate_raft::EntryId;
 
 use crate::model::{IDENTITY, SMALL, block, open, run, state, sync, workload};
 
-/// A log of several segments, damaged in the first that is there.
+/// Returns a log with several segments, the first of which is damaged.
 fn damaged() -> MemDisk {
     let disk = MemDisk::new();
     run(&disk, &workload());
@@ -26,14 +26,14 @@ fn segments(disk: &MemDisk) -> Vec<String> {
     names
 }
 
-/// The id of the directory with another log.
+/// The directory id of the replacement log.
 const NEXT: u64 = IDENTITY.directory + 1;
 
 fn begin_anew(disk: &MemDisk) -> Result<(Log<MemDisk>, Recovered), OpenError> {
     Log::begin_anew(disk.clone(), IDENTITY, NEXT, SMALL)
 }
 
-/// Opens the log of whatever directory this is by now.
+/// Opens the log with the identity that the directory currently has.
 fn open_present(disk: &MemDisk) -> Result<(Log<MemDisk>, Recovered), OpenError> {
     let present = identity(disk).unwrap().expect("there is an identity");
     Log::open(disk.clone(), present, SMALL)
@@ -57,10 +57,10 @@ fn an_empty_log_takes_the_place_of_a_damaged_one() {
     let (log, _) = begin_anew(&disk).unwrap();
     assert_eq!((log.last(), directory(&disk)), (EntryId::ZERO, NEXT));
     let kept: Vec<_> = set_aside(&disk).into_iter().map(|(_, content)| content).collect();
-    assert!(before.iter().all(|segment| kept.contains(segment)), "all of it is still there");
+    assert!(before.iter().all(|segment| kept.contains(segment)), "all segments are kept");
     drop(log);
 
-    // It is an ordinary log from here on.
+    // The replacement is an ordinary log.
     let (mut log, _) = open_present(&disk).unwrap();
     log.append(Some(state(7, 2)), &[block(1, 7, 2, 10, 1)]);
     assert!(sync(&mut log));
@@ -70,7 +70,7 @@ fn an_empty_log_takes_the_place_of_a_damaged_one() {
     assert_eq!((log.last(), recovered.hard_state), (last, state(7, 2)));
 }
 
-/// Wherever it is cut short, the member does not come back under its former id.
+/// The member never restarts with its old id, regardless of when the crash happens.
 #[test]
 fn a_crash_on_the_way_costs_nothing_but_the_beginning() {
     let disk = damaged();
@@ -94,13 +94,13 @@ fn a_crash_on_the_way_costs_nothing_but_the_beginning() {
             };
             let (log, _) = opened.unwrap();
             assert_eq!((log.last(), directory(&crashed)), (EntryId::ZERO, NEXT));
-            assert!(set_aside(&crashed).len() > 1, "cut {cut}, seed {seed}: what was there stays");
+            assert!(set_aside(&crashed).len() > 1, "cut {cut}, seed {seed}: old files are kept");
         }
     }
-    assert!(unfinished > 20, "only {unfinished} were cut short");
+    assert!(unfinished > 20, "only {unfinished} were interrupted");
 }
 
-/// The end of a log and its marker are damaged: only the seal tells that there was more.
+/// Returns a log whose last record and marker are erased. Only the seal proves the loss.
 fn damaged_at_its_end() -> MemDisk {
     let disk = MemDisk::new();
     let (mut log, _) = open(&disk).unwrap();
@@ -112,19 +112,19 @@ fn damaged_at_its_end() -> MemDisk {
     let segment = segments(&disk).remove(0);
     let mut bytes = disk.content(&segment).unwrap();
     let end = bytes.iter().rposition(|byte| *byte != 0).unwrap();
-    // Record and marker are 64 bytes each, and the body is some 60.
+    // The record header and the marker have 64 bytes each, and the body has about 60.
     bytes[end - 130..].fill(0);
     disk.set_content(&segment, bytes);
     assert!(matches!(open(&disk), Err(OpenError::Damaged { .. })));
     let unsealed = disk.fork();
     unsealed.remove("sealed").unwrap();
     let (log, _) = open(&unsealed).unwrap();
-    assert_eq!(log.last().index.value(), 3, "without the seal an entry is missed by nobody");
+    assert_eq!(log.last().index.value(), 3, "without the seal the loss is not detected");
     disk.crash(&mut Choices::first())
 }
 
-/// A process is killed on the way, the next one goes on with what the page cache has, and then the
-/// power fails.
+/// A process is killed during the quarantine. The next one resumes from the page cache, and then
+/// the power fails.
 #[test]
 fn a_log_that_is_being_set_aside_does_not_come_back_without_its_end() {
     let sound = damaged_at_its_end();
@@ -174,12 +174,12 @@ fn only_a_blank_log_makes_room_for_another_member() {
     log.append(Some(state(1, 1)), &[block(1, 1, 1, 10, 5)]);
     sync(&mut log);
     drop(log);
-    assert!(!remove_blank(&disk).unwrap(), "an entry is there");
+    assert!(!remove_blank(&disk).unwrap(), "the log has an entry");
     assert_eq!(identity(&disk).unwrap(), Some(other));
 }
 
-/// Version 0.1.0 marked the hard state of a member that had lost its disk. Only the last hard state
-/// counts.
+/// Version 0.1.0 flagged the hard state of a member that had lost its disk. Only the last hard
+/// state matters.
 #[test]
 fn a_log_that_may_lack_a_vote_is_refused() {
     for (place, is_refused) in [(0, false), (1, true)] {

@@ -1,4 +1,4 @@
-//! Blocks: what was built is what is read, and no bytes make the parser panic.
+//! Blocks round-trip through their encoding, and no input makes the parser panic.
 
 use bytes::Bytes;
 use proptest::prelude::*;

@@ -15,20 +15,20 @@ fn id(term: u64, index: u64) -> EntryId {
     EntryId::new(Term::new(term), Index::new(index))
 }
 
-/// Entries of six segments, 900 bytes each, so that segments hold two.
+/// Returns steps that append records of about 900 bytes, so that a segment holds two.
 fn filled(term: u64, first: u64, count: u64) -> Vec<Step> {
     let filled = |index| [Append(vec![entries(index, term, 1, 800, index)]), Sync];
     (first..first + count).flat_map(filled).collect()
 }
 
-/// Compactions of several segments at once, of few, of none; over openings; while writes wait.
+/// Returns steps that compact zero, one or many segments, across restarts and with pending writes.
 fn compactions() -> Vec<Step> {
     let mut steps = vec![Append(vec![Change::State(state(1, 1))]), Sync];
     steps.extend(filled(1, 1, 7));
-    // Nothing waits but the removals.
+    // Only the removals are pending.
     steps.extend([Compact(5), Sync, Compact(5), Sync]);
     steps.extend([Append(vec![Change::State(state(2, 0)), entries(8, 2, 2, 300, 8)]), Sync]);
-    // One segment more; its removal comes with a write.
+    // One job both writes and removes a further segment.
     steps.extend([Append(vec![entries(10, 2, 1, 10, 9)]), Compact(7), Sync, Reopen]);
     steps.extend(filled(2, 11, 3));
     steps.extend([Compact(13), Close, Compact(13), Sync]);
@@ -37,13 +37,13 @@ fn compactions() -> Vec<Step> {
     steps
 }
 
-/// Entries are replaced over the ends of segments, so that some segments begin after entries that
-/// count no more.
+/// Returns steps that replace entries across segment boundaries, so that some segment headers name
+/// replaced entries.
 fn conflicts() -> Vec<Step> {
     let mut steps = filled(1, 1, 7);
     steps.extend([Append(vec![Change::State(state(2, 1)), entries(4, 2, 2, 300, 20)]), Sync]);
     steps.extend(filled(2, 6, 3));
-    // From before a segment that was begun after the conflict, too.
+    // The second conflict also crosses into a segment that was started after the first.
     steps.extend([Append(vec![Change::State(state(3, 1)), entries(5, 3, 4, 100, 21)]), Sync]);
     steps.extend([Compact(4), Sync]);
     steps.extend([Append(vec![entries(9, 3, 1, 900, 22), entries(10, 3, 1, 900, 23)]), Sync]);
@@ -52,7 +52,7 @@ fn conflicts() -> Vec<Step> {
     steps
 }
 
-/// Resets to later entries, to earlier ones, of a lower term; then compactions up to them.
+/// Returns steps that reset to later entries, earlier entries and lower terms, and then compact.
 fn resets() -> Vec<Step> {
     let mut steps = filled(4, 1, 5);
     steps.push(Append(vec![
@@ -61,7 +61,7 @@ fn resets() -> Vec<Step> {
         entries(21, 5, 2, 100, 30),
     ]));
     steps.extend([Sync, Compact(20), Sync]);
-    // A log that is longer than the snapshot; the reset comes into a segment of its own.
+    // The log extends past the snapshot, and the reset starts a new segment.
     steps.extend(filled(5, 23, 4));
     steps.extend([Append(vec![Change::Reset(id(5, 24))]), Reopen]);
     steps
@@ -69,7 +69,7 @@ fn resets() -> Vec<Step> {
     steps.push(Sync);
     steps.extend([Append(vec![entries(26, 6, 1, 700, 32), entries(27, 6, 1, 700, 33)]), Sync]);
     steps.extend([Compact(25), Sync, Compact(26), Close]);
-    // Twice, and nothing in between.
+    // Two resets follow each other directly.
     steps.push(Append(vec![Change::State(state(7, 1)), Change::Reset(id(6, 40))]));
     steps.extend([Append(vec![Change::Reset(id(7, 41))]), Sync, Compact(41), Sync]);
     steps.extend([Append(vec![entries(42, 7, 2, 40, 34)]), Sync]);
@@ -79,19 +79,19 @@ fn resets() -> Vec<Step> {
 #[test]
 fn every_crash_point_of_compactions_recovers() {
     let crashes = crash_everywhere(&compactions(), 128);
-    assert!(crashes > 3000, "only {crashes} crashes were tried out");
+    assert!(crashes > 3000, "only {crashes} crashes were tested");
 }
 
 #[test]
 fn every_crash_point_of_compactions_after_conflicts_recovers() {
     let crashes = crash_everywhere(&conflicts(), 128);
-    assert!(crashes > 3000, "only {crashes} crashes were tried out");
+    assert!(crashes > 3000, "only {crashes} crashes were tested");
 }
 
 #[test]
 fn every_crash_point_of_resets_recovers() {
     let crashes = crash_everywhere(&resets(), 128);
-    assert!(crashes > 3000, "only {crashes} crashes were tried out");
+    assert!(crashes > 3000, "only {crashes} crashes were tested");
 }
 
 #[test]
@@ -116,8 +116,8 @@ fn the_scripts_remove_segments() {
 
 #[test]
 fn a_removal_by_a_process_that_was_killed_leaves_no_gap() {
-    // It removes a segment and ends before it syncs the directory. The next one removes another:
-    // the power may then keep the second removal and lose the first.
+    // One process removes a segment and exits before it syncs the directory. The next process
+    // removes another. A power failure must not keep the second removal and lose the first.
     for skip in 0..4 {
         let disk = MemDisk::new();
         run(&disk, &filled(1, 1, 9));
@@ -158,10 +158,10 @@ fn a_failed_sync_of_a_compacted_log_is_not_forgotten_by_the_next_process() {
     assert!(!sync(&mut log));
     drop(log);
     let (log, _) = open(&disk).unwrap();
-    assert_eq!(log.last(), id(2, 12), "the page cache shows it");
+    assert_eq!(log.last(), id(2, 12), "the page cache holds the write");
     let held = Held::of(&log, u64::MAX);
     let (log, _) = open(&disk.crash(&mut Choices::first())).unwrap();
-    assert_eq!(Held::of(&log, u64::MAX), held, "what an open log showed was not durable");
+    assert_eq!(Held::of(&log, u64::MAX), held, "the recovered log was not durable");
 }
 
 #[test]
@@ -183,7 +183,7 @@ fn a_reset_that_is_torn_leaves_what_was_there() {
             assert_eq!(Held::of(&log, u64::MAX).entries, before.entries);
         } else {
             assert_eq!(recovered.base, id(1, 50));
-            assert_eq!(recovered.hard_state, state(2, 1), "what was before the reset is there");
+            assert_eq!(recovered.hard_state, state(2, 1), "earlier records survive");
         }
         bases.push(recovered.base.index.value());
         check_memberships(&log, &recovered.memberships);

@@ -1,4 +1,4 @@
-//! Damage of a log that begins later is noticed as that of a whole one.
+//! Damage is detected in a compacted log just as in a complete one.
 
 use quorate_log::{Disk, Identity, Log, MemDisk, OpenError};
 use quorate_raft::{EntryId, Index, Term};
@@ -6,8 +6,8 @@ use quorate_raft::{EntryId, Index, Term};
 use crate::model::{Held, IDENTITY, SMALL, block, open, state, sync};
 use crate::rot::{copy, expect_all_or_refusal, expect_loss_noticed, flip_bytes, segments};
 
-/// A log that was reset, compacted and closed in order: segments 6 to 8. The first begins after
-/// entry 10, holds entry 11, and goes on after entry 9.
+/// Returns a cleanly closed, compacted log with segments 6 to 8. Segment 6 starts with entry 11,
+/// followed by a reset to entry 9.
 fn compacted() -> (MemDisk, Held) {
     let disk = MemDisk::new();
     let (mut log, _) = open(&disk).unwrap();
@@ -60,7 +60,7 @@ fn lost_and_cut_segments_of_a_compacted_log_are_noticed() {
 
 #[test]
 fn a_first_segment_without_any_record_is_damage() {
-    // Nothing behind it proves it, but it is only ever first when it holds something.
+    // No later data proves the damage, but compaction never leaves an empty first segment.
     let (disk, _) = compacted();
     let names = segments(&disk);
     for name in &names[1..] {
@@ -84,7 +84,7 @@ fn a_compacted_log_is_not_made_up_again_without_its_identity() {
     disk.remove("identity").unwrap();
     let error = open(&disk).unwrap_err();
     assert!(matches!(error, OpenError::Damaged { .. }), "{error}");
-    // Nor if all that is left is a reset in the first segment.
+    // The same holds if the log contains only a reset.
     let disk = MemDisk::new();
     let (mut log, _) = open(&disk).unwrap();
     log.reset(EntryId::new(Term::new(9), Index::new(9)));
@@ -106,7 +106,7 @@ fn a_first_segment_of_another_member_is_refused() {
 
 #[test]
 fn a_first_segment_that_follows_nothing_is_damage() {
-    // The end of the segment before: in another segment, or where no record can end.
+    // Set `previous_end` to a wrong segment, or to an offset at which no record can end.
     for (offset, value) in [(44, 4), (44, 6), (44, 0), (40, 0)] {
         let (disk, _) = compacted();
         let name = segments(&disk).remove(0);
@@ -128,7 +128,7 @@ fn a_reset_that_makes_no_sense_is_damage_and_an_unknown_kind_is_later() {
         log.reset(EntryId::new(Term::new(9), Index::new(9)));
         log.close().unwrap();
         let name = segments(&disk).remove(0);
-        // Behind the segment's header and the record of the opening.
+        // The reset follows the segment header and the `Opened` record.
         change(&disk, &name, 192, 64, |bytes| {
             assert_eq!(bytes[8], 5);
             assert_eq!(bytes[48..64], [9, 0, 0, 0, 0, 0, 0, 0, 9, 0, 0, 0, 0, 0, 0, 0]);
@@ -147,19 +147,19 @@ fn a_block_before_the_base_of_a_reset_is_damage() {
     log.append(None, [&block(10, 9, 2, 8, 1)]);
     log.close().unwrap();
     let name = segments(&disk).remove(0);
-    // The segment's header, the record of the opening, the reset.
+    // The block follows the segment header, the `Opened` record and the reset.
     change(&disk, &name, 256, 64, |bytes| bytes[48] = 9);
     let error = open(&disk).unwrap_err();
     assert!(matches!(error, OpenError::Damaged { offset: 256, .. }), "{error}");
     assert!(error.to_string().contains("does not continue"), "{error}");
 }
 
-/// Changes a header of `length` bytes and makes its checksum right.
+/// Edits a header of `length` bytes and recomputes its checksum.
 fn change(disk: &MemDisk, name: &str, at: usize, length: usize, edit: impl FnOnce(&mut [u8])) {
     let mut bytes = disk.content(name).unwrap();
     let header = &mut bytes[at..at + length];
     edit(header);
-    // Where the checksum is, and where what it covers begins.
+    // These are the offsets of the checksum and of the range it covers.
     let (crc, from) = if length == 64 { (4, 8) } else { (8, 12) };
     let sum = crc32c::crc32c(&header[from..]);
     header[crc..crc + 4].copy_from_slice(&sum.to_le_bytes());

@@ -1,4 +1,4 @@
-//! Logs that begin later: what they hold, what they give back, and how that fails.
+//! Compaction and reset: the remaining entries, the removal of segments, and failures.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
@@ -16,7 +16,7 @@ fn id(term: u64, index: u64) -> EntryId {
     EntryId::new(Term::new(term), Index::new(index))
 }
 
-/// A log of entries 1 to `count` of term 1; segment `n` holds the entries `2n - 1` and `2n`.
+/// Returns a log with entries 1 to `count` in term 1. Segment `n` holds entries `2n - 1` and `2n`.
 fn filled(count: u64) -> (Log<MemDisk>, MemDisk) {
     let disk = MemDisk::new();
     let options = Options { cache_bytes: 0, ..SMALL };
@@ -29,14 +29,14 @@ fn filled(count: u64) -> (Log<MemDisk>, MemDisk) {
     (log, disk)
 }
 
-/// The numbers of the segments that hold something.
+/// Returns the numbers of the non-empty segments.
 fn written(disk: &MemDisk) -> Vec<u64> {
     let mut names = segments(disk);
     names.retain(|name| disk.content(name).unwrap().iter().any(|&byte| byte != 0));
     names.iter().map(|name| u64::from_str_radix(&name[4..20], 16).unwrap()).collect()
 }
 
-/// What the next job removes, and when it syncs the directory.
+/// Runs the next job, and returns its removals and directory syncs in order.
 fn removals(log: &mut Log<MemDisk>, disk: &MemDisk) -> Vec<String> {
     let before = disk.operations().len();
     assert!(sync(log));
@@ -55,7 +55,7 @@ fn a_compacted_log_begins_with_a_segment() {
     let (mut log, disk) = filled(9);
     assert_eq!(written(&disk), [1, 2, 3, 4, 5]);
     log.compact(Index::new(1));
-    assert_eq!(log.base(), EntryId::ZERO, "entry 2 is needed, so segment 1 is");
+    assert_eq!(log.base(), EntryId::ZERO, "entry 2 still needs segment 1");
     assert!(log.begin_sync().is_none());
     log.compact(Index::new(5));
     assert_eq!(log.base(), id(1, 4));
@@ -83,7 +83,7 @@ fn a_compacted_log_begins_with_a_segment() {
     assert_eq!(log.fit(Index::new(4), 9, 9999), (0, 0));
     assert_eq!(log.fit(Index::new(5), 2, 9999), (2, 2 * 821));
 
-    // The next life begins there, too.
+    // The base is the same after reopening.
     log.close().unwrap();
     let (log, recovered) = open(&disk).unwrap();
     assert_eq!(recovered.base, id(1, 4));
@@ -103,7 +103,7 @@ fn compaction_goes_on_from_compaction() {
     assert!(log.begin_sync().is_none(), "there is nothing more to remove");
     log.compact(Index::new(9));
     assert_eq!(log.base(), id(1, 8), "the segment that is being written stays");
-    // Comes while a job is out.
+    // Compact while a job is in progress.
     log.append(None, [&block(10, 1, 1, 800, 10), &block(11, 2, 1, 800, 11)]);
     let job = log.begin_sync().unwrap();
     log.compact(Index::new(9));
@@ -115,12 +115,12 @@ fn compaction_goes_on_from_compaction() {
     assert!(job.is_none());
     log.compact(Index::new(11));
     assert_eq!(log.base(), id(1, 10));
-    assert_eq!(removals(&mut log, &disk), ["5.seg", "sync"], "what came before is durable");
+    assert_eq!(removals(&mut log, &disk), ["5.seg", "sync"], "earlier removals are durable");
     drop(log);
     let (mut log, recovered) = open(&disk).unwrap();
     assert_eq!(recovered.base, id(1, 10));
     assert_eq!(recovered.runs, [Run { term: Term::new(2), count: 1 }]);
-    // A new life, which knows nothing of what was synced before.
+    // The new incarnation does not know about earlier syncs.
     log.append(None, [&block(12, 2, 2, 700, 12)]);
     assert!(sync(&mut log));
     log.compact(Index::new(13));
@@ -131,14 +131,14 @@ fn compaction_goes_on_from_compaction() {
 #[test]
 fn replaced_entries_keep_no_segment() {
     let (mut log, disk) = filled(9);
-    // Segment 6 begins after entry 9, which then no longer counts.
+    // Segment 6 starts after an entry that is then replaced.
     log.append(Some(state(2, 1)), [&block(10, 1, 1, 800, 10)]);
     log.append(None, [&block(11, 1, 1, 100, 11), &block(7, 2, 3, 40, 12)]);
     assert!(sync(&mut log));
     log.compact(Index::new(6));
     assert_eq!(log.base(), id(1, 6));
     log.compact(Index::new(7));
-    assert_eq!(log.base(), id(2, 7), "nothing is known of what was before");
+    assert_eq!(log.base(), id(2, 7), "earlier entries are unknown");
     assert_eq!(log.term_at(Index::new(6)), None);
     let held = Held::of(&log, u64::MAX);
     assert_eq!(held.entries.len(), 2);
@@ -171,7 +171,7 @@ fn a_reset_log_goes_on_after_the_snapshot() {
     log.compact(Index::new(20));
     assert!(sync(&mut log));
     assert_eq!(written(&disk), [3]);
-    // The header of the next segment names the base where there is no later entry.
+    // If no entry follows the base, the next segment header names the base.
     log.reset(id(3, 30));
     log.append(Some(state(4, 0)), []);
     log.append(None, [&block(31, 4, 1, 1900, 41)]);
@@ -229,7 +229,7 @@ fn a_first_segment_may_begin_with_an_opening_or_without() {
     for left in [40, 400] {
         let disk = MemDisk::new();
         let (mut log, _) = open(&disk).unwrap();
-        // Segment header, opening, header and entry of the block: `left` bytes before its end.
+        // Allow for all headers, so that the block ends `left` bytes before the segment does.
         log.append(None, [&block(1, 1, 1, 2048 - left - 128 - 64 - 64 - 21, 1)]);
         log.close().unwrap();
         let (mut log, _) = open(&disk).unwrap();
@@ -249,7 +249,7 @@ fn a_first_segment_may_begin_with_an_opening_or_without() {
     }
 }
 
-/// What the owner does wrong with a log of 5 entries, which then panics.
+/// Applies `misuse` to a log with 5 entries and returns the panic message.
 fn panics(misuse: impl FnOnce(&mut Log<MemDisk>)) -> String {
     let (mut log, _) = filled(5);
     let panic = catch_unwind(AssertUnwindSafe(|| misuse(&mut log))).unwrap_err();
@@ -258,7 +258,7 @@ fn panics(misuse: impl FnOnce(&mut Log<MemDisk>)) -> String {
 
 #[test]
 fn bugs_of_the_owner_are_told() {
-    let not_durable = "what is compacted must be durable";
+    let not_durable = "compacted entries must be durable";
     let said = panics(|log| {
         log.append(None, [&block(6, 1, 1, 800, 6)]);
         log.compact(Index::new(6));
@@ -279,7 +279,7 @@ fn bugs_of_the_owner_are_told() {
         log.compact(Index::new(4));
         log.reset(id(1, 3));
     });
-    assert_eq!(said, "a snapshot older than the log's beginning");
+    assert_eq!(said, "the snapshot is older than the base");
     let said = panics(|log| {
         log.reset(EntryId::ZERO);
     });
@@ -309,8 +309,8 @@ fn a_disk_that_stays_full_loses_no_removal() {
     log.append(None, [&block(6, 1, 1, 900, 6)]);
     disk.fail_always(OperationKind::Write, Fault::Full);
     let job = log.begin_sync().unwrap();
-    let Err(SyncFailure::Full { job, .. }) = job.run() else { panic!("it is full") };
-    assert_eq!(written(&disk)[0], 3, "what is removed does not depend on the write");
+    let Err(SyncFailure::Full { job, .. }) = job.run() else { panic!("the disk must be full") };
+    assert_eq!(written(&disk)[0], 3, "removal does not depend on the write");
     let (early, _) = open(&disk.crash(&mut Choices::first())).unwrap();
     assert_eq!((early.base(), early.last()), (id(1, 4), id(1, 5)));
     disk.recover();
@@ -322,13 +322,13 @@ fn a_disk_that_stays_full_loses_no_removal() {
 #[test]
 fn a_segment_that_is_not_durable_is_no_beginning() {
     let (mut log, disk) = filled(10);
-    // Begins a segment, after an entry that is durable.
+    // This starts a new segment after a durable entry.
     log.append(None, [&block(11, 1, 1, 800, 11)]);
     log.compact(Index::new(10));
     assert_eq!(log.base(), id(1, 8));
     disk.fail_always(OperationKind::Write, Fault::Full);
     let job = log.begin_sync().unwrap();
-    let Err(SyncFailure::Full { job, .. }) = job.run() else { panic!("it is full") };
+    let Err(SyncFailure::Full { job, .. }) = job.run() else { panic!("the disk must be full") };
     assert_eq!(written(&disk)[0], 5);
     let (early, _) = open(&disk.crash(&mut Choices::last())).unwrap();
     assert_eq!((early.base(), early.last()), (id(1, 8), id(1, 10)));
@@ -362,10 +362,10 @@ fn what_cannot_be_removed_is_tried_again() {
         log.compact(Index::new(8));
         disk.fail(OperationKind::Remove, 2, fault);
         log.append(None, [&block(10, 1, 1, 100, 10)]);
-        assert!(sync(&mut log), "the log goes on");
+        assert!(sync(&mut log), "the log keeps working");
         assert_eq!(written(&disk), [3, 4, 5]);
         assert!(log.has_leftovers());
-        // It does not wait for that all the time.
+        // The removal is not retried until the next compaction.
         assert!(log.begin_sync().is_none());
         log.append(None, [&block(11, 1, 1, 100, 11)]);
         assert_eq!(removals(&mut log, &disk), [""; 0]);
@@ -380,7 +380,7 @@ fn what_cannot_be_removed_is_tried_again() {
 
 #[test]
 fn what_is_gone_already_is_no_obstacle() {
-    // An attempt that failed, or an administrator, removed it.
+    // An operator, or an attempt that reported an error, has removed the segment.
     let (mut log, disk) = filled(5);
     log.compact(Index::new(4));
     disk.remove("log-0000000000000001.seg").unwrap();
@@ -395,7 +395,7 @@ fn a_removal_that_is_not_durable_is_not_outlived() {
         log.compact(Index::new(4));
         disk.fail(OperationKind::SyncDir, skip, Fault::Io);
         assert!(!sync(&mut log));
-        assert!(log.is_stopped(), "no later sync of the directory can be believed");
+        assert!(log.is_stopped(), "no later sync of the directory can be trusted");
         drop(log);
         let mut choices = Choices::first();
         loop {
@@ -411,18 +411,18 @@ fn a_removal_that_is_not_durable_is_not_outlived() {
 
 #[derive(Clone, Debug)]
 enum Action {
-    /// Appends entries: how far back from the end, how many, how long, whether in a new term.
+    /// Appends `count` entries of `length` bytes, replacing the last `back` entries.
     Append {
         back: u64,
         count: u64,
         length: usize,
         is_new_term: bool,
     },
-    /// Compacts up to so many entries before the last durable one.
+    /// Compacts up to `back` entries before the last durable one.
     Compact {
         back: u64,
     },
-    /// Resets to so many entries beyond the last, or before it.
+    /// Resets to the last index plus `ahead` minus `back`.
     Reset {
         back: u64,
         ahead: u64,
@@ -481,7 +481,7 @@ proptest! {
                 }
                 Action::Compact { back } => {
                     let through = log.last().index.value().saturating_sub(back);
-                    // Durable as it is: in both, and nothing that waits replaces it.
+                    // Only durable entries may be compacted.
                     prop_assert!(sync(&mut log));
                     durable = model.clone();
                     covered = covered.max(Index::new(through));

@@ -1,7 +1,7 @@
-//! The log survives a crash at every operation on the disk, whatever the crash leaves.
+//! The log survives every outcome of a crash at every disk operation.
 //!
-//! The history of a log is a list of changes, one record each. After a crash it must hold the
-//! result of a prefix of them that contains everything reported durable, and go on working.
+//! The history of a log is a list of changes, one per record. After a crash, the log must reflect a
+//! prefix that includes all changes reported as durable. It must also remain usable.
 
 use crate::model::{
     Change, Held, History, IDENTITY, Step, block, open, run, state, sync, workload,
@@ -14,12 +14,11 @@ const SEEDS: u64 = 48;
 #[test]
 fn every_crash_point_recovers_to_a_prefix() {
     let crashes = crash_everywhere(&workload(), 1024);
-    assert!(crashes > 1500, "only {crashes} crashes were tried out");
+    assert!(crashes > 1500, "only {crashes} crashes were tested");
 }
 
-/// Runs steps once for each operation on the disk, up to there, and lets the log recover from what
-/// a crash leaves: in every way if there are no more than `ways_max`, else in some. Says how many
-/// crashes that were.
+/// Crashes the workload at each disk operation and checks recovery. Tries all outcomes of a crash,
+/// or a sample if there are more than `ways_max`. Returns the number of crashes.
 pub fn crash_everywhere(steps: &[Step], ways_max: u64) -> u64 {
     let disk = MemDisk::new();
     let history = run(&disk, steps);
@@ -42,7 +41,8 @@ fn every_crash_point_of_a_recovery_recovers() {
     crash_recovery_everywhere(&workload(), 5);
 }
 
-/// As [`crash_everywhere`] in some ways, and lets each recovery crash at each operation, too.
+/// Works like [`crash_everywhere`] with sampled outcomes, and also crashes each recovery at each
+/// operation.
 pub fn crash_recovery_everywhere(steps: &[Step], seeds: u64) {
     let disk = MemDisk::new();
     run(&disk, steps);
@@ -69,9 +69,8 @@ pub fn crash_recovery_everywhere(steps: &[Step], seeds: u64) {
 
 #[test]
 fn a_dropped_tail_never_comes_back() {
-    // Two records in one write; the sector of the first is lost, the second arrives. What is then
-    // written in the place of the first has its length, so the second lies where the next record
-    // would, sound, and at its place.
+    // One write holds two records, and only the second survives. New records then exactly fill the
+    // space of the first. The old second record now looks like their valid successor.
     let disk = MemDisk::new();
     let (mut log, _) = open(&disk).unwrap();
     log.append(Some(state(1, 1)), &[]);
@@ -91,7 +90,7 @@ fn a_dropped_tail_never_comes_back() {
             if !recovered.notes.is_empty() {
                 dropped += 1;
             }
-            // The record of the opening is 64 bytes long; make up for it.
+            // Allow for the 64 bytes of the `Opened` record.
             log.append(None, &[block(1, 1, 1, 500 - 64, 3)]);
             assert!(sync(&mut log));
             let last = log.last();
@@ -110,7 +109,7 @@ fn a_dropped_tail_never_comes_back() {
 
 #[test]
 fn a_dropped_tail_never_comes_back_behind_a_large_write() {
-    // As above, but too large for the zeros behind the record of the opening to wipe the second.
+    // Here the first record is so large that prefilling with zeros does not erase the second.
     let options = Options { segment_bytes: 1 << 20, ..Options::default() };
     let open = |disk: &MemDisk| Log::open(disk.clone(), IDENTITY, options).unwrap();
     let disk = MemDisk::new();
@@ -123,7 +122,7 @@ fn a_dropped_tail_never_comes_back_behind_a_large_write() {
     for seed in 0..15 {
         let crashed = disk.crash(&mut Choices::seeded(seed));
         let (mut log, recovered) = open(&crashed);
-        assert_eq!(log.last().index, Index::ZERO, "600 sectors never arrive all");
+        assert_eq!(log.last().index, Index::ZERO, "some of 600 sectors are always lost");
         dropped += recovered.notes.len();
         log.append(None, &[block(1, 1, 1, 300_000 - 64, 3)]);
         assert!(sync(&mut log));
@@ -136,8 +135,8 @@ fn a_dropped_tail_never_comes_back_behind_a_large_write() {
 
 #[test]
 fn a_dropped_segment_never_comes_back() {
-    // The first record of a write is lost, the segment begun after it arrives. Then other records
-    // end just where that segment claims to continue.
+    // The first record of a write is lost, but the segment after it survives. New records then end
+    // exactly at that segment's `previous_end`.
     let disk = MemDisk::new();
     let (mut log, _) = open(&disk).unwrap();
     log.append(None, &[block(1, 1, 1, 500, 1), block(2, 1, 1, 1500, 2)]);
@@ -165,8 +164,8 @@ fn a_dropped_segment_never_comes_back() {
 
 #[test]
 fn a_failed_sync_is_not_forgotten_by_the_next_process() {
-    // The system forgets that the pages are dirty, but still shows them. The process stops; the
-    // next one reads them, and must not take them for durable.
+    // After a failed sync, the kernel marks the pages as clean but keeps them cached. The next
+    // process reads them and must not assume that they are durable.
     let disk = MemDisk::new();
     let (mut log, _) = open(&disk).unwrap();
     log.append(Some(state(1, 1)), &[block(1, 1, 2, 300, 1)]);
@@ -175,13 +174,13 @@ fn a_failed_sync_is_not_forgotten_by_the_next_process() {
     assert!(log.is_stopped());
     drop(log);
     let (log, recovered) = open(&disk).unwrap();
-    assert_eq!(recovered.hard_state, state(1, 1), "the page cache shows it");
+    assert_eq!(recovered.hard_state, state(1, 1), "the page cache holds the write");
     let held = Held::of(&log, u64::MAX);
     let (log, _) = open(&disk.crash(&mut Choices::first())).unwrap();
-    assert_eq!(Held::of(&log, u64::MAX), held, "what an open log showed was not durable");
+    assert_eq!(Held::of(&log, u64::MAX), held, "the recovered log was not durable");
 }
 
-/// Lets `check` see the disk after crashes of all kinds at this moment.
+/// Calls `check` with many possible outcomes of a crash.
 fn crash_in_many_ways(
     disk: &MemDisk,
     cut: usize,
@@ -208,7 +207,7 @@ fn crash_in_many_ways(
     SEEDS + 2
 }
 
-/// Opens a crashed disk; checks what is there; goes on; crashes again and checks that.
+/// Checks the recovered log, appends to it, crashes it again and checks the result.
 fn check_recovery(crashed: &MemDisk, history: &History, seed: u64) {
     let (mut log, recovered) = open(crashed).unwrap_or_else(|error| panic!("seed {seed}: {error}"));
     let held = Held::of(&log, 700);
@@ -225,11 +224,11 @@ fn check_recovery(crashed: &MemDisk, history: &History, seed: u64) {
     assert_eq!(recovered.hard_state, held.hard_state);
     check_recovered(&recovered, &held);
 
-    // An open log is durable as it stands.
+    // Everything in a newly opened log is durable.
     let (again, _) = open(&crashed.crash(&mut Choices::first())).unwrap();
     assert_eq!(Held::of(&again, u64::MAX), held, "seed {seed}: not durable after opening");
 
-    // It goes on where it stands, over a torn write of its own, too.
+    // The log accepts appends and survives another torn write.
     let next = log.last().index.value() + 1;
     let term = held.hard_state.term.value().max(log.last().term.value()) + 1;
     let mut changes =
@@ -239,7 +238,7 @@ fn check_recovery(crashed: &MemDisk, history: &History, seed: u64) {
     for change in &changes {
         model.apply(change);
     }
-    assert_eq!(Held::of(&log, 64), model, "seed {seed}: wrong after going on");
+    assert_eq!(Held::of(&log, 64), model, "seed {seed}: wrong after further appends");
     changes = vec![Change::Entries(block(next + 1, term, 1, 700, 78))];
     crate::model::append(&mut log, &changes);
     crashed.fail(OperationKind::SyncData, 0, Fault::Power);

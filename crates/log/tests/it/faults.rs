@@ -27,30 +27,30 @@ fn a_full_disk_is_noticed_before_it_is_used_up() {
     let disk = MemDisk::new();
     let (mut log, _) = open(&disk).unwrap();
     assert_eq!(log.room(), Room::Enough);
-    // So much that what is left at last, to the byte, is less than the reserve.
+    // With this limit, the space left at the end is just below the reserve.
     disk.limit_space(Some(2800));
     let mut index = 1;
     while log.room() == Room::Enough {
         log.append(None, &[block(index, 1, 1, 100, index)]);
-        assert!(sync(&mut log), "proposals that were taken are written");
+        assert!(sync(&mut log), "accepted proposals are written");
         index += 1;
         assert!(index < 100, "it never became full");
     }
     assert!(index > 10);
-    // What is left serves a vote.
+    // The reserve still holds a vote.
     log.append(Some(state(2, 3)), &[]);
     assert!(sync(&mut log), "there is a reserve");
     assert_eq!(log.room(), Room::Full);
-    // Reads go on, and so does the next process.
+    // Reading and reopening still work.
     let held = Held::of(&log, u64::MAX);
     drop(log);
     let (mut log, recovered) = open(&disk).unwrap();
     assert_eq!(recovered.hard_state, state(2, 3));
     assert_eq!(Held::of(&log, u64::MAX), held);
     assert_eq!(log.room(), Room::Full);
-    // Nothing waits; trying again does not help until there is space.
+    // Retrying the preallocation has no effect until space is freed.
     let job = log.begin_allocate().unwrap();
-    assert!(log.begin_allocate().is_none(), "a job is out");
+    assert!(log.begin_allocate().is_none(), "a job is in progress");
     log.finish_sync(job.run().unwrap());
     assert_eq!(log.room(), Room::Full);
     disk.limit_space(None);
@@ -75,14 +75,13 @@ fn entries_leave_space_for_a_vote_on_a_full_disk() {
             assert!(sync(&mut log), "{space} B of space: entry {index}");
         }
         assert_eq!(log.room(), Room::Full, "{space} B of space");
-        // A record without a body: a quarter of the reserve is just that here.
+        // A quarter of this reserve holds exactly one record without a body.
         log.append(Some(state(2, 2)), &[]);
         assert!(sync(&mut log), "{space} B of space: a vote");
     }
 }
 
-/// Behind the last record of a segment stands its marker. It has its space before the segment is
-/// full, wherever the records of the segment end.
+/// The space for the marker after a segment's last record is always preallocated.
 #[test]
 fn what_is_taken_before_the_disk_is_full_is_written_wherever_segments_end() {
     for first in (4..200).step_by(4) {
@@ -102,7 +101,7 @@ fn what_is_taken_before_the_disk_is_full_is_written_wherever_segments_end() {
     }
 }
 
-/// What was appended since the last job has taken its part of what is left.
+/// Pending appends reduce the available space.
 #[test]
 fn what_waits_is_counted_before_it_is_written() {
     let mut counted = 0;
@@ -112,7 +111,7 @@ fn what_waits_is_counted_before_it_is_written() {
         disk.limit_space(Some(0));
         for index in 1..=synced {
             log.append(None, &[block(index, 1, 1, 20, index)]);
-            assert!(sync(&mut log), "proposals that were taken are written");
+            assert!(sync(&mut log), "accepted proposals are written");
         }
         if log.room() == Room::Full {
             break;
@@ -125,7 +124,7 @@ fn what_waits_is_counted_before_it_is_written() {
         }
         if log.room() == Room::Full {
             counted += 1;
-            assert!(sync(&mut log), "nothing was taken after the reserve was reached");
+            assert!(sync(&mut log), "nothing was accepted after the reserve was reached");
             assert_eq!(log.room(), Room::Full);
         }
     }
@@ -138,7 +137,7 @@ fn a_job_that_finds_the_disk_full_runs_again() {
         let disk = MemDisk::new();
         let (mut log, _) = open(&disk).unwrap();
         disk.limit_space(Some(space));
-        // Over three segments.
+        // The job spans three segments.
         log.append(Some(state(1, 1)), &[block(1, 1, 2, 900, 1), block(3, 1, 1, 1500, 2)]);
         log.append(None, &[block(4, 1, 2, 700, 3)]);
         let job = log.begin_sync().unwrap();
@@ -152,11 +151,11 @@ fn a_job_that_finds_the_disk_full_runs_again() {
         };
         assert_eq!(log.room(), Room::Full);
         let durable = log.durable();
-        // What comes meanwhile waits for the next job, and may replace what is on its way.
+        // Later appends wait for the next job, and may replace entries of the current one.
         log.append(Some(state(2, 0)), &[block(4, 2, 1, 30, 4)]);
         assert!(log.begin_sync().is_none());
         let job = expect_full(job);
-        // A crash now loses all of it or a part; nothing was acknowledged.
+        // A crash may now lose any of these entries, since none was acknowledged.
         let crashed = disk.crash(&mut Choices::seeded(space));
         let (early, _) = open(&crashed).unwrap();
         assert!(early.last().index <= Index::new(5));
@@ -204,7 +203,7 @@ fn no_failure_of_a_write_or_sync_is_outlived() {
             };
             assert!(matches!(failure, SyncFailure::Failed { .. }), "{kind:?} {skip}");
             assert!(log.is_stopped());
-            // The disk is sound again; the log takes part in nothing any more all the same.
+            // The disk works again, but the log stays stopped.
             log.append(None, &[block(1, 2, 1, 8, 3)]);
             assert!(log.begin_sync().is_none());
             assert!(log.begin_allocate().is_none());
@@ -217,7 +216,7 @@ fn no_failure_of_a_write_or_sync_is_outlived() {
 
 #[test]
 fn a_sync_that_says_full_is_not_run_again() {
-    // Some file systems find out only then. What they wrote by then is unknown.
+    // Some file systems report a full disk only at the sync. Durability is then unknown.
     for kind in [OperationKind::SyncData, OperationKind::SyncDir] {
         let disk = MemDisk::new();
         let (mut log, _) = open(&disk).unwrap();
@@ -255,7 +254,7 @@ fn creation_on_a_failing_disk_can_be_tried_again() {
             let disk = MemDisk::new();
             disk.fail(operation.kind, u64::try_from(skip).unwrap(), fault);
             match open(&disk) {
-                // Of a full disk no more is needed than there is.
+                // Creation may succeed if only an optional step ran out of space.
                 Ok(_) => assert_eq!(fault, Fault::Full, "{operation:?}"),
                 Err(OpenError::Io { .. } | OpenError::Full { .. }) => {}
                 Err(error) => panic!("{operation:?}: {error}"),
@@ -273,7 +272,7 @@ fn closing_waits_for_its_job() {
     log.append(None, &[block(1, 1, 1, 8, 1)]);
     let job = log.begin_sync();
     assert!(matches!(log.close(), Err(CloseError::JobUnderWay)));
-    // As long as the job may write, nobody else may.
+    // The directory stays locked while the job can still write.
     let error = open(&disk).unwrap_err();
     assert!(matches!(error, OpenError::Locked { .. }), "{error}");
     drop(job);

@@ -1,4 +1,4 @@
-//! The log from outside: against a naive model, through crashes, damage and failing disks.
+//! Tests of the public API against a naive model, with crashes, damage and failing disks.
 #![expect(clippy::unwrap_used, reason = "a test may panic")]
 #![expect(unreachable_pub, reason = "a test program has no users")]
 

@@ -1,4 +1,4 @@
-//! What the disk in memory does to those who use it, one story for each fault.
+//! The in-memory disk, with one test for each kind of fault.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -10,7 +10,7 @@ use crate::model::{Held, block, open, sync};
 const SECTOR: usize = MemDisk::SECTOR_BYTES;
 const WIDE_SECTOR: u64 = 512;
 
-/// A durable file of some sectors, each filled with its number.
+/// Creates a durable file in which each sector is filled with its number.
 fn disk_with(sectors: u8) -> (MemDisk, MemFile) {
     let disk = MemDisk::unrecorded();
     let file = disk.create("file").unwrap();
@@ -34,17 +34,17 @@ fn read(file: &MemFile, offset: u64, length: usize) -> io::Result<Vec<u8>> {
     Ok(buffer)
 }
 
-/// The first byte of each sector, as a process sees it.
+/// Returns the first visible byte of each sector.
 fn seen(disk: &MemDisk) -> Vec<u8> {
     disk.content("file").unwrap().chunks(SECTOR).map(|sector| sector[0]).collect()
 }
 
-/// The same after the worst crash.
+/// Returns the first byte of each sector after the worst crash.
 fn durable(disk: &MemDisk) -> Vec<u8> {
     seen(&disk.crash(&mut Choices::first()))
 }
 
-/// The same after every possible crash.
+/// Returns the first byte of each sector for every possible crash.
 fn crashes(disk: &MemDisk) -> BTreeSet<Vec<u8>> {
     let mut choices = Choices::first();
     let mut found = BTreeSet::new();
@@ -79,8 +79,8 @@ fn of_what_was_not_synced_a_crash_leaves_any_version_of_each_sector() {
     assert_eq!(disk.crash_ways(), 6);
     let expected = [[0, 1], [0, 7], [7, 1], [7, 7], [8, 1], [8, 7]];
     assert_eq!(crashes(&disk), expected.map(Vec::from).into());
-    assert_eq!(seen(&disk), [8, 7], "a crash leaves the disk it happens to alone");
-    // A part of a sector is a version of the whole of it.
+    assert_eq!(seen(&disk), [8, 7], "a crash does not change the original disk");
+    // A partial write creates a version of the whole sector.
     file.sync_data().unwrap();
     file.write_at(&[9; 2], 510).unwrap();
     for crashed in [Choices::first(), Choices::last()].map(|mut choices| disk.crash(&mut choices)) {
@@ -88,7 +88,7 @@ fn of_what_was_not_synced_a_crash_leaves_any_version_of_each_sector() {
         assert!(content[..510].iter().all(|&byte| byte == 8));
         assert!(matches!(content[510..SECTOR], [8, 8] | [9, 9]));
     }
-    // So it is with the length; what was never written is zero.
+    // The length may also be kept or lost. Unwritten bytes are zero.
     file.sync_data().unwrap();
     file.allocate(3 * WIDE_SECTOR).unwrap();
     assert!(disk.unsynced());
@@ -103,8 +103,8 @@ fn a_failed_sync_forgets_what_was_written() {
     file.sync_data().unwrap_err();
     file.sync_data().unwrap();
     assert_eq!((seen(&disk), durable(&disk)), (vec![7, 7], vec![0, 1]));
-    assert!(disk.unsynced(), "nothing waits, and yet a crash would lose it");
-    // What is written again is kept.
+    assert!(disk.unsynced(), "a crash would lose the dropped write");
+    // A rewritten sector can become durable.
     write(&file, 1, 8, 1);
     assert_eq!(crashes(&disk), [vec![0, 1], vec![0, 8]].into());
     file.sync_data().unwrap();
@@ -122,7 +122,7 @@ fn rot_is_seen_at_once_and_survives_every_crash() {
     assert_eq!(crashes(&disk), [vec![0, 0x81], vec![0, 0x87]].into());
     file.sync_data().unwrap();
     assert_eq!(durable(&disk), [0, 0x87]);
-    // It is the last thing that happened to the byte, not the last that can.
+    // A write repairs the byte.
     write(&file, 1, 9, 1);
     assert_eq!(seen(&disk), [0, 9]);
     // Space that was never written rots too.
@@ -145,8 +145,8 @@ fn a_broken_sector_cannot_be_read_until_it_is_written() {
     assert_eq!(read(&file, 3 * WIDE_SECTOR, 2 * SECTOR).unwrap(), [3; SECTOR]);
     read(&file, WIDE_SECTOR - 1, 2).unwrap_err();
     read(&file, 2 * WIDE_SECTOR + 511, 1).unwrap_err();
-    assert_eq!(seen(&disk), [0, 1, 2, 3], "whoever looks from outside sees it");
-    // A crash does not help, a write does, and leaves the rest of the sector as it was.
+    assert_eq!(seen(&disk), [0, 1, 2, 3], "`content` ignores broken sectors");
+    // The fault survives a crash. A write repairs it and preserves the rest of the sector.
     let crashed = disk.crash(&mut Choices::last());
     let file = crashed.open("file").unwrap();
     read(&file, WIDE_SECTOR, SECTOR).unwrap_err();
@@ -155,7 +155,7 @@ fn a_broken_sector_cannot_be_read_until_it_is_written() {
     read(&file, WIDE_SECTOR, SECTOR + 1).unwrap_err();
     crashed.recover();
     assert_eq!(read(&file, 2 * WIDE_SECTOR, 2).unwrap(), [2, 2]);
-    // The other disk is another disk.
+    // The original disk is independent, and replacing the content repairs it.
     disk.set_content("file", vec![5; 4 * SECTOR]);
     assert_eq!(read(&disk.open("file").unwrap(), 0, 4 * SECTOR).unwrap(), [5; 4 * SECTOR]);
 }
@@ -167,15 +167,15 @@ fn a_lost_write_leaves_stale_sectors() {
     disk.fail(OperationKind::Write, 0, Fault::Io);
     file.write_at(&[6; 2 * SECTOR], 2 * WIDE_SECTOR).unwrap_err();
     write(&file, 3, 7, 1);
-    // Neither the failed one nor the first good one, but this.
+    // The failed write is ignored and one successful write is skipped, so this one is lost.
     write(&file, 0, 8, 5);
     write(&file, 1, 9, 1);
     file.sync_data().unwrap();
     assert_eq!(seen(&disk), [8, 9, 8, 8, 8]);
-    // The file is as long as it should be, and what was written before or after is there.
+    // The length is correct, and the earlier and later writes are durable.
     assert_eq!(crashes(&disk), [vec![0, 9, 6, 7, 0]].into());
     assert!(disk.unsynced());
-    // No sync brings it back, only another write.
+    // Only another write makes the lost sector durable.
     file.sync_data().unwrap();
     assert_eq!(durable(&disk), [0, 9, 6, 7, 0]);
     file.write_at(&[1], 100).unwrap();
@@ -196,7 +196,7 @@ fn a_misdirected_write_lands_elsewhere() {
     assert!(!disk.unsynced());
     let content = disk.content("file").unwrap();
     assert_eq!(disk.crash(&mut Choices::first()).content("file").unwrap(), content);
-    // Two sectors further, and cut in the same way.
+    // The data lands exactly two sectors further.
     let expected = [[7; 512], [1; 512], [2; 512], [3; 512]].concat();
     assert_eq!(content[..1280], expected[..1280]);
     assert_eq!(content[1280..1792], [9; 512]);
@@ -209,15 +209,15 @@ fn a_misdirected_write_stays_in_the_file() {
     disk.misdirect_write(0, WIDE_SECTOR);
     write(&file, 3, 7, 1);
     assert_eq!(seen(&disk), [7, 1, 2, 3]);
-    // The right place is not a wrong one.
+    // The correct offset is skipped.
     disk.misdirect_write(0, 4 * WIDE_SECTOR);
     write(&file, 3, 8, 1);
     assert_eq!(seen(&disk), [8, 1, 2, 3]);
-    // What makes the file longer lands in what there was, and makes it longer all the same.
+    // An extending write lands within the old length, and still extends the file.
     disk.misdirect_write(0, 3 * WIDE_SECTOR);
     write(&file, 4, 9, 2);
     assert_eq!(seen(&disk), [8, 9, 9, 3, 0, 0]);
-    // Where there is no other place, another write goes astray.
+    // If a write fits nowhere else, the next one is misdirected.
     disk.misdirect_write(0, WIDE_SECTOR);
     write(&file, 0, 5, 6);
     write(&file, 0, 6, 1);
@@ -243,7 +243,7 @@ fn what_always_fails_fails_until_the_recovery() {
     write(&file, 0, 9, 1);
     file.sync_data().unwrap();
     assert_eq!(durable(&disk), [9, 8]);
-    // Power that always fails fails once and for all.
+    // A power failure affects all kinds of operations.
     disk.fail_always(OperationKind::Read, Fault::Power);
     read(&file, 0, 1).unwrap_err();
     file.sync_data().unwrap_err();
@@ -267,7 +267,7 @@ fn a_recovery_ends_all_faults_and_keeps_the_content() {
     assert_eq!(read(&file, 0, 1).unwrap(), [7]);
     file.sync_data().unwrap();
     assert_eq!(seen(&disk), [7, 8, 8, 8]);
-    assert_eq!(durable(&disk), [0, 8, 8, 8], "what was lost stays lost");
+    assert_eq!(durable(&disk), [0, 8, 8, 8], "the lost write stays lost");
     // Only a crash ends a power failure.
     disk.cut_power_after(0);
     disk.recover();
@@ -328,7 +328,7 @@ fn whatever_a_crash_could_lose_is_unsynced() {
     file.sync_data().unwrap();
     write(&file, 0, 7, 1);
     assert!(disk.unsynced());
-    // What has no name any more is lost for good.
+    // Unsynced writes to a removed file do not matter.
     disk.remove("file").unwrap();
     disk.sync_dir().unwrap();
     assert!(!disk.unsynced());
@@ -381,7 +381,7 @@ fn a_log_notices_that_its_disk_lost_a_write() {
     assert!(sync(&mut log));
     disk.lose_write(0);
     log.append(None, &[block(2, 1, 1, 600, 2)]);
-    assert!(sync(&mut log), "the disk says that all is well");
+    assert!(sync(&mut log), "the disk reports success");
     log.append(None, &[block(3, 1, 1, 600, 3)]);
     assert!(sync(&mut log));
     assert_eq!(Held::of(&log, u64::MAX).entries.len(), 3);

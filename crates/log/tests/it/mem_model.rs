@@ -1,4 +1,4 @@
-//! The disk in memory against a naive one, through everything that can be done to both.
+//! Compares the in-memory disk with a naive model under random operations and faults.
 
 use std::collections::BTreeMap;
 
@@ -9,7 +9,7 @@ use crate::mem_naive::{Fate, Naive, place_astray};
 
 const SECTOR: usize = MemDisk::SECTOR_BYTES;
 
-/// Something done to the disk; files are meant by the order in which handles were got.
+/// An operation or fault. Files are numbered in the order in which their handles were opened.
 #[derive(Clone, Debug)]
 enum Step {
     Create(u8),
@@ -66,7 +66,7 @@ fn wide(number: usize) -> u64 {
     number.try_into().unwrap()
 }
 
-/// The disk, the naive one, and the handles of both.
+/// The disk, its model, and the open handles of both.
 #[derive(Default)]
 struct Both {
     disk: MemDisk,

@@ -1,4 +1,4 @@
-//! A disk as naive as can be: two images of each file, and a copy of every version of every sector.
+//! A naive model of a disk: two images of each file, and a copy of every version of every sector.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -6,7 +6,6 @@ use quorate_log::{Choices, MemDisk};
 
 const SECTOR: usize = MemDisk::SECTOR_BYTES;
 
-/// What becomes of a write.
 #[derive(Clone, Copy, Debug)]
 pub enum Fate {
     Good,
@@ -15,11 +14,10 @@ pub enum Fate {
     Half,
 }
 
-/// A file.
 #[derive(Clone, Debug, Default)]
 pub struct File {
     pub seen: Vec<u8>,
-    /// What a crash leaves if it loses everything but the length.
+    /// The content after a crash that loses all unsynced writes but keeps the length.
     pub durable: Vec<u8>,
     pub length_durable: usize,
     pub versions: BTreeMap<usize, Vec<Vec<u8>>>,
@@ -106,7 +104,7 @@ impl File {
     }
 }
 
-/// Goes from place to place in the file as it was, and not to the right one.
+/// Returns the offset of a misdirected write, by enumerating all offsets at which it fits.
 pub fn place_astray(by: usize, offset: usize, bytes: usize, length: usize) -> Option<usize> {
     let places = (offset % SECTOR..).step_by(SECTOR).take_while(|at| at + bytes <= length);
     let places: Vec<usize> = places.collect();
@@ -115,7 +113,7 @@ pub fn place_astray(by: usize, offset: usize, bytes: usize, length: usize) -> Op
     tried.find(|&&place| place != offset).copied()
 }
 
-/// A changed name: what goes, and what comes.
+/// A directory change: the name removed and the name added.
 pub type NameChange = (Option<String>, Option<(String, usize)>);
 
 /// A directory.
@@ -128,7 +126,7 @@ pub struct Naive {
 }
 
 impl Naive {
-    /// The file of a name; made if there is none.
+    /// Returns the file called `name`, and creates it if it is missing.
     pub fn make(&mut self, name: &str) -> usize {
         let new = self.files.len();
         let at = self.find(name).unwrap_or(new);

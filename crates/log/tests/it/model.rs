@@ -5,7 +5,6 @@ use quorate_log::{
 };
 use quorate_raft::{EntryId, HardState, Index, NodeId, Term};
 
-/// Whose log it is.
 pub const IDENTITY: Identity = Identity { cluster: 0xc1, member: 0x11, directory: 0xd1 };
 
 /// Small sizes, so that a few records fill a segment.
@@ -17,13 +16,12 @@ pub const SMALL: Options =
 pub enum Change {
     /// A term and vote.
     State(HardState),
-    /// The log goes on after another entry.
+    /// A reset to a new base.
     Reset(EntryId),
-    /// Entries.
     Entries(Block),
 }
 
-/// What a log holds.
+/// The contents of a log.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Held {
     /// The term and vote.
@@ -35,7 +33,7 @@ pub struct Held {
 }
 
 impl Held {
-    /// What a log holds after some changes.
+    /// Returns the contents after `changes`.
     pub fn after(changes: &[Change]) -> Self {
         let mut held = Self::default();
         for change in changes {
@@ -44,7 +42,6 @@ impl Held {
         held
     }
 
-    /// Makes a change.
     pub fn apply(&mut self, change: &Change) {
         match change {
             Change::State(state) => self.hard_state = *state,
@@ -60,7 +57,7 @@ impl Held {
         }
     }
 
-    /// The same without the entries up to `base`; none if it has no such entry.
+    /// Returns the contents without the entries up to `base`, or `None` if `base` is unknown.
     pub fn begun_after(&self, base: EntryId) -> Option<Self> {
         if base == self.base {
             return Some(self.clone());
@@ -69,13 +66,13 @@ impl Held {
         Some(Self { base, entries: self.entries[at + 1..].to_vec(), ..*self })
     }
 
-    /// All that can be read of a log, in parts of `bytes_max`.
+    /// Reads the whole log in pieces of `bytes_max`.
     pub fn of<D: Disk>(log: &Log<D>, bytes_max: u64) -> Self {
         let base = log.base();
         let mut held = Self { hard_state: log.hard_state(), base, entries: Vec::new() };
         let mut next = base.index.next();
         while next <= log.last().index {
-            let blocks = log.read(next, log.last().index.next(), bytes_max).expect("sound");
+            let blocks = log.read(next, log.last().index.next(), bytes_max).expect("the log is valid");
             assert!(!blocks.is_empty(), "a read returns something");
             for block in &blocks {
                 assert_eq!(block.first(), next, "blocks follow one another");
@@ -94,7 +91,7 @@ impl Held {
     }
 }
 
-/// A block of `count` entries whose bodies are `length` long and tell `number`.
+/// Returns a block of `count` entries whose bodies have `length` bytes and encode `number`.
 pub fn block(first: u64, term: u64, count: u64, length: usize, number: u64) -> Block {
     let mut builder = BlockBuilder::new();
     for at in 0..count {
@@ -112,8 +109,8 @@ pub fn block(first: u64, term: u64, count: u64, length: usize, number: u64) -> B
     builder.finish(Index::new(first), Term::new(term))
 }
 
-/// A term, with a vote for member `vote` unless that is 0. Members with odd numbers have directory
-/// ids.
+/// Returns a hard state with a vote for member `vote`, unless that is 0. Odd-numbered members have
+/// directory ids.
 pub fn state(term: u64, vote: u64) -> HardState {
     let member = NodeId::new(vote).in_directory(vote % 2 * u64::MAX);
     HardState { term: Term::new(term), vote: (vote > 0).then_some(member) }
@@ -124,24 +121,24 @@ pub fn state(term: u64, vote: u64) -> HardState {
 pub enum Step {
     /// One append with these changes: at most one state, then at most one reset, then entries.
     Append(Vec<Change>),
-    /// What was synced is forgotten up to an index.
+    /// A compaction up to a durable index.
     Compact(u64),
-    /// Everything that waits becomes durable.
+    /// A sync of all pending changes.
     Sync,
-    /// The log is dropped and opened again; what was not synced is still in the page cache.
+    /// The log is dropped and reopened. Unsynced writes stay in the page cache.
     Reopen,
-    /// The log is closed in order and opened again.
+    /// The log is closed cleanly and reopened.
     Close,
 }
 
-/// What was done to a log until the power failed.
+/// The changes made to a log before the power failed.
 #[derive(Clone, Debug, Default)]
 pub struct History {
     /// All changes appended.
     pub changes: Vec<Change>,
-    /// How many of them are reported durable.
+    /// The number of changes reported as durable.
     pub acknowledged: usize,
-    /// Up to where the log was told that a snapshot has the entries.
+    /// The highest index passed to a compaction or reset.
     pub covered: Index,
 }
 
@@ -150,7 +147,6 @@ pub fn open(disk: &MemDisk) -> Result<(Log<MemDisk>, Recovered), OpenError> {
     Log::open(disk.clone(), IDENTITY, SMALL)
 }
 
-/// Appends changes.
 pub fn append<D: Disk>(log: &mut Log<D>, changes: &[Change]) {
     let mut hard_state = None;
     let mut reset = None;
@@ -171,12 +167,12 @@ pub fn append<D: Disk>(log: &mut Log<D>, changes: &[Change]) {
     }
 }
 
-/// Makes everything durable that waits; false if the disk fails.
+/// Persists all pending changes. Returns false if the disk fails.
 pub fn sync<D: Disk>(log: &mut Log<D>) -> bool {
     let Some(job) = log.begin_sync() else { return true };
     let sequence = job.sequence();
     let Ok(synced) = job.run() else { return false };
-    assert_eq!(log.finish_sync(synced), sequence, "a job makes durable what it took");
+    assert_eq!(log.finish_sync(synced), sequence, "a job persists its whole batch");
     true
 }
 
@@ -213,7 +209,7 @@ pub fn run(disk: &MemDisk, steps: &[Step]) -> History {
                     history.acknowledged = history.changes.len();
                 } else {
                     drop(log);
-                    // What was never begun to be written is gone with the process.
+                    // Pending changes are lost when the process exits.
                     history.changes.truncate(history.acknowledged);
                 }
                 match open(disk) {
@@ -226,7 +222,7 @@ pub fn run(disk: &MemDisk, steps: &[Step]) -> History {
     history
 }
 
-/// Conflicts, rotations, small and large blocks, several openings.
+/// Returns a workload with conflicts, segment rotations, small and large blocks, and restarts.
 pub fn workload() -> Vec<Step> {
     use Step::{Append, Close, Reopen, Sync};
     let entries = |first, term, count, length, number| {
@@ -244,7 +240,7 @@ pub fn workload() -> Vec<Step> {
         Append(vec![Change::State(state(3, 3)), entries(7, 3, 1, 10, 5)]),
         Sync,
         Reopen,
-        // Larger than a sector, then over the end of the segment.
+        // These blocks exceed a sector, and then cross the end of the segment.
         Append(vec![entries(8, 3, 2, 500, 6)]),
         Sync,
         Append(vec![entries(10, 3, 1, 300, 7), entries(11, 3, 1, 300, 8)]),
@@ -253,7 +249,7 @@ pub fn workload() -> Vec<Step> {
         Close,
         Append(vec![Change::State(state(5, 1)), entries(3, 5, 1, 5, 10)]),
         Sync,
-        // Larger than a segment.
+        // This block is larger than a segment.
         Append(vec![entries(4, 5, 3, 800, 11)]),
         Sync,
         Append(vec![entries(7, 5, 1, 20, 12)]),

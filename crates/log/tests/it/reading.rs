@@ -1,4 +1,4 @@
-//! Reading, fitting and terms against the naive model, with caches of every size.
+//! Compares `read`, `fit` and `term_at` with the naive model, for several cache sizes.
 
 use proptest::prelude::*;
 use quorate_log::{Log, MemDisk, Options, ReadError};
@@ -8,7 +8,7 @@ use crate::model::{Change, Held, IDENTITY, SMALL, append, block, open, state, sy
 
 #[derive(Clone, Debug)]
 enum Action {
-    /// Appends entries: how far back from the end, how many, how long, whether in a new term.
+    /// Appends `count` entries of `length` bytes, replacing the last `back` entries.
     Append {
         back: u64,
         count: u64,
@@ -53,7 +53,7 @@ proptest! {
                     let last = log.last().index.value();
                     let first = last - back.min(last) + 1;
                     let before = log.term_at(Index::new(first - 1)).unwrap().value();
-                    // What replaces entries is of a later term.
+                    // Entries are only replaced by entries of a later term.
                     let later = log.last().term.value() + 1;
                     let is_new = is_new_term || first <= last || before == 0;
                     let term = if is_new { later } else { before };
@@ -90,7 +90,7 @@ fn check(log: &Log<MemDisk>, model: &Held, is_cached: bool, bytes_max: u64) {
             assert!(count >= 1 && count <= count_max);
             assert!(bytes <= bytes_max || count == 1);
             let end = at + usize::try_from(count).unwrap();
-            assert!(end <= lengths.len(), "more fits than there is");
+            assert!(end <= lengths.len(), "the result extends past the last entry");
             if is_cached {
                 assert_eq!(bytes, lengths[at..end].iter().sum::<u64>());
                 let more = lengths.get(end).is_some_and(|next| bytes + next <= bytes_max);
@@ -103,7 +103,7 @@ fn check(log: &Log<MemDisk>, model: &Held, is_cached: bool, bytes_max: u64) {
 #[test]
 fn fitting_is_exact_in_the_cache() {
     let (mut log, _) = Log::open(MemDisk::new(), IDENTITY, Options::default()).unwrap();
-    // 30, 30, 30 and 121, 121 bytes.
+    // The entries have 30, 30, 30, 121 and 121 bytes.
     log.append(None, &[block(1, 1, 3, 9, 1), block(4, 2, 2, 100, 2)]);
     let fit = |first, count_max, bytes_max| log.fit(Index::new(first), count_max, bytes_max);
     assert_eq!(fit(1, 100, 10_000), (5, 332));
@@ -143,7 +143,7 @@ fn recovery_hands_over_runs_and_memberships() {
     let (mut log, recovered) = open(&disk).unwrap();
     assert!(recovered.created);
     assert_eq!(recovered.incarnation, 1);
-    // Memberships are the first entries of blocks 1 and 6 and the last of block 6: see `block`.
+    // Entries 1, 2 and 7 are memberships; see `block`.
     log.append(Some(state(4, 2)), &[block(1, 1, 1, 8, 1), block(2, 3, 6, 8, 6)]);
     log.append(None, &[block(5, 4, 1, 8, 3)]);
     log.close().unwrap();
@@ -162,13 +162,13 @@ fn recovery_hands_over_runs_and_memberships() {
 #[test]
 fn one_job_is_out_at_a_time() {
     let (mut log, _) = open(&MemDisk::new()).unwrap();
-    assert!(log.begin_sync().is_none(), "nothing waits");
+    assert!(log.begin_sync().is_none(), "nothing is pending");
     let first = log.append(Some(state(1, 1)), &[]);
     let job = log.begin_sync().unwrap();
     let second = log.append(None, &[block(1, 1, 1, 8, 1)]);
-    assert!(log.begin_sync().is_none(), "a job is out");
+    assert!(log.begin_sync().is_none(), "a job is in progress");
     assert!(first < second);
-    assert_eq!(log.finish_sync(job.run().unwrap()), first, "what came later is not durable");
+    assert_eq!(log.finish_sync(job.run().unwrap()), first, "later appends are not durable");
     let job = log.begin_sync().unwrap();
     assert_eq!(log.finish_sync(job.run().unwrap()), second);
     assert_eq!(log.durable(), log.appended());

@@ -1,5 +1,5 @@
-//! The log on the file system of the operating system.
-#![expect(clippy::disallowed_methods, reason = "looks at the files from outside")]
+//! The log on a real file system.
+#![expect(clippy::disallowed_methods, reason = "the tests inspect the files directly")]
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
@@ -67,7 +67,7 @@ fn what_is_compacted_gives_its_space_back() {
         assert!(sync(&mut log));
     }
     let held = Held::of(&log, 1000);
-    // Files that have no name any more, but are open.
+    // This lists the open files, including deleted ones.
     let open_files = || {
         let links = fs::read_dir("/proc/self/fd").unwrap();
         let targets = links.filter_map(|link| fs::read_link(link.unwrap().path()).ok());
@@ -84,7 +84,7 @@ fn what_is_compacted_gives_its_space_back() {
     let left = fs::read_dir(directory.path())
         .unwrap()
         .filter(|file| file.as_ref().unwrap().path().extension().is_some_and(|end| end == "seg"));
-    assert!(left.count() <= 3, "two that hold something, and the one ahead");
+    assert!(left.count() <= 3, "two segments and a spare remain");
     log.close().unwrap();
     let (log, recovered) = open(directory.path(), IDENTITY).unwrap();
     assert_eq!(recovered.base, base);

@@ -1,5 +1,5 @@
-//! Damage of what was durable is noticed: a log opens with all that was in it, or it refuses and
-//! names file and offset. Wrong data is never returned, nor less than there was.
+//! Damage to durable data is detected. A log either opens with all its data, or fails with an error
+//! that names the file and offset.
 
 use crate::model::{Held, IDENTITY, SMALL, block, open, run, state, sync, workload};
 use quorate_log::{
@@ -26,7 +26,7 @@ fn flipped_bytes_of_a_log_of_many_segments_are_noticed() {
     flip_bytes(&disk, &held, 11);
 }
 
-/// Flips every `stride`th byte of every file, each in a disk of its own.
+/// Flips a bit in every `stride`th byte of every file, each time on a fresh copy of the disk.
 pub fn flip_bytes(disk: &MemDisk, held: &Held, stride: usize) {
     let mut refused = 0;
     for name in disk.list().unwrap() {
@@ -83,7 +83,7 @@ fn a_damaged_record_below_the_cache_is_never_returned() {
 #[test]
 fn stale_and_misdirected_sectors_are_noticed() {
     const SECTOR: usize = MemDisk::SECTOR_BYTES;
-    // Every state in which a sync left the disk.
+    // Collect the state of the disk after each step.
     let steps = workload();
     let versions: Vec<MemDisk> = (0..steps.len())
         .map(|count| {
@@ -104,7 +104,7 @@ fn stale_and_misdirected_sectors_are_noticed() {
                 old.resize(old.len().max(end), 0);
                 replacements.push(old[start..end].to_vec());
             }
-            // The next sector, the one before, and those of the first segment.
+            // Also try the neighbouring sectors and the first two of the file.
             for from in [start + SECTOR, start.saturating_sub(SECTOR), 0, SECTOR] {
                 if let Some(other) = sound.get(from..from + (end - start)) {
                     replacements.push(other.to_vec());
@@ -178,8 +178,8 @@ fn a_lost_segment_is_noticed_without_closing_in_order() {
     }
 }
 
-/// A log without its first segment cannot know that it was not compacted, but says where it begins:
-/// the owner has no snapshot up to there. A log without another segment does not open.
+/// Checks a log that has lost a segment. Losing the first one looks like a compaction, so the
+/// caller must detect it from the base. Losing any other segment must prevent opening.
 pub fn expect_loss_noticed(lost: &MemDisk, held: &Held, name: &str, is_first: bool) {
     if is_first {
         let (log, recovered) = open(lost).unwrap();
@@ -202,7 +202,7 @@ fn a_vote_written_to_the_wrong_place_is_noticed() {
     drop(log);
     let name = segments(&disk).remove(0);
     let mut bytes = disk.content(&name).unwrap();
-    // The record without a vote lies behind the segment's header and the record of the opening.
+    // The record without a vote follows the segment header and the `Opened` record.
     bytes.copy_within(192..256, 256);
     disk.set_content(&name, bytes);
     let error = open(&disk).unwrap_err();
@@ -227,7 +227,7 @@ fn a_lost_identity_is_not_made_up_again() {
     disk.remove("identity").unwrap();
     let error = open(&disk).unwrap_err();
     assert!(matches!(error, OpenError::Damaged { .. }), "{error}");
-    // Even if there is only one segment.
+    // The same holds for a log with only one segment.
     let disk = MemDisk::new();
     let (mut log, _) = open(&disk).unwrap();
     log.append(Some(state(1, 1)), &[]);
@@ -250,7 +250,7 @@ fn no_log_is_made_up_where_snapshots_lie() {
         let files: Vec<_> = disk.files().into_iter().map(|(name, _)| name).collect();
         assert_eq!(files, [format!("{name}{ending}")], "nothing was made");
     }
-    // What others put there is no reason to refuse.
+    // Unrelated files are ignored.
     let disk = MemDisk::new();
     for name in ["notes.snap", "snapshot-10-2.snap", "lost+found"] {
         disk.set_content(name, b"whatever".to_vec());
@@ -282,11 +282,11 @@ fn the_last_write_is_proven_as_soon_as_its_marker_is_there() {
     assert!(sync(&mut log));
     drop(log);
     let name = segments(&disk).remove(0);
-    // The system wrote the marker by itself.
+    // The kernel has written the marker back.
     expect_last_damaged(&disk.crash(&mut Choices::last()), &name, |result| {
         assert!(matches!(result, Err(OpenError::Damaged { .. })), "{result:?}");
     });
-    // The documented window: a power failure before that, and damage to the very last write.
+    // This is the documented limit: the marker is lost, and the last write is damaged.
     expect_last_damaged(&disk.crash(&mut Choices::first()), &name, |result| {
         let (log, recovered) = result.unwrap();
         assert_eq!(log.last(), EntryId::ZERO);
@@ -297,16 +297,16 @@ fn the_last_write_is_proven_as_soon_as_its_marker_is_there() {
 
 type Opened = Result<(Log<MemDisk>, quorate_log::Recovered), OpenError>;
 
-/// Flips a bit of the first block and opens.
+/// Flips a bit of the first block and opens the log.
 fn expect_last_damaged(disk: &MemDisk, name: &str, check: impl FnOnce(Opened)) {
     let mut bytes = disk.content(name).unwrap();
-    // Header of the segment, record of the opening, header of the record.
+    // Skip the segment header, the `Opened` record and the block's record header.
     bytes[128 + 64 + 64] ^= 1;
     disk.set_content(name, bytes);
     check(open(disk));
 }
 
-/// A log with all that the workload leaves, closed in order.
+/// Returns a cleanly closed log that has run the workload.
 fn closed_log() -> (MemDisk, Held) {
     let disk = MemDisk::new();
     run(&disk, &workload());
@@ -319,7 +319,7 @@ fn closed_log() -> (MemDisk, Held) {
     (disk, held)
 }
 
-/// A disk with the same files.
+/// Returns a disk with the same files.
 pub fn copy(disk: &MemDisk) -> MemDisk {
     let copy = MemDisk::new();
     for name in disk.list().unwrap() {
@@ -328,16 +328,16 @@ pub fn copy(disk: &MemDisk) -> MemDisk {
     copy
 }
 
-/// The segments, in order.
+/// Returns the segment names in order.
 pub fn segments(disk: &MemDisk) -> Vec<String> {
     disk.list().unwrap().into_iter().filter(|name| name.ends_with(".seg")).collect()
 }
 
-/// Whether the log refuses to open; if not, it must hold everything.
+/// Returns true if opening fails. Otherwise checks that the log is complete.
 pub fn expect_all_or_refusal(disk: &MemDisk, held: &Held, what: &str) -> bool {
     match open(disk) {
         Ok((log, _)) => {
-            // Not `assert_eq`: it would print every byte.
+            // `assert_eq` would print every byte.
             assert!(Held::of(&log, u64::MAX) == *held, "{what}: entries went missing");
             false
         }

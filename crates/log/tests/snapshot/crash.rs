@@ -1,5 +1,5 @@
-//! A crash at any moment leaves complete snapshots under final names, and loses none that was
-//! finished; what was begun is begun again, or gone on with.
+//! After any crash, files with final names are complete and no finished snapshot is lost.
+//! Interrupted work is restarted or resumed.
 
 use std::slice;
 
@@ -11,8 +11,8 @@ use crate::helpers::{
     FOOTER, IDENTITY, LIMIT, PAYLOAD, Story, at, crash_in_many_ways, listed, name, send,
 };
 
-/// Runs `work` with the power failing at each of its operations in turn, on a disk that holds
-/// `earlier`; lets `check` see what a crash could leave, and whether `work` had succeeded.
+/// Cuts the power at each operation of `work`, on a disk that holds `earlier`. Calls `check` with
+/// each crashed disk and the result of `work`.
 fn cut_the_power_everywhere(
     earlier: &[&Story],
     work: impl Fn(&MemDisk) -> bool,
@@ -46,14 +46,14 @@ fn a_crash_while_writing_leaves_the_earlier_snapshots_and_all_of_the_new_one_or_
                 let without = [old.clone(), older.clone()];
                 let with = [new.clone(), old.clone(), older.clone()];
                 assert!(found == with || (found == without && !is_done), "{is_done} {found:?}");
-                // It goes on, and nothing that was left is in the way.
+                // Leftover files do not prevent the next snapshot.
                 sweep_snapshots(crashed).unwrap();
                 assert_eq!(crashed.files().len(), found.len());
                 new.check(&new.write(crashed).unwrap());
                 assert_eq!(listed(&crashed.crash(&mut Choices::first())), with);
             },
         );
-        assert!(crashes > 25, "only {crashes} crashes were tried out");
+        assert!(crashes > 25, "only {crashes} crashes were tested");
     }
 }
 
@@ -74,7 +74,7 @@ fn a_crash_while_one_is_written_again_leaves_the_old_or_the_new() {
 
 #[test]
 fn what_is_listed_survives_a_crash() {
-    // The sync of the directory failed, and the process with it; the next one sees the file.
+    // The directory sync fails and the process exits. The next process sees the file.
     let disk = MemDisk::new();
     let story = Story::new(5, 200);
     disk.fail(OperationKind::SyncDir, 0, Fault::Io);
@@ -91,7 +91,7 @@ fn a_crash_while_receiving_is_gone_on_from() {
         (Story::new(9, 2 * PAYLOAD + 300), 50_000),
     ] {
         let old = Story::new(5, 200);
-        // What was being received before is in the way.
+        // A partial download of another snapshot must be removed first.
         let other = Story::new(8, 50);
         let crashes = cut_the_power_everywhere(
             &[&old],
@@ -114,7 +114,7 @@ fn a_crash_while_receiving_is_gone_on_from() {
                 assert_eq!(listed(&crashed.crash(&mut Choices::first())), with);
             },
         );
-        assert!(crashes > 60, "only {crashes} crashes were tried out");
+        assert!(crashes > 60, "only {crashes} crashes were tested");
     }
 }
 
@@ -163,12 +163,12 @@ fn a_crash_while_pruning_leaves_what_is_to_be_kept() {
             assert_eq!(names, [kept.file(), newer.file(), name(at(10, 2), "part")]);
         },
     );
-    assert!(crashes > 10, "only {crashes} crashes were tried out");
+    assert!(crashes > 10, "only {crashes} crashes were tested");
 }
 
 #[test]
 fn what_a_failed_sync_forgot_is_written_again_when_it_is_gone_on_with() {
-    // The system shows what the disk does not have, and the next sync succeeds without it.
+    // The page cache holds data that the disk lacks, and the next sync would skip it.
     let disk = MemDisk::new();
     // The header, the footer, and the chunks between them have sectors of their own.
     let story = Story { meta: vec![7; 1588], ..Story::new(9, PAYLOAD + 300) };
@@ -178,15 +178,14 @@ fn what_a_failed_sync_forgot_is_written_again_when_it_is_gone_on_with() {
     story.receive(&disk, 20_000).unwrap_err();
     assert_eq!(disk.list().unwrap(), [story.part()]);
     let part = story.begin(&disk).unwrap();
-    assert!(part.is_complete(), "all of it is right, as far as one can see");
+    assert!(part.is_complete(), "the visible data is valid");
     part.finish(IDENTITY).unwrap();
     assert_eq!(listed(&disk.crash(&mut Choices::first())), [story]);
 }
 
 #[test]
 fn nothing_that_a_crash_leaves_of_a_part_is_taken_unchecked() {
-    // An older attempt for the same entry was longer and had another body; of both, sectors are
-    // on the disk.
+    // The disk holds a mix of sectors from two downloads with the same point but different bodies.
     let old = Story { body: crate::helpers::body(2 * PAYLOAD, 1), ..Story::new(9, 0) };
     let new = Story { body: crate::helpers::body(2 * PAYLOAD, 2), ..Story::new(9, 0) };
     let disk = MemDisk::new();
@@ -205,7 +204,7 @@ fn nothing_that_a_crash_leaves_of_a_part_is_taken_unchecked() {
         send(&mut part, &bytes, 10_000, u64::MAX).unwrap();
         match part.finish(IDENTITY) {
             Ok(file) => new.check(&file),
-            // The beginning was that of the old file, and right; it is asked for again.
+            // The valid prefix belonged to the old file, so the download starts over.
             Err(_) => assert_eq!(begin().unwrap().received(), 0),
         }
         for found in snapshots(&crashed, IDENTITY).unwrap() {

@@ -1,4 +1,4 @@
-//! Damage is noticed, whatever it is, and never read as if it was the state.
+//! Every kind of damage is detected, and damaged bytes are never returned as data.
 
 use std::io;
 
@@ -7,14 +7,14 @@ use quorate_log::{Identity, MemDisk, SnapshotDamage, SnapshotError, SnapshotFile
 
 use crate::helpers::{CHUNK_HEADER, FOOTER, HEADER, IDENTITY, PAYLOAD, Story, at, read};
 
-/// The file with other bytes in it.
+/// Opens `bytes` under the sample's file name.
 fn open(story: &Story, bytes: Vec<u8>) -> Result<SnapshotFile<MemDisk>, SnapshotError> {
     let disk = MemDisk::new();
     disk.set_content(&story.file(), bytes);
     SnapshotFile::open(&disk, IDENTITY, &story.file())
 }
 
-/// Opens and reads a file that is not as it was, and returns what is said of it.
+/// Opens and reads a damaged file, and returns the reported damage.
 fn expect_damage(story: &Story, bytes: Vec<u8>, what: &str) -> SnapshotDamage {
     let length = u64::try_from(bytes.len()).unwrap();
     let error = match open(story, bytes) {
@@ -141,7 +141,7 @@ fn chunks_elsewhere_and_of_elsewhere_are_noticed() {
             repeated.copy_within(place(one), place(two).start);
             check(repeated, two, "repeated");
         }
-        // A write that never came: zeros, or what the file or another held there before.
+        // A lost write leaves zeros, or old data from this file or another.
         let mut blank = sound.clone();
         blank[place(one)].fill(0);
         check(blank, one, "blank");
@@ -151,12 +151,12 @@ fn chunks_elsewhere_and_of_elsewhere_are_noticed() {
         for other in [other_point, other_meta, other_state] {
             let mut stale = sound.clone();
             stale[place(one)].copy_from_slice(&other.bytes()[place(one)]);
-            // The first chunk behind the same header could be the right one; the next tells.
+            // With identical headers, a foreign first chunk is detected only at the second.
             let is_first = one == 0 && other.bytes()[..HEADER] == sound[..HEADER];
             check(stale, if is_first { 1 } else { one }, "stale");
         }
     }
-    // One chunk less: the footer tells.
+    // The footer reveals a missing chunk.
     let mut short = sound.clone();
     short.drain(place(2));
     assert_eq!(expect_damage(&story, short, "a chunk less"), SnapshotDamage::Length);
@@ -194,7 +194,7 @@ fn another_cluster_another_entry_and_a_later_version_are_told_from_damage() {
     let SnapshotError::Foreign { found: 0xc1, expected: 0xc2, .. } = error else {
         panic!("{error}");
     };
-    // Files travel between members.
+    // Any member of the cluster can open the file.
     let peer = Identity { cluster: IDENTITY.cluster, member: 9, directory: 0xd1 };
     story.check(&SnapshotFile::open(&disk, peer, &story.file()).unwrap());
 
@@ -264,7 +264,7 @@ fn what_no_writer_writes_is_damage_whatever_its_checksums() {
     }
 }
 
-/// A file at 7@2 with right checksums, of any meta part and chunks: number, length and payload.
+/// Builds a file at 7@2 with valid checksums. Each chunk is given as number, length and payload.
 fn forge(meta: &[u8], chunks: &[(u64, usize, &[u8])]) -> Vec<u8> {
     let field = |number: usize| u32::try_from(number).unwrap().to_le_bytes();
     let mut bytes = Story::new(7, 0).bytes()[..HEADER].to_vec();
@@ -309,7 +309,7 @@ proptest! {
     }
 }
 
-/// Pieces of a file, the first of which is its beginning.
+/// Generates ranges of a file. The first range starts at offset 0.
 fn pieces() -> impl Strategy<Value = Vec<(usize, usize)>> {
     let length = HEADER + 12 + CHUNK_HEADER + 300 + FOOTER;
     prop::collection::vec((0..=length, 0..=length), 1..5).prop_map(|mut cuts| {

@@ -1,4 +1,4 @@
-//! Full disks and failing ones: what was complete stays so, and what failed can be tried again.
+//! On a full or failing disk, complete snapshots stay intact and failed operations can be retried.
 
 use std::io::{self, Write};
 
@@ -19,9 +19,8 @@ const KINDS: [OperationKind; 7] = [
     OperationKind::SyncDir,
 ];
 
-/// Lets each operation of `work` fail in turn, on a disk that holds `old`. Nothing that fails is
-/// said to have succeeded, and the old snapshot stays; once the disk is sound, `work` succeeds.
-/// Returns how many operations failed.
+/// Fails each operation of `work` in turn, on a disk that holds `old`. Checks that `old` survives
+/// and that a retry succeeds. Returns the number of failures.
 fn fail_everywhere(
     kinds: &[OperationKind],
     fault: Fault,
@@ -32,7 +31,7 @@ fn fail_everywhere(
     let mut failures = 0;
     for &kind in kinds {
         let (mut skip, mut successes) = (0, 0);
-        // A fault in the right place may do no harm, so the first success is not the end.
+        // Some faults are harmless, so continue after the first success.
         while successes < 4 {
             let disk = MemDisk::new();
             old.write(&disk).unwrap();
@@ -56,7 +55,7 @@ fn fail_everywhere(
     failures
 }
 
-/// The system forgets what it could not write: a later sync would succeed, and prove nothing.
+/// The kernel drops the writes of a failed sync, so a later successful sync proves nothing.
 #[test]
 fn a_snapshot_whose_sync_failed_on_the_way_is_never_finished() {
     let disk = MemDisk::new();
@@ -64,9 +63,9 @@ fn a_snapshot_whose_sync_failed_on_the_way_is_never_finished() {
     let mut writer = SnapshotWriter::create(&disk, IDENTITY, point, b"meta").unwrap();
     disk.fail(OperationKind::SyncData, 0, Fault::Io);
     let body = vec![7; 16 << 20];
-    writer.write_all(&body).expect_err("what is long is synced on the way");
+    writer.write_all(&body).expect_err("a large body is synced periodically");
     let again = writer.write_all(&body).and_then(|()| writer.finish().map(drop));
-    again.expect_err("nobody knows what is durable");
+    again.expect_err("durability is unknown");
     assert_eq!(listed(&disk), []);
 }
 
@@ -85,7 +84,7 @@ fn a_failing_disk_under_a_writer_harms_no_other_snapshot() {
             assert_eq!(found, [new.clone(), old.clone()]);
             Ok(())
         });
-        // Header, two chunks and footer; the left-over is removed, the directory synced twice.
+        // There are four writes, a creation, a sync, a rename, a removal and two directory syncs.
         assert!(failures >= 4 + 1 + 1 + 1 + 1 + 2, "{failures}");
     }
 }
@@ -106,7 +105,7 @@ fn a_writer_that_failed_leaves_no_file_that_fills_the_disk() {
 fn a_failing_disk_under_a_receiver_harms_no_other_snapshot() {
     let (old, new, other) = (Story::new(5, 100), Story::new(6, 2 * PAYLOAD), Story::new(7, 100));
     for fault in [Fault::Io, Fault::Full, Fault::Quota] {
-        // Over what is here of another snapshot, and over what is here of this one.
+        // Start with a partial download of another snapshot, then of the same one.
         for before in [&other, &new] {
             let prepare = |disk: &MemDisk| {
                 let mut part = before.begin(disk).unwrap();
@@ -200,7 +199,7 @@ fn a_read_that_fails_is_told_and_passes() {
     let error = file.read_raw(7, &mut [0; 100]).unwrap_err();
     assert!(error.to_string().contains("offset 7 "), "{error}");
     story.check(&file);
-    // A listing says it of the file, and goes on with the others.
+    // A listing reports the error for that file and continues with the others.
     let old = Story::new(5, 9);
     old.write(&disk).unwrap();
     disk.fail(OperationKind::Read, 0, Fault::Io);

@@ -1,4 +1,4 @@
-//! What the stories are told with.
+//! Tests of snapshot files under crashes, damage and failing disks. This file holds the helpers.
 
 use std::fmt;
 use std::io::{self, Read, Write};
@@ -11,13 +11,13 @@ use quorate_raft::{EntryId, Index, Term};
 
 pub const IDENTITY: Identity = Identity { cluster: 0xc1, member: 1, directory: 0xd1 };
 
-/// The payload of a full chunk, and what is around it: `docs/snapshot-file.md`.
+/// The sizes specified in `docs/snapshot-file.md`.
 pub const PAYLOAD: usize = 64 << 10;
 pub const HEADER: usize = 128;
 pub const CHUNK_HEADER: usize = 16;
 pub const FOOTER: usize = 64;
 
-/// More than any file here.
+/// A size limit that no test file reaches.
 pub const LIMIT: u64 = 1 << 30;
 
 pub fn at(index: u64, term: u64) -> EntryId {
@@ -29,7 +29,7 @@ pub fn name(point: EntryId, ending: &str) -> String {
     format!("snapshot-{index:016x}-{term:016x}.{ending}")
 }
 
-/// A body in which no two chunks are alike.
+/// Returns a body in which all chunks differ.
 pub fn body(length: usize, seed: u64) -> Vec<u8> {
     let mut state = seed;
     let next = |_| {
@@ -39,7 +39,7 @@ pub fn body(length: usize, seed: u64) -> Vec<u8> {
     (0..length).map(next).collect()
 }
 
-/// A snapshot as a test knows it.
+/// The content of a test snapshot.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Story {
     pub point: EntryId,
@@ -59,19 +59,19 @@ impl Story {
         writer.finish()
     }
 
-    /// The bytes of its file.
+    /// Returns the encoded file.
     pub fn bytes(&self) -> Vec<u8> {
         let disk = MemDisk::new();
         self.write(&disk).unwrap();
         disk.content(&self.file()).unwrap()
     }
 
-    /// The name of its file.
+    /// Returns the final file name.
     pub fn file(&self) -> String {
         name(self.point, "snap")
     }
 
-    /// The name of its file while it is received.
+    /// Returns the file name during a download.
     pub fn part(&self) -> String {
         name(self.point, "part")
     }
@@ -81,7 +81,7 @@ impl Story {
         SnapshotPart::begin(disk, self.point, length, LIMIT)
     }
 
-    /// Receives what is missing, in pieces, and puts the file in its place.
+    /// Downloads the missing bytes in pieces and finishes the file.
     pub fn receive(
         &self,
         disk: &MemDisk,
@@ -92,7 +92,7 @@ impl Story {
         part.finish(IDENTITY)
     }
 
-    /// Whether an open file is this snapshot, to its last byte.
+    /// Asserts that `file` holds exactly this snapshot.
     pub fn check(&self, file: &SnapshotFile<MemDisk>) {
         assert_eq!(&Self::of(file), self);
     }
@@ -111,7 +111,7 @@ impl fmt::Debug for Story {
     }
 }
 
-/// Sends bytes of a file until so much of it is there, or all.
+/// Sends pieces until the download has `until` bytes or is complete.
 pub fn send(
     part: &mut SnapshotPart<MemDisk>,
     bytes: &[u8],
@@ -126,7 +126,7 @@ pub fn send(
     Ok(())
 }
 
-/// The body of a file, read in pieces of a length that fits nothing.
+/// Reads the body in pieces that are not aligned with the chunks.
 pub fn read(file: &SnapshotFile<MemDisk>) -> io::Result<Vec<u8>> {
     let mut reader = file.reader();
     let mut body = Vec::new();
@@ -139,13 +139,13 @@ pub fn read(file: &SnapshotFile<MemDisk>) -> io::Result<Vec<u8>> {
     }
 }
 
-/// All snapshots that a directory lists, the newest first. Each must be sound.
+/// Returns all snapshots in the directory, newest first. Each must be valid.
 pub fn listed(disk: &MemDisk) -> Vec<Story> {
     let found = snapshots(disk, IDENTITY).unwrap();
     found.iter().map(|found| Story::of(found.file.as_ref().unwrap())).collect()
 }
 
-/// Lets `check` see the disk after crashes of all kinds at this moment.
+/// Calls `check` with many possible outcomes of a crash.
 pub fn crash_in_many_ways(disk: &MemDisk, mut check: impl FnMut(&MemDisk)) -> u64 {
     const WAYS_MAX: u64 = 256;
     const SEEDS: u64 = 24;

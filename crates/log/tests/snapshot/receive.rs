@@ -1,4 +1,4 @@
-//! Receiving a snapshot: in order, over restarts, and with every byte checked.
+//! Downloads accept bytes in order, resume after restarts, and verify every byte.
 
 use std::{fs, slice};
 
@@ -37,7 +37,7 @@ fn what_was_sent_is_there() {
             let file = part.finish(peer).unwrap();
             story.check(&file);
             assert_eq!(file.name(), story.file());
-            assert!(!disk.unsynced(), "what is finished is durable");
+            assert!(!disk.unsynced(), "a finished snapshot is durable");
             assert_eq!(disk.files(), sender.files());
             assert_eq!(disk.content(&story.file()), sender.content(&story.file()));
         }
@@ -53,7 +53,7 @@ fn only_the_next_bytes_are_taken() {
     assert_eq!(part.write_at(1, &bytes[1..100]).unwrap(), Received::Gap { wanted: 0 });
     assert_eq!(part.write_at(0, &bytes[..100]).unwrap(), Received::Taken);
     assert_eq!(part.write_at(100, &[]).unwrap(), Received::Taken);
-    // A message that comes twice, or late and with other bytes.
+    // A message arrives twice, or arrives late with different bytes.
     assert_eq!(part.write_at(0, &bytes[..100]).unwrap(), Received::Known);
     assert_eq!(part.write_at(50, &[0xff; 100]).unwrap(), Received::Known);
     assert_eq!(part.write_at(101, &bytes[101..]).unwrap(), Received::Gap { wanted: 100 });
@@ -126,7 +126,7 @@ fn after_a_restart_it_goes_on_behind_the_last_whole_chunk() {
         let mut part = story.begin(&disk).unwrap();
         let received = part.received();
         let kept = u64::try_from(kept).unwrap();
-        // The header alone is right, but there is nothing to be gained from it.
+        // A download that has only its header may also start over.
         assert!(received == kept || (received == 0 && kept == length(&bytes[..head])), "{sent}");
         send(&mut part, &bytes, 9999, u64::MAX).unwrap();
         story.check(&part.finish(IDENTITY).unwrap());
@@ -182,12 +182,12 @@ fn a_part_of_another_length_is_gone_on_from_only_as_far_as_it_fits() {
             let disk = MemDisk::new();
             let until = u64::try_from(until).unwrap();
             send(&mut one.begin(&disk).unwrap(), &one.bytes(), 5000, until).unwrap();
-            // At worst it is asked for once more.
+            // At worst, the download starts over once.
             if other.receive(&disk, 5000).is_err() {
                 assert_eq!(disk.files(), []);
                 other.receive(&disk, 5000).unwrap();
             }
-            // Of two files of one length, the one that is all here is as good as the other.
+            // If both files have the same length, the one that is already complete is kept.
             let is_all_here = until == u64::try_from(other.bytes().len()).unwrap();
             let expected = if is_all_here { &one } else { &other };
             assert_eq!(listed(&disk), slice::from_ref(expected));
@@ -228,7 +228,7 @@ fn damage_on_the_way_is_noticed_and_the_file_asked_for_again() {
         send(&mut part, &bytes, 64, u64::MAX).unwrap();
         let error = part.finish(IDENTITY).unwrap_err();
         let SnapshotError::Damaged { is_removed: true, .. } = error else { panic!("{error}") };
-        assert!(error.to_string().ends_with("is to be asked for again"), "{error}");
+        assert!(error.to_string().ends_with("will be requested again"), "{error}");
         assert_eq!(disk.list().unwrap(), [old.file()]);
         let part = story.begin(&disk).unwrap();
         assert_eq!(part.received(), 0);
@@ -264,7 +264,7 @@ fn what_is_not_what_was_announced_is_refused() {
     let error = receive(story.point, &later, IDENTITY);
     assert!(matches!(error, SnapshotError::Newer { version: 2, .. }), "{error}");
 
-    // A file that is shorter than announced, made up with zeros.
+    // The file is shorter than announced and is padded with zeros.
     let longer = [&bytes[..], &[0; 100]].concat();
     let error = receive(story.point, &longer, IDENTITY);
     assert!(matches!(error, SnapshotError::Damaged { .. }), "{error}");
@@ -328,7 +328,7 @@ fn a_directory_of_the_system_receives_as_well() {
     let file = part.finish(IDENTITY).unwrap();
     assert_eq!(file.body_bytes(), length(&story.body));
     assert_eq!(disk.list().unwrap(), [story.file()]);
-    #[expect(clippy::disallowed_methods, reason = "the test looks at what the system has")]
+    #[expect(clippy::disallowed_methods, reason = "the test reads the file directly")]
     let content = fs::read(path.join(story.file())).unwrap();
     assert_eq!(content, bytes);
 }

@@ -1,4 +1,4 @@
-//! What a directory is said to hold, and what is removed from it.
+//! Listing and pruning snapshots.
 
 use std::io;
 
@@ -74,7 +74,7 @@ fn pruning_removes_what_is_older_and_what_came_to_nothing() {
     expected.push(newer.file());
     assert_eq!(disk.list().unwrap(), expected);
     assert!(!disk.unsynced());
-    // The oldest first, and one sync.
+    // Files are removed oldest first, followed by one sync.
     let operations = disk.operations();
     let removed: Vec<_> = operations[before..].iter().map(|operation| &*operation.name).collect();
     let oldest_first = [(3, "snap"), (4, "snap"), (4, "tmp"), (5, "part")];
@@ -82,7 +82,7 @@ fn pruning_removes_what_is_older_and_what_came_to_nothing() {
     expected.push(String::new());
     assert_eq!(removed, expected);
 
-    // Where there is nothing to do, nothing is done.
+    // Pruning again causes no disk operation.
     prune(&disk, at(5, 2)).unwrap();
     assert_eq!(disk.operations().len(), operations.len());
 }

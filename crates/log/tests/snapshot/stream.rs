@@ -1,5 +1,4 @@
-//! The bytes of a file without the file: a sink writes what a writer does, a source reads it and
-//! refuses everything else.
+//! Snapshot streams: a sink produces the same bytes as a writer, and a source accepts only those.
 
 use std::io::{self, Read, Write};
 
@@ -19,7 +18,7 @@ fn sink(story: &Story, piece: usize) -> Vec<u8> {
     bytes
 }
 
-/// Reads a file, and what is behind it in the source.
+/// Reads a snapshot, and also returns the bytes that follow it.
 fn source(bytes: &[u8], length: usize) -> Result<(Story, Vec<u8>), SnapshotError> {
     let length = u64::try_from(length).unwrap();
     let mut source = SnapshotSource::open(bytes, "a file", length)?;

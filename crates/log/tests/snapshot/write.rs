@@ -1,4 +1,4 @@
-//! What was written is read, whatever its length, and lies on the disk as described.
+//! Snapshots of any length round-trip and have the documented format.
 
 use std::io::{self, Read, Write};
 
@@ -22,7 +22,7 @@ fn what_was_written_is_read_whatever_its_length() {
             }
             let written = writer.finish().unwrap();
             story.check(&written);
-            assert!(!disk.unsynced(), "what is finished is durable");
+            assert!(!disk.unsynced(), "a finished snapshot is durable");
             let chunks = length.div_ceil(PAYLOAD);
             let bytes = HEADER + story.meta.len() + chunks * CHUNK_HEADER + length + FOOTER;
             let bytes = u64::try_from(bytes).unwrap();
@@ -152,7 +152,7 @@ fn what_a_crash_left_is_removed_by_the_next_writer() {
 
 #[test]
 fn two_writers_at_a_time_put_no_incomplete_file_in_place() {
-    // It is against the rule, but no reason to break a promise.
+    // Two writers are forbidden, but must still not produce an incomplete snapshot.
     let disk = MemDisk::new();
     let story = Story::new(5, 10);
     let first = SnapshotWriter::create(&disk, IDENTITY, story.point, &story.meta).unwrap();
