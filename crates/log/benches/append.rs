@@ -28,8 +28,8 @@ fn main() {
     for count in [1_u32, 8, 64, 256, 1024, 4096] {
         let path = directory.path().join(format!("log-{count}"));
         let (block_bytes, log) = measure_log(&path, count);
-        let plain = measure_hand(&path.with_extension("plain"), block_bytes, 0);
-        let zeroed = measure_hand(&path.with_extension("zeroed"), block_bytes, 64 << 20);
+        let plain = measure_raw(&path.with_extension("plain"), block_bytes, 0);
+        let zeroed = measure_raw(&path.with_extension("zeroed"), block_bytes, 64 << 20);
         let per_second = f64::from(count) / mean(&log).as_secs_f64();
         println!(
             "{count:>7} {block_bytes:>9}   {:>8} {:>8} {per_second:>13.0}   {:>11} {:>11} {:>6.2}",
@@ -65,7 +65,7 @@ fn measure_log(path: &Path, count: u32) -> (usize, Vec<Duration>) {
 }
 
 /// Returns the sorted durations of appending `length` bytes to a plain file and syncing it.
-fn measure_hand(path: &Path, length: usize, zeros: usize) -> Vec<Duration> {
+fn measure_raw(path: &Path, length: usize, zeros: usize) -> Vec<Duration> {
     let mut options = OpenOptions::new();
     let file = options.create(true).truncate(true).write(true).open(path).expect("a file");
     file.write_all_at(&vec![0; zeros], 0).expect("a working disk");

@@ -9,7 +9,7 @@
 
 use crate::disk::Disk;
 use crate::error::{FormatError, OpenError};
-use crate::format::{IDENTITY_FILE, SEAL_FILE, SET_ASIDE_FILE, segment_number};
+use crate::format::{IDENTITY_FILE, SEAL_FILE, QUARANTINE_FILE, segment_number};
 use crate::log::Log;
 use crate::open::{Recovered, check_identity, io_error, lock};
 use crate::options::{Identity, Options};
@@ -27,7 +27,7 @@ impl<D: Disk> Log<D> {
     ///
     /// # Panics
     /// If `options` contradict each other.
-    pub fn begin_anew(
+    pub fn quarantine_and_recreate(
         disk: D,
         identity: Identity,
         directory: u64,
@@ -35,23 +35,23 @@ impl<D: Disk> Log<D> {
     ) -> Result<(Self, Recovered), OpenError> {
         options.check();
         let lock = lock(&disk)?;
-        set_aside(&disk, identity)?;
+        quarantine(&disk, identity)?;
         let writer = Writer::new(disk.clone(), lock, options);
         let next = Identity { directory, ..identity };
-        let begun = Self::create(&disk, next, options, writer)?;
-        disk.remove(SET_ASIDE_FILE).map_err(io_error(&disk, SET_ASIDE_FILE))?;
-        Ok(begun)
+        let created = Self::create(&disk, next, options, writer)?;
+        disk.remove(QUARANTINE_FILE).map_err(io_error(&disk, QUARANTINE_FILE))?;
+        Ok(created)
     }
 }
 
-fn set_aside<D: Disk>(disk: &D, identity: Identity) -> Result<(), OpenError> {
+fn quarantine<D: Disk>(disk: &D, identity: Identity) -> Result<(), OpenError> {
     let names = disk.list().map_err(io_error(disk, ""))?;
     let has = |name: &str| names.iter().any(|other| other == name);
     if has(IDENTITY_FILE) {
         check_identity(disk, IDENTITY_FILE, identity)?;
-        disk.rename(IDENTITY_FILE, SET_ASIDE_FILE).map_err(io_error(disk, IDENTITY_FILE))?;
-    } else if has(SET_ASIDE_FILE) {
-        check_identity(disk, SET_ASIDE_FILE, identity)?;
+        disk.rename(IDENTITY_FILE, QUARANTINE_FILE).map_err(io_error(disk, IDENTITY_FILE))?;
+    } else if has(QUARANTINE_FILE) {
+        check_identity(disk, QUARANTINE_FILE, identity)?;
     } else {
         let file = disk.path_of(IDENTITY_FILE);
         return Err(OpenError::Damaged { file, offset: 0, what: FormatError::Missing });
@@ -59,9 +59,9 @@ fn set_aside<D: Disk>(disk: &D, identity: Identity) -> Result<(), OpenError> {
     // Sync even if an earlier process did the rename: it may have exited before its own sync.
     disk.sync_dir().map_err(io_error(disk, ""))?;
     for name in names.iter().filter(|name| segment_number(name).is_some() || *name == SEAL_FILE) {
-        let mut asides = (1..).map(|number: u32| format!("{name}{DAMAGED}{number}"));
-        let aside = asides.find(|aside| !has(aside)).expect("some number is free");
-        disk.rename(name, &aside).map_err(io_error(disk, name))?;
+        let mut candidates = (1..).map(|number: u32| format!("{name}{DAMAGED}{number}"));
+        let target = candidates.find(|target| !has(target)).expect("some number is free");
+        disk.rename(name, &target).map_err(io_error(disk, name))?;
     }
     disk.sync_dir().map_err(io_error(disk, ""))
 }

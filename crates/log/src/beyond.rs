@@ -10,9 +10,9 @@ use crate::scan::{Window, for_each_header};
 
 /// The result of scanning past the tail of the log.
 #[derive(Default)]
-pub(crate) struct Beyond {
+pub(crate) struct TailEvidence {
     /// True if a header proves that data past the tail was once durable.
-    pub(crate) is_proof: bool,
+    pub(crate) was_durable: bool,
     /// True if records of the latest incarnation were found.
     pub(crate) has_records: bool,
 }
@@ -20,13 +20,13 @@ pub(crate) struct Beyond {
 impl Recovery {
     /// Scans everything past the tail for valid headers, and for proof that the durable log was
     /// longer.
-    pub(crate) fn look_beyond<D: Disk>(
+    pub(crate) fn scan_past_tail<D: Disk>(
         &self,
         disk: &D,
         identity: Identity,
         segments: &[u32],
-    ) -> Result<Beyond, OpenError> {
-        let mut beyond = Beyond::default();
+    ) -> Result<TailEvidence, OpenError> {
+        let mut evidence = TailEvidence::default();
         for &number in segments.iter().filter(|&&number| number >= self.tail.segment()) {
             let name = segment_name(number);
             let file = open(disk, number)?;
@@ -37,22 +37,22 @@ impl Recovery {
                 if let Ok(header) = SegmentHeader::decode(bytes, number)
                     && header.identity == identity
                 {
-                    beyond.is_proof |= header.synced > self.tail;
-                    beyond.has_records |= header.incarnation >= self.incarnation;
+                    evidence.was_durable |= header.synced > self.tail;
+                    evidence.has_records |= header.incarnation >= self.incarnation;
                 }
             }
             let start = if is_tail { self.tail.offset() } else { 0 };
             for_each_header(&mut window, number, start, |header| {
-                beyond.is_proof |= header.synced > self.tail;
+                evidence.was_durable |= header.synced > self.tail;
                 let is_marker = header.kind == RecordKind::Marker;
-                beyond.has_records |= !is_marker && header.incarnation >= self.incarnation;
-                !beyond.is_proof
+                evidence.has_records |= !is_marker && header.incarnation >= self.incarnation;
+                !evidence.was_durable
             })
             .map_err(io_error(disk, &name))?;
-            if beyond.is_proof {
+            if evidence.was_durable {
                 break;
             }
         }
-        Ok(beyond)
+        Ok(evidence)
     }
 }

@@ -52,7 +52,7 @@ pub struct Entry {
     pub kind: EntryKind,
     /// The incarnation of the proposing member. Together with `sequence`, it identifies the
     /// proposal.
-    pub origin: u64,
+    pub incarnation: u64,
     /// The sequence number assigned by the proposer.
     pub sequence: u64,
     /// The payload.
@@ -158,7 +158,7 @@ impl Block {
     }
 
     /// Creates a block from bytes whose framing has already been checked.
-    pub(crate) fn checked_before(first: Index, term: Term, count: u32, bytes: Bytes) -> Self {
+    pub(crate) fn new_unchecked(first: Index, term: Term, count: u32, bytes: Bytes) -> Self {
         assert!(count > 0, "a block holds at least one entry");
         Self { first, term, count, bytes }
     }
@@ -284,11 +284,11 @@ impl Iterator for Entries {
         let length = LENGTH_BYTES + narrow(u64::from(u32_at(&self.left, 0)));
         let mut bytes = self.left.split_to(length);
         let kind = EntryKind::from_code(bytes[LENGTH_BYTES]).expect("checked by Block::parse");
-        let origin = u64_at(&bytes, LENGTH_BYTES + 1);
+        let incarnation = u64_at(&bytes, LENGTH_BYTES + 1);
         let sequence = u64_at(&bytes, LENGTH_BYTES + 9);
         let id = self.next;
         self.next.index = id.index.next();
-        Some(Entry { id, kind, origin, sequence, body: bytes.split_off(FRAME_BYTES) })
+        Some(Entry { id, kind, incarnation, sequence, body: bytes.split_off(FRAME_BYTES) })
     }
 }
 
@@ -308,13 +308,13 @@ impl BlockBuilder {
 
     /// Adds an entry. The body must not exceed [`Block::BODY_BYTES_MAX`], and the block must not
     /// exceed [`Block::BYTES_MAX`]. Callers enforce much lower limits on proposals.
-    pub fn push(&mut self, kind: EntryKind, origin: u64, sequence: u64, body: &[u8]) {
+    pub fn push(&mut self, kind: EntryKind, incarnation: u64, sequence: u64, body: &[u8]) {
         let length = FRAME_BYTES + body.len();
         assert!(wide(self.bytes.len() + length) <= Block::BYTES_MAX, "a block grew too long");
         self.bytes.reserve(length);
         self.bytes.extend_from_slice(&field(length - LENGTH_BYTES).to_le_bytes());
         self.bytes.extend_from_slice(&[kind.code()]);
-        self.bytes.extend_from_slice(&origin.to_le_bytes());
+        self.bytes.extend_from_slice(&incarnation.to_le_bytes());
         self.bytes.extend_from_slice(&sequence.to_le_bytes());
         self.bytes.extend_from_slice(body);
         self.count += 1;

@@ -33,10 +33,10 @@ impl<D: Disk> Log<D> {
             let is_durable = position.is_some_and(|position| position < self.durable_end);
             assert!(is_durable, "compacted entries must be durable");
             if self.records.compact(through, self.durable_end.segment()) {
-                self.readers.forget_before(self.records.first_segment());
+                self.open_segments.close_before(self.records.first_segment());
             }
         }
-        self.removal_waits = self.has_leftovers();
+        self.is_removal_pending = self.has_leftovers();
     }
 
     /// Returns true if compacted segments were still on disk after the last successful job.
@@ -63,7 +63,7 @@ impl<D: Disk> Log<D> {
             term: base.term.value(),
             ..self.blank_header(RecordKind::Base)
         };
-        let position = self.place_record(header);
+        let position = self.append_header(header);
         self.records.reset(base, position);
         self.cache.clear();
         self.appended

@@ -93,7 +93,7 @@ pub enum FormatError {
     /// Version 0.1.0 wrote the hard state while the member was rejoining after the loss of its
     /// disk.
     #[error("the member lost its disk under version 0.1.0 and had not caught up yet")]
-    Forgetful,
+    RejoinIncomplete,
     /// Valid bytes were found at the wrong position: a write or a read was misdirected.
     #[error("the record belongs at another position")]
     Misplaced,
@@ -199,7 +199,7 @@ pub enum SyncFailure<D: Disk> {
 pub enum CloseError {
     /// A sync job is still in progress.
     #[error("a sync job is still in progress; wait for it before closing")]
-    JobUnderWay,
+    JobInProgress,
     /// An earlier write or sync failed.
     #[error(
         "the log stopped after a failed write or sync; repair the disk, then restart the member"

@@ -20,7 +20,7 @@ pub const IDENTITY_FILE: &str = "identity";
 pub(crate) const IDENTITY_FILE_NEW: &str = "identity.new";
 
 /// The name of the old identity file while a damaged log is being replaced.
-pub const SET_ASIDE_FILE: &str = "identity.set-aside";
+pub const QUARANTINE_FILE: &str = "identity.set-aside";
 
 /// The name of the file that records the durable end of the log at the last clean shutdown.
 pub(crate) const SEAL_FILE: &str = "sealed";
@@ -190,8 +190,8 @@ impl RecordHeader {
     }
 
     /// Returns true if this hard state has the [`REJOINING`] flag.
-    pub(crate) const fn is_forgetful(&self) -> bool {
-        self.count & NEWBORN != 0
+    pub(crate) const fn is_rejoining(&self) -> bool {
+        self.count & REJOINING != 0
     }
 
     /// Returns true if `bytes` may start a header. This is a cheap filter for [`Self::decode`].
@@ -215,7 +215,7 @@ pub(crate) struct SegmentHeader {
     /// The hard state before this segment, repeated here so that earlier segments can be removed.
     pub(crate) hard_state: HardState,
     /// True if the hard state has the [`REJOINING`] flag.
-    pub(crate) is_forgetful: bool,
+    pub(crate) is_rejoining: bool,
 }
 
 impl SegmentHeader {
@@ -266,7 +266,7 @@ impl SegmentHeader {
             synced: Position(u64_at(bytes, 48)),
             last: EntryId::new(Term::new(u64_at(bytes, 64)), Index::new(u64_at(bytes, 56))),
             hard_state: hard_state(u64_at(bytes, 72), u32_at(bytes, 88), vote),
-            is_forgetful: u32_at(bytes, 88) & NEWBORN != 0,
+            is_rejoining: u32_at(bytes, 88) & REJOINING != 0,
         })
     }
 }
@@ -319,7 +319,7 @@ const HAS_VOTE: u32 = 1;
 /// A hard state flag of version 0.1.0: the member had lost its disk, or its cluster was not yet
 /// founded. The member may have forgotten a vote. If the last hard state has this flag, the log is
 /// unusable.
-const NEWBORN: u32 = 2;
+const REJOINING: u32 = 2;
 
 fn hard_state(term: u64, flags: u32, vote: NodeId) -> HardState {
     HardState { term: Term::new(term), vote: (flags & HAS_VOTE != 0).then_some(vote) }

@@ -27,7 +27,7 @@
 //! number.
 
 mod anew;
-mod beyond;
+mod evidence;
 mod block;
 mod cache;
 mod choices;
@@ -67,8 +67,8 @@ pub use block::{Block, BlockBuilder, Entries, Entry, EntryKind, Malformed};
 pub use choices::Choices;
 pub use disk::{Disk, DiskFile};
 pub use error::{CloseError, FormatError, OpenError, ReadError, SyncFailure};
-pub use format::{IDENTITY_FILE, SET_ASIDE_FILE};
-pub use log::{Log, Room, Sequence};
+pub use format::{IDENTITY_FILE, QUARANTINE_FILE};
+pub use log::{Log, DiskSpace, Sequence};
 pub use mem_disk::{MemDisk, MemLock};
 pub use mem_fault::{Fault, Operation, OperationKind};
 pub use mem_file::MemFile;
@@ -78,8 +78,8 @@ pub use real_disk::{RealDisk, RealFile, RealLock};
 pub use snapshot_error::{SnapshotDamage, SnapshotError};
 pub use snapshot_file::{SnapshotFile, SnapshotReader};
 pub use snapshot_format::SNAPSHOT_META_BYTES_MAX;
-pub use snapshot_part::{Received, SnapshotPart};
-pub use snapshot_shelf::{FoundSnapshot, begun_snapshot, prune, snapshots, sweep_snapshots};
+pub use snapshot_part::{Received, SnapshotDownload};
+pub use snapshot_shelf::{FoundSnapshot, partial_snapshot, prune, snapshots, sweep_snapshots};
 pub use snapshot_sink::SnapshotSink;
 pub use snapshot_source::SnapshotSource;
 pub use snapshot_writer::SnapshotWriter;

@@ -20,7 +20,7 @@ use crate::format::{
 use crate::index::{Record, Records};
 use crate::number::{field, wide};
 use crate::options::{Identity, Options};
-use crate::read::Readers;
+use crate::read::OpenSegments;
 use crate::removal::Removal;
 use crate::sync::{SyncJob, Synced};
 use crate::writer::{Pending, Shared, Writer};
@@ -47,7 +47,7 @@ impl Sequence {
 
 /// The availability of disk space for proposals.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Room {
+pub enum DiskSpace {
     /// Proposals can be accepted.
     Enough,
     /// The disk or the quota is full. The remaining reserve is for terms, votes, and entries that
@@ -63,7 +63,7 @@ const VOTES_SHARE: u64 = 4;
 /// Further methods are in `recovery/open.rs`, `recovery/quarantine.rs`, `segments/read.rs` and
 /// `segments/compact.rs`.
 pub struct Log<D: Disk> {
-    pub(crate) readers: Readers<D>,
+    pub(crate) open_segments: OpenSegments<D>,
     pub(crate) records: Records,
     pub(crate) cache: Cache,
     hard_state: HardState,
@@ -74,7 +74,7 @@ pub struct Log<D: Disk> {
     /// The position of the next record.
     tail: Position,
     /// The disk space consumed since the log was opened.
-    placed: u64,
+    consumed: u64,
     pending: Vec<Pending>,
     pub(crate) appended: Sequence,
     durable: Sequence,
@@ -83,7 +83,7 @@ pub struct Log<D: Disk> {
     /// The oldest segment on disk after the last successful job.
     pub(crate) oldest: u32,
     /// True if the next job must remove compacted segments.
-    pub(crate) removal_waits: bool,
+    pub(crate) is_removal_pending: bool,
     /// The writer, or `None` while a sync job owns it.
     writer: Option<Box<Writer<D>>>,
     shared: Arc<Shared>,
@@ -91,7 +91,7 @@ pub struct Log<D: Disk> {
 
 /// The state of a log that was just created or recovered.
 #[derive(Debug)]
-pub(crate) struct Foundation {
+pub(crate) struct InitialState {
     pub(crate) records: Records,
     pub(crate) hard_state: HardState,
     pub(crate) incarnation: u32,
@@ -102,27 +102,27 @@ impl<D: Disk> Log<D> {
     pub(crate) fn new(
         identity: Identity,
         options: Options,
-        foundation: Foundation,
+        initial: InitialState,
         mut writer: Writer<D>,
     ) -> Self {
-        let oldest = foundation.records.first_segment();
+        let oldest = initial.records.first_segment();
         writer.removal = Removal::new(oldest);
         Self {
-            readers: Readers::new(writer.disk().clone()),
-            records: foundation.records,
+            open_segments: OpenSegments::new(writer.disk().clone()),
+            records: initial.records,
             cache: Cache::new(options.cache_bytes),
-            hard_state: foundation.hard_state,
+            hard_state: initial.hard_state,
             identity,
             options,
-            incarnation: foundation.incarnation,
-            tail: foundation.tail,
-            placed: 0,
+            incarnation: initial.incarnation,
+            tail: initial.tail,
+            consumed: 0,
             pending: Vec::new(),
             appended: Sequence::ZERO,
             durable: Sequence::ZERO,
-            durable_end: foundation.tail,
+            durable_end: initial.tail,
             oldest,
-            removal_waits: false,
+            is_removal_pending: false,
             shared: writer.shared(),
             writer: Some(Box::new(writer)),
         }
@@ -162,27 +162,27 @@ impl<D: Disk> Log<D> {
     /// Returns whether there is disk space for proposals. The result reflects the latest job and
     /// all appends since.
     #[must_use]
-    pub fn room(&self) -> Room {
+    pub fn disk_space(&self) -> DiskSpace {
         let reserve = self.options.reserve_bytes;
-        if self.shared.is_full(self.placed + reserve) { Room::Full } else { Room::Enough }
+        if self.shared.is_full(self.consumed + reserve) { DiskSpace::Full } else { DiskSpace::Enough }
     }
 
     /// Returns true if appending these blocks leaves enough space for terms and votes. Always
     /// returns true while preallocation succeeds.
     #[must_use]
-    pub fn has_room_for<'a>(&self, blocks: impl IntoIterator<Item = &'a Block>) -> bool {
-        let (mut placed, mut used) = (self.placed, self.tail.offset());
+    pub fn has_space_for<'a>(&self, blocks: impl IntoIterator<Item = &'a Block>) -> bool {
+        let (mut consumed, mut used) = (self.consumed, self.tail.offset());
         for block in blocks {
             let bytes = record_bytes(wide(block.bytes().len()));
             if self.options.segment_bytes < used + bytes {
                 // The rest of the segment stays unused.
                 let header = wide(SEGMENT_HEADER_BYTES);
-                placed += self.options.segment_bytes.saturating_sub(used) + header;
+                consumed += self.options.segment_bytes.saturating_sub(used) + header;
                 used = header;
             }
-            (placed, used) = (placed + bytes, used + bytes);
+            (consumed, used) = (consumed + bytes, used + bytes);
         }
-        !self.shared.is_full(placed + self.options.reserve_bytes / VOTES_SHARE)
+        !self.shared.is_full(consumed + self.options.reserve_bytes / VOTES_SHARE)
     }
 
     /// Returns true if a write or a sync has failed permanently. The member must then stop.
@@ -218,15 +218,15 @@ impl<D: Disk> Log<D> {
     /// Returns a job with all pending writes and segment removals. Returns `None` if nothing is
     /// pending or a job is in progress.
     pub fn begin_sync(&mut self) -> Option<SyncJob<D>> {
-        if self.pending.is_empty() && !self.removal_waits { None } else { self.job() }
+        if self.pending.is_empty() && !self.is_removal_pending { None } else { self.job() }
     }
 
     /// Returns a job that only retries preallocation. Returns `None` unless the disk is
     /// [`DiskSpace::Full`], no write is pending and no job is in progress.
     pub fn begin_allocate(&mut self) -> Option<SyncJob<D>> {
-        match self.room() {
-            Room::Full if self.pending.is_empty() => self.job(),
-            Room::Full | Room::Enough => None,
+        match self.disk_space() {
+            DiskSpace::Full if self.pending.is_empty() => self.job(),
+            DiskSpace::Full | DiskSpace::Enough => None,
         }
     }
 
@@ -234,7 +234,7 @@ impl<D: Disk> Log<D> {
     pub fn finish_sync(&mut self, synced: Synced<D>) -> Sequence {
         let Synced { writer, sequence, end } = synced;
         self.oldest = writer.removal.oldest();
-        self.removal_waits &= self.oldest < self.records.first_segment();
+        self.is_removal_pending &= self.oldest < self.records.first_segment();
         assert!(self.writer.is_none(), "no sync job is in progress");
         assert!(self.durable <= sequence, "the durable sequence must not decrease");
         assert!(sequence <= self.appended, "more is durable than was appended");
@@ -252,14 +252,14 @@ impl<D: Disk> Log<D> {
             return Err(CloseError::Stopped);
         }
         if self.writer.is_none() {
-            return Err(CloseError::JobUnderWay);
+            return Err(CloseError::JobInProgress);
         }
         if let Some(job) = self.begin_sync() {
             let synced = job.run().map_err(|failure| failure.into_close())?;
             self.finish_sync(synced);
         }
         let marker = self.marker();
-        let writer = self.writer.as_mut().ok_or(CloseError::JobUnderWay)?;
+        let writer = self.writer.as_mut().ok_or(CloseError::JobInProgress)?;
         writer.seal(marker)
     }
 
@@ -277,15 +277,15 @@ impl<D: Disk> Log<D> {
             term: state.term.value(),
             ..self.blank_header(RecordKind::HardState)
         };
-        let position = self.make_room(header.bytes());
-        self.place(header, position, body);
+        let position = self.next_position(header.bytes());
+        self.push_record(header, position, body);
         self.hard_state = state;
     }
 
     fn append_block(&mut self, block: Block) {
         assert!(self.records.accepts(block.first(), block.term()), "a block leaves a gap");
         let body_bytes = field(block.bytes().len());
-        let position = self.make_room(record_bytes(u64::from(body_bytes)));
+        let position = self.next_position(record_bytes(u64::from(body_bytes)));
         let header = RecordHeader {
             body_bytes,
             count: block.count(),
@@ -293,7 +293,7 @@ impl<D: Disk> Log<D> {
             term: block.term().value(),
             ..self.blank_header(RecordKind::Block)
         };
-        self.place(header, position, block.bytes().clone());
+        self.push_record(header, position, block.bytes().clone());
         self.records.push(Record {
             first: block.first(),
             term: block.term(),
@@ -309,25 +309,25 @@ impl<D: Disk> Log<D> {
     /// Appends the first record of this incarnation.
     pub(crate) fn append_opened(&mut self) {
         let header = self.blank_header(RecordKind::Opened);
-        self.place_record(header);
+        self.append_header(header);
     }
 
     /// Appends a record without a body and returns its position.
-    pub(crate) fn place_record(&mut self, header: RecordHeader) -> Position {
-        let position = self.make_room(wide(RECORD_HEADER_BYTES));
-        self.place(header, position, Bytes::new());
+    pub(crate) fn append_header(&mut self, header: RecordHeader) -> Position {
+        let position = self.next_position(wide(RECORD_HEADER_BYTES));
+        self.push_record(header, position, Bytes::new());
         position
     }
 
-    fn place(&mut self, header: RecordHeader, position: Position, body: Bytes) {
+    fn push_record(&mut self, header: RecordHeader, position: Position, body: Bytes) {
         self.pending.push(Pending::Record { header: RecordHeader { position, ..header }, body });
         self.tail = position.plus(header.bytes());
-        self.placed += header.bytes();
+        self.consumed += header.bytes();
     }
 
     /// Returns the position for a record of size `bytes`. Starts a new segment if the record does
     /// not fit.
-    fn make_room(&mut self, bytes: u64) -> Position {
+    fn next_position(&mut self, bytes: u64) -> Position {
         let used = self.tail.offset();
         let begun = used > wide(SEGMENT_HEADER_BYTES);
         if used == 0 || (begun && used + bytes > self.options.segment_bytes) {
@@ -351,12 +351,12 @@ impl<D: Disk> Log<D> {
             synced: Position::ZERO,
             last: self.records.last(),
             hard_state: self.hard_state,
-            is_forgetful: false,
+            is_rejoining: false,
         }));
         self.records.begin_segment(number);
         // The rest of the previous segment stays unused.
         let left = self.options.segment_bytes.saturating_sub(previous_end.offset());
-        self.placed += left + wide(SEGMENT_HEADER_BYTES);
+        self.consumed += left + wide(SEGMENT_HEADER_BYTES);
         self.tail = Position::new(number, field(SEGMENT_HEADER_BYTES));
     }
 
@@ -365,8 +365,8 @@ impl<D: Disk> Log<D> {
             return None;
         }
         let mut writer = self.writer.take()?;
-        writer.placed = self.placed;
-        let removes = std::mem::take(&mut self.removal_waits);
+        writer.consumed = self.consumed;
+        let removes = std::mem::take(&mut self.is_removal_pending);
         Some(SyncJob {
             writer,
             pending: std::mem::take(&mut self.pending),

@@ -221,8 +221,8 @@ fn by_sector(versions: &[(usize, usize)]) -> impl Iterator<Item = &[(usize, usiz
 
 /// Returns the part of `bytes` that lies within `sectors`.
 fn part_of<'a>(bytes: &'a [u8], sectors: &Range<usize>) -> &'a [u8] {
-    let place = |sector: usize| bytes.len().min(sector * SECTOR_BYTES);
-    &bytes[place(sectors.start)..place(sectors.end)]
+    let offset = |sector: usize| bytes.len().min(sector * SECTOR_BYTES);
+    &bytes[offset(sectors.start)..offset(sectors.end)]
 }
 
 fn padded(bytes: &[u8]) -> Sector {

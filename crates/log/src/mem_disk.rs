@@ -13,7 +13,7 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use crate::choices::Choices;
 use crate::disk::Disk;
 use crate::mem_content::{Content, SECTOR_BYTES};
-use crate::mem_fault::{Fault, Lie, Operation, OperationKind};
+use crate::mem_fault::{Fault, SilentFault, Operation, OperationKind};
 use crate::mem_file::MemFile;
 use crate::mem_names::NameChange;
 use crate::mem_state::{State, lock};
@@ -97,11 +97,11 @@ impl MemDisk {
     /// Durably replaces or creates a file, to simulate arbitrary damage. Open handles stay valid.
     pub fn set_content(&self, name: &str, bytes: Vec<u8>) {
         let mut state = self.state();
-        let file = state.names.find(name).unwrap_or_else(|| state.make());
-        state.names.settle(name, file);
+        let file = state.names.find(name).unwrap_or_else(|| state.create_file());
+        state.names.set_durable(name, file);
         state.files[file] = Content::durable(bytes);
         if let Some(faults) = &mut state.faults {
-            faults.mend(file, 0..usize::MAX);
+            faults.repair(file, 0..usize::MAX);
         }
     }
 
@@ -172,7 +172,7 @@ impl MemDisk {
     ///
     /// As with a page cache, a later write to one of the sectors persists that whole sector.
     pub fn lose_write(&self, skip: u64) {
-        self.state().faults_mut().lie(skip, Lie::Lost);
+        self.state().faults_mut().fail_silently(skip, SilentFault::Lost);
     }
 
     /// Silently misdirects one write, after `skip` successful ones. The data lands `by` bytes
@@ -182,7 +182,7 @@ impl MemDisk {
     /// of the file. If that yields the correct offset, one sector is added. If the write fits at no
     /// other offset, the next write is misdirected instead.
     pub fn misdirect_write(&self, skip: u64, by: u64) {
-        self.state().faults_mut().lie(skip, Lie::Astray { by });
+        self.state().faults_mut().fail_silently(skip, SilentFault::Misdirected { by });
     }
 
     /// Clears all active and scheduled faults, as if the machine were repaired while running.
@@ -216,7 +216,7 @@ impl Disk for MemDisk {
             return Ok(MemFile::new(&self.state, file, name));
         }
         state.begin(OperationKind::Create, name, 0, 0).map_err(Fault::error)?;
-        let file = state.make();
+        let file = state.create_file();
         state.names.change(NameChange::Set { name: name.to_owned(), file });
         Ok(MemFile::new(&self.state, file, name))
     }

@@ -67,11 +67,11 @@ impl Fault {
 
 /// A fault in a write that reports success.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Lie {
+pub(crate) enum SilentFault {
     /// The write never reaches the disk.
     Lost,
     /// The write lands `by` bytes further into the file.
-    Astray { by: u64 },
+    Misdirected { by: u64 },
 }
 
 /// The active and scheduled faults of a disk.
@@ -86,7 +86,7 @@ pub(crate) struct Faults {
     /// Permanent faults, by kind of operation.
     always: BTreeMap<OperationKind, Fault>,
     /// Silent faults, each with the number of successful writes to skip first.
-    lies: Vec<(u64, Lie)>,
+    silent: Vec<(u64, SilentFault)>,
     /// The unreadable sectors, as `(file, sector)` pairs.
     broken: BTreeSet<(usize, usize)>,
 }
@@ -100,8 +100,8 @@ impl Faults {
         self.always.insert(kind, fault);
     }
 
-    pub(crate) fn lie(&mut self, skip: u64, lie: Lie) {
-        self.lies.push((skip, lie));
+    pub(crate) fn fail_silently(&mut self, skip: u64, fault: SilentFault) {
+        self.silent.push((skip, fault));
     }
 
     pub(crate) fn break_sector(&mut self, file: usize, sector: usize) {
@@ -109,7 +109,7 @@ impl Faults {
     }
 
     /// Makes rewritten sectors readable again.
-    pub(crate) fn mend(&mut self, file: usize, sectors: Range<usize>) {
+    pub(crate) fn repair(&mut self, file: usize, sectors: Range<usize>) {
         if !self.broken.is_empty() {
             self.broken.retain(|&(at, sector)| at != file || !sectors.contains(&sector));
         }
@@ -163,25 +163,25 @@ impl Faults {
     /// Returns the offset at which a successful write lands, or `None` if it is lost. `bytes` is
     /// the size of the write, and `length` is the size of the file. If several faults are due, the
     /// oldest applies and the others wait.
-    pub(crate) fn place_of(&mut self, offset: usize, bytes: usize, length: usize) -> Option<usize> {
+    pub(crate) fn write_offset(&mut self, offset: usize, bytes: usize, length: usize) -> Option<usize> {
         let mut due = None;
-        for (at, (skip, _)) in self.lies.iter_mut().enumerate() {
+        for (at, (skip, _)) in self.silent.iter_mut().enumerate() {
             match skip.checked_sub(1) {
                 Some(left) => *skip = left,
                 None => due = due.or(Some(at)),
             }
         }
         let Some(at) = due else { return Some(offset) };
-        let place = match self.lies[at].1 {
-            Lie::Lost => None,
-            Lie::Astray { by } => match astray(by, offset, bytes, length) {
-                Some(place) => Some(place),
+        let target = match self.silent[at].1 {
+            SilentFault::Lost => None,
+            SilentFault::Misdirected { by } => match misdirect(by, offset, bytes, length) {
+                Some(target) => Some(target),
                 // Keep the fault for the next write, which may fit elsewhere.
                 None => return Some(offset),
             },
         };
-        self.lies.remove(at);
-        place
+        self.silent.remove(at);
+        target
     }
 
     /// Returns the length, at most `length`, to which a file of `held` bytes may grow.
@@ -198,14 +198,14 @@ impl Faults {
 
 /// Returns a wrong offset for a write: `by` bytes further, rounded up to whole sectors and wrapped
 /// at the end of the file. Returns `None` if the write fits nowhere else.
-fn astray(by: u64, offset: usize, bytes: usize, length: usize) -> Option<usize> {
+fn misdirect(by: u64, offset: usize, bytes: usize, length: usize) -> Option<usize> {
     let within = offset % SECTOR_BYTES;
     let last = length.checked_sub(within + bytes)? / SECTOR_BYTES;
     let right = offset / SECTOR_BYTES;
-    let places = last + 1;
+    let slots = last + 1;
     let further = by.div_ceil(wide(SECTOR_BYTES)).max(1);
-    let wrong = (right + narrow(further % wide(places))) % places;
-    let wrong = if wrong == right { (right + 1) % places } else { wrong };
+    let wrong = (right + narrow(further % wide(slots))) % slots;
+    let wrong = if wrong == right { (right + 1) % slots } else { wrong };
     (wrong != right).then_some(wrong * SECTOR_BYTES + within)
 }
 
@@ -214,25 +214,25 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_write_goes_astray_by_whole_sectors_inside_the_file() {
+    fn a_write_is_misdirected_by_whole_sectors_within_the_file() {
         // The distance is rounded up, to at least one sector.
-        assert_eq!(astray(512, 0, 100, 4096), Some(512));
-        assert_eq!(astray(1, 700, 100, 4096), Some(1212));
-        assert_eq!(astray(0, 700, 100, 4096), Some(1212));
+        assert_eq!(misdirect(512, 0, 100, 4096), Some(512));
+        assert_eq!(misdirect(1, 700, 100, 4096), Some(1212));
+        assert_eq!(misdirect(0, 700, 100, 4096), Some(1212));
         // The offset wraps around. These writes fit at 8 or 7 offsets.
-        assert_eq!(astray(1024, 3584, 512, 4096), Some(512));
-        assert_eq!(astray(1024, 3072, 513, 4096), Some(512));
-        assert_eq!(astray(u64::MAX, 0, 512, 4096), Some(512));
+        assert_eq!(misdirect(1024, 3584, 512, 4096), Some(512));
+        assert_eq!(misdirect(1024, 3072, 513, 4096), Some(512));
+        assert_eq!(misdirect(u64::MAX, 0, 512, 4096), Some(512));
         // The correct offset is skipped.
-        assert_eq!(astray(4096, 512, 512, 4096), Some(1024));
-        assert_eq!(astray(4096, 3584, 512, 4096), Some(0));
+        assert_eq!(misdirect(4096, 512, 512, 4096), Some(1024));
+        assert_eq!(misdirect(4096, 3584, 512, 4096), Some(0));
         // A write that extends the file lands within the old length.
-        assert_eq!(astray(512, 4096, 512, 4096), Some(512));
+        assert_eq!(misdirect(512, 4096, 512, 4096), Some(512));
         // Such a write also moves by at least one sector.
-        assert_eq!(astray(0, 1024, 1536, 2535), Some(512));
+        assert_eq!(misdirect(0, 1024, 1536, 2535), Some(512));
         // The first two writes fit nowhere else.
-        assert_eq!(astray(512, 0, 512, 1023), None);
-        assert_eq!(astray(512, 0, 512, 100), None);
-        assert_eq!(astray(512, 512, 512, 512), Some(0));
+        assert_eq!(misdirect(512, 0, 512, 1023), None);
+        assert_eq!(misdirect(512, 0, 512, 100), None);
+        assert_eq!(misdirect(512, 512, 512, 512), Some(0));
     }
 }

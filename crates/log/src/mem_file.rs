@@ -94,14 +94,14 @@ impl State {
         if bytes.is_empty() {
             return result;
         }
-        let place = match result {
-            Ok(()) => faults.place_of(offset, granted, held),
+        let target = match result {
+            Ok(()) => faults.write_offset(offset, granted, held),
             Err(_) => Some(offset),
         };
-        match place {
-            Some(place) => {
-                content.write(bytes, place);
-                faults.mend(file, sectors(place, granted));
+        match target {
+            Some(target) => {
+                content.write(bytes, target);
+                faults.repair(file, sectors(target, granted));
             }
             None => content.write_lost(bytes, offset),
         }

@@ -37,7 +37,7 @@ impl Names {
     }
 
     /// Durably links `name` to `file`, and discards unsynced changes to that name.
-    pub(crate) fn settle(&mut self, name: &str, file: usize) {
+    pub(crate) fn set_durable(&mut self, name: &str, file: usize) {
         self.seen.insert(name.to_owned(), file);
         self.durable.insert(name.to_owned(), file);
         self.changes.retain(|change| !change.is_about(name));

@@ -60,7 +60,7 @@ impl State {
     }
 
     /// Creates a file without a name.
-    pub(crate) fn make(&mut self) -> usize {
+    pub(crate) fn create_file(&mut self) -> usize {
         self.files.push(Content::default());
         self.files.len() - 1
     }

@@ -12,14 +12,14 @@ use quorate_raft::{EntryId, HardState, Index, Run};
 use crate::disk::{Disk, DiskFile};
 use crate::error::{FormatError, OpenError};
 use crate::format::{
-    IDENTITY_BYTES, IDENTITY_FILE, IDENTITY_FILE_NEW, Position, SEAL_FILE, SET_ASIDE_FILE,
+    IDENTITY_BYTES, IDENTITY_FILE, IDENTITY_FILE_NEW, Position, SEAL_FILE, QUARANTINE_FILE,
     decode_identity, encode_identity, segment_name, segment_number,
 };
 use crate::index::Records;
-use crate::log::{Foundation, Log};
+use crate::log::{InitialState, Log};
 use crate::options::{Identity, Options};
 use crate::recover::Recovery;
-use crate::scan::holds_more_than_a_beginning;
+use crate::scan::has_been_used;
 use crate::snapshot_format::parse_name;
 use crate::writer::Writer;
 
@@ -87,7 +87,7 @@ impl<D: Disk> Log<D> {
         if names.iter().any(|name| name == IDENTITY_FILE) {
             check_identity(&disk, IDENTITY_FILE, identity)?;
             let recovery = Recovery::run(&disk, identity, &segments)?;
-            recovery.secure(&disk)?;
+            recovery.rewrite_tail(&disk)?;
             Self::resume(identity, options, recovery, writer)
         } else {
             check_empty(&disk, &names, &segments)?;
@@ -103,13 +103,13 @@ impl<D: Disk> Log<D> {
         writer: Writer<D>,
     ) -> Result<(Self, Recovered), OpenError> {
         let hard_state = HardState::default();
-        let foundation = Foundation {
+        let initial = InitialState {
             records: Records::new(1, EntryId::ZERO),
             hard_state,
             incarnation: 1,
             tail: Position::new(1, 0),
         };
-        let mut log = Self::new(identity, options, foundation, writer);
+        let mut log = Self::new(identity, options, initial, writer);
         log.begin_incarnation()?;
         write_identity(disk, identity)?;
         let recovered = Recovered {
@@ -140,13 +140,13 @@ impl<D: Disk> Log<D> {
             created: false,
             incarnation: u64::from(incarnation),
         };
-        let foundation = Foundation {
+        let initial = InitialState {
             records: recovery.records,
             hard_state: recovery.hard_state,
             incarnation,
             tail: recovery.tail,
         };
-        let mut log = Self::new(identity, options, foundation, writer);
+        let mut log = Self::new(identity, options, initial, writer);
         log.begin_incarnation()?;
         Ok((log, recovered))
     }
@@ -167,8 +167,8 @@ impl<D: Disk> Log<D> {
 /// If the identity file is damaged or from a later version, or if the disk fails.
 pub fn identity<D: Disk>(disk: &D) -> Result<Option<Identity>, OpenError> {
     let names = disk.list().map_err(io_error(disk, ""))?;
-    let is_there = |file: &&str| names.iter().any(|name| name == *file);
-    let name = [IDENTITY_FILE, SET_ASIDE_FILE].into_iter().find(is_there);
+    let exists = |file: &&str| names.iter().any(|name| name == *file);
+    let name = [IDENTITY_FILE, QUARANTINE_FILE].into_iter().find(exists);
     name.map(|name| read_identity(disk, name)).transpose()
 }
 
@@ -234,7 +234,7 @@ fn read_identity<D: Disk>(disk: &D, name: &str) -> Result<Identity, OpenError> {
             FormatError::Blank
             | FormatError::Checksum
             | FormatError::Missing
-            | FormatError::Forgetful
+            | FormatError::RejoinIncomplete
             | FormatError::Misplaced
             | FormatError::Stale
             | FormatError::OutOfOrder
@@ -247,18 +247,18 @@ fn read_identity<D: Disk>(disk: &D, name: &str) -> Result<Identity, OpenError> {
 /// Checks that a directory without an identity holds at most the remains of an interrupted
 /// creation. A quarantined log or any snapshot file, even a partial one, proves that a log existed.
 fn check_empty<D: Disk>(disk: &D, names: &[String], segments: &[u32]) -> Result<(), OpenError> {
-    let has_history = names.iter().any(|name| parse_name(name).is_some() || name == SET_ASIDE_FILE);
-    let is_beginning = match segments {
+    let has_history = names.iter().any(|name| parse_name(name).is_some() || name == QUARANTINE_FILE);
+    let is_unused = match segments {
         _ if has_history => false,
         [] => true,
         [1] => {
             let name = segment_name(1);
             let file = disk.open(&name).map_err(io_error(disk, &name))?;
-            !holds_more_than_a_beginning(&file).map_err(io_error(disk, &name))?
+            !has_been_used(&file).map_err(io_error(disk, &name))?
         }
         _ => false,
     };
-    if is_beginning {
+    if is_unused {
         return Ok(());
     }
     let file = disk.path_of(IDENTITY_FILE);

@@ -17,7 +17,7 @@ use crate::number::{narrow, wide};
 
 /// The segment files that are open for reading.
 #[derive(Debug)]
-pub(crate) struct Readers<D: Disk> {
+pub(crate) struct OpenSegments<D: Disk> {
     disk: D,
     files: Mutex<BTreeMap<u32, Arc<D::File>>>,
 }
@@ -116,14 +116,14 @@ impl<D: Disk> Log<D> {
             Some(block) => block.clone(),
             None => {
                 let record = &self.records.from(index)[0];
-                self.readers.read(record)?
+                self.open_segments.read(record)?
             }
         };
         Ok(if block.first() < index { block.slice(index, block.next()) } else { block })
     }
 }
 
-impl<D: Disk> Readers<D> {
+impl<D: Disk> OpenSegments<D> {
     pub(crate) fn new(disk: D) -> Self {
         Self { disk, files: Mutex::default() }
     }
@@ -140,7 +140,7 @@ impl<D: Disk> Readers<D> {
         })?;
         check(&bytes, record).map_err(|what| ReadError::Damaged { file: file(), offset, what })?;
         let body = bytes.slice(RECORD_HEADER_BYTES..);
-        let block = Block::checked_before(record.first, record.term, record.count_stored, body);
+        let block = Block::new_unchecked(record.first, record.term, record.count_stored, body);
         let is_cut = record.count < record.count_stored;
         Ok(if is_cut { block.slice(record.first, record.next()) } else { block })
     }
@@ -164,7 +164,7 @@ impl<D: Disk> Readers<D> {
     }
 
     /// Closes the segments before `first`, so that removing them frees their disk space.
-    pub(crate) fn forget_before(&self, first: u32) {
+    pub(crate) fn close_before(&self, first: u32) {
         let mut files = self.files();
         let kept = files.split_off(&first);
         *files = kept;

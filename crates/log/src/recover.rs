@@ -29,7 +29,7 @@ pub(crate) struct Recovery {
     pub(crate) records: Records,
     pub(crate) hard_state: HardState,
     /// True if version 0.1.0 wrote the hard state while the member was rejoining.
-    is_forgetful: bool,
+    is_rejoining: bool,
     pub(crate) memberships: Vec<(Index, Bytes)>,
     pub(crate) notes: Vec<Note>,
     /// The end of the log.
@@ -45,7 +45,7 @@ pub(crate) struct Recovery {
 }
 
 /// The reason why reading a segment stopped.
-enum Stop {
+enum EndReason {
     /// The next record is missing or invalid.
     End(FormatError),
     /// A marker was found. A further record would have overwritten it.
@@ -62,7 +62,7 @@ impl Recovery {
         let first = segments.iter().copied().filter(|&number| number > 0).min().unwrap_or(1);
         let mut recovery = Self::new(first);
         recovery.synced = recovery.synced.max(read_seal(disk)?);
-        let mut stop = Stop::End(FormatError::Missing);
+        let mut reason = EndReason::End(FormatError::Missing);
         let mut next = FormatError::Missing;
         for number in first..=u32::MAX {
             if !segments.contains(&number) {
@@ -78,13 +78,13 @@ impl Recovery {
                     break;
                 }
             }
-            stop = recovery.read_records(disk, &mut window)?;
+            reason = recovery.read_records(disk, &mut window)?;
             recovery.ends.push(recovery.tail.offset());
         }
-        recovery.judge(disk, identity, segments, &stop, next)?;
-        if recovery.is_forgetful {
+        recovery.classify_end(disk, identity, segments, &reason, next)?;
+        if recovery.is_rejoining {
             let file = disk.path_of(&segment_name(recovery.tail.segment()));
-            let (offset, what) = (recovery.tail.offset(), FormatError::Forgetful);
+            let (offset, what) = (recovery.tail.offset(), FormatError::RejoinIncomplete);
             return Err(OpenError::Damaged { file, offset, what });
         }
         Ok(recovery)
@@ -94,7 +94,7 @@ impl Recovery {
         Self {
             records: Records::new(first, EntryId::ZERO),
             hard_state: HardState::default(),
-            is_forgetful: false,
+            is_rejoining: false,
             memberships: Vec::new(),
             notes: Vec::new(),
             tail: Position::new(first, 0),
@@ -113,7 +113,7 @@ impl Recovery {
     /// Rewrites and syncs the records that are not proven durable. If a sync failed in an earlier
     /// process, the page cache may hold data that the disk lacks. Only a new write makes the kernel
     /// retry.
-    pub(crate) fn secure<D: Disk>(&self, disk: &D) -> Result<(), OpenError> {
+    pub(crate) fn rewrite_tail<D: Disk>(&self, disk: &D) -> Result<(), OpenError> {
         if self.synced == self.tail {
             return Ok(());
         }
@@ -161,7 +161,7 @@ impl Recovery {
             });
         }
         if self.ends.is_empty() && number > 1 {
-            self.inherit(&header);
+            self.adopt_base(&header);
         }
         if header.incarnation < self.incarnation.max(self.incarnation_min) {
             return Ok(Err(FormatError::Stale));
@@ -169,10 +169,10 @@ impl Recovery {
         if header.previous_end != self.tail {
             return Ok(Err(FormatError::OutOfOrder));
         }
-        let is_sound = header.last == self.records.last()
+        let is_consistent = header.last == self.records.last()
             && header.hard_state == self.hard_state
             && header.synced <= Position::new(number, 0);
-        if !is_sound {
+        if !is_consistent {
             let what = FormatError::OutOfOrder;
             return Err(OpenError::Damaged { file: disk.path_of(&name), offset: 0, what });
         }
@@ -185,14 +185,14 @@ impl Recovery {
 
     /// Adopts the base and hard state from the first segment of a compacted log. Does nothing if
     /// the header's `previous_end` is impossible.
-    fn inherit(&mut self, header: &SegmentHeader) {
+    fn adopt_base(&mut self, header: &SegmentHeader) {
         let end = header.previous_end;
         let has_header = end.offset() >= wide(SEGMENT_HEADER_BYTES);
         if has_header && u64::from(end.segment()) + 1 == u64::from(header.number) {
             self.tail = end;
             self.records = Records::new(header.number, header.last);
             self.hard_state = header.hard_state;
-            self.is_forgetful = header.is_forgetful;
+            self.is_rejoining = header.is_rejoining;
         }
     }
 
@@ -201,7 +201,7 @@ impl Recovery {
         &mut self,
         disk: &D,
         window: &mut Window<'_, D::File>,
-    ) -> Result<Stop, OpenError> {
+    ) -> Result<EndReason, OpenError> {
         let name = segment_name(self.tail.segment());
         loop {
             let offset = self.tail.offset();
@@ -215,25 +215,25 @@ impl Recovery {
                 Err(what @ FormatError::Kind) => {
                     return Err(OpenError::Newer { file: disk.path_of(&name), offset, what });
                 }
-                Err(what) => return Ok(Stop::End(what)),
+                Err(what) => return Ok(EndReason::End(what)),
             };
             if self.is_stale(&header) {
-                return Ok(Stop::End(FormatError::Stale));
+                return Ok(EndReason::End(FormatError::Stale));
             }
             let length = RECORD_HEADER_BYTES + narrow(u64::from(header.body_bytes));
             let record = window.bytes(offset, length).map_err(io_error(disk, &name))?;
             let body = record.get(RECORD_HEADER_BYTES..).unwrap_or_default();
             if record.len() < length || crc32c::crc32c(body) != header.body_crc {
-                return Ok(Stop::End(FormatError::Checksum));
+                return Ok(EndReason::End(FormatError::Checksum));
             }
-            self.take(&header, body).map_err(|what| OpenError::Damaged {
+            self.apply_record(&header, body).map_err(|what| OpenError::Damaged {
                 file: disk.path_of(&name),
                 offset,
                 what,
             })?;
             self.synced = self.synced.max(header.synced);
             if header.kind == RecordKind::Marker {
-                return Ok(Stop::Marker);
+                return Ok(EndReason::Marker);
             }
             self.tail = self.tail.plus(header.bytes());
         }
@@ -247,7 +247,7 @@ impl Recovery {
     }
 
     /// Applies a record with valid checksums. Fails if the record contradicts the earlier ones.
-    fn take(&mut self, header: &RecordHeader, body: &[u8]) -> Result<(), FormatError> {
+    fn apply_record(&mut self, header: &RecordHeader, body: &[u8]) -> Result<(), FormatError> {
         if header.kind == RecordKind::Marker {
             return Ok(());
         }
@@ -272,16 +272,16 @@ impl Recovery {
                     return Err(FormatError::OutOfOrder);
                 }
                 self.hard_state = state;
-                self.is_forgetful = header.is_forgetful();
+                self.is_rejoining = header.is_rejoining();
                 Ok(())
             }
-            RecordKind::Block => self.take_block(header, body),
-            RecordKind::Base => self.take_base(header),
+            RecordKind::Block => self.apply_block(header, body),
+            RecordKind::Base => self.apply_base(header),
             RecordKind::Opened | RecordKind::Marker => Ok(()),
         }
     }
 
-    fn take_block(&mut self, header: &RecordHeader, body: &[u8]) -> Result<(), FormatError> {
+    fn apply_block(&mut self, header: &RecordHeader, body: &[u8]) -> Result<(), FormatError> {
         let (first, term) = (Index::new(header.first), Term::new(header.term));
         let mut memberships = Vec::new();
         let walked = Block::walk(first, header.count, body, |index, kind, body| {
@@ -312,7 +312,7 @@ impl Recovery {
         Ok(())
     }
 
-    fn take_base(&mut self, header: &RecordHeader) -> Result<(), FormatError> {
+    fn apply_base(&mut self, header: &RecordHeader) -> Result<(), FormatError> {
         if header.first == 0 {
             return Err(FormatError::OutOfOrder);
         }
@@ -323,38 +323,38 @@ impl Recovery {
     }
 
     /// Decides whether the log ends cleanly, with a torn write, or with damage.
-    fn judge<D: Disk>(
+    fn classify_end<D: Disk>(
         &mut self,
         disk: &D,
         identity: Identity,
         segments: &[u32],
-        stop: &Stop,
+        reason: &EndReason,
         next: FormatError,
     ) -> Result<(), OpenError> {
-        let here = match *stop {
-            Stop::End(_) if self.ends.is_empty() => Some(next),
-            Stop::End(what) => Some(what),
-            Stop::Marker => None,
+        let here = match *reason {
+            EndReason::End(_) if self.ends.is_empty() => Some(next),
+            EndReason::End(what) => Some(what),
+            EndReason::Marker => None,
         };
         let has_next = segments.contains(&(self.tail.segment() + 1));
         let is_next_bad = has_next && next != FormatError::Blank && next != FormatError::Stale;
         // Report the likelier location: the tail, or the header of the next segment.
         let is_end_here = matches!(here, None | Some(FormatError::Blank | FormatError::Stale));
-        let (place, what) = if is_end_here && is_next_bad && next != FormatError::OutOfOrder {
+        let (position, what) = if is_end_here && is_next_bad && next != FormatError::OutOfOrder {
             (Position::new(self.tail.segment() + 1, 0), next)
         } else {
             (self.tail, here.unwrap_or(next))
         };
-        let name = segment_name(place.segment());
+        let name = segment_name(position.segment());
         // The identity file is written last, so an intact log has at least one incarnation.
         let is_created = self.incarnation > 0;
-        let beyond = self.look_beyond(disk, identity, segments)?;
-        if beyond.is_proof || self.synced > self.tail || !is_created {
-            let (file, offset) = (disk.path_of(&name), place.offset());
+        let evidence = self.scan_past_tail(disk, identity, segments)?;
+        if evidence.was_durable || self.synced > self.tail || !is_created {
+            let (file, offset) = (disk.path_of(&name), position.offset());
             return Err(OpenError::Damaged { file, offset, what });
         }
-        if !is_end_here || beyond.has_records {
-            let (file, offset) = (disk.path_of(&name), place.offset());
+        if !is_end_here || evidence.has_records {
+            let (file, offset) = (disk.path_of(&name), position.offset());
             self.notes.push(Note::TornTail { file, offset, what });
         }
         Ok(())

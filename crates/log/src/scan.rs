@@ -7,7 +7,7 @@ use crate::format::{ALIGNMENT, Position, RECORD_HEADER_BYTES, RecordHeader, Reco
 use crate::number::{narrow, wide};
 
 /// Returns true if the first segment holds more than an interrupted creation could have written.
-pub(crate) fn holds_more_than_a_beginning<F: DiskFile>(file: &F) -> io::Result<bool> {
+pub(crate) fn has_been_used<F: DiskFile>(file: &F) -> io::Result<bool> {
     let mut found = false;
     for_each_header(&mut Window::new(file), 1, 0, |header| {
         found |=

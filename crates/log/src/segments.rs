@@ -78,7 +78,7 @@ mod tests {
     }
 
     #[test]
-    fn a_log_begins_as_late_as_it_may() {
+    fn compaction_drops_as_many_segments_as_possible() {
         let mut segments = Segments::new(1);
         segments.begin(1, EntryId::ZERO);
         segments.begin(2, id(1, 10));
@@ -95,7 +95,7 @@ mod tests {
     }
 
     #[test]
-    fn what_replaces_a_base_becomes_the_base() {
+    fn a_block_that_replaces_a_base_provides_the_new_base() {
         let mut segments = Segments::new(1);
         segments.begin(2, id(1, 5));
         segments.begin(3, id(1, 10));
@@ -110,7 +110,7 @@ mod tests {
     }
 
     #[test]
-    fn a_reset_is_what_counts_for_all_segments_before_it() {
+    fn a_reset_sets_the_base_of_all_earlier_segments() {
         let mut segments = Segments::new(1);
         segments.begin(2, id(1, 10));
         segments.begin(3, id(1, 20));

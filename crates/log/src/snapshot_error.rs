@@ -18,7 +18,7 @@ pub enum SnapshotError {
         error: io::Error,
     },
     /// The data has changed since it was written.
-    #[error("{file} is damaged at offset {offset} ({what}); {}", mend(*is_removed))]
+    #[error("{file} is damaged at offset {offset} ({what}); {}", remedy(*is_removed))]
     Damaged {
         /// The path of the file.
         file: String,
@@ -101,7 +101,7 @@ pub enum SnapshotDamage {
     Footer,
     /// The file ends early.
     #[error("the file ends early")]
-    Cut,
+    Truncated,
     /// The file length does not match the layout.
     #[error("the length of the file is wrong")]
     Length,
@@ -140,7 +140,7 @@ impl From<SnapshotError> for io::Error {
     }
 }
 
-const fn mend(is_removed: bool) -> &'static str {
+const fn remedy(is_removed: bool) -> &'static str {
     if is_removed {
         "it was removed and will be requested again"
     } else {

@@ -41,7 +41,7 @@ impl<D: Disk> SnapshotFile<D> {
             return Err(SnapshotError::io(&disk.path_of(name), 0, error));
         };
         let found = Self::open_any(disk, name)?;
-        found.check_origin(identity, point)?;
+        found.check_header(identity, point)?;
         Ok(found)
     }
 
@@ -56,7 +56,7 @@ impl<D: Disk> SnapshotFile<D> {
         Ok(Self { file, name: name.to_owned(), path, head, layout, footer })
     }
 
-    pub(crate) fn check_origin(
+    pub(crate) fn check_header(
         &self,
         identity: Identity,
         expected: EntryId,
@@ -233,7 +233,7 @@ impl Head {
         let mut bytes = [0; FOOTER_BYTES];
         read_all(file, path, &mut bytes, layout.footer_start)?;
         let footer = Footer::decode(&bytes, self.crc)
-            .and_then(|footer| layout.agrees(&footer).then_some(footer).ok_or(DISAGREES));
+            .and_then(|footer| layout.agrees(&footer).then_some(footer).ok_or(LENGTH_MISMATCH));
         footer.map_err(|what| SnapshotError::damaged(path, layout.footer_start, what))
     }
 
@@ -244,7 +244,7 @@ impl Head {
 }
 
 /// The damage reported if a valid footer does not match the file length.
-const DISAGREES: SnapshotDamage = SnapshotDamage::Length;
+const LENGTH_MISMATCH: SnapshotDamage = SnapshotDamage::Length;
 
 /// A cursor that reads and verifies the chunks of a file in order.
 #[derive(Debug)]
@@ -253,7 +253,7 @@ pub(crate) struct Chunks<'a, F> {
     path: &'a str,
     layout: Layout,
     /// The number of verified chunks.
-    sound: u64,
+    verified: u64,
     /// The checksum of the last verified chunk.
     crc: u32,
     /// The last verified chunk, including its header.
@@ -262,22 +262,22 @@ pub(crate) struct Chunks<'a, F> {
 
 impl<'a, F: DiskFile> Chunks<'a, F> {
     pub(crate) const fn new(file: &'a F, path: &'a str, layout: Layout, crc: u32) -> Self {
-        Self { file, path, layout, sound: 0, crc, chunk: Vec::new() }
+        Self { file, path, layout, verified: 0, crc, chunk: Vec::new() }
     }
 
     /// Advances to the next chunk. Returns false after the last one.
     pub(crate) fn advance(&mut self) -> Result<bool, SnapshotError> {
         // Move the buffer out, so that an error cannot expose unverified bytes.
         let mut chunk = std::mem::take(&mut self.chunk);
-        if self.sound == self.layout.chunks {
+        if self.verified == self.layout.chunks {
             return Ok(false);
         }
-        let (start, length) = self.layout.chunk(self.sound);
+        let (start, length) = self.layout.chunk(self.verified);
         chunk.resize(narrow(length), 0);
         read_all(self.file, self.path, &mut chunk, start)?;
-        self.crc = check_chunk(&chunk, self.sound, self.crc)
+        self.crc = check_chunk(&chunk, self.verified, self.crc)
             .map_err(|what| SnapshotError::damaged(self.path, start, what))?;
-        self.sound += 1;
+        self.verified += 1;
         self.chunk = chunk;
         Ok(true)
     }
@@ -289,10 +289,10 @@ impl<'a, F: DiskFile> Chunks<'a, F> {
 
     /// Returns the offset of the next chunk, or of the footer after the last chunk.
     pub(crate) fn next_start(&self) -> u64 {
-        if self.sound == self.layout.chunks {
+        if self.verified == self.layout.chunks {
             return self.layout.footer_start;
         }
-        self.layout.chunk(self.sound).0
+        self.layout.chunk(self.verified).0
     }
 
     /// Checks that the footer matches the chunks that were read.
@@ -316,7 +316,7 @@ fn read_all<F: DiskFile>(
     let read = read.map_err(|error| SnapshotError::io(path, offset, error))?;
     if read < buffer.len() {
         let end = offset + wide(read);
-        return Err(SnapshotError::damaged(path, end, SnapshotDamage::Cut));
+        return Err(SnapshotError::damaged(path, end, SnapshotDamage::Truncated));
     }
     Ok(())
 }

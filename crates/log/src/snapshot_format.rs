@@ -61,7 +61,7 @@ pub(crate) fn parse_name(name: &str) -> Option<(NameKind, EntryId)> {
 }
 
 /// Returns a key that sorts snapshots from oldest to newest.
-pub(crate) const fn age(point: EntryId) -> (u64, u64) {
+pub(crate) const fn sort_key(point: EntryId) -> (u64, u64) {
     (point.index.value(), point.term.value())
 }
 
@@ -254,7 +254,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_name_says_what_it_was_made_from_and_nothing_else_is_a_name() {
+    fn file_names_round_trip_and_other_names_are_rejected() {
         let point = EntryId::new(Term::new(0xa7), Index::new(u64::MAX));
         for kind in NameKind::ALL {
             assert_eq!(parse_name(&file_name(kind, point)), Some((kind, point)));

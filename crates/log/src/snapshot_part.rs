@@ -19,7 +19,7 @@ use crate::snapshot_shelf::remove_where;
 
 /// A partly received snapshot. If it is dropped, the partial file remains, and
 /// [`SnapshotDownload::begin`] resumes it.
-pub struct SnapshotPart<D: Disk> {
+pub struct SnapshotDownload<D: Disk> {
     disk: D,
     file: D::File,
     point: EntryId,
@@ -33,9 +33,9 @@ pub struct SnapshotPart<D: Disk> {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Received {
     /// The bytes start at the expected offset and were written.
-    Taken,
+    Accepted,
     /// The bytes start before the expected offset and were ignored.
-    Known,
+    Duplicate,
     /// The bytes start after the expected offset and were rejected.
     Gap {
         /// The expected offset.
@@ -43,7 +43,7 @@ pub enum Received {
     },
 }
 
-impl<D: Disk> SnapshotPart<D> {
+impl<D: Disk> SnapshotDownload<D> {
     /// Starts or resumes the download of the snapshot at `point`, whose size is `file_bytes`.
     /// Removes partial downloads of other snapshots.
     ///
@@ -118,7 +118,7 @@ impl<D: Disk> SnapshotPart<D> {
             return Ok(Received::Gap { wanted: self.received });
         }
         if offset < self.received {
-            return Ok(Received::Known);
+            return Ok(Received::Duplicate);
         }
         let end = offset.saturating_add(wide(bytes.len()));
         if end > self.file_bytes {
@@ -127,7 +127,7 @@ impl<D: Disk> SnapshotPart<D> {
         }
         self.file.write_at(bytes, offset).map_err(in_file(&self.path, offset))?;
         self.received = end;
-        Ok(Received::Taken)
+        Ok(Received::Accepted)
     }
 
     /// Verifies the whole file, syncs it and renames it to its final name. Replaces any snapshot
@@ -169,11 +169,11 @@ impl<D: Disk> SnapshotPart<D> {
 
     fn check(&self, identity: Identity) -> Result<SnapshotFile<D>, SnapshotError> {
         if !self.is_complete() {
-            let what = SnapshotDamage::Cut;
+            let what = SnapshotDamage::Truncated;
             return Err(SnapshotError::damaged(&self.path, self.received, what));
         }
         let checked = SnapshotFile::open_any(&self.disk, &self.name)?;
-        checked.check_origin(identity, self.point)?;
+        checked.check_header(identity, self.point)?;
         checked.verify()?;
         Ok(checked)
     }
@@ -188,7 +188,7 @@ impl<D: Disk> SnapshotPart<D> {
         let head = match Head::read(&self.file, &self.path) {
             Ok(head) if head.header.point == self.point => head,
             Ok(_) => return Ok(false),
-            Err(error) => return Ok(is_of_bytes(&error)),
+            Err(error) => return Ok(is_data_error(&error)),
         };
         let Ok(layout) = head.layout(&self.path, self.file_bytes) else { return Ok(false) };
         let write = |bytes: &[u8], offset| {
@@ -203,7 +203,7 @@ impl<D: Disk> SnapshotPart<D> {
                 Ok(false) => break,
                 Err(error) => {
                     self.received = start;
-                    return Ok(is_of_bytes(&error));
+                    return Ok(is_data_error(&error));
                 }
             }
         }
@@ -215,12 +215,12 @@ impl<D: Disk> SnapshotPart<D> {
                 self.received = self.file_bytes;
                 Ok(true)
             }
-            Err(error) => Ok(is_of_bytes(&error)),
+            Err(error) => Ok(is_data_error(&error)),
         }
     }
 }
 
-impl<D: Disk> fmt::Debug for SnapshotPart<D> {
+impl<D: Disk> fmt::Debug for SnapshotDownload<D> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("SnapshotPart")
             .field("path", &self.path)
@@ -231,7 +231,7 @@ impl<D: Disk> fmt::Debug for SnapshotPart<D> {
 }
 
 /// Returns true if the error is about invalid or missing data rather than a failing disk.
-const fn is_of_bytes(error: &SnapshotError) -> bool {
+const fn is_data_error(error: &SnapshotError) -> bool {
     !matches!(error, SnapshotError::Io { .. })
 }
 

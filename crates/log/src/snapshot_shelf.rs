@@ -8,7 +8,7 @@ use crate::disk::Disk;
 use crate::options::Identity;
 use crate::snapshot_error::SnapshotError;
 use crate::snapshot_file::SnapshotFile;
-use crate::snapshot_format::{NameKind, age, parse_name};
+use crate::snapshot_format::{NameKind, sort_key, parse_name};
 
 /// A snapshot in a directory.
 #[derive(Debug)]
@@ -51,7 +51,7 @@ pub fn snapshots<D: Disk>(disk: &D, identity: Identity) -> io::Result<Vec<FoundS
 pub fn prune<D: Disk>(disk: &D, keep: EntryId) -> io::Result<()> {
     let names = names(disk)?;
     let mut complete = names.iter().filter(|(_, kind, _)| *kind == NameKind::Complete).peekable();
-    if complete.peek().is_some() && complete.all(|(point, _, _)| age(*point) < age(keep)) {
+    if complete.peek().is_some() && complete.all(|(point, _, _)| sort_key(*point) < sort_key(keep)) {
         let directory = disk.path_of("");
         let what = format!(
             "{directory} has no snapshot at or after entry {keep}, so the older ones are kept"
@@ -59,8 +59,8 @@ pub fn prune<D: Disk>(disk: &D, keep: EntryId) -> io::Result<()> {
         return Err(io::Error::new(io::ErrorKind::NotFound, what));
     }
     remove_where(disk, |kind, point| match kind {
-        NameKind::Complete => age(point) < age(keep),
-        NameKind::Part | NameKind::Temporary => age(point) <= age(keep),
+        NameKind::Complete => sort_key(point) < sort_key(keep),
+        NameKind::Part | NameKind::Temporary => sort_key(point) <= sort_key(keep),
     })?;
     Ok(())
 }
@@ -79,7 +79,7 @@ pub fn sweep_snapshots<D: Disk>(disk: &D) -> io::Result<()> {
 ///
 /// # Errors
 /// If the directory cannot be read.
-pub fn begun_snapshot<D: Disk>(disk: &D) -> io::Result<Option<EntryId>> {
+pub fn partial_snapshot<D: Disk>(disk: &D) -> io::Result<Option<EntryId>> {
     let names = names(disk)?;
     let newest = names.into_iter().rfind(|(_, kind, _)| *kind == NameKind::Part);
     Ok(newest.map(|(point, ..)| point))
@@ -111,7 +111,7 @@ fn names<D: Disk>(disk: &D) -> Result<Vec<(EntryId, NameKind, String)>, Snapshot
     let names = disk.list().map_err(|error| in_directory(disk, error))?;
     let parse = |name: String| parse_name(&name).map(|(kind, point)| (point, kind, name));
     let mut names: Vec<_> = names.into_iter().filter_map(parse).collect();
-    names.sort_by_key(|(point, kind, _)| (age(*point), *kind));
+    names.sort_by_key(|(point, kind, _)| (sort_key(*point), *kind));
     Ok(names)
 }
 

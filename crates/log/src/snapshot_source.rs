@@ -27,7 +27,7 @@ pub struct SnapshotSource<R> {
     meta: Vec<u8>,
     layout: Layout,
     /// The number of verified chunks.
-    sound: u64,
+    verified: u64,
     /// The checksum of the last verified chunk, or initially of the header.
     crc: u32,
     /// The last verified chunk, including its header.
@@ -67,10 +67,10 @@ impl<R: Read> SnapshotSource<R> {
             return Err(damaged());
         }
         let header_crc = Header::checksum_of(&bytes);
-        let (sound, crc, chunk, at) = (0, header_crc, Vec::new(), 0);
+        let (verified, crc, chunk, at) = (0, header_crc, Vec::new(), 0);
         let path = path.to_owned();
         let is_ended = false;
-        Ok(Self { from, path, header, header_crc, meta, layout, sound, crc, chunk, at, is_ended })
+        Ok(Self { from, path, header, header_crc, meta, layout, verified, crc, chunk, at, is_ended })
     }
 
     /// Returns the cluster id.
@@ -106,17 +106,17 @@ impl<R: Read> SnapshotSource<R> {
         if self.is_ended {
             return Ok(false);
         }
-        if self.sound == self.layout.chunks {
+        if self.verified == self.layout.chunks {
             self.check_footer()?;
             self.is_ended = true;
             return Ok(false);
         }
-        let (start, length) = self.layout.chunk(self.sound);
+        let (start, length) = self.layout.chunk(self.verified);
         chunk.resize(narrow(length), 0);
         fill(&mut self.from, &self.path, start, &mut chunk)?;
-        self.crc = check_chunk(&chunk, self.sound, self.crc)
+        self.crc = check_chunk(&chunk, self.verified, self.crc)
             .map_err(|what| SnapshotError::damaged(&self.path, start, what))?;
-        self.sound += 1;
+        self.verified += 1;
         self.chunk = chunk;
         Ok(true)
     }
@@ -161,7 +161,7 @@ fn fill(
     while filled < buffer.len() {
         let at = offset + wide(filled);
         match from.read(&mut buffer[filled..]) {
-            Ok(0) => return Err(SnapshotError::damaged(path, at, SnapshotDamage::Cut)),
+            Ok(0) => return Err(SnapshotError::damaged(path, at, SnapshotDamage::Truncated)),
             Ok(count) => filled += count,
             Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
             Err(error) => return Err(SnapshotError::io(path, at, error)),

@@ -46,7 +46,7 @@ pub struct SnapshotWriter<D: Disk> {
     end: u64,
     /// The number of durable bytes.
     synced: u64,
-    is_lost: bool,
+    has_failed_sync: bool,
     /// True once the file has its final name.
     is_renamed: bool,
 }
@@ -90,7 +90,7 @@ impl<D: Disk> SnapshotWriter<D> {
             crc: header_crc,
             end: 0,
             synced: 0,
-            is_lost: false,
+            has_failed_sync: false,
             is_renamed: false,
         };
         writer.put(&[&bytes[..], meta].concat())?;
@@ -137,7 +137,7 @@ impl<D: Disk> SnapshotWriter<D> {
 
     fn sync(&mut self) -> io::Result<()> {
         let synced = self.file.sync_data();
-        self.is_lost = synced.is_err();
+        self.has_failed_sync = synced.is_err();
         synced.map_err(|error| SnapshotError::io(&self.path, 0, error))?;
         self.synced = self.end;
         Ok(())
@@ -158,7 +158,7 @@ impl<D: Disk> SnapshotWriter<D> {
 
     /// Appends `bytes`. After an error, a retry overwrites any partial write.
     fn put(&mut self, bytes: &[u8]) -> io::Result<()> {
-        if self.is_lost {
+        if self.has_failed_sync {
             let error = io::Error::other("an earlier sync failed; write a new snapshot");
             return Err(SnapshotError::io(&self.path, self.end, error).into());
         }

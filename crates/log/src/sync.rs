@@ -50,13 +50,13 @@ impl<D: Disk> SyncJob<D> {
                 let Self { writer, sequence, marker, .. } = self;
                 Ok(Synced { writer, sequence, end: marker.position })
             }
-            Err(trouble) if trouble.is_final => {
-                Err(SyncFailure::Failed { file: trouble.file, error: trouble.error })
+            Err(failure) if failure.is_fatal => {
+                Err(SyncFailure::Failed { file: failure.file, error: failure.error })
             }
-            Err(trouble) => Err(SyncFailure::Full {
+            Err(failure) => Err(SyncFailure::Full {
                 job: Box::new(self),
-                file: trouble.file,
-                error: trouble.error,
+                file: failure.file,
+                error: failure.error,
             }),
         }
     }

@@ -38,28 +38,28 @@ pub(crate) enum Pending {
 pub(crate) struct Shared {
     /// The number of bytes guaranteed to fit, measured from when the log was opened. It is
     /// `u64::MAX` while preallocation succeeds.
-    placed_max: AtomicU64,
+    consumed_max: AtomicU64,
     stopped: AtomicBool,
 }
 
 impl Default for Shared {
     fn default() -> Self {
-        Self { placed_max: AtomicU64::new(u64::MAX), stopped: AtomicBool::new(false) }
+        Self { consumed_max: AtomicU64::new(u64::MAX), stopped: AtomicBool::new(false) }
     }
 }
 
 impl Shared {
     /// Returns true if the disk lacks space for `consumed` bytes, measured like `consumed_max`.
-    pub(crate) fn is_full(&self, placed: u64) -> bool {
-        self.placed_max.load(Ordering::Acquire) < placed
+    pub(crate) fn is_full(&self, consumed: u64) -> bool {
+        self.consumed_max.load(Ordering::Acquire) < consumed
     }
 
     pub(crate) fn is_stopped(&self) -> bool {
         self.stopped.load(Ordering::Acquire)
     }
 
-    fn set_placed_max(&self, placed_max: u64) {
-        self.placed_max.store(placed_max, Ordering::Release);
+    fn set_consumed_max(&self, consumed_max: u64) {
+        self.consumed_max.store(consumed_max, Ordering::Release);
     }
 
     fn stop(&self) {
@@ -69,10 +69,10 @@ impl Shared {
 
 /// An I/O error of a job. The job may be retried unless the error is fatal.
 #[derive(Debug)]
-pub(crate) struct Trouble {
+pub(crate) struct WriteError {
     pub(crate) file: String,
     pub(crate) error: io::Error,
-    pub(crate) is_final: bool,
+    pub(crate) is_fatal: bool,
 }
 
 /// The writing side of a log.
@@ -89,7 +89,7 @@ pub(crate) struct Writer<D: Disk> {
     /// earlier process.
     has_new_names: bool,
     /// The disk space consumed since the log was opened, including the current job.
-    pub(crate) placed: u64,
+    pub(crate) consumed: u64,
     pub(crate) removal: Removal,
     shared: Arc<Shared>,
 }
@@ -129,7 +129,7 @@ impl<D: Disk> Writer<D> {
             current: None,
             spare: None,
             has_new_names: false,
-            placed: 0,
+            consumed: 0,
             removal: Removal::new(1),
             shared: Arc::default(),
         }
@@ -150,17 +150,17 @@ impl<D: Disk> Writer<D> {
         synced: Position,
         marker: RecordHeader,
         keep_from: u32,
-    ) -> Result<(), Trouble> {
+    ) -> Result<(), WriteError> {
         let chunks = encode(pending, synced);
         let mut result = self.try_write(&chunks, marker);
         if self.removal.oldest() < keep_from {
             result = self.remove(keep_from, &chunks, marker, result);
         }
-        if let Err(trouble) = &result {
-            if trouble.is_final {
+        if let Err(failure) = &result {
+            if failure.is_fatal {
                 self.shared.stop();
             } else {
-                self.shared.set_placed_max(0);
+                self.shared.set_consumed_max(0);
             }
         }
         result
@@ -176,15 +176,15 @@ impl<D: Disk> Writer<D> {
                 file.sync_data()?;
                 self.disk.sync_dir()
             });
-            written.map_err(|error| self.failed(SEAL_FILE, error))
+            written.map_err(|error| self.fatal_error(SEAL_FILE, error))
         });
-        result.map_err(|Trouble { file, error, is_final: _ }| CloseError::Io { file, error })
+        result.map_err(|WriteError { file, error, is_fatal: _ }| CloseError::Io { file, error })
     }
 
-    fn try_write(&mut self, chunks: &[Chunk], marker: RecordHeader) -> Result<(), Trouble> {
+    fn try_write(&mut self, chunks: &[Chunk], marker: RecordHeader) -> Result<(), WriteError> {
         let mut left = Vec::new();
         for chunk in chunks {
-            left.extend(self.enter(chunk.number)?);
+            left.extend(self.switch_to(chunk.number)?);
             self.reserve(chunk.end())?;
             self.put(chunk)?;
         }
@@ -193,16 +193,16 @@ impl<D: Disk> Writer<D> {
         }
         for segment in left {
             let name = segment_name(segment.number);
-            segment.file.sync_data().map_err(|error| self.failed(&name, error))?;
+            segment.file.sync_data().map_err(|error| self.fatal_error(&name, error))?;
         }
         self.sync_current()?;
         if self.has_new_names {
-            self.disk.sync_dir().map_err(|error| self.failed("", error))?;
+            self.disk.sync_dir().map_err(|error| self.fatal_error("", error))?;
             self.has_new_names = false;
         }
-        match self.prove(chunks, marker) {
+        match self.write_markers(chunks, marker) {
             // If there is no space for the marker, the next job's records provide the proof.
-            Err(trouble) if !trouble.is_final => Ok(()),
+            Err(failure) if !failure.is_fatal => Ok(()),
             result => result,
         }
     }
@@ -214,15 +214,15 @@ impl<D: Disk> Writer<D> {
         first: u32,
         chunks: &[Chunk],
         marker: RecordHeader,
-        result: Result<(), Trouble>,
-    ) -> Result<(), Trouble> {
-        if result.as_ref().is_err_and(|trouble| trouble.is_final) {
+        result: Result<(), WriteError>,
+    ) -> Result<(), WriteError> {
+        if result.as_ref().is_err_and(|failure| failure.is_fatal) {
             return result;
         }
         let removed = self.removal.run(&self.disk, first);
-        match removed.map_err(|error| self.failed("", error))? {
+        match removed.map_err(|error| self.fatal_error("", error))? {
             true if result.is_err() => self.try_write(chunks, marker),
-            true if self.shared.is_full(self.placed + self.options.reserve_bytes) => {
+            true if self.shared.is_full(self.consumed + self.options.reserve_bytes) => {
                 self.reserve(marker.position.offset())
             }
             true | false => result,
@@ -231,50 +231,50 @@ impl<D: Disk> Writer<D> {
 
     /// Writes markers after a sync: at the tail, and at the end of each finished segment. The
     /// latter reveal the loss of the following segment. Markers are not synced.
-    fn prove(&self, chunks: &[Chunk], marker: RecordHeader) -> Result<(), Trouble> {
+    fn write_markers(&self, chunks: &[Chunk], marker: RecordHeader) -> Result<(), WriteError> {
         for position in chunks.iter().filter_map(|chunk| chunk.previous_end) {
             if position.offset() > 0 {
                 let name = segment_name(position.segment());
                 let bytes = RecordHeader { position, ..marker }.encode();
-                let file = self.disk.open(&name).map_err(|error| self.failed(&name, error))?;
+                let file = self.disk.open(&name).map_err(|error| self.fatal_error(&name, error))?;
                 let result = file.write_at(&bytes, position.offset());
-                result.map_err(|error| self.trouble(&name, error))?;
+                result.map_err(|error| self.write_error(&name, error))?;
             }
         }
         self.mark(marker)
     }
 
     /// Switches to segment `number`. Returns the previous segment if it is a different one.
-    fn enter(&mut self, number: u32) -> Result<Option<Segment<D::File>>, Trouble> {
+    fn switch_to(&mut self, number: u32) -> Result<Option<Segment<D::File>>, WriteError> {
         if self.current.as_ref().is_some_and(|segment| segment.number == number) {
             return Ok(None);
         }
         let segment = match self.spare.take() {
             Some(spare) if spare.number == number => spare,
-            Some(_) | None => self.make(number)?,
+            Some(_) | None => self.open_segment(number)?,
         };
         Ok(self.current.replace(segment))
     }
 
-    fn make(&mut self, number: u32) -> Result<Segment<D::File>, Trouble> {
+    fn open_segment(&mut self, number: u32) -> Result<Segment<D::File>, WriteError> {
         let name = segment_name(number);
         self.has_new_names = true;
-        let file = self.disk.create(&name).map_err(|error| self.trouble(&name, error))?;
-        let allocated = file.length().map_err(|error| self.failed(&name, error))?;
+        let file = self.disk.create(&name).map_err(|error| self.write_error(&name, error))?;
+        let allocated = file.length().map_err(|error| self.fatal_error(&name, error))?;
         Ok(Segment { number, file, allocated, zeroed: 0 })
     }
 
     /// Preallocates the current segment up to `end`, and further ahead if possible.
-    fn reserve(&mut self, end: u64) -> Result<(), Trouble> {
+    fn reserve(&mut self, end: u64) -> Result<(), WriteError> {
         let ahead = self.options.ahead_bytes;
         let capacity = self.options.segment_bytes.max(end);
         // The last record is always followed by a marker.
         let marker = wide(RECORD_HEADER_BYTES);
         let needed = end + marker;
         let mut current = self.current.take().expect("a segment is open");
-        let comfortable = needed.max((capacity + marker).min(end + ahead / 2));
+        let threshold = needed.max((capacity + marker).min(end + ahead / 2));
         let wanted = needed.max((capacity + marker).min(end + ahead));
-        let grown = if current.allocated < comfortable {
+        let grown = if current.allocated < threshold {
             self.grow(&mut current, needed, wanted)
         } else {
             Ok(true)
@@ -285,8 +285,8 @@ impl<D: Disk> Writer<D> {
         let is_last = capacity - end < ahead / 2;
         let has_spare = if is_last { self.prepare_spare(number)? } else { true };
         let spare = self.spare.as_ref().map_or(0, |spare| spare.allocated);
-        let placed_max = if grown? && has_spare { u64::MAX } else { self.placed + left + spare };
-        self.shared.set_placed_max(placed_max);
+        let consumed_max = if grown? && has_spare { u64::MAX } else { self.consumed + left + spare };
+        self.shared.set_consumed_max(consumed_max);
         Ok(())
     }
 
@@ -296,7 +296,7 @@ impl<D: Disk> Writer<D> {
         segment: &mut Segment<D::File>,
         needed: u64,
         wanted: u64,
-    ) -> Result<bool, Trouble> {
+    ) -> Result<bool, WriteError> {
         let name = segment_name(segment.number);
         match segment.file.allocate(wanted) {
             Ok(()) => {
@@ -304,23 +304,23 @@ impl<D: Disk> Writer<D> {
                 return Ok(true);
             }
             Err(error) if is_full(&error) => {}
-            Err(error) => return Err(self.failed(&name, error)),
+            Err(error) => return Err(self.fatal_error(&name, error)),
         }
         if segment.allocated < needed {
-            segment.file.allocate(needed).map_err(|error| self.trouble(&name, error))?;
+            segment.file.allocate(needed).map_err(|error| self.write_error(&name, error))?;
             segment.allocated = needed;
         }
         Ok(false)
     }
 
     /// Creates and preallocates the segment after `number`. Returns false if the disk is full.
-    fn prepare_spare(&mut self, number: u32) -> Result<bool, Trouble> {
+    fn prepare_spare(&mut self, number: u32) -> Result<bool, WriteError> {
         let Some(next) = number.checked_add(1) else { return Ok(true) };
         if self.spare.is_none() {
-            match self.make(next) {
+            match self.open_segment(next) {
                 Ok(spare) => self.spare = Some(spare),
-                Err(trouble) if !trouble.is_final => return Ok(false),
-                Err(trouble) => return Err(trouble),
+                Err(failure) if !failure.is_fatal => return Ok(false),
+                Err(failure) => return Err(failure),
             }
         }
         let mut spare = self.spare.take().expect("the spare was just created");
@@ -336,7 +336,7 @@ impl<D: Disk> Writer<D> {
     ///
     /// The zeros are written page by page. One large write would create a large folio in the page
     /// cache, and every small record would dirty all of it.
-    fn put(&mut self, chunk: &Chunk) -> Result<(), Trouble> {
+    fn put(&mut self, chunk: &Chunk) -> Result<(), WriteError> {
         let name = segment_name(chunk.number);
         let segment = self.current.as_mut().expect("a segment is open");
         let mut result = segment.file.write_at(&chunk.bytes, chunk.start);
@@ -350,30 +350,30 @@ impl<D: Disk> Writer<D> {
                 at = next;
             }
         }
-        result.map_err(|error| self.trouble(&name, error))
+        result.map_err(|error| self.write_error(&name, error))
     }
 
-    fn mark(&self, marker: RecordHeader) -> Result<(), Trouble> {
+    fn mark(&self, marker: RecordHeader) -> Result<(), WriteError> {
         let current = self.current.as_ref().expect("a segment is open");
         assert_eq!(current.number, marker.position.segment(), "the marker must be at the tail");
         let result = current.file.write_at(&marker.encode(), marker.position.offset());
-        result.map_err(|error| self.trouble(&segment_name(current.number), error))
+        result.map_err(|error| self.write_error(&segment_name(current.number), error))
     }
 
-    fn sync_current(&self) -> Result<(), Trouble> {
+    fn sync_current(&self) -> Result<(), WriteError> {
         let current = self.current.as_ref().expect("a segment is open");
         let result = current.file.sync_data();
-        result.map_err(|error| self.failed(&segment_name(current.number), error))
+        result.map_err(|error| self.fatal_error(&segment_name(current.number), error))
     }
 
     /// Returns an error that is fatal unless the disk is merely full.
-    fn trouble(&self, name: &str, error: io::Error) -> Trouble {
-        Trouble { file: self.disk.path_of(name), is_final: !is_full(&error), error }
+    fn write_error(&self, name: &str, error: io::Error) -> WriteError {
+        WriteError { file: self.disk.path_of(name), is_fatal: !is_full(&error), error }
     }
 
     /// Returns an error that is always fatal.
-    fn failed(&self, name: &str, error: io::Error) -> Trouble {
-        Trouble { file: self.disk.path_of(name), is_final: true, error }
+    fn fatal_error(&self, name: &str, error: io::Error) -> WriteError {
+        WriteError { file: self.disk.path_of(name), is_fatal: true, error }
     }
 }
 

@@ -29,8 +29,8 @@ fn segments(disk: &MemDisk) -> Vec<String> {
 /// The directory id of the replacement log.
 const NEXT: u64 = IDENTITY.directory + 1;
 
-fn begin_anew(disk: &MemDisk) -> Result<(Log<MemDisk>, Recovered), OpenError> {
-    Log::begin_anew(disk.clone(), IDENTITY, NEXT, SMALL)
+fn quarantine_and_recreate(disk: &MemDisk) -> Result<(Log<MemDisk>, Recovered), OpenError> {
+    Log::quarantine_and_recreate(disk.clone(), IDENTITY, NEXT, SMALL)
 }
 
 /// Opens the log with the identity that the directory currently has.
@@ -43,20 +43,20 @@ fn directory(disk: &MemDisk) -> u64 {
     identity(disk).unwrap().expect("there is an identity").directory
 }
 
-fn set_aside(disk: &MemDisk) -> Vec<(String, Vec<u8>)> {
+fn quarantined(disk: &MemDisk) -> Vec<(String, Vec<u8>)> {
     let names = disk.list().unwrap().into_iter().filter(|name| name.contains(".damaged-"));
     names.map(|name| (name.clone(), disk.content(&name).unwrap())).collect()
 }
 
 #[test]
-fn an_empty_log_takes_the_place_of_a_damaged_one() {
+fn an_empty_log_replaces_a_damaged_one() {
     let disk = damaged();
     let before: Vec<_> =
         segments(&disk).into_iter().map(|name| disk.content(&name).unwrap()).collect();
     assert!(before.len() > 1);
-    let (log, _) = begin_anew(&disk).unwrap();
+    let (log, _) = quarantine_and_recreate(&disk).unwrap();
     assert_eq!((log.last(), directory(&disk)), (EntryId::ZERO, NEXT));
-    let kept: Vec<_> = set_aside(&disk).into_iter().map(|(_, content)| content).collect();
+    let kept: Vec<_> = quarantined(&disk).into_iter().map(|(_, content)| content).collect();
     assert!(before.iter().all(|segment| kept.contains(segment)), "all segments are kept");
     drop(log);
 
@@ -72,10 +72,10 @@ fn an_empty_log_takes_the_place_of_a_damaged_one() {
 
 /// The member never restarts with its old id, regardless of when the crash happens.
 #[test]
-fn a_crash_on_the_way_costs_nothing_but_the_beginning() {
+fn quarantine_resumes_after_a_crash() {
     let disk = damaged();
     let whole = disk.fork();
-    begin_anew(&whole).unwrap();
+    quarantine_and_recreate(&whole).unwrap();
     let operations = whole.operations().len();
     assert!(operations > 8);
     let mut unfinished = 0;
@@ -83,18 +83,18 @@ fn a_crash_on_the_way_costs_nothing_but_the_beginning() {
         for seed in 0..20 {
             let disk = disk.crash(&mut Choices::first());
             disk.cut_power_after(cut);
-            drop(begin_anew(&disk));
+            drop(quarantine_and_recreate(&disk));
             let crashed = disk.crash(&mut Choices::seeded(seed));
             let opened = match open_present(&crashed) {
                 Err(OpenError::Damaged { .. }) => {
                     unfinished += 1;
-                    begin_anew(&crashed)
+                    quarantine_and_recreate(&crashed)
                 }
                 opened => opened,
             };
             let (log, _) = opened.unwrap();
             assert_eq!((log.last(), directory(&crashed)), (EntryId::ZERO, NEXT));
-            assert!(set_aside(&crashed).len() > 1, "cut {cut}, seed {seed}: old files are kept");
+            assert!(quarantined(&crashed).len() > 1, "cut {cut}, seed {seed}: old files are kept");
         }
     }
     assert!(unfinished > 20, "only {unfinished} were interrupted");
@@ -126,16 +126,16 @@ fn damaged_at_its_end() -> MemDisk {
 /// A process is killed during the quarantine. The next one resumes from the page cache, and then
 /// the power fails.
 #[test]
-fn a_log_that_is_being_set_aside_does_not_come_back_without_its_end() {
-    let sound = damaged_at_its_end();
+fn an_interrupted_quarantine_never_reopens_the_damaged_log() {
+    let intact = damaged_at_its_end();
     for (killed, cut) in (0..12).flat_map(|killed| (0..12).map(move |cut| (killed, cut))) {
         for seed in 0..12 {
-            let disk = sound.fork();
+            let disk = intact.fork();
             disk.cut_power_after(killed);
-            drop(begin_anew(&disk));
+            drop(quarantine_and_recreate(&disk));
             let disk = disk.fork();
             disk.cut_power_after(cut);
-            drop(begin_anew(&disk));
+            drop(quarantine_and_recreate(&disk));
             let crashed = disk.crash(&mut Choices::seeded(seed));
             match open_present(&crashed) {
                 Err(OpenError::Damaged { .. }) => {}
@@ -151,19 +151,19 @@ fn a_log_that_is_being_set_aside_does_not_come_back_without_its_end() {
 }
 
 #[test]
-fn what_is_not_surely_this_members_is_not_touched() {
+fn a_log_without_a_matching_identity_is_not_quarantined() {
     let disk = damaged();
     let other = Identity { member: IDENTITY.member + 1, ..IDENTITY };
-    let refused = Log::begin_anew(disk.clone(), other, NEXT, SMALL);
-    assert!(matches!(refused, Err(OpenError::Foreign { .. })), "{refused:?}");
+    let rejected = Log::quarantine_and_recreate(disk.clone(), other, NEXT, SMALL);
+    assert!(matches!(rejected, Err(OpenError::Foreign { .. })), "{rejected:?}");
     disk.remove("identity").unwrap();
-    let refused = begin_anew(&disk);
-    assert!(matches!(refused, Err(OpenError::Damaged { .. })), "{refused:?}");
-    assert_eq!(set_aside(&disk), []);
+    let rejected = quarantine_and_recreate(&disk);
+    assert!(matches!(rejected, Err(OpenError::Damaged { .. })), "{rejected:?}");
+    assert_eq!(quarantined(&disk), []);
 }
 
 #[test]
-fn only_a_blank_log_makes_room_for_another_member() {
+fn only_a_blank_log_is_removed_for_another_member() {
     let disk = MemDisk::new();
     let (log, _) = open(&disk).unwrap();
     log.close().unwrap();
@@ -181,8 +181,8 @@ fn only_a_blank_log_makes_room_for_another_member() {
 /// Version 0.1.0 flagged the hard state of a member that had lost its disk. Only the last hard
 /// state matters.
 #[test]
-fn a_log_that_may_lack_a_vote_is_refused() {
-    for (place, is_refused) in [(0, false), (1, true)] {
+fn a_log_that_may_lack_a_vote_is_rejected() {
+    for (position, is_rejected) in [(0, false), (1, true)] {
         let disk = MemDisk::new();
         let (mut log, _) = open(&disk).unwrap();
         for term in [1, 2] {
@@ -193,12 +193,12 @@ fn a_log_that_may_lack_a_vote_is_refused() {
         let segment = segments(&disk).remove(0);
         let mut bytes = disk.content(&segment).unwrap();
         let is_state = |at: &usize| bytes[*at..].starts_with(b"qRe\xc1") && bytes[at + 8] == 2;
-        let at = (0..bytes.len() - 64).filter(is_state).nth(place).unwrap();
+        let at = (0..bytes.len() - 64).filter(is_state).nth(position).unwrap();
         bytes[at + 44] |= 2;
         let crc = crc32c::crc32c(&bytes[at + 8..at + 64]);
         bytes[at + 4..at + 8].copy_from_slice(&crc.to_le_bytes());
         disk.set_content(&segment, bytes);
         let opened = open(&disk);
-        assert_eq!(matches!(opened, Err(OpenError::Damaged { .. })), is_refused, "{opened:?}");
+        assert_eq!(matches!(opened, Err(OpenError::Damaged { .. })), is_rejected, "{opened:?}");
     }
 }

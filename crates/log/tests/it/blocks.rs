@@ -20,8 +20,8 @@ fn entries() -> impl Strategy<Value = Vec<Plain>> {
 
 fn build(entries: &[Plain], first: u64, term: u64) -> Block {
     let mut builder = BlockBuilder::new();
-    for (kind, origin, sequence, body) in entries {
-        builder.push(*kind, *origin, *sequence, body);
+    for (kind, incarnation, sequence, body) in entries {
+        builder.push(*kind, *incarnation, *sequence, body);
     }
     assert_eq!(u64::from(builder.count()), count(entries));
     builder.finish(Index::new(first), Term::new(term))
@@ -32,7 +32,7 @@ fn count<T>(entries: &[T]) -> u64 {
 }
 
 fn plain(block: &Block) -> Vec<Plain> {
-    block.entries().map(|e| (e.kind, e.origin, e.sequence, e.body.to_vec())).collect()
+    block.entries().map(|e| (e.kind, e.incarnation, e.sequence, e.body.to_vec())).collect()
 }
 
 proptest! {
@@ -53,7 +53,7 @@ proptest! {
     }
 
     #[test]
-    fn a_slice_is_that_part(
+    fn a_slice_holds_the_selected_entries(
         entries in entries(),
         cut in any::<(prop::sample::Index, prop::sample::Index)>(),
     ) {
@@ -112,7 +112,7 @@ proptest! {
 }
 
 #[test]
-fn malformed_blocks_are_told_apart() {
+fn malformed_blocks_return_specific_errors() {
     let block = build(&[(EntryKind::Command, 1, 2, vec![3])], 1, 1);
     let parse = |first, count, bytes: Vec<u8>| {
         Block::parse(Index::new(first), Term::new(1), count, Bytes::from(bytes)).unwrap_err()
@@ -128,7 +128,7 @@ fn malformed_blocks_are_told_apart() {
 }
 
 #[test]
-fn a_forwarded_block_takes_its_place_from_the_leader() {
+fn the_leader_assigns_index_and_term_to_a_forwarded_block() {
     let entries =
         [(EntryKind::Command, 7, 1, b"a".to_vec()), (EntryKind::Command, 7, 2, Vec::new())];
     assert_eq!(build(&entries, 1, 1).at(Index::new(40), Term::new(8)), build(&entries, 40, 8));

@@ -4,7 +4,7 @@ use quorate_log::{Choices, EntryKind, Fault, Log, MemDisk, OperationKind};
 use quorate_raft::{EntryId, Index, Term};
 
 use crate::crash::{crash_everywhere, crash_recovery_everywhere};
-use crate::model::{Change, Held, Step, block, open, run, state, sync};
+use crate::model::{Change, Contents, Step, block, open, run, state, sync};
 use Step::{Append, Close, Compact, Reopen, Sync};
 
 fn entries(first: u64, term: u64, count: u64, length: usize, number: u64) -> Change {
@@ -159,17 +159,17 @@ fn a_failed_sync_of_a_compacted_log_is_not_forgotten_by_the_next_process() {
     drop(log);
     let (log, _) = open(&disk).unwrap();
     assert_eq!(log.last(), id(2, 12), "the page cache holds the write");
-    let held = Held::of(&log, u64::MAX);
+    let held = Contents::of(&log, u64::MAX);
     let (log, _) = open(&disk.crash(&mut Choices::first())).unwrap();
-    assert_eq!(Held::of(&log, u64::MAX), held, "the recovered log was not durable");
+    assert_eq!(Contents::of(&log, u64::MAX), held, "the recovered log was not durable");
 }
 
 #[test]
-fn a_reset_that_is_torn_leaves_what_was_there() {
+fn a_torn_reset_keeps_the_old_entries() {
     let disk = MemDisk::new();
     run(&disk, &filled(2, 1, 3));
     let (mut log, _) = open(&disk).unwrap();
-    let before = Held::of(&log, u64::MAX);
+    let before = Contents::of(&log, u64::MAX);
     log.append(Some(state(2, 1)), []);
     log.reset(id(1, 50));
     log.append(None, [&block(51, 2, 1, 600, 40)]);
@@ -180,7 +180,7 @@ fn a_reset_that_is_torn_leaves_what_was_there() {
     for seed in 0..100 {
         let (log, recovered) = open(&disk.crash(&mut Choices::seeded(seed))).unwrap();
         if recovered.base == EntryId::ZERO {
-            assert_eq!(Held::of(&log, u64::MAX).entries, before.entries);
+            assert_eq!(Contents::of(&log, u64::MAX).entries, before.entries);
         } else {
             assert_eq!(recovered.base, id(1, 50));
             assert_eq!(recovered.hard_state, state(2, 1), "earlier records survive");
@@ -194,7 +194,7 @@ fn a_reset_that_is_torn_leaves_what_was_there() {
 }
 
 fn check_memberships(log: &Log<MemDisk>, found: &[(Index, bytes::Bytes)]) {
-    let held = Held::of(log, u64::MAX);
+    let held = Contents::of(log, u64::MAX);
     let expected = held.entries.iter().filter(|entry| entry.1 == EntryKind::Membership);
     assert!(expected.map(|entry| entry.0.index).eq(found.iter().map(|&(index, _)| index)));
 }

@@ -3,12 +3,12 @@
 use quorate_log::{Disk, Identity, Log, MemDisk, OpenError};
 use quorate_raft::{EntryId, Index, Term};
 
-use crate::model::{Held, IDENTITY, SMALL, block, open, state, sync};
-use crate::rot::{copy, expect_all_or_refusal, expect_loss_noticed, flip_bytes, segments};
+use crate::model::{Contents, IDENTITY, SMALL, block, open, state, sync};
+use crate::rot::{copy, expect_intact_or_error, expect_loss_noticed, flip_bytes, segments};
 
 /// Returns a cleanly closed, compacted log with segments 6 to 8. Segment 6 starts with entry 11,
 /// followed by a reset to entry 9.
-fn compacted() -> (MemDisk, Held) {
+fn compacted() -> (MemDisk, Contents) {
     let disk = MemDisk::new();
     let (mut log, _) = open(&disk).unwrap();
     for index in 1..=11 {
@@ -22,7 +22,7 @@ fn compacted() -> (MemDisk, Held) {
     }
     log.compact(Index::new(9));
     assert!(sync(&mut log));
-    let held = Held::of(&log, u64::MAX);
+    let held = Contents::of(&log, u64::MAX);
     log.close().unwrap();
     let mut names = segments(&disk);
     names.retain(|name| disk.content(name).unwrap().iter().any(|&byte| byte != 0));
@@ -46,14 +46,14 @@ fn lost_and_cut_segments_of_a_compacted_log_are_noticed() {
         let lost = copy(&disk);
         lost.remove(name).unwrap();
         expect_loss_noticed(&lost, &held, name, at == 0);
-        let sound = disk.content(name).unwrap();
+        let intact = disk.content(name).unwrap();
         for length in [0, 64, 100, 128, 192, 200, 512] {
             let cut = copy(&disk);
-            cut.set_content(name, sound[..length].to_vec());
+            cut.set_content(name, intact[..length].to_vec());
             let what = format!("{name} cut to {length}");
-            assert!(expect_all_or_refusal(&cut, &held, &what), "{what}");
-            cut.set_content(name, vec![0; sound.len()]);
-            assert!(expect_all_or_refusal(&cut, &held, &what), "{what}, wiped");
+            assert!(expect_intact_or_error(&cut, &held, &what), "{what}");
+            cut.set_content(name, vec![0; intact.len()]);
+            assert!(expect_intact_or_error(&cut, &held, &what), "{what}, wiped");
         }
     }
 }
@@ -79,7 +79,7 @@ fn a_first_segment_without_any_record_is_damage() {
 }
 
 #[test]
-fn a_compacted_log_is_not_made_up_again_without_its_identity() {
+fn a_compacted_log_without_its_identity_is_not_recreated() {
     let (disk, _) = compacted();
     disk.remove("identity").unwrap();
     let error = open(&disk).unwrap_err();
@@ -95,7 +95,7 @@ fn a_compacted_log_is_not_made_up_again_without_its_identity() {
 }
 
 #[test]
-fn a_first_segment_of_another_member_is_refused() {
+fn a_first_segment_of_another_member_is_rejected() {
     let (disk, _) = compacted();
     let name = segments(&disk).remove(0);
     change(&disk, &name, 0, 128, |bytes| bytes[24] ^= 1);
@@ -105,7 +105,7 @@ fn a_first_segment_of_another_member_is_refused() {
 }
 
 #[test]
-fn a_first_segment_that_follows_nothing_is_damage() {
+fn an_impossible_previous_end_is_damage() {
     // Set `previous_end` to a wrong segment, or to an offset at which no record can end.
     for (offset, value) in [(44, 4), (44, 6), (44, 0), (40, 0)] {
         let (disk, _) = compacted();
@@ -121,7 +121,7 @@ fn a_first_segment_that_follows_nothing_is_damage() {
 }
 
 #[test]
-fn a_reset_that_makes_no_sense_is_damage_and_an_unknown_kind_is_later() {
+fn an_invalid_reset_is_damage_and_an_unknown_kind_is_a_later_version() {
     for (what, kind, index) in [("does not continue", 5, 0), ("later version", 6, 9)] {
         let disk = MemDisk::new();
         let (mut log, _) = Log::open(disk.clone(), IDENTITY, SMALL).unwrap();

@@ -4,12 +4,12 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use proptest::prelude::*;
 use quorate_log::{
-    Choices, Disk, Fault, Log, MemDisk, Operation, OperationKind, Options, ReadError, Room,
+    Choices, Disk, DiskSpace, Fault, Log, MemDisk, Operation, OperationKind, Options, ReadError,
     SyncFailure,
 };
 use quorate_raft::{EntryId, Index, Run, Term};
 
-use crate::model::{Change, Held, IDENTITY, SMALL, append, block, open, state, sync};
+use crate::model::{Change, Contents, IDENTITY, SMALL, append, block, open, state, sync};
 use crate::rot::segments;
 
 fn id(term: u64, index: u64) -> EntryId {
@@ -72,12 +72,12 @@ fn a_compacted_log_begins_with_a_segment() {
     assert_eq!(read(5, 10).unwrap().len(), 5);
     for from in 1..=4 {
         let error = read(from, 6).unwrap_err();
-        let is_told = matches!(
+        let is_compacted = matches!(
             error,
-            ReadError::Compacted { from: asked, base }
-                if asked == Index::new(from) && base == Index::new(4)
+            ReadError::Compacted { from: requested, base }
+                if requested == Index::new(from) && base == Index::new(4)
         );
-        assert!(is_told, "{error}");
+        assert!(is_compacted, "{error}");
     }
     assert!(matches!(read(0, 6), Err(ReadError::OutOfRange { .. })));
     assert_eq!(log.fit(Index::new(4), 9, 9999), (0, 0));
@@ -93,7 +93,7 @@ fn a_compacted_log_begins_with_a_segment() {
 }
 
 #[test]
-fn compaction_goes_on_from_compaction() {
+fn a_log_can_be_compacted_repeatedly() {
     let (mut log, disk) = filled(9);
     log.compact(Index::new(2));
     assert_eq!(removals(&mut log, &disk), ["1.seg", "sync"]);
@@ -125,7 +125,7 @@ fn compaction_goes_on_from_compaction() {
     assert!(sync(&mut log));
     log.compact(Index::new(13));
     assert_eq!(removals(&mut log, &disk), ["6.seg", "sync"]);
-    assert_eq!(Held::of(&log, 1).entries.len(), 2);
+    assert_eq!(Contents::of(&log, 1).entries.len(), 2);
 }
 
 #[test]
@@ -140,7 +140,7 @@ fn replaced_entries_keep_no_segment() {
     log.compact(Index::new(7));
     assert_eq!(log.base(), id(2, 7), "earlier entries are unknown");
     assert_eq!(log.term_at(Index::new(6)), None);
-    let held = Held::of(&log, u64::MAX);
+    let held = Contents::of(&log, u64::MAX);
     assert_eq!(held.entries.len(), 2);
     assert_eq!(held.entries[0].0, id(2, 8));
     assert!(sync(&mut log));
@@ -149,11 +149,11 @@ fn replaced_entries_keep_no_segment() {
     let (log, recovered) = open(&disk).unwrap();
     assert_eq!(recovered.base, id(2, 7));
     assert_eq!(recovered.runs, [Run { term: Term::new(2), count: 2 }]);
-    assert_eq!(Held::of(&log, u64::MAX), held);
+    assert_eq!(Contents::of(&log, u64::MAX), held);
 }
 
 #[test]
-fn a_reset_log_goes_on_after_the_snapshot() {
+fn a_reset_log_continues_after_the_snapshot() {
     let (mut log, disk) = filled(5);
     let before = log.append(Some(state(3, 2)), []);
     let sequence = log.reset(id(1, 20));
@@ -165,7 +165,7 @@ fn a_reset_log_goes_on_after_the_snapshot() {
     let error = log.read(Index::new(20), Index::new(22), 0).unwrap_err();
     assert!(matches!(error, ReadError::Compacted { .. }), "{error}");
     assert_eq!(log.read(Index::new(21), Index::new(22), 0).unwrap()[0].term(), Term::new(3));
-    let held = Held::of(&log, u64::MAX);
+    let held = Contents::of(&log, u64::MAX);
     assert!(sync(&mut log));
     assert!(log.durable() > sequence);
     log.compact(Index::new(20));
@@ -191,7 +191,7 @@ fn a_reset_log_goes_on_after_the_snapshot() {
 }
 
 #[test]
-fn a_reset_forgets_what_was_there_at_once() {
+fn a_reset_discards_entries_immediately() {
     let (mut log, _) = open(&MemDisk::new()).unwrap();
     log.append(None, [&block(1, 1, 5, 20, 1)]);
     log.reset(id(1, 3));
@@ -208,7 +208,7 @@ fn a_reset_forgets_what_was_there_at_once() {
 }
 
 #[test]
-fn a_log_of_votes_alone_can_be_compacted() {
+fn a_log_with_only_votes_can_be_compacted() {
     let disk = MemDisk::new();
     let (mut log, _) = open(&disk).unwrap();
     for term in 1..100 {
@@ -225,7 +225,7 @@ fn a_log_of_votes_alone_can_be_compacted() {
 }
 
 #[test]
-fn a_first_segment_may_begin_with_an_opening_or_without() {
+fn a_first_segment_needs_no_opened_record() {
     for left in [40, 400] {
         let disk = MemDisk::new();
         let (mut log, _) = open(&disk).unwrap();
@@ -257,37 +257,37 @@ fn panics(misuse: impl FnOnce(&mut Log<MemDisk>)) -> String {
 }
 
 #[test]
-fn bugs_of_the_owner_are_told() {
+fn misuse_panics() {
     let not_durable = "compacted entries must be durable";
-    let said = panics(|log| {
+    let message = panics(|log| {
         log.append(None, [&block(6, 1, 1, 800, 6)]);
         log.compact(Index::new(6));
     });
-    assert_eq!(said, not_durable);
+    assert_eq!(message, not_durable);
     assert_eq!(panics(|log| log.compact(Index::new(6))), not_durable, "beyond the last");
-    let said = panics(|log| {
+    let message = panics(|log| {
         log.reset(id(1, 6));
         log.compact(Index::new(6));
     });
-    assert_eq!(said, not_durable);
-    let said = panics(|log| {
+    assert_eq!(message, not_durable);
+    let message = panics(|log| {
         log.compact(Index::new(4));
         log.append(None, [&block(4, 2, 1, 8, 6)]);
     });
-    assert_eq!(said, "a block leaves a gap");
-    let said = panics(|log| {
+    assert_eq!(message, "a block leaves a gap");
+    let message = panics(|log| {
         log.compact(Index::new(4));
         log.reset(id(1, 3));
     });
-    assert_eq!(said, "the snapshot is older than the base");
-    let said = panics(|log| {
+    assert_eq!(message, "the snapshot is older than the base");
+    let message = panics(|log| {
         log.reset(EntryId::ZERO);
     });
-    assert_eq!(said, "a snapshot ends with an entry");
+    assert_eq!(message, "a snapshot ends with an entry");
 }
 
 #[test]
-fn a_full_disk_gets_the_room_that_a_removal_gives() {
+fn a_write_to_a_full_disk_is_retried_after_a_removal() {
     for kind in [OperationKind::Write, OperationKind::Allocate, OperationKind::Create] {
         let (mut log, disk) = filled(5);
         log.compact(Index::new(4));
@@ -296,9 +296,9 @@ fn a_full_disk_gets_the_room_that_a_removal_gives() {
         assert!(sync(&mut log));
         assert_eq!(log.durable(), log.appended());
         assert_eq!(written(&disk)[0], 3);
-        let held = Held::of(&log, u64::MAX);
+        let held = Contents::of(&log, u64::MAX);
         let (log, _) = open(&disk.crash(&mut Choices::first())).unwrap();
-        assert_eq!(Held::of(&log, u64::MAX), held);
+        assert_eq!(Contents::of(&log, u64::MAX), held);
     }
 }
 
@@ -320,7 +320,7 @@ fn a_disk_that_stays_full_loses_no_removal() {
 }
 
 #[test]
-fn a_segment_that_is_not_durable_is_no_beginning() {
+fn an_unsynced_segment_cannot_become_the_first() {
     let (mut log, disk) = filled(10);
     // This starts a new segment after a durable entry.
     log.append(None, [&block(11, 1, 1, 800, 11)]);
@@ -339,11 +339,11 @@ fn a_segment_that_is_not_durable_is_no_beginning() {
 }
 
 #[test]
-fn there_is_room_again_as_soon_as_segments_are_gone() {
+fn removing_segments_restores_disk_space() {
     let (mut log, disk) = filled(4);
     disk.limit_space(Some(0));
     let mut index = 5;
-    while log.room() == Room::Enough {
+    while log.disk_space() == DiskSpace::Enough {
         log.append(None, [&block(index, 1, 1, 100, index)]);
         assert!(sync(&mut log));
         index += 1;
@@ -352,11 +352,11 @@ fn there_is_room_again_as_soon_as_segments_are_gone() {
     log.compact(Index::new(4));
     disk.fail(OperationKind::Allocate, 0, Fault::Full);
     assert!(sync(&mut log));
-    assert_eq!(log.room(), Room::Enough);
+    assert_eq!(log.disk_space(), DiskSpace::Enough);
 }
 
 #[test]
-fn what_cannot_be_removed_is_tried_again() {
+fn a_failed_removal_is_retried() {
     for fault in [Fault::Io, Fault::Full] {
         let (mut log, disk) = filled(9);
         log.compact(Index::new(8));
@@ -379,7 +379,7 @@ fn what_cannot_be_removed_is_tried_again() {
 }
 
 #[test]
-fn what_is_gone_already_is_no_obstacle() {
+fn removal_skips_a_missing_segment() {
     // An operator, or an attempt that reported an error, has removed the segment.
     let (mut log, disk) = filled(5);
     log.compact(Index::new(4));
@@ -389,7 +389,7 @@ fn what_is_gone_already_is_no_obstacle() {
 }
 
 #[test]
-fn a_removal_that_is_not_durable_is_not_outlived() {
+fn a_failed_sync_of_a_removal_stops_the_log() {
     for skip in 0..2 {
         let (mut log, disk) = filled(5);
         log.compact(Index::new(4));
@@ -456,7 +456,7 @@ proptest! {
     })]
 
     #[test]
-    fn a_log_that_begins_later_is_the_rest_of_the_model(
+    fn a_compacted_log_is_a_suffix_of_the_model(
         actions in actions(),
         cache_bytes in prop_oneof![Just(0_u64), Just(300), Just(1 << 20)],
         seed in any::<u64>(),
@@ -464,7 +464,7 @@ proptest! {
         let options = Options { cache_bytes, ..SMALL };
         let mut disk = MemDisk::new();
         let (mut log, _) = Log::open(disk.clone(), IDENTITY, options).unwrap();
-        let (mut model, mut durable) = (Held::default(), Held::default());
+        let (mut model, mut durable) = (Contents::default(), Contents::default());
         let mut covered = Index::ZERO;
         for (number, action) in (1..).zip(actions) {
             match action {
@@ -515,9 +515,9 @@ proptest! {
                     prop_assert_eq!(log.base().index.plus(count), log.last().index);
                 }
             }
-            let held = Held::of(&log, 300);
+            let held = Contents::of(&log, 300);
             prop_assert!(log.base().index <= covered);
-            prop_assert_eq!(model.begun_after(log.base()), Some(held));
+            prop_assert_eq!(model.compacted_to(log.base()), Some(held));
             prop_assert_eq!(log.term_at(log.base().index), Some(log.base().term));
         }
     }

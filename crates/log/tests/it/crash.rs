@@ -4,7 +4,7 @@
 //! prefix that includes all changes reported as durable. It must also remain usable.
 
 use crate::model::{
-    Change, Held, History, IDENTITY, Step, block, open, run, state, sync, workload,
+    Change, Contents, History, IDENTITY, Step, block, open, run, state, sync, workload,
 };
 use quorate_log::{Choices, EntryKind, Fault, Log, MemDisk, OperationKind, Options, Recovered};
 use quorate_raft::Index;
@@ -98,7 +98,7 @@ fn a_dropped_tail_never_comes_back() {
             let (log, _) = open(&crashed.crash(&mut Choices::first())).unwrap();
             assert_eq!(log.last(), last, "an entry of the dropped write came back");
             let entry = log.read(Index::new(1), Index::new(2), 0).unwrap()[0].entries().next();
-            assert_eq!(entry.unwrap().origin, 3, "an entry of the dropped write came back");
+            assert_eq!(entry.unwrap().incarnation, 3, "an entry of the dropped write came back");
         }
         if !choices.advance() {
             break;
@@ -175,9 +175,9 @@ fn a_failed_sync_is_not_forgotten_by_the_next_process() {
     drop(log);
     let (log, recovered) = open(&disk).unwrap();
     assert_eq!(recovered.hard_state, state(1, 1), "the page cache holds the write");
-    let held = Held::of(&log, u64::MAX);
+    let held = Contents::of(&log, u64::MAX);
     let (log, _) = open(&disk.crash(&mut Choices::first())).unwrap();
-    assert_eq!(Held::of(&log, u64::MAX), held, "the recovered log was not durable");
+    assert_eq!(Contents::of(&log, u64::MAX), held, "the recovered log was not durable");
 }
 
 /// Calls `check` with many possible outcomes of a crash.
@@ -210,11 +210,11 @@ fn crash_in_many_ways(
 /// Checks the recovered log, appends to it, crashes it again and checks the result.
 fn check_recovery(crashed: &MemDisk, history: &History, seed: u64) {
     let (mut log, recovered) = open(crashed).unwrap_or_else(|error| panic!("seed {seed}: {error}"));
-    let held = Held::of(&log, 700);
-    let mut model = Held::after(&history.changes[..history.acknowledged]);
+    let held = Contents::of(&log, 700);
+    let mut model = Contents::after(&history.changes[..history.acknowledged]);
     let mut rest = history.changes[history.acknowledged..].iter();
     assert!(held.base.index <= history.covered, "seed {seed}: entries are in no snapshot");
-    while model.begun_after(held.base).as_ref() != Some(&held) {
+    while model.compacted_to(held.base).as_ref() != Some(&held) {
         let Some(change) = rest.next() else {
             panic!("seed {seed}: no prefix with all acknowledged changes, but {held:?}");
         };
@@ -226,7 +226,7 @@ fn check_recovery(crashed: &MemDisk, history: &History, seed: u64) {
 
     // Everything in a newly opened log is durable.
     let (again, _) = open(&crashed.crash(&mut Choices::first())).unwrap();
-    assert_eq!(Held::of(&again, u64::MAX), held, "seed {seed}: not durable after opening");
+    assert_eq!(Contents::of(&again, u64::MAX), held, "seed {seed}: not durable after opening");
 
     // The log accepts appends and survives another torn write.
     let next = log.last().index.value() + 1;
@@ -238,13 +238,13 @@ fn check_recovery(crashed: &MemDisk, history: &History, seed: u64) {
     for change in &changes {
         model.apply(change);
     }
-    assert_eq!(Held::of(&log, 64), model, "seed {seed}: wrong after further appends");
+    assert_eq!(Contents::of(&log, 64), model, "seed {seed}: wrong after further appends");
     changes = vec![Change::Entries(block(next + 1, term, 1, 700, 78))];
     crate::model::append(&mut log, &changes);
     crashed.fail(OperationKind::SyncData, 0, Fault::Power);
     assert!(!sync(&mut log));
     let (log, _) = open(&crashed.crash(&mut Choices::seeded(seed))).unwrap();
-    let held = Held::of(&log, u64::MAX);
+    let held = Contents::of(&log, u64::MAX);
     if held != model {
         model.apply(&changes[0]);
         assert_eq!(held, model, "seed {seed}: wrong after a second crash");
@@ -252,7 +252,7 @@ fn check_recovery(crashed: &MemDisk, history: &History, seed: u64) {
 }
 
 /// Checks the runs and the memberships that recovery hands to the core.
-fn check_recovered(recovered: &Recovered, held: &Held) {
+fn check_recovered(recovered: &Recovered, held: &Contents) {
     assert_eq!(recovered.base, held.base);
     let mut terms = Vec::new();
     for run in &recovered.runs {

@@ -3,12 +3,12 @@
 use std::io;
 
 use quorate_log::{
-    Choices, CloseError, Disk, Fault, Log, MemDisk, OpenError, OperationKind, Options, ReadError,
-    Room, SyncFailure, SyncJob,
+    Choices, CloseError, Disk, DiskSpace, Fault, Log, MemDisk, OpenError, OperationKind, Options,
+    ReadError, SyncFailure, SyncJob,
 };
 use quorate_raft::{EntryId, Index};
 
-use crate::model::{Held, IDENTITY, SMALL, block, open, state, sync};
+use crate::model::{Contents, IDENTITY, SMALL, block, open, state, sync};
 
 /// Runs a job that must find the disk full.
 fn expect_full(job: SyncJob<MemDisk>) -> SyncJob<MemDisk> {
@@ -26,11 +26,11 @@ fn expect_full(job: SyncJob<MemDisk>) -> SyncJob<MemDisk> {
 fn a_full_disk_is_noticed_before_it_is_used_up() {
     let disk = MemDisk::new();
     let (mut log, _) = open(&disk).unwrap();
-    assert_eq!(log.room(), Room::Enough);
+    assert_eq!(log.disk_space(), DiskSpace::Enough);
     // With this limit, the space left at the end is just below the reserve.
     disk.limit_space(Some(2800));
     let mut index = 1;
-    while log.room() == Room::Enough {
+    while log.disk_space() == DiskSpace::Enough {
         log.append(None, &[block(index, 1, 1, 100, index)]);
         assert!(sync(&mut log), "accepted proposals are written");
         index += 1;
@@ -40,23 +40,23 @@ fn a_full_disk_is_noticed_before_it_is_used_up() {
     // The reserve still holds a vote.
     log.append(Some(state(2, 3)), &[]);
     assert!(sync(&mut log), "there is a reserve");
-    assert_eq!(log.room(), Room::Full);
+    assert_eq!(log.disk_space(), DiskSpace::Full);
     // Reading and reopening still work.
-    let held = Held::of(&log, u64::MAX);
+    let held = Contents::of(&log, u64::MAX);
     drop(log);
     let (mut log, recovered) = open(&disk).unwrap();
     assert_eq!(recovered.hard_state, state(2, 3));
-    assert_eq!(Held::of(&log, u64::MAX), held);
-    assert_eq!(log.room(), Room::Full);
+    assert_eq!(Contents::of(&log, u64::MAX), held);
+    assert_eq!(log.disk_space(), DiskSpace::Full);
     // Retrying the preallocation has no effect until space is freed.
     let job = log.begin_allocate().unwrap();
     assert!(log.begin_allocate().is_none(), "a job is in progress");
     log.finish_sync(job.run().unwrap());
-    assert_eq!(log.room(), Room::Full);
+    assert_eq!(log.disk_space(), DiskSpace::Full);
     disk.limit_space(None);
     let job = log.begin_allocate().unwrap();
     log.finish_sync(job.run().unwrap());
-    assert_eq!(log.room(), Room::Enough);
+    assert_eq!(log.disk_space(), DiskSpace::Enough);
     assert!(log.begin_allocate().is_none());
 }
 
@@ -68,13 +68,13 @@ fn entries_leave_space_for_a_vote_on_a_full_disk() {
         disk.limit_space(Some(space));
         for index in 1.. {
             let next = block(index, 1, 1, 20, index);
-            if !log.has_room_for([&next]) {
+            if !log.has_space_for([&next]) {
                 break;
             }
             log.append(None, [&next]);
             assert!(sync(&mut log), "{space} B of space: entry {index}");
         }
-        assert_eq!(log.room(), Room::Full, "{space} B of space");
+        assert_eq!(log.disk_space(), DiskSpace::Full, "{space} B of space");
         // A quarter of this reserve holds exactly one record without a body.
         log.append(Some(state(2, 2)), &[]);
         assert!(sync(&mut log), "{space} B of space: a vote");
@@ -83,7 +83,7 @@ fn entries_leave_space_for_a_vote_on_a_full_disk() {
 
 /// The space for the marker after a segment's last record is always preallocated.
 #[test]
-fn what_is_taken_before_the_disk_is_full_is_written_wherever_segments_end() {
+fn accepted_entries_fit_regardless_of_segment_boundaries() {
     for first in (4..200).step_by(4) {
         for space in (1000..4000).step_by(333) {
             let disk = MemDisk::new();
@@ -92,7 +92,7 @@ fn what_is_taken_before_the_disk_is_full_is_written_wherever_segments_end() {
             assert!(sync(&mut log), "there is space");
             disk.limit_space(Some(space));
             let mut index = 2;
-            while log.room() == Room::Enough {
+            while log.disk_space() == DiskSpace::Enough {
                 log.append(None, &[block(index, 1, 1, 20, index)]);
                 assert!(sync(&mut log), "{first} B first, {space} B of space: entry {index}");
                 index += 1;
@@ -103,7 +103,7 @@ fn what_is_taken_before_the_disk_is_full_is_written_wherever_segments_end() {
 
 /// Pending appends reduce the available space.
 #[test]
-fn what_waits_is_counted_before_it_is_written() {
+fn pending_appends_consume_disk_space() {
     let mut counted = 0;
     for synced in 0.. {
         let disk = MemDisk::new();
@@ -113,19 +113,19 @@ fn what_waits_is_counted_before_it_is_written() {
             log.append(None, &[block(index, 1, 1, 20, index)]);
             assert!(sync(&mut log), "accepted proposals are written");
         }
-        if log.room() == Room::Full {
+        if log.disk_space() == DiskSpace::Full {
             break;
         }
         let first = synced + 1;
         let mut index = first;
-        while log.room() == Room::Enough && index < first + 30 {
+        while log.disk_space() == DiskSpace::Enough && index < first + 30 {
             log.append(None, &[block(index, 1, 1, 20, index)]);
             index += 1;
         }
-        if log.room() == Room::Full {
+        if log.disk_space() == DiskSpace::Full {
             counted += 1;
             assert!(sync(&mut log), "nothing was accepted after the reserve was reached");
-            assert_eq!(log.room(), Room::Full);
+            assert_eq!(log.disk_space(), DiskSpace::Full);
         }
     }
     assert!(counted > 1, "it was full {counted} times before anything was written");
@@ -149,7 +149,7 @@ fn a_job_that_finds_the_disk_full_runs_again() {
             Err(SyncFailure::Full { job, .. }) => *job,
             Err(failure @ SyncFailure::Failed { .. }) => panic!("{failure}"),
         };
-        assert_eq!(log.room(), Room::Full);
+        assert_eq!(log.disk_space(), DiskSpace::Full);
         let durable = log.durable();
         // Later appends wait for the next job, and may replace entries of the current one.
         log.append(Some(state(2, 0)), &[block(4, 2, 1, 30, 4)]);
@@ -163,11 +163,11 @@ fn a_job_that_finds_the_disk_full_runs_again() {
         disk.limit_space(None);
         log.finish_sync(job.run().unwrap());
         assert!(log.durable() > durable);
-        assert_eq!(log.room(), Room::Enough);
+        assert_eq!(log.disk_space(), DiskSpace::Enough);
         assert!(sync(&mut log));
-        let held = Held::of(&log, u64::MAX);
+        let held = Contents::of(&log, u64::MAX);
         let (log, _) = open(&disk.crash(&mut Choices::first())).unwrap();
-        assert_eq!(Held::of(&log, u64::MAX), held);
+        assert_eq!(Contents::of(&log, u64::MAX), held);
     }
 }
 
@@ -184,7 +184,7 @@ fn a_quota_is_a_full_disk_too() {
 }
 
 #[test]
-fn no_failure_of_a_write_or_sync_is_outlived() {
+fn every_io_error_of_a_job_stops_the_log() {
     use OperationKind::{Allocate, Create, SyncData, SyncDir, Write};
     for kind in [Write, SyncData, Allocate, Create, SyncDir] {
         for skip in 0.. {
@@ -215,7 +215,7 @@ fn no_failure_of_a_write_or_sync_is_outlived() {
 }
 
 #[test]
-fn a_sync_that_says_full_is_not_run_again() {
+fn a_sync_that_reports_a_full_disk_is_not_retried() {
     // Some file systems report a full disk only at the sync. Durability is then unknown.
     for kind in [OperationKind::SyncData, OperationKind::SyncDir] {
         let disk = MemDisk::new();
@@ -228,7 +228,7 @@ fn a_sync_that_says_full_is_not_run_again() {
 }
 
 #[test]
-fn a_read_error_is_told_and_passes() {
+fn a_failed_read_is_reported_and_can_be_retried() {
     let (mut log, disk) = {
         let disk = MemDisk::new();
         let options = Options { cache_bytes: 0, ..SMALL };
@@ -271,7 +271,7 @@ fn closing_waits_for_its_job() {
     let (mut log, _) = open(&disk).unwrap();
     log.append(None, &[block(1, 1, 1, 8, 1)]);
     let job = log.begin_sync();
-    assert!(matches!(log.close(), Err(CloseError::JobUnderWay)));
+    assert!(matches!(log.close(), Err(CloseError::JobInProgress)));
     // The directory stays locked while the job can still write.
     let error = open(&disk).unwrap_err();
     assert!(matches!(error, OpenError::Locked { .. }), "{error}");

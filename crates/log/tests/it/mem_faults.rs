@@ -5,7 +5,7 @@ use std::io;
 
 use quorate_log::{Choices, Disk, DiskFile, Fault, Log, MemDisk, MemFile, OperationKind};
 
-use crate::model::{Held, block, open, sync};
+use crate::model::{Contents, block, open, sync};
 
 const SECTOR: usize = MemDisk::SECTOR_BYTES;
 const WIDE_SECTOR: u64 = 512;
@@ -57,7 +57,7 @@ fn crashes(disk: &MemDisk) -> BTreeSet<Vec<u8>> {
 }
 
 #[test]
-fn what_was_synced_survives_every_crash() {
+fn synced_data_survives_every_crash() {
     let (disk, file) = disk_with(3);
     write(&file, 1, 7, 2);
     write(&file, 2, 8, 2);
@@ -71,7 +71,7 @@ fn what_was_synced_survives_every_crash() {
 }
 
 #[test]
-fn of_what_was_not_synced_a_crash_leaves_any_version_of_each_sector() {
+fn a_crash_leaves_any_version_of_an_unsynced_sector() {
     let (disk, file) = disk_with(2);
     write(&file, 0, 7, 2);
     write(&file, 0, 8, 1);
@@ -225,7 +225,7 @@ fn a_misdirected_write_stays_in_the_file() {
 }
 
 #[test]
-fn what_always_fails_fails_until_the_recovery() {
+fn a_permanent_fault_lasts_until_recovery() {
     let (disk, file) = disk_with(2);
     disk.fail_always(OperationKind::SyncData, Fault::Io);
     for _ in 0..5 {
@@ -336,7 +336,7 @@ fn whatever_a_crash_could_lose_is_unsynced() {
 }
 
 #[test]
-fn a_fork_goes_its_own_way() {
+fn a_fork_is_independent() {
     let (disk, file) = disk_with(2);
     let _lock = disk.lock().unwrap();
     write(&file, 1, 7, 1);
@@ -384,7 +384,7 @@ fn a_log_notices_that_its_disk_lost_a_write() {
     assert!(sync(&mut log), "the disk reports success");
     log.append(None, &[block(3, 1, 1, 600, 3)]);
     assert!(sync(&mut log));
-    assert_eq!(Held::of(&log, u64::MAX).entries.len(), 3);
+    assert_eq!(Contents::of(&log, u64::MAX).entries.len(), 3);
     drop(log);
     let crashed = disk.crash(&mut Choices::first());
     let error = open(&crashed).map(|(log, _): (Log<MemDisk>, _)| log.last()).unwrap_err();

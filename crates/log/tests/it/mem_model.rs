@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use proptest::prelude::*;
 use quorate_log::{Choices, Disk, DiskFile, Fault, MemDisk, MemFile, OperationKind};
 
-use crate::mem_naive::{Fate, Naive, place_astray};
+use crate::mem_naive::{Naive, WriteOutcome, misdirect};
 
 const SECTOR: usize = MemDisk::SECTOR_BYTES;
 
@@ -16,7 +16,7 @@ enum Step {
     Rename(u8, u8),
     Remove(u8),
     SyncDir { fails: bool },
-    Write { file: usize, offset: usize, bytes: usize, fate: Fate },
+    Write { file: usize, offset: usize, bytes: usize, outcome: WriteOutcome },
     Allocate { file: usize, length: usize },
     Sync { file: usize, fails: bool },
     Set { name: u8, length: usize },
@@ -32,14 +32,14 @@ fn steps() -> impl Strategy<Value = Vec<Step>> {
     let fails = || prop::bool::weighted(0.2);
     let offset = || prop_oneof![0..3000_usize, (0..6_usize).prop_map(|sector| sector * SECTOR)];
     let bytes = prop_oneof![0..1500_usize, (1..4_usize).prop_map(|sectors| sectors * SECTOR)];
-    let fate = prop_oneof![
-        7 => Just(Fate::Good),
-        1 => Just(Fate::Lost),
-        1 => (0..3000_usize).prop_map(|by| Fate::Astray { by }),
-        1 => Just(Fate::Half),
+    let outcome = prop_oneof![
+        7 => Just(WriteOutcome::Good),
+        1 => Just(WriteOutcome::Lost),
+        1 => (0..3000_usize).prop_map(|by| WriteOutcome::Misdirected { by }),
+        1 => Just(WriteOutcome::Half),
     ];
-    let write = (file(), offset(), bytes, fate)
-        .prop_map(|(file, offset, bytes, fate)| Step::Write { file, offset, bytes, fate });
+    let write = (file(), offset(), bytes, outcome)
+        .prop_map(|(file, offset, bytes, outcome)| Step::Write { file, offset, bytes, outcome });
     let step = prop_oneof![
         10 => name().prop_map(Step::Create),
         3 => (name(), name()).prop_map(|(from, to)| Step::Rename(from, to)),
@@ -107,7 +107,9 @@ impl Both {
                 disk.fail(OperationKind::SyncDir, 0, Fault::Io);
                 disk.sync_dir().unwrap_err();
             }
-            Step::Write { file, offset, bytes, fate } => self.write(file, offset, bytes, fate),
+            Step::Write { file, offset, bytes, outcome } => {
+                self.write(file, offset, bytes, outcome)
+            }
             Step::Allocate { file, length } => {
                 let Some((handle, at)) = pick(handles, file) else { return };
                 handle.allocate(wide(length)).unwrap();
@@ -150,26 +152,26 @@ impl Both {
         }
     }
 
-    fn write(&mut self, file: usize, offset: usize, bytes: usize, fate: Fate) {
+    fn write(&mut self, file: usize, offset: usize, bytes: usize, outcome: WriteOutcome) {
         let Some((handle, at)) = pick(&self.handles, file) else { return };
         let file = &mut self.naive.files[*at];
         self.writes = self.writes.wrapping_add(1);
         let bytes = vec![self.writes; bytes];
-        match fate {
-            Fate::Half => self.disk.fail(OperationKind::Write, 0, Fault::Io),
-            Fate::Lost if !bytes.is_empty() => self.disk.lose_write(0),
-            Fate::Astray { by }
+        match outcome {
+            WriteOutcome::Half => self.disk.fail(OperationKind::Write, 0, Fault::Io),
+            WriteOutcome::Lost if !bytes.is_empty() => self.disk.lose_write(0),
+            WriteOutcome::Misdirected { by }
                 if !bytes.is_empty()
-                    && place_astray(by, offset, bytes.len(), file.seen.len()).is_some() =>
+                    && misdirect(by, offset, bytes.len(), file.seen.len()).is_some() =>
             {
                 self.disk.misdirect_write(0, wide(by));
             }
             // The disk would keep the fault for the next write.
-            Fate::Good | Fate::Lost | Fate::Astray { .. } => {}
+            WriteOutcome::Good | WriteOutcome::Lost | WriteOutcome::Misdirected { .. } => {}
         }
         let result = handle.write_at(&bytes, wide(offset));
-        assert_eq!(result.is_err(), matches!(fate, Fate::Half));
-        file.write(&bytes, offset, fate);
+        assert_eq!(result.is_err(), matches!(outcome, WriteOutcome::Half));
+        file.write(&bytes, offset, outcome);
     }
 
     fn check(&self, seed: u64) {

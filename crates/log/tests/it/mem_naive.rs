@@ -7,10 +7,10 @@ use quorate_log::{Choices, MemDisk};
 const SECTOR: usize = MemDisk::SECTOR_BYTES;
 
 #[derive(Clone, Copy, Debug)]
-pub enum Fate {
+pub enum WriteOutcome {
     Good,
     Lost,
-    Astray { by: usize },
+    Misdirected { by: usize },
     Half,
 }
 
@@ -31,24 +31,28 @@ impl File {
         self.durable.resize(length, 0);
     }
 
-    pub fn write(&mut self, bytes: &[u8], offset: usize, fate: Fate) {
+    pub fn write(&mut self, bytes: &[u8], offset: usize, outcome: WriteOutcome) {
         let held = self.seen.len();
-        let place = match fate {
-            Fate::Good | Fate::Lost => offset,
-            Fate::Half => return self.write(&bytes[..bytes.len() / 2], offset, Fate::Good),
-            Fate::Astray { by } => place_astray(by, offset, bytes.len(), held).unwrap_or(offset),
+        let position = match outcome {
+            WriteOutcome::Good | WriteOutcome::Lost => offset,
+            WriteOutcome::Half => {
+                return self.write(&bytes[..bytes.len() / 2], offset, WriteOutcome::Good);
+            }
+            WriteOutcome::Misdirected { by } => {
+                misdirect(by, offset, bytes.len(), held).unwrap_or(offset)
+            }
         };
         if bytes.is_empty() {
             return;
         }
         self.extend(offset + bytes.len());
-        self.seen[place..place + bytes.len()].copy_from_slice(bytes);
-        if matches!(fate, Fate::Lost) {
+        self.seen[position..position + bytes.len()].copy_from_slice(bytes);
+        if matches!(outcome, WriteOutcome::Lost) {
             return;
         }
         for (sector, version) in (0..).zip(self.seen.chunks(SECTOR)) {
             let (start, end) = (sector * SECTOR, (sector + 1) * SECTOR);
-            if place < end && start < place + bytes.len() {
+            if position < end && start < position + bytes.len() {
                 self.versions.entry(sector).or_default().push(version.to_vec());
                 self.broken.remove(&sector);
             }
@@ -105,12 +109,12 @@ impl File {
 }
 
 /// Returns the offset of a misdirected write, by enumerating all offsets at which it fits.
-pub fn place_astray(by: usize, offset: usize, bytes: usize, length: usize) -> Option<usize> {
-    let places = (offset % SECTOR..).step_by(SECTOR).take_while(|at| at + bytes <= length);
-    let places: Vec<usize> = places.collect();
+pub fn misdirect(by: usize, offset: usize, bytes: usize, length: usize) -> Option<usize> {
+    let offsets = (offset % SECTOR..).step_by(SECTOR).take_while(|at| at + bytes <= length);
+    let offsets: Vec<usize> = offsets.collect();
     let further = offset / SECTOR + by.div_ceil(SECTOR).max(1);
-    let mut tried = places.iter().cycle().skip(further % places.len().max(1)).take(2);
-    tried.find(|&&place| place != offset).copied()
+    let mut tried = offsets.iter().cycle().skip(further % offsets.len().max(1)).take(2);
+    tried.find(|&&position| position != offset).copied()
 }
 
 /// A directory change: the name removed and the name added.
@@ -156,9 +160,9 @@ impl Naive {
         let (durable, length_durable) = (bytes.clone(), bytes.len());
         self.files[at] = File { seen: bytes, durable, length_durable, ..File::default() };
         self.durable.insert(name.to_owned(), at);
-        self.changes.retain(|(gone, come)| {
-            let come = come.as_ref().map(|(come, _)| come.as_str());
-            gone.as_deref() != Some(name) && come != Some(name)
+        self.changes.retain(|(removed, added)| {
+            let added = added.as_ref().map(|(added, _)| added.as_str());
+            removed.as_deref() != Some(name) && added != Some(name)
         });
     }
 
@@ -185,9 +189,9 @@ impl Naive {
     }
 }
 
-fn apply((gone, come): &NameChange, names: &mut BTreeMap<String, usize>) {
-    if let Some(name) = gone {
+fn apply((removed, added): &NameChange, names: &mut BTreeMap<String, usize>) {
+    if let Some(name) = removed {
         names.remove(name);
     }
-    names.extend(come.clone());
+    names.extend(added.clone());
 }

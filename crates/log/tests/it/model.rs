@@ -23,7 +23,7 @@ pub enum Change {
 
 /// The contents of a log.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Held {
+pub struct Contents {
     /// The term and vote.
     pub hard_state: HardState,
     /// The entry before the first one.
@@ -32,7 +32,7 @@ pub struct Held {
     pub entries: Vec<(EntryId, EntryKind, u64, u64, Vec<u8>)>,
 }
 
-impl Held {
+impl Contents {
     /// Returns the contents after `changes`.
     pub fn after(changes: &[Change]) -> Self {
         let mut held = Self::default();
@@ -58,7 +58,7 @@ impl Held {
     }
 
     /// Returns the contents without the entries up to `base`, or `None` if `base` is unknown.
-    pub fn begun_after(&self, base: EntryId) -> Option<Self> {
+    pub fn compacted_to(&self, base: EntryId) -> Option<Self> {
         if base == self.base {
             return Some(self.clone());
         }
@@ -72,7 +72,8 @@ impl Held {
         let mut held = Self { hard_state: log.hard_state(), base, entries: Vec::new() };
         let mut next = base.index.next();
         while next <= log.last().index {
-            let blocks = log.read(next, log.last().index.next(), bytes_max).expect("the log is valid");
+            let blocks =
+                log.read(next, log.last().index.next(), bytes_max).expect("the log is valid");
             assert!(!blocks.is_empty(), "a read returns something");
             for block in &blocks {
                 assert_eq!(block.first(), next, "blocks follow one another");
@@ -86,7 +87,7 @@ impl Held {
     fn add(&mut self, block: &Block) {
         for entry in block.entries() {
             let body = entry.body.to_vec();
-            self.entries.push((entry.id, entry.kind, entry.origin, entry.sequence, body));
+            self.entries.push((entry.id, entry.kind, entry.incarnation, entry.sequence, body));
         }
     }
 }

@@ -4,7 +4,7 @@ use proptest::prelude::*;
 use quorate_log::{Log, MemDisk, Options, ReadError};
 use quorate_raft::{EntryId, Index, Run, Term};
 
-use crate::model::{Change, Held, IDENTITY, SMALL, append, block, open, state, sync};
+use crate::model::{Change, Contents, IDENTITY, SMALL, append, block, open, state, sync};
 
 #[derive(Clone, Debug)]
 enum Action {
@@ -44,7 +44,7 @@ proptest! {
         let options = Options { cache_bytes, ..SMALL };
         let disk = MemDisk::new();
         let (mut log, _) = Log::open(disk.clone(), IDENTITY, options).unwrap();
-        let mut model = Held::default();
+        let mut model = Contents::default();
         // An opened log has nothing in its cache yet.
         let mut is_cached = cache_bytes == 1 << 20;
         for (number, action) in (1..).zip(actions) {
@@ -75,8 +75,8 @@ proptest! {
     }
 }
 
-fn check(log: &Log<MemDisk>, model: &Held, is_cached: bool, bytes_max: u64) {
-    assert_eq!(Held::of(log, bytes_max), *model);
+fn check(log: &Log<MemDisk>, model: &Contents, is_cached: bool, bytes_max: u64) {
+    assert_eq!(Contents::of(log, bytes_max), *model);
     assert_eq!(log.term_at(Index::ZERO), Some(Term::ZERO));
     assert_eq!(log.term_at(log.last().index.next()), None);
     for entry in &model.entries {
@@ -138,7 +138,7 @@ fn a_read_keeps_to_its_bounds() {
 }
 
 #[test]
-fn recovery_hands_over_runs_and_memberships() {
+fn recovery_returns_runs_and_memberships() {
     let disk = MemDisk::new();
     let (mut log, recovered) = open(&disk).unwrap();
     assert!(recovered.created);
@@ -160,7 +160,7 @@ fn recovery_hands_over_runs_and_memberships() {
 }
 
 #[test]
-fn one_job_is_out_at_a_time() {
+fn only_one_job_runs_at_a_time() {
     let (mut log, _) = open(&MemDisk::new()).unwrap();
     assert!(log.begin_sync().is_none(), "nothing is pending");
     let first = log.append(Some(state(1, 1)), &[]);

@@ -8,7 +8,7 @@ use std::path::Path;
 use quorate_log::{Disk, Identity, Log, OpenError, Options, RealDisk, Recovered};
 use quorate_raft::Index;
 
-use crate::model::{Held, IDENTITY, SMALL, append, block, state, sync, workload};
+use crate::model::{Contents, IDENTITY, SMALL, append, block, state, sync, workload};
 
 type Opened = Result<(Log<RealDisk>, Recovered), OpenError>;
 
@@ -17,7 +17,7 @@ fn open(path: &Path, identity: Identity) -> Opened {
 }
 
 #[test]
-fn a_log_lives_on() {
+fn a_log_survives_reopening() {
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path().join("data");
     let (mut log, recovered) = open(&path, IDENTITY).unwrap();
@@ -28,13 +28,13 @@ fn a_log_lives_on() {
             assert!(sync(&mut log));
         }
     }
-    let held = Held::of(&log, u64::MAX);
+    let held = Contents::of(&log, u64::MAX);
     drop(log);
     for incarnation in 2..5 {
         let (log, recovered) = open(&path, IDENTITY).unwrap();
         assert_eq!(recovered.incarnation, incarnation);
         assert!(recovered.notes.is_empty());
-        assert_eq!(Held::of(&log, 300), held);
+        assert_eq!(Contents::of(&log, 300), held);
         if incarnation % 2 == 0 {
             log.close().unwrap();
         }
@@ -44,7 +44,7 @@ fn a_log_lives_on() {
 }
 
 #[test]
-fn a_log_with_default_sizes_lives_on() {
+fn a_log_with_default_sizes_survives_reopening() {
     let directory = tempfile::tempdir().unwrap();
     let disk = RealDisk::at(directory.path().join("data")).unwrap();
     let (mut log, _) = Log::open(disk.clone(), IDENTITY, Options::default()).unwrap();
@@ -57,7 +57,7 @@ fn a_log_with_default_sizes_lives_on() {
 }
 
 #[test]
-fn what_is_compacted_gives_its_space_back() {
+fn compaction_frees_disk_space() {
     let directory = tempfile::tempdir().unwrap();
     let options = Options { cache_bytes: 0, ..SMALL };
     let disk = RealDisk::at(directory.path()).unwrap();
@@ -66,7 +66,7 @@ fn what_is_compacted_gives_its_space_back() {
         log.append(None, [&block(index, 1, 1, 800, index)]);
         assert!(sync(&mut log));
     }
-    let held = Held::of(&log, 1000);
+    let held = Contents::of(&log, 1000);
     // This lists the open files, including deleted ones.
     let open_files = || {
         let links = fs::read_dir("/proc/self/fd").unwrap();
@@ -78,7 +78,7 @@ fn what_is_compacted_gives_its_space_back() {
     log.compact(Index::new(7));
     assert!(sync(&mut log));
     let base = log.base();
-    assert_eq!(Some(Held::of(&log, 1000)), held.begun_after(base));
+    assert_eq!(Some(Contents::of(&log, 1000)), held.compacted_to(base));
     let files = open_files();
     assert!(files.iter().all(|name| !name.contains("deleted")), "{files:?}");
     let left = fs::read_dir(directory.path())
@@ -88,7 +88,7 @@ fn what_is_compacted_gives_its_space_back() {
     log.close().unwrap();
     let (log, recovered) = open(directory.path(), IDENTITY).unwrap();
     assert_eq!(recovered.base, base);
-    assert_eq!(Some(Held::of(&log, 1000)), held.begun_after(base));
+    assert_eq!(Some(Contents::of(&log, 1000)), held.compacted_to(base));
 }
 
 #[test]
@@ -107,7 +107,7 @@ fn the_files_are_private() {
 }
 
 #[test]
-fn a_directory_in_use_is_refused() {
+fn a_directory_in_use_is_rejected() {
     let directory = tempfile::tempdir().unwrap();
     let (log, _) = open(directory.path(), IDENTITY).unwrap();
     let error = open(directory.path(), IDENTITY).unwrap_err();
@@ -119,7 +119,7 @@ fn a_directory_in_use_is_refused() {
 }
 
 #[test]
-fn another_members_directory_is_refused() {
+fn another_members_directory_is_rejected() {
     let directory = tempfile::tempdir().unwrap();
     drop(open(directory.path(), IDENTITY).unwrap());
     for other in [Identity { member: 0x99, ..IDENTITY }, Identity { cluster: 0x99, ..IDENTITY }] {
@@ -132,14 +132,14 @@ fn another_members_directory_is_refused() {
 }
 
 #[test]
-fn a_later_format_is_refused() {
+fn a_later_format_is_rejected() {
     let directory = tempfile::tempdir().unwrap();
     drop(open(directory.path(), IDENTITY).unwrap());
     let segment = "log-0000000000000001.seg";
     for (name, length) in [("identity", 64), (segment, 128)] {
         let path = directory.path().join(name);
-        let sound = fs::read(&path).unwrap();
-        let mut bytes = sound.clone();
+        let intact = fs::read(&path).unwrap();
+        let mut bytes = intact.clone();
         bytes[12] = 2;
         let crc = crc32c::crc32c(&bytes[12..length]);
         bytes[8..12].copy_from_slice(&crc.to_le_bytes());
@@ -147,7 +147,7 @@ fn a_later_format_is_refused() {
         let error = open(directory.path(), IDENTITY).unwrap_err();
         assert!(matches!(error, OpenError::Newer { .. }), "{error}");
         assert!(error.to_string().contains("format version 2"), "{error}");
-        fs::write(&path, sound).unwrap();
+        fs::write(&path, intact).unwrap();
     }
     open(directory.path(), IDENTITY).unwrap();
 }

@@ -1,7 +1,7 @@
 //! Damage to durable data is detected. A log either opens with all its data, or fails with an error
 //! that names the file and offset.
 
-use crate::model::{Held, IDENTITY, SMALL, block, open, run, state, sync, workload};
+use crate::model::{Contents, IDENTITY, SMALL, block, open, run, state, sync, workload};
 use quorate_log::{
     Choices, Disk, Fault, Identity, Log, MemDisk, Note, OpenError, OperationKind, Options,
     ReadError,
@@ -15,7 +15,7 @@ fn every_flipped_byte_of_a_small_log_is_noticed() {
     log.append(Some(state(2, 1)), &[block(1, 1, 2, 9, 1), block(3, 2, 1, 0, 2)]);
     assert!(sync(&mut log));
     log.append(None, &[block(3, 2, 2, 30, 3)]);
-    let held = Held::of(&log, u64::MAX);
+    let held = Contents::of(&log, u64::MAX);
     log.close().unwrap();
     flip_bytes(&disk, &held, 1);
 }
@@ -27,19 +27,19 @@ fn flipped_bytes_of_a_log_of_many_segments_are_noticed() {
 }
 
 /// Flips a bit in every `stride`th byte of every file, each time on a fresh copy of the disk.
-pub fn flip_bytes(disk: &MemDisk, held: &Held, stride: usize) {
-    let mut refused = 0;
+pub fn flip_bytes(disk: &MemDisk, held: &Contents, stride: usize) {
+    let mut rejected = 0;
     for name in disk.list().unwrap() {
-        let sound = disk.content(&name).unwrap();
-        for at in (0..sound.len()).step_by(stride) {
+        let intact = disk.content(&name).unwrap();
+        for at in (0..intact.len()).step_by(stride) {
             let rotten = copy(disk);
-            let mut bytes = sound.clone();
+            let mut bytes = intact.clone();
             bytes[at] ^= 1 << (at % 8);
             rotten.set_content(&name, bytes);
-            refused += u32::from(expect_all_or_refusal(&rotten, held, &format!("{name}:{at}")));
+            rejected += u32::from(expect_intact_or_error(&rotten, held, &format!("{name}:{at}")));
         }
     }
-    assert!(refused > 100, "only {refused} flips were refused");
+    assert!(rejected > 100, "only {rejected} flips were rejected");
 }
 
 #[test]
@@ -50,22 +50,22 @@ fn a_damaged_record_below_the_cache_is_never_returned() {
     log.append(None, &[block(1, 1, 3, 50, 1), block(4, 1, 1, 0, 2)]);
     log.append(None, &[block(3, 2, 2, 70, 3)]);
     assert!(sync(&mut log));
-    let held = Held::of(&log, u64::MAX);
+    let held = Contents::of(&log, u64::MAX);
     let name = disk.list().unwrap().into_iter().find(|name| name.ends_with(".seg")).unwrap();
-    let sound = disk.content(&name).unwrap();
+    let intact = disk.content(&name).unwrap();
     let mut damaged = 0;
-    for at in 0..sound.len() {
-        let mut bytes = sound.clone();
+    for at in 0..intact.len() {
+        let mut bytes = intact.clone();
         bytes[at] ^= 0x10;
         disk.set_content(&name, bytes);
         for index in 1..=4_u64 {
             let index = Index::new(index);
             match Log::read(&log, index, index.next(), 0) {
                 Ok(blocks) => {
-                    let place = usize::try_from(index.value() - 1).unwrap();
+                    let position = usize::try_from(index.value() - 1).unwrap();
                     let entry = blocks[0].entries().next().unwrap();
-                    assert_eq!(entry.id, held.entries[place].0);
-                    assert_eq!(entry.body, held.entries[place].4);
+                    assert_eq!(entry.id, held.entries[position].0);
+                    assert_eq!(entry.body, held.entries[position].4);
                 }
                 Err(ReadError::Damaged { file, offset, .. }) => {
                     assert!(file.ends_with(&name));
@@ -75,9 +75,9 @@ fn a_damaged_record_below_the_cache_is_never_returned() {
                 Err(error) => panic!("{error}"),
             }
         }
-        disk.set_content(&name, sound.clone());
+        disk.set_content(&name, intact.clone());
     }
-    assert!(damaged > 100, "only {damaged} reads were refused");
+    assert!(damaged > 100, "only {damaged} reads were rejected");
 }
 
 #[test]
@@ -93,11 +93,11 @@ fn stale_and_misdirected_sectors_are_noticed() {
         })
         .collect();
     let (disk, held) = closed_log();
-    let mut refused = 0;
+    let mut rejected = 0;
     for name in disk.list().unwrap() {
-        let sound = disk.content(&name).unwrap();
-        for start in (0..sound.len()).step_by(SECTOR) {
-            let end = sound.len().min(start + SECTOR);
+        let intact = disk.content(&name).unwrap();
+        for start in (0..intact.len()).step_by(SECTOR) {
+            let end = intact.len().min(start + SECTOR);
             let mut replacements: Vec<Vec<u8>> = Vec::new();
             for version in &versions {
                 let mut old = version.content(&name).unwrap_or_default();
@@ -106,7 +106,7 @@ fn stale_and_misdirected_sectors_are_noticed() {
             }
             // Also try the neighbouring sectors and the first two of the file.
             for from in [start + SECTOR, start.saturating_sub(SECTOR), 0, SECTOR] {
-                if let Some(other) = sound.get(from..from + (end - start)) {
+                if let Some(other) = intact.get(from..from + (end - start)) {
                     replacements.push(other.to_vec());
                 }
             }
@@ -114,15 +114,15 @@ fn stale_and_misdirected_sectors_are_noticed() {
             replacements.dedup();
             for replacement in replacements {
                 let rotten = copy(&disk);
-                let mut bytes = sound.clone();
+                let mut bytes = intact.clone();
                 bytes[start..end].copy_from_slice(&replacement);
                 rotten.set_content(&name, bytes);
                 let what = format!("{name}:{start}");
-                refused += u32::from(expect_all_or_refusal(&rotten, &held, &what));
+                rejected += u32::from(expect_intact_or_error(&rotten, &held, &what));
             }
         }
     }
-    assert!(refused > 50, "only {refused} sectors were refused");
+    assert!(rejected > 50, "only {rejected} sectors were rejected");
 }
 
 #[test]
@@ -133,34 +133,34 @@ fn lost_cut_and_swapped_segments_are_noticed() {
     segments.retain(|name| disk.content(name).unwrap().iter().any(|&byte| byte != 0));
     assert!(segments.len() > 3);
     for (at, name) in segments.iter().enumerate() {
-        let sound = disk.content(name).unwrap();
+        let intact = disk.content(name).unwrap();
         let lost = copy(&disk);
         lost.remove(name).unwrap();
         expect_loss_noticed(&lost, &held, name, at == 0);
         for length in [0, 100, 128, 200, 512] {
             let cut = copy(&disk);
-            cut.set_content(name, sound[..length].to_vec());
+            cut.set_content(name, intact[..length].to_vec());
             assert!(
-                expect_all_or_refusal(&cut, &held, &format!("{name} cut to {length}")),
+                expect_intact_or_error(&cut, &held, &format!("{name} cut to {length}")),
                 "{name} cut to {length}"
             );
         }
         let wiped = copy(&disk);
-        wiped.set_content(name, vec![0; sound.len()]);
-        assert!(expect_all_or_refusal(&wiped, &held, &format!("{name} wiped")), "{name} wiped");
+        wiped.set_content(name, vec![0; intact.len()]);
+        assert!(expect_intact_or_error(&wiped, &held, &format!("{name} wiped")), "{name} wiped");
         let other = &segments[(at + 1) % segments.len()];
         let swapped = copy(&disk);
         swapped.set_content(name, disk.content(other).unwrap());
-        swapped.set_content(other, sound);
+        swapped.set_content(other, intact);
         assert!(
-            expect_all_or_refusal(&swapped, &held, &format!("{name} swapped")),
+            expect_intact_or_error(&swapped, &held, &format!("{name} swapped")),
             "{name} swapped"
         );
     }
 }
 
 #[test]
-fn a_lost_segment_is_noticed_without_closing_in_order() {
+fn a_lost_segment_is_noticed_after_an_unclean_shutdown() {
     let disk = MemDisk::new();
     let (mut log, _) = open(&disk).unwrap();
     for index in 1..10 {
@@ -168,7 +168,7 @@ fn a_lost_segment_is_noticed_without_closing_in_order() {
         assert!(sync(&mut log));
     }
     drop(log);
-    let held = Held::of(&open(&copy(&disk)).unwrap().0, u64::MAX);
+    let held = Contents::of(&open(&copy(&disk)).unwrap().0, u64::MAX);
     let mut names = segments(&disk);
     names.retain(|name| disk.content(name).unwrap().iter().any(|&byte| byte != 0));
     for (at, name) in names.iter().enumerate() {
@@ -180,19 +180,19 @@ fn a_lost_segment_is_noticed_without_closing_in_order() {
 
 /// Checks a log that has lost a segment. Losing the first one looks like a compaction, so the
 /// caller must detect it from the base. Losing any other segment must prevent opening.
-pub fn expect_loss_noticed(lost: &MemDisk, held: &Held, name: &str, is_first: bool) {
+pub fn expect_loss_noticed(lost: &MemDisk, held: &Contents, name: &str, is_first: bool) {
     if is_first {
         let (log, recovered) = open(lost).unwrap();
         assert_ne!(recovered.base, held.base, "{name} lost");
-        let rest = held.begun_after(recovered.base);
-        assert_eq!(rest, Some(Held::of(&log, u64::MAX)), "{name} lost");
+        let rest = held.compacted_to(recovered.base);
+        assert_eq!(rest, Some(Contents::of(&log, u64::MAX)), "{name} lost");
     } else {
-        assert!(expect_all_or_refusal(lost, held, &format!("{name} lost")), "{name} lost");
+        assert!(expect_intact_or_error(lost, held, &format!("{name} lost")), "{name} lost");
     }
 }
 
 #[test]
-fn a_vote_written_to_the_wrong_place_is_noticed() {
+fn a_misdirected_vote_is_noticed() {
     let disk = MemDisk::new();
     let (mut log, _) = open(&disk).unwrap();
     for vote in [0, 2] {
@@ -210,7 +210,7 @@ fn a_vote_written_to_the_wrong_place_is_noticed() {
 }
 
 #[test]
-fn another_members_segment_is_refused() {
+fn another_members_segment_is_rejected() {
     let disk = MemDisk::new();
     let other = Identity { member: 0x12, ..IDENTITY };
     drop(Log::open(disk.clone(), other, SMALL).unwrap());
@@ -222,7 +222,7 @@ fn another_members_segment_is_refused() {
 }
 
 #[test]
-fn a_lost_identity_is_not_made_up_again() {
+fn a_lost_identity_is_not_recreated() {
     let (disk, _) = closed_log();
     disk.remove("identity").unwrap();
     let error = open(&disk).unwrap_err();
@@ -238,7 +238,7 @@ fn a_lost_identity_is_not_made_up_again() {
 }
 
 #[test]
-fn no_log_is_made_up_where_snapshots_lie() {
+fn no_log_is_created_next_to_existing_snapshots() {
     let name = "snapshot-0000000000000010-0000000000000002";
     for ending in [".snap", ".part", ".tmp"] {
         let disk = MemDisk::new();
@@ -307,14 +307,14 @@ fn expect_last_damaged(disk: &MemDisk, name: &str, check: impl FnOnce(Opened)) {
 }
 
 /// Returns a cleanly closed log that has run the workload.
-fn closed_log() -> (MemDisk, Held) {
+fn closed_log() -> (MemDisk, Contents) {
     let disk = MemDisk::new();
     run(&disk, &workload());
     let (mut log, _) = open(&disk).unwrap();
     let next = log.last().index.next().value();
     log.append(Some(state(7, 1)), &[block(next, 7, 2, 200, 99)]);
     assert!(sync(&mut log));
-    let held = Held::of(&log, u64::MAX);
+    let held = Contents::of(&log, u64::MAX);
     log.close().unwrap();
     (disk, held)
 }
@@ -334,11 +334,11 @@ pub fn segments(disk: &MemDisk) -> Vec<String> {
 }
 
 /// Returns true if opening fails. Otherwise checks that the log is complete.
-pub fn expect_all_or_refusal(disk: &MemDisk, held: &Held, what: &str) -> bool {
+pub fn expect_intact_or_error(disk: &MemDisk, held: &Contents, what: &str) -> bool {
     match open(disk) {
         Ok((log, _)) => {
             // `assert_eq` would print every byte.
-            assert!(Held::of(&log, u64::MAX) == *held, "{what}: entries went missing");
+            assert!(Contents::of(&log, u64::MAX) == *held, "{what}: entries went missing");
             false
         }
         Err(error) => {

@@ -8,21 +8,21 @@ use quorate_log::{
 };
 
 use crate::helpers::{
-    FOOTER, IDENTITY, LIMIT, PAYLOAD, Story, at, crash_in_many_ways, listed, name, send,
+    FOOTER, IDENTITY, LIMIT, PAYLOAD, Sample, at, crash_in_many_ways, listed, name, send,
 };
 
 /// Cuts the power at each operation of `work`, on a disk that holds `earlier`. Calls `check` with
 /// each crashed disk and the result of `work`.
 fn cut_the_power_everywhere(
-    earlier: &[&Story],
+    earlier: &[&Sample],
     work: impl Fn(&MemDisk) -> bool,
     check: impl Fn(&MemDisk, bool),
 ) -> u64 {
     let mut crashes = 0;
     for cut in 0.. {
         let disk = MemDisk::new();
-        for story in earlier {
-            story.write(&disk).unwrap();
+        for sample in earlier {
+            sample.write(&disk).unwrap();
         }
         disk.cut_power_after(cut);
         let is_done = work(&disk);
@@ -36,8 +36,8 @@ fn cut_the_power_everywhere(
 
 #[test]
 fn a_crash_while_writing_leaves_the_earlier_snapshots_and_all_of_the_new_one_or_nothing() {
-    for new in [Story::new(9, 300), Story::new(9, 0), Story::new(9, 2 * PAYLOAD + 300)] {
-        let (old, older) = (Story::new(5, 200), Story::new(4, 100));
+    for new in [Sample::new(9, 300), Sample::new(9, 0), Sample::new(9, 2 * PAYLOAD + 300)] {
+        let (old, older) = (Sample::new(5, 200), Sample::new(4, 100));
         let crashes = cut_the_power_everywhere(
             &[&older, &old],
             |disk| new.write(disk).is_ok(),
@@ -58,9 +58,9 @@ fn a_crash_while_writing_leaves_the_earlier_snapshots_and_all_of_the_new_one_or_
 }
 
 #[test]
-fn a_crash_while_one_is_written_again_leaves_the_old_or_the_new() {
-    let old = Story::new(5, 200);
-    let new = Story { body: crate::helpers::body(PAYLOAD + 1, 77), ..old.clone() };
+fn replacing_a_snapshot_is_atomic() {
+    let old = Sample::new(5, 200);
+    let new = Sample { body: crate::helpers::body(PAYLOAD + 1, 77), ..old.clone() };
     cut_the_power_everywhere(
         &[&old],
         |disk| new.write(disk).is_ok(),
@@ -73,26 +73,26 @@ fn a_crash_while_one_is_written_again_leaves_the_old_or_the_new() {
 }
 
 #[test]
-fn what_is_listed_survives_a_crash() {
+fn listed_snapshots_survive_a_crash() {
     // The directory sync fails and the process exits. The next process sees the file.
     let disk = MemDisk::new();
-    let story = Story::new(5, 200);
+    let sample = Sample::new(5, 200);
     disk.fail(OperationKind::SyncDir, 0, Fault::Io);
-    story.write(&disk).unwrap_err();
-    assert_eq!(listed(&disk), slice::from_ref(&story));
-    assert_eq!(listed(&disk.crash(&mut Choices::first())), [story]);
+    sample.write(&disk).unwrap_err();
+    assert_eq!(listed(&disk), slice::from_ref(&sample));
+    assert_eq!(listed(&disk.crash(&mut Choices::first())), [sample]);
 }
 
 #[test]
-fn a_crash_while_receiving_is_gone_on_from() {
+fn a_download_resumes_after_a_crash() {
     for (new, piece) in [
-        (Story::new(9, 300), 150),
-        (Story::new(9, 0), 1000),
-        (Story::new(9, 2 * PAYLOAD + 300), 50_000),
+        (Sample::new(9, 300), 150),
+        (Sample::new(9, 0), 1000),
+        (Sample::new(9, 2 * PAYLOAD + 300), 50_000),
     ] {
-        let old = Story::new(5, 200);
+        let old = Sample::new(5, 200);
         // A partial download of another snapshot must be removed first.
-        let other = Story::new(8, 50);
+        let other = Sample::new(8, 50);
         let crashes = cut_the_power_everywhere(
             &[&old],
             |disk| {
@@ -119,19 +119,19 @@ fn a_crash_while_receiving_is_gone_on_from() {
 }
 
 #[test]
-fn a_crash_while_going_on_is_gone_on_from() {
-    let story = Story::new(9, 2 * PAYLOAD + 300);
+fn a_download_resumes_after_a_second_crash() {
+    let sample = Sample::new(9, 2 * PAYLOAD + 300);
     let begun = MemDisk::new();
-    send(&mut story.begin(&begun).unwrap(), &story.bytes(), 30_000, 140_000).unwrap();
+    send(&mut sample.begin(&begun).unwrap(), &sample.bytes(), 30_000, 140_000).unwrap();
     for seed in 0..12 {
         for cut in 0.. {
             let disk = begun.crash(&mut Choices::seeded(seed));
             disk.cut_power_after(cut);
-            let is_done = story.receive(&disk, 30_000).is_ok();
+            let is_done = sample.receive(&disk, 30_000).is_ok();
             let again = disk.crash(&mut Choices::seeded(seed ^ cut));
-            let is_there = listed(&again) == [story.clone()];
+            let is_there = listed(&again) == [sample.clone()];
             assert!(is_there || !is_done);
-            story.check(&story.receive(&again, 30_000).unwrap());
+            sample.check(&sample.receive(&again, 30_000).unwrap());
             if is_done {
                 break;
             }
@@ -140,14 +140,14 @@ fn a_crash_while_going_on_is_gone_on_from() {
 }
 
 #[test]
-fn a_crash_while_pruning_leaves_what_is_to_be_kept() {
-    let stories = [3, 4, 5, 9].map(|index| Story::new(index, 100));
-    let [_, _, kept, newer] = &stories;
+fn a_crash_while_pruning_keeps_the_needed_snapshots() {
+    let samples = [3, 4, 5, 9].map(|index| Sample::new(index, 100));
+    let [_, _, kept, newer] = &samples;
     let leave = |disk: &MemDisk, at_index, ending| {
         disk.set_content(&name(at(at_index, 2), ending), vec![1; 600]);
     };
     let crashes = cut_the_power_everywhere(
-        &stories.each_ref(),
+        &samples.each_ref(),
         |disk| {
             leave(disk, 3, "part");
             leave(disk, 5, "tmp");
@@ -167,27 +167,27 @@ fn a_crash_while_pruning_leaves_what_is_to_be_kept() {
 }
 
 #[test]
-fn what_a_failed_sync_forgot_is_written_again_when_it_is_gone_on_with() {
+fn resuming_rewrites_data_dropped_by_a_failed_sync() {
     // The page cache holds data that the disk lacks, and the next sync would skip it.
     let disk = MemDisk::new();
     // The header, the footer, and the chunks between them have sectors of their own.
-    let story = Story { meta: vec![7; 1588], ..Story::new(9, PAYLOAD + 300) };
-    assert_eq!((story.bytes().len() - FOOTER) % MemDisk::SECTOR_BYTES, 0);
+    let sample = Sample { meta: vec![7; 1588], ..Sample::new(9, PAYLOAD + 300) };
+    assert_eq!((sample.bytes().len() - FOOTER) % MemDisk::SECTOR_BYTES, 0);
     disk.fail(OperationKind::SyncData, 0, Fault::Io);
     disk.fail(OperationKind::Remove, 0, Fault::Io);
-    story.receive(&disk, 20_000).unwrap_err();
-    assert_eq!(disk.list().unwrap(), [story.part()]);
-    let part = story.begin(&disk).unwrap();
+    sample.receive(&disk, 20_000).unwrap_err();
+    assert_eq!(disk.list().unwrap(), [sample.part()]);
+    let part = sample.begin(&disk).unwrap();
     assert!(part.is_complete(), "the visible data is valid");
     part.finish(IDENTITY).unwrap();
-    assert_eq!(listed(&disk.crash(&mut Choices::first())), [story]);
+    assert_eq!(listed(&disk.crash(&mut Choices::first())), [sample]);
 }
 
 #[test]
-fn nothing_that_a_crash_leaves_of_a_part_is_taken_unchecked() {
+fn a_partial_download_is_verified_after_a_crash() {
     // The disk holds a mix of sectors from two downloads with the same point but different bodies.
-    let old = Story { body: crate::helpers::body(2 * PAYLOAD, 1), ..Story::new(9, 0) };
-    let new = Story { body: crate::helpers::body(2 * PAYLOAD, 2), ..Story::new(9, 0) };
+    let old = Sample { body: crate::helpers::body(2 * PAYLOAD, 1), ..Sample::new(9, 0) };
+    let new = Sample { body: crate::helpers::body(2 * PAYLOAD, 2), ..Sample::new(9, 0) };
     let disk = MemDisk::new();
     disk.set_content(&new.part(), old.bytes());
     let file = disk.open(&new.part()).unwrap();
@@ -199,7 +199,7 @@ fn nothing_that_a_crash_leaves_of_a_part_is_taken_unchecked() {
     for seed in 0..40 {
         let crashed = disk.crash(&mut Choices::seeded(seed));
         let length = u64::try_from(bytes.len()).unwrap();
-        let begin = || quorate_log::SnapshotPart::begin(&crashed, new.point, length, LIMIT);
+        let begin = || quorate_log::SnapshotDownload::begin(&crashed, new.point, length, LIMIT);
         let mut part = begin().unwrap();
         send(&mut part, &bytes, 10_000, u64::MAX).unwrap();
         match part.finish(IDENTITY) {

@@ -7,7 +7,7 @@ use quorate_log::{
     sweep_snapshots,
 };
 
-use crate::helpers::{IDENTITY, PAYLOAD, Story, listed, read, send};
+use crate::helpers::{IDENTITY, PAYLOAD, Sample, listed, read, send};
 
 const KINDS: [OperationKind; 7] = [
     OperationKind::Read,
@@ -24,7 +24,7 @@ const KINDS: [OperationKind; 7] = [
 fn fail_everywhere(
     kinds: &[OperationKind],
     fault: Fault,
-    old: &Story,
+    old: &Sample,
     prepare: impl Fn(&MemDisk),
     work: impl Fn(&MemDisk) -> Result<(), String>,
 ) -> u32 {
@@ -57,9 +57,9 @@ fn fail_everywhere(
 
 /// The kernel drops the writes of a failed sync, so a later successful sync proves nothing.
 #[test]
-fn a_snapshot_whose_sync_failed_on_the_way_is_never_finished() {
+fn a_snapshot_cannot_finish_after_a_failed_sync() {
     let disk = MemDisk::new();
-    let point = Story::new(5, 0).point;
+    let point = Sample::new(5, 0).point;
     let mut writer = SnapshotWriter::create(&disk, IDENTITY, point, b"meta").unwrap();
     disk.fail(OperationKind::SyncData, 0, Fault::Io);
     let body = vec![7; 16 << 20];
@@ -71,7 +71,7 @@ fn a_snapshot_whose_sync_failed_on_the_way_is_never_finished() {
 
 #[test]
 fn a_failing_disk_under_a_writer_harms_no_other_snapshot() {
-    let (old, new) = (Story::new(5, 100), Story::new(6, PAYLOAD + 100));
+    let (old, new) = (Sample::new(5, 100), Sample::new(6, PAYLOAD + 100));
     let prepare = |disk: &MemDisk| {
         disk.set_content(&crate::helpers::name(new.point, "tmp"), vec![1; 600]);
     };
@@ -91,7 +91,7 @@ fn a_failing_disk_under_a_writer_harms_no_other_snapshot() {
 
 #[test]
 fn a_writer_that_failed_leaves_no_file_that_fills_the_disk() {
-    let new = Story::new(6, PAYLOAD + 100);
+    let new = Sample::new(6, PAYLOAD + 100);
     for kind in [OperationKind::Write, OperationKind::SyncData, OperationKind::Rename] {
         let disk = MemDisk::new();
         disk.fail(kind, 0, Fault::Full);
@@ -103,7 +103,7 @@ fn a_writer_that_failed_leaves_no_file_that_fills_the_disk() {
 
 #[test]
 fn a_failing_disk_under_a_receiver_harms_no_other_snapshot() {
-    let (old, new, other) = (Story::new(5, 100), Story::new(6, 2 * PAYLOAD), Story::new(7, 100));
+    let (old, new, other) = (Sample::new(5, 100), Sample::new(6, 2 * PAYLOAD), Sample::new(7, 100));
     for fault in [Fault::Io, Fault::Full, Fault::Quota] {
         // Start with a partial download of another snapshot, then of the same one.
         for before in [&other, &new] {
@@ -128,11 +128,11 @@ fn a_failing_disk_under_a_receiver_harms_no_other_snapshot() {
 }
 
 #[test]
-fn bytes_that_could_not_be_written_are_taken_the_next_time() {
+fn a_failed_download_write_can_be_retried() {
     let disk = MemDisk::new();
-    let story = Story::new(6, 1000);
-    let bytes = story.bytes();
-    let mut part = story.begin(&disk).unwrap();
+    let sample = Sample::new(6, 1000);
+    let bytes = sample.bytes();
+    let mut part = sample.begin(&disk).unwrap();
     disk.limit_space(Some(500));
     let error = send(&mut part, &bytes, 100, u64::MAX).unwrap_err();
     let SnapshotError::Io { offset: 500, error, .. } = error else { panic!("{error}") };
@@ -140,41 +140,41 @@ fn bytes_that_could_not_be_written_are_taken_the_next_time() {
     assert_eq!(part.received(), 500);
     disk.limit_space(None);
     send(&mut part, &bytes, 100, u64::MAX).unwrap();
-    story.check(&part.finish(IDENTITY).unwrap());
+    sample.check(&part.finish(IDENTITY).unwrap());
 }
 
 #[test]
 fn a_part_whose_sync_failed_is_received_again() {
     let disk = MemDisk::new();
-    let story = Story::new(6, PAYLOAD + 9);
+    let sample = Sample::new(6, PAYLOAD + 9);
     disk.fail(OperationKind::SyncData, 0, Fault::Io);
-    let error = story.receive(&disk, 10_000).unwrap_err();
+    let error = sample.receive(&disk, 10_000).unwrap_err();
     assert!(matches!(error, SnapshotError::Io { .. }), "{error}");
     assert_eq!(disk.files(), []);
-    story.receive(&disk, 10_000).unwrap();
-    assert_eq!(listed(&disk.crash(&mut Choices::first())), [story]);
+    sample.receive(&disk, 10_000).unwrap();
+    assert_eq!(listed(&disk.crash(&mut Choices::first())), [sample]);
 }
 
 #[test]
-fn a_part_with_a_sector_that_cannot_be_read_begins_anew() {
-    let story = Story::new(6, PAYLOAD + 9);
+fn a_download_with_an_unreadable_sector_starts_over() {
+    let sample = Sample::new(6, PAYLOAD + 9);
     for sector in [0, 3, 128] {
         let disk = MemDisk::new();
-        send(&mut story.begin(&disk).unwrap(), &story.bytes(), 10_000, u64::MAX).unwrap();
-        disk.break_sector(&story.part(), sector);
-        assert_eq!(story.begin(&disk).unwrap().received(), 0);
-        story.check(&story.receive(&disk, 10_000).unwrap());
+        send(&mut sample.begin(&disk).unwrap(), &sample.bytes(), 10_000, u64::MAX).unwrap();
+        disk.break_sector(&sample.part(), sector);
+        assert_eq!(sample.begin(&disk).unwrap().received(), 0);
+        sample.check(&sample.receive(&disk, 10_000).unwrap());
     }
 }
 
 #[test]
 fn a_failing_disk_under_pruning_and_sweeping_harms_nothing() {
-    let old = Story::new(5, 100);
+    let old = Sample::new(5, 100);
     let prepare = |disk: &MemDisk| {
         for index in [3, 4] {
-            Story::new(index, 9).write(disk).unwrap();
+            Sample::new(index, 9).write(disk).unwrap();
         }
-        Story::new(4, 10).begin(disk).unwrap();
+        Sample::new(4, 10).begin(disk).unwrap();
         disk.set_content(&crate::helpers::name(old.point, "tmp"), vec![1; 600]);
     };
     let failures = fail_everywhere(&KINDS, Fault::Io, &old, prepare, |disk| {
@@ -185,22 +185,22 @@ fn a_failing_disk_under_pruning_and_sweeping_harms_nothing() {
 }
 
 #[test]
-fn a_read_that_fails_is_told_and_passes() {
+fn a_failed_read_is_reported_and_can_be_retried() {
     let disk = MemDisk::new();
-    let story = Story::new(6, PAYLOAD + 9);
-    let file = story.write(&disk).unwrap();
+    let sample = Sample::new(6, PAYLOAD + 9);
+    let file = sample.write(&disk).unwrap();
     for skip in 0..2 {
         disk.fail(OperationKind::Read, skip, Fault::Io);
         let error = read(&file).unwrap_err();
         assert_ne!(error.kind(), io::ErrorKind::InvalidData, "{error}");
-        assert!(error.to_string().contains(&story.file()), "{error}");
+        assert!(error.to_string().contains(&sample.file()), "{error}");
     }
     disk.fail(OperationKind::Read, 0, Fault::Io);
     let error = file.read_raw(7, &mut [0; 100]).unwrap_err();
     assert!(error.to_string().contains("offset 7 "), "{error}");
-    story.check(&file);
+    sample.check(&file);
     // A listing reports the error for that file and continues with the others.
-    let old = Story::new(5, 9);
+    let old = Sample::new(5, 9);
     old.write(&disk).unwrap();
     disk.fail(OperationKind::Read, 0, Fault::Io);
     let found = snapshots(&disk, IDENTITY).unwrap();

@@ -4,7 +4,7 @@ use std::fmt;
 use std::io::{self, Read, Write};
 
 use quorate_log::{
-    Choices, Identity, MemDisk, Received, SnapshotError, SnapshotFile, SnapshotPart,
+    Choices, Identity, MemDisk, Received, SnapshotDownload, SnapshotError, SnapshotFile,
     SnapshotWriter, snapshots,
 };
 use quorate_raft::{EntryId, Index, Term};
@@ -41,13 +41,13 @@ pub fn body(length: usize, seed: u64) -> Vec<u8> {
 
 /// The content of a test snapshot.
 #[derive(Clone, PartialEq, Eq)]
-pub struct Story {
+pub struct Sample {
     pub point: EntryId,
     pub meta: Vec<u8>,
     pub body: Vec<u8>,
 }
 
-impl Story {
+impl Sample {
     pub fn new(index: u64, body_bytes: usize) -> Self {
         let body = body(body_bytes, index);
         Self { point: at(index, 2), meta: format!("members at {index}").into(), body }
@@ -76,9 +76,9 @@ impl Story {
         name(self.point, "part")
     }
 
-    pub fn begin(&self, disk: &MemDisk) -> Result<SnapshotPart<MemDisk>, SnapshotError> {
+    pub fn begin(&self, disk: &MemDisk) -> Result<SnapshotDownload<MemDisk>, SnapshotError> {
         let length = u64::try_from(self.bytes().len()).unwrap();
-        SnapshotPart::begin(disk, self.point, length, LIMIT)
+        SnapshotDownload::begin(disk, self.point, length, LIMIT)
     }
 
     /// Downloads the missing bytes in pieces and finishes the file.
@@ -104,7 +104,7 @@ impl Story {
     }
 }
 
-impl fmt::Debug for Story {
+impl fmt::Debug for Sample {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { point, meta, body } = self;
         write!(f, "{point} {} {}:{:x}", meta.len(), body.len(), crc32c::crc32c(body))
@@ -113,7 +113,7 @@ impl fmt::Debug for Story {
 
 /// Sends pieces until the download has `until` bytes or is complete.
 pub fn send(
-    part: &mut SnapshotPart<MemDisk>,
+    part: &mut SnapshotDownload<MemDisk>,
     bytes: &[u8],
     piece: usize,
     until: u64,
@@ -121,7 +121,7 @@ pub fn send(
     while part.received() < until && !part.is_complete() {
         let from = usize::try_from(part.received()).unwrap();
         let to = bytes.len().min(from + piece);
-        assert_eq!(part.write_at(part.received(), &bytes[from..to])?, Received::Taken);
+        assert_eq!(part.write_at(part.received(), &bytes[from..to])?, Received::Accepted);
     }
     Ok(())
 }
@@ -140,9 +140,9 @@ pub fn read(file: &SnapshotFile<MemDisk>) -> io::Result<Vec<u8>> {
 }
 
 /// Returns all snapshots in the directory, newest first. Each must be valid.
-pub fn listed(disk: &MemDisk) -> Vec<Story> {
+pub fn listed(disk: &MemDisk) -> Vec<Sample> {
     let found = snapshots(disk, IDENTITY).unwrap();
-    found.iter().map(|found| Story::of(found.file.as_ref().unwrap())).collect()
+    found.iter().map(|found| Sample::of(found.file.as_ref().unwrap())).collect()
 }
 
 /// Calls `check` with many possible outcomes of a crash.
