@@ -6,7 +6,7 @@ use quorate_raft::Index;
 
 use crate::disk::Disk;
 use crate::options::Identity;
-use crate::sync::SyncJob;
+use crate::segments::sync::SyncJob;
 
 /// An error opening a log. The failed attempt does not change or lose any data.
 #[derive(Debug, thiserror::Error)]

@@ -10,20 +10,20 @@ use bytes::Bytes;
 use quorate_raft::{EntryId, HardState, Index, Term};
 
 use crate::block::Block;
-use crate::cache::Cache;
 use crate::disk::Disk;
 use crate::error::CloseError;
 use crate::format::{
     Position, RECORD_HEADER_BYTES, RecordHeader, RecordKind, SEGMENT_HEADER_BYTES, SegmentHeader,
     hard_state_flags, record_bytes,
 };
-use crate::index::{Record, Records};
 use crate::number::{field, wide};
 use crate::options::{Identity, Options};
-use crate::read::OpenSegments;
-use crate::removal::Removal;
-use crate::sync::{SyncJob, Synced};
-use crate::writer::{Pending, Shared, Writer};
+use crate::segments::cache::Cache;
+use crate::segments::index::{Record, Records};
+use crate::segments::read::OpenSegments;
+use crate::segments::removal::Removal;
+use crate::segments::sync::{SyncJob, Synced};
+use crate::segments::writer::{Pending, Shared, Writer};
 
 /// The number of an append, starting at 1 each time the log is opened. A sync makes all appends up
 /// to some sequence durable.
@@ -164,7 +164,11 @@ impl<D: Disk> Log<D> {
     #[must_use]
     pub fn disk_space(&self) -> DiskSpace {
         let reserve = self.options.reserve_bytes;
-        if self.shared.is_full(self.consumed + reserve) { DiskSpace::Full } else { DiskSpace::Enough }
+        if self.shared.is_full(self.consumed + reserve) {
+            DiskSpace::Full
+        } else {
+            DiskSpace::Enough
+        }
     }
 
     /// Returns true if appending these blocks leaves enough space for terms and votes. Always

@@ -58,6 +58,9 @@ impl Options {
     pub(crate) fn check(&self) {
         assert!(self.segment_bytes >= 1024, "a segment must hold a few records");
         assert!(self.segment_bytes <= Self::SEGMENT_BYTES_MAX, "segment_bytes is too large");
-        assert!(self.reserve_bytes <= self.ahead_bytes / 2, "reserve_bytes exceeds ahead_bytes / 2");
+        assert!(
+            self.reserve_bytes <= self.ahead_bytes / 2,
+            "reserve_bytes exceeds ahead_bytes / 2"
+        );
     }
 }

@@ -1,0 +1,243 @@
+//! The operations of a [`crate::MemDisk`], and the faults injected into them.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::io;
+use std::ops::Range;
+
+use crate::disk::memory::content::SECTOR_BYTES;
+use crate::number::{narrow, wide};
+
+/// A recorded disk operation.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Operation {
+    /// The kind of operation.
+    pub kind: OperationKind,
+    /// The file name, or an empty string for the directory.
+    pub name: String,
+    /// The start of the affected range.
+    pub offset: u64,
+    /// The length of the affected range.
+    pub length: u64,
+}
+
+/// The kinds of operations.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum OperationKind {
+    /// [`crate::DiskFile::read_at`]; not recorded.
+    Read,
+    /// [`crate::Disk::create`] of a new file.
+    Create,
+    /// [`crate::DiskFile::write_at`].
+    Write,
+    /// [`crate::DiskFile::allocate`].
+    Allocate,
+    /// [`crate::DiskFile::sync_data`].
+    SyncData,
+    /// [`crate::Disk::rename`].
+    Rename,
+    /// [`crate::Disk::remove`].
+    Remove,
+    /// [`crate::Disk::sync_dir`].
+    SyncDir,
+}
+
+/// The failure of an operation. A failing write writes half of its bytes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Fault {
+    /// The device failed (EIO).
+    Io,
+    /// No space is left (ENOSPC).
+    Full,
+    /// The quota is used up (EDQUOT).
+    Quota,
+    /// The power fails before the operation, and all later operations fail too.
+    Power,
+}
+
+impl Fault {
+    pub(crate) fn error(self) -> io::Error {
+        match self {
+            Self::Io => io::Error::other("input/output error"),
+            Self::Full => io::Error::from(io::ErrorKind::StorageFull),
+            Self::Quota => io::Error::from(io::ErrorKind::QuotaExceeded),
+            Self::Power => io::Error::other("the power is cut"),
+        }
+    }
+}
+
+/// A fault in a write that reports success.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum SilentFault {
+    /// The write never reaches the disk.
+    Lost,
+    /// The write lands `by` bytes further into the file.
+    Misdirected { by: u64 },
+}
+
+/// The active and scheduled faults of a disk.
+#[derive(Debug, Default)]
+pub(crate) struct Faults {
+    /// Operations until the power fails.
+    pub(crate) power_left: Option<u64>,
+    /// Bytes by which files may still grow.
+    pub(crate) space_left: Option<u64>,
+    /// One-time faults, each with the number of operations of its kind to skip first.
+    once: Vec<(OperationKind, u64, Fault)>,
+    /// Permanent faults, by kind of operation.
+    always: BTreeMap<OperationKind, Fault>,
+    /// Silent faults, each with the number of successful writes to skip first.
+    silent: Vec<(u64, SilentFault)>,
+    /// The unreadable sectors, as `(file, sector)` pairs.
+    broken: BTreeSet<(usize, usize)>,
+}
+
+impl Faults {
+    pub(crate) fn fail(&mut self, kind: OperationKind, skip: u64, fault: Fault) {
+        self.once.push((kind, skip, fault));
+    }
+
+    pub(crate) fn fail_always(&mut self, kind: OperationKind, fault: Fault) {
+        self.always.insert(kind, fault);
+    }
+
+    pub(crate) fn fail_silently(&mut self, skip: u64, fault: SilentFault) {
+        self.silent.push((skip, fault));
+    }
+
+    pub(crate) fn break_sector(&mut self, file: usize, sector: usize) {
+        self.broken.insert((file, sector));
+    }
+
+    /// Makes rewritten sectors readable again.
+    pub(crate) fn repair(&mut self, file: usize, sectors: Range<usize>) {
+        if !self.broken.is_empty() {
+            self.broken.retain(|&(at, sector)| at != file || !sectors.contains(&sector));
+        }
+    }
+
+    pub(crate) fn is_broken(&self, file: usize, sectors: Range<usize>) -> bool {
+        self.broken.range((file, sectors.start)..(file, sectors.end)).next().is_some()
+    }
+
+    pub(crate) fn has_no_power(&self) -> bool {
+        self.power_left == Some(0)
+    }
+
+    /// Returns the faults that survive a crash: only the broken sectors.
+    pub(crate) fn crash(&self) -> Option<Box<Self>> {
+        let broken = self.broken.clone();
+        (!broken.is_empty()).then(|| Box::new(Self { broken, ..Self::default() }))
+    }
+
+    /// Returns the faults that survive a repair: only a power failure that has already happened.
+    pub(crate) fn recover(&self) -> Option<Box<Self>> {
+        let power_left = Some(0);
+        self.has_no_power().then(|| Box::new(Self { power_left, ..Self::default() }))
+    }
+
+    /// Advances the countdowns by one operation, and fails if a fault is due. The power must be on.
+    pub(crate) fn on_operation(&mut self, kind: OperationKind) -> Result<(), Fault> {
+        if kind != OperationKind::Read {
+            self.power_left = self.power_left.map(|left| left - 1);
+        }
+        let always = self.always.get(&kind).copied();
+        let Some(fault) = always.or_else(|| self.due(kind)) else { return Ok(()) };
+        if fault == Fault::Power {
+            self.power_left = Some(0);
+        }
+        Err(fault)
+    }
+
+    fn due(&mut self, kind: OperationKind) -> Option<Fault> {
+        let mut due = None;
+        for (at, (_, skip, _)) in self.once.iter_mut().enumerate().filter(|(_, one)| one.0 == kind)
+        {
+            match skip.checked_sub(1) {
+                Some(left) => *skip = left,
+                None => due = Some(at),
+            }
+        }
+        due.map(|at| self.once.remove(at).2)
+    }
+
+    /// Returns the offset at which a successful write lands, or `None` if it is lost. `bytes` is
+    /// the size of the write, and `length` is the size of the file. If several faults are due, the
+    /// oldest applies and the others wait.
+    pub(crate) fn write_offset(
+        &mut self,
+        offset: usize,
+        bytes: usize,
+        length: usize,
+    ) -> Option<usize> {
+        let mut due = None;
+        for (at, (skip, _)) in self.silent.iter_mut().enumerate() {
+            match skip.checked_sub(1) {
+                Some(left) => *skip = left,
+                None => due = due.or(Some(at)),
+            }
+        }
+        let Some(at) = due else { return Some(offset) };
+        let target = match self.silent[at].1 {
+            SilentFault::Lost => None,
+            SilentFault::Misdirected { by } => match misdirect(by, offset, bytes, length) {
+                Some(target) => Some(target),
+                // Keep the fault for the next write, which may fit elsewhere.
+                None => return Some(offset),
+            },
+        };
+        self.silent.remove(at);
+        target
+    }
+
+    /// Returns the length, at most `length`, to which a file of `held` bytes may grow.
+    pub(crate) fn grant(&self, held: usize, length: usize) -> usize {
+        let left = self.space_left.unwrap_or(u64::MAX);
+        narrow(wide(length).min(wide(held).saturating_add(left)))
+    }
+
+    /// Subtracts the growth of a file from the free space.
+    pub(crate) fn on_growth(&mut self, bytes: usize) {
+        self.space_left = self.space_left.map(|left| left - wide(bytes));
+    }
+}
+
+/// Returns a wrong offset for a write: `by` bytes further, rounded up to whole sectors and wrapped
+/// at the end of the file. Returns `None` if the write fits nowhere else.
+fn misdirect(by: u64, offset: usize, bytes: usize, length: usize) -> Option<usize> {
+    let within = offset % SECTOR_BYTES;
+    let last = length.checked_sub(within + bytes)? / SECTOR_BYTES;
+    let right = offset / SECTOR_BYTES;
+    let slots = last + 1;
+    let further = by.div_ceil(wide(SECTOR_BYTES)).max(1);
+    let wrong = (right + narrow(further % wide(slots))) % slots;
+    let wrong = if wrong == right { (right + 1) % slots } else { wrong };
+    (wrong != right).then_some(wrong * SECTOR_BYTES + within)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_write_is_misdirected_by_whole_sectors_within_the_file() {
+        // The distance is rounded up, to at least one sector.
+        assert_eq!(misdirect(512, 0, 100, 4096), Some(512));
+        assert_eq!(misdirect(1, 700, 100, 4096), Some(1212));
+        assert_eq!(misdirect(0, 700, 100, 4096), Some(1212));
+        // The offset wraps around. These writes fit at 8 or 7 offsets.
+        assert_eq!(misdirect(1024, 3584, 512, 4096), Some(512));
+        assert_eq!(misdirect(1024, 3072, 513, 4096), Some(512));
+        assert_eq!(misdirect(u64::MAX, 0, 512, 4096), Some(512));
+        // The correct offset is skipped.
+        assert_eq!(misdirect(4096, 512, 512, 4096), Some(1024));
+        assert_eq!(misdirect(4096, 3584, 512, 4096), Some(0));
+        // A write that extends the file lands within the old length.
+        assert_eq!(misdirect(512, 4096, 512, 4096), Some(512));
+        // Such a write also moves by at least one sector.
+        assert_eq!(misdirect(0, 1024, 1536, 2535), Some(512));
+        // The first two writes fit nowhere else.
+        assert_eq!(misdirect(512, 0, 512, 1023), None);
+        assert_eq!(misdirect(512, 0, 512, 100), None);
+        assert_eq!(misdirect(512, 512, 512, 512), Some(0));
+    }
+}

@@ -1,0 +1,269 @@
+//! A deterministic in-memory disk for tests and simulators. It simulates crashes, torn writes, bit
+//! rot, a full disk and I/O errors.
+//!
+//! The disk distinguishes visible data from durable data. A crash leaves any version that a sector
+//! has had since its last sync, and any subset of the unsynced directory changes.
+//!
+//! As on Linux, a failed sync marks dirty sectors as clean. They stay visible, a later sync
+//! succeeds without writing them, and a crash loses them.
+
+mod content;
+pub(crate) mod crash;
+pub(crate) mod fault;
+pub(crate) mod file;
+mod names;
+mod state;
+
+use std::io;
+use std::sync::{Arc, Mutex, MutexGuard};
+
+use crate::disk::Disk;
+use crate::disk::memory::content::{Content, SECTOR_BYTES};
+use crate::disk::memory::crash::Choices;
+use crate::disk::memory::fault::{Fault, Operation, OperationKind, SilentFault};
+use crate::disk::memory::file::MemFile;
+use crate::disk::memory::names::NameChange;
+use crate::disk::memory::state::{State, lock};
+use crate::number::{narrow, wide};
+
+/// An in-memory directory. Clones refer to the same directory.
+#[derive(Clone, Debug)]
+pub struct MemDisk {
+    state: Arc<Mutex<State>>,
+}
+
+/// The lock of a [`MemDisk`].
+#[derive(Debug)]
+pub struct MemLock {
+    state: Arc<Mutex<State>>,
+}
+
+impl Default for MemDisk {
+    fn default() -> Self {
+        Self::new()
+    }
+}
+
+impl MemDisk {
+    /// The unit in which a crash keeps or loses written data.
+    pub const SECTOR_BYTES: usize = SECTOR_BYTES;
+
+    /// Creates an empty directory that records its operations.
+    #[must_use]
+    pub fn new() -> Self {
+        Self::of(State::recorded())
+    }
+
+    /// Creates an empty directory that does not record operations, for long runs.
+    #[must_use]
+    pub fn unrecorded() -> Self {
+        Self::of(State::default())
+    }
+
+    /// Returns a copy of the disk after a crash. `choices` selects the unsynced data that survives.
+    /// All faults except broken sectors are cleared.
+    #[must_use]
+    pub fn crash(&self, choices: &mut Choices) -> Self {
+        Self::of(self.state().crash(choices))
+    }
+
+    /// Returns the number of possible outcomes of a crash, saturating at `u64::MAX`.
+    #[must_use]
+    pub fn crash_ways(&self) -> u64 {
+        self.state().crash_ways()
+    }
+
+    /// Returns an independent, unlocked copy without faults. The copy includes the unsynced writes.
+    #[must_use]
+    pub fn fork(&self) -> Self {
+        Self::of(self.state().fork())
+    }
+
+    /// Returns the recorded operations. Reads and locks are never recorded.
+    #[must_use]
+    pub fn operations(&self) -> Vec<Operation> {
+        self.state().operations.clone().unwrap_or_default()
+    }
+
+    /// Returns the names and lengths of all visible files, sorted by name.
+    #[must_use]
+    pub fn files(&self) -> Vec<(String, u64)> {
+        let state = self.state();
+        let length = |file: usize| wide(state.files[file].length());
+        state.names.iter().map(|(name, file)| (name.to_owned(), length(file))).collect()
+    }
+
+    /// Returns the visible content of a file, including broken sectors.
+    #[must_use]
+    pub fn content(&self, name: &str) -> Option<Vec<u8>> {
+        let state = self.state();
+        let file = state.names.find(name)?;
+        Some(state.files[file].bytes())
+    }
+
+    /// Durably replaces or creates a file, to simulate arbitrary damage. Open handles stay valid.
+    pub fn set_content(&self, name: &str, bytes: Vec<u8>) {
+        let mut state = self.state();
+        let file = state.names.find(name).unwrap_or_else(|| state.create_file());
+        state.names.set_durable(name, file);
+        state.files[file] = Content::durable(bytes);
+        if let Some(faults) = &mut state.faults {
+            faults.repair(file, 0..usize::MAX);
+        }
+    }
+
+    /// Returns true if a crash could lose a visible write, file length or directory change. This
+    /// includes lost writes and writes dropped by a failed sync.
+    #[must_use]
+    pub fn unsynced(&self) -> bool {
+        self.state().has_unsynced()
+    }
+
+    fn of(state: State) -> Self {
+        Self { state: Arc::new(Mutex::new(state)) }
+    }
+
+    fn state(&self) -> MutexGuard<'_, State> {
+        lock(&self.state)
+    }
+}
+
+/// Fault injection. Unless noted otherwise, a fault lasts until a crash or [`Self::recover`].
+impl MemDisk {
+    /// Simulates a power failure after `operations` more operations, excluding reads. All later
+    /// operations fail; continue with the disk that [`Self::crash`] returns.
+    pub fn cut_power_after(&self, operations: u64) {
+        self.state().faults_mut().power_left = Some(operations);
+    }
+
+    /// Limits the total further growth of all files to `bytes`. `None` removes the limit.
+    pub fn limit_space(&self, bytes: Option<u64>) {
+        self.state().faults_mut().space_left = bytes;
+    }
+
+    /// Fails one operation of `kind`, after `skip` successful ones. Simulates a transient error.
+    pub fn fail(&self, kind: OperationKind, skip: u64, fault: Fault) {
+        self.state().faults_mut().fail(kind, skip, fault);
+    }
+
+    /// Fails every operation of `kind`. Simulates a lost device, or a file system that was
+    /// remounted read-only.
+    pub fn fail_always(&self, kind: OperationKind, fault: Fault) {
+        self.state().faults_mut().fail_always(kind, fault);
+    }
+
+    /// Simulates silent bit rot by flipping the bits of `mask` in every version of one byte. Only
+    /// another write repairs it. Returns false if the byte does not exist.
+    pub fn rot(&self, name: &str, offset: u64, mask: u8) -> bool {
+        let mut state = self.state();
+        let (Some(file), Ok(offset)) = (state.names.find(name), usize::try_from(offset)) else {
+            return false;
+        };
+        state.files[file].rot(offset, mask)
+    }
+
+    /// Simulates a latent sector error: reads of the sector fail with EIO until any part of it is
+    /// rewritten. The fault survives a crash.
+    ///
+    /// A partial write preserves the rest of the sector, as if it were still in the page cache.
+    /// Does nothing if the file does not exist.
+    pub fn break_sector(&self, name: &str, sector: u64) {
+        let mut state = self.state();
+        if let Some(file) = state.names.find(name) {
+            state.faults_mut().break_sector(file, narrow(sector));
+        }
+    }
+
+    /// Silently loses one write, after `skip` successful ones. The write is visible and later syncs
+    /// succeed, but a crash restores the old sectors. The file length is not affected.
+    ///
+    /// As with a page cache, a later write to one of the sectors persists that whole sector.
+    pub fn lose_write(&self, skip: u64) {
+        self.state().faults_mut().fail_silently(skip, SilentFault::Lost);
+    }
+
+    /// Silently misdirects one write, after `skip` successful ones. The data lands `by` bytes
+    /// further into the file. The file length changes as if the write were correct.
+    ///
+    /// The distance is rounded up to whole sectors, at least one, and wraps around at the old end
+    /// of the file. If that yields the correct offset, one sector is added. If the write fits at no
+    /// other offset, the next write is misdirected instead.
+    pub fn misdirect_write(&self, skip: u64, by: u64) {
+        self.state().faults_mut().fail_silently(skip, SilentFault::Misdirected { by });
+    }
+
+    /// Clears all active and scheduled faults, as if the machine were repaired while running.
+    /// Existing damage remains, and so does a power failure that has already happened.
+    pub fn recover(&self) {
+        let mut state = self.state();
+        state.faults = state.faults.as_ref().and_then(|faults| faults.recover());
+    }
+}
+
+impl Disk for MemDisk {
+    type File = MemFile;
+    type Lock = MemLock;
+
+    fn lock(&self) -> io::Result<MemLock> {
+        let mut state = self.state();
+        if state.is_locked {
+            return Err(io::ErrorKind::WouldBlock.into());
+        }
+        state.is_locked = true;
+        Ok(MemLock { state: Arc::clone(&self.state) })
+    }
+
+    fn list(&self) -> io::Result<Vec<String>> {
+        Ok(self.state().names.iter().map(|(name, _)| name.to_owned()).collect())
+    }
+
+    fn create(&self, name: &str) -> io::Result<MemFile> {
+        let mut state = self.state();
+        if let Some(file) = state.names.find(name) {
+            return Ok(MemFile::new(&self.state, file, name));
+        }
+        state.begin(OperationKind::Create, name, 0, 0).map_err(Fault::error)?;
+        let file = state.create_file();
+        state.names.change(NameChange::Set { name: name.to_owned(), file });
+        Ok(MemFile::new(&self.state, file, name))
+    }
+
+    fn open(&self, name: &str) -> io::Result<MemFile> {
+        let file = self.state().names.find(name).ok_or(io::ErrorKind::NotFound)?;
+        Ok(MemFile::new(&self.state, file, name))
+    }
+
+    fn rename(&self, from: &str, to: &str) -> io::Result<()> {
+        let mut state = self.state();
+        state.begin(OperationKind::Rename, from, 0, 0).map_err(Fault::error)?;
+        let file = state.names.find(from).ok_or(io::ErrorKind::NotFound)?;
+        let (from, to) = (from.to_owned(), to.to_owned());
+        state.names.change(NameChange::Rename { from, to, file });
+        Ok(())
+    }
+
+    fn remove(&self, name: &str) -> io::Result<()> {
+        let mut state = self.state();
+        state.begin(OperationKind::Remove, name, 0, 0).map_err(Fault::error)?;
+        state.names.find(name).ok_or(io::ErrorKind::NotFound)?;
+        state.names.change(NameChange::Remove { name: name.to_owned() });
+        Ok(())
+    }
+
+    fn sync_dir(&self) -> io::Result<()> {
+        let mut state = self.state();
+        state.begin(OperationKind::SyncDir, "", 0, 0).map_err(Fault::error)?;
+        state.names.make_durable();
+        Ok(())
+    }
+
+    fn path_of(&self, name: &str) -> String {
+        format!("memory/{name}")
+    }
+}
+
+impl Drop for MemLock {
+    fn drop(&mut self) {
+        lock(&self.state).is_locked = false;
+    }
+}

@@ -1,0 +1,386 @@
+//! Recovery: reading the whole log, and distinguishing a torn write from damage.
+//!
+//! The log ends at the first position that does not hold the expected record. If later data proves
+//! that this position was durable, the log is damaged and does not open. Otherwise a crash
+//! interrupted a write there, and the rest of that write is dropped. `docs/log-format.md` has the
+//! full decision table.
+
+pub(crate) mod open;
+mod quarantine;
+pub(crate) mod scan;
+pub(crate) mod tail;
+
+use std::io;
+
+use bytes::Bytes;
+use quorate_raft::{EntryId, HardState, Index, Term};
+
+use crate::block::{Block, EntryKind};
+use crate::disk::{Disk, DiskFile};
+use crate::error::{FormatError, OpenError};
+use crate::format::{
+    Position, RECORD_HEADER_BYTES, RecordHeader, RecordKind, SEAL_FILE, SEGMENT_HEADER_BYTES,
+    SegmentHeader, segment_name,
+};
+use crate::number::{field, narrow, wide};
+use crate::options::Identity;
+use crate::recovery::open::{Note, io_error};
+use crate::recovery::scan::Window;
+use crate::segments::index::{Record, Records};
+
+/// The state rebuilt from the records that have been read.
+#[derive(Debug)]
+pub(crate) struct Recovery {
+    pub(crate) records: Records,
+    pub(crate) hard_state: HardState,
+    /// True if version 0.1.0 wrote the hard state while the member was rejoining.
+    is_rejoining: bool,
+    pub(crate) memberships: Vec<(Index, Bytes)>,
+    pub(crate) notes: Vec<Note>,
+    /// The end of the log.
+    pub(crate) tail: Position,
+    /// The position up to which the log is proven to have been durable.
+    synced: Position,
+    /// The incarnation of the latest `Opened` record.
+    pub(crate) incarnation: u32,
+    /// The incarnation of the latest segment header. Records of earlier incarnations are stale.
+    incarnation_min: u32,
+    /// The end offset of each segment that has been read.
+    ends: Vec<u64>,
+}
+
+/// The reason why reading a segment stopped.
+enum EndReason {
+    /// The next record is missing or invalid.
+    End(FormatError),
+    /// A marker was found. A further record would have overwritten it.
+    Marker,
+}
+
+impl Recovery {
+    /// Reads a log whose segments have these numbers.
+    pub(crate) fn run<D: Disk>(
+        disk: &D,
+        identity: Identity,
+        segments: &[u32],
+    ) -> Result<Self, OpenError> {
+        let first = segments.iter().copied().filter(|&number| number > 0).min().unwrap_or(1);
+        let mut recovery = Self::new(first);
+        recovery.synced = recovery.synced.max(read_seal(disk)?);
+        let mut reason = EndReason::End(FormatError::Missing);
+        let mut next = FormatError::Missing;
+        for number in first..=u32::MAX {
+            if !segments.contains(&number) {
+                next = FormatError::Missing;
+                break;
+            }
+            let file = open(disk, number)?;
+            let mut window = Window::new(&file);
+            match recovery.read_header(disk, identity, number, &mut window)? {
+                Ok(()) => {}
+                Err(what) => {
+                    next = what;
+                    break;
+                }
+            }
+            reason = recovery.read_records(disk, &mut window)?;
+            recovery.ends.push(recovery.tail.offset());
+        }
+        recovery.classify_end(disk, identity, segments, &reason, next)?;
+        if recovery.is_rejoining {
+            let file = disk.path_of(&segment_name(recovery.tail.segment()));
+            let (offset, what) = (recovery.tail.offset(), FormatError::RejoinIncomplete);
+            return Err(OpenError::Damaged { file, offset, what });
+        }
+        Ok(recovery)
+    }
+
+    fn new(first: u32) -> Self {
+        Self {
+            records: Records::new(first, EntryId::ZERO),
+            hard_state: HardState::default(),
+            is_rejoining: false,
+            memberships: Vec::new(),
+            notes: Vec::new(),
+            tail: Position::new(first, 0),
+            synced: Position::new(first, 0),
+            incarnation: 0,
+            incarnation_min: 0,
+            ends: Vec::new(),
+        }
+    }
+
+    pub(crate) fn next_incarnation(&self) -> u32 {
+        let latest = self.incarnation.max(self.incarnation_min);
+        latest.checked_add(1).expect("fewer than 2^32 incarnations")
+    }
+
+    /// Rewrites and syncs the records that are not proven durable. If a sync failed in an earlier
+    /// process, the page cache may hold data that the disk lacks. Only a new write makes the kernel
+    /// retry.
+    pub(crate) fn rewrite_tail<D: Disk>(&self, disk: &D) -> Result<(), OpenError> {
+        if self.synced == self.tail {
+            return Ok(());
+        }
+        for (number, &end) in (self.records.first_segment()..).zip(&self.ends) {
+            let start = match number.cmp(&self.synced.segment()) {
+                std::cmp::Ordering::Less => continue,
+                std::cmp::Ordering::Equal => self.synced.offset(),
+                std::cmp::Ordering::Greater => 0,
+            };
+            if start >= end {
+                continue;
+            }
+            let name = segment_name(number);
+            let file = open(disk, number)?;
+            let mut bytes = vec![0; narrow(end - start)];
+            file.read_at(&mut bytes, start).map_err(io_error(disk, &name))?;
+            file.write_at(&bytes, start).map_err(io_error(disk, &name))?;
+            file.sync_data().map_err(io_error(disk, &name))?;
+        }
+        disk.sync_dir().map_err(io_error(disk, ""))
+    }
+
+    /// Reads a segment header. An inner error means that the log does not continue in this segment.
+    fn read_header<D: Disk>(
+        &mut self,
+        disk: &D,
+        identity: Identity,
+        number: u32,
+        window: &mut Window<'_, D::File>,
+    ) -> Result<Result<(), FormatError>, OpenError> {
+        let name = segment_name(number);
+        let bytes = window.bytes(0, SEGMENT_HEADER_BYTES).map_err(io_error(disk, &name))?;
+        let header = match SegmentHeader::decode(bytes, number) {
+            Ok(header) => header,
+            Err(what @ FormatError::Version(_)) => {
+                return Err(OpenError::Newer { file: disk.path_of(&name), offset: 0, what });
+            }
+            Err(what) => return Ok(Err(what)),
+        };
+        if header.identity != identity {
+            return Err(OpenError::Foreign {
+                file: disk.path_of(&name),
+                found: header.identity,
+                expected: identity,
+            });
+        }
+        if self.ends.is_empty() && number > 1 {
+            self.adopt_base(&header);
+        }
+        if header.incarnation < self.incarnation.max(self.incarnation_min) {
+            return Ok(Err(FormatError::Stale));
+        }
+        if header.previous_end != self.tail {
+            return Ok(Err(FormatError::OutOfOrder));
+        }
+        let is_consistent = header.last == self.records.last()
+            && header.hard_state == self.hard_state
+            && header.synced <= Position::new(number, 0);
+        if !is_consistent {
+            let what = FormatError::OutOfOrder;
+            return Err(OpenError::Damaged { file: disk.path_of(&name), offset: 0, what });
+        }
+        self.incarnation_min = header.incarnation;
+        self.synced = self.synced.max(header.synced);
+        self.tail = Position::new(number, field(SEGMENT_HEADER_BYTES));
+        self.records.begin_segment(number);
+        Ok(Ok(()))
+    }
+
+    /// Adopts the base and hard state from the first segment of a compacted log. Does nothing if
+    /// the header's `previous_end` is impossible.
+    fn adopt_base(&mut self, header: &SegmentHeader) {
+        let end = header.previous_end;
+        let has_header = end.offset() >= wide(SEGMENT_HEADER_BYTES);
+        if has_header && u64::from(end.segment()) + 1 == u64::from(header.number) {
+            self.tail = end;
+            self.records = Records::new(header.number, header.last);
+            self.hard_state = header.hard_state;
+            self.is_rejoining = header.is_rejoining;
+        }
+    }
+
+    /// Reads the records of the segment that contains the tail.
+    fn read_records<D: Disk>(
+        &mut self,
+        disk: &D,
+        window: &mut Window<'_, D::File>,
+    ) -> Result<EndReason, OpenError> {
+        let name = segment_name(self.tail.segment());
+        loop {
+            let offset = self.tail.offset();
+            let header = {
+                let bytes =
+                    window.bytes(offset, RECORD_HEADER_BYTES).map_err(io_error(disk, &name))?;
+                RecordHeader::decode(bytes, self.tail)
+            };
+            let header = match header {
+                Ok(header) => header,
+                Err(what @ FormatError::Kind) => {
+                    return Err(OpenError::Newer { file: disk.path_of(&name), offset, what });
+                }
+                Err(what) => return Ok(EndReason::End(what)),
+            };
+            if self.is_stale(&header) {
+                return Ok(EndReason::End(FormatError::Stale));
+            }
+            let length = RECORD_HEADER_BYTES + narrow(u64::from(header.body_bytes));
+            let record = window.bytes(offset, length).map_err(io_error(disk, &name))?;
+            let body = record.get(RECORD_HEADER_BYTES..).unwrap_or_default();
+            if record.len() < length || crc32c::crc32c(body) != header.body_crc {
+                return Ok(EndReason::End(FormatError::Checksum));
+            }
+            self.apply_record(&header, body).map_err(|what| OpenError::Damaged {
+                file: disk.path_of(&name),
+                offset,
+                what,
+            })?;
+            self.synced = self.synced.max(header.synced);
+            if header.kind == RecordKind::Marker {
+                return Ok(EndReason::Marker);
+            }
+            self.tail = self.tail.plus(header.bytes());
+        }
+    }
+
+    /// Returns true if a record is left over from an earlier incarnation.
+    fn is_stale(&self, header: &RecordHeader) -> bool {
+        let is_repeated =
+            header.kind == RecordKind::Opened && header.incarnation <= self.incarnation;
+        header.incarnation < self.incarnation.max(self.incarnation_min) || is_repeated
+    }
+
+    /// Applies a record with valid checksums. Fails if the record contradicts the earlier ones.
+    fn apply_record(&mut self, header: &RecordHeader, body: &[u8]) -> Result<(), FormatError> {
+        if header.kind == RecordKind::Marker {
+            return Ok(());
+        }
+        if header.synced > header.position {
+            return Err(FormatError::OutOfOrder);
+        }
+        if header.kind == RecordKind::Opened {
+            self.incarnation = header.incarnation;
+            return Ok(());
+        }
+        if self.incarnation == 0 && self.records.first_segment() > 1 {
+            // Compaction removed the `Opened` record of the incarnation that started this segment.
+            self.incarnation = self.incarnation_min;
+        }
+        if header.incarnation != self.incarnation {
+            return Err(FormatError::OutOfOrder);
+        }
+        match header.kind {
+            RecordKind::HardState => {
+                let state = header.hard_state(body)?;
+                if state.term < self.hard_state.term {
+                    return Err(FormatError::OutOfOrder);
+                }
+                self.hard_state = state;
+                self.is_rejoining = header.is_rejoining();
+                Ok(())
+            }
+            RecordKind::Block => self.apply_block(header, body),
+            RecordKind::Base => self.apply_base(header),
+            RecordKind::Opened | RecordKind::Marker => Ok(()),
+        }
+    }
+
+    fn apply_block(&mut self, header: &RecordHeader, body: &[u8]) -> Result<(), FormatError> {
+        let (first, term) = (Index::new(header.first), Term::new(header.term));
+        let mut memberships = Vec::new();
+        let walked = Block::walk(first, header.count, body, |index, kind, body| {
+            if kind == EntryKind::Membership {
+                memberships.push((index, body));
+            }
+        });
+        walked.map_err(|_| FormatError::Entries)?;
+        let record = Record {
+            first,
+            term,
+            count: header.count,
+            count_stored: header.count,
+            body_bytes: header.body_bytes,
+            position: header.position,
+        };
+        if self.records.accepts(first, term) {
+            self.records.push(record);
+        } else if self.records.may_replace_base(first) {
+            self.records.push_over_base(record);
+        } else {
+            return Err(FormatError::OutOfOrder);
+        }
+        let base = self.records.base().index;
+        self.memberships.retain(|&(index, _)| index < first);
+        let later = memberships.into_iter().filter(|&(index, _)| index > base);
+        self.memberships.extend(later.map(|(index, body)| (index, Bytes::copy_from_slice(body))));
+        Ok(())
+    }
+
+    fn apply_base(&mut self, header: &RecordHeader) -> Result<(), FormatError> {
+        if header.first == 0 {
+            return Err(FormatError::OutOfOrder);
+        }
+        let base = EntryId::new(Term::new(header.term), Index::new(header.first));
+        self.records.reset(base, header.position);
+        self.memberships.clear();
+        Ok(())
+    }
+
+    /// Decides whether the log ends cleanly, with a torn write, or with damage.
+    fn classify_end<D: Disk>(
+        &mut self,
+        disk: &D,
+        identity: Identity,
+        segments: &[u32],
+        reason: &EndReason,
+        next: FormatError,
+    ) -> Result<(), OpenError> {
+        let here = match *reason {
+            EndReason::End(_) if self.ends.is_empty() => Some(next),
+            EndReason::End(what) => Some(what),
+            EndReason::Marker => None,
+        };
+        let has_next = segments.contains(&(self.tail.segment() + 1));
+        let is_next_bad = has_next && next != FormatError::Blank && next != FormatError::Stale;
+        // Report the likelier location: the tail, or the header of the next segment.
+        let is_end_here = matches!(here, None | Some(FormatError::Blank | FormatError::Stale));
+        let (position, what) = if is_end_here && is_next_bad && next != FormatError::OutOfOrder {
+            (Position::new(self.tail.segment() + 1, 0), next)
+        } else {
+            (self.tail, here.unwrap_or(next))
+        };
+        let name = segment_name(position.segment());
+        // The identity file is written last, so an intact log has at least one incarnation.
+        let is_created = self.incarnation > 0;
+        let evidence = self.scan_past_tail(disk, identity, segments)?;
+        if evidence.was_durable || self.synced > self.tail || !is_created {
+            let (file, offset) = (disk.path_of(&name), position.offset());
+            return Err(OpenError::Damaged { file, offset, what });
+        }
+        if !is_end_here || evidence.has_records {
+            let (file, offset) = (disk.path_of(&name), position.offset());
+            self.notes.push(Note::TornTail { file, offset, what });
+        }
+        Ok(())
+    }
+}
+
+/// Returns the durable end of the log at the last clean shutdown, or zero if it is unknown.
+fn read_seal<D: Disk>(disk: &D) -> Result<Position, OpenError> {
+    let file = match disk.open(SEAL_FILE) {
+        Ok(file) => file,
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Position::ZERO),
+        Err(error) => return Err(io_error(disk, SEAL_FILE)(error)),
+    };
+    let mut bytes = [0; RECORD_HEADER_BYTES];
+    let read = file.read_at(&mut bytes, 0).map_err(io_error(disk, SEAL_FILE))?;
+    // A torn seal is ignored, because the seal is only additional evidence.
+    let seal = RecordHeader::decode(&bytes[..read], Position::ZERO);
+    Ok(seal.map_or(Position::ZERO, |seal| seal.synced))
+}
+
+pub(crate) fn open<D: Disk>(disk: &D, number: u32) -> Result<D::File, OpenError> {
+    let name = segment_name(number);
+    disk.open(&name).map_err(io_error(disk, &name))
+}

@@ -1,0 +1,288 @@
+//! Opening a log: locking, checking the identity, recovering, and starting a new incarnation.
+//!
+//! **Invariants.** The identity file is created last, so a directory that has one is complete. An
+//! incarnation writes no other record until its first record is durable.
+
+use std::fmt;
+use std::io;
+
+use bytes::Bytes;
+use quorate_raft::{EntryId, HardState, Index, Run};
+
+use crate::disk::{Disk, DiskFile};
+use crate::error::{FormatError, OpenError};
+use crate::format::{
+    IDENTITY_BYTES, IDENTITY_FILE, IDENTITY_FILE_NEW, Position, QUARANTINE_FILE, SEAL_FILE,
+    decode_identity, encode_identity, segment_name, segment_number,
+};
+use crate::log::{InitialState, Log};
+use crate::options::{Identity, Options};
+use crate::recovery::Recovery;
+use crate::recovery::scan::has_been_used;
+use crate::segments::index::Records;
+use crate::segments::writer::Writer;
+use crate::snapshot::format::parse_name;
+
+/// The content of the log when it was opened.
+#[derive(Clone, Debug)]
+pub struct Recovered {
+    /// The latest term and vote.
+    pub hard_state: HardState,
+    /// The entry just before the first one, or [`EntryId::ZERO`] if the log is complete. If no
+    /// snapshot covers the base, the member has lost entries and must not start.
+    pub base: EntryId,
+    /// The terms of the entries after the base.
+    pub runs: Vec<Run>,
+    /// The bodies of the membership entries after the base, by index.
+    pub memberships: Vec<(Index, Bytes)>,
+    /// Findings to report to the operator.
+    pub notes: Vec<Note>,
+    /// True if the log was newly created.
+    pub created: bool,
+    /// A number that starts at 1 and increases each time the log is opened. It may skip values.
+    pub incarnation: u64,
+}
+
+/// A finding of recovery that requires no action.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Note {
+    /// An incomplete write was dropped. It was interrupted by a crash and never acknowledged.
+    TornTail {
+        /// The path of the file.
+        file: String,
+        /// The offset at which the log now ends.
+        offset: u64,
+        /// The kind of damage.
+        what: FormatError,
+    },
+}
+
+impl fmt::Display for Note {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::TornTail { file, offset, what } => write!(
+                f,
+                "dropped an incomplete write, never acknowledged, from {file} at offset {offset} \
+                 ({what})"
+            ),
+        }
+    }
+}
+
+impl<D: Disk> Log<D> {
+    /// Opens the log of the member `identity`, or creates it if the directory is empty.
+    ///
+    /// # Panics
+    /// If `options` contradict each other.
+    pub fn open(
+        disk: D,
+        identity: Identity,
+        options: Options,
+    ) -> Result<(Self, Recovered), OpenError> {
+        options.check();
+        let lock = lock(&disk)?;
+        let names = disk.list().map_err(io_error(&disk, ""))?;
+        let segments: Vec<u32> = names.iter().filter_map(|name| segment_number(name)).collect();
+        let writer = Writer::new(disk.clone(), lock, options);
+        if names.iter().any(|name| name == IDENTITY_FILE) {
+            check_identity(&disk, IDENTITY_FILE, identity)?;
+            let recovery = Recovery::run(&disk, identity, &segments)?;
+            recovery.rewrite_tail(&disk)?;
+            Self::resume(identity, options, recovery, writer)
+        } else {
+            check_empty(&disk, &names, &segments)?;
+            Self::create(&disk, identity, options, writer)
+        }
+    }
+
+    /// Creates an empty log. The identity file is written last.
+    pub(crate) fn create(
+        disk: &D,
+        identity: Identity,
+        options: Options,
+        writer: Writer<D>,
+    ) -> Result<(Self, Recovered), OpenError> {
+        let hard_state = HardState::default();
+        let initial = InitialState {
+            records: Records::new(1, EntryId::ZERO),
+            hard_state,
+            incarnation: 1,
+            tail: Position::new(1, 0),
+        };
+        let mut log = Self::new(identity, options, initial, writer);
+        log.begin_incarnation()?;
+        write_identity(disk, identity)?;
+        let recovered = Recovered {
+            hard_state,
+            base: EntryId::ZERO,
+            runs: Vec::new(),
+            memberships: Vec::new(),
+            notes: Vec::new(),
+            created: true,
+            incarnation: 1,
+        };
+        Ok((log, recovered))
+    }
+
+    fn resume(
+        identity: Identity,
+        options: Options,
+        recovery: Recovery,
+        writer: Writer<D>,
+    ) -> Result<(Self, Recovered), OpenError> {
+        let incarnation = recovery.next_incarnation();
+        let recovered = Recovered {
+            hard_state: recovery.hard_state,
+            base: recovery.records.base(),
+            runs: recovery.records.runs(),
+            memberships: recovery.memberships,
+            notes: recovery.notes,
+            created: false,
+            incarnation: u64::from(incarnation),
+        };
+        let initial = InitialState {
+            records: recovery.records,
+            hard_state: recovery.hard_state,
+            incarnation,
+            tail: recovery.tail,
+        };
+        let mut log = Self::new(identity, options, initial, writer);
+        log.begin_incarnation()?;
+        Ok((log, recovered))
+    }
+
+    /// Persists the first record of this incarnation in a sync of its own.
+    fn begin_incarnation(&mut self) -> Result<(), OpenError> {
+        self.append_opened();
+        let job = self.begin_sync().expect("a record is pending and no job is in progress");
+        let synced = job.run().map_err(|failure| failure.into_open())?;
+        self.finish_sync(synced);
+        Ok(())
+    }
+}
+
+/// Returns the identity of the log in a directory, even if the log is quarantined.
+///
+/// # Errors
+/// If the identity file is damaged or from a later version, or if the disk fails.
+pub fn identity<D: Disk>(disk: &D) -> Result<Option<Identity>, OpenError> {
+    let names = disk.list().map_err(io_error(disk, ""))?;
+    let exists = |file: &&str| names.iter().any(|name| name == *file);
+    let name = [IDENTITY_FILE, QUARANTINE_FILE].into_iter().find(exists);
+    name.map(|name| read_identity(disk, name)).transpose()
+}
+
+/// Removes the log if it is blank, which means that it holds at most the founding entry. Another
+/// member can then use the directory. Returns true if the log was removed.
+///
+/// # Errors
+/// The same as for [`Log::open`].
+pub fn remove_blank<D: Disk>(disk: &D) -> Result<bool, OpenError> {
+    let mut names = disk.list().map_err(io_error(disk, ""))?;
+    names.retain(|name| *name == SEAL_FILE || segment_number(name).is_some());
+    let segments = names.iter().filter(|name| **name != SEAL_FILE).count();
+    let Some(identity) = identity(disk)? else { return Ok(false) };
+    // A log with several segments has entries, and reading it would be slow.
+    if 1 < segments {
+        return Ok(false);
+    }
+    let (log, recovered) = Log::open(disk.clone(), identity, Options::default())?;
+    let founding = recovered.memberships.first().map_or(Index::ZERO, |(index, _)| *index);
+    let is_blank = log.last().index <= founding.min(Index::new(1));
+    drop(log);
+    if is_blank {
+        // Durably remove the identity first. The other files then look like an unfinished creation.
+        names.insert(0, IDENTITY_FILE.to_owned());
+        for name in names {
+            disk.remove(&name).map_err(io_error(disk, &name))?;
+            disk.sync_dir().map_err(io_error(disk, ""))?;
+        }
+    }
+    Ok(is_blank)
+}
+
+pub(crate) fn lock<D: Disk>(disk: &D) -> Result<D::Lock, OpenError> {
+    disk.lock().map_err(|error| {
+        if error.kind() == io::ErrorKind::WouldBlock {
+            OpenError::Locked { directory: disk.path_of("") }
+        } else {
+            OpenError::Io { file: disk.path_of(""), error }
+        }
+    })
+}
+
+/// Checks that the identity file `name` holds `expected`.
+pub(crate) fn check_identity<D: Disk>(
+    disk: &D,
+    name: &str,
+    expected: Identity,
+) -> Result<(), OpenError> {
+    match read_identity(disk, name)? {
+        found if found == expected => Ok(()),
+        found => Err(OpenError::Foreign { file: disk.path_of(name), found, expected }),
+    }
+}
+
+fn read_identity<D: Disk>(disk: &D, name: &str) -> Result<Identity, OpenError> {
+    let file = disk.open(name).map_err(io_error(disk, name))?;
+    let mut bytes = [0; IDENTITY_BYTES];
+    let read = file.read_at(&mut bytes, 0).map_err(io_error(disk, name))?;
+    decode_identity(&bytes[..read]).map_err(|what| {
+        let (file, offset) = (disk.path_of(name), 0);
+        match what {
+            FormatError::Version(_) => OpenError::Newer { file, offset, what },
+            FormatError::Blank
+            | FormatError::Checksum
+            | FormatError::Missing
+            | FormatError::RejoinIncomplete
+            | FormatError::Misplaced
+            | FormatError::Stale
+            | FormatError::OutOfOrder
+            | FormatError::Entries
+            | FormatError::Kind => OpenError::Damaged { file, offset, what },
+        }
+    })
+}
+
+/// Checks that a directory without an identity holds at most the remains of an interrupted
+/// creation. A quarantined log or any snapshot file, even a partial one, proves that a log existed.
+fn check_empty<D: Disk>(disk: &D, names: &[String], segments: &[u32]) -> Result<(), OpenError> {
+    let has_history =
+        names.iter().any(|name| parse_name(name).is_some() || name == QUARANTINE_FILE);
+    let is_unused = match segments {
+        _ if has_history => false,
+        [] => true,
+        [1] => {
+            let name = segment_name(1);
+            let file = disk.open(&name).map_err(io_error(disk, &name))?;
+            !has_been_used(&file).map_err(io_error(disk, &name))?
+        }
+        _ => false,
+    };
+    if is_unused {
+        return Ok(());
+    }
+    let file = disk.path_of(IDENTITY_FILE);
+    Err(OpenError::Damaged { file, offset: 0, what: FormatError::Missing })
+}
+
+fn write_identity<D: Disk>(disk: &D, identity: Identity) -> Result<(), OpenError> {
+    let in_file = || io_error(disk, IDENTITY_FILE_NEW);
+    let file = disk.create(IDENTITY_FILE_NEW).map_err(in_file())?;
+    file.write_at(&encode_identity(identity), 0).map_err(in_file())?;
+    file.sync_data().map_err(in_file())?;
+    disk.rename(IDENTITY_FILE_NEW, IDENTITY_FILE).map_err(in_file())?;
+    disk.sync_dir().map_err(io_error(disk, ""))
+}
+
+/// Returns a function that converts an I/O error on file `name` to an [`OpenError`].
+pub(crate) fn io_error<D: Disk>(disk: &D, name: &str) -> impl FnOnce(io::Error) -> OpenError {
+    move |error| {
+        let file = disk.path_of(name);
+        if crate::error::is_full(&error) {
+            OpenError::Full { file, error }
+        } else {
+            OpenError::Io { file, error }
+        }
+    }
+}

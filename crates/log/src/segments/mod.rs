@@ -1,0 +1,132 @@
+//! The segment files of an open log. This file tracks which segments can be compacted, and removes
+//! them.
+//!
+//! The *base* of a segment is the log base that recovery would find if all earlier segments were
+//! removed. Later records can therefore change it.
+//!
+//! **Invariant.** Segments are in ascending order, and so are their bases.
+
+pub(crate) mod cache;
+mod compact;
+pub(crate) mod index;
+pub(crate) mod read;
+pub(crate) mod removal;
+pub(crate) mod sync;
+pub(crate) mod writer;
+
+use quorate_raft::{EntryId, Index, Term};
+
+#[derive(Debug)]
+pub(crate) struct Segments {
+    /// The first segment that is still needed.
+    first: u32,
+    /// The segments after `first`.
+    starts: Vec<Start>,
+}
+
+/// A segment that could become the first one.
+#[derive(Clone, Copy, Debug)]
+struct Start {
+    number: u32,
+    /// The base of the log in that case.
+    base: EntryId,
+}
+
+impl Segments {
+    pub(crate) const fn new(first: u32) -> Self {
+        Self { first, starts: Vec::new() }
+    }
+
+    pub(crate) const fn first(&self) -> u32 {
+        self.first
+    }
+
+    /// Records a new segment that starts after the entry `last`.
+    pub(crate) fn begin(&mut self, number: u32, last: EntryId) {
+        if number > self.first {
+            self.starts.push(Start { number, base: last });
+        }
+    }
+
+    /// Records a block. If it replaces a segment's base, its first entry becomes that base.
+    /// Recovery from that segment would not know the term of any earlier entry.
+    pub(crate) fn on_block(&mut self, first: Index, term: Term) {
+        for start in self.starts.iter_mut().rev() {
+            if start.base.index < first {
+                break;
+            }
+            start.base = EntryId::new(term, first);
+        }
+    }
+
+    /// Records a reset, which sets the base of every existing segment.
+    pub(crate) fn on_reset(&mut self, base: EntryId) {
+        for start in &mut self.starts {
+            start.base = base;
+        }
+    }
+
+    /// Drops as many leading segments as possible, keeping segment `written` and all entries after
+    /// `through`. Returns the new base, or `None` if no segment can be dropped.
+    pub(crate) fn compact(&mut self, through: Index, written: u32) -> Option<EntryId> {
+        let may_begin = |start: &Start| start.number <= written && start.base.index <= through;
+        let count = self.starts.partition_point(may_begin);
+        let start = self.starts.drain(..count).next_back()?;
+        self.first = start.number;
+        Some(start.base)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn id(term: u64, index: u64) -> EntryId {
+        EntryId::new(Term::new(term), Index::new(index))
+    }
+
+    #[test]
+    fn compaction_drops_as_many_segments_as_possible() {
+        let mut segments = Segments::new(1);
+        segments.begin(1, EntryId::ZERO);
+        segments.begin(2, id(1, 10));
+        segments.begin(3, id(1, 10));
+        segments.begin(4, id(2, 20));
+        assert_eq!(segments.compact(Index::new(9), 9), None);
+        assert_eq!(segments.compact(Index::new(10), 2), Some(id(1, 10)), "3 is not written");
+        assert_eq!(segments.first(), 2);
+        assert_eq!(segments.compact(Index::new(19), 9), Some(id(1, 10)));
+        assert_eq!(segments.first(), 3);
+        assert_eq!(segments.compact(Index::new(19), 9), None, "there is nothing more");
+        assert_eq!(segments.compact(Index::new(99), 9), Some(id(2, 20)));
+        assert_eq!(segments.first(), 4);
+    }
+
+    #[test]
+    fn a_block_that_replaces_a_base_provides_the_new_base() {
+        let mut segments = Segments::new(1);
+        segments.begin(2, id(1, 5));
+        segments.begin(3, id(1, 10));
+        segments.begin(4, id(1, 20));
+        segments.on_block(Index::new(21), Term::new(2));
+        segments.on_block(Index::new(8), Term::new(2));
+        // Entries 8 and later are now in segment 4.
+        assert_eq!(segments.compact(Index::new(7), 9), Some(id(1, 5)));
+        assert_eq!(segments.first(), 2);
+        assert_eq!(segments.compact(Index::new(8), 9), Some(id(2, 8)));
+        assert_eq!(segments.first(), 4);
+    }
+
+    #[test]
+    fn a_reset_sets_the_base_of_all_earlier_segments() {
+        let mut segments = Segments::new(1);
+        segments.begin(2, id(1, 10));
+        segments.begin(3, id(1, 20));
+        segments.on_reset(id(2, 15));
+        segments.on_block(Index::new(16), Term::new(2));
+        segments.begin(4, id(2, 18));
+        assert_eq!(segments.compact(Index::new(14), 9), None);
+        assert_eq!(segments.compact(Index::new(17), 9), Some(id(2, 15)));
+        assert_eq!(segments.first(), 3);
+    }
+}

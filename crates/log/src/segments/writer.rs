@@ -1,0 +1,421 @@
+//! The writer, which encodes pending records, preallocates space, writes, syncs and adds markers.
+//!
+//! A sync job owns the writer while it runs, so the log and the writer need no lock.
+//!
+//! **Invariants.** The log assigns positions in advance. A job that is retried after a full disk
+//! therefore writes the same bytes to the same positions. A failed sync is never retried.
+
+use std::io;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+
+use bytes::Bytes;
+
+use crate::disk::{Disk, DiskFile};
+use crate::error::{CloseError, is_full};
+use crate::format::{
+    Position, RECORD_HEADER_BYTES, RecordHeader, SEAL_FILE, SegmentHeader, segment_name,
+};
+use crate::number::{narrow, wide};
+use crate::options::Options;
+use crate::segments::removal::Removal;
+
+/// An item waiting to be written. [`encode`] fills in its remaining fields.
+#[derive(Clone, Debug)]
+pub(crate) enum Pending {
+    /// The header of a new segment.
+    Segment(SegmentHeader),
+    /// A record.
+    Record {
+        /// The header, still without `synced` and `body_crc`.
+        header: RecordHeader,
+        body: Bytes,
+    },
+}
+
+/// The state shared by the log and the writer.
+#[derive(Debug)]
+pub(crate) struct Shared {
+    /// The number of bytes guaranteed to fit, measured from when the log was opened. It is
+    /// `u64::MAX` while preallocation succeeds.
+    consumed_max: AtomicU64,
+    stopped: AtomicBool,
+}
+
+impl Default for Shared {
+    fn default() -> Self {
+        Self { consumed_max: AtomicU64::new(u64::MAX), stopped: AtomicBool::new(false) }
+    }
+}
+
+impl Shared {
+    /// Returns true if the disk lacks space for `consumed` bytes, measured like `consumed_max`.
+    pub(crate) fn is_full(&self, consumed: u64) -> bool {
+        self.consumed_max.load(Ordering::Acquire) < consumed
+    }
+
+    pub(crate) fn is_stopped(&self) -> bool {
+        self.stopped.load(Ordering::Acquire)
+    }
+
+    fn set_consumed_max(&self, consumed_max: u64) {
+        self.consumed_max.store(consumed_max, Ordering::Release);
+    }
+
+    fn stop(&self) {
+        self.stopped.store(true, Ordering::Release);
+    }
+}
+
+/// An I/O error of a job. The job may be retried unless the error is fatal.
+#[derive(Debug)]
+pub(crate) struct WriteError {
+    pub(crate) file: String,
+    pub(crate) error: io::Error,
+    pub(crate) is_fatal: bool,
+}
+
+/// The writing side of a log.
+#[derive(Debug)]
+pub(crate) struct Writer<D: Disk> {
+    disk: D,
+    /// The directory lock, held for as long as writes are possible.
+    _lock: D::Lock,
+    options: Options,
+    current: Option<Segment<D::File>>,
+    /// The next segment, preallocated so that a full disk is detected early.
+    spare: Option<Segment<D::File>>,
+    /// True if the directory needs a sync, because a segment was created or inherited from an
+    /// earlier process.
+    has_new_names: bool,
+    /// The disk space consumed since the log was opened, including the current job.
+    pub(crate) consumed: u64,
+    pub(crate) removal: Removal,
+    shared: Arc<Shared>,
+}
+
+/// A segment open for writing.
+#[derive(Debug)]
+struct Segment<F> {
+    number: u32,
+    file: F,
+    /// The end of the preallocated range.
+    allocated: u64,
+    /// The end of the range prefilled with zeros.
+    zeroed: u64,
+}
+
+/// The consecutive bytes that a job writes into one segment.
+struct Chunk {
+    number: u32,
+    start: u64,
+    bytes: Vec<u8>,
+    /// The end of the previous segment, if this chunk starts a new one.
+    previous_end: Option<Position>,
+}
+
+impl Chunk {
+    fn end(&self) -> u64 {
+        self.start + wide(self.bytes.len())
+    }
+}
+
+impl<D: Disk> Writer<D> {
+    pub(crate) fn new(disk: D, lock: D::Lock, options: Options) -> Self {
+        Self {
+            disk,
+            _lock: lock,
+            options,
+            current: None,
+            spare: None,
+            has_new_names: false,
+            consumed: 0,
+            removal: Removal::new(1),
+            shared: Arc::default(),
+        }
+    }
+
+    pub(crate) const fn disk(&self) -> &D {
+        &self.disk
+    }
+
+    pub(crate) fn shared(&self) -> Arc<Shared> {
+        Arc::clone(&self.shared)
+    }
+
+    /// Persists `pending`, writes the marker, and then removes the segments before `keep_from`.
+    pub(crate) fn write(
+        &mut self,
+        pending: &[Pending],
+        synced: Position,
+        marker: RecordHeader,
+        keep_from: u32,
+    ) -> Result<(), WriteError> {
+        let chunks = encode(pending, synced);
+        let mut result = self.try_write(&chunks, marker);
+        if self.removal.oldest() < keep_from {
+            result = self.remove(keep_from, &chunks, marker, result);
+        }
+        if let Err(failure) = &result {
+            if failure.is_fatal {
+                self.shared.stop();
+            } else {
+                self.shared.set_consumed_max(0);
+            }
+        }
+        result
+    }
+
+    /// Persists the final marker, and copies it to the seal file. The copy survives the loss of the
+    /// last segment.
+    pub(crate) fn seal(&mut self, marker: RecordHeader) -> Result<(), CloseError> {
+        let result = self.mark(marker).and_then(|()| self.sync_current()).and_then(|()| {
+            let seal = RecordHeader { position: Position::ZERO, ..marker };
+            let written = self.disk.create(SEAL_FILE).and_then(|file| {
+                file.write_at(&seal.encode(), 0)?;
+                file.sync_data()?;
+                self.disk.sync_dir()
+            });
+            written.map_err(|error| self.fatal_error(SEAL_FILE, error))
+        });
+        result.map_err(|WriteError { file, error, is_fatal: _ }| CloseError::Io { file, error })
+    }
+
+    fn try_write(&mut self, chunks: &[Chunk], marker: RecordHeader) -> Result<(), WriteError> {
+        let mut left = Vec::new();
+        for chunk in chunks {
+            left.extend(self.switch_to(chunk.number)?);
+            self.reserve(chunk.end())?;
+            self.put(chunk)?;
+        }
+        if chunks.is_empty() {
+            return self.reserve(marker.position.offset());
+        }
+        for segment in left {
+            let name = segment_name(segment.number);
+            segment.file.sync_data().map_err(|error| self.fatal_error(&name, error))?;
+        }
+        self.sync_current()?;
+        if self.has_new_names {
+            self.disk.sync_dir().map_err(|error| self.fatal_error("", error))?;
+            self.has_new_names = false;
+        }
+        match self.write_markers(chunks, marker) {
+            // If there is no space for the marker, the next job's records provide the proof.
+            Err(failure) if !failure.is_fatal => Ok(()),
+            result => result,
+        }
+    }
+
+    /// Removes the segments before `first`, unless the write's `result` is fatal. If the disk was
+    /// full, retries the write or the preallocation with the freed space.
+    fn remove(
+        &mut self,
+        first: u32,
+        chunks: &[Chunk],
+        marker: RecordHeader,
+        result: Result<(), WriteError>,
+    ) -> Result<(), WriteError> {
+        if result.as_ref().is_err_and(|failure| failure.is_fatal) {
+            return result;
+        }
+        let removed = self.removal.run(&self.disk, first);
+        match removed.map_err(|error| self.fatal_error("", error))? {
+            true if result.is_err() => self.try_write(chunks, marker),
+            true if self.shared.is_full(self.consumed + self.options.reserve_bytes) => {
+                self.reserve(marker.position.offset())
+            }
+            true | false => result,
+        }
+    }
+
+    /// Writes markers after a sync: at the tail, and at the end of each finished segment. The
+    /// latter reveal the loss of the following segment. Markers are not synced.
+    fn write_markers(&self, chunks: &[Chunk], marker: RecordHeader) -> Result<(), WriteError> {
+        for position in chunks.iter().filter_map(|chunk| chunk.previous_end) {
+            if position.offset() > 0 {
+                let name = segment_name(position.segment());
+                let bytes = RecordHeader { position, ..marker }.encode();
+                let file = self.disk.open(&name).map_err(|error| self.fatal_error(&name, error))?;
+                let result = file.write_at(&bytes, position.offset());
+                result.map_err(|error| self.write_error(&name, error))?;
+            }
+        }
+        self.mark(marker)
+    }
+
+    /// Switches to segment `number`. Returns the previous segment if it is a different one.
+    fn switch_to(&mut self, number: u32) -> Result<Option<Segment<D::File>>, WriteError> {
+        if self.current.as_ref().is_some_and(|segment| segment.number == number) {
+            return Ok(None);
+        }
+        let segment = match self.spare.take() {
+            Some(spare) if spare.number == number => spare,
+            Some(_) | None => self.open_segment(number)?,
+        };
+        Ok(self.current.replace(segment))
+    }
+
+    fn open_segment(&mut self, number: u32) -> Result<Segment<D::File>, WriteError> {
+        let name = segment_name(number);
+        self.has_new_names = true;
+        let file = self.disk.create(&name).map_err(|error| self.write_error(&name, error))?;
+        let allocated = file.length().map_err(|error| self.fatal_error(&name, error))?;
+        Ok(Segment { number, file, allocated, zeroed: 0 })
+    }
+
+    /// Preallocates the current segment up to `end`, and further ahead if possible.
+    fn reserve(&mut self, end: u64) -> Result<(), WriteError> {
+        let ahead = self.options.ahead_bytes;
+        let capacity = self.options.segment_bytes.max(end);
+        // The last record is always followed by a marker.
+        let marker = wide(RECORD_HEADER_BYTES);
+        let needed = end + marker;
+        let mut current = self.current.take().expect("a segment is open");
+        let threshold = needed.max((capacity + marker).min(end + ahead / 2));
+        let wanted = needed.max((capacity + marker).min(end + ahead));
+        let grown = if current.allocated < threshold {
+            self.grow(&mut current, needed, wanted)
+        } else {
+            Ok(true)
+        };
+        let left = current.allocated.saturating_sub(marker).min(capacity).saturating_sub(end);
+        let number = current.number;
+        self.current = Some(current);
+        let is_last = capacity - end < ahead / 2;
+        let has_spare = if is_last { self.prepare_spare(number)? } else { true };
+        let spare = self.spare.as_ref().map_or(0, |spare| spare.allocated);
+        let consumed_max =
+            if grown? && has_spare { u64::MAX } else { self.consumed + left + spare };
+        self.shared.set_consumed_max(consumed_max);
+        Ok(())
+    }
+
+    /// Extends a segment to `wanted`, or at least to `needed`. Returns true if it reached `wanted`.
+    fn grow(
+        &self,
+        segment: &mut Segment<D::File>,
+        needed: u64,
+        wanted: u64,
+    ) -> Result<bool, WriteError> {
+        let name = segment_name(segment.number);
+        match segment.file.allocate(wanted) {
+            Ok(()) => {
+                segment.allocated = segment.allocated.max(wanted);
+                return Ok(true);
+            }
+            Err(error) if is_full(&error) => {}
+            Err(error) => return Err(self.fatal_error(&name, error)),
+        }
+        if segment.allocated < needed {
+            segment.file.allocate(needed).map_err(|error| self.write_error(&name, error))?;
+            segment.allocated = needed;
+        }
+        Ok(false)
+    }
+
+    /// Creates and preallocates the segment after `number`. Returns false if the disk is full.
+    fn prepare_spare(&mut self, number: u32) -> Result<bool, WriteError> {
+        let Some(next) = number.checked_add(1) else { return Ok(true) };
+        if self.spare.is_none() {
+            match self.open_segment(next) {
+                Ok(spare) => self.spare = Some(spare),
+                Err(failure) if !failure.is_fatal => return Ok(false),
+                Err(failure) => return Err(failure),
+            }
+        }
+        let mut spare = self.spare.take().expect("the spare was just created");
+        let whole = self.options.segment_bytes + wide(RECORD_HEADER_BYTES);
+        let wanted = self.options.ahead_bytes.min(whole);
+        let grown =
+            if spare.allocated < wanted { self.grow(&mut spare, 0, wanted) } else { Ok(true) };
+        self.spare = Some(spare);
+        grown
+    }
+
+    /// Writes a chunk. After a small chunk, prefills the space for the next ones with zeros.
+    ///
+    /// The zeros are written page by page. One large write would create a large folio in the page
+    /// cache, and every small record would dirty all of it.
+    fn put(&mut self, chunk: &Chunk) -> Result<(), WriteError> {
+        let name = segment_name(chunk.number);
+        let segment = self.current.as_mut().expect("a segment is open");
+        let mut result = segment.file.write_at(&chunk.bytes, chunk.start);
+        let end = chunk.end() + wide(RECORD_HEADER_BYTES);
+        if segment.zeroed < end && wide(chunk.bytes.len()) <= ZEROED_CHUNK_BYTES_MAX {
+            let mut at = chunk.end();
+            segment.zeroed = segment.allocated.min(end + ZERO_BYTES);
+            while at < segment.zeroed && result.is_ok() {
+                let next = segment.zeroed.min((at / PAGE_BYTES + 1) * PAGE_BYTES);
+                result = segment.file.write_at(&ZEROS[..narrow(next - at)], at);
+                at = next;
+            }
+        }
+        result.map_err(|error| self.write_error(&name, error))
+    }
+
+    fn mark(&self, marker: RecordHeader) -> Result<(), WriteError> {
+        let current = self.current.as_ref().expect("a segment is open");
+        assert_eq!(current.number, marker.position.segment(), "the marker must be at the tail");
+        let result = current.file.write_at(&marker.encode(), marker.position.offset());
+        result.map_err(|error| self.write_error(&segment_name(current.number), error))
+    }
+
+    fn sync_current(&self) -> Result<(), WriteError> {
+        let current = self.current.as_ref().expect("a segment is open");
+        let result = current.file.sync_data();
+        result.map_err(|error| self.fatal_error(&segment_name(current.number), error))
+    }
+
+    /// Returns an error that is fatal unless the disk is merely full.
+    fn write_error(&self, name: &str, error: io::Error) -> WriteError {
+        WriteError { file: self.disk.path_of(name), is_fatal: !is_full(&error), error }
+    }
+
+    /// Returns an error that is always fatal.
+    fn fatal_error(&self, name: &str, error: io::Error) -> WriteError {
+        WriteError { file: self.disk.path_of(name), is_fatal: true, error }
+    }
+}
+
+/// Encodes the pending items into one chunk per segment.
+fn encode(pending: &[Pending], synced: Position) -> Vec<Chunk> {
+    let mut chunks: Vec<Chunk> = Vec::new();
+    for item in pending {
+        match item {
+            Pending::Segment(header) => {
+                let bytes = SegmentHeader { synced, ..*header }.encode().to_vec();
+                let previous_end = Some(header.previous_end);
+                chunks.push(Chunk { number: header.number, start: 0, bytes, previous_end });
+            }
+            Pending::Record { header, body } => {
+                let position = header.position;
+                if chunks.last().is_none_or(|chunk| chunk.number != position.segment()) {
+                    let (number, start) = (position.segment(), position.offset());
+                    chunks.push(Chunk { number, start, bytes: Vec::new(), previous_end: None });
+                }
+                let chunk = chunks.last_mut().expect("just pushed");
+                assert_eq!(chunk.end(), position.offset(), "records follow one another");
+                let body_crc = crc32c::crc32c(body);
+                let header = RecordHeader { synced, body_crc, ..*header };
+                chunk.bytes.extend_from_slice(&header.encode());
+                chunk.bytes.extend_from_slice(body);
+                let end = position.offset() + header.bytes();
+                chunk.bytes.resize(narrow(end - chunk.start), 0);
+            }
+        }
+    }
+    chunks
+}
+
+/// The number of zeros written after a small chunk. Later chunks then change no file extent, which
+/// makes their sync cheaper.
+const ZERO_BYTES: u64 = 256 << 10;
+
+/// The size of one write of zeros.
+const PAGE_BYTES: u64 = 4 << 10;
+static ZEROS: [u8; 4 << 10] = [0; 4 << 10];
+
+/// The largest chunk that is followed by zeros. For larger ones, writing twice costs more than it
+/// saves.
+const ZEROED_CHUNK_BYTES_MAX: u64 = 32 << 10;

@@ -1,0 +1,121 @@
+//! Listing and pruning the snapshots in a data directory.
+
+use std::io;
+
+use quorate_raft::EntryId;
+
+use crate::disk::Disk;
+use crate::options::Identity;
+use crate::snapshot::error::SnapshotError;
+use crate::snapshot::format::{NameKind, parse_name, sort_key};
+use crate::snapshot::reader::SnapshotFile;
+
+/// A snapshot in a directory.
+#[derive(Debug)]
+pub struct FoundSnapshot<D: Disk> {
+    /// The file name.
+    pub name: String,
+    /// The last entry that the snapshot covers, according to the file name.
+    pub point: EntryId,
+    /// The open file, or the reason why it is unusable. Unusable files are not removed.
+    pub file: Result<SnapshotFile<D>, SnapshotError>,
+}
+
+/// Opens all complete snapshots with [`SnapshotFile::open`] and returns them, newest first. Every
+/// listed file is durable.
+///
+/// # Errors
+/// If the directory cannot be read or synced. Errors of individual files are returned in
+/// [`FoundSnapshot::file`].
+pub fn snapshots<D: Disk>(disk: &D, identity: Identity) -> io::Result<Vec<FoundSnapshot<D>>> {
+    let mut names = names(disk)?;
+    names.retain(|(_, kind, _)| *kind == NameKind::Complete);
+    if names.is_empty() {
+        return Ok(Vec::new());
+    }
+    // The process that renamed a file may have exited before it synced the directory.
+    disk.sync_dir().map_err(|error| in_directory(disk, error))?;
+    let found = |(point, _, name): (EntryId, NameKind, String)| {
+        let file = SnapshotFile::open(disk, identity, &name);
+        FoundSnapshot { name, point, file }
+    };
+    Ok(names.into_iter().rev().map(found).collect())
+}
+
+/// Removes all snapshots older than `keep`, oldest first. Also removes unfinished files that are
+/// not newer than `keep`. A writer or download that still uses such a file fails when it finishes.
+///
+/// # Errors
+/// If the disk fails; some files may already be removed. If snapshots exist but all are older than
+/// `keep`, removes nothing and returns [`io::ErrorKind::NotFound`].
+pub fn prune<D: Disk>(disk: &D, keep: EntryId) -> io::Result<()> {
+    let names = names(disk)?;
+    let mut complete = names.iter().filter(|(_, kind, _)| *kind == NameKind::Complete).peekable();
+    if complete.peek().is_some() && complete.all(|(point, _, _)| sort_key(*point) < sort_key(keep))
+    {
+        let directory = disk.path_of("");
+        let what = format!(
+            "{directory} has no snapshot at or after entry {keep}, so the older ones are kept"
+        );
+        return Err(io::Error::new(io::ErrorKind::NotFound, what));
+    }
+    remove_where(disk, |kind, point| match kind {
+        NameKind::Complete => sort_key(point) < sort_key(keep),
+        NameKind::Part | NameKind::Temporary => sort_key(point) <= sort_key(keep),
+    })?;
+    Ok(())
+}
+
+/// Removes the temporary files of snapshot writes that a crash interrupted. Call it at startup,
+/// while no snapshot is being written. Partial downloads are kept so that they can resume.
+///
+/// # Errors
+/// If the disk fails.
+pub fn sweep_snapshots<D: Disk>(disk: &D) -> io::Result<()> {
+    Ok(remove_where(disk, |kind, _| kind == NameKind::Temporary)?)
+}
+
+/// Returns the point of a partly downloaded snapshot, if one exists.
+/// [`SnapshotDownload::begin`](crate::SnapshotDownload::begin) resumes the download.
+///
+/// # Errors
+/// If the directory cannot be read.
+pub fn partial_snapshot<D: Disk>(disk: &D) -> io::Result<Option<EntryId>> {
+    let names = names(disk)?;
+    let newest = names.into_iter().rfind(|(_, kind, _)| *kind == NameKind::Part);
+    Ok(newest.map(|(point, ..)| point))
+}
+
+/// Removes the snapshot files for which `is_unneeded` returns true, oldest first.
+pub(crate) fn remove_where<D: Disk>(
+    disk: &D,
+    is_unneeded: impl Fn(NameKind, EntryId) -> bool,
+) -> Result<(), SnapshotError> {
+    let mut names = names(disk)?;
+    names.retain(|(point, kind, _)| is_unneeded(*kind, *point));
+    for (_, _, name) in &names {
+        match disk.remove(name) {
+            Ok(()) => {}
+            // Another thread may have renamed or removed the file.
+            Err(error) if error.kind() == io::ErrorKind::NotFound => {}
+            Err(error) => return Err(SnapshotError::io(&disk.path_of(name), 0, error)),
+        }
+    }
+    if names.is_empty() {
+        return Ok(());
+    }
+    disk.sync_dir().map_err(|error| in_directory(disk, error))
+}
+
+/// Returns all snapshot files, oldest first.
+fn names<D: Disk>(disk: &D) -> Result<Vec<(EntryId, NameKind, String)>, SnapshotError> {
+    let names = disk.list().map_err(|error| in_directory(disk, error))?;
+    let parse = |name: String| parse_name(&name).map(|(kind, point)| (point, kind, name));
+    let mut names: Vec<_> = names.into_iter().filter_map(parse).collect();
+    names.sort_by_key(|(point, kind, _)| (sort_key(*point), *kind));
+    Ok(names)
+}
+
+fn in_directory<D: Disk>(disk: &D, error: io::Error) -> SnapshotError {
+    SnapshotError::io(&disk.path_of(""), 0, error)
+}

@@ -1,0 +1,240 @@
+//! Downloading a snapshot from a peer. A download can resume after a restart.
+//!
+//! **Invariants.** All bytes up to [`SnapshotDownload::received`] were written by this process.
+//! Bytes from an earlier process are verified and rewritten. A file gets its final name only after
+//! it is fully verified.
+
+use std::fmt;
+use std::io;
+
+use quorate_raft::EntryId;
+
+use crate::disk::{Disk, DiskFile};
+use crate::number::wide;
+use crate::options::Identity;
+use crate::snapshot::directory::remove_where;
+use crate::snapshot::error::{SnapshotDamage, SnapshotError};
+use crate::snapshot::format::{Layout, NameKind, file_name};
+use crate::snapshot::reader::{Chunks, Head, SnapshotFile};
+
+/// A partly received snapshot. If it is dropped, the partial file remains, and
+/// [`SnapshotDownload::begin`] resumes it.
+pub struct SnapshotDownload<D: Disk> {
+    disk: D,
+    file: D::File,
+    point: EntryId,
+    name: String,
+    path: String,
+    file_bytes: u64,
+    received: u64,
+}
+
+/// The outcome of [`SnapshotDownload::write_at`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Received {
+    /// The bytes start at the expected offset and were written.
+    Accepted,
+    /// The bytes start before the expected offset and were ignored.
+    Duplicate,
+    /// The bytes start after the expected offset and were rejected.
+    Gap {
+        /// The expected offset.
+        wanted: u64,
+    },
+}
+
+impl<D: Disk> SnapshotDownload<D> {
+    /// Starts or resumes the download of the snapshot at `point`, whose size is `file_bytes`.
+    /// Removes partial downloads of other snapshots.
+    ///
+    /// Existing data is verified and kept up to the last valid chunk. It is also rewritten: after a
+    /// failed sync in an earlier process, the page cache may hold data that the disk lacks.
+    ///
+    /// # Errors
+    /// - [`SnapshotError::TooLarge`] if `file_bytes` exceeds `file_bytes_max`. No file is changed.
+    /// - [`SnapshotError::Damaged`] if `file_bytes` is too small for a snapshot.
+    /// - [`SnapshotError::Io`] if the disk fails or is full.
+    pub fn begin(
+        disk: &D,
+        point: EntryId,
+        file_bytes: u64,
+        file_bytes_max: u64,
+    ) -> Result<Self, SnapshotError> {
+        let name = file_name(NameKind::Part, point);
+        let path = disk.path_of(&name);
+        if file_bytes > file_bytes_max {
+            let bytes_max = file_bytes_max;
+            return Err(SnapshotError::TooLarge { file: path, bytes: file_bytes, bytes_max });
+        }
+        if file_bytes < Layout::FILE_BYTES_MIN {
+            let error = SnapshotError::damaged(&path, file_bytes, SnapshotDamage::Length);
+            return Err(error.removed());
+        }
+        let is_other = |kind, other| kind == NameKind::Part && other != point;
+        remove_where(disk, is_other)?;
+        let file = disk.create(&name).map_err(in_file(&path, 0))?;
+        let disk = disk.clone();
+        let mut part = Self { disk, file, point, name, path, file_bytes, received: 0 };
+        if !part.resume()? {
+            // Overwriting cannot repair a file that is unreadable or too long.
+            part.disk.remove(&part.name).map_err(in_file(&part.path, 0))?;
+            part.file = part.disk.create(&part.name).map_err(in_file(&part.path, 0))?;
+            part.received = 0;
+        }
+        Ok(part)
+    }
+
+    /// Returns the number of bytes received.
+    #[must_use]
+    pub const fn received(&self) -> u64 {
+        self.received
+    }
+
+    /// Returns the size of the complete file.
+    #[must_use]
+    pub const fn file_bytes(&self) -> u64 {
+        self.file_bytes
+    }
+
+    /// Returns the last entry that the snapshot is expected to cover.
+    #[must_use]
+    pub const fn point(&self) -> EntryId {
+        self.point
+    }
+
+    /// Returns true if all bytes have been received. Call [`SnapshotDownload::finish`] next.
+    #[must_use]
+    pub const fn is_complete(&self) -> bool {
+        self.received == self.file_bytes
+    }
+
+    /// Writes `bytes` if `offset` is the next expected offset.
+    ///
+    /// # Errors
+    /// [`SnapshotError::TooLarge`] if the bytes extend past the announced size.
+    /// [`SnapshotError::Io`] if the disk fails or is full; the write may then be retried.
+    pub fn write_at(&mut self, offset: u64, bytes: &[u8]) -> Result<Received, SnapshotError> {
+        if offset > self.received {
+            return Ok(Received::Gap { wanted: self.received });
+        }
+        if offset < self.received {
+            return Ok(Received::Duplicate);
+        }
+        let end = offset.saturating_add(wide(bytes.len()));
+        if end > self.file_bytes {
+            let (file, bytes_max) = (self.path.clone(), self.file_bytes);
+            return Err(SnapshotError::TooLarge { file, bytes: end, bytes_max });
+        }
+        self.file.write_at(bytes, offset).map_err(in_file(&self.path, offset))?;
+        self.received = end;
+        Ok(Received::Accepted)
+    }
+
+    /// Verifies the whole file, syncs it and renames it to its final name. Replaces any snapshot
+    /// with the same point.
+    ///
+    /// # Errors
+    /// If the file is incomplete or damaged, if its cluster, version or point is wrong, or if the
+    /// disk fails. The partial file is then removed, so the download starts over. If only the final
+    /// directory sync fails, the file keeps its final name, but a crash may undo the rename.
+    pub fn finish(self, identity: Identity) -> Result<SnapshotFile<D>, SnapshotError> {
+        let name = file_name(NameKind::Complete, self.point);
+        let path = self.disk.path_of(&name);
+        let checked = self.check(identity).and_then(|checked| {
+            // A failed sync leaves the content unknown, so it also leads to removal.
+            self.file.sync_data().map_err(in_file(&self.path, 0))?;
+            self.disk.rename(&self.name, &name).map_err(in_file(&path, 0))?;
+            Ok(checked)
+        });
+        match checked {
+            Ok(checked) => {
+                self.disk.sync_dir().map_err(in_file(&path, 0))?;
+                Ok(checked.renamed(&self.disk, name))
+            }
+            Err(error) => match self.disk.remove(&self.name) {
+                Ok(()) => Err(error.removed()),
+                // The next `begin` verifies the remaining file.
+                Err(_) => Err(error),
+            },
+        }
+    }
+
+    /// Aborts the download and removes the partial file.
+    ///
+    /// # Errors
+    /// If the disk fails.
+    pub fn discard(self) -> Result<(), SnapshotError> {
+        self.disk.remove(&self.name).map_err(in_file(&self.path, 0))
+    }
+
+    fn check(&self, identity: Identity) -> Result<SnapshotFile<D>, SnapshotError> {
+        if !self.is_complete() {
+            let what = SnapshotDamage::Truncated;
+            return Err(SnapshotError::damaged(&self.path, self.received, what));
+        }
+        let checked = SnapshotFile::open_any(&self.disk, &self.name)?;
+        checked.check_header(identity, self.point)?;
+        checked.verify()?;
+        Ok(checked)
+    }
+
+    /// Finds and rewrites the valid prefix of the file. Returns false if the file must be
+    /// recreated.
+    fn resume(&mut self) -> Result<bool, SnapshotError> {
+        let length = self.file.length().map_err(in_file(&self.path, 0))?;
+        if length > self.file_bytes {
+            return Ok(false);
+        }
+        let head = match Head::read(&self.file, &self.path) {
+            Ok(head) if head.header.point == self.point => head,
+            Ok(_) => return Ok(false),
+            Err(error) => return Ok(is_data_error(&error)),
+        };
+        let Ok(layout) = head.layout(&self.path, self.file_bytes) else { return Ok(false) };
+        let write = |bytes: &[u8], offset| {
+            self.file.write_at(bytes, offset).map_err(in_file(&self.path, offset))
+        };
+        write(&head.to_bytes(), 0)?;
+        let mut chunks = Chunks::new(&self.file, &self.path, layout, head.crc);
+        loop {
+            let start = chunks.next_start();
+            match chunks.advance() {
+                Ok(true) => write(chunks.chunk(), start)?,
+                Ok(false) => break,
+                Err(error) => {
+                    self.received = start;
+                    return Ok(is_data_error(&error));
+                }
+            }
+        }
+        self.received = layout.footer_start;
+        let footer = head.footer(&self.file, &self.path, &layout);
+        match footer.and_then(|footer| chunks.check_end(&footer).map(|()| footer)) {
+            Ok(footer) => {
+                write(&footer.encode(head.crc), layout.footer_start)?;
+                self.received = self.file_bytes;
+                Ok(true)
+            }
+            Err(error) => Ok(is_data_error(&error)),
+        }
+    }
+}
+
+impl<D: Disk> fmt::Debug for SnapshotDownload<D> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("SnapshotPart")
+            .field("path", &self.path)
+            .field("file_bytes", &self.file_bytes)
+            .field("received", &self.received)
+            .finish_non_exhaustive()
+    }
+}
+
+/// Returns true if the error is about invalid or missing data rather than a failing disk.
+const fn is_data_error(error: &SnapshotError) -> bool {
+    !matches!(error, SnapshotError::Io { .. })
+}
+
+fn in_file(path: &str, offset: u64) -> impl FnOnce(io::Error) -> SnapshotError + '_ {
+    move |error| SnapshotError::io(path, offset, error)
+}

@@ -1,0 +1,294 @@
+//! The snapshot file format: names, header, chunks and footer (`docs/snapshot-file.md`).
+//!
+//! This module does no I/O. The caller must check that a valid file is the expected one.
+
+use quorate_raft::{EntryId, Index, Term};
+
+use crate::number::{field, put_u32, put_u64, u32_at, u64_at, wide};
+use crate::snapshot::error::SnapshotDamage;
+
+/// The current format version.
+const VERSION: u32 = 1;
+
+pub(crate) const HEADER_BYTES: usize = 128;
+
+pub(crate) const CHUNK_HEADER_BYTES: usize = 16;
+
+/// The payload size of a chunk. Only the last chunk may be smaller.
+pub(crate) const PAYLOAD_BYTES: usize = 64 << 10;
+
+pub(crate) const FOOTER_BYTES: usize = 64;
+
+/// The maximum size of a snapshot's metadata.
+pub const SNAPSHOT_META_BYTES_MAX: usize = 1 << 20;
+
+/// The state of a snapshot file, as indicated by its extension.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum NameKind {
+    /// The file is complete.
+    Complete,
+    /// The file is being downloaded.
+    Part,
+    /// The file is being written locally.
+    Temporary,
+}
+
+impl NameKind {
+    const ALL: [Self; 3] = [Self::Complete, Self::Part, Self::Temporary];
+
+    const fn ending(self) -> &'static str {
+        match self {
+            Self::Complete => ".snap",
+            Self::Part => ".part",
+            Self::Temporary => ".tmp",
+        }
+    }
+}
+
+pub(crate) fn file_name(kind: NameKind, point: EntryId) -> String {
+    let (index, term) = (point.index.value(), point.term.value());
+    format!("snapshot-{index:016x}-{term:016x}{}", kind.ending())
+}
+
+/// Parses the name of a snapshot file. Returns `None` for other files.
+pub(crate) fn parse_name(name: &str) -> Option<(NameKind, EntryId)> {
+    let kind = NameKind::ALL.into_iter().find(|kind| name.ends_with(kind.ending()))?;
+    let digits = name.strip_prefix("snapshot-")?.strip_suffix(kind.ending())?;
+    let (index, term) = digits.split_once('-')?;
+    let number = |digits| u64::from_str_radix(digits, 16).ok();
+    let point = EntryId::new(Term::new(number(term)?), Index::new(number(index)?));
+    (file_name(kind, point) == name).then_some((kind, point))
+}
+
+/// Returns a key that sorts snapshots from oldest to newest.
+pub(crate) const fn sort_key(point: EntryId) -> (u64, u64) {
+    (point.index.value(), point.term.value())
+}
+
+/// The header of a snapshot file.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Header {
+    pub(crate) cluster: u64,
+    /// The last entry that the snapshot covers.
+    pub(crate) point: EntryId,
+    pub(crate) meta_bytes: u32,
+    pub(crate) meta_crc: u32,
+}
+
+impl Header {
+    pub(crate) fn encode(&self) -> [u8; HEADER_BYTES] {
+        let mut bytes = [0; HEADER_BYTES];
+        bytes[0..8].copy_from_slice(&HEADER_MAGIC);
+        put_u32(&mut bytes, 12, VERSION);
+        put_u64(&mut bytes, 16, self.cluster);
+        put_u64(&mut bytes, 24, self.point.index.value());
+        put_u64(&mut bytes, 32, self.point.term.value());
+        put_u32(&mut bytes, 40, self.meta_bytes);
+        put_u32(&mut bytes, 44, self.meta_crc);
+        let crc = crc32c::crc32c(&bytes[12..]);
+        put_u32(&mut bytes, 8, crc);
+        bytes
+    }
+
+    /// Decodes and verifies a header.
+    pub(crate) fn decode(bytes: &[u8; HEADER_BYTES]) -> Result<Self, HeaderError> {
+        if bytes[0..8] != HEADER_MAGIC {
+            return Err(HeaderError::Damaged(SnapshotDamage::Magic));
+        }
+        if u32_at(bytes, 8) != crc32c::crc32c(&bytes[12..]) {
+            return Err(HeaderError::Damaged(SnapshotDamage::Checksum));
+        }
+        match u32_at(bytes, 12) {
+            VERSION => {}
+            version => return Err(HeaderError::Version(version)),
+        }
+        let point = EntryId::new(Term::new(u64_at(bytes, 32)), Index::new(u64_at(bytes, 24)));
+        Ok(Self {
+            cluster: u64_at(bytes, 16),
+            point,
+            meta_bytes: u32_at(bytes, 40),
+            meta_crc: u32_at(bytes, 44),
+        })
+    }
+
+    /// Returns the checksum of an encoded header, which seeds the chunk checksums.
+    pub(crate) fn checksum_of(bytes: &[u8; HEADER_BYTES]) -> u32 {
+        u32_at(bytes, 8)
+    }
+}
+
+/// An error decoding a header.
+pub(crate) enum HeaderError {
+    Damaged(SnapshotDamage),
+    /// The header is valid, but its version is not supported.
+    Version(u32),
+}
+
+/// Fills in the header at the start of `chunk`. Returns the checksum, which seeds the next one.
+pub(crate) fn seal_chunk(chunk: &mut [u8], number: u64, previous: u32) -> u32 {
+    let payload = field(chunk.len() - CHUNK_HEADER_BYTES);
+    put_u64(chunk, 0, number);
+    put_u32(chunk, 8, payload);
+    let crc = chunk_checksum(chunk, previous);
+    put_u32(chunk, 12, crc);
+    crc
+}
+
+/// Verifies the number, length and checksum of `chunk`, given the `previous` checksum. Returns the
+/// chunk's checksum, which seeds the next one.
+pub(crate) fn check_chunk(chunk: &[u8], number: u64, previous: u32) -> Result<u32, SnapshotDamage> {
+    let crc = chunk_checksum(chunk, previous);
+    let payload = wide(chunk.len() - CHUNK_HEADER_BYTES);
+    if u32_at(chunk, 12) != crc
+        || u64_at(chunk, 0) != number
+        || u64::from(u32_at(chunk, 8)) != payload
+    {
+        return Err(SnapshotDamage::Chunk { number });
+    }
+    Ok(crc)
+}
+
+fn chunk_checksum(chunk: &[u8], previous: u32) -> u32 {
+    let crc = crc32c::crc32c_append(previous, &chunk[..12]);
+    crc32c::crc32c_append(crc, &chunk[CHUNK_HEADER_BYTES..])
+}
+
+/// The footer of a snapshot file. A file without one is not complete.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Footer {
+    /// The checksum of the last chunk, or of the header if the body is empty.
+    pub(crate) last_crc: u32,
+    pub(crate) chunks: u64,
+    /// The total payload size.
+    pub(crate) body_bytes: u64,
+    /// The file size, including this footer.
+    pub(crate) file_bytes: u64,
+}
+
+impl Footer {
+    /// Encodes the footer, seeding its checksum with `header_crc`.
+    pub(crate) fn encode(&self, header_crc: u32) -> [u8; FOOTER_BYTES] {
+        let mut bytes = [0; FOOTER_BYTES];
+        bytes[0..8].copy_from_slice(&FOOTER_MAGIC);
+        put_u32(&mut bytes, 12, self.last_crc);
+        put_u64(&mut bytes, 16, self.chunks);
+        put_u64(&mut bytes, 24, self.body_bytes);
+        put_u64(&mut bytes, 32, self.file_bytes);
+        let crc = crc32c::crc32c_append(header_crc, &bytes[12..]);
+        put_u32(&mut bytes, 8, crc);
+        bytes
+    }
+
+    /// Decodes a footer, and checks that it belongs to the header with checksum `header_crc`.
+    pub(crate) fn decode(
+        bytes: &[u8; FOOTER_BYTES],
+        header_crc: u32,
+    ) -> Result<Self, SnapshotDamage> {
+        if bytes[0..8] != FOOTER_MAGIC
+            || u32_at(bytes, 8) != crc32c::crc32c_append(header_crc, &bytes[12..])
+        {
+            return Err(SnapshotDamage::Footer);
+        }
+        Ok(Self {
+            last_crc: u32_at(bytes, 12),
+            chunks: u64_at(bytes, 16),
+            body_bytes: u64_at(bytes, 24),
+            file_bytes: u64_at(bytes, 32),
+        })
+    }
+}
+
+/// The layout of a file, which follows from the sizes of the file and of its metadata.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Layout {
+    /// The offset of the first chunk.
+    pub(crate) body_start: u64,
+    /// The offset of the footer.
+    pub(crate) footer_start: u64,
+    pub(crate) chunks: u64,
+}
+
+impl Layout {
+    /// The length of the shortest file.
+    pub(crate) const FILE_BYTES_MIN: u64 = wide(HEADER_BYTES + FOOTER_BYTES);
+
+    /// Returns the layout for the given sizes, or `None` if no valid file has them.
+    pub(crate) fn of(meta_bytes: u32, file_bytes: u64) -> Option<Self> {
+        let body_start = wide(HEADER_BYTES) + u64::from(meta_bytes);
+        let footer_start = file_bytes.checked_sub(wide(FOOTER_BYTES))?;
+        let length = footer_start.checked_sub(body_start)?;
+        let chunks = length.div_ceil(CHUNK_BYTES);
+        let layout = Self { body_start, footer_start, chunks };
+        // A chunk's payload is never empty.
+        let is_whole = chunks == 0 || layout.chunk(chunks - 1).1 > wide(CHUNK_HEADER_BYTES);
+        is_whole.then_some(layout)
+    }
+
+    /// Returns the offset and length of a chunk, including its header.
+    pub(crate) fn chunk(&self, number: u64) -> (u64, u64) {
+        let start = self.body_start + number * CHUNK_BYTES;
+        (start, CHUNK_BYTES.min(self.footer_start - start))
+    }
+
+    /// Returns the total payload size.
+    pub(crate) const fn body_bytes(&self) -> u64 {
+        self.footer_start - self.body_start - self.chunks * wide(CHUNK_HEADER_BYTES)
+    }
+
+    /// Returns true if the footer matches this layout.
+    pub(crate) const fn agrees(&self, footer: &Footer) -> bool {
+        footer.chunks == self.chunks
+            && footer.body_bytes == self.body_bytes()
+            && footer.file_bytes == self.footer_start + wide(FOOTER_BYTES)
+    }
+}
+
+/// The length of a full chunk with its header.
+const CHUNK_BYTES: u64 = wide(CHUNK_HEADER_BYTES + PAYLOAD_BYTES);
+
+const HEADER_MAGIC: [u8; 8] = *b"quorsn\r\n";
+const FOOTER_MAGIC: [u8; 8] = *b"quorse\r\n";
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn file_names_round_trip_and_other_names_are_rejected() {
+        let point = EntryId::new(Term::new(0xa7), Index::new(u64::MAX));
+        for kind in NameKind::ALL {
+            assert_eq!(parse_name(&file_name(kind, point)), Some((kind, point)));
+        }
+        let name = "snapshot-0000000000000010-0000000000000002.snap";
+        let point = EntryId::new(Term::new(2), Index::new(16));
+        assert_eq!(parse_name(name), Some((NameKind::Complete, point)));
+        for other in [
+            "snapshot-10-2.snap",
+            "snapshot-0000000000000010-0000000000000002",
+            "snapshot-0000000000000010-0000000000000002.snap.old",
+            "snapshot-000000000000001A-0000000000000002.snap",
+            "snapshot-+000000000000010-0000000000000002.snap",
+            "log-0000000000000001.seg",
+            ".snap",
+            "",
+        ] {
+            assert_eq!(parse_name(other), None, "{other}");
+        }
+    }
+
+    #[test]
+    fn a_length_has_one_layout_or_none() {
+        let full = CHUNK_BYTES;
+        for (body, chunks) in [(0, 0), (17, 1), (full, 1), (full + 17, 2), (2 * full, 2)] {
+            let layout = Layout::of(5, Layout::FILE_BYTES_MIN + 5 + body).expect("a file");
+            assert_eq!(layout.chunks, chunks);
+            assert_eq!(layout.body_bytes(), body - 16 * chunks);
+        }
+        for body in [1, 16, full + 1, full + 16] {
+            assert_eq!(Layout::of(5, Layout::FILE_BYTES_MIN + 5 + body), None, "{body}");
+        }
+        assert_eq!(Layout::of(0, Layout::FILE_BYTES_MIN - 1), None);
+        assert_eq!(Layout::of(u32::MAX, 1 << 20), None);
+        assert!(Layout::of(0, u64::MAX).is_some_and(|layout| layout.body_bytes() > 1 << 63));
+    }
+}

@@ -1,0 +1,10 @@
+//! Snapshot files: writing, reading, downloading and pruning (`docs/snapshot-file.md`).
+
+pub(crate) mod directory;
+pub(crate) mod download;
+pub(crate) mod error;
+pub(crate) mod format;
+pub(crate) mod reader;
+pub(crate) mod sink;
+pub(crate) mod source;
+pub(crate) mod writer;

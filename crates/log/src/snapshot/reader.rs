@@ -1,0 +1,322 @@
+//! Reading snapshot files.
+//!
+//! **Invariants.** An open file has a valid header, metadata, footer and length. No byte of the
+//! body is returned before its chunk's checksum is verified. The checksums are chained, so each one
+//! also verifies the order of the chunks.
+
+use std::fmt;
+use std::io::{self, Read};
+
+use quorate_raft::EntryId;
+
+use crate::disk::{Disk, DiskFile};
+use crate::number::{narrow, wide};
+use crate::options::Identity;
+use crate::snapshot::error::{SnapshotDamage, SnapshotError};
+use crate::snapshot::format::{
+    CHUNK_HEADER_BYTES, FOOTER_BYTES, Footer, HEADER_BYTES, Header, HeaderError, Layout, NameKind,
+    SNAPSHOT_META_BYTES_MAX, check_chunk, parse_name,
+};
+
+/// A complete snapshot. It stays readable after its file is removed from the directory.
+pub struct SnapshotFile<D: Disk> {
+    file: D::File,
+    name: String,
+    path: String,
+    head: Head,
+    layout: Layout,
+    footer: Footer,
+}
+
+impl<D: Disk> SnapshotFile<D> {
+    /// Opens a complete snapshot by the name that [`crate::snapshots`] returns. Verifies the
+    /// header, metadata and footer. Chunks are verified as they are read.
+    ///
+    /// # Errors
+    /// If the file is missing, damaged, from another cluster or from a later version, or if its
+    /// name does not match its header.
+    pub fn open(disk: &D, identity: Identity, name: &str) -> Result<Self, SnapshotError> {
+        let Some((NameKind::Complete, point)) = parse_name(name) else {
+            let error = io::Error::new(io::ErrorKind::InvalidInput, "not the name of a snapshot");
+            return Err(SnapshotError::io(&disk.path_of(name), 0, error));
+        };
+        let found = Self::open_any(disk, name)?;
+        found.check_header(identity, point)?;
+        Ok(found)
+    }
+
+    /// Opens a file without checking its name, cluster or point.
+    pub(crate) fn open_any(disk: &D, name: &str) -> Result<Self, SnapshotError> {
+        let path = disk.path_of(name);
+        let file = disk.open(name).map_err(|error| SnapshotError::io(&path, 0, error))?;
+        let head = Head::read(&file, &path)?;
+        let length = file.length().map_err(|error| SnapshotError::io(&path, 0, error))?;
+        let layout = head.layout(&path, length)?;
+        let footer = head.footer(&file, &path, &layout)?;
+        Ok(Self { file, name: name.to_owned(), path, head, layout, footer })
+    }
+
+    pub(crate) fn check_header(
+        &self,
+        identity: Identity,
+        expected: EntryId,
+    ) -> Result<(), SnapshotError> {
+        let file = self.path.clone();
+        let (cluster, point) = (self.head.header.cluster, self.head.header.point);
+        if cluster != identity.cluster {
+            let expected = identity.cluster;
+            return Err(SnapshotError::Foreign { file, found: cluster, expected });
+        }
+        if point != expected {
+            return Err(SnapshotError::Mismatch { file, found: point, expected });
+        }
+        Ok(())
+    }
+
+    /// Updates the name and path after a rename.
+    pub(crate) fn renamed(self, disk: &D, name: String) -> Self {
+        Self { path: disk.path_of(&name), name, ..self }
+    }
+
+    /// Returns the last entry that the snapshot covers.
+    #[must_use]
+    pub const fn point(&self) -> EntryId {
+        self.head.header.point
+    }
+
+    /// Returns the replica's metadata.
+    #[must_use]
+    pub fn meta(&self) -> &[u8] {
+        &self.head.meta
+    }
+
+    /// Returns the length of the body.
+    #[must_use]
+    pub const fn body_bytes(&self) -> u64 {
+        self.layout.body_bytes()
+    }
+
+    /// Returns the length of the file.
+    #[must_use]
+    pub const fn file_bytes(&self) -> u64 {
+        self.footer.file_bytes
+    }
+
+    /// Returns the file name.
+    #[must_use]
+    pub fn name(&self) -> &str {
+        &self.name
+    }
+
+    /// Returns a reader for the body. The whole body is verified once the reader reaches the end.
+    /// Damage is reported as [`io::ErrorKind::InvalidData`], wrapping a [`SnapshotError`].
+    #[must_use]
+    pub fn reader(&self) -> SnapshotReader<'_, D> {
+        let chunks = Chunks::new(&self.file, &self.path, self.layout, self.head.crc);
+        SnapshotReader { file: self, chunks, at: 0 }
+    }
+
+    /// Reads and verifies the whole body.
+    ///
+    /// # Errors
+    /// If a chunk is unreadable or damaged.
+    pub fn verify(&self) -> Result<(), SnapshotError> {
+        let mut reader = self.reader();
+        while reader.advance()? {}
+        Ok(())
+    }
+
+    /// Reads raw bytes for transfer to a peer, which must verify them. Returns the number of bytes
+    /// read. Reads are short only at the end of the file.
+    ///
+    /// # Errors
+    /// If the disk fails.
+    pub fn read_raw(&self, offset: u64, buffer: &mut [u8]) -> io::Result<usize> {
+        let left = self.file_bytes().saturating_sub(offset);
+        let wanted = narrow(left.min(wide(buffer.len())));
+        if wanted == 0 {
+            return Ok(0);
+        }
+        let read = self.file.read_at(&mut buffer[..wanted], offset);
+        Ok(read.map_err(|error| SnapshotError::io(&self.path, offset, error))?)
+    }
+}
+
+impl<D: Disk> fmt::Debug for SnapshotFile<D> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("SnapshotFile")
+            .field("path", &self.path)
+            .field("header", &self.head.header)
+            .field("footer", &self.footer)
+            .finish_non_exhaustive()
+    }
+}
+
+/// A verifying reader for the body of a [`SnapshotFile`].
+#[derive(Debug)]
+pub struct SnapshotReader<'a, D: Disk> {
+    file: &'a SnapshotFile<D>,
+    chunks: Chunks<'a, D::File>,
+    /// The read offset in the current chunk, including its header.
+    at: usize,
+}
+
+impl<D: Disk> SnapshotReader<'_, D> {
+    /// Advances to the next chunk. After the last one, verifies the footer and returns false.
+    fn advance(&mut self) -> Result<bool, SnapshotError> {
+        self.at = CHUNK_HEADER_BYTES;
+        if self.chunks.advance()? {
+            return Ok(true);
+        }
+        self.chunks.check_end(&self.file.footer)?;
+        Ok(false)
+    }
+}
+
+impl<D: Disk> Read for SnapshotReader<'_, D> {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        if buffer.is_empty() || (self.at >= self.chunks.chunk().len() && !self.advance()?) {
+            return Ok(0);
+        }
+        let payload = &self.chunks.chunk()[self.at..];
+        let count = payload.len().min(buffer.len());
+        buffer[..count].copy_from_slice(&payload[..count]);
+        self.at += count;
+        Ok(count)
+    }
+}
+
+/// The verified header and metadata of a file.
+#[derive(Debug)]
+pub(crate) struct Head {
+    pub(crate) header: Header,
+    /// The header checksum, which seeds the checksum of the first chunk.
+    pub(crate) crc: u32,
+    meta: Vec<u8>,
+    bytes: [u8; HEADER_BYTES],
+}
+
+impl Head {
+    pub(crate) fn read<F: DiskFile>(file: &F, path: &str) -> Result<Self, SnapshotError> {
+        let mut bytes = [0; HEADER_BYTES];
+        read_all(file, path, &mut bytes, 0)?;
+        let header = Header::decode(&bytes).map_err(|error| match error {
+            HeaderError::Damaged(what) => SnapshotError::damaged(path, 0, what),
+            HeaderError::Version(version) => {
+                SnapshotError::Newer { file: path.to_owned(), version }
+            }
+        })?;
+        let start = wide(HEADER_BYTES);
+        if u64::from(header.meta_bytes) > wide(SNAPSHOT_META_BYTES_MAX) {
+            return Err(SnapshotError::damaged(path, start, SnapshotDamage::Meta));
+        }
+        let mut meta = vec![0; narrow(u64::from(header.meta_bytes))];
+        read_all(file, path, &mut meta, start)?;
+        if crc32c::crc32c(&meta) != header.meta_crc {
+            return Err(SnapshotError::damaged(path, start, SnapshotDamage::Meta));
+        }
+        Ok(Self { header, crc: Header::checksum_of(&bytes), meta, bytes })
+    }
+
+    /// Returns the layout of a file of size `file_bytes`.
+    pub(crate) fn layout(&self, path: &str, file_bytes: u64) -> Result<Layout, SnapshotError> {
+        let layout = Layout::of(self.header.meta_bytes, file_bytes);
+        layout.ok_or_else(|| SnapshotError::damaged(path, file_bytes, SnapshotDamage::Length))
+    }
+
+    pub(crate) fn footer<F: DiskFile>(
+        &self,
+        file: &F,
+        path: &str,
+        layout: &Layout,
+    ) -> Result<Footer, SnapshotError> {
+        let mut bytes = [0; FOOTER_BYTES];
+        read_all(file, path, &mut bytes, layout.footer_start)?;
+        let footer = Footer::decode(&bytes, self.crc)
+            .and_then(|footer| layout.agrees(&footer).then_some(footer).ok_or(LENGTH_MISMATCH));
+        footer.map_err(|what| SnapshotError::damaged(path, layout.footer_start, what))
+    }
+
+    /// Returns the header and metadata as they are stored.
+    pub(crate) fn to_bytes(&self) -> Vec<u8> {
+        [&self.bytes[..], &self.meta].concat()
+    }
+}
+
+/// The damage reported if a valid footer does not match the file length.
+const LENGTH_MISMATCH: SnapshotDamage = SnapshotDamage::Length;
+
+/// A cursor that reads and verifies the chunks of a file in order.
+#[derive(Debug)]
+pub(crate) struct Chunks<'a, F> {
+    file: &'a F,
+    path: &'a str,
+    layout: Layout,
+    /// The number of verified chunks.
+    verified: u64,
+    /// The checksum of the last verified chunk.
+    crc: u32,
+    /// The last verified chunk, including its header.
+    chunk: Vec<u8>,
+}
+
+impl<'a, F: DiskFile> Chunks<'a, F> {
+    pub(crate) const fn new(file: &'a F, path: &'a str, layout: Layout, crc: u32) -> Self {
+        Self { file, path, layout, verified: 0, crc, chunk: Vec::new() }
+    }
+
+    /// Advances to the next chunk. Returns false after the last one.
+    pub(crate) fn advance(&mut self) -> Result<bool, SnapshotError> {
+        // Move the buffer out, so that an error cannot expose unverified bytes.
+        let mut chunk = std::mem::take(&mut self.chunk);
+        if self.verified == self.layout.chunks {
+            return Ok(false);
+        }
+        let (start, length) = self.layout.chunk(self.verified);
+        chunk.resize(narrow(length), 0);
+        read_all(self.file, self.path, &mut chunk, start)?;
+        self.crc = check_chunk(&chunk, self.verified, self.crc)
+            .map_err(|what| SnapshotError::damaged(self.path, start, what))?;
+        self.verified += 1;
+        self.chunk = chunk;
+        Ok(true)
+    }
+
+    /// Returns the current chunk with its header. It is empty at the start and after an error.
+    pub(crate) fn chunk(&self) -> &[u8] {
+        &self.chunk
+    }
+
+    /// Returns the offset of the next chunk, or of the footer after the last chunk.
+    pub(crate) fn next_start(&self) -> u64 {
+        if self.verified == self.layout.chunks {
+            return self.layout.footer_start;
+        }
+        self.layout.chunk(self.verified).0
+    }
+
+    /// Checks that the footer matches the chunks that were read.
+    pub(crate) fn check_end(&self, footer: &Footer) -> Result<(), SnapshotError> {
+        if footer.last_crc == self.crc {
+            return Ok(());
+        }
+        let start = self.layout.footer_start;
+        Err(SnapshotError::damaged(self.path, start, SnapshotDamage::Footer))
+    }
+}
+
+/// Fills the buffer.
+fn read_all<F: DiskFile>(
+    file: &F,
+    path: &str,
+    buffer: &mut [u8],
+    offset: u64,
+) -> Result<(), SnapshotError> {
+    let read = file.read_at(buffer, offset);
+    let read = read.map_err(|error| SnapshotError::io(path, offset, error))?;
+    if read < buffer.len() {
+        let end = offset + wide(read);
+        return Err(SnapshotError::damaged(path, end, SnapshotDamage::Truncated));
+    }
+    Ok(())
+}

@@ -1,0 +1,209 @@
+//! Writing a snapshot file.
+//!
+//! **Invariants.** The file keeps a temporary name until it is fully durable. A file with a final
+//! name is therefore complete after any crash. At most one snapshot is written at a time.
+
+use std::fmt;
+use std::io::{self, Write};
+
+use quorate_raft::EntryId;
+
+use crate::disk::{Disk, DiskFile};
+use crate::number::{field, wide};
+use crate::options::Identity;
+use crate::snapshot::directory::remove_where;
+use crate::snapshot::error::SnapshotError;
+use crate::snapshot::format::{
+    CHUNK_HEADER_BYTES, FOOTER_BYTES, Footer, Header, Layout, NameKind, PAYLOAD_BYTES,
+    SNAPSHOT_META_BYTES_MAX, file_name, seal_chunk,
+};
+use crate::snapshot::reader::SnapshotFile;
+
+/// The number of bytes between syncs. The file system may flush all dirty snapshot data before it
+/// syncs the log, which delays clients.
+const SYNC_BYTES: u64 = 4 * 1024 * 1024;
+
+/// A writer for a snapshot file. Write the body through [`Write`], then call
+/// [`SnapshotWriter::finish`]. Dropping the writer discards the snapshot.
+///
+/// A failed write may be retried, for example after freeing disk space. A failed sync is fatal,
+/// because durability is unknown even if a later sync succeeds.
+pub struct SnapshotWriter<D: Disk> {
+    disk: D,
+    file: D::File,
+    point: EntryId,
+    name: String,
+    path: String,
+    header_crc: u32,
+    meta_bytes: u32,
+    /// The current chunk: space for its header, followed by the buffered payload.
+    chunk: Vec<u8>,
+    /// The number of chunks written.
+    chunks: u64,
+    /// The checksum of the last chunk written, or initially of the header.
+    crc: u32,
+    /// The number of bytes written.
+    end: u64,
+    /// The number of durable bytes.
+    synced: u64,
+    has_failed_sync: bool,
+    /// True once the file has its final name.
+    is_renamed: bool,
+}
+
+impl<D: Disk> SnapshotWriter<D> {
+    /// Starts a snapshot that covers the entries up to `point`. `meta` is opaque metadata of at
+    /// most [`SNAPSHOT_META_BYTES_MAX`] bytes.
+    ///
+    /// Removes all temporary snapshot files, so no other writer may be active in this directory.
+    ///
+    /// # Errors
+    /// If the disk fails or is full; [`io::ErrorKind::InvalidInput`] if `meta` is too long.
+    pub fn create(disk: &D, identity: Identity, point: EntryId, meta: &[u8]) -> io::Result<Self> {
+        if meta.len() > SNAPSHOT_META_BYTES_MAX {
+            let (bytes, bytes_max) = (meta.len(), SNAPSHOT_META_BYTES_MAX);
+            let what = format!("the metadata has {bytes} bytes, more than {bytes_max}");
+            return Err(io::Error::new(io::ErrorKind::InvalidInput, what));
+        }
+        remove_where(disk, |kind, _| kind == NameKind::Temporary)?;
+        let name = file_name(NameKind::Temporary, point);
+        let path = disk.path_of(&name);
+        let file = disk.create(&name).map_err(|error| SnapshotError::io(&path, 0, error))?;
+        let header = Header {
+            cluster: identity.cluster,
+            point,
+            meta_bytes: field(meta.len()),
+            meta_crc: crc32c::crc32c(meta),
+        };
+        let bytes = header.encode();
+        let header_crc = Header::checksum_of(&bytes);
+        let mut writer = Self {
+            disk: disk.clone(),
+            file,
+            point,
+            name,
+            path,
+            header_crc,
+            meta_bytes: header.meta_bytes,
+            chunk: vec![0; CHUNK_HEADER_BYTES],
+            chunks: 0,
+            crc: header_crc,
+            end: 0,
+            synced: 0,
+            has_failed_sync: false,
+            is_renamed: false,
+        };
+        writer.put(&[&bytes[..], meta].concat())?;
+        Ok(writer)
+    }
+
+    /// Syncs the snapshot and renames it to its final name. Replaces any snapshot with the same
+    /// point.
+    ///
+    /// # Errors
+    /// If the disk fails or is full. The snapshot is then discarded, unless only the final
+    /// directory sync failed. Other snapshots are not affected.
+    pub fn finish(mut self) -> io::Result<SnapshotFile<D>> {
+        if self.chunk.len() > CHUNK_HEADER_BYTES {
+            self.write_chunk()?;
+        }
+        self.write_footer()?;
+        self.sync()?;
+        // Reopen by name: a second writer, although forbidden, could have replaced the file.
+        let written = SnapshotFile::open_any(&self.disk, &self.name)?;
+        let name = file_name(NameKind::Complete, self.point);
+        let path = self.disk.path_of(&name);
+        let renamed = self.disk.rename(&self.name, &name);
+        renamed.map_err(|error| SnapshotError::io(&path, 0, error))?;
+        self.is_renamed = true;
+        self.disk.sync_dir().map_err(|error| SnapshotError::io(&path, 0, error))?;
+        Ok(written.renamed(&self.disk, name))
+    }
+
+    fn write_chunk(&mut self) -> io::Result<()> {
+        let crc = seal_chunk(&mut self.chunk, self.chunks, self.crc);
+        let chunk = std::mem::take(&mut self.chunk);
+        let result = self.put(&chunk);
+        self.chunk = chunk;
+        result?;
+        self.chunk.truncate(CHUNK_HEADER_BYTES);
+        self.chunks += 1;
+        self.crc = crc;
+        if SYNC_BYTES <= self.end - self.synced {
+            self.sync()?;
+        }
+        Ok(())
+    }
+
+    fn sync(&mut self) -> io::Result<()> {
+        let synced = self.file.sync_data();
+        self.has_failed_sync = synced.is_err();
+        synced.map_err(|error| SnapshotError::io(&self.path, 0, error))?;
+        self.synced = self.end;
+        Ok(())
+    }
+
+    fn write_footer(&mut self) -> io::Result<()> {
+        let file_bytes = self.end + wide(FOOTER_BYTES);
+        let layout = Layout::of(self.meta_bytes, file_bytes).expect("the written file is valid");
+        assert_eq!(layout.chunks, self.chunks, "every chunk but the last is full");
+        let footer = Footer {
+            last_crc: self.crc,
+            chunks: self.chunks,
+            body_bytes: layout.body_bytes(),
+            file_bytes,
+        };
+        self.put(&footer.encode(self.header_crc))
+    }
+
+    /// Appends `bytes`. After an error, a retry overwrites any partial write.
+    fn put(&mut self, bytes: &[u8]) -> io::Result<()> {
+        if self.has_failed_sync {
+            let error = io::Error::other("an earlier sync failed; write a new snapshot");
+            return Err(SnapshotError::io(&self.path, self.end, error).into());
+        }
+        let written = self.file.write_at(bytes, self.end);
+        written.map_err(|error| SnapshotError::io(&self.path, self.end, error))?;
+        self.end += wide(bytes.len());
+        Ok(())
+    }
+}
+
+impl<D: Disk> Write for SnapshotWriter<D> {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        if bytes.is_empty() {
+            return Ok(0);
+        }
+        let full = CHUNK_HEADER_BYTES + PAYLOAD_BYTES;
+        if self.chunk.len() == full {
+            self.write_chunk()?;
+        }
+        let count = bytes.len().min(full - self.chunk.len());
+        self.chunk.extend_from_slice(&bytes[..count]);
+        Ok(count)
+    }
+
+    /// Does nothing: a chunk is written when it is full, and [`SnapshotWriter::finish`] writes the
+    /// last one.
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}
+
+impl<D: Disk> Drop for SnapshotWriter<D> {
+    fn drop(&mut self) {
+        if !self.is_renamed {
+            // Free the disk space. If the removal fails, the next writer retries it.
+            drop(self.disk.remove(&self.name));
+        }
+    }
+}
+
+impl<D: Disk> fmt::Debug for SnapshotWriter<D> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("SnapshotWriter")
+            .field("path", &self.path)
+            .field("chunks", &self.chunks)
+            .finish_non_exhaustive()
+    }
+}
