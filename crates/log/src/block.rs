@@ -7,7 +7,7 @@
 use bytes::{Bytes, BytesMut};
 use quorate_raft::{EntryId, Index, Term};
 
-use crate::number::{field, narrow, u32_at, u64_at, wide};
+use crate::format::{field, narrow, u32_at, u64_at, wide};
 
 /// The purpose of an entry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]

@@ -31,7 +31,6 @@ mod disk;
 mod error;
 mod format;
 mod log;
-mod number;
 mod options;
 mod recovery;
 mod segments;

@@ -14,14 +14,13 @@ use crate::disk::Disk;
 use crate::error::CloseError;
 use crate::format::{
     Position, RECORD_HEADER_BYTES, RecordHeader, RecordKind, SEGMENT_HEADER_BYTES, SegmentHeader,
-    hard_state_flags, record_bytes,
+    field, hard_state_flags, record_bytes, wide,
 };
-use crate::number::{field, wide};
 use crate::options::{Identity, Options};
+use crate::segments::Removal;
 use crate::segments::cache::Cache;
 use crate::segments::index::{Record, Records};
 use crate::segments::read::OpenSegments;
-use crate::segments::removal::Removal;
 use crate::segments::sync::{SyncJob, Synced};
 use crate::segments::writer::{Pending, Shared, Writer};
 

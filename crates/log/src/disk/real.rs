@@ -11,7 +11,7 @@ use rustix::fs::{FallocateFlags, FlockOperation};
 use rustix::io::Errno;
 
 use crate::disk::{Disk, DiskFile};
-use crate::number::{narrow, wide};
+use crate::format::{narrow, wide};
 
 /// A file system directory that only its owner can access.
 #[derive(Clone, Debug)]

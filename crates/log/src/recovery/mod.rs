@@ -7,8 +7,6 @@
 
 pub(crate) mod open;
 mod quarantine;
-pub(crate) mod scan;
-pub(crate) mod tail;
 
 use std::io;
 
@@ -19,30 +17,28 @@ use crate::block::{Block, EntryKind};
 use crate::disk::{Disk, DiskFile};
 use crate::error::{FormatError, OpenError};
 use crate::format::{
-    Position, RECORD_HEADER_BYTES, RecordHeader, RecordKind, SEAL_FILE, SEGMENT_HEADER_BYTES,
-    SegmentHeader, segment_name,
+    ALIGNMENT, Position, RECORD_HEADER_BYTES, RecordHeader, RecordKind, SEAL_FILE,
+    SEGMENT_HEADER_BYTES, SegmentHeader, field, narrow, segment_name, wide,
 };
-use crate::number::{field, narrow, wide};
 use crate::options::Identity;
 use crate::recovery::open::{Note, io_error};
-use crate::recovery::scan::Window;
 use crate::segments::index::{Record, Records};
 
 /// The state rebuilt from the records that have been read.
 #[derive(Debug)]
-pub(crate) struct Recovery {
-    pub(crate) records: Records,
-    pub(crate) hard_state: HardState,
+struct Recovery {
+    records: Records,
+    hard_state: HardState,
     /// True if version 0.1.0 wrote the hard state while the member was rejoining.
     is_rejoining: bool,
-    pub(crate) memberships: Vec<(Index, Bytes)>,
-    pub(crate) notes: Vec<Note>,
+    memberships: Vec<(Index, Bytes)>,
+    notes: Vec<Note>,
     /// The end of the log.
-    pub(crate) tail: Position,
+    tail: Position,
     /// The position up to which the log is proven to have been durable.
     synced: Position,
     /// The incarnation of the latest `Opened` record.
-    pub(crate) incarnation: u32,
+    incarnation: u32,
     /// The incarnation of the latest segment header. Records of earlier incarnations are stale.
     incarnation_min: u32,
     /// The end offset of each segment that has been read.
@@ -57,13 +53,18 @@ enum EndReason {
     Marker,
 }
 
+/// The result of scanning past the tail of the log.
+#[derive(Default)]
+struct TailEvidence {
+    /// True if a header proves that data past the tail was once durable.
+    was_durable: bool,
+    /// True if records of the latest incarnation were found.
+    has_records: bool,
+}
+
 impl Recovery {
     /// Reads a log whose segments have these numbers.
-    pub(crate) fn run<D: Disk>(
-        disk: &D,
-        identity: Identity,
-        segments: &[u32],
-    ) -> Result<Self, OpenError> {
+    fn run<D: Disk>(disk: &D, identity: Identity, segments: &[u32]) -> Result<Self, OpenError> {
         let first = segments.iter().copied().filter(|&number| number > 0).min().unwrap_or(1);
         let mut recovery = Self::new(first);
         recovery.synced = recovery.synced.max(read_seal(disk)?);
@@ -74,7 +75,7 @@ impl Recovery {
                 next = FormatError::Missing;
                 break;
             }
-            let file = open(disk, number)?;
+            let file = open_segment(disk, number)?;
             let mut window = Window::new(&file);
             match recovery.read_header(disk, identity, number, &mut window)? {
                 Ok(()) => {}
@@ -110,7 +111,7 @@ impl Recovery {
         }
     }
 
-    pub(crate) fn next_incarnation(&self) -> u32 {
+    fn next_incarnation(&self) -> u32 {
         let latest = self.incarnation.max(self.incarnation_min);
         latest.checked_add(1).expect("fewer than 2^32 incarnations")
     }
@@ -118,7 +119,7 @@ impl Recovery {
     /// Rewrites and syncs the records that are not proven durable. If a sync failed in an earlier
     /// process, the page cache may hold data that the disk lacks. Only a new write makes the kernel
     /// retry.
-    pub(crate) fn rewrite_tail<D: Disk>(&self, disk: &D) -> Result<(), OpenError> {
+    fn rewrite_tail<D: Disk>(&self, disk: &D) -> Result<(), OpenError> {
         if self.synced == self.tail {
             return Ok(());
         }
@@ -132,7 +133,7 @@ impl Recovery {
                 continue;
             }
             let name = segment_name(number);
-            let file = open(disk, number)?;
+            let file = open_segment(disk, number)?;
             let mut bytes = vec![0; narrow(end - start)];
             file.read_at(&mut bytes, start).map_err(io_error(disk, &name))?;
             file.write_at(&bytes, start).map_err(io_error(disk, &name))?;
@@ -364,6 +365,44 @@ impl Recovery {
         }
         Ok(())
     }
+
+    /// Scans everything past the tail for valid headers, and for proof that the durable log was
+    /// longer.
+    fn scan_past_tail<D: Disk>(
+        &self,
+        disk: &D,
+        identity: Identity,
+        segments: &[u32],
+    ) -> Result<TailEvidence, OpenError> {
+        let mut evidence = TailEvidence::default();
+        for &number in segments.iter().filter(|&&number| number >= self.tail.segment()) {
+            let name = segment_name(number);
+            let file = open_segment(disk, number)?;
+            let mut window = Window::new(&file);
+            let is_tail = number == self.tail.segment();
+            if !is_tail {
+                let bytes = window.bytes(0, SEGMENT_HEADER_BYTES).map_err(io_error(disk, &name))?;
+                if let Ok(header) = SegmentHeader::decode(bytes, number)
+                    && header.identity == identity
+                {
+                    evidence.was_durable |= header.synced > self.tail;
+                    evidence.has_records |= header.incarnation >= self.incarnation;
+                }
+            }
+            let start = if is_tail { self.tail.offset() } else { 0 };
+            for_each_header(&mut window, number, start, |header| {
+                evidence.was_durable |= header.synced > self.tail;
+                let is_marker = header.kind == RecordKind::Marker;
+                evidence.has_records |= !is_marker && header.incarnation >= self.incarnation;
+                !evidence.was_durable
+            })
+            .map_err(io_error(disk, &name))?;
+            if evidence.was_durable {
+                break;
+            }
+        }
+        Ok(evidence)
+    }
 }
 
 /// Returns the durable end of the log at the last clean shutdown, or zero if it is unknown.
@@ -380,7 +419,167 @@ fn read_seal<D: Disk>(disk: &D) -> Result<Position, OpenError> {
     Ok(seal.map_or(Position::ZERO, |seal| seal.synced))
 }
 
-pub(crate) fn open<D: Disk>(disk: &D, number: u32) -> Result<D::File, OpenError> {
+fn open_segment<D: Disk>(disk: &D, number: u32) -> Result<D::File, OpenError> {
     let name = segment_name(number);
     disk.open(&name).map_err(io_error(disk, &name))
+}
+
+/// Returns true if the first segment holds more than an interrupted creation could have written.
+fn has_been_used<F: DiskFile>(file: &F) -> io::Result<bool> {
+    let mut found = false;
+    for_each_header(&mut Window::new(file), 1, 0, |header| {
+        found |=
+            matches!(header.kind, RecordKind::HardState | RecordKind::Block | RecordKind::Base);
+        found |= header.incarnation > 1;
+        !found
+    })?;
+    Ok(found)
+}
+
+/// Calls `visit` for each valid record header at or after `start`, skipping any bytes in between.
+/// Stops when `visit` returns false.
+fn for_each_header<F: DiskFile>(
+    window: &mut Window<'_, F>,
+    number: u32,
+    start: u64,
+    mut visit: impl FnMut(RecordHeader) -> bool,
+) -> io::Result<()> {
+    let end = window.file.length()?.min(u64::from(u32::MAX));
+    let mut offset = start;
+    while offset + wide(RECORD_HEADER_BYTES) <= end {
+        let bytes = window.bytes(offset, WINDOW_BYTES)?;
+        let step = narrow(ALIGNMENT);
+        let mut at = 0;
+        while at + RECORD_HEADER_BYTES <= bytes.len() {
+            if RecordHeader::may_begin(&bytes[at..]) {
+                let position = Position::new(number, 0).plus(offset + wide(at));
+                if let Ok(header) = RecordHeader::decode(&bytes[at..], position)
+                    && !visit(header)
+                {
+                    return Ok(());
+                }
+            }
+            at += step;
+        }
+        if at == 0 {
+            break;
+        }
+        offset += wide(at);
+    }
+    Ok(())
+}
+
+/// A buffer for reading a file sequentially in large pieces, each byte only once.
+struct Window<'a, F> {
+    file: &'a F,
+    /// The file offset of the start of the buffer.
+    start: u64,
+    buffer: Vec<u8>,
+    /// The number of valid bytes in the buffer.
+    held: usize,
+}
+
+impl<'a, F: DiskFile> Window<'a, F> {
+    const fn new(file: &'a F) -> Self {
+        Self { file, start: 0, buffer: Vec::new(), held: 0 }
+    }
+
+    /// Returns `length` bytes at `offset`, or fewer at the end of the file.
+    fn bytes(&mut self, offset: u64, length: usize) -> io::Result<&[u8]> {
+        let end = self.start + wide(self.held);
+        if offset < self.start || offset + wide(length) > end {
+            self.read(offset, length)?;
+        }
+        let from = narrow(offset - self.start);
+        let to = self.held.min(from + length);
+        Ok(&self.buffer[from..to])
+    }
+
+    /// Refills the buffer from `offset`, reusing the bytes that it already holds.
+    fn read(&mut self, offset: u64, length: usize) -> io::Result<()> {
+        let end = self.start + wide(self.held);
+        let kept = if self.start <= offset && offset < end {
+            self.buffer.copy_within(narrow(offset - self.start)..self.held, 0);
+            narrow(end - offset)
+        } else {
+            0
+        };
+        // Update these first, so that the buffer stays valid if the read fails.
+        (self.start, self.held) = (offset, kept);
+        let left = self.file.length()?.saturating_sub(offset);
+        let wanted = narrow(wide(length.max(WINDOW_BYTES)).min(left));
+        if self.buffer.len() < wanted {
+            self.buffer.resize(wanted, 0);
+        }
+        if kept < wanted {
+            self.held += self.file.read_at(&mut self.buffer[kept..wanted], offset + wide(kept))?;
+        }
+        Ok(())
+    }
+}
+
+/// The size of one read.
+const WINDOW_BYTES: usize = 256 << 10;
+
+#[cfg(test)]
+mod tests {
+    use std::sync::atomic::{AtomicU64, Ordering};
+
+    use super::*;
+
+    /// A file that tracks the number of bytes read.
+    #[derive(Debug)]
+    struct Counted {
+        bytes: Vec<u8>,
+        read: AtomicU64,
+    }
+
+    impl DiskFile for Counted {
+        fn read_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<usize> {
+            let rest = &self.bytes[narrow(offset).min(self.bytes.len())..];
+            let count = rest.len().min(buffer.len());
+            buffer[..count].copy_from_slice(&rest[..count]);
+            self.read.fetch_add(wide(count), Ordering::Relaxed);
+            Ok(count)
+        }
+
+        fn write_at(&self, _: &[u8], _: u64) -> io::Result<()> {
+            unreachable!("a window only reads")
+        }
+
+        fn allocate(&self, _: u64) -> io::Result<()> {
+            unreachable!("a window only reads")
+        }
+
+        fn length(&self) -> io::Result<u64> {
+            Ok(wide(self.bytes.len()))
+        }
+
+        fn sync_data(&self) -> io::Result<()> {
+            unreachable!("a window only reads")
+        }
+    }
+
+    #[test]
+    fn a_window_reads_each_byte_once() {
+        for record in [64, 1000, 8 << 10, WINDOW_BYTES - 8, WINDOW_BYTES, 2 * WINDOW_BYTES + 72] {
+            let length = 5 * WINDOW_BYTES + 24;
+            let bytes: Vec<u8> = (0..=250).cycle().take(length).collect();
+            let file = Counted { bytes, read: AtomicU64::new(0) };
+            let mut window = Window::new(&file);
+            let mut at = 0;
+            while at < length {
+                // Read a header and then the whole record, as recovery does.
+                let end = length.min(at + record);
+                assert_eq!(
+                    window.bytes(wide(at), 64).unwrap(),
+                    &file.bytes[at..length.min(at + 64)]
+                );
+                assert_eq!(window.bytes(wide(at), record).unwrap(), &file.bytes[at..end]);
+                at = end;
+            }
+            assert_eq!(file.read.load(Ordering::Relaxed), wide(length), "records of {record}");
+            assert!(window.bytes(wide(length), 1).unwrap().is_empty(), "nothing is beyond the end");
+        }
+    }
 }

@@ -17,8 +17,7 @@ use crate::format::{
 };
 use crate::log::{InitialState, Log};
 use crate::options::{Identity, Options};
-use crate::recovery::Recovery;
-use crate::recovery::scan::has_been_used;
+use crate::recovery::{Recovery, has_been_used};
 use crate::segments::index::Records;
 use crate::segments::writer::Writer;
 use crate::snapshot::format::parse_name;

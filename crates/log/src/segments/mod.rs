@@ -10,11 +10,15 @@ pub(crate) mod cache;
 mod compact;
 pub(crate) mod index;
 pub(crate) mod read;
-pub(crate) mod removal;
 pub(crate) mod sync;
 pub(crate) mod writer;
 
+use std::io;
+
 use quorate_raft::{EntryId, Index, Term};
+
+use crate::disk::Disk;
+use crate::format::segment_name;
 
 #[derive(Debug)]
 pub(crate) struct Segments {
@@ -74,6 +78,43 @@ impl Segments {
         let start = self.starts.drain(..count).next_back()?;
         self.first = start.number;
         Some(start.base)
+    }
+}
+
+/// The removal of compacted segments, oldest first.
+///
+/// Each removal is durable before the next one starts, so a crash never leaves a gap. Removals by
+/// an earlier process are durable too, because opening the log syncs the directory.
+#[derive(Debug)]
+pub(crate) struct Removal {
+    /// The oldest segment on disk.
+    oldest: u32,
+}
+
+impl Removal {
+    pub(crate) const fn new(oldest: u32) -> Self {
+        Self { oldest }
+    }
+
+    pub(crate) const fn oldest(&self) -> u32 {
+        self.oldest
+    }
+
+    /// Removes the segments before `first`, and returns true if any was removed. Stops at a segment
+    /// that cannot be removed, which the next call retries. Fails only if a sync fails.
+    pub(crate) fn run<D: Disk>(&mut self, disk: &D, first: u32) -> io::Result<bool> {
+        let before = self.oldest;
+        while self.oldest < first {
+            match disk.remove(&segment_name(self.oldest)) {
+                Ok(()) => {}
+                // An earlier attempt may have removed the file despite reporting an error.
+                Err(error) if error.kind() == io::ErrorKind::NotFound => {}
+                Err(_) => break,
+            }
+            disk.sync_dir()?;
+            self.oldest += 1;
+        }
+        Ok(self.oldest > before)
     }
 }
 

@@ -10,9 +10,8 @@ use quorate_raft::Index;
 use crate::block::Block;
 use crate::disk::{Disk, DiskFile};
 use crate::error::{FormatError, ReadError};
-use crate::format::{RECORD_HEADER_BYTES, RecordHeader, RecordKind, segment_name};
+use crate::format::{RECORD_HEADER_BYTES, RecordHeader, RecordKind, narrow, segment_name, wide};
 use crate::log::Log;
-use crate::number::{narrow, wide};
 use crate::segments::index::Record;
 
 /// The segment files that are open for reading.

@@ -14,11 +14,11 @@ use bytes::Bytes;
 use crate::disk::{Disk, DiskFile};
 use crate::error::{CloseError, is_full};
 use crate::format::{
-    Position, RECORD_HEADER_BYTES, RecordHeader, SEAL_FILE, SegmentHeader, segment_name,
+    Position, RECORD_HEADER_BYTES, RecordHeader, SEAL_FILE, SegmentHeader, narrow, segment_name,
+    wide,
 };
-use crate::number::{narrow, wide};
 use crate::options::Options;
-use crate::segments::removal::Removal;
+use crate::segments::Removal;
 
 /// An item waiting to be written. [`encode`] fills in its remaining fields.
 #[derive(Clone, Debug)]

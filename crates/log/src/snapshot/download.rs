@@ -10,7 +10,7 @@ use std::io;
 use quorate_raft::EntryId;
 
 use crate::disk::{Disk, DiskFile};
-use crate::number::wide;
+use crate::format::wide;
 use crate::options::Identity;
 use crate::snapshot::directory::remove_where;
 use crate::snapshot::error::{SnapshotDamage, SnapshotError};

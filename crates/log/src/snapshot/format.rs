@@ -4,7 +4,7 @@
 
 use quorate_raft::{EntryId, Index, Term};
 
-use crate::number::{field, put_u32, put_u64, u32_at, u64_at, wide};
+use crate::format::{field, put_u32, put_u64, u32_at, u64_at, wide};
 use crate::snapshot::error::SnapshotDamage;
 
 /// The current format version.

@@ -10,7 +10,7 @@ use std::io::{self, Read};
 use quorate_raft::EntryId;
 
 use crate::disk::{Disk, DiskFile};
-use crate::number::{narrow, wide};
+use crate::format::{narrow, wide};
 use crate::options::Identity;
 use crate::snapshot::error::{SnapshotDamage, SnapshotError};
 use crate::snapshot::format::{

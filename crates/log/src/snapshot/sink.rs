@@ -8,7 +8,7 @@ use std::io::{self, Write};
 
 use quorate_raft::EntryId;
 
-use crate::number::{field, wide};
+use crate::format::{field, wide};
 use crate::snapshot::format::{
     CHUNK_HEADER_BYTES, FOOTER_BYTES, Footer, Header, Layout, PAYLOAD_BYTES,
     SNAPSHOT_META_BYTES_MAX, seal_chunk,

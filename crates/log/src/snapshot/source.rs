@@ -8,7 +8,7 @@ use std::io::{self, Read};
 
 use quorate_raft::EntryId;
 
-use crate::number::{narrow, wide};
+use crate::format::{narrow, wide};
 use crate::snapshot::error::{SnapshotDamage, SnapshotError};
 use crate::snapshot::format::{
     CHUNK_HEADER_BYTES, FOOTER_BYTES, Footer, HEADER_BYTES, Header, HeaderError, Layout,

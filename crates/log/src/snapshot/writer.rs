@@ -9,7 +9,7 @@ use std::io::{self, Write};
 use quorate_raft::EntryId;
 
 use crate::disk::{Disk, DiskFile};
-use crate::number::{field, wide};
+use crate::format::{field, wide};
 use crate::options::Identity;
 use crate::snapshot::directory::remove_where;
 use crate::snapshot::error::SnapshotError;

@@ -14,7 +14,7 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 
 use crate::disk::memory::crash::Choices;
-use crate::number::wide;
+use crate::format::wide;
 
 /// The unit in which a crash keeps or loses written data.
 pub(crate) const SECTOR_BYTES: usize = 512;

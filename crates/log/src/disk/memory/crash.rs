@@ -91,8 +91,8 @@ impl Choices {
                 } else if bias < *first + *last {
                     possibilities - 1
                 } else {
-                    let range = crate::number::wide(possibilities);
-                    crate::number::narrow((number >> 8) % range)
+                    let range = crate::format::wide(possibilities);
+                    crate::format::narrow((number >> 8) % range)
                 }
             }
         }

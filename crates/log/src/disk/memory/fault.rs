@@ -5,7 +5,7 @@ use std::io;
 use std::ops::Range;
 
 use crate::disk::memory::content::SECTOR_BYTES;
-use crate::number::{narrow, wide};
+use crate::format::{narrow, wide};
 
 /// A recorded disk operation.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -7,7 +7,7 @@ use crate::disk::DiskFile;
 use crate::disk::memory::content::sectors;
 use crate::disk::memory::fault::{Fault, OperationKind};
 use crate::disk::memory::state::{State, lock};
-use crate::number::{narrow, wide};
+use crate::format::{narrow, wide};
 
 /// A file of a [`crate::MemDisk`].
 #[derive(Debug)]

@@ -24,7 +24,7 @@ use crate::disk::memory::fault::{Fault, Operation, OperationKind, SilentFault};
 use crate::disk::memory::file::MemFile;
 use crate::disk::memory::names::NameChange;
 use crate::disk::memory::state::{State, lock};
-use crate::number::{narrow, wide};
+use crate::format::{narrow, wide};
 
 /// An in-memory directory. Clones refer to the same directory.
 #[derive(Clone, Debug)]
