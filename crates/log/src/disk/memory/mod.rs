@@ -10,20 +10,16 @@
 mod content;
 pub(crate) mod crash;
 pub(crate) mod fault;
-pub(crate) mod file;
 mod names;
-mod state;
 
 use std::io;
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use crate::disk::Disk;
-use crate::disk::memory::content::{Content, SECTOR_BYTES};
+use crate::disk::memory::content::{Content, SECTOR_BYTES, sectors};
 use crate::disk::memory::crash::Choices;
-use crate::disk::memory::fault::{Fault, Operation, OperationKind, SilentFault};
-use crate::disk::memory::file::MemFile;
-use crate::disk::memory::names::NameChange;
-use crate::disk::memory::state::{State, lock};
+use crate::disk::memory::fault::{Fault, Faults, Operation, OperationKind, SilentFault};
+use crate::disk::memory::names::{NameChange, Names};
+use crate::disk::{Disk, DiskFile};
 use crate::format::{narrow, wide};
 
 /// An in-memory directory. Clones refer to the same directory.
@@ -266,4 +262,210 @@ impl Drop for MemLock {
     fn drop(&mut self) {
         lock(&self.state).is_locked = false;
     }
+}
+
+/// A file of a [`crate::MemDisk`].
+#[derive(Debug)]
+pub struct MemFile {
+    state: Arc<Mutex<State>>,
+    file: usize,
+    name: String,
+}
+
+impl MemFile {
+    fn new(state: &Arc<Mutex<State>>, file: usize, name: &str) -> Self {
+        Self { state: Arc::clone(state), file, name: name.to_owned() }
+    }
+}
+
+impl DiskFile for MemFile {
+    fn read_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<usize> {
+        let mut state = lock(&self.state);
+        let begun = state.begin(OperationKind::Read, &self.name, offset, wide(buffer.len()));
+        begun.map_err(Fault::error)?;
+        let count = state.files[self.file].read(buffer, narrow(offset));
+        if let Some(faults) = &state.faults
+            && count > 0
+            && faults.is_broken(self.file, sectors(narrow(offset), count))
+        {
+            return Err(Fault::Io.error());
+        }
+        Ok(count)
+    }
+
+    fn write_at(&self, bytes: &[u8], offset: u64) -> io::Result<()> {
+        let mut state = lock(&self.state);
+        let begun = state.begin(OperationKind::Write, &self.name, offset, wide(bytes.len()));
+        if state.faults.is_some() {
+            return state.write(self.file, bytes, narrow(offset), begun).map_err(Fault::error);
+        }
+        state.files[self.file].write(bytes, narrow(offset));
+        Ok(())
+    }
+
+    fn allocate(&self, length: u64) -> io::Result<()> {
+        let mut state = lock(&self.state);
+        let begun = state.begin(OperationKind::Allocate, &self.name, 0, length);
+        begun.map_err(Fault::error)?;
+        state.allocate(self.file, narrow(length)).map_err(Fault::error)
+    }
+
+    fn length(&self) -> io::Result<u64> {
+        Ok(wide(lock(&self.state).files[self.file].length()))
+    }
+
+    fn sync_data(&self) -> io::Result<()> {
+        let mut state = lock(&self.state);
+        let begun = state.begin(OperationKind::SyncData, &self.name, 0, 0);
+        if begun.is_ok() {
+            state.files[self.file].make_durable();
+        } else if !state.has_no_power() {
+            state.files[self.file].forget_writes();
+        }
+        begun.map_err(Fault::error)
+    }
+}
+
+/// The state shared by all handles of a [`MemDisk`].
+#[derive(Debug, Default)]
+struct State {
+    /// The files, by number. They are never removed, because a handle may outlive the file's name.
+    files: Vec<Content>,
+    names: Names,
+    is_locked: bool,
+    /// The past operations, if recording is enabled.
+    operations: Option<Vec<Operation>>,
+    /// `None` until a fault is injected, so that a healthy disk needs only one check.
+    faults: Option<Box<Faults>>,
+}
+
+impl State {
+    fn recorded() -> Self {
+        Self { operations: Some(Vec::new()), ..Self::default() }
+    }
+
+    /// Returns the state after a power failure.
+    fn crash(&self, choices: &mut Choices) -> Self {
+        let names = self.names.crash(choices);
+        let mut files: Vec<_> = self.files.iter().map(|content| content.crash(choices)).collect();
+        let mut is_named = vec![false; files.len()];
+        names.iter().for_each(|(_, file)| is_named[file] = true);
+        for (content, is_named) in files.iter_mut().zip(is_named) {
+            if !is_named {
+                // No handle survives a crash, so free the content. The number stays reserved.
+                *content = Content::default();
+            }
+        }
+        let operations = self.operations.is_some().then(Vec::new);
+        let faults = self.faults.as_ref().and_then(|faults| faults.crash());
+        Self { files, names, is_locked: false, operations, faults }
+    }
+
+    /// Returns a copy without the lock, the faults and the recorded operations.
+    fn fork(&self) -> Self {
+        let (files, names) = (self.files.clone(), self.names.clone());
+        let operations = self.operations.is_some().then(Vec::new);
+        Self { files, names, is_locked: false, operations, faults: None }
+    }
+
+    fn crash_ways(&self) -> u64 {
+        let contents = self.files.iter().map(Content::crash_ways);
+        self.names.crash_ways().chain(contents).fold(1, u64::saturating_mul)
+    }
+
+    /// Returns true if a crash could lose visible data.
+    fn has_unsynced(&self) -> bool {
+        let is_unsynced = |(_, file): (&str, usize)| self.files[file].has_unsynced();
+        self.names.has_unsynced() || self.names.iter().any(is_unsynced)
+    }
+
+    /// Creates a file without a name.
+    fn create_file(&mut self) -> usize {
+        self.files.push(Content::default());
+        self.files.len() - 1
+    }
+
+    fn faults_mut(&mut self) -> &mut Faults {
+        self.faults.get_or_insert_default()
+    }
+
+    fn has_no_power(&self) -> bool {
+        self.faults.as_ref().is_some_and(|faults| faults.has_no_power())
+    }
+
+    /// Records an operation, and fails if a fault is due.
+    fn begin(
+        &mut self,
+        kind: OperationKind,
+        name: &str,
+        offset: u64,
+        length: u64,
+    ) -> Result<(), Fault> {
+        if self.has_no_power() {
+            return Err(Fault::Power);
+        }
+        if let Some(operations) = &mut self.operations
+            && kind != OperationKind::Read
+        {
+            operations.push(Operation { kind, name: name.to_owned(), offset, length });
+        }
+        self.faults.as_mut().map_or(Ok(()), |faults| faults.on_operation(kind))
+    }
+
+    /// Writes to a file, applying the injected faults.
+    fn write(
+        &mut self,
+        file: usize,
+        bytes: &[u8],
+        offset: usize,
+        begun: Result<(), Fault>,
+    ) -> Result<(), Fault> {
+        let content = &mut self.files[file];
+        let faults = self.faults.get_or_insert_default();
+        let wanted = match begun {
+            Ok(()) => bytes.len(),
+            Err(_) if faults.has_no_power() => 0,
+            Err(_) => bytes.len() / 2,
+        };
+        let held = content.length();
+        let granted = faults.grant(held, offset + wanted).saturating_sub(offset);
+        let bytes = &bytes[..granted];
+        let result = if granted < wanted { Err(Fault::Full) } else { begun };
+        if bytes.is_empty() {
+            return result;
+        }
+        let target = match result {
+            Ok(()) => faults.write_offset(offset, granted, held),
+            Err(_) => Some(offset),
+        };
+        match target {
+            Some(target) => {
+                content.write(bytes, target);
+                faults.repair(file, sectors(target, granted));
+            }
+            None => content.write_lost(bytes, offset),
+        }
+        // The file length is correct even if the write was lost or misdirected.
+        content.extend(offset + granted);
+        faults.on_growth(content.length() - held);
+        result
+    }
+
+    fn allocate(&mut self, file: usize, length: usize) -> Result<(), Fault> {
+        let content = &mut self.files[file];
+        let held = content.length();
+        let Some(faults) = &mut self.faults else {
+            content.extend(length);
+            return Ok(());
+        };
+        let granted = faults.grant(held, length);
+        content.extend(granted);
+        faults.on_growth(content.length() - held);
+        if granted < length { Err(Fault::Full) } else { Ok(()) }
+    }
+}
+
+fn lock(state: &Mutex<State>) -> MutexGuard<'_, State> {
+    // Ignore poisoning: a second panic would only hide the test failure that caused it.
+    state.lock().unwrap_or_else(PoisonError::into_inner)
 }
