@@ -1,83 +1,58 @@
 //! The durable log of a member: its identity, its term and vote, its entries.
 //!
-//! A log is a directory with an identity file and numbered segments. Segments are only ever
-//! appended to: a record that begins at or below the last index makes the suffix it replaces
-//! invisible, so there is no moment between a truncation and an append. What lies on the disk is
-//! described byte by byte in `docs/log-format.md`.
+//! A log is a directory with an identity file and numbered, append-only segments. Conflicting
+//! entries are never truncated on disk. Instead, a record that starts at or below the last index
+//! supersedes the old suffix, so truncating and appending are one atomic step. `docs/log-format.md`
+//! specifies the format.
 //!
-//! - A [`Block`] is what is written, sent and applied: entries of one term, encoded once.
-//! - [`Log`] is owned by one thread and never waits for a disk, except in [`Log::open`] and where
-//!   [`Log::read`] misses the cache. [`Log::append`] changes memory only; [`Log::begin_sync`] hands
-//!   out everything that waits as one [`SyncJob`], which any thread may run; [`Log::finish_sync`]
-//!   makes the success known.
-//! - [`Disk`] is all that the log knows of files. [`RealDisk`] is a directory of the operating
-//!   system, [`MemDisk`] one in memory that can crash, tear, rot and fail.
+//! - A [`Block`] holds entries of one term. It is encoded once, then written, sent and applied.
+//! - [`Log`] is owned by one thread. While it is open, it blocks on the disk only if [`Log::read`]
+//!   misses the cache.
+//! - [`Log::append`] only changes memory. [`Log::begin_sync`] returns all pending writes as one
+//!   [`SyncJob`], which any thread may run. [`Log::finish_sync`] records the job's success.
+//! - [`Disk`] is the file system interface. [`RealDisk`] implements it with real files. [`MemDisk`]
+//!   simulates crashes, torn writes, bit rot and I/O errors in memory.
 //!
-//! **Invariants.** What `finish_sync` has reported survives every crash. What a crash leaves is a
-//! prefix of what was appended, record by record. Bytes whose checksum or place is wrong are never
-//! returned as data. Damage that is proven to lie below what was synced is never cut off: the log
-//! refuses to open. After a failed sync nothing is ever reported durable again.
+//! **Invariants.**
+//! - Data that `finish_sync` has reported as durable survives every crash.
+//! - After a crash, the log holds a prefix of the appended records.
+//! - Bytes with a wrong checksum or position are never returned as data.
+//! - If damaged data is proven to have been durable, opening fails. Such data is never dropped.
+//! - After a failed sync, nothing is reported as durable again.
 //!
-//! A log may begin later than with its first entry: [`Log::compact`] forgets what a snapshot
-//! covers, [`Log::reset`] goes on after one. Whether there is a snapshot is for the owner to know.
+//! [`Log::compact`] discards entries that a snapshot covers, and [`Log::reset`] continues the log
+//! after an installed snapshot. The caller must ensure that the snapshot exists.
 //!
-//! **Left out.** Several Raft groups in one log (the format has a place for the group's number).
+//! **Not supported:** several Raft groups in one log. The format reserves a field for a group
+//! number.
 
-mod anew;
-mod beyond;
 mod block;
-mod cache;
-mod choices;
-mod compact;
 mod disk;
 mod error;
 mod format;
-mod index;
 mod log;
-mod mem_content;
-mod mem_disk;
-mod mem_fault;
-mod mem_file;
-mod mem_names;
-mod mem_state;
-mod number;
-mod open;
 mod options;
-mod read;
-mod real_disk;
-mod recover;
-mod removal;
-mod scan;
+mod recovery;
 mod segments;
-mod snapshot_error;
-mod snapshot_file;
-mod snapshot_format;
-mod snapshot_part;
-mod snapshot_shelf;
-mod snapshot_sink;
-mod snapshot_source;
-mod snapshot_writer;
-mod sync;
-mod writer;
+mod snapshot;
 
 pub use block::{Block, BlockBuilder, Entries, Entry, EntryKind, Malformed};
-pub use choices::Choices;
+pub use disk::memory::crash::Choices;
+pub use disk::memory::fault::{Fault, Operation, OperationKind};
+pub use disk::memory::{MemDisk, MemFile, MemLock};
+pub use disk::real::{RealDisk, RealFile, RealLock};
 pub use disk::{Disk, DiskFile};
 pub use error::{CloseError, FormatError, OpenError, ReadError, SyncFailure};
-pub use format::{IDENTITY_FILE, SET_ASIDE_FILE};
-pub use log::{Log, Room, Sequence};
-pub use mem_disk::{MemDisk, MemLock};
-pub use mem_fault::{Fault, Operation, OperationKind};
-pub use mem_file::MemFile;
-pub use open::{Note, Recovered, identity, remove_blank};
+pub use format::{IDENTITY_FILE, QUARANTINE_FILE};
+pub use log::{DiskSpace, Log, Sequence};
 pub use options::{Identity, Options};
-pub use real_disk::{RealDisk, RealFile, RealLock};
-pub use snapshot_error::{SnapshotDamage, SnapshotError};
-pub use snapshot_file::{SnapshotFile, SnapshotReader};
-pub use snapshot_format::SNAPSHOT_META_BYTES_MAX;
-pub use snapshot_part::{Received, SnapshotPart};
-pub use snapshot_shelf::{FoundSnapshot, begun_snapshot, prune, snapshots, sweep_snapshots};
-pub use snapshot_sink::SnapshotSink;
-pub use snapshot_source::SnapshotSource;
-pub use snapshot_writer::SnapshotWriter;
-pub use sync::{SyncJob, Synced};
+pub use recovery::open::{Note, Recovered, identity, remove_blank};
+pub use segments::sync::{SyncJob, Synced};
+pub use snapshot::directory::{FoundSnapshot, partial_snapshot, prune, snapshots, sweep_snapshots};
+pub use snapshot::download::{Received, SnapshotDownload};
+pub use snapshot::error::{SnapshotDamage, SnapshotError};
+pub use snapshot::format::SNAPSHOT_META_BYTES_MAX;
+pub use snapshot::reader::{SnapshotFile, SnapshotReader};
+pub use snapshot::sink::SnapshotSink;
+pub use snapshot::source::SnapshotSource;
+pub use snapshot::writer::SnapshotWriter;

@@ -1,8 +1,7 @@
-//! The log as its owner sees it: append, sync, last, terms. Reading is in `read.rs`, opening in
-//! `open.rs`.
+//! The [`Log`] type: appending, syncing and closing.
 //!
-//! **Invariants.** Records get their places in the order of the appends. At most one sync job is
-//! out; only it writes. What is not durable is in the cache.
+//! **Invariants.** Records are assigned positions in append order. At most one sync job is in
+//! progress, and only that job writes. Entries that are not yet durable are always in the cache.
 
 use std::fmt;
 use std::sync::Arc;
@@ -11,84 +10,87 @@ use bytes::Bytes;
 use quorate_raft::{EntryId, HardState, Index, Term};
 
 use crate::block::Block;
-use crate::cache::Cache;
 use crate::disk::Disk;
 use crate::error::CloseError;
 use crate::format::{
     Position, RECORD_HEADER_BYTES, RecordHeader, RecordKind, SEGMENT_HEADER_BYTES, SegmentHeader,
-    hard_state_flags, record_bytes,
+    field, hard_state_flags, record_bytes, wide,
 };
-use crate::index::{Record, Records};
-use crate::number::{field, wide};
 use crate::options::{Identity, Options};
-use crate::read::Readers;
-use crate::removal::Removal;
-use crate::sync::{SyncJob, Synced};
-use crate::writer::{Pending, Shared, Writer};
+use crate::segments::Removal;
+use crate::segments::cache::Cache;
+use crate::segments::index::{Record, Records};
+use crate::segments::read::OpenSegments;
+use crate::segments::sync::{SyncJob, Synced};
+use crate::segments::writer::{Pending, Shared, Writer};
 
-/// Numbers the appends of one opened log, from 1 on. A sync makes everything up to one durable.
+/// The number of an append, starting at 1 each time the log is opened. A sync makes all appends up
+/// to some sequence durable.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Sequence(u64);
 
 impl Sequence {
-    /// Before the first append.
+    /// The sequence before the first append.
     pub const ZERO: Self = Self(0);
 
     pub(crate) const fn next(self) -> Self {
         Self(self.0 + 1)
     }
 
-    /// The plain number.
+    /// Returns the sequence as an integer.
     #[must_use]
     pub const fn value(self) -> u64 {
         self.0
     }
 }
 
-/// Whether there is space for proposals.
+/// The availability of disk space for proposals.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Room {
-    /// There is.
+pub enum DiskSpace {
+    /// Proposals can be accepted.
     Enough,
-    /// The disk or the quota is full. What is left is for terms and votes, and for entries as long
-    /// as [`Log::has_room_for`] them.
+    /// The disk or the quota is full. The remaining reserve is for terms, votes, and entries that
+    /// [`Log::has_space_for`] accepts.
     Full,
 }
 
-/// Only terms and votes may use this part of the reserve: a quarter.
+/// The divisor for the part of the reserve that only terms and votes may use.
 const VOTES_SHARE: u64 = 4;
 
-/// A durable log over a disk; see the crate's documentation.
+/// A durable Raft log; see the crate documentation.
+///
+/// Further methods are in `recovery/open.rs`, `recovery/quarantine.rs`, `segments/read.rs` and
+/// `segments/compact.rs`.
 pub struct Log<D: Disk> {
-    pub(crate) readers: Readers<D>,
+    pub(crate) open_segments: OpenSegments<D>,
     pub(crate) records: Records,
     pub(crate) cache: Cache,
     hard_state: HardState,
     identity: Identity,
     options: Options,
-    /// Which opening of this log this is.
+    /// The current incarnation, which increases each time the log is opened.
     incarnation: u32,
-    /// Where the next record goes.
+    /// The position of the next record.
     tail: Position,
-    /// The bytes that records have taken since the log was opened.
-    placed: u64,
+    /// The disk space consumed since the log was opened.
+    consumed: u64,
     pending: Vec<Pending>,
     pub(crate) appended: Sequence,
     durable: Sequence,
-    /// Everything before this place is durable.
+    /// The end of the durable records.
     pub(crate) durable_end: Position,
-    /// The first segment that is there, as of the last job that succeeded.
+    /// The oldest segment on disk after the last successful job.
     pub(crate) oldest: u32,
-    /// The next job is to remove segments.
-    pub(crate) removal_waits: bool,
-    /// What writes; gone while a job is out.
+    /// True if the next job must remove compacted segments.
+    pub(crate) is_removal_pending: bool,
+    /// The writer, or `None` while a sync job owns it.
     writer: Option<Box<Writer<D>>>,
     shared: Arc<Shared>,
 }
 
-/// What recovery found and the log goes on from.
+/// The state of a log that was just created or recovered.
 #[derive(Debug)]
-pub(crate) struct Foundation {
+pub(crate) struct InitialState {
     pub(crate) records: Records,
     pub(crate) hard_state: HardState,
     pub(crate) incarnation: u32,
@@ -99,102 +101,108 @@ impl<D: Disk> Log<D> {
     pub(crate) fn new(
         identity: Identity,
         options: Options,
-        foundation: Foundation,
+        initial: InitialState,
         mut writer: Writer<D>,
     ) -> Self {
-        let oldest = foundation.records.first_segment();
+        let oldest = initial.records.first_segment();
         writer.removal = Removal::new(oldest);
         Self {
-            readers: Readers::new(writer.disk().clone()),
-            records: foundation.records,
+            open_segments: OpenSegments::new(writer.disk().clone()),
+            records: initial.records,
             cache: Cache::new(options.cache_bytes),
-            hard_state: foundation.hard_state,
+            hard_state: initial.hard_state,
             identity,
             options,
-            incarnation: foundation.incarnation,
-            tail: foundation.tail,
-            placed: 0,
+            incarnation: initial.incarnation,
+            tail: initial.tail,
+            consumed: 0,
             pending: Vec::new(),
             appended: Sequence::ZERO,
             durable: Sequence::ZERO,
-            durable_end: foundation.tail,
+            durable_end: initial.tail,
             oldest,
-            removal_waits: false,
+            is_removal_pending: false,
             shared: writer.shared(),
             writer: Some(Box::new(writer)),
         }
     }
 
-    /// The last entry, durable or not; [`Self::base`] in a log without any.
+    /// Returns the last entry, durable or not, or [`Self::base`] if the log is empty.
     #[must_use]
     pub fn last(&self) -> EntryId {
         self.records.last()
     }
 
-    /// The term of the entry at `index`, that of [`Self::base`] included: none beyond the last, and
-    /// none before the base, where it is not known any more.
+    /// Returns the term of the entry at `index`, or `None` before [`Self::base`] or after the last
+    /// entry.
     #[must_use]
     pub fn term_at(&self, index: Index) -> Option<Term> {
         self.records.term_at(index)
     }
 
-    /// The latest term and vote, durable or not.
+    /// Returns the latest term and vote, durable or not.
     #[must_use]
     pub const fn hard_state(&self) -> HardState {
         self.hard_state
     }
 
-    /// The latest append.
+    /// Returns the sequence of the latest append.
     #[must_use]
     pub const fn appended(&self) -> Sequence {
         self.appended
     }
 
-    /// The append up to which everything is durable.
+    /// Returns the sequence up to which all appends are durable.
     #[must_use]
     pub const fn durable(&self) -> Sequence {
         self.durable
     }
 
-    /// Whether there is space for proposals: as of the latest job that ran, less what was appended
-    /// since.
+    /// Returns whether there is disk space for proposals. The result reflects the latest job and
+    /// all appends since.
     #[must_use]
-    pub fn room(&self) -> Room {
+    pub fn disk_space(&self) -> DiskSpace {
         let reserve = self.options.reserve_bytes;
-        if self.shared.is_full(self.placed + reserve) { Room::Full } else { Room::Enough }
+        if self.shared.is_full(self.consumed + reserve) {
+            DiskSpace::Full
+        } else {
+            DiskSpace::Enough
+        }
     }
 
-    /// Returns whether a full disk keeps enough space for terms and votes if these blocks are
-    /// appended next. Always true while the disk has more space.
+    /// Returns true if appending these blocks leaves enough space for terms and votes. Always
+    /// returns true while preallocation succeeds.
     #[must_use]
-    pub fn has_room_for<'a>(&self, blocks: impl IntoIterator<Item = &'a Block>) -> bool {
-        let (mut placed, mut used) = (self.placed, self.tail.offset());
+    pub fn has_space_for<'a>(&self, blocks: impl IntoIterator<Item = &'a Block>) -> bool {
+        let (mut consumed, mut used) = (self.consumed, self.tail.offset());
         for block in blocks {
             let bytes = record_bytes(wide(block.bytes().len()));
             if self.options.segment_bytes < used + bytes {
                 // The rest of the segment stays unused.
                 let header = wide(SEGMENT_HEADER_BYTES);
-                placed += self.options.segment_bytes.saturating_sub(used) + header;
+                consumed += self.options.segment_bytes.saturating_sub(used) + header;
                 used = header;
             }
-            (placed, used) = (placed + bytes, used + bytes);
+            (consumed, used) = (consumed + bytes, used + bytes);
         }
-        !self.shared.is_full(placed + self.options.reserve_bytes / VOTES_SHARE)
+        !self.shared.is_full(consumed + self.options.reserve_bytes / VOTES_SHARE)
     }
 
-    /// Whether a write or a sync failed for good: the member must stop.
+    /// Returns true if a write or a sync has failed permanently. The member must then stop.
     #[must_use]
     pub fn is_stopped(&self) -> bool {
         self.shared.is_stopped()
     }
 
-    /// Adds a term and vote and blocks, in this order; each block replaces whatever is at its first
-    /// index and beyond. Visible at once; durable once [`Self::finish_sync`] says so. Never touches
-    /// the disk.
+    /// Appends the hard state, then the blocks. Each block replaces all entries at or after its
+    /// first index.
+    ///
+    /// This call does no I/O. The change is visible immediately, and durable once
+    /// [`Self::finish_sync`] reports it.
     ///
     /// # Panics
-    /// If the term falls, or a block leaves a gap, or replaces [`Self::base`], or its term is below
-    /// that of the entry before it: a bug of the caller.
+    /// If the term of the hard state or of the entries decreases, or if a block leaves a gap or
+    /// replaces [`Self::base`].
     pub fn append<'a>(
         &mut self,
         hard_state: Option<HardState>,
@@ -210,28 +218,28 @@ impl<D: Disk> Log<D> {
         self.appended
     }
 
-    /// Everything that waits, as one job; none if nothing waits or a job is out. What
-    /// [`Self::compact`] gave up waits, too.
+    /// Returns a job with all pending writes and segment removals. Returns `None` if nothing is
+    /// pending or a job is in progress.
     pub fn begin_sync(&mut self) -> Option<SyncJob<D>> {
-        if self.pending.is_empty() && !self.removal_waits { None } else { self.job() }
+        if self.pending.is_empty() && !self.is_removal_pending { None } else { self.job() }
     }
 
-    /// A job that writes nothing but tries again to get space, while [`Self::room`] is
-    /// [`Room::Full`] and no job is out.
+    /// Returns a job that only retries preallocation. Returns `None` unless the disk is
+    /// [`DiskSpace::Full`], no write is pending and no job is in progress.
     pub fn begin_allocate(&mut self) -> Option<SyncJob<D>> {
-        match self.room() {
-            Room::Full if self.pending.is_empty() => self.job(),
-            Room::Full | Room::Enough => None,
+        match self.disk_space() {
+            DiskSpace::Full if self.pending.is_empty() => self.job(),
+            DiskSpace::Full | DiskSpace::Enough => None,
         }
     }
 
-    /// Takes note that a job succeeded. Everything up to the returned append is durable.
+    /// Records that a job succeeded. Returns the sequence up to which all appends are durable.
     pub fn finish_sync(&mut self, synced: Synced<D>) -> Sequence {
         let Synced { writer, sequence, end } = synced;
         self.oldest = writer.removal.oldest();
-        self.removal_waits &= self.oldest < self.records.first_segment();
-        assert!(self.writer.is_none(), "a job succeeded that was never out");
-        assert!(self.durable <= sequence, "durability goes backwards");
+        self.is_removal_pending &= self.oldest < self.records.first_segment();
+        assert!(self.writer.is_none(), "no sync job is in progress");
+        assert!(self.durable <= sequence, "the durable sequence must not decrease");
         assert!(sequence <= self.appended, "more is durable than was appended");
         self.writer = Some(writer);
         self.durable = sequence;
@@ -240,26 +248,26 @@ impl<D: Disk> Log<D> {
         self.durable
     }
 
-    /// Makes everything durable, the proof of it included, so that damage to the last record cannot
-    /// be taken for a torn write. A log that is just dropped opens again as well.
+    /// Syncs and seals the log, so that later damage to the last record is not mistaken for a torn
+    /// write. A log that is simply dropped can also be opened again.
     pub fn close(mut self) -> Result<(), CloseError> {
         if self.is_stopped() {
             return Err(CloseError::Stopped);
         }
         if self.writer.is_none() {
-            return Err(CloseError::JobUnderWay);
+            return Err(CloseError::JobInProgress);
         }
         if let Some(job) = self.begin_sync() {
             let synced = job.run().map_err(|failure| failure.into_close())?;
             self.finish_sync(synced);
         }
         let marker = self.marker();
-        let writer = self.writer.as_mut().ok_or(CloseError::JobUnderWay)?;
+        let writer = self.writer.as_mut().ok_or(CloseError::JobInProgress)?;
         writer.seal(marker)
     }
 
     fn append_hard_state(&mut self, state: HardState) {
-        assert!(self.hard_state.term <= state.term, "a term never falls");
+        assert!(self.hard_state.term <= state.term, "the term must not decrease");
         let vote = state.vote.unwrap_or_default();
         let body = match vote.directory() {
             0 => Bytes::new(),
@@ -272,15 +280,15 @@ impl<D: Disk> Log<D> {
             term: state.term.value(),
             ..self.blank_header(RecordKind::HardState)
         };
-        let position = self.make_room(header.bytes());
-        self.place(header, position, body);
+        let position = self.next_position(header.bytes());
+        self.push_record(header, position, body);
         self.hard_state = state;
     }
 
     fn append_block(&mut self, block: Block) {
         assert!(self.records.accepts(block.first(), block.term()), "a block leaves a gap");
         let body_bytes = field(block.bytes().len());
-        let position = self.make_room(record_bytes(u64::from(body_bytes)));
+        let position = self.next_position(record_bytes(u64::from(body_bytes)));
         let header = RecordHeader {
             body_bytes,
             count: block.count(),
@@ -288,7 +296,7 @@ impl<D: Disk> Log<D> {
             term: block.term().value(),
             ..self.blank_header(RecordKind::Block)
         };
-        self.place(header, position, block.bytes().clone());
+        self.push_record(header, position, block.bytes().clone());
         self.records.push(Record {
             first: block.first(),
             term: block.term(),
@@ -301,27 +309,28 @@ impl<D: Disk> Log<D> {
         self.cache.shrink(self.durable);
     }
 
-    /// Adds the record that begins this incarnation.
+    /// Appends the first record of this incarnation.
     pub(crate) fn append_opened(&mut self) {
         let header = self.blank_header(RecordKind::Opened);
-        self.place_record(header);
+        self.append_header(header);
     }
 
-    /// Adds a record without a body, and says where it is.
-    pub(crate) fn place_record(&mut self, header: RecordHeader) -> Position {
-        let position = self.make_room(wide(RECORD_HEADER_BYTES));
-        self.place(header, position, Bytes::new());
+    /// Appends a record without a body and returns its position.
+    pub(crate) fn append_header(&mut self, header: RecordHeader) -> Position {
+        let position = self.next_position(wide(RECORD_HEADER_BYTES));
+        self.push_record(header, position, Bytes::new());
         position
     }
 
-    fn place(&mut self, header: RecordHeader, position: Position, body: Bytes) {
+    fn push_record(&mut self, header: RecordHeader, position: Position, body: Bytes) {
         self.pending.push(Pending::Record { header: RecordHeader { position, ..header }, body });
         self.tail = position.plus(header.bytes());
-        self.placed += header.bytes();
+        self.consumed += header.bytes();
     }
 
-    /// The place of a record of `bytes`; begins a segment where the current one is used up.
-    fn make_room(&mut self, bytes: u64) -> Position {
+    /// Returns the position for a record of size `bytes`. Starts a new segment if the record does
+    /// not fit.
+    fn next_position(&mut self, bytes: u64) -> Position {
         let used = self.tail.offset();
         let begun = used > wide(SEGMENT_HEADER_BYTES);
         if used == 0 || (begun && used + bytes > self.options.segment_bytes) {
@@ -345,12 +354,12 @@ impl<D: Disk> Log<D> {
             synced: Position::ZERO,
             last: self.records.last(),
             hard_state: self.hard_state,
-            is_forgetful: false,
+            is_rejoining: false,
         }));
         self.records.begin_segment(number);
-        // What is left of the segment before is of no use any more.
+        // The rest of the previous segment stays unused.
         let left = self.options.segment_bytes.saturating_sub(previous_end.offset());
-        self.placed += left + wide(SEGMENT_HEADER_BYTES);
+        self.consumed += left + wide(SEGMENT_HEADER_BYTES);
         self.tail = Position::new(number, field(SEGMENT_HEADER_BYTES));
     }
 
@@ -359,8 +368,8 @@ impl<D: Disk> Log<D> {
             return None;
         }
         let mut writer = self.writer.take()?;
-        writer.placed = self.placed;
-        let removes = std::mem::take(&mut self.removal_waits);
+        writer.consumed = self.consumed;
+        let removes = std::mem::take(&mut self.is_removal_pending);
         Some(SyncJob {
             writer,
             pending: std::mem::take(&mut self.pending),
@@ -371,7 +380,7 @@ impl<D: Disk> Log<D> {
         })
     }
 
-    /// The proof that everything so far is durable, to be written once it is.
+    /// Returns the marker to write once all current records are durable.
     fn marker(&self) -> RecordHeader {
         RecordHeader {
             position: self.tail,
@@ -380,7 +389,7 @@ impl<D: Disk> Log<D> {
         }
     }
 
-    /// A header without content; what is known only later is zero.
+    /// Returns a header with only the kind and the incarnation set.
     pub(crate) fn blank_header(&self, kind: RecordKind) -> RecordHeader {
         RecordHeader {
             kind,

@@ -3,12 +3,12 @@
 use std::io;
 
 use quorate_log::{
-    Choices, CloseError, Disk, Fault, Log, MemDisk, OpenError, OperationKind, Options, ReadError,
-    Room, SyncFailure, SyncJob,
+    Choices, CloseError, Disk, DiskSpace, Fault, Log, MemDisk, OpenError, OperationKind, Options,
+    ReadError, SyncFailure, SyncJob,
 };
 use quorate_raft::{EntryId, Index};
 
-use crate::model::{Held, IDENTITY, SMALL, block, open, state, sync};
+use crate::model::{Contents, IDENTITY, SMALL, block, open, state, sync};
 
 /// Runs a job that must find the disk full.
 fn expect_full(job: SyncJob<MemDisk>) -> SyncJob<MemDisk> {
@@ -26,37 +26,37 @@ fn expect_full(job: SyncJob<MemDisk>) -> SyncJob<MemDisk> {
 fn a_full_disk_is_noticed_before_it_is_used_up() {
     let disk = MemDisk::new();
     let (mut log, _) = open(&disk).unwrap();
-    assert_eq!(log.room(), Room::Enough);
-    // So much that what is left at last, to the byte, is less than the reserve.
+    assert_eq!(log.disk_space(), DiskSpace::Enough);
+    // With this limit, the space left at the end is just below the reserve.
     disk.limit_space(Some(2800));
     let mut index = 1;
-    while log.room() == Room::Enough {
+    while log.disk_space() == DiskSpace::Enough {
         log.append(None, &[block(index, 1, 1, 100, index)]);
-        assert!(sync(&mut log), "proposals that were taken are written");
+        assert!(sync(&mut log), "accepted proposals are written");
         index += 1;
         assert!(index < 100, "it never became full");
     }
     assert!(index > 10);
-    // What is left serves a vote.
+    // The reserve still holds a vote.
     log.append(Some(state(2, 3)), &[]);
     assert!(sync(&mut log), "there is a reserve");
-    assert_eq!(log.room(), Room::Full);
-    // Reads go on, and so does the next process.
-    let held = Held::of(&log, u64::MAX);
+    assert_eq!(log.disk_space(), DiskSpace::Full);
+    // Reading and reopening still work.
+    let held = Contents::of(&log, u64::MAX);
     drop(log);
     let (mut log, recovered) = open(&disk).unwrap();
     assert_eq!(recovered.hard_state, state(2, 3));
-    assert_eq!(Held::of(&log, u64::MAX), held);
-    assert_eq!(log.room(), Room::Full);
-    // Nothing waits; trying again does not help until there is space.
+    assert_eq!(Contents::of(&log, u64::MAX), held);
+    assert_eq!(log.disk_space(), DiskSpace::Full);
+    // Retrying the preallocation has no effect until space is freed.
     let job = log.begin_allocate().unwrap();
-    assert!(log.begin_allocate().is_none(), "a job is out");
+    assert!(log.begin_allocate().is_none(), "a job is in progress");
     log.finish_sync(job.run().unwrap());
-    assert_eq!(log.room(), Room::Full);
+    assert_eq!(log.disk_space(), DiskSpace::Full);
     disk.limit_space(None);
     let job = log.begin_allocate().unwrap();
     log.finish_sync(job.run().unwrap());
-    assert_eq!(log.room(), Room::Enough);
+    assert_eq!(log.disk_space(), DiskSpace::Enough);
     assert!(log.begin_allocate().is_none());
 }
 
@@ -68,23 +68,22 @@ fn entries_leave_space_for_a_vote_on_a_full_disk() {
         disk.limit_space(Some(space));
         for index in 1.. {
             let next = block(index, 1, 1, 20, index);
-            if !log.has_room_for([&next]) {
+            if !log.has_space_for([&next]) {
                 break;
             }
             log.append(None, [&next]);
             assert!(sync(&mut log), "{space} B of space: entry {index}");
         }
-        assert_eq!(log.room(), Room::Full, "{space} B of space");
-        // A record without a body: a quarter of the reserve is just that here.
+        assert_eq!(log.disk_space(), DiskSpace::Full, "{space} B of space");
+        // A quarter of this reserve holds exactly one record without a body.
         log.append(Some(state(2, 2)), &[]);
         assert!(sync(&mut log), "{space} B of space: a vote");
     }
 }
 
-/// Behind the last record of a segment stands its marker. It has its space before the segment is
-/// full, wherever the records of the segment end.
+/// The space for the marker after a segment's last record is always preallocated.
 #[test]
-fn what_is_taken_before_the_disk_is_full_is_written_wherever_segments_end() {
+fn accepted_entries_fit_regardless_of_segment_boundaries() {
     for first in (4..200).step_by(4) {
         for space in (1000..4000).step_by(333) {
             let disk = MemDisk::new();
@@ -93,7 +92,7 @@ fn what_is_taken_before_the_disk_is_full_is_written_wherever_segments_end() {
             assert!(sync(&mut log), "there is space");
             disk.limit_space(Some(space));
             let mut index = 2;
-            while log.room() == Room::Enough {
+            while log.disk_space() == DiskSpace::Enough {
                 log.append(None, &[block(index, 1, 1, 20, index)]);
                 assert!(sync(&mut log), "{first} B first, {space} B of space: entry {index}");
                 index += 1;
@@ -102,9 +101,9 @@ fn what_is_taken_before_the_disk_is_full_is_written_wherever_segments_end() {
     }
 }
 
-/// What was appended since the last job has taken its part of what is left.
+/// Pending appends reduce the available space.
 #[test]
-fn what_waits_is_counted_before_it_is_written() {
+fn pending_appends_consume_disk_space() {
     let mut counted = 0;
     for synced in 0.. {
         let disk = MemDisk::new();
@@ -112,21 +111,21 @@ fn what_waits_is_counted_before_it_is_written() {
         disk.limit_space(Some(0));
         for index in 1..=synced {
             log.append(None, &[block(index, 1, 1, 20, index)]);
-            assert!(sync(&mut log), "proposals that were taken are written");
+            assert!(sync(&mut log), "accepted proposals are written");
         }
-        if log.room() == Room::Full {
+        if log.disk_space() == DiskSpace::Full {
             break;
         }
         let first = synced + 1;
         let mut index = first;
-        while log.room() == Room::Enough && index < first + 30 {
+        while log.disk_space() == DiskSpace::Enough && index < first + 30 {
             log.append(None, &[block(index, 1, 1, 20, index)]);
             index += 1;
         }
-        if log.room() == Room::Full {
+        if log.disk_space() == DiskSpace::Full {
             counted += 1;
-            assert!(sync(&mut log), "nothing was taken after the reserve was reached");
-            assert_eq!(log.room(), Room::Full);
+            assert!(sync(&mut log), "nothing was accepted after the reserve was reached");
+            assert_eq!(log.disk_space(), DiskSpace::Full);
         }
     }
     assert!(counted > 1, "it was full {counted} times before anything was written");
@@ -138,7 +137,7 @@ fn a_job_that_finds_the_disk_full_runs_again() {
         let disk = MemDisk::new();
         let (mut log, _) = open(&disk).unwrap();
         disk.limit_space(Some(space));
-        // Over three segments.
+        // The job spans three segments.
         log.append(Some(state(1, 1)), &[block(1, 1, 2, 900, 1), block(3, 1, 1, 1500, 2)]);
         log.append(None, &[block(4, 1, 2, 700, 3)]);
         let job = log.begin_sync().unwrap();
@@ -150,13 +149,13 @@ fn a_job_that_finds_the_disk_full_runs_again() {
             Err(SyncFailure::Full { job, .. }) => *job,
             Err(failure @ SyncFailure::Failed { .. }) => panic!("{failure}"),
         };
-        assert_eq!(log.room(), Room::Full);
+        assert_eq!(log.disk_space(), DiskSpace::Full);
         let durable = log.durable();
-        // What comes meanwhile waits for the next job, and may replace what is on its way.
+        // Later appends wait for the next job, and may replace entries of the current one.
         log.append(Some(state(2, 0)), &[block(4, 2, 1, 30, 4)]);
         assert!(log.begin_sync().is_none());
         let job = expect_full(job);
-        // A crash now loses all of it or a part; nothing was acknowledged.
+        // A crash may now lose any of these entries, since none was acknowledged.
         let crashed = disk.crash(&mut Choices::seeded(space));
         let (early, _) = open(&crashed).unwrap();
         assert!(early.last().index <= Index::new(5));
@@ -164,11 +163,11 @@ fn a_job_that_finds_the_disk_full_runs_again() {
         disk.limit_space(None);
         log.finish_sync(job.run().unwrap());
         assert!(log.durable() > durable);
-        assert_eq!(log.room(), Room::Enough);
+        assert_eq!(log.disk_space(), DiskSpace::Enough);
         assert!(sync(&mut log));
-        let held = Held::of(&log, u64::MAX);
+        let held = Contents::of(&log, u64::MAX);
         let (log, _) = open(&disk.crash(&mut Choices::first())).unwrap();
-        assert_eq!(Held::of(&log, u64::MAX), held);
+        assert_eq!(Contents::of(&log, u64::MAX), held);
     }
 }
 
@@ -185,7 +184,7 @@ fn a_quota_is_a_full_disk_too() {
 }
 
 #[test]
-fn no_failure_of_a_write_or_sync_is_outlived() {
+fn every_io_error_of_a_job_stops_the_log() {
     use OperationKind::{Allocate, Create, SyncData, SyncDir, Write};
     for kind in [Write, SyncData, Allocate, Create, SyncDir] {
         for skip in 0.. {
@@ -204,7 +203,7 @@ fn no_failure_of_a_write_or_sync_is_outlived() {
             };
             assert!(matches!(failure, SyncFailure::Failed { .. }), "{kind:?} {skip}");
             assert!(log.is_stopped());
-            // The disk is sound again; the log takes part in nothing any more all the same.
+            // The disk works again, but the log stays stopped.
             log.append(None, &[block(1, 2, 1, 8, 3)]);
             assert!(log.begin_sync().is_none());
             assert!(log.begin_allocate().is_none());
@@ -216,8 +215,8 @@ fn no_failure_of_a_write_or_sync_is_outlived() {
 }
 
 #[test]
-fn a_sync_that_says_full_is_not_run_again() {
-    // Some file systems find out only then. What they wrote by then is unknown.
+fn a_sync_that_reports_a_full_disk_is_not_retried() {
+    // Some file systems report a full disk only at the sync. Durability is then unknown.
     for kind in [OperationKind::SyncData, OperationKind::SyncDir] {
         let disk = MemDisk::new();
         let (mut log, _) = open(&disk).unwrap();
@@ -229,7 +228,7 @@ fn a_sync_that_says_full_is_not_run_again() {
 }
 
 #[test]
-fn a_read_error_is_told_and_passes() {
+fn a_failed_read_is_reported_and_can_be_retried() {
     let (mut log, disk) = {
         let disk = MemDisk::new();
         let options = Options { cache_bytes: 0, ..SMALL };
@@ -255,7 +254,7 @@ fn creation_on_a_failing_disk_can_be_tried_again() {
             let disk = MemDisk::new();
             disk.fail(operation.kind, u64::try_from(skip).unwrap(), fault);
             match open(&disk) {
-                // Of a full disk no more is needed than there is.
+                // Creation may succeed if only an optional step ran out of space.
                 Ok(_) => assert_eq!(fault, Fault::Full, "{operation:?}"),
                 Err(OpenError::Io { .. } | OpenError::Full { .. }) => {}
                 Err(error) => panic!("{operation:?}: {error}"),
@@ -272,8 +271,8 @@ fn closing_waits_for_its_job() {
     let (mut log, _) = open(&disk).unwrap();
     log.append(None, &[block(1, 1, 1, 8, 1)]);
     let job = log.begin_sync();
-    assert!(matches!(log.close(), Err(CloseError::JobUnderWay)));
-    // As long as the job may write, nobody else may.
+    assert!(matches!(log.close(), Err(CloseError::JobInProgress)));
+    // The directory stays locked while the job can still write.
     let error = open(&disk).unwrap_err();
     assert!(matches!(error, OpenError::Locked { .. }), "{error}");
     drop(job);

@@ -1,0 +1,204 @@
+//! A damaged log is quarantined, and its replacement has a new directory id.
+
+use quorate_log::{
+    Choices, Disk, Identity, Log, MemDisk, OpenError, Recovered, identity, remove_blank,
+};
+use quorate_raft::EntryId;
+
+use crate::model::{IDENTITY, SMALL, block, open, run, state, sync, workload};
+
+/// Returns a log with several segments, the first of which is damaged.
+fn damaged() -> MemDisk {
+    let disk = MemDisk::new();
+    run(&disk, &workload());
+    let (log, _) = open(&disk).unwrap();
+    log.close().unwrap();
+    let segment = segments(&disk).remove(0);
+    assert!(disk.rot(&segment, 200, 0x40));
+    assert!(matches!(open(&disk), Err(OpenError::Damaged { .. })));
+    disk
+}
+
+fn segments(disk: &MemDisk) -> Vec<String> {
+    let mut names = disk.list().unwrap();
+    names.retain(|name| name.ends_with(".seg"));
+    names.sort();
+    names
+}
+
+/// The directory id of the replacement log.
+const NEXT: u64 = IDENTITY.directory + 1;
+
+fn quarantine_and_recreate(disk: &MemDisk) -> Result<(Log<MemDisk>, Recovered), OpenError> {
+    Log::quarantine_and_recreate(disk.clone(), IDENTITY, NEXT, SMALL)
+}
+
+/// Opens the log with the identity that the directory currently has.
+fn open_present(disk: &MemDisk) -> Result<(Log<MemDisk>, Recovered), OpenError> {
+    let present = identity(disk).unwrap().expect("there is an identity");
+    Log::open(disk.clone(), present, SMALL)
+}
+
+fn directory(disk: &MemDisk) -> u64 {
+    identity(disk).unwrap().expect("there is an identity").directory
+}
+
+fn quarantined(disk: &MemDisk) -> Vec<(String, Vec<u8>)> {
+    let names = disk.list().unwrap().into_iter().filter(|name| name.contains(".damaged-"));
+    names.map(|name| (name.clone(), disk.content(&name).unwrap())).collect()
+}
+
+#[test]
+fn an_empty_log_replaces_a_damaged_one() {
+    let disk = damaged();
+    let before: Vec<_> =
+        segments(&disk).into_iter().map(|name| disk.content(&name).unwrap()).collect();
+    assert!(before.len() > 1);
+    let (log, _) = quarantine_and_recreate(&disk).unwrap();
+    assert_eq!((log.last(), directory(&disk)), (EntryId::ZERO, NEXT));
+    let kept: Vec<_> = quarantined(&disk).into_iter().map(|(_, content)| content).collect();
+    assert!(before.iter().all(|segment| kept.contains(segment)), "all segments are kept");
+    drop(log);
+
+    // The replacement is an ordinary log.
+    let (mut log, _) = open_present(&disk).unwrap();
+    log.append(Some(state(7, 2)), &[block(1, 7, 2, 10, 1)]);
+    assert!(sync(&mut log));
+    let last = log.last();
+    drop(log);
+    let (log, recovered) = open_present(&disk.crash(&mut Choices::first())).unwrap();
+    assert_eq!((log.last(), recovered.hard_state), (last, state(7, 2)));
+}
+
+/// The member never restarts with its old id, regardless of when the crash happens.
+#[test]
+fn quarantine_resumes_after_a_crash() {
+    let disk = damaged();
+    let whole = disk.fork();
+    quarantine_and_recreate(&whole).unwrap();
+    let operations = whole.operations().len();
+    assert!(operations > 8);
+    let mut unfinished = 0;
+    for cut in 0..=u64::try_from(operations).unwrap() {
+        for seed in 0..20 {
+            let disk = disk.crash(&mut Choices::first());
+            disk.cut_power_after(cut);
+            drop(quarantine_and_recreate(&disk));
+            let crashed = disk.crash(&mut Choices::seeded(seed));
+            let opened = match open_present(&crashed) {
+                Err(OpenError::Damaged { .. }) => {
+                    unfinished += 1;
+                    quarantine_and_recreate(&crashed)
+                }
+                opened => opened,
+            };
+            let (log, _) = opened.unwrap();
+            assert_eq!((log.last(), directory(&crashed)), (EntryId::ZERO, NEXT));
+            assert!(quarantined(&crashed).len() > 1, "cut {cut}, seed {seed}: old files are kept");
+        }
+    }
+    assert!(unfinished > 20, "only {unfinished} were interrupted");
+}
+
+/// Returns a log whose last record and marker are erased. Only the seal proves the loss.
+fn damaged_at_its_end() -> MemDisk {
+    let disk = MemDisk::new();
+    let (mut log, _) = open(&disk).unwrap();
+    log.append(Some(state(2, 1)), &[block(1, 2, 3, 40, 1)]);
+    assert!(sync(&mut log));
+    log.append(None, &[block(4, 2, 1, 40, 2)]);
+    assert!(sync(&mut log));
+    log.close().unwrap();
+    let segment = segments(&disk).remove(0);
+    let mut bytes = disk.content(&segment).unwrap();
+    let end = bytes.iter().rposition(|byte| *byte != 0).unwrap();
+    // The record header and the marker have 64 bytes each, and the body has about 60.
+    bytes[end - 130..].fill(0);
+    disk.set_content(&segment, bytes);
+    assert!(matches!(open(&disk), Err(OpenError::Damaged { .. })));
+    let unsealed = disk.fork();
+    unsealed.remove("sealed").unwrap();
+    let (log, _) = open(&unsealed).unwrap();
+    assert_eq!(log.last().index.value(), 3, "without the seal the loss is not detected");
+    disk.crash(&mut Choices::first())
+}
+
+/// A process is killed during the quarantine. The next one resumes from the page cache, and then
+/// the power fails.
+#[test]
+fn an_interrupted_quarantine_never_reopens_the_damaged_log() {
+    let intact = damaged_at_its_end();
+    for (killed, cut) in (0..12).flat_map(|killed| (0..12).map(move |cut| (killed, cut))) {
+        for seed in 0..12 {
+            let disk = intact.fork();
+            disk.cut_power_after(killed);
+            drop(quarantine_and_recreate(&disk));
+            let disk = disk.fork();
+            disk.cut_power_after(cut);
+            drop(quarantine_and_recreate(&disk));
+            let crashed = disk.crash(&mut Choices::seeded(seed));
+            match open_present(&crashed) {
+                Err(OpenError::Damaged { .. }) => {}
+                Ok(_) => assert_eq!(
+                    directory(&crashed),
+                    NEXT,
+                    "killed after {killed}, cut after {cut}, seed {seed}"
+                ),
+                Err(error) => panic!("{error}"),
+            }
+        }
+    }
+}
+
+#[test]
+fn a_log_without_a_matching_identity_is_not_quarantined() {
+    let disk = damaged();
+    let other = Identity { member: IDENTITY.member + 1, ..IDENTITY };
+    let rejected = Log::quarantine_and_recreate(disk.clone(), other, NEXT, SMALL);
+    assert!(matches!(rejected, Err(OpenError::Foreign { .. })), "{rejected:?}");
+    disk.remove("identity").unwrap();
+    let rejected = quarantine_and_recreate(&disk);
+    assert!(matches!(rejected, Err(OpenError::Damaged { .. })), "{rejected:?}");
+    assert_eq!(quarantined(&disk), []);
+}
+
+#[test]
+fn only_a_blank_log_is_removed_for_another_member() {
+    let disk = MemDisk::new();
+    let (log, _) = open(&disk).unwrap();
+    log.close().unwrap();
+    assert!(remove_blank(&disk).unwrap());
+    assert_eq!(identity(&disk).unwrap(), None);
+    let other = Identity { member: IDENTITY.member + 1, ..IDENTITY };
+    let (mut log, _) = Log::open(disk.clone(), other, SMALL).unwrap();
+    log.append(Some(state(1, 1)), &[block(1, 1, 1, 10, 5)]);
+    sync(&mut log);
+    drop(log);
+    assert!(!remove_blank(&disk).unwrap(), "the log has an entry");
+    assert_eq!(identity(&disk).unwrap(), Some(other));
+}
+
+/// Version 0.1.0 flagged the hard state of a member that had lost its disk. Only the last hard
+/// state matters.
+#[test]
+fn a_log_that_may_lack_a_vote_is_rejected() {
+    for (position, is_rejected) in [(0, false), (1, true)] {
+        let disk = MemDisk::new();
+        let (mut log, _) = open(&disk).unwrap();
+        for term in [1, 2] {
+            log.append(Some(state(term, 1)), &[]);
+            assert!(sync(&mut log));
+        }
+        log.close().unwrap();
+        let segment = segments(&disk).remove(0);
+        let mut bytes = disk.content(&segment).unwrap();
+        let is_state = |at: &usize| bytes[*at..].starts_with(b"qRe\xc1") && bytes[at + 8] == 2;
+        let at = (0..bytes.len() - 64).filter(is_state).nth(position).unwrap();
+        bytes[at + 44] |= 2;
+        let crc = crc32c::crc32c(&bytes[at + 8..at + 64]);
+        bytes[at + 4..at + 8].copy_from_slice(&crc.to_le_bytes());
+        disk.set_content(&segment, bytes);
+        let opened = open(&disk);
+        assert_eq!(matches!(opened, Err(OpenError::Damaged { .. })), is_rejected, "{opened:?}");
+    }
+}
