@@ -1,4 +1,4 @@
-//! Running a command, wherever its effects are.
+//! Execution of a parsed command against a cluster.
 
 use bytes::Bytes;
 
@@ -6,79 +6,79 @@ use crate::json;
 use crate::parse::Command;
 use crate::verb;
 
-/// Where commands take effect. Each call is one request to a cluster.
+/// The backend that executes commands. Each method sends one request to a cluster.
 pub trait Target {
-    /// Why there is no answer.
+    /// The error of a request that failed.
     type Error;
 
     /// Stores a value.
     fn set(&self, key: &str, value: &str) -> impl Future<Output = Result<(), Self::Error>> + Send;
 
-    /// Reads a value; none if there is no such key.
+    /// Returns the value of a key, or `None` if the key does not exist.
     fn get(&self, key: &str) -> impl Future<Output = Result<Option<Bytes>, Self::Error>> + Send;
 
-    /// Removes a key. Whether there was one.
+    /// Deletes a key. Returns false if the key did not exist.
     fn delete(&self, key: &str) -> impl Future<Output = Result<bool, Self::Error>> + Send;
 
-    /// Makes a topic. Whether there was none.
+    /// Creates a topic. Returns false if the topic already exists.
     fn create(&self, topic: &str) -> impl Future<Output = Result<bool, Self::Error>> + Send;
 
-    /// Adds a message to a topic. Whether there is such a topic.
+    /// Appends a message to a topic. Returns false if the topic does not exist.
     fn append(
         &self,
         topic: &str,
         message: Bytes,
     ) -> impl Future<Output = Result<bool, Self::Error>> + Send;
 
-    /// Takes the oldest message of a topic; none if there is none, or no such topic.
+    /// Removes and returns the oldest message. Returns `None` if the topic is empty or missing.
     fn pop(&self, topic: &str) -> impl Future<Output = Result<Option<Bytes>, Self::Error>> + Send;
 }
 
-/// What a command came to.
+/// The result of a command.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Outcome {
-    /// It is done.
+    /// The command succeeded without output.
     Done,
-    /// This is the answer.
+    /// The command succeeded with this output.
     Text(String),
-    /// The state is not such that it can be done.
+    /// The command failed because of the stored data.
     Failed(Failure),
 }
 
-/// Why a command that was understood did nothing, or has nothing to show.
+/// The reason why a valid command failed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Failure {
-    /// There is no such key.
+    /// The key does not exist.
     #[error("there is no key {key:?}")]
     NoKey {
-        /// Which.
+        /// The requested key.
         key: String,
     },
-    /// There is no such topic.
+    /// The topic does not exist.
     #[error("there is no topic {topic:?}; make it with CREATE")]
     NoTopic {
-        /// Which.
+        /// The requested topic.
         topic: String,
     },
-    /// There is nothing to take.
+    /// The topic is empty or does not exist.
     #[error("there is no message in topic {topic:?}")]
     NoMessage {
-        /// In which.
+        /// The requested topic.
         topic: String,
     },
-    /// There is such a topic.
+    /// The topic already exists.
     #[error("there is a topic {topic:?} already")]
     TopicExists {
-        /// Which.
+        /// The requested topic.
         topic: String,
     },
-    /// The value is no text; nothing was changed.
+    /// The value is not valid UTF-8.
     #[error(
         "the value of {key:?} is no text; read it with `quorate get`, or over HTTP with \
          GET /kv/KEY?encoding=base64"
     )]
     NotText {
-        /// Of which key.
+        /// The requested key.
         key: String,
     },
 }
@@ -86,7 +86,7 @@ pub enum Failure {
 /// Runs a command.
 ///
 /// # Errors
-/// As its target has.
+/// Returns the target's error if the request fails.
 pub async fn execute<T: Target + Sync>(command: &Command, target: &T) -> Result<Outcome, T::Error> {
     Ok(match command {
         Command::Set { key, value } => {

@@ -1,15 +1,15 @@
-//! How JSON is stored, and how what is stored is shown as JSON.
+//! Conversion between JSON and stored bytes.
 //!
-//! **Values of keys** share their bytes with etcd's clients, so there is no place for a mark that
-//! says "this was JSON". A JSON string is stored as its text, without quotes; any other value as
-//! its JSON text, untouched ([`stored`]). What is shown ([`shown`]) goes the way back where that is
-//! possible: bytes that are the whole text of a JSON value other than a string are that value, all
-//! else is a string. So `7`, `[1, 2.50]` and `"blue"` come back as they went in. A string that
-//! reads like such a value comes back as the value: `"7"` and `7` are the same bytes. Whoever needs
-//! the string asks for text.
+//! **Values of keys** are shared with etcd's clients, so they cannot carry a type marker. A JSON
+//! string is stored without its quotes, and any other value as its unchanged JSON text
+//! ([`stored`]). On reading ([`shown`]), bytes that form exactly one non-string JSON value are
+//! returned as that value. Any other text is returned as a string.
 //!
-//! **Messages** are ours alone: the JSON text is stored as it came, quotes and all, and comes back
-//! to the byte. Bytes that other ways have brought in, and that are no JSON, are shown as text.
+//! So `7`, `[1, 2.50]` and `"blue"` survive a round trip. But `"7"` and `7` are stored as the same
+//! bytes, and both are returned as `7`. A client that needs the string requests the text encoding.
+//!
+//! **Messages** are not part of etcd's API. Their JSON text is stored and returned byte for byte,
+//! including quotes. A message that is not JSON, such as one appended over gRPC, is shown as text.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -19,27 +19,27 @@ use serde::Deserialize;
 use serde::de::{Deserializer, MapAccess, Visitor};
 use serde_json::value::RawValue;
 
-/// Why JSON is not what can be stored.
+/// An error for JSON that cannot be stored.
 #[derive(Debug, thiserror::Error)]
 pub enum JsonError {
-    /// It is none, or of another kind.
+    /// The input is not JSON, or has the wrong type.
     #[error(transparent)]
     Syntax(#[from] serde_json::Error),
-    /// There is nothing to store.
+    /// The object is empty.
     #[error("the object has no pairs")]
     NoPairs,
-    /// A key has no letters.
+    /// A key is the empty string.
     #[error("a key is empty")]
     EmptyKey,
-    /// Which of the two values is meant?
+    /// A key appears more than once.
     #[error("the key {0:?} stands in it twice")]
     Twice(String),
 }
 
-/// The pairs of a JSON object in their order, to have their values [`stored`].
+/// Returns the key-value pairs of a JSON object in order. Pass each value to [`stored`].
 ///
 /// # Errors
-/// If it is no object, or one without pairs, with an empty key, or with a key twice.
+/// Fails if the input is not an object, is empty, or has an empty or duplicate key.
 pub fn pairs(json: &[u8]) -> Result<Vec<(String, Box<RawValue>)>, JsonError> {
     let Object(pairs) = serde_json::from_slice(json)?;
     if pairs.is_empty() {
@@ -57,10 +57,10 @@ pub fn pairs(json: &[u8]) -> Result<Vec<(String, Box<RawValue>)>, JsonError> {
     Ok(pairs)
 }
 
-/// What is stored of a value: of a string its text, of all else its JSON text.
+/// Returns the text to store: the content of a string, or the JSON text of any other value.
 ///
 /// # Errors
-/// If a string names half a surrogate pair, which is no text.
+/// Fails if a string contains an unpaired surrogate.
 pub fn stored(raw: &RawValue) -> Result<String, JsonError> {
     let text = raw.get();
     match text.starts_with('"') {
@@ -69,18 +69,18 @@ pub fn stored(raw: &RawValue) -> Result<String, JsonError> {
     }
 }
 
-/// Stored bytes, as JSON shows them.
+/// The JSON representation of stored bytes.
 #[derive(Clone, Copy, Debug)]
 pub enum Shown<'a> {
-    /// The text of a value that is no string.
+    /// A JSON value, to be output unchanged.
     Value(&'a RawValue),
     /// A string.
     Text(&'a str),
-    /// Not UTF-8: JSON cannot show it as it is.
+    /// Bytes that are not UTF-8, which JSON cannot represent directly.
     Binary,
 }
 
-/// How the value of a key is shown.
+/// Returns the JSON representation of a key's value.
 #[must_use]
 pub fn shown(bytes: &[u8]) -> Shown<'_> {
     let Ok(text) = std::str::from_utf8(bytes) else { return Shown::Binary };
@@ -90,22 +90,22 @@ pub fn shown(bytes: &[u8]) -> Shown<'_> {
     }
 }
 
-/// How a message is shown: any JSON is itself.
+/// Returns the JSON representation of a message. Valid JSON is returned unchanged.
 #[must_use]
 pub fn shown_message(bytes: &[u8]) -> Shown<'_> {
     let Ok(text) = std::str::from_utf8(bytes) else { return Shown::Binary };
     whole(text).map_or(Shown::Text(text), Shown::Value)
 }
 
-/// The message that a text is.
+/// Encodes text as a message that holds a JSON string.
 #[must_use]
 pub fn message_of_text(text: &str) -> Bytes {
     let json = serde_json::to_vec(text).expect("a text is JSON");
     json.into()
 }
 
-/// The text that a message is: of a string its own, of all else the bytes. What is not UTF-8 in
-/// them is replaced; a message that was taken must be shown somehow.
+/// Returns a message as text: the content of a JSON string, or else the raw bytes. Invalid UTF-8 is
+/// replaced, because an error would lose a message that is already consumed.
 #[must_use]
 pub fn text_of_message(message: &[u8]) -> String {
     match serde_json::from_slice(message) {
@@ -114,13 +114,13 @@ pub fn text_of_message(message: &[u8]) -> String {
     }
 }
 
-/// The value whose JSON text is all of `text`, without white space around it.
+/// Parses `text` if it is exactly one JSON value, without surrounding whitespace.
 fn whole(text: &str) -> Option<&RawValue> {
     let raw: &RawValue = serde_json::from_str(text).ok()?;
     (raw.get().len() == text.len()).then_some(raw)
 }
 
-/// An object with its pairs in order, none lost, its values untouched.
+/// A JSON object that preserves key order, duplicate keys and the raw text of values.
 struct Object(Vec<(String, Box<RawValue>)>);
 
 impl<'de> Deserialize<'de> for Object {
@@ -153,7 +153,6 @@ mod tests {
 
     use super::*;
 
-    /// What is shown of a stored text, as JSON.
     fn json(shown: Shown<'_>) -> String {
         match shown {
             Shown::Value(raw) => raw.get().to_owned(),
@@ -221,7 +220,7 @@ mod tests {
         }
     }
 
-    /// The one loss, which the documentation names.
+    /// This is the only lossy case, and it is documented.
     #[test]
     fn a_string_that_reads_like_a_value_comes_back_as_the_value() {
         for (value, back) in [("\"7\"", "7"), ("\"null\"", "null"), ("\"[1]\"", "[1]")] {
@@ -247,7 +246,7 @@ mod tests {
         assert_eq!(text_of_message(b"a\xff"), "a\u{fffd}");
     }
 
-    /// Parsing the raw text goes as deep as it likes: no stack is used for it.
+    /// Raw values are parsed without recursion.
     #[test]
     fn depth_is_no_matter() {
         let deep = format!("{}{}", "[".repeat(100_000), "]".repeat(100_000));

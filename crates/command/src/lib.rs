@@ -1,17 +1,16 @@
-//! What people type and send, wherever they do: the little language of `POST /executeCommand` and
-//! `quorate repl`, and the rule by which JSON becomes stored bytes.
+//! The command language of `POST /executeCommand` and `quorate repl`, and the conversion between
+//! JSON and stored bytes.
 //!
-//! - [`Command`] is a line of the language, parsed. [`execute`] runs one against a [`Target`]: the
-//!   server's is the member itself, the command line's is a client.
-//! - [`json`] says how a JSON value is stored under a key and what is shown of it, and the same for
-//!   messages.
+//! - [`Command`] is a parsed line. [`execute()`] runs it against a [`Target`]: the local member in
+//!   the server, or a client in the CLI.
+//! - [`json`] converts values and messages to and from JSON.
 //!
-//! What must hold:
-//! - One language and one rule: a line means the same over HTTP and in a terminal, and
-//!   `quorate put --json` stores what `PUT /kv` stores.
-//! - Whatever the text, parsing ends in a command or in an error that says what to write.
+//! Invariants:
+//! - A line has the same meaning over HTTP and in a terminal. `quorate put --json` and `PUT /kv`
+//!   store the same bytes.
+//! - Parsing any input returns either a command or an error that explains the correct syntax.
 //!
-//! Left out: where the commands go, and how answers look on the wire.
+//! Transport and response formats are left to the callers.
 
 mod execute;
 pub mod json;

@@ -1,99 +1,103 @@
-//! From a line to a command.
+//! The parser of the command language.
+//!
+//! Whitespace separates words. Single quotes preserve their content literally. Double quotes also
+//! recognize the escapes `\"`, `\\`, `\n`, `\r` and `\t`. As in a shell, quotes may begin in the
+//! middle of a word, and an empty pair of quotes is an empty word.
 
 use std::str::FromStr;
 
 use crate::verb::Verb;
 use crate::words::words;
 
-/// A line of the language. Keys and topics are not empty.
+/// A parsed command. Keys and topic names are never empty.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Command {
     /// `SET KEY VALUE`
     Set {
-        /// Under which key.
+        /// The key to set.
         key: String,
-        /// What.
+        /// The value to store.
         value: String,
     },
     /// `GET KEY`
     Get {
-        /// Which.
+        /// The key to read.
         key: String,
     },
     /// `DEL KEY`
     Del {
-        /// Which.
+        /// The key to delete.
         key: String,
     },
     /// `CREATE TOPIC`
     Create {
-        /// Its name.
+        /// The topic to create.
         topic: String,
     },
     /// `APPEND TOPIC MESSAGE`
     Append {
-        /// To which.
+        /// The topic to append to.
         topic: String,
-        /// What.
+        /// The message to append.
         message: String,
     },
     /// `POP TOPIC`
     Pop {
-        /// Of which.
+        /// The topic to consume from.
         topic: String,
     },
     /// `HELP [COMMAND]`
     Help {
-        /// Of one command only.
+        /// The command to describe, or `None` for all commands.
         about: Option<Verb>,
     },
 }
 
-/// What is wrong with a line.
+/// A syntax error in a command line.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ParseError {
-    /// There is nothing in it.
+    /// The line is blank.
     #[error("the line has no command; type HELP for a list")]
     Empty,
-    /// It begins with something else than a verb.
+    /// The command name is unknown.
     #[error("unknown command {word:?}; type HELP for a list")]
     Unknown {
-        /// With this.
+        /// The unknown name.
         word: String,
     },
-    /// There is too little or too much behind the verb.
+    /// The number of arguments is wrong.
     #[error(
         "{verb} is not followed by {given} words; write {usage}, with quotes around what has \
          spaces",
         usage = verb.usage()
     )]
     Arguments {
-        /// The verb.
+        /// The command.
         verb: Verb,
-        /// So many words stand behind it.
+        /// The number of arguments found.
         given: usize,
     },
     /// A key or a topic is empty.
     #[error("the {what} is empty; write {usage}", usage = verb.usage())]
     EmptyName {
-        /// Of this command.
+        /// The command.
         verb: Verb,
-        /// A key or a topic.
+        /// The kind of argument: `"key"` or `"topic"`.
         what: &'static str,
     },
-    /// A quotation has no end.
+    /// A closing quote is missing.
     #[error("a quotation is not closed; end it with {quote}")]
     Unclosed {
-        /// What ends it.
+        /// The missing quote character.
         quote: char,
     },
-    /// A backslash in double quotes has no meaning.
+    /// A double-quoted string contains an unknown escape sequence.
     #[error(
         "\\{found} means nothing; in double quotes write \\\" \\\\ \\n \\r or \\t, or use single \
          quotes"
     )]
     Escape {
-        /// What stands behind the backslash.
+        /// The character after the backslash.
         found: char,
     },
 }

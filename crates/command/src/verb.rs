@@ -1,8 +1,8 @@
-//! The verbs: what they are called, what stands behind them, what they do.
+//! The names, usage and help texts of the commands.
 
 use std::fmt::{self, Write as _};
 
-/// What a line of the language begins with.
+/// The first word of a command.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Verb {
     /// Stores a value.
@@ -11,27 +11,27 @@ pub enum Verb {
     Get,
     /// Removes a key.
     Del,
-    /// Makes a topic.
+    /// Creates a topic.
     Create,
     /// Adds a message to a topic.
     Append,
-    /// Takes the oldest message of a topic.
+    /// Removes and returns the oldest message of a topic.
     Pop,
-    /// Says what there is.
+    /// Describes the commands.
     Help,
 }
 
 impl Verb {
-    /// All there are, as `HELP` lists them.
+    /// All verbs, in the order in which `HELP` lists them.
     pub const ALL: [Self; 7] =
         [Self::Set, Self::Get, Self::Del, Self::Create, Self::Append, Self::Pop, Self::Help];
 
-    /// The verb with this name, in whatever case.
+    /// Returns the verb with this name, ignoring case.
     pub(crate) fn named(name: &str) -> Option<Self> {
         Self::ALL.into_iter().find(|verb| verb.name().eq_ignore_ascii_case(name))
     }
 
-    /// Its name.
+    /// Returns the name in upper case.
     #[must_use]
     pub const fn name(self) -> &'static str {
         match self {
@@ -45,7 +45,7 @@ impl Verb {
         }
     }
 
-    /// How a line with it is written.
+    /// Returns the syntax of the command.
     #[must_use]
     pub const fn usage(self) -> &'static str {
         match self {
@@ -59,7 +59,7 @@ impl Verb {
         }
     }
 
-    /// What it does, in a line.
+    /// Returns a one-line description.
     #[must_use]
     pub const fn about(self) -> &'static str {
         match self {
@@ -80,7 +80,7 @@ impl fmt::Display for Verb {
     }
 }
 
-/// The text of `HELP`, of one command or of all.
+/// Returns the help text for one command, or for all commands.
 #[must_use]
 pub fn help(about: Option<Verb>) -> String {
     if let Some(verb) = about {

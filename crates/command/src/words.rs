@@ -9,7 +9,7 @@ use std::str::Chars;
 
 use crate::parse::ParseError;
 
-/// The words of a line.
+/// Splits a line into words.
 pub(crate) fn words(line: &str) -> Result<Vec<String>, ParseError> {
     let mut left = line.chars().peekable();
     let mut words = Vec::new();
@@ -22,7 +22,7 @@ pub(crate) fn words(line: &str) -> Result<Vec<String>, ParseError> {
     }
 }
 
-/// The word that begins here.
+/// Reads the next word.
 fn word(left: &mut Peekable<Chars<'_>>) -> Result<String, ParseError> {
     let mut word = String::new();
     while let Some(c) = left.next_if(|c| !c.is_whitespace()) {

@@ -1,12 +1,12 @@
-//! Who waits for messages, topic by topic.
+//! Clients that are blocked on an empty topic.
 //!
-//! A wait is a [`Ticket`]. A message that arrives wakes the ticket that waits longest, several
-//! messages so many. Whoever is woken proposes to take; on the way another may be faster, at this
-//! member or another, and then the wait goes on.
+//! Each blocked request holds a [`Waiter`]. Each appended message wakes the oldest waiter of its
+//! topic, which then proposes a take. If a consumer on any member is faster, the request waits
+//! again.
 //!
-//! **Invariant:** no message stays while somebody sleeps who could have it. So a ticket is drawn
-//! *before* the take is proposed that finds nothing, and a ticket that was woken and whose owner
-//! goes away without having asked wakes the next one.
+//! **Invariant:** no request sleeps while a message is available for it. A request therefore
+//! registers *before* it proposes a take. If a woken waiter is dropped before its take completes,
+//! it wakes the next waiter.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -14,10 +14,10 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use quorate_queue::Watch;
 use tokio::sync::oneshot;
 
-/// Waits at a time on this member.
+/// The maximum number of concurrent waiters on this member.
 const WAITS_MAX: usize = 10_000;
 
-/// See the module.
+/// The registry of this member's waiters.
 #[derive(Debug, Default)]
 pub(crate) struct Arrivals {
     waits: Mutex<Waits>,
@@ -25,11 +25,11 @@ pub(crate) struct Arrivals {
 
 #[derive(Debug, Default)]
 struct Waits {
-    /// The number of the last ticket.
+    /// The number of the most recent waiter.
     last: u64,
-    /// Those who sleep, by ticket.
+    /// The sleeping waiters, by number.
     asleep: BTreeMap<u64, oneshot::Sender<()>>,
-    /// Their tickets, by topic.
+    /// The numbers of the sleeping waiters, by topic.
     topics: BTreeMap<String, BTreeSet<u64>>,
 }
 
@@ -44,19 +44,19 @@ impl Waits {
         self.asleep.remove(&ticket);
     }
 
-    /// Wakes whoever waits longest for a topic. False if nobody does.
+    /// Wakes the oldest waiter of a topic. Returns false if the topic has no waiters.
     fn wake(&mut self, topic: &str) -> bool {
         let first = self.topics.get(topic).and_then(|tickets| tickets.first().copied());
         let Some(ticket) = first else { return false };
         let waker = self.asleep.remove(&ticket);
         self.forget(topic, ticket);
-        // One who has just gone away passes it on.
+        // If this waiter was just dropped, wake the next one.
         waker.is_some_and(|waker| waker.send(()).is_ok() || self.wake(topic))
     }
 }
 
 impl Arrivals {
-    /// Begins to wait for a message of a topic. None if too many wait.
+    /// Registers a waiter for a topic. Returns `None` if there are too many waiters.
     pub(crate) fn ticket(self: &Arc<Self>, topic: &str) -> Option<Ticket> {
         let mut waits = self.waits();
         if waits.asleep.len() >= WAITS_MAX {
@@ -100,7 +100,7 @@ impl Watch for Arrivals {
     }
 }
 
-/// A place among those who wait.
+/// The registration of one blocked request.
 #[derive(Debug)]
 pub(crate) struct Ticket {
     arrivals: Arc<Arrivals>,
@@ -112,11 +112,11 @@ pub(crate) struct Ticket {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum State {
-    /// It waits, or was woken and its owner does not know.
+    /// The request has not seen a wake-up yet.
     Sleeps,
-    /// It was woken, and its owner has not asked since.
+    /// The request was woken, but has not completed a take since.
     Owes,
-    /// Its owner has asked.
+    /// The request completed a take after the wake-up.
     Spent,
 }
 
@@ -124,13 +124,13 @@ impl Ticket {
     /// Waits until there may be a message.
     pub(crate) async fn woken(&mut self) {
         if self.state == State::Sleeps {
-            // The other end is not lost before it has spoken: it would be a reason to look, too.
+            // The sender is never dropped without sending. If it were, a retry would be harmless.
             (&mut self.woken).await.ok();
             self.state = State::Owes;
         }
     }
 
-    /// Its owner has asked since it was woken, and was answered.
+    /// Records that a take completed after the wake-up, so that no other waiter is woken.
     pub(crate) fn spend(mut self) {
         self.state = State::Spent;
     }
@@ -197,10 +197,10 @@ mod tests {
         let arrivals = Arc::new(Arrivals::default());
         let mut tickets = three(&arrivals);
         arrivals.appended("t", 1);
-        // It does not know yet.
+        // This waiter has not seen its wake-up yet.
         drop(tickets.remove(0));
         assert_eq!(woken(&mut tickets), [true, false]);
-        // It knows and did not ask.
+        // This waiter has seen its wake-up, but has not completed a take.
         drop(tickets.remove(0));
         assert_eq!(woken(&mut tickets), [true]);
         let mut last = arrivals.ticket("t").unwrap();

@@ -1,13 +1,13 @@
-//! Calls whose `:authority` is not `host:port`.
+//! A filter for HTTP/2 requests whose `:authority` is not `host:port`.
 //!
-//! Clients of etcd send `#initially=[http://10.0.0.1:2379]`, a list of addresses, or an empty text.
-//! etcd ignores the value. The `h2` crate resets the call before any service sees it. This filter
-//! reads what a client sends before `h2` does, and removes each `:authority` that `h2` would
+//! etcd's clients send `#initially=[http://10.0.0.1:2379]`, a list of addresses, or an empty
+//! string. etcd ignores the value, but the `h2` crate resets the stream before any service sees it.
+//! This filter reads the client's bytes first, and removes each `:authority` that `h2` would
 //! reject.
 //!
-//! Header blocks are compressed with a table that both sides build alike, so the filter has to
-//! correct references into it: see [`Table`]. Frames without such a field pass unchanged, and are
-//! not copied. A header block that the filter cannot read ends the connection.
+//! Header blocks are compressed with a table that both sides maintain, so the filter must also
+//! correct references into it: see [`Table`]. Unaffected frames are not copied. A malformed header
+//! block closes the connection.
 
 use std::io;
 use std::mem;
@@ -18,15 +18,15 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 use crate::hpack::{INVALID, Table};
 
-/// The length of the text that a connection of HTTP/2 begins with.
+/// The length of the HTTP/2 connection preface.
 const PREFACE_LEN: usize = 24;
-/// The length of the head of a frame.
+/// The length of a frame header.
 const FRAME_HEAD_LEN: usize = 9;
 /// The longest payload that `h2` accepts.
 const PAYLOAD_MAX: usize = 16 * 1024;
-/// The largest header block over several frames. `h2` ends a connection with a larger one, too.
+/// The maximum size of a header block. `h2` also closes the connection for a larger one.
 const BLOCK_MAX: usize = 64 * 1024;
-/// The bytes that are read at a time while a header block is incomplete.
+/// The size of each read while a header block is incomplete.
 const READ_MAX: usize = 4 * 1024;
 
 const HEADERS: u8 = 1;
@@ -37,16 +37,16 @@ const END_HEADERS: u8 = 0x4;
 const PADDED: u8 = 0x8;
 const PRIORITY: u8 = 0x20;
 
-/// A connection of HTTP/2 without the `:authority` fields that `h2` rejects.
+/// An HTTP/2 connection without the `:authority` fields that `h2` rejects.
 #[derive(Debug)]
 pub(crate) struct AuthorityFilter<S> {
     stream: S,
     table: Table,
     /// The number of bytes before the next frame.
     passing: usize,
-    /// The beginning of a header block that has arrived in part.
+    /// The received part of an incomplete header block.
     partial: Vec<u8>,
-    /// Filtered bytes that did not arrive in the reader's buffer, and how many of them were read.
+    /// Filtered bytes for the reader, which has consumed the first `read` of them.
     filtered: Vec<u8>,
     read: usize,
 }
@@ -64,8 +64,8 @@ impl<S> AuthorityFilter<S> {
         }
     }
 
-    /// Filters bytes in place and returns how many are left. Keeps an incomplete header block for
-    /// later.
+    /// Filters `bytes` within the buffer and returns the new length. Retains an incomplete header
+    /// block for the next call.
     fn filter(&mut self, bytes: &mut [u8]) -> io::Result<usize> {
         let (mut at, mut end) = (0, bytes.len());
         while at < end {
@@ -101,14 +101,14 @@ impl<S> AuthorityFilter<S> {
     }
 }
 
-/// The next thing in the stream of a client.
+/// The next unit in a client's byte stream.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Unit {
-    /// A header block, as the length of its frames.
+    /// A complete header block, with the total length of its frames.
     Block(usize),
-    /// Part of a frame head, or part of a header block.
+    /// An incomplete frame header or header block.
     Partial,
-    /// The length of a frame without a header block, which may still have to arrive.
+    /// Any other frame, with its length. Its payload may not have arrived yet.
     Other(usize),
 }
 
@@ -129,7 +129,7 @@ impl Unit {
             let Some(next) = Frame::read(&bytes[length..]) else { return Self::Partial };
             let is_next = next.kind == CONTINUATION && next.stream == first.stream;
             if !is_next || next.payload_len() > PAYLOAD_MAX {
-                // `h2` ends the connection for this.
+                // `h2` closes the connection for this protocol error.
                 return Self::Other(length);
             }
             frame = next;
@@ -138,10 +138,10 @@ impl Unit {
     }
 }
 
-/// The head of a frame.
+/// A frame header.
 #[derive(Clone, Copy, Debug)]
 struct Frame {
-    /// The length of the frame, with its head.
+    /// The length of the frame, including the header.
     length: usize,
     kind: u8,
     flags: u8,
@@ -170,11 +170,11 @@ impl Frame {
     }
 }
 
-/// Filters the frames of a header block. Returns nothing if they stay as they are.
+/// Filters the frames of a header block. Returns `None` if they need no change.
 fn filter_block(table: &mut Table, frames: &[u8]) -> Option<Vec<u8>> {
     let first = Frame::read(frames)?;
     let payload = &frames[FRAME_HEAD_LEN..first.length];
-    // With wrong padding `h2` ends the connection.
+    // If the padding is invalid, `h2` closes the connection.
     let (priority, fragment) = fields(first.flags, payload)?;
     let filtered = if first.length == frames.len() {
         table.filter(fragment)

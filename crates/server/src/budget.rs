@@ -1,20 +1,19 @@
-//! A bound on the bytes of bodies that are in memory at a time, over all clients of a server.
+//! The memory budget for request and response bodies, shared by all clients of a server.
 //!
-//! Half-sent requests wait for the rest, answers wait for clients that are slow to read. Each is
-//! bounded by itself, and so is their number, but not the product: one careless client could have a
-//! server hold more than it has. So the bytes are counted as they come and go.
+//! Partly received requests and unread responses occupy memory. Their size and their number are
+//! both limited, but the product could still exhaust the server's memory. Their bytes are therefore
+//! charged to one budget.
 //!
-//! If there is no room, the oldest request that is still incomplete ends with
-//! [`too_many_requests`](crate::status::too_many_requests) and leaves its room to the new one. If
-//! all are complete, the new one is refused, and so is one whose answer has no room. Then a client
-//! that does not read its answers loses its connection.
+//! If the budget is exhausted, the oldest incomplete request is evicted with
+//! [`too_many_requests`](crate::grpc::error::too_many_requests). If no request is incomplete, the
+//! new request or response is rejected instead. Clients that have stopped reading are then
+//! disconnected.
 //!
-//! A body of any size passes if there is nothing else. A stream of answers counts with the part
-//! that is under way, and is refused only at its first.
+//! If the budget is unused, a body of any size is accepted. A response stream is charged for its
+//! current frame, and can be rejected only at its first frame.
 //!
-//! Left out: what the protocol itself holds for a call, bounded by connections and calls on each;
-//! and what applies and reads have in memory while they work, bounded by the largest request and
-//! answer.
+//! Protocol state is not charged: the limits on connections and streams bound it. The working
+//! memory of reads and writes is not charged either: the request and response size limits bound it.
 
 use std::collections::BTreeMap;
 use std::pin::Pin;
@@ -30,16 +29,16 @@ use tonic::Status;
 use crate::connections::CONNECTIONS;
 use crate::status;
 
-/// See the module.
+/// The memory budget of a server.
 #[derive(Debug)]
 pub(crate) struct Budget {
     bytes_max: usize,
-    /// Publishes nothing: only its sum counts.
+    /// The bytes in use. This counter synchronizes no other data.
     bytes: AtomicUsize,
     incomplete: Mutex<Incomplete>,
 }
 
-/// The requests that have arrived in part, in the order in which they were first waited for.
+/// The partly received requests, in the order in which they first had to wait for data.
 #[derive(Debug, Default)]
 struct Incomplete {
     next: u64,
@@ -52,7 +51,7 @@ impl Budget {
         Arc::new(Self { bytes_max, bytes: AtomicUsize::new(0), incomplete })
     }
 
-    /// Returns true if another request may begin. Ends incomplete ones if that helps.
+    /// Returns true if another request may begin. Evicts incomplete requests if necessary.
     pub(crate) fn has_room(&self) -> bool {
         let is_spent = || self.bytes_max <= self.bytes.load(Ordering::Relaxed);
         while is_spent() {
@@ -63,7 +62,8 @@ impl Budget {
         true
     }
 
-    /// Takes room for a number of bytes. Ends incomplete requests if there is too little.
+    /// Reserves `bytes`, evicting incomplete requests if necessary. Returns false if they do not
+    /// fit.
     fn try_take(&self, bytes: usize) -> bool {
         let take = |before: usize| {
             let after = before.checked_add(bytes)?;
@@ -86,11 +86,11 @@ impl Budget {
         assert!(bytes <= before, "nothing is given back twice");
     }
 
-    /// Ends the oldest incomplete request, if there is one. Its bytes are free at once, since its
-    /// call ends as soon as it runs.
+    /// Evicts the oldest incomplete request, and returns true if one existed. Its bytes are
+    /// released immediately, because the request fails at its next poll.
     fn end_oldest(&self) -> bool {
         let Some((_, (charge, waker))) = self.incomplete().requests.pop_first() else {
-            // Then answers take the room. It is free a little later.
+            // Responses occupy the budget. Closing stalled connections releases it soon.
             CONNECTIONS.end_stalled();
             return false;
         };
@@ -105,23 +105,23 @@ impl Budget {
     }
 }
 
-/// What a request has taken; it goes back when nobody has the request any more.
+/// The bytes that one request has reserved. They are released on drop.
 #[derive(Debug)]
 pub(crate) struct Charge {
     budget: Arc<Budget>,
     bytes: AtomicUsize,
-    /// True if the request had to make room for others.
+    /// True if the request was evicted to free memory for others.
     has_ended: AtomicBool,
 }
 
 impl Charge {
-    /// Nothing so far.
+    /// Creates an empty charge.
     pub(crate) fn new(budget: &Arc<Budget>) -> Arc<Self> {
         let (bytes, has_ended) = (AtomicUsize::new(0), AtomicBool::new(false));
         Arc::new(Self { budget: budget.clone(), bytes, has_ended })
     }
 
-    /// Takes so many more, unless that is too much.
+    /// Reserves `bytes` more. Returns false if they do not fit, or if the request was evicted.
     pub(crate) fn try_add(&self, bytes: usize) -> bool {
         let is_taken = self.budget.try_take(bytes);
         if is_taken {
@@ -130,13 +130,12 @@ impl Charge {
         is_taken && !self.has_ended()
     }
 
-    /// Takes so many more, whatever is left: of what must not be refused any more.
+    /// Reserves `bytes` more even if they exceed the budget, for a response that must be delivered.
     pub(crate) fn add(&self, bytes: usize) {
         self.budget.take(bytes);
         self.bytes.fetch_add(bytes, Ordering::Release);
     }
 
-    /// Returns true if the request had to make room for others.
     pub(crate) fn has_ended(&self) -> bool {
         self.has_ended.load(Ordering::Relaxed)
     }
@@ -148,7 +147,7 @@ impl Drop for Charge {
     }
 }
 
-/// The entry of a request among the incomplete ones, if it has one.
+/// A guard that lists a request as incomplete while it waits for data.
 #[derive(Debug)]
 pub(crate) struct Waiting {
     charge: Arc<Charge>,
@@ -160,7 +159,7 @@ impl Waiting {
         Self { charge, place: None }
     }
 
-    /// Notes that the rest of the request is waited for. Without bytes it has no room to leave.
+    /// Makes the request eligible for eviction, unless it has reserved no bytes.
     pub(crate) fn wait(&mut self, waker: &Waker) {
         if self.charge.bytes.load(Ordering::Relaxed) == 0 {
             return;
@@ -281,7 +280,7 @@ mod tests {
 
     use super::*;
 
-    /// A body of these parts.
+    /// A body that yields the given frames.
     struct Parts(VecDeque<&'static [u8]>);
 
     impl Parts {
@@ -303,7 +302,7 @@ mod tests {
         }
     }
 
-    /// The next part, or the code that stands in its place.
+    /// Returns the next data frame, or the gRPC code of the error or trailers.
     fn next<B: Body<Data = Bytes> + Unpin>(body: &mut B) -> Option<Result<Bytes, i32>>
     where
         B::Error: Into<Box<dyn std::error::Error + Send + Sync>>,

@@ -1,8 +1,8 @@
-//! etcd's Cluster service: who the members are, and changes of that. At any member: the leader is
-//! asked by the node.
+//! etcd's Cluster service, which lists and changes the membership. Any member accepts changes, and
+//! its node forwards them to the leader.
 //!
-//! A member that is added with a vote is a learner first, and gets the vote by itself when it has
-//! caught up: until then it can hold up nothing.
+//! A new voter starts as a learner and is promoted automatically once it has caught up. Until then
+//! it cannot delay commits.
 
 use std::collections::hash_map::RandomState;
 use std::hash::BuildHasher;
@@ -23,7 +23,6 @@ use crate::identity::check_url;
 use crate::member::Member;
 use crate::status;
 
-/// See the module.
 #[derive(Clone, Debug)]
 pub(crate) struct ClusterService {
     member: Arc<Member>,
@@ -34,7 +33,7 @@ impl ClusterService {
         Self { member }
     }
 
-    /// Has a change made, and waits for its end.
+    /// Requests a membership change and waits until it completes.
     async fn change(&self, change: Change) -> Result<(), Status> {
         let is_removal = matches!(change, Change::Remove { .. });
         match timeout(self.member.patience, self.member.node.change(change)).await {
@@ -43,7 +42,7 @@ impl ClusterService {
         }
     }
 
-    /// etcd's answers about members carry no revision.
+    /// Returns a response header. As in etcd, membership responses carry no revision.
     fn header(&self) -> Option<ResponseHeader> {
         Some(ResponseHeader { revision: 0, ..self.member.header(0) })
     }
@@ -109,7 +108,7 @@ impl Cluster for ClusterService {
     }
 }
 
-/// The URLs of a member as they are kept: checked, in order, each once.
+/// Validates, sorts and deduplicates a member's peer URLs.
 fn peer_urls(urls: Vec<String>) -> Result<Vec<String>, Status> {
     let mut urls: Vec<_> = urls.iter().map(|url| url.trim_end_matches('/').to_owned()).collect();
     urls.sort();
@@ -120,7 +119,7 @@ fn peer_urls(urls: Vec<String>) -> Result<Vec<String>, Status> {
     Ok(urls)
 }
 
-/// An id for a new member: of nobody, now, before or later.
+/// Returns a random non-zero id for a new member.
 fn draw_id(urls: &[String]) -> u64 {
     let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     // The keys of the standard library's hasher come from the operating system.

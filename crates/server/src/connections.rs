@@ -1,14 +1,13 @@
-//! The connections of clients: how many there may be, and which ends when there are too many.
+//! The limit on client connections, and the choice of connections to close at that limit.
 //!
-//! An open connection costs a file descriptor and some memory, and a process has a bounded number
-//! of both. Honest clients keep a connection for hours without a call, so silence alone is no
-//! reason to end one. But a connection has to bring its first call soon, and if many are open,
-//! those that have been idle for the longest time make room for new ones. Connections that never
-//! had a call go first.
+//! Each connection uses a file descriptor and some memory. Legitimate clients stay idle for hours,
+//! so there is no idle timeout. However, a new connection must send its first request soon. Near
+//! the limit, idle connections are closed: first those that were never used, then those idle the
+//! longest.
 //!
-//! A connection with a call ends only if its client does not read its answers while there is no
-//! room for those to others ([`crate::budget`]). If calls occupy nearly all slots, the last ones
-//! are for probes alone, so that a busy member is not mistaken for a dead one.
+//! A connection with an active call is closed only if its client has stopped reading and other
+//! clients need its resources ([`super::budget`]). The last few slots serve only health probes, so
+//! that a busy member is not mistaken for a dead one.
 //!
 //! There is no limit for each remote address: all clients behind a proxy or a NAT share one.
 
@@ -25,24 +24,23 @@ use rustix::process::{Resource, getrlimit};
 use tokio::sync::{Notify, Semaphore, SemaphorePermit};
 use tokio::time::{timeout, timeout_at};
 
-/// The connections at a time in this process. More wait to be accepted.
+/// The maximum number of connections in this process. Further connections wait to be accepted.
 const CONNECTIONS_MAX: u64 = 10_000;
 
-/// File descriptors kept for the log, the peers and all else, whatever clients do.
+/// The file descriptors reserved for the log, peer connections and other internal uses.
 const DESCRIPTORS_KEPT: u64 = 128;
 
 /// See [`Connections::first_call_max`].
 pub(crate) const FIRST_CALL_MAX: Duration = Duration::from_secs(10);
 
-/// The milliseconds after which a client that reads nothing of its answers loses its connection, if
-/// their memory is needed.
+/// The milliseconds without reading after which a client may be disconnected to free its resources.
 const STALL_MS_MAX: u64 = 30_000;
 
-/// The bytes of an answer that HTTP gets at a time. It holds a part that the client has no window
-/// for, and nothing counts that memory, so a part has to be small.
+/// The maximum size of a chunk passed to hyper. It must be small, because hyper buffers a chunk
+/// outside the budget while the client's flow-control window is closed.
 const PIECE_BYTES_MAX: usize = 16 * 1024;
 
-/// The pause between two searches for such clients.
+/// The minimum interval between scans for stalled clients.
 const SEARCH_PAUSE: Duration = Duration::from_secs(1);
 
 /// The connections of all members in this process, since they share its descriptors.
@@ -52,20 +50,20 @@ pub(crate) static CONNECTIONS: LazyLock<Connections> = LazyLock::new(|| {
     Connections::new(usize::try_from(slots).unwrap_or(usize::MAX), FIRST_CALL_MAX)
 });
 
-/// See the module.
+/// The table of open connections.
 #[derive(Debug)]
 pub(crate) struct Connections {
     slots: Semaphore,
-    /// The number of open connections above which idle ones end.
+    /// The number of open connections above which idle ones are closed.
     crowded: usize,
-    /// The number of open connections above which new ones are for probes alone.
+    /// The number of open connections above which new ones serve only probes.
     full: usize,
-    /// The number of idle connections that end at a time.
+    /// The number of idle connections to close at a time.
     batch: usize,
-    /// The time in which a connection has to bring its first call.
+    /// The time limit for the first call on a connection.
     first_call_max: Duration,
     open: Mutex<Open>,
-    /// The origin of [`Connection::idle_since`].
+    /// The reference point of [`Connection::idle_since`] and [`Connection::read_at`].
     epoch: Instant,
 }
 
@@ -73,9 +71,9 @@ pub(crate) struct Connections {
 struct Open {
     next: u64,
     connections: BTreeMap<u64, Arc<Connection>>,
-    /// The number of them that are about to end.
+    /// The number of connections that are closing.
     ending: usize,
-    /// The time of the last search for clients that do not read.
+    /// The time of the last scan for stalled clients.
     searched_at: Option<Instant>,
 }
 
@@ -83,19 +81,19 @@ struct Open {
 #[derive(Debug)]
 pub(crate) struct Connection {
     epoch: Instant,
-    /// The calls under way.
+    /// The number of active calls.
     calls: AtomicUsize,
     had_call: AtomicBool,
-    /// The end of the last call, or the beginning of the connection, in milliseconds.
+    /// The time when the last call ended or the connection opened, in milliseconds since `epoch`.
     idle_since: AtomicU64,
-    /// The bytes of answers that the client has not read yet.
+    /// The response bytes that the client has not read yet.
     unread: AtomicUsize,
-    /// The time at which the client last took a part of an answer, as above.
+    /// The time when the client last read a response chunk, in milliseconds since `epoch`.
     read_at: AtomicU64,
-    /// True if only probes are answered here.
+    /// True if the connection serves only probes.
     is_for_probes: bool,
     is_ending: AtomicBool,
-    /// True if it ends in the middle of its calls.
+    /// True if the client has stopped reading, so the connection closes despite active calls.
     is_stalled: AtomicBool,
     end: Notify,
 }
@@ -123,8 +121,7 @@ impl Connections {
         }
     }
 
-    /// Waits until another connection can be accepted. Meanwhile, connections end whose clients do
-    /// not read their answers.
+    /// Waits for a free slot, and closes stalled connections in the meantime.
     pub(crate) async fn room(&self) -> SemaphorePermit<'_> {
         loop {
             match timeout(SEARCH_PAUSE, self.slots.acquire()).await {
@@ -134,7 +131,7 @@ impl Connections {
         }
     }
 
-    /// Adds a connection that was accepted. If too many are open, ends some that are idle.
+    /// Registers an accepted connection. If too many are open, closes some idle ones.
     pub(crate) fn open<'c>(&'c self, permit: SemaphorePermit<'c>) -> Slot<'c> {
         let mut open = self.lock();
         let connection = Arc::new(Connection {
@@ -159,7 +156,7 @@ impl Connections {
         Slot { connections: self, number, connection, first_call_by, _permit: permit }
     }
 
-    /// Ends the connections whose clients have unread answers and took nothing for too long.
+    /// Closes the connections that have unread responses and made no progress for [`STALL_MS_MAX`].
     pub(crate) fn end_stalled(&self) {
         let mut open = self.lock();
         if open.searched_at.is_some_and(|time| time.elapsed() < SEARCH_PAUSE) {
@@ -192,8 +189,7 @@ impl Connections {
 }
 
 impl Open {
-    /// Ends the connections that have been idle for the longest time, and first of all those that
-    /// never had a call.
+    /// Closes up to `count` idle connections: first unused ones, then those idle the longest.
     fn end_idle(&mut self, count: usize) {
         let is_idle = |connection: &&Arc<Connection>| {
             connection.is_idle() && !connection.is_ending.load(Ordering::Relaxed)
@@ -217,12 +213,11 @@ impl Open {
 }
 
 impl Slot<'_> {
-    /// Returns the connection at this slot.
     pub(crate) fn connection(&self) -> &Arc<Connection> {
         &self.connection
     }
 
-    /// Waits until the connection has to end.
+    /// Waits until the connection must close.
     pub(crate) async fn end(&self) {
         let connection = &self.connection;
         let asked = timeout_at(self.first_call_by, connection.end.notified()).await;
@@ -241,42 +236,42 @@ impl Drop for Slot<'_> {
 }
 
 impl Connection {
-    /// Returns true if no call is under way.
+    /// Returns true if no call is active.
     fn is_idle(&self) -> bool {
         self.calls.load(Ordering::Relaxed) == 0
     }
 
-    /// Returns true if it ends at once, without a goodbye: others wait for its slot, and it never
-    /// had a call.
+    /// Returns true if the connection was evicted before its first call, and so needs no graceful
+    /// shutdown.
     pub(crate) fn is_of_no_use(&self) -> bool {
         self.is_ending.load(Ordering::Relaxed) && !self.had_call.load(Ordering::Relaxed)
     }
 
-    /// Returns true if it may end after a goodbye.
+    /// Returns true if the connection may be dropped after the grace period.
     pub(crate) fn can_end(&self) -> bool {
         self.is_idle() || self.is_stalled.load(Ordering::Relaxed)
     }
 
-    /// Notes that a call begins.
+    /// Records the start of a call.
     pub(crate) fn begin_call(self: &Arc<Self>) -> Call {
         self.calls.fetch_add(1, Ordering::Relaxed);
         self.had_call.store(true, Ordering::Relaxed);
         if self.is_for_probes {
-            // Once it is answered, the slot is for the next probe.
+            // Close the connection after this call, to free the slot for the next probe.
             self.end.notify_one();
         }
         Call { connection: self.clone() }
     }
 }
 
-/// A call under way. Its connection is not idle until this is dropped.
+/// An active call. Its connection is not idle until this guard is dropped.
 #[derive(Debug)]
 pub(crate) struct Call {
     connection: Arc<Connection>,
 }
 
 impl Call {
-    /// Returns true if the connection is there for probes alone.
+    /// Returns true if the connection serves only probes.
     pub(crate) fn is_for_probes(&self) -> bool {
         self.connection.is_for_probes
     }
@@ -294,26 +289,26 @@ fn milliseconds(epoch: Instant) -> u64 {
     u64::try_from(epoch.elapsed().as_millis()).unwrap_or(u64::MAX)
 }
 
-/// The body of an answer, which is part of its call.
+/// A response body that keeps its call active. It yields small chunks to detect a stalled client.
 #[derive(Debug)]
 pub(crate) struct CallBody<B> {
     body: B,
     call: Call,
-    /// The rest of the part that the client reads.
+    /// The unsent remainder of the current frame.
     rest: Bytes,
-    /// The bytes that count as unread.
+    /// This body's contribution to [`Connection::unread`].
     part: usize,
 }
 
 impl<B> CallBody<B> {
-    /// Wraps an answer. Until the client takes its first part, the head counts as one byte.
+    /// Wraps a response body. Until the first poll, the headers are recorded as one unread byte.
     pub(crate) fn new(body: B, call: Call) -> Self {
         let mut answer = Self { body, call, rest: Bytes::new(), part: 0 };
         answer.begin_part(1);
         answer
     }
 
-    /// Notes that the client has taken the part before, and that another one follows.
+    /// Records that the client has read the previous chunk, and that `bytes` remain unread.
     fn begin_part(&mut self, bytes: usize) {
         let connection = &self.call.connection;
         if self.part == 0 && bytes == 0 {
@@ -376,7 +371,6 @@ mod tests {
 
     use super::*;
 
-    /// Opens a number of connections.
     async fn open(connections: &Connections, count: usize) -> Vec<Slot<'_>> {
         let mut slots = Vec::new();
         for _ in 0..count {
@@ -432,7 +426,7 @@ mod tests {
     #[tokio::test]
     async fn a_client_that_does_not_read_ends_when_its_room_is_needed() {
         let mut connections = Connections::new(100, FIRST_CALL_MAX);
-        // As if the process had started long ago.
+        // Pretend that the process started long ago.
         connections.epoch -= Duration::from_millis(2 * STALL_MS_MAX);
         let slots = open(&connections, 3).await;
         let calls = slots.iter().map(|slot| slot.connection.begin_call());
@@ -454,7 +448,7 @@ mod tests {
         assert_eq!(slots.iter().map(unread).sum::<usize>(), 0);
     }
 
-    /// HTTP keeps what the client has no window for, and nobody counts that.
+    /// hyper would buffer a large frame outside the budget.
     #[tokio::test]
     async fn a_long_answer_counts_until_the_client_takes_it() {
         let connections = Connections::new(100, FIRST_CALL_MAX);

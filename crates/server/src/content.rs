@@ -1,16 +1,14 @@
-//! The bytes of what clients have stored: the topics, then the store to the end. They are in the
-//! snapshots of members and in backups.
+//! The encoding of user data in snapshots and backups: the topics, followed by the store.
 //!
-//! Topics that nothing ever happened to are not written. So a snapshot from before there were
-//! topics is read as one without, and versions that know none read the snapshots of clusters that
-//! use none.
+//! If topics were never used, their section is omitted. Such snapshots are compatible in both
+//! directions with versions that predate topics.
 
 use std::io::{self, Read, Write};
 
 use quorate_queue::Loaded;
 use quorate_store::Store;
 
-/// What clients have stored, as it was at one moment.
+/// A consistent snapshot of the store and the topics.
 #[derive(Debug)]
 pub struct Content {
     /// The store.
@@ -20,10 +18,10 @@ pub struct Content {
 }
 
 impl Content {
-    /// Writes both: at any time, always the same bytes. `out` is not flushed.
+    /// Writes the topics and the store, without flushing `out`. Every call writes the same bytes.
     ///
     /// # Errors
-    /// Those of `out`.
+    /// Fails if a write fails.
     pub fn write_to(&self, out: &mut dyn Write) -> io::Result<()> {
         if !self.topics.is_untouched() {
             self.topics.write_to(out)?;
@@ -31,13 +29,13 @@ impl Content {
         self.store.write_to(out)
     }
 
-    /// About how many bytes it writes.
+    /// Returns the approximate encoded size.
     pub(crate) fn bytes_estimate(&self) -> u64 {
         self.store.bytes_estimate().saturating_add(self.topics.bytes())
     }
 }
 
-/// Why they were not read.
+/// An error from reading user data.
 #[derive(Debug)]
 pub(crate) enum ReadError {
     Topics(quorate_queue::RestoreError),
@@ -53,8 +51,7 @@ impl From<ReadError> for io::Error {
     }
 }
 
-/// Restores the store, and gives the topics that were beside it. After an error the store is as it
-/// was.
+/// Restores the store and returns the topics. On error, the store is unchanged.
 pub(crate) fn read(from: &mut dyn Read, store: &mut Store) -> Result<Loaded, ReadError> {
     let mut magic = Vec::new();
     Read::take(&mut *from, 8)

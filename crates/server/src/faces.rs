@@ -1,4 +1,4 @@
-//! All that one port answers, told apart by path: gRPC services first, then plain HTTP.
+//! The router of a client port, which dispatches requests to the gRPC services or the HTTP API.
 
 use std::convert::Infallible;
 use std::future::Future;
@@ -29,15 +29,14 @@ use crate::request_body::{Patience, RequestBody};
 use crate::web::{Via, WebAccess};
 use crate::{status, web};
 
-/// What is read beyond the largest request before the call is ended: etcd's own margin.
+/// The bytes that a gRPC message may exceed the request limit before decoding fails, as in etcd.
 const REQUEST_MARGIN: usize = 512 * 1024;
 
-/// Of the largest requests and answers, how many may be in memory at a time: so many bytes, of
-/// however many bodies.
+/// The size of the memory budget, in multiples of the largest request and the largest response.
 const LARGEST_REQUESTS: usize = 64;
 const LARGEST_ANSWERS: usize = 4;
 
-/// The services behind a client URL. Cloned for every request, and therefore behind one pointer.
+/// A cheaply cloned handle to the services behind a client URL.
 #[derive(Clone)]
 pub(crate) struct Faces {
     services: Arc<Services>,
@@ -85,7 +84,7 @@ impl Faces {
 }
 
 impl Faces {
-    /// Answers a call that arrived on a connection of this kind.
+    /// Dispatches a request to its service.
     pub(crate) fn answer(&self, request: Request<Incoming>, call: Call, via: Via) -> Answer {
         let path = request.uri().path();
         let service = path.strip_prefix('/').and_then(|path| path.split_once('/'));
@@ -112,8 +111,8 @@ impl Faces {
             "etcdserverpb.Maintenance" => self.within_budget(request, call, |services, request| {
                 services.maintenance.clone().call(request)
             }),
-            // Probes are answered under any load. Their requests are small. A client may wait for
-            // changes of the health for as long as it likes, but it occupies no slot by that.
+            // Probes are small, and are served under any load. A health watch may last
+            // indefinitely, so it does not protect its connection from eviction.
             HEALTH => {
                 drop(call);
                 self.services.health.clone().call(request)
@@ -125,7 +124,7 @@ impl Faces {
         }
     }
 
-    /// Has a service answer, with request and answer counted.
+    /// Calls a gRPC service, and meters the request and the response.
     fn within_budget(
         &self,
         request: Request<Incoming>,
@@ -161,9 +160,8 @@ impl Faces {
         })
     }
 
-    /// Has plain HTTP answer, with request and answer counted. What the budget has no room for is
-    /// refused where it comes, and not before: a probe brings nothing, and is answered under any
-    /// load.
+    /// Calls the HTTP API, and meters the request and the response. The budget is checked only as
+    /// body bytes arrive, so probes, which have no body, are served under any load.
     fn web(&self, request: Request<Incoming>, call: Call, via: Via) -> Answer {
         let charge = Charge::new(&self.services.budget);
         let for_body = charge.clone();
@@ -177,16 +175,14 @@ impl Faces {
     }
 }
 
-/// gRPC's own service for probes.
+/// The standard gRPC health service.
 const HEALTH: &str = "grpc.health.v1.Health";
 
-/// The body of a call, with its metrics and its part of the budget.
 type CountedBody = RequestBody<CountedRequest<Incoming>>;
 
-/// An answer that is being made.
 pub(crate) type Answer = Pin<Box<dyn Future<Output = Result<Response<Body>, Infallible>> + Send>>;
 
-/// An answer whose call ends when its body is gone.
+/// Keeps `call` active until the response body is dropped.
 fn sealed<B>(response: Response<B>, call: Call) -> Response<Body>
 where
     B: hyper::body::Body<Data = Bytes, Error: Into<tonic::codegen::StdError>>
@@ -197,7 +193,7 @@ where
     response.map(|body| Body::new(CallBody::new(body, call)))
 }
 
-/// Refuses a call on a connection that is there for probes.
+/// Rejects a call on a connection that serves only probes.
 fn refuse(is_grpc: bool, call: Call) -> Answer {
     let response = match is_grpc {
         true => sealed(status::too_many_requests().into_http::<Body>(), call),
@@ -206,8 +202,7 @@ fn refuse(is_grpc: bool, call: Call) -> Answer {
     Box::pin(async { Ok(response) })
 }
 
-/// Says in etcd's words that a request is longer than what is read of one. Tonic has other words,
-/// and the code for what is out of range.
+/// Replaces tonic's `OutOfRange` error for an oversized request with etcd's code and text.
 fn too_long(response: Response<Body>) -> Response<Body> {
     let Some(status) = tonic::Status::from_header_map(response.headers()) else { return response };
     let lengths = status
@@ -220,8 +215,8 @@ fn too_long(response: Response<Body>) -> Response<Body> {
     tonic::Status::resource_exhausted(text).into_http()
 }
 
-/// Refuses a transaction with more levels than the decoder reads as one with a few levels less.
-/// Tonic calls it an internal error.
+/// Reports a transaction that exceeds the decoder's recursion limit as too deeply nested. tonic
+/// would report an internal error.
 fn too_deep(response: Response<Body>) -> Response<Body> {
     let status = tonic::Status::from_header_map(response.headers());
     let is_too_deep = status.is_some_and(|status| {
@@ -232,8 +227,8 @@ fn too_deep(response: Response<Body>) -> Response<Body> {
     if is_too_deep { status::of_store(quorate_store::Error::TooDeep).into_http() } else { response }
 }
 
-/// Returns true if a request is one of gRPC. That needs HTTP/2, which browsers do not speak without
-/// TLS. So no web page can send one, and none of the checks in [`web`] is needed for it.
+/// Returns true for a gRPC request. gRPC needs HTTP/2, which browsers use only with TLS. Web pages
+/// therefore cannot send such requests, and CORS checks are unnecessary.
 fn is_grpc(request: &Request<Incoming>) -> bool {
     let kind = request.headers().get(http::header::CONTENT_TYPE);
     request.version() == http::Version::HTTP_2

@@ -1,4 +1,4 @@
-//! A look at another member over plain HTTP: one document, bounded in time and in bytes.
+//! A minimal HTTP client that fetches one document from a member, with limits on time and size.
 
 use std::io;
 use std::time::Duration;
@@ -12,62 +12,62 @@ use hyper_util::rt::TokioIo;
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
-/// What a document may have: that of seven members with all the topics they may have, of long
-/// names, fits.
+/// The maximum document size. It fits the statuses of seven members with the maximum number of
+/// topics.
 const BYTES_MAX: usize = 16 * 1024 * 1024;
 
-/// Why there is no document.
+/// An error from [`fetch`].
 #[derive(Debug, thiserror::Error)]
 pub enum FetchError {
-    /// The address is none.
+    /// The URL is invalid.
     #[error("{0:?} cannot be asked; write http://host:port/path")]
     Url(String),
-    /// Nobody listens there, or it cannot be reached.
+    /// The connection could not be established.
     #[error("{authority}: {error}")]
     Connect {
-        /// Where.
+        /// The server's address.
         authority: Authority,
-        /// Why.
+        /// The cause.
         error: io::Error,
     },
     /// The connection broke.
     #[error("{authority}: {error}")]
     Broken {
-        /// Where.
+        /// The server's address.
         authority: Authority,
-        /// How.
+        /// The cause.
         error: hyper::Error,
     },
-    /// Something else than a document came.
+    /// The response status was not 200.
     #[error("{authority} answers {status} at {path}; does it run this version?")]
     Status {
-        /// Where.
+        /// The server's address.
         authority: Authority,
-        /// What was asked for.
+        /// The requested path.
         path: String,
-        /// What came.
+        /// The response status.
         status: StatusCode,
     },
-    /// The document has too many bytes.
+    /// The document is too large.
     #[error("{authority}: the answer has more than {BYTES_MAX} bytes, which no member's has")]
     TooLarge {
-        /// Where.
+        /// The server's address.
         authority: Authority,
     },
-    /// It did not come in time.
+    /// The request timed out.
     #[error("{authority} did not answer within {patience:?}")]
     TimedOut {
-        /// Where.
+        /// The server's address.
         authority: Authority,
-        /// How long it was waited for.
+        /// The timeout that expired.
         patience: Duration,
     },
 }
 
-/// Gets the document at an address such as `http://127.0.0.1:2379/status`.
+/// Fetches the document at a URL such as `http://127.0.0.1:2379/status`.
 ///
 /// # Errors
-/// If it did not come, whole and in time.
+/// Fails unless the complete document arrives within `request_timeout`.
 pub async fn fetch(url: &str, patience: Duration) -> Result<Bytes, FetchError> {
     let uri: Uri = url.parse().map_err(|_| FetchError::Url(url.to_owned()))?;
     let is_http = uri.scheme() == Some(&Scheme::HTTP);
@@ -103,7 +103,7 @@ async fn exchange(authority: &Authority, path: &str) -> Result<Bytes, FetchError
         let body = Limited::new(answer.into_body(), BYTES_MAX).collect().await;
         body.map(|body| body.to_bytes()).map_err(|error| of_body(authority, error))
     };
-    // The connection does its work beside the answer, and what breaks it breaks the answer.
+    // The connection must be polled too. Its errors also appear in the response.
     let (answer, _) = tokio::join!(answer, connection);
     answer
 }
@@ -128,7 +128,7 @@ mod tests {
 
     const PATIENCE: Duration = Duration::from_secs(60);
 
-    /// Somebody who answers whatever comes first with these bytes, and the address there.
+    /// Starts a server that responds to one request with these bytes, and returns its URL.
     async fn answering(answer: Vec<u8>) -> String {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let port = listener.local_addr().unwrap().port();
@@ -137,7 +137,7 @@ mod tests {
             let mut head = [0; 1024];
             let length = stream.read(&mut head).await.unwrap();
             assert!(head[..length].starts_with(b"GET /status HTTP/1.1\r\nhost: 127.0.0.1:"));
-            // Whoever has read enough goes away.
+            // The client may disconnect early.
             stream.write_all(&answer).await.ok();
         });
         format!("http://127.0.0.1:{port}/status")

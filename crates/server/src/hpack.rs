@@ -1,37 +1,37 @@
-//! As much of HPACK (RFC 7541) as it takes to remove an `:authority` from a header block.
+//! The subset of HPACK (RFC 7541) needed to remove `:authority` from a header block.
 //!
-//! A client and `h2` each keep a table of recent fields, and the client refers to a field by its
-//! distance from the newest one. If a removed field belongs into the table, `h2` never adds it, so
-//! references to older fields are off by one. [`Table`] corrects them.
+//! The client and `h2` each keep a dynamic table of recent fields, indexed by distance from the
+//! newest one. `h2` never adds a removed field, so references to older fields would be off by one.
+//! [`Table`] corrects them.
 //!
-//! What must hold: `h2` adds all fields of the client's table but the removed ones, in the same
-//! order. Its table then has each field that the client can still refer to, since fewer fields
-//! leave more room. The sizes of fields therefore do not matter here.
+//! **Invariant:** `h2` adds the same fields as the client in the same order, except for the removed
+//! ones. Its table fills more slowly, so it holds every other field that the client can refer to.
+//! The filter therefore need not track field sizes.
 
 use http::uri::Authority;
 
-/// A field that no table has. `h2` ends the connection for it.
+/// A reference to the invalid index 0, which makes `h2` close the connection.
 pub(crate) const INVALID: [u8; 1] = [0x80];
 
 /// The name of the field that is removed.
 const NAME: &[u8] = b":authority";
-/// Its index in the table that never changes. The value there is empty.
+/// The index of [`NAME`] in the static table, where its value is empty.
 const NAME_INDEX: usize = 1;
 /// The index of the newest field that the client has added.
 const NEWEST: usize = 62;
-/// The table has 4096 bytes, which is the default of `h2`, and each field takes at least 32.
+/// The capacity of the dynamic table: `h2` allows 4096 bytes, and a field needs at least 32.
 const FIELDS_MAX: usize = 4096 / 32;
 
-/// A header block is malformed.
+/// The error for a malformed header block.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Malformed;
 
-/// The fields that the client has added to its table: one bit for each, the newest is the lowest.
+/// The client's dynamic table as bit sets. The lowest bit stands for the newest field.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Table {
-    /// True if `h2` lacks the field.
+    /// The fields that `h2` has not seen.
     removed: u128,
-    /// True if the name is `:authority`.
+    /// The fields named `:authority`.
     named: u128,
 }
 
@@ -40,13 +40,13 @@ pub(crate) struct Table {
 enum Edit {
     Keep,
     Remove,
-    /// Replace the index, which ends here, by another one.
+    /// Replaces the index. Holds the offset at which the old index ends, and the new index.
     Renumber(usize, usize),
 }
 
 impl Table {
-    /// Removes each `:authority` that `h2` would reject from a header block. Returns nothing if the
-    /// block stays as it is.
+    /// Removes each `:authority` that `h2` would reject from a header block. Returns `None` if the
+    /// block needs no change.
     pub(crate) fn filter(&mut self, block: &[u8]) -> Result<Option<Vec<u8>>, Malformed> {
         let mut reader = Reader { block, at: 0 };
         let mut changed: Option<Vec<u8>> = None;
@@ -91,8 +91,7 @@ impl Table {
         self.renumber(index, reader.at)
     }
 
-    /// Reads a field with a value of its own. The client adds those with an index of six bits to
-    /// its table.
+    /// Reads a literal field. If its index has six bits, the client adds the field to its table.
     fn literal(&mut self, reader: &mut Reader<'_>, index_bits: u32) -> Result<Edit, Malformed> {
         let index = reader.number(index_bits)?;
         let after_index = reader.at;
@@ -115,7 +114,7 @@ impl Table {
         Ok(edit)
     }
 
-    /// Returns true if a field that the client has added has its bit set.
+    /// Returns true if `index` refers to a dynamic table entry that is in the set `bits`.
     fn has(&self, bits: u128, index: usize) -> Result<bool, Malformed> {
         match index.checked_sub(NEWEST) {
             None => Ok(false),
@@ -124,7 +123,7 @@ impl Table {
         }
     }
 
-    /// Corrects an index by the fields that `h2` lacks.
+    /// Adjusts an index for the newer fields that were removed.
     fn renumber(&self, index: usize, end: usize) -> Result<Edit, Malformed> {
         let Some(place) = index.checked_sub(NEWEST) else { return Ok(Edit::Keep) };
         if place >= FIELDS_MAX {
@@ -138,14 +137,14 @@ impl Table {
     }
 }
 
-/// A header block, read from its beginning.
+/// A cursor over a header block.
 #[derive(Debug)]
 struct Reader<'b> {
     block: &'b [u8],
     at: usize,
 }
 
-/// A string, perhaps in Huffman's code.
+/// A string literal, which may be Huffman-coded.
 #[derive(Clone, Copy, Debug)]
 struct Text<'b> {
     bytes: &'b [u8],
@@ -153,8 +152,8 @@ struct Text<'b> {
 }
 
 impl<'b> Reader<'b> {
-    /// Reads a number that begins in the lowest bits of a byte (RFC 7541, 5.1). It has at most five
-    /// bytes, as for `h2`.
+    /// Reads an integer with a prefix of `bits` bits (RFC 7541, 5.1). Accepts at most five bytes,
+    /// like `h2`.
     fn number(&mut self, bits: u32) -> Result<usize, Malformed> {
         let mask = (1 << bits) - 1;
         let mut number = usize::from(self.byte()? & mask);
@@ -187,7 +186,7 @@ impl<'b> Reader<'b> {
 }
 
 impl Text<'_> {
-    /// Returns true if it is the name `:authority`.
+    /// Returns true if the string is `:authority`.
     fn is_name(self) -> bool {
         match self.is_coded {
             false => self.bytes == NAME,
@@ -197,7 +196,7 @@ impl Text<'_> {
         }
     }
 
-    /// Returns true if it is an authority for `h2`, which asks the same function.
+    /// Returns true if the string is a valid authority. `h2` uses the same parser.
     fn is_authority(self) -> bool {
         match self.is_coded {
             false => Authority::try_from(self.bytes).is_ok(),
@@ -206,7 +205,7 @@ impl Text<'_> {
     }
 }
 
-/// Writes a number behind the bits of `first` that are not its own.
+/// Writes an integer with a prefix of `bits` bits, keeping the higher bits of `first`.
 fn write_number(out: &mut Vec<u8>, first: u8, bits: u32, mut number: usize) {
     let mask = (1_u8 << bits) - 1;
     let low = |number: usize| number.to_le_bytes()[0];
@@ -223,12 +222,11 @@ fn write_number(out: &mut Vec<u8>, first: u8, bits: u32, mut number: usize) {
     out.push(low(number));
 }
 
-/// The bytes of [`NAME`] in Huffman's code.
+/// The Huffman-coded length of [`NAME`].
 const NAME_CODED_LEN: usize = 8;
 
-/// Huffman's code of HPACK (RFC 7541, appendix B): the letters whose codes have so many bits, in
-/// the order of the codes. The first code of each length follows from the last one before. Letters
-/// with more bits are not in any authority.
+/// HPACK's canonical Huffman code (RFC 7541, appendix B): the symbols of each code length, in code
+/// order. Symbols with longer codes cannot appear in an authority.
 const CODE: [(u32, &[u8]); 10] = [
     (5, b"012aceiost"),
     (6, b" %-./3456789=A_bdfghlmnpru"),
@@ -242,8 +240,7 @@ const CODE: [(u32, &[u8]); 10] = [
     (15, b"<`{"),
 ];
 
-/// Decodes a text in Huffman's code. Returns nothing if it has other letters than those in
-/// [`CODE`].
+/// Decodes a Huffman-coded string. Returns `None` if it has a symbol that is not in [`CODE`].
 fn decode(coded: &[u8]) -> Option<Vec<u8>> {
     let mut text = Vec::with_capacity(coded.len() * 8 / 5);
     let bits = coded.iter().flat_map(|byte| (0..8).rev().map(move |place| byte >> place & 1));
@@ -256,11 +253,11 @@ fn decode(coded: &[u8]) -> Option<Vec<u8>> {
             (code, length) = (0, 0);
         }
     }
-    // What fills the last byte is the beginning of a code of ones.
+    // The padding in the last byte must be all ones.
     (length < 8 && code == (1 << length) - 1).then_some(text)
 }
 
-/// Returns the letter with this code. Returns `Some(None)` if the code is incomplete.
+/// Returns the symbol with this code, or `Some(None)` if the code is incomplete.
 fn letter(code: usize, length: u32) -> Option<Option<u8>> {
     let (mut first, mut before) = (0, 0);
     for (bits, letters) in CODE {
@@ -278,8 +275,7 @@ fn letter(code: usize, length: u32) -> Option<Option<u8>> {
     None
 }
 
-/// Encodes a text in Huffman's code. Returns nothing if it has other letters than those in
-/// [`CODE`].
+/// Huffman-encodes a string. Returns `None` if it has a symbol that is not in [`CODE`].
 #[cfg(test)]
 pub(crate) fn encode(text: &str) -> Option<Vec<u8>> {
     let mut bits = Vec::new();

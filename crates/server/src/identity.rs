@@ -1,57 +1,57 @@
-//! Who the members are, and the ids that follow from it: computed as etcd does, so that what is
-//! printed is what its users expect.
+//! The `--initial-cluster` setting. Member and cluster ids are derived from it as in etcd, so users
+//! see the ids that they expect.
 
 use std::collections::BTreeMap;
 
 use sha1::{Digest, Sha1};
 
-/// The members that a cluster begins with, as every one of them is told.
+/// The initial membership of a cluster, which is configured identically on all members.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Cluster {
     /// The cluster's id.
     pub id: u64,
-    /// The members, by name.
+    /// The members, sorted by name.
     pub seats: Vec<Seat>,
 }
 
-/// A member, as the cluster's settings name it.
+/// A member in `--initial-cluster`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Seat {
     /// The member's id.
     pub id: u64,
-    /// Its name.
+    /// The member's name.
     pub name: String,
-    /// Where it listens for the others.
+    /// The URLs that other members connect to.
     pub peer_urls: Vec<String>,
 }
 
-/// Why settings name no cluster.
+/// An error in `--initial-cluster`.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ClusterError {
-    /// A part is no pair.
+    /// An item does not have the form `name=URL`.
     #[error("'{0}' in the initial cluster is not name=URL; write n1=http://host:2380,n2=…")]
     NotAPair(String),
-    /// A URL is none.
+    /// A URL is invalid.
     #[error("'{url}' is not a URL that others can connect to: {reason}; write http://host:port")]
     BadUrl {
         /// The URL.
         url: String,
-        /// What is wrong with it.
+        /// A description of the problem.
         reason: &'static str,
     },
-    /// Two members have one URL.
+    /// A URL appears more than once.
     #[error("{0} stands twice in the initial cluster; each member needs its own peer URL")]
     Twice(String),
-    /// Nobody.
+    /// The list is empty.
     #[error("the initial cluster has no members; write n1=http://host:2380,…")]
     Empty,
 }
 
 impl Cluster {
-    /// Reads `n1=http://host:port,n2=…`; a name that stands several times has several URLs.
+    /// Parses `n1=http://host:port,n2=…`. Repeating a name adds another URL to that member.
     ///
     /// # Errors
-    /// If it is not of that form.
+    /// Fails if the list is empty or malformed, or has a duplicate URL.
     pub fn parse(text: &str, token: &str) -> Result<Self, ClusterError> {
         let mut urls: BTreeMap<String, Vec<String>> = BTreeMap::new();
         for part in text.split(',').map(str::trim).filter(|part| !part.is_empty()) {
@@ -78,17 +78,17 @@ impl Cluster {
         Ok(Self { id, seats })
     }
 
-    /// The member of that name.
+    /// Returns the member with this name.
     #[must_use]
     pub fn seat(&self, name: &str) -> Option<&Seat> {
         self.seats.iter().find(|seat| seat.name == name)
     }
 }
 
-/// Checks that others can connect to a URL of a member: `http://host:port`.
+/// Checks that a member's URL has the form `http://host:port`.
 ///
 /// # Errors
-/// If it is not of that form.
+/// Fails if the URL has another form, or if its port is 0.
 pub fn check_url(url: &str) -> Result<(), ClusterError> {
     let bad = |reason| ClusterError::BadUrl { url: url.to_owned(), reason };
     if url.starts_with("https://") {
@@ -134,7 +134,7 @@ fn cluster_id(seats: &[Seat]) -> u64 {
     head(&hash.finalize())
 }
 
-/// The first eight bytes of a hash as a number.
+/// Returns the first eight bytes of a hash as a big-endian number.
 fn head(hash: &[u8]) -> u64 {
     let head = hash.first_chunk::<8>().expect("SHA-1 has twenty bytes");
     u64::from_be_bytes(*head)

@@ -15,7 +15,6 @@ use crate::machine;
 use crate::member::Member;
 use crate::{session, staleness, status};
 
-/// See the module.
 #[derive(Clone, Debug)]
 pub(crate) struct KvService {
     member: Arc<Member>,
@@ -85,7 +84,7 @@ impl Kv for KvService {
     async fn txn(&self, request: Request<TxnRequest>) -> Result<Response<TxnResponse>, Status> {
         self.member.check_leader(request.metadata())?;
         let staleness = staleness::of(request.metadata())?;
-        // Of a transaction that only reads it is not needed, but right it must be.
+        // A read-only transaction needs no session header, but an invalid one is still rejected.
         let head = session::head(request.metadata())?;
         let request = request.into_inner();
         check::txn(&request, self.member.limits).map_err(status::of_store)?;
@@ -122,13 +121,12 @@ impl Kv for KvService {
     }
 }
 
-/// An error that the log has decided.
+/// Converts an error from applying a command, and marks it as final.
 fn decided(head: Option<&Head>, error: quorate_store::Error) -> Status {
     session::decided(head, status::of_store(error))
 }
 
-/// Whether a transaction that only reads may be served from this member's own state: every read in
-/// it says so.
+/// Returns true if every read in a read-only transaction is serializable.
 fn is_serializable(txn: &TxnRequest) -> bool {
     let serializable = |operation: &RequestOp| match &operation.request {
         Some(request_op::Request::RequestRange(range)) => range.serializable,

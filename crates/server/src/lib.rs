@@ -1,17 +1,15 @@
-//! etcd's API, and that of topics, over a node and what it replicates: what runs behind a client
-//! URL.
+//! The server behind a client URL: etcd's gRPC API, the queue API and the HTTP API.
 //!
 //! A [`Server`] is a member of a cluster. It starts a [`quorate_node::Node`] with the store as its
-//! state machine, and serves gRPC and plain HTTP on one port. Any member answers any request:
-//! writes go through the node to whoever leads, linearizable reads ask the leader for an index and
-//! are then served from the member's own state, serializable reads ask nobody.
+//! state machine, and serves gRPC and HTTP on one port. Any member accepts any request. The node
+//! forwards writes to the leader. Reads use local state; linearizable reads first obtain a read
+//! index from the leader.
 //!
-//! What must hold:
-//! - What is wrong with a request by itself is found before it is proposed
-//!   ([`quorate_store::check`]); what depends on the state is decided in apply, alike on every
-//!   member.
-//! - Errors carry etcd's codes and texts: clients match them.
-//! - Nothing that a client sends ends anything but its own connection.
+//! Invariants:
+//! - Requests are validated before they are proposed ([`quorate_store::check`]). Checks that depend
+//!   on the state run during apply, with the same result on every member.
+//! - Errors carry etcd's codes and texts, because clients match on them.
+//! - Invalid input from a client can at worst close that client's connection.
 
 mod arrivals;
 mod authority;
@@ -45,5 +43,5 @@ pub use identity::{Cluster, ClusterError, Seat, check_url};
 pub use server::{Server, ServerConfig, ServerError};
 pub use web::WebAccess;
 
-/// The version of etcd's API that is spoken. Clients read it: numbers and dots only.
+/// The supported version of etcd's API. Clients parse it, so it has only digits and dots.
 pub const API_VERSION: &str = "3.6.4";

@@ -1,4 +1,4 @@
-//! Connections from clients: HTTP/1 or HTTP/2, whichever the client begins with.
+//! The listener for client connections. It detects HTTP/1 or HTTP/2 from the first bytes.
 
 use std::convert::Infallible;
 use std::future::Future;
@@ -20,32 +20,31 @@ use crate::connections::{CONNECTIONS, Connection, FIRST_CALL_MAX, Slot};
 use crate::faces::{Answer, Faces};
 use crate::web::Via;
 
-/// Calls at a time on one connection.
+/// The maximum number of concurrent calls on one connection.
 const STREAMS_MAX: u32 = 1_000;
 
-/// What a connection may have under way towards us.
+/// The HTTP/2 receive windows, in bytes.
 const STREAM_WINDOW: u32 = 1024 * 1024;
 const CONNECTION_WINDOW: u32 = 4 * 1024 * 1024;
 
-/// What a connection of HTTP/2 begins with (RFC 9113, 3.4).
+/// The HTTP/2 connection preface (RFC 9113, 3.4).
 const PREFACE: &[u8; 24] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 
-/// The pause before looking again whether more of a preface has come: there is no event for it.
+/// The polling interval for an incomplete preface, since `peek` cannot wait for additional bytes.
 const PREFACE_PAUSE: Duration = Duration::from_millis(20);
 
-/// The server sends a PING after this silence, and ends the connection if the client does not
-/// answer in time. With a long interval, a suspended client would occupy the memory of its answers
-/// for long.
+/// The idle time before the server sends a PING. A client that does not respond is disconnected, so
+/// that a suspended client does not hold response memory for long.
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(2 * 60);
 const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// The time that an idle client has to close a connection that the server wants to end.
+/// The time that an idle client has to disconnect during a graceful shutdown.
 const GOODBYE_MAX: Duration = Duration::from_millis(250);
 
-/// The pause after the operating system refused a connection: it may be out of descriptors.
+/// The pause after `accept` fails, which may mean that file descriptors are exhausted.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
 
-/// Serves connections for as long as it is polled.
+/// Accepts and serves connections until the future is dropped.
 pub(crate) async fn serve(listener: TcpListener, faces: Faces) {
     let server = Arc::new(Protocols::new());
     loop {
@@ -73,7 +72,7 @@ pub(crate) async fn serve(listener: TcpListener, faces: Faces) {
     }
 }
 
-/// The servers of both protocols.
+/// The HTTP/1 and HTTP/2 server settings.
 #[derive(Debug)]
 struct Protocols {
     http1: http1::Builder,
@@ -95,7 +94,7 @@ impl Protocols {
         Self { http1, http2 }
     }
 
-    /// Serves a connection until one side ends it.
+    /// Serves a connection until either side closes it.
     async fn serve(&self, stream: TcpStream, client: Client, slot: Slot<'_>) {
         let beginning = tokio::select! {
             beginning = beginning(&stream) => beginning,
@@ -122,8 +121,8 @@ impl Protocols {
     }
 }
 
-/// Serves a connection until its client ends it, or until its slot is for others. The calls under
-/// way then still get their answers.
+/// Serves a connection until the client closes it or its slot is reclaimed. In the second case,
+/// active calls may still finish.
 async fn until_end<S: Future<Output = hyper::Result<()>>>(
     slot: &Slot<'_>,
     mut served: Pin<&mut S>,
@@ -146,15 +145,15 @@ async fn until_end<S: Future<Output = hyper::Result<()>>>(
     }
 }
 
-/// The protocol that a client begins with.
+/// The protocol of a connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Beginning {
     Http1,
     Http2,
 }
 
-/// Waits until it is clear what the client begins with, and leaves it unread: the preface of HTTP/2
-/// is whole, or it is something else, or nothing more will come.
+/// Detects the protocol without consuming any bytes. Anything other than a complete HTTP/2 preface
+/// is treated as HTTP/1.
 async fn beginning(stream: &TcpStream) -> Beginning {
     let mut bytes = [0; PREFACE.len()];
     while let Ok(length @ 1..) = stream.peek(&mut bytes).await {
@@ -169,7 +168,7 @@ async fn beginning(stream: &TcpStream) -> Beginning {
     Beginning::Http1
 }
 
-/// The services, for the calls of one connection.
+/// The hyper service of one connection.
 struct Client {
     faces: Faces,
     connection: Arc<Connection>,

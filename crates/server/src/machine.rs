@@ -1,8 +1,8 @@
-//! The server's state machine: the store, the topics, and what members say of themselves. Around
-//! it stand the sessions ([`quorate_replica::sessions`]).
+//! The server's state machine: the store, the topics, and the members' attributes. The server wraps
+//! it in [`quorate_replica::sessions`].
 //!
-//! A command begins with a byte that tells whose it is; the store's commands begin with its own
-//! tags, all of them below [`PUBLISH`], those of topics with [`quorate_queue::TAGS`], above it.
+//! The first byte of a command selects its component. The store's tags are below [`PUBLISH`], and
+//! [`quorate_queue::TAGS`] are above it.
 
 use std::collections::BTreeMap;
 use std::io::{self, Read, Write};
@@ -19,7 +19,7 @@ use tokio::sync::watch;
 
 use crate::content::{self, Content};
 
-/// The first byte of a command in which a member says its name and client URLs.
+/// The tag of the command that publishes a member's name and client URLs.
 const PUBLISH: u8 = 0x80;
 
 /// The store, the topics and the members' attributes.
@@ -28,30 +28,30 @@ pub(crate) struct Machine {
     store: Store,
     topics: Topics,
     attributes: Attributes,
-    /// Tells whoever watches that there may be changes.
+    /// The channel that notifies watchers of new revisions.
     revisions: watch::Sender<i64>,
 }
 
-/// What members have said of themselves, by id; shared with those who read it.
+/// The published names and client URLs by member id, shared with request handlers.
 pub(crate) type Attributes = Arc<RwLock<BTreeMap<u64, Member>>>;
 
-/// What a command answers.
+/// The result of a command.
 #[derive(Clone, Debug)]
 pub(crate) enum Reply {
     /// The store's reply.
     Store(quorate_store::Reply),
     /// The topics' reply.
     Queue(quorate_queue::Reply),
-    /// The attributes are known.
+    /// The member's attributes were recorded.
     Published,
 }
 
-/// A command of one of the parts.
+/// A command for the store or the topics.
 pub(crate) trait Encode {
-    /// How many bytes it has in the log.
+    /// Returns the encoded length in bytes.
     fn encoded_len(&self) -> usize;
 
-    /// Appends these bytes.
+    /// Appends the encoded command to `bytes`.
     fn encode_to(&self, bytes: &mut BytesMut);
 }
 
@@ -75,8 +75,8 @@ impl Encode for quorate_queue::Command {
     }
 }
 
-/// What [`Reply::Published`] is saved as; the other replies begin with other bytes: the topics'
-/// with the tags of their commands, the store's with lower ones.
+/// The encoding of [`Reply::Published`]. Queue replies begin with higher bytes, and store replies
+/// with lower ones.
 const SAVED_PUBLISHED: u8 = PUBLISH;
 
 impl SavedReply for Reply {
@@ -124,13 +124,14 @@ impl Machine {
         Self { store, topics, attributes, revisions }
     }
 
-    /// Where to hear that there may be changes of keys: each batch of commands that makes some is
-    /// told, if anybody listens.
+    /// Returns the channel that notifies subscribers after each batch of commands that changes
+    /// keys.
     pub(crate) fn revisions(&self) -> watch::Sender<i64> {
         self.revisions.clone()
     }
 
-    /// Whoever begins to listen after this look sees the changes in the store itself.
+    /// Notifies the current watchers. A watcher that subscribes later finds the changes in the
+    /// store.
     fn tell(&self) {
         if self.revisions.receiver_count() > 0 {
             let revision = self.store.status().revision;
@@ -142,7 +143,7 @@ impl Machine {
         }
     }
 
-    /// What clients have stored as it is now, all of one moment.
+    /// Returns a consistent snapshot of the store and the topics.
     pub(crate) fn content(&self) -> Content {
         Content { store: self.store.snapshot(), topics: self.topics.snapshot() }
     }
@@ -156,7 +157,7 @@ impl Machine {
     }
 
     fn publish(&self, body: &Bytes) {
-        // What does not decode changes nothing, on any member.
+        // Every member ignores a malformed command.
         if let Ok(member) = Member::decode(body.slice(1..)) {
             let mut known = self.attributes.write().unwrap_or_else(PoisonError::into_inner);
             known.insert(member.id, member);
@@ -164,12 +165,12 @@ impl Machine {
     }
 }
 
-/// Whether a command is one of [`publish`].
+/// Returns true if the command was created by [`publish`].
 pub(crate) fn is_publish(body: &[u8]) -> bool {
     body.first() == Some(&PUBLISH)
 }
 
-/// The command in which a member says its name and client URLs.
+/// Encodes the command that publishes a member's name and client URLs.
 pub(crate) fn publish(member: &Member) -> Bytes {
     let mut body = BytesMut::with_capacity(1 + member.encoded_len());
     body.put_u8(PUBLISH);
@@ -202,7 +203,7 @@ impl StateMachine for Machine {
         self.tell();
     }
 
-    /// The members' attributes, then what clients have stored; see `docs/snapshot-format.md`.
+    /// Writes the members' attributes, then the user data; see `docs/snapshot-format.md`.
     fn snapshot(&self) -> WriteOut {
         let known = self.attributes.read().unwrap_or_else(PoisonError::into_inner).clone();
         let content = self.content();
@@ -221,14 +222,15 @@ impl StateMachine for Machine {
         Ok(())
     }
 
-    /// As long as there were no topics, that of the store: a version that knows none computes the
-    /// same.
+    /// Equals the store's hash if topics were never used, for compatibility with versions that
+    /// predate topics.
     fn digest(&self) -> u64 {
         self.store.state_hash() ^ self.topics.state_hash()
     }
 }
 
-/// Writes how many there are, then each after its length, as 32-bit numbers, little-endian.
+/// Writes the number of members, then each member with a length prefix. Numbers are little-endian
+/// `u32`.
 fn write_attributes(known: &BTreeMap<u64, Member>, out: &mut dyn Write) -> io::Result<()> {
     let number = |number: usize| {
         let number = u32::try_from(number);
@@ -250,7 +252,7 @@ fn read_attributes(from: &mut dyn Read) -> io::Result<BTreeMap<u64, Member>> {
     for _ in 0..read_number(from)? {
         let length = u64::from(read_number(from)?);
         let mut bytes = Vec::new();
-        // What is cut off is seen by the store, which then has no bytes to begin with.
+        // If the input is truncated here, restoring the store fails afterwards.
         Read::take(&mut *from, length).read_to_end(&mut bytes)?;
         let member = Member::decode(&bytes[..])
             .map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error))?;
@@ -351,7 +353,7 @@ mod tests {
         let mut again = Vec::new();
         other.snapshot()(&mut again).unwrap();
         assert!(again == bytes);
-        // What is cut off leaves everything as it was.
+        // A truncated snapshot leaves the state unchanged.
         for length in 0..bytes.len() {
             let mut other = with_messages(vec!["before".into()]);
             let before = other.digest();

@@ -1,4 +1,4 @@
-//! etcd's Maintenance service: the state of this very member.
+//! etcd's Maintenance service, which reports on the local member.
 
 use std::sync::Arc;
 
@@ -19,14 +19,13 @@ use crate::member::Member;
 use crate::snapshot::{self, Pieces};
 use crate::{API_VERSION, session, status};
 
-/// Calls at a time that read everything: snapshots and hashes.
+/// The maximum number of concurrent full scans of the store, for snapshots and hashes.
 const WALKS_MAX: usize = 4;
 
-/// See the module.
 #[derive(Clone, Debug)]
 pub(crate) struct MaintenanceService {
     member: Arc<Member>,
-    /// The places for calls that read everything.
+    /// The permits for full scans.
     walks: Arc<Semaphore>,
 }
 
@@ -39,7 +38,7 @@ impl MaintenanceService {
         self.walks.clone().try_acquire_owned().map_err(|_| status::too_many_requests())
     }
 
-    /// The hash of what can be read up to a revision, with the view that it was taken of.
+    /// Returns the hash of the store up to `revision`, and the view that was hashed.
     async fn hash_until(&self, revision: i64) -> Result<(u32, View), Status> {
         let place = self.place()?;
         self.member.catch_up().await?;
@@ -49,17 +48,18 @@ impl MaintenanceService {
             drop(place);
             hash.map(|hash| (hash, view))
         });
-        // It does not panic, nor is it given up: but for the end of the process, it ends.
+        // Joining the task can fail only while the process exits.
         hashing.await.unwrap_or_else(|error| Err(Status::internal(error.to_string())))
     }
 }
 
 #[tonic::async_trait]
 impl Maintenance for MaintenanceService {
-    /// The only alarms are those of full disks. They end by themselves, so to end one succeeds and
-    /// changes nothing. Like etcd's, the answer needs a quorum; `etcdctl endpoint health` asks for
-    /// it. But a member that knows of an alarm replies at once: one whose disk is full may not be
-    /// able to follow the others.
+    /// Lists alarms. Only a full disk raises one, and it clears automatically, so deactivation is a
+    /// no-op.
+    ///
+    /// As in etcd, the call needs a quorum; `etcdctl endpoint health` uses it. A member that knows
+    /// of an alarm responds immediately, because a full disk may keep it from catching up.
     async fn alarm(
         &self,
         request: Request<AlarmRequest>,
@@ -75,14 +75,15 @@ impl Maintenance for MaintenanceService {
         match request.action() {
             AlarmAction::Get if request.alarm() == AlarmType::None => {}
             AlarmAction::Get => alarms.retain(|alarm| alarm.alarm == request.alarm),
-            // etcd lists the alarms that it has ended.
+            // etcd lists only the alarms that the call cleared.
             AlarmAction::Deactivate | AlarmAction::Activate => alarms.clear(),
         }
         let header = self.member.header(self.member.reader.revision());
         Ok(Response::new(AlarmResponse { header: Some(header), alarms }))
     }
 
-    /// At the leader only, as in etcd: others refuse. The answer comes once the other leads.
+    /// Transfers leadership, and responds once the target leads. As in etcd, only the leader
+    /// accepts this call.
     async fn move_leader(
         &self,
         request: Request<MoveLeaderRequest>,
@@ -95,8 +96,7 @@ impl Maintenance for MaintenanceService {
         }
     }
 
-    /// Nothing needs to be done: what a compaction frees, the store gives back by itself, and the
-    /// log has no holes.
+    /// Does nothing: the store frees compacted memory automatically, and the log has no holes.
     async fn defragment(
         &self,
         _: Request<DefragmentRequest>,
@@ -104,14 +104,14 @@ impl Maintenance for MaintenanceService {
         Ok(Response::new(DefragmentResponse { header: None }))
     }
 
-    /// As `hash_kv` at the current revision: there is nothing else in the store.
+    /// Returns the same hash as `hash_kv` at the current revision.
     async fn hash(&self, _: Request<HashRequest>) -> Result<Response<HashResponse>, Status> {
         let (hash, view) = self.hash_until(0).await?;
         let header = Some(self.member.header(view.revision()));
         Ok(Response::new(HashResponse { header, hash }))
     }
 
-    /// Of this member's own state, as it is in etcd: that is what is compared with others.
+    /// Hashes the local state, as etcd does, so that members can be compared.
     async fn hash_kv(
         &self,
         request: Request<HashKvRequest>,
@@ -128,8 +128,8 @@ impl Maintenance for MaintenanceService {
 
     type SnapshotStream = Pieces;
 
-    /// Of this member's own state, as it is in etcd: it needs no quorum. But a member that does not
-    /// know yet what was committed before it started gives none, since much could be missing.
+    /// Streams a backup of the local state. As in etcd, this needs no quorum. After a restart,
+    /// however, the member must first catch up, or the backup could lack committed data.
     async fn snapshot(&self, _: Request<SnapshotRequest>) -> Result<Response<Pieces>, Status> {
         let place = self.place()?;
         self.member.catch_up().await?;
@@ -137,7 +137,7 @@ impl Maintenance for MaintenanceService {
         snapshot::stream(&self.member, members, place).await.map(Response::new)
     }
 
-    /// Local: it never waits for a leader.
+    /// Returns the local status without waiting for a leader.
     async fn status(&self, _: Request<StatusRequest>) -> Result<Response<StatusResponse>, Status> {
         let member = &self.member;
         let node = member.node.status();
@@ -146,7 +146,7 @@ impl Maintenance for MaintenanceService {
         if node.leader.is_none() {
             errors.push(status::no_leader().message().to_owned());
         }
-        // In etcd's words, as are those of a missing leader.
+        // This is etcd's text.
         let alarm = |alarm: AlarmMember| format!("memberID:{} alarm:NOSPACE", alarm.member_id);
         errors.extend(member.alarms().into_iter().map(alarm));
         let mut response = Response::new(StatusResponse {
@@ -165,7 +165,7 @@ impl Maintenance for MaintenanceService {
             downgrade_info: None,
             quorate_version: env!("CARGO_PKG_VERSION").to_owned(),
         });
-        // How a client's session begins: see `session`.
+        // Clients use this index to start a session.
         session::name_index(response.metadata_mut(), node.applied);
         Ok(response)
     }

@@ -1,4 +1,8 @@
-//! What the services of one member share.
+//! The state that a member's services share, and the paths of writes and reads.
+//!
+//! One thread serves many clients and their health probes, so reads must not block it. A read of a
+//! few keys is faster than a thread switch, and runs inline. Longer reads run on a blocking thread.
+//! They use an immutable view of the store, so they do not delay writes.
 
 use std::sync::{Arc, PoisonError};
 use std::time::Duration;
@@ -18,46 +22,44 @@ use crate::metrics::calls::Calls;
 use crate::reads::LongReads;
 use crate::{session, status};
 
-/// A member, as its services see it.
+/// The local member, shared by all request handlers.
 #[derive(Debug)]
 pub(crate) struct Member {
     pub(crate) node: Node<Sessions<Machine>>,
     pub(crate) reader: Reader,
-    /// Where an apply tells that there may be changes of keys; see [`Machine::revisions`].
+    /// The channel that announces new revisions; see [`Machine::revisions`].
     pub(crate) revisions: watch::Sender<i64>,
     pub(crate) topics: quorate_queue::Reader,
-    /// Who waits for messages.
+    /// The requests that are blocked on empty topics.
     pub(crate) arrivals: Arc<Arrivals>,
     /// The cluster's id.
     pub(crate) cluster: u64,
     pub(crate) id: u64,
-    /// What people call it.
     pub(crate) name: String,
     pub(crate) attributes: Attributes,
     /// The names of all members.
     pub(crate) names: Names,
-    /// How long a request may take.
     pub(crate) patience: Duration,
-    /// The bytes of a request at most.
+    /// The maximum size of a request.
     pub(crate) request_bytes_max: usize,
     pub(crate) limits: quorate_store::check::Limits,
     pub(crate) long_reads: LongReads,
-    /// Set once this life has applied what was committed before it began.
+    /// Set once this incarnation has applied all entries committed before it started.
     pub(crate) caught_up: SetOnce<()>,
-    /// What is counted of the calls of its clients.
+    /// The gRPC metrics.
     pub(crate) calls: Calls,
 }
 
-/// Why the cluster did not decide a request, whatever API it came by.
+/// An error from a proposal or a read, shared by the gRPC and HTTP APIs.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Undecided {
-    /// It has too many bytes, and was not proposed.
+    /// The request is too large, and was not proposed.
     TooLarge,
-    /// It took too long, and may still be applied.
+    /// The request timed out, but may still be applied.
     TimedOut,
-    /// The node has no answer.
+    /// The node returned an error.
     Node(NodeError),
-    /// Its session forbids it.
+    /// The client's session rejected the request.
     Session(SessionError),
 }
 
@@ -73,7 +75,7 @@ impl From<Undecided> for Status {
 }
 
 impl Member {
-    /// The head of an answer that was made at `revision`.
+    /// Returns the header for a response at `revision`.
     pub(crate) fn header(&self, revision: i64) -> ResponseHeader {
         ResponseHeader {
             cluster_id: self.cluster,
@@ -83,21 +85,21 @@ impl Member {
         }
     }
 
-    /// The alarms: one for each member whose disk is full, as far as this member knows. They end by
-    /// themselves when there is space again.
+    /// Returns one alarm for each member that is known to have a full disk. An alarm clears
+    /// automatically once space is available.
     pub(crate) fn alarms(&self) -> Vec<AlarmMember> {
         let full = self.node.members_without_space().into_iter();
         let alarm = AlarmType::Nospace.into();
         full.map(|id| AlarmMember { member_id: id.value(), alarm }).collect()
     }
 
-    /// Puts the cluster, the member and the term into a head that has its revision.
+    /// Fills in the cluster id, member id and term of a header, keeping its revision.
     pub(crate) fn complete(&self, header: &mut Option<ResponseHeader>) {
         let revision = header.as_ref().map_or(0, |header| header.revision);
         *header = Some(self.header(revision));
     }
 
-    /// Refuses a caller who wants an answer only from a member with a leader, if there is none.
+    /// Rejects a request with etcd's `hasleader` metadata if no leader is known.
     pub(crate) fn check_leader(&self, metadata: &MetadataMap) -> Result<(), Status> {
         let asks = metadata.get("hasleader").is_some_and(|value| value.as_bytes() == b"true");
         if asks && self.node.status().leader.is_none() {
@@ -115,7 +117,7 @@ impl Member {
         self.decide(head, command).await.map_err(Status::from)
     }
 
-    /// The same; why its session refused it is for the caller.
+    /// Proposes a command like [`Self::propose`], but returns session errors separately.
     pub(crate) async fn propose_once(
         &self,
         head: Option<&Head>,
@@ -128,14 +130,14 @@ impl Member {
         }
     }
 
-    /// Has a command agreed on and applied, once if it belongs to a session; with an error for any
-    /// API.
+    /// Proposes a command and waits until it is applied. With a session header, the command is
+    /// applied at most once across retries.
     pub(crate) async fn decide(
         &self,
         head: Option<&Head>,
         command: &impl Encode,
     ) -> Result<Reply, Undecided> {
-        // The first byte is ours, not the client's.
+        // The limit excludes the tag byte, which the server adds.
         if command.encoded_len() - 1 > self.request_bytes_max {
             return Err(Undecided::TooLarge);
         }
@@ -147,8 +149,8 @@ impl Member {
         }
     }
 
-    /// Waits until a read of this member's own state may be served as it asks: so stale at most, or
-    /// of any age, or linearizable.
+    /// Waits until the local state satisfies the requested consistency: bounded staleness,
+    /// serializable or linearizable.
     pub(crate) async fn await_read(
         &self,
         staleness: Option<Duration>,
@@ -168,12 +170,12 @@ impl Member {
         }
     }
 
-    /// Waits until a read of this member's own state is linearizable.
+    /// Waits until a read of the local state is linearizable.
     pub(crate) async fn linearize(&self) -> Result<(), Status> {
         self.confirm().await.map_err(Status::from)
     }
 
-    /// [`Self::linearize`], with an error for any API.
+    /// Waits until a read of the local state is linearizable.
     pub(crate) async fn confirm(&self) -> Result<(), Undecided> {
         match timeout(self.patience, self.node.linearize()).await {
             Ok(confirmed) => confirmed.map_err(Undecided::Node),
@@ -181,8 +183,8 @@ impl Member {
         }
     }
 
-    /// Waits until this member's own state is at least what it was before its last stop: a start
-    /// replays the log, and meanwhile the state would be older than what was read here before.
+    /// Waits until the local state is at least as new as before the last restart. Otherwise, reads
+    /// during log replay could return older data than earlier reads did.
     pub(crate) async fn catch_up(&self) -> Result<(), Status> {
         if self.node.halted().is_some() {
             return Err(status::of_node(NodeError::Stopped));
@@ -196,7 +198,7 @@ impl Member {
         }
     }
 
-    /// All members, with what they have said of themselves.
+    /// Returns all members with their published attributes, sorted by id.
     pub(crate) async fn members(&self) -> Result<Vec<MemberRecord>, Status> {
         let members = self.node.members().await.map_err(status::of_node)?;
         let known = self.attributes.read().unwrap_or_else(PoisonError::into_inner);

@@ -1,19 +1,20 @@
-//! Topics of messages (`docs/queue.md`): what can be asked of them, and that as a gRPC service.
+//! The queue operations and their gRPC service (`docs/queue.md`).
 //!
-//! The methods of [`Queue`] are what every face of this member answers with.
+//! The HTTP API also uses [`Queue`], for blocking takes.
 //!
-//! # Waiting
+//! # Blocking takes
 //!
-//! A take that waits is proposed at once. If it finds nothing it is not over: its session does not
-//! keep that ([`quorate_queue::Reply::is_final`]), and when a message arrives it is proposed again
-//! under the same number. So a repeated request whose first attempt has taken something gets that,
-//! from whichever member it is asked, and does not wait. When its time is up the request is
-//! *closed*: a take is proposed that does not wait, and its answer is final, also if it is that
-//! there is nothing. Else an earlier attempt that still waits at another member could take a
-//! message for a client who was told that there is none.
+//! A blocking take is proposed immediately, as `TakeWait`. If the topic is empty, the session does
+//! not save the reply ([`quorate_queue::Reply::is_final`]). Once a message arrives, the take is
+//! proposed again with the same sequence number. If an earlier attempt already consumed messages, a
+//! retry at any member returns them without waiting.
 //!
-//! So a request has two forms in the log, and its session keeps the answer under one of them.
-//! Whoever asks in the other form is told that the number was used, and asks in the first.
+//! At the deadline, the request is *closed* by proposing a plain `Take`, whose reply is final even
+//! if empty. Otherwise, an attempt still waiting at another member could consume a message after
+//! the client received an empty response.
+//!
+//! The session saves the reply for only one of these two commands. Proposing the other one fails
+//! with `Reused`, and the server then proposes the saved one to obtain its reply.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -34,10 +35,10 @@ use crate::machine;
 use crate::member::Member;
 use crate::{session, status};
 
-/// How long a take waits at most; a longer wait ends without a message.
+/// The maximum wait of a blocking take, after which it returns no messages.
 const WAIT_MAX: Duration = Duration::from_hours(1);
 
-/// What can be asked of topics. See the module.
+/// The queue service.
 #[derive(Clone, Debug)]
 pub(crate) struct Queue {
     member: Arc<Member>,
@@ -48,7 +49,7 @@ impl Queue {
         Self { member }
     }
 
-    /// Makes a topic.
+    /// Creates a topic.
     pub(crate) async fn create(
         &self,
         head: Option<&Head>,
@@ -76,7 +77,7 @@ impl Queue {
         reply.map_err(|error| decided(head, error))
     }
 
-    /// Puts messages at the end of a topic.
+    /// Appends messages to a topic.
     pub(crate) async fn append(
         &self,
         head: Option<&Head>,
@@ -89,7 +90,7 @@ impl Queue {
         reply.map_err(|error| decided(head, error))
     }
 
-    /// Takes messages from the beginning of a topic; none if there are none.
+    /// Removes and returns the oldest messages of a topic, without waiting.
     pub(crate) async fn take(
         &self,
         head: Option<&Head>,
@@ -99,7 +100,7 @@ impl Queue {
         self.ask(head, &Command::Take(request)).await?.map_err(session::status)
     }
 
-    /// The same, but waits for a message until the time is up.
+    /// Removes and returns the oldest messages. If the topic is empty, waits for up to `wait`.
     pub(crate) async fn take_wait(
         &self,
         head: Option<&Head>,
@@ -109,14 +110,14 @@ impl Queue {
         check::name(&request.topic).map_err(status::of_queue)?;
         let deadline = Instant::now() + wait.min(WAIT_MAX);
         let waiting = Command::TakeWait(request.clone());
-        // The ticket that woke us, until we have asked.
+        // The woken waiter is kept until the next take completes.
         let mut woken_by: Option<Ticket> = None;
         loop {
             let ticket = self.member.arrivals.ticket(&request.topic);
             let mut ticket = ticket.ok_or_else(status::too_many_requests)?;
             let found = match self.ask(head, &waiting).await? {
                 Ok(found) => found,
-                // An earlier attempt was closed, and has its answer.
+                // An earlier attempt closed the request; fetch its saved reply.
                 Err(SessionError::Reused { .. }) => return self.take(head, request).await,
                 Err(error) => return Err(session::status(error)),
             };
@@ -136,18 +137,18 @@ impl Queue {
         }
     }
 
-    /// Ends a request that has waited in vain.
+    /// Closes a blocking take whose deadline has passed.
     async fn close(
         &self,
         head: Option<&Head>,
         request: TakeRequest,
     ) -> Result<TakeResponse, Status> {
         if head.is_none() {
-            // Nothing of it is left anywhere.
+            // Without a session, the request has no other attempts.
             return Ok(TakeResponse::default());
         }
         match self.ask(head, &Command::Take(request.clone())).await? {
-            // Another attempt was faster and has found something.
+            // Another attempt consumed messages first; fetch its saved reply.
             Err(SessionError::Reused { .. }) => {
                 self.ask(head, &Command::TakeWait(request)).await?.map_err(session::status)
             }
@@ -155,7 +156,7 @@ impl Queue {
         }
     }
 
-    /// Proposes a take. What its session says of it is for the caller.
+    /// Proposes a take, and returns session errors separately.
     async fn ask(
         &self,
         head: Option<&Head>,
@@ -179,7 +180,7 @@ impl Queue {
         }
     }
 
-    /// The topics in order of their creation.
+    /// Returns the topics in creation order.
     pub(crate) async fn topics(
         &self,
         request: ListTopicsRequest,
@@ -188,7 +189,7 @@ impl Queue {
         Ok(ListTopicsResponse { topics: self.member.topics.topics() })
     }
 
-    /// The messages at the beginning of a topic, which stay there.
+    /// Returns the oldest messages of a topic without removing them.
     pub(crate) async fn peek(&self, request: PeekRequest) -> Result<PeekResponse, Status> {
         check::name(&request.topic).map_err(status::of_queue)?;
         self.member.await_read(None, request.serializable).await?;
@@ -196,7 +197,7 @@ impl Queue {
         Ok(PeekResponse { messages: messages.map_err(status::of_queue)? })
     }
 
-    /// How many messages a topic has.
+    /// Returns the number of messages in a topic.
     pub(crate) async fn length(&self, request: LenRequest) -> Result<LenResponse, Status> {
         check::name(&request.topic).map_err(status::of_queue)?;
         self.member.await_read(None, request.serializable).await?;
@@ -212,7 +213,7 @@ impl Queue {
     }
 }
 
-/// An error that the log has decided.
+/// Converts an error from applying a command, and marks it as final.
 fn decided(head: Option<&Head>, error: quorate_queue::Error) -> Status {
     session::decided(head, status::of_queue(error))
 }

@@ -17,11 +17,10 @@ use tokio::time::timeout;
 
 use crate::member::{Member, Undecided};
 
-/// The long reads that run at a time. Others wait: each read uses a processor, and memory for its
-/// reply.
+/// The maximum number of concurrent long reads. Each one needs a CPU, and memory for its response.
 const LONG_READS_MAX: usize = 4;
 
-/// The long reads of a member.
+/// The limiter for a member's long reads.
 #[derive(Debug)]
 pub(crate) struct LongReads {
     permits: Arc<Semaphore>,
@@ -32,7 +31,7 @@ impl LongReads {
         Self { permits: Arc::new(Semaphore::new(LONG_READS_MAX)) }
     }
 
-    /// Runs a read on a blocking thread. It waits for at most `patience` until it may begin.
+    /// Runs a read on a blocking thread, after waiting at most `request_timeout` for a permit.
     async fn run<T: Send + 'static>(
         &self,
         patience: Duration,
@@ -46,13 +45,13 @@ impl LongReads {
             drop(permit);
             answer
         });
-        // A panic ends the process. So the thread ends without an answer only if the runtime stops.
+        // A panic aborts the process, so joining fails only if the runtime shuts down.
         reading.await.map_err(|_| Undecided::Node(NodeError::Stopped))
     }
 }
 
 impl Member {
-    /// Answers a read of keys.
+    /// Reads a range of keys.
     pub(crate) async fn range(
         &self,
         reader: &Reader,
@@ -65,7 +64,7 @@ impl Member {
         self.run_long(move || reader.range(&request)).await
     }
 
-    /// Answers a transaction that only reads.
+    /// Executes a read-only transaction.
     pub(crate) async fn read_txn(
         &self,
         request: TxnRequest,

@@ -146,7 +146,7 @@ mod tests {
     const LONG: Duration = Duration::from_secs(60);
     const PATIENT: Patience = Patience { silence_max: LONG, time_min: LONG, rate_min: 1024 };
 
-    /// Parts with the same pause before each, and then silence.
+    /// A body that pauses before each frame, and stalls after the last one.
     struct Parts {
         parts: VecDeque<&'static [u8]>,
         pause: Duration,
@@ -184,7 +184,7 @@ mod tests {
         RequestBody::new(parts, Charge::new(budget), patience)
     }
 
-    /// Returns the next part, or the code of the error in its stead.
+    /// Returns the next data frame, or the code of the error.
     async fn next(body: &mut RequestBody<Parts>) -> Result<Bytes, Code> {
         let frame = poll_fn(|context| Pin::new(&mut *body).poll_frame(context)).await;
         match frame.expect("it has no end") {
@@ -193,7 +193,7 @@ mod tests {
         }
     }
 
-    /// Waits for more of a body until there is nothing to do.
+    /// Polls the body once, and asserts that it is waiting for data.
     async fn wait(body: &mut RequestBody<Parts>) {
         let poll = poll_fn(|context| Poll::Ready(Pin::new(&mut *body).poll_frame(context))).await;
         assert!(poll.is_pending());
@@ -214,7 +214,7 @@ mod tests {
         wait(&mut second).await;
         assert_eq!(next(&mut third).await.unwrap(), "1234");
         assert_eq!(next(&mut second).await, Err(Code::ResourceExhausted));
-        // Nobody waits for the rest of the third one, so it may be complete.
+        // The third request never waited for data, so it cannot be evicted.
         let mut fourth = begin(&[b"12"]);
         assert_eq!(next(&mut fourth).await, Err(Code::ResourceExhausted));
         drop(third);
@@ -239,12 +239,12 @@ mod tests {
             let patience = Patience { time_min: 4 * pause, rate_min, ..PATIENT };
             request(&budget, &parts, pause, patience)
         };
-        // Each part gives it ten seconds more.
+        // Each frame extends the deadline by 10 s.
         let mut honest = slow(1);
         for _ in parts {
             assert!(next(&mut honest).await.is_ok());
         }
-        // Each part gives it a hundredth of a millisecond more.
+        // Each frame extends the deadline by 10 µs.
         let mut dripping = slow(1_000_000);
         let mut outcome = Ok(Bytes::new());
         while outcome.is_ok() {

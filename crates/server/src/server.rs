@@ -1,4 +1,4 @@
-//! A member of a cluster, from its settings to its end.
+//! The configuration, startup and shutdown of a server.
 
 use std::net::TcpListener as StdListener;
 use std::path::PathBuf;
@@ -33,66 +33,67 @@ use crate::metrics::calls::Calls;
 use crate::reads::LongReads;
 use crate::web::WebAccess;
 
-/// The settings of a server. The listeners are bound already, so that a port in use is found out
-/// before anything is written.
+/// The settings of a server. The listeners are already bound, so a port conflict is detected before
+/// anything is written.
 #[derive(Debug)]
 pub struct ServerConfig {
-    /// The member's name, one of the cluster's.
+    /// The member's name, which must appear in `cluster`.
     pub name: String,
-    /// The members that the cluster begins with. For one that [joins](Self::joins) a running
-    /// cluster: itself, and members that run. Of no meaning once the member has data.
+    /// The initial members. If this member [joins](Self::joins) a cluster, the list names this
+    /// member and running members. Ignored once the member has data.
     pub cluster: Cluster,
-    /// Where the other members reach this one.
+    /// The URLs that other members use to reach this member.
     pub advertise_peer_urls: Vec<String>,
-    /// This member was added to a running cluster, and begins with nothing: it asks the others who
-    /// it is. Of no meaning once it has data.
+    /// True if this member was added to a running cluster, and must request its id from the other
+    /// members. Ignored once the member has data.
     pub joins: bool,
-    /// The other members are lost for good: this one goes on as the only one, with what it has.
+    /// True to continue as a single-member cluster with the local data, after all other members
+    /// were permanently lost.
     pub force_new_cluster: bool,
-    /// Where the member's data is; made if there is none.
+    /// The data directory, which is created if missing.
     pub data_dir: PathBuf,
-    /// Where clients connect to.
+    /// The listeners for client connections.
     pub client_listeners: Vec<StdListener>,
-    /// What clients are told to connect to.
+    /// The URLs advertised to clients.
     pub advertise_client_urls: Vec<String>,
-    /// Where the other members connect to.
+    /// The listeners for peer connections.
     pub peer_listeners: Vec<StdListener>,
-    /// The timers of Raft.
+    /// The Raft timeouts.
     pub timing: Timing,
-    /// When snapshots are taken, and how much of the log stays.
+    /// The policy for snapshots and log retention.
     pub snapshots: SnapshotPolicy,
-    /// Whether a leader answers reads by a lease; the same on all members.
+    /// The settings for lease reads, if enabled. They must be the same on all members.
     pub lease: Option<LeaseConfig>,
-    /// How long a client's request may take before it fails.
+    /// The timeout for client requests.
     pub client_timeout: Duration,
-    /// The bytes of a request at most.
+    /// The maximum size of a request.
     pub request_bytes_max: usize,
-    /// The operations of a transaction at most.
+    /// The maximum number of operations in a transaction.
     pub txn_ops_max: usize,
-    /// The bytes of the answer to a read at most.
+    /// The maximum size of a read response.
     pub range_bytes_max: usize,
-    /// Which web pages may use this member, and by which names.
+    /// The allowed origins and host names for browser requests.
     pub web_access: WebAccess,
 }
 
 impl ServerConfig {
-    /// How long a request may take by default, with the default timers: an election and the work.
+    /// The default request timeout, which allows for an election with the default Raft timeouts.
     pub const CLIENT_TIMEOUT: Duration = Duration::from_secs(7);
-    /// The largest request by default: 1.5 MiB.
+    /// The default request size limit: 1.5 MiB.
     pub const REQUEST_BYTES_MAX: usize = 1_572_864;
-    /// The operations of a transaction by default.
+    /// The default limit on operations in a transaction.
     pub const TXN_OPS_MAX: usize = 128;
-    /// The largest answer to a read by default: 64 MiB.
+    /// The default size limit for a read response: 64 MiB.
     pub const RANGE_BYTES_MAX: usize = 64 * 1024 * 1024;
 }
 
-/// Why a server does not start.
+/// An error from starting a server.
 #[derive(Debug, thiserror::Error)]
 pub enum ServerError {
-    /// The node does not start.
+    /// The node failed to start.
     #[error(transparent)]
     Node(#[from] StartError),
-    /// The name is none of the cluster's.
+    /// The member's name is not in the initial cluster.
     #[error(
         "'{name}' is not in the initial cluster ({known}); add it there, or set the name to one of \
          these"
@@ -100,7 +101,7 @@ pub enum ServerError {
     Nameless {
         /// The name.
         name: String,
-        /// Those there are.
+        /// The names in the initial cluster.
         known: String,
     },
     /// A listener cannot be used.
@@ -113,7 +114,7 @@ pub enum ServerError {
 pub struct Server {
     member: Arc<Member>,
     tasks: JoinSet<()>,
-    /// How long the parts of [`Self::hand_over`] may take.
+    /// The timeout for each step of [`Self::prepare_stop`].
     hand_over_max: Duration,
 }
 
@@ -121,7 +122,7 @@ impl Server {
     /// Starts the member and serves its clients, in the current runtime.
     ///
     /// # Errors
-    /// If the settings contradict each other, or the data directory cannot be used.
+    /// Fails if the settings are inconsistent, or the data directory cannot be used.
     pub async fn start(config: ServerConfig) -> Result<Self, ServerError> {
         let Place { cluster, member: id, founds, joined } = Place::find(&config).await?;
         let seats = config.cluster.seats.iter();
@@ -185,8 +186,7 @@ impl Server {
             ..MemberRecord::default()
         };
         tasks.spawn(introduce(member.clone(), record));
-        // Serving from the first moment until it stops, as a whole: which member leads is not its
-        // business.
+        // The gRPC health service reports `Serving` until the node stops, even without a leader.
         let (reporter, _) = tonic_health::server::health_reporter();
         reporter.set_service_status("", ServingStatus::Serving).await;
         let health = HealthService::from_health_reporter(reporter.clone());
@@ -204,44 +204,44 @@ impl Server {
         Ok(Self { member, tasks, hand_over_max: config.timing.election_timeout_max })
     }
 
-    /// Waits until the member can serve: it has a leader and has applied what was there before.
-    /// Returns false if it stopped before.
+    /// Waits until the member has a leader and has applied all previously committed entries.
+    /// Returns false if the member stops first.
     pub async fn ready(&self) -> bool {
         self.member.node.linearize().await.is_ok()
     }
 
-    /// The cluster's id.
+    /// Returns the cluster's id.
     #[must_use]
     pub fn cluster(&self) -> u64 {
         self.member.cluster
     }
 
-    /// The member's id.
+    /// Returns the member's id.
     #[must_use]
     pub fn id(&self) -> u64 {
         self.member.id
     }
 
-    /// Whether this member leads.
+    /// Returns true if this member is the leader.
     #[must_use]
     pub fn is_leader(&self) -> bool {
         self.member.node.status().leader == Some(NodeId::new(self.member.id))
     }
 
-    /// Waits until the member stops by itself, and says why.
+    /// Waits until the member stops, and returns the reason.
     pub async fn stopped(&self) -> Halted {
         self.member.node.stopped().await
     }
 
-    /// [`Self::stopped`], free of the server's lifetime.
+    /// Returns a future like [`Self::stopped`] that does not borrow the server.
     pub fn watch(&self) -> impl Future<Output = Halted> + Send + 'static {
         let node = self.member.node.clone();
         async move { node.stopped().await }
     }
 
-    /// Hands the leadership over, if this member has it and another can take it, and waits until
-    /// what its clients have proposed is answered; neither for long. To be called before
-    /// [`Self::stop`], so that the others need no election timeout to find a leader.
+    /// Transfers leadership if possible, then waits for pending proposals. Both steps have a
+    /// timeout. Call this before [`Self::stop`], so that the other members need not wait for an
+    /// election timeout.
     pub async fn hand_over(&self) {
         let node = &self.member.node;
         if self.is_leader() {
@@ -249,7 +249,7 @@ impl Server {
                 Ok(Ok(to)) => {
                     tracing::info!("transferred the leadership to {}", self.member.names.of(to));
                 }
-                // The only voter leads to its end.
+                // The only voter remains leader until it stops.
                 Ok(Err(HandOverError::Refused(TransferError::NobodyElse))) => {}
                 Ok(Err(error)) => tracing::warn!(%error, "the leadership was not transferred"),
                 Err(_) => tracing::warn!("the leadership was not transferred in time"),
@@ -260,7 +260,7 @@ impl Server {
         }
     }
 
-    /// Stops in order.
+    /// Shuts down cleanly.
     pub async fn stop(mut self) -> Halted {
         let halted = self.member.node.stop().await;
         self.tasks.shutdown().await;
@@ -268,25 +268,25 @@ impl Server {
     }
 }
 
-/// The place of a member in its cluster.
+/// The identity of a starting member.
 struct Place {
     /// The id that the cluster was founded with.
     cluster: u64,
     member: NodeId,
-    /// Whether the cluster begins, or began, with the members that the settings name.
+    /// True if the cluster is, or was, founded with the configured members.
     founds: bool,
     joined: Option<Joined>,
 }
 
 impl Place {
-    /// Returns what the data directory says. If it is empty, the settings count, or the members of
-    /// the cluster that this one joins.
+    /// Reads the identity from the data directory. If the directory is empty, derives the identity
+    /// from the settings, or requests it from the cluster to join.
     async fn find(config: &ServerConfig) -> Result<Self, ServerError> {
         let Cluster { id: cluster, seats } = &config.cluster;
         let seat = config.cluster.seat(&config.name);
         if let Some(Owned { cluster: owned, member }) = Owned::load(&config.data_dir, *cluster)? {
             let is_of = |seat: &Seat| owned == *cluster && seat.id == member.value();
-            // If another member of the list has this directory, the replica refuses it.
+            // If the directory belongs to another listed member, the replica rejects it.
             let member = match seat {
                 Some(seat) if seats.iter().any(is_of) => NodeId::new(seat.id),
                 Some(_) | None => member,
@@ -307,8 +307,8 @@ impl Place {
     }
 }
 
-/// Returns the names of the members for the log: those that they published, and before that those
-/// of the initial cluster.
+/// Returns the member names for log messages. Published names override those of the initial
+/// cluster.
 fn names(attributes: &Attributes, cluster: &Cluster) -> Names {
     let (attributes, seats) = (attributes.clone(), cluster.seats.clone());
     Names::new(move |id| {
@@ -324,14 +324,14 @@ fn nameless(config: &ServerConfig) -> ServerError {
     ServerError::Nameless { name: config.name.clone(), known: known.join(", ") }
 }
 
-/// The pause before a member that was refused introduces itself again.
+/// The pause before retrying to publish this member's attributes.
 const INTRODUCTION_PAUSE: Duration = Duration::from_secs(1);
 
-/// The bytes of a request for the health of a member: it names a service. These requests are
-/// answered under any load, so they have to be small.
+/// The maximum size of a gRPC health request. It must be small, because these requests bypass the
+/// memory budget.
 const HEALTH_REQUEST_MAX: usize = 1024;
 
-/// Tells the cluster this member's name and client URLs, unless it knows them from before.
+/// Waits until the member has caught up, then publishes its name and client URLs if they changed.
 async fn introduce(member: Arc<Member>, record: MemberRecord) {
     if member.node.linearize().await.is_err() {
         return;

@@ -1,8 +1,6 @@
-//! Sessions: what clients say in a request's metadata, and what they are told. Metadata of gRPC are
-//! headers of HTTP, so it is the same for both.
+//! The request and response headers of client sessions, shared by the gRPC and HTTP APIs.
 //!
-//! All names that sessions have on the wire stand here; `docs/sessions.md` explains them to
-//! clients.
+//! This file defines all of their names and values; `docs/sessions.md` documents them for clients.
 
 use bytes::{Bytes, BytesMut};
 use http::HeaderMap;
@@ -13,29 +11,26 @@ use tonic::{Code, Status};
 
 use crate::machine::Encode;
 
-/// Which request it is, in one value: four headers alone cost 7 % of the puts, this one with all
-/// that sessions do 4 %.
+/// The header that identifies a request. It combines four fields because four separate headers cost
+/// 7 % of put throughput. With one header, sessions cost 4 % in total.
 pub(crate) const REQUEST: &str = "quorate-request";
-/// How the value is written; the last two parts may be left out.
+/// The format of [`REQUEST`]. The last two fields are optional.
 const FORM: &str = "CLIENT-SEQUENCE-ACKNOWLEDGED-SINCE";
 
-/// In answers: an index that is committed. With it a member says, too, that it knows sessions.
+/// The response header with a committed index. It also signals that the member supports sessions.
 pub(crate) const INDEX: &str = "quorate-index";
-/// With errors: that the log decided it, and how; see [`outcome`].
+/// The response header that marks an error as the result of a committed entry; see [`outcome`].
 pub(crate) const OUTCOME: &str = "quorate-session";
 
-/// The head of a request that belongs to a session; none for one that does not.
+/// Parses the session header from gRPC metadata. Returns `None` if the header is absent.
 ///
 /// # Errors
-/// If what the metadata says is incomplete or not understood.
+/// Fails if the header is malformed or repeated.
 pub(crate) fn head(metadata: &MetadataMap) -> Result<Option<Head>, Status> {
     head_of(metadata.as_ref())
 }
 
-/// The same of headers.
-///
-/// # Errors
-/// As [`head`].
+/// Parses the session header from HTTP headers, like [`head`].
 pub(crate) fn head_of(metadata: &HeaderMap) -> Result<Option<Head>, Status> {
     let mut values = metadata.get_all(REQUEST).iter();
     match (values.next(), values.next()) {
@@ -49,7 +44,7 @@ pub(crate) fn head_of(metadata: &HeaderMap) -> Result<Option<Head>, Status> {
     }
 }
 
-/// Reads a value of [`REQUEST`]; or says what is wrong with it.
+/// Parses a value of [`REQUEST`].
 fn read(value: &[u8]) -> Result<Head, &'static str> {
     let mut parts = value.split(|letter| *letter == b'-');
     let client = parts.next().and_then(client);
@@ -79,7 +74,7 @@ fn number(digits: &[u8]) -> Option<u64> {
     std::str::from_utf8(digits).ok().filter(|_| is_number)?.parse().ok()
 }
 
-/// The command for the log.
+/// Encodes a command and its optional session header for the log.
 pub(crate) fn command(head: Option<&Head>, command: &impl Encode) -> Bytes {
     let Some(head) = head else {
         let mut bytes = BytesMut::with_capacity(command.encoded_len());
@@ -92,7 +87,7 @@ pub(crate) fn command(head: Option<&Head>, command: &impl Encode) -> Bytes {
     bytes.freeze()
 }
 
-/// Why a session's request was not applied, as clients see it.
+/// Converts a session error to a gRPC status.
 pub(crate) fn status(error: SessionError) -> Status {
     let code = match error {
         SessionError::Malformed => Code::Internal,
@@ -111,7 +106,7 @@ pub(crate) fn status(error: SessionError) -> Status {
     status
 }
 
-/// Marks an error of the machine: it is the reply that the request has for ever.
+/// Marks a state machine error as final: every retry in the session returns the same error.
 pub(crate) fn decided(head: Option<&Head>, mut status: Status) -> Status {
     if head.is_some() {
         status.metadata_mut().insert(OUTCOME, MetadataValue::from_static("decided"));
@@ -119,12 +114,12 @@ pub(crate) fn decided(head: Option<&Head>, mut status: Status) -> Status {
     status
 }
 
-/// Tells a client an index that is committed.
+/// Adds a committed index to the response metadata.
 pub(crate) fn name_index(metadata: &mut MetadataMap, index: u64) {
     metadata.insert(INDEX, MetadataValue::from(index));
 }
 
-/// What a program reads of an error.
+/// Returns the machine-readable name of a session error.
 pub(crate) fn outcome(error: &SessionError) -> &'static str {
     match error {
         SessionError::Malformed => "malformed",

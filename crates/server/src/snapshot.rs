@@ -1,8 +1,8 @@
-//! The stream of a backup to a client.
+//! Streaming a backup to a client.
 //!
-//! A thread walks over the content and writes; a task passes the pieces on as the client takes
-//! them. So little waits in memory, however slow the client is. But while it goes on, compactions
-//! free nothing that the backup needs: a client that takes nothing for [`STALL_MAX`] is given up.
+//! A blocking thread writes the backup, and a task forwards the chunks as the client reads them.
+//! Memory use therefore stays low even for a slow client. However, compaction cannot free data that
+//! the backup needs, so a download that stalls for [`STALL_MAX`] is aborted.
 
 use std::io::{self, Write};
 use std::pin::Pin;
@@ -22,27 +22,27 @@ use crate::backup::{self, About};
 use crate::member::Member;
 use crate::status;
 
-/// The bytes of a piece.
+/// The size of a chunk.
 const PIECE_BYTES: usize = 64 * 1024;
 
-/// How many pieces wait in each of the two queues.
+/// The capacity of each of the two channels, in chunks.
 const PIECES_MAX: usize = 2;
 
-/// How long a client may take nothing.
+/// The longest time that a client may stop reading.
 const STALL_MAX: Duration = Duration::from_secs(60);
 
-/// Begins a backup of what this member has applied. `place` is given back at its end.
+/// Starts a backup of the applied state. Holds `permit` until the backup is written.
 ///
 /// # Errors
-/// If the member stops.
+/// Fails if the member has stopped.
 pub(crate) async fn stream(
     member: &Arc<Member>,
     members: Vec<MemberRecord>,
     place: OwnedSemaphorePermit,
 ) -> Result<Pieces, Status> {
-    // Read before the content is: what it says was applied is in there.
+    // Read the applied index first, so that the data covers at least that index.
     let node = member.node.status();
-    // Where commands are applied, so that store and topics are of one moment.
+    // Read on the driver thread, so that the store and the topics are consistent.
     let content = member.node.stale_read(|sessions| sessions.machine().content()).await;
     let content = content.map_err(status::of_node)?;
     let about = About {
@@ -57,7 +57,7 @@ pub(crate) async fn stream(
     let cutter = Cutter { pieces, bytes: BytesMut::new() };
     let left = content.bytes_estimate();
     tokio::task::spawn_blocking(move || {
-        // It fails only if nobody takes the pieces any more, and then nobody is to be told.
+        // Writing fails only if the receiver is gone, so the error cannot be reported.
         if let Ok(mut cutter) = backup::write(&content, about, cutter) {
             cutter.cut(true).ok();
         }
@@ -67,7 +67,7 @@ pub(crate) async fn stream(
     Ok(Pieces { taken, header, left, is_ended: false })
 }
 
-/// Passes pieces on until they end, or the client takes none for too long.
+/// Forwards chunks until the backup is complete, or the client stalls or disconnects.
 async fn pass(mut written: mpsc::Receiver<Piece>, passed: mpsc::Sender<Piece>) {
     while let Some(piece) = written.recv().await {
         match timeout(STALL_MAX, passed.send(piece)).await {
@@ -81,20 +81,20 @@ async fn pass(mut written: mpsc::Receiver<Piece>, passed: mpsc::Sender<Piece>) {
     }
 }
 
-/// A part of the file.
+/// A chunk of the backup file.
 struct Piece {
     bytes: Bytes,
     is_last: bool,
 }
 
-/// Cuts what is written into pieces.
+/// A writer that splits its input into chunks.
 struct Cutter {
     pieces: mpsc::Sender<Piece>,
     bytes: BytesMut,
 }
 
 impl Cutter {
-    /// Sends what is there.
+    /// Sends the buffered bytes as one chunk.
     fn cut(&mut self, is_last: bool) -> io::Result<()> {
         let piece = Piece { bytes: self.bytes.split().freeze(), is_last };
         let sent = self.pieces.blocking_send(piece);
@@ -119,13 +119,13 @@ impl Write for Cutter {
     }
 }
 
-/// The answers of the stream. Only the last says that nothing is left; a stream that ends without
-/// it was given up.
+/// The response stream. Only the last response reports zero remaining bytes. If the chunks end
+/// earlier, the stream returns an error.
 #[derive(Debug)]
 pub(crate) struct Pieces {
     taken: mpsc::Receiver<Piece>,
     header: ResponseHeader,
-    /// About how many bytes are left.
+    /// The estimated number of remaining bytes.
     left: u64,
     is_ended: bool,
 }
@@ -143,7 +143,7 @@ impl Stream for Pieces {
         };
         self.is_ended = is_last;
         let length = u64::try_from(bytes.len()).unwrap_or(u64::MAX);
-        // An estimate, but never "nothing" before the end.
+        // The estimate must not reach zero before the last chunk.
         self.left = self.left.saturating_sub(length).max(1);
         Poll::Ready(Some(Ok(SnapshotResponse {
             header: Some(self.header),
@@ -154,5 +154,5 @@ impl Stream for Pieces {
     }
 }
 
-/// What wrote it, and hence can read it.
+/// The name and version of the program that writes the backup.
 const VERSION: &str = concat!("quorate ", env!("CARGO_PKG_VERSION"));

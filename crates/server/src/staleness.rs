@@ -1,20 +1,19 @@
-//! How old an answer may be: what a request says about it in its metadata.
+//! The request metadata for reads with bounded staleness.
 //!
-//! etcd's API knows two kinds of reads: linearizable, and of any age (`serializable`). A request
-//! that carries the metadata [`NAME`] is answered from the asked member's own state as well, but
-//! only if that shows everything that was acknowledged up to so long before; otherwise the member
-//! asks the leader, as for a linearizable read. Where a request says both, this one counts: it
-//! promises more.
+//! etcd has linearizable reads, and serializable reads of any age. With the metadata [`NAME`], a
+//! read uses local state if that includes all writes acknowledged longer ago than the bound.
+//! Otherwise the member contacts the leader, as for a linearizable read. The bound overrides
+//! `serializable`, because it is the stronger guarantee.
 
 use std::time::Duration;
 
 use tonic::Status;
 use tonic::metadata::MetadataMap;
 
-/// The metadata's name; its value is a whole number and a unit, as `250ms`.
+/// The metadata key. Its value is an integer with a unit, such as `250ms`.
 pub(crate) const NAME: &str = "quorate-max-staleness";
 
-/// How old the answer may be, if the request says so.
+/// Returns the maximum staleness, if the request specifies one.
 pub(crate) fn of(metadata: &MetadataMap) -> Result<Option<Duration>, Status> {
     let Some(value) = metadata.get(NAME) else { return Ok(None) };
     match value.to_str().ok().and_then(parse) {

@@ -1,24 +1,24 @@
-//! Errors as clients see them: etcd's codes and texts, since clients match both.
+//! gRPC errors. They use etcd's codes and texts, because clients match on both.
 
 use quorate_node::{ChangeError, ChangeErrorKind, Error as NodeError, HandOverError};
 use quorate_raft::TransferError;
 use quorate_replica::Refused;
 use tonic::{Code, Status};
 
-/// An error of the store.
+/// Converts a store error.
 pub(crate) fn of_store(error: quorate_store::Error) -> Status {
     Status::new(Code::from_i32(error.code().number()), error.to_string())
 }
 
-/// An error of the topics.
+/// Converts a queue error.
 pub(crate) fn of_queue(error: quorate_queue::Error) -> Status {
     Status::new(Code::from_i32(error.code().number()), error.to_string())
 }
 
-/// What etcd says when a member takes no writes for want of space.
+/// etcd's text for a write that is rejected for lack of disk space.
 pub(crate) const NO_SPACE: &str = "etcdserver: mvcc: database space exceeded";
 
-/// An error of the node.
+/// Converts a node error.
 pub(crate) fn of_node(error: NodeError) -> Status {
     match error {
         NodeError::Refused(Refused::Overloaded) => too_many_requests(),
@@ -29,12 +29,12 @@ pub(crate) fn of_node(error: NodeError) -> Status {
     }
 }
 
-/// This member has stopped.
+/// Returns the error for a member that has stopped.
 pub(crate) fn stopped() -> Status {
     Status::unavailable("etcdserver: server stopped")
 }
 
-/// Why the leadership was not handed over.
+/// Converts a leadership transfer error.
 pub(crate) fn of_hand_over(error: HandOverError) -> Status {
     match error {
         HandOverError::Refused(TransferError::NotLeader { .. }) => {
@@ -53,7 +53,7 @@ pub(crate) fn of_hand_over(error: HandOverError) -> Status {
     }
 }
 
-/// Why the membership was not changed.
+/// Converts a membership change error.
 pub(crate) fn of_change(error: &ChangeError, is_removal: bool) -> Status {
     let too_few = "etcdserver: re-configuration failed due to not enough started members";
     match error.kind {
@@ -74,7 +74,7 @@ pub(crate) fn of_change(error: &ChangeError, is_removal: bool) -> Status {
         ChangeErrorKind::TooMany => {
             Status::failed_precondition("etcdserver: too many learner members in cluster")
         }
-        // The last member goes.
+        // The request would remove the last member.
         ChangeErrorKind::Invalid if is_removal => Status::failed_precondition(too_few),
         ChangeErrorKind::Invalid => bad_urls(),
         ChangeErrorKind::UnderWay => Status::unavailable(format!("quorate: {error}")),
@@ -84,41 +84,41 @@ pub(crate) fn of_change(error: &ChangeError, is_removal: bool) -> Status {
     }
 }
 
-/// What shall be a member's URLs are none.
+/// Returns the error for invalid member URLs.
 pub(crate) fn bad_urls() -> Status {
     Status::invalid_argument("etcdserver: given member URLs are invalid")
 }
 
-/// The request took too long. What it proposed may still be applied.
+/// Returns the error for a request that timed out. Its proposal may still be applied.
 pub(crate) fn timed_out() -> Status {
     Status::unavailable("etcdserver: request timed out")
 }
 
-/// A snapshot ended early: its client took nothing for too long.
+/// Returns the error for a snapshot download whose client stopped reading.
 pub(crate) fn given_up() -> Status {
     Status::aborted("quorate: the snapshot was given up: its client took nothing for too long")
 }
 
-/// As many of the kind are under way as may be.
+/// Returns the error for a request that exceeds a concurrency or memory limit.
 pub(crate) fn too_many_requests() -> Status {
     Status::resource_exhausted("etcdserver: too many requests")
 }
 
-/// A request did not arrive in time.
+/// Returns the error for a request body that arrives too slowly.
 pub(crate) fn too_slow(received: usize) -> Status {
     Status::deadline_exceeded(format!(
         "the request did not arrive in time: {received} bytes did; send it without long pauses"
     ))
 }
 
-/// There is no such service, or not yet.
+/// Returns the error for an unsupported service.
 pub(crate) fn no_service(service: &str) -> Status {
     Status::unimplemented(format!(
         "unknown service {service}: quorate does not have it; docs/api.md lists what it has"
     ))
 }
 
-/// A service has no such method. The path names both.
+/// Returns the error for an unsupported method. `path` has the form `/service/method`.
 pub(crate) fn no_method(path: &str) -> Status {
     let (service, method) = path.trim_start_matches('/').split_once('/').unwrap_or_default();
     Status::unimplemented(format!(
@@ -126,17 +126,17 @@ pub(crate) fn no_method(path: &str) -> Status {
     ))
 }
 
-/// The request has too many bytes.
+/// Returns the error for an oversized request.
 pub(crate) fn too_large() -> Status {
     Status::invalid_argument("etcdserver: request is too large")
 }
 
-/// There is no leader, and the caller would not wait for one.
+/// Returns the error for a request that requires a known leader.
 pub(crate) fn no_leader() -> Status {
     Status::unavailable("etcdserver: no leader")
 }
 
-/// A reply of another kind than the command: a bug of ours.
+/// Returns the error for a reply whose type does not match its command, which indicates a bug.
 pub(crate) fn mismatch() -> Status {
     Status::internal("the reply is of another kind than the request; please report this")
 }

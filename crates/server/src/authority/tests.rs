@@ -1,4 +1,4 @@
-//! Header blocks of all kinds, through the filter, against what `h2` reads.
+//! Tests that send header blocks through the filter and check the requests that `h2` decodes.
 
 use std::collections::VecDeque;
 use std::convert::Infallible;
@@ -17,7 +17,7 @@ use tokio::sync::mpsc;
 use super::*;
 use crate::hpack::encode;
 
-/// A generator of numbers: the same ones for each seed.
+/// A deterministic random number generator.
 struct Chance(u64);
 
 impl Chance {
@@ -34,14 +34,14 @@ impl Chance {
 
 type Field = (String, String);
 
-/// A client's table, as RFC 7541 has it, and its choices among all ways to write a field.
+/// An HPACK encoder (RFC 7541) that picks a random representation for each field.
 struct Encoder {
     chance: Chance,
     newest_first: VecDeque<Field>,
     bytes_max: usize,
 }
 
-/// The fields of the table that never changes, as far as they are used here.
+/// The entries of the static table that these tests use.
 const STATIC: [(usize, &str, &str); 6] = [
     (1, ":authority", ""),
     (2, ":method", "GET"),
@@ -94,7 +94,7 @@ impl Encoder {
         }
     }
 
-    /// Says that the table has another size from now on.
+    /// Writes a dynamic table size update.
     fn resize(&mut self, block: &mut Vec<u8>, bytes_max: usize) {
         number(block, 0x20, 5, bytes_max);
         self.bytes_max = bytes_max;
@@ -124,11 +124,11 @@ fn number(block: &mut Vec<u8>, kind: u8, bits: u32, number: usize) {
     block.push(u8::try_from(rest).unwrap());
 }
 
-/// Writes a header block into frames of all forms.
+/// Splits a header block into frames at random, with random padding and priority flags.
 fn frames(chance: &mut Chance, stream: u32, block: &[u8]) -> Vec<u8> {
     let mut bytes = Vec::new();
     let (mut rest, mut kind) = (block, HEADERS);
-    // `h2` takes five frames at most.
+    // `h2` accepts at most five frames.
     for place in 0.. {
         let is_last = place == 3 || chance.below(3) > 0;
         let length = if is_last { rest.len() } else { chance.below(rest.len() + 1) };
@@ -231,7 +231,7 @@ async fn all_calls_arrive(seed: u64) {
             encoder.write(&mut block, name, value);
         }
         bytes.extend(frames(&mut chance, 2 * call + 1, &block));
-        // In pieces that end anywhere.
+        // Split the stream at random positions.
         let length = chance.below(bytes.len() + 1);
         client.write_all(&bytes[..length]).await.unwrap();
         bytes.drain(..length);
@@ -257,13 +257,13 @@ async fn calls_with_any_authority_arrive_and_all_else_is_unchanged() {
     }
 }
 
-/// Sends a header block, and returns the answer until the connection ends.
+/// Sends the frames, and returns all bytes received until the connection closes.
 async fn answer(frames: &[u8]) -> Vec<u8> {
     let (client, server) = duplex(1024 * 1024);
     let seen = serve(server);
     let (mut answers, mut client) = split(client);
     client.write_all(b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0").await.unwrap();
-    // The server may end the connection before all of it has arrived.
+    // The server may close the connection before it has received everything.
     client.write_all(frames).await.ok();
     let mut bytes = Vec::new();
     answers.read_to_end(&mut bytes).await.unwrap();
@@ -288,7 +288,7 @@ async fn a_malformed_header_block_ends_the_connection() {
         let frame = Frame { length: 0, kind: HEADERS, flags: 0, stream: [0, 0, 0, 1] };
         frame.write(&mut frames, END_HEADERS | END_STREAM, [block, &[]]);
         let answer = answer(&frames).await;
-        // The kind of the frame, no flags, and the connection itself.
+        // The frame type is GOAWAY, with no flags and stream 0.
         let goaway = answer.windows(6).any(|head| head == [7, 0, 0, 0, 0, 0]);
         assert!(goaway, "{block:?}: {answer:?}");
     }

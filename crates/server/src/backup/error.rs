@@ -1,4 +1,4 @@
-//! Why a file is of no use as a backup, each in one line with its mend.
+//! Errors from reading a backup. Each message is one line and suggests a fix.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -7,18 +7,18 @@ use quorate_log::SnapshotError;
 
 use crate::content::ReadError;
 
-/// Why a file is of no use as a backup.
+/// An error from reading a backup.
 #[derive(Debug, thiserror::Error)]
 pub enum BackupError {
-    /// It cannot be read.
+    /// The file cannot be read.
     #[error("{path} cannot be read ({error}); check the path and its permissions")]
     Read {
         /// The file.
         path: PathBuf,
-        /// What the operating system said.
+        /// The I/O error.
         error: io::Error,
     },
-    /// It is something else.
+    /// The file is not a backup.
     #[error(
         "{path} is no backup: it does not begin like one; give a file that `quorate snapshot save` \
          made"
@@ -27,7 +27,7 @@ pub enum BackupError {
         /// The file.
         path: PathBuf,
     },
-    /// It is a database of etcd.
+    /// The file is an etcd database.
     #[error(
         "{path} is a database of etcd, which has another format; start etcd with it and copy the \
          keys through the API"
@@ -36,7 +36,7 @@ pub enum BackupError {
         /// The file.
         path: PathBuf,
     },
-    /// A later version wrote it.
+    /// A newer version of quorate wrote the file.
     #[error("{path} was written by a later version (format {version}); use that version's quorate")]
     Newer {
         /// The file.
@@ -44,32 +44,32 @@ pub enum BackupError {
         /// The version of its format.
         version: u32,
     },
-    /// Its end is missing, or it is the file of a member.
+    /// The file is truncated, or is a snapshot file from a data directory.
     #[error(
         "{path} is cut off: its {bytes} bytes do not end as a backup does; take another copy of it"
     )]
     Cut {
         /// The file.
         path: PathBuf,
-        /// How long it is.
+        /// The length of the file.
         bytes: u64,
     },
-    /// The bytes are not those that were written.
+    /// The file is corrupt.
     #[error("{path} is damaged at offset {offset} ({what}); take another copy of it")]
     Damaged {
         /// The file.
         path: PathBuf,
-        /// Where in it.
+        /// The byte offset of the damage.
         offset: u64,
-        /// What is wrong there.
+        /// A description of the damage.
         what: String,
     },
-    /// Every byte is as it was written, and yet it makes no store.
+    /// The checksums match, but the content is invalid.
     #[error("{path} has content that makes no store ({what}); take another backup")]
     Content {
         /// The file.
         path: PathBuf,
-        /// What is wrong.
+        /// A description of the problem.
         what: String,
     },
 }
@@ -87,7 +87,7 @@ impl BackupError {
         Self::Content { path: path.to_owned(), what: what.into() }
     }
 
-    /// What a snapshot file said, in words about backups.
+    /// Converts an error from the snapshot file format.
     pub(super) fn of_snapshot(path: &Path, error: SnapshotError) -> Self {
         match error {
             SnapshotError::Io { error, .. } => Self::read(path, error),
@@ -101,7 +101,7 @@ impl BackupError {
         }
     }
 
-    /// What reading the content said.
+    /// Converts an error from reading the store or the topics.
     pub(super) fn of_content(path: &Path, error: ReadError) -> Self {
         use quorate_queue::RestoreError as OfTopics;
         use quorate_store::RestoreError as OfStore;
@@ -122,7 +122,7 @@ impl BackupError {
         }
     }
 
-    /// What reading the body of a snapshot file said.
+    /// Converts an I/O error from the snapshot body, which may wrap a [`SnapshotError`].
     pub(super) fn of_body(path: &Path, error: io::Error) -> Self {
         match error.downcast::<SnapshotError>() {
             Ok(error) => Self::of_snapshot(path, error),

@@ -1,8 +1,8 @@
 //! Reading a backup.
 //!
-//! One pass from the beginning to the end: the snapshot file in front checks itself chunk by chunk
-//! while the store is made of it, so damage is named with its offset; the SHA-256 at the end covers
-//! all of it once more, and what is between.
+//! A backup is a snapshot file followed by a trailer, and is read in one pass. Each chunk is
+//! verified while the store is built, so errors include the offset of the damage. The final SHA-256
+//! also covers the padding and the length field.
 
 use std::fs::File;
 use std::io::{self, BufReader, Read, Seek, SeekFrom};
@@ -21,22 +21,22 @@ use super::error::BackupError;
 use super::{LENGTH_BYTES, SECTOR_BYTES, SHA_BYTES, padding};
 use crate::content;
 
-/// A backup that was read as a whole, every byte of it checked.
+/// A fully loaded and verified backup.
 #[derive(Debug)]
 pub struct Backup {
-    /// Where it is.
+    /// The path of the file.
     pub path: PathBuf,
-    /// How long the file is.
+    /// The length of the file.
     pub bytes: u64,
-    /// The cluster that it is of.
+    /// The id of the source cluster.
     pub cluster: u64,
-    /// The member that wrote it.
+    /// The id of the member that wrote the backup.
     pub member: u64,
-    /// The members that there were.
+    /// The members at the time of the backup.
     pub members: Vec<Member>,
-    /// What wrote it, as `quorate 0.1.0`.
+    /// The program that wrote the backup, such as `quorate 0.1.0`.
     pub written_by: String,
-    /// An entry that is in it; some later ones may be, too.
+    /// A log entry that the backup covers. It may also cover later entries.
     pub point: EntryId,
     /// The store.
     pub store: Store,
@@ -48,7 +48,7 @@ impl Backup {
     /// Reads a backup.
     ///
     /// # Errors
-    /// If the file cannot be read, is something else, is cut off, damaged, or of a later version.
+    /// Fails if the file is unreadable, not a backup, truncated, damaged, or from a newer version.
     pub fn load(path: &Path) -> Result<Self, BackupError> {
         let mut file = File::open(path).map_err(|error| BackupError::read(path, error))?;
         let (bytes, file_bytes) = measure(path, &mut file)?;
@@ -81,7 +81,7 @@ impl Backup {
     }
 }
 
-/// The length of a file, and of the snapshot file in front. Leaves the file at its beginning.
+/// Returns the lengths of the backup and of the snapshot file inside it, and rewinds the file.
 fn measure(path: &Path, file: &mut File) -> Result<(u64, u64), BackupError> {
     let read = |error| BackupError::read(path, error);
     let is_file = file.metadata().map_err(read)?.is_file();
@@ -110,7 +110,7 @@ fn measure(path: &Path, file: &mut File) -> Result<(u64, u64), BackupError> {
     if fits { Ok((bytes, file_bytes)) } else { Err(cut()) }
 }
 
-/// Checks what stands behind the snapshot file.
+/// Verifies the trailer that follows the snapshot file.
 fn check_end<R: Read>(path: &Path, from: Summed<R>, file_bytes: u64) -> Result<(), BackupError> {
     let mut from = from;
     let read = |error| BackupError::read(path, error);
@@ -127,7 +127,7 @@ fn check_end<R: Read>(path: &Path, from: Summed<R>, file_bytes: u64) -> Result<(
     Ok(())
 }
 
-/// Takes the sum of what is read.
+/// A reader that hashes the bytes that it returns.
 #[derive(Debug)]
 struct Summed<R> {
     from: R,
@@ -144,12 +144,12 @@ impl<R: Read> Read for Summed<R> {
 
 const BUFFER_BYTES: usize = 1 << 18;
 
-/// How a snapshot file begins.
+/// The first bytes of a snapshot file.
 const MAGIC: &[u8] = b"quorsn\r\n";
 
-/// Where a database of etcd says that it is one, and how.
+/// The offset and value of the magic number in an etcd database.
 const ETCD_MAGIC_AT: usize = 16;
 const ETCD_MAGIC: &[u8] = &[0xed, 0xda, 0x0c, 0xed];
 
-/// As much as is needed to see either.
+/// The number of bytes needed to recognize either format.
 const HEAD_BYTES: u64 = 20;

@@ -8,11 +8,11 @@ use quorate_store::Status;
 
 use super::{Backup, RestoreError, RestoreOptions, restore};
 
-/// The last entry that the new cluster has before its first: that of the backup, as it were.
+/// The log position of the restored snapshot. The new cluster's log starts after it.
 const POINT: EntryId = EntryId::new(Term::new(1), Index::new(1));
 
-/// Makes the data directory of a member of a new cluster of a backup. The numbers of the restored
-/// store.
+/// Restores a backup into the data directory of a member of a new cluster. Returns the status of
+/// the restored store.
 ///
 /// # Errors
 /// See [`RestoreError`].

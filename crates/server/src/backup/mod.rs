@@ -1,15 +1,13 @@
 //! Backups: all keys of a cluster with their history, and all topics, as one file
 //! (`docs/backup.md`).
 //!
-//! [`write()`] makes one from what clients have stored, [`Backup::load`] reads it and checks every
-//! byte, [`restore_member`] makes the data directory of a new cluster of it.
+//! [`write()`] creates a backup, and [`Backup::load`] reads and verifies one. [`restore_member`]
+//! turns a backup into a data directory for a new cluster.
 //!
-//! What must hold:
-//! - Writing holds a bounded amount of memory, and nothing that applies wait for.
-//! - Nothing of a file is believed before all of it was found right, and nothing is written before
-//!   that either.
-//! - A restored store never shows a revision that the old cluster may have given out with another
-//!   meaning.
+//! Invariants:
+//! - Writing uses bounded memory and never blocks the state machine.
+//! - The whole file is verified before its content is used or restored.
+//! - A restored store never reuses a revision that the old cluster may have assigned to other data.
 
 mod error;
 mod load;
@@ -27,18 +25,17 @@ pub use write::{About, write};
 
 pub use crate::content::Content;
 
-/// Files are as long as a multiple of this and [`SHA_BYTES`]: etcd's clients tell by it that there
-/// is a checksum at the end.
+/// The length of a backup is a multiple of this size, plus [`SHA_BYTES`]. etcd's clients detect the
+/// trailing checksum from that length.
 const SECTOR_BYTES: u64 = 512;
 
-/// The SHA-256 of all before it, at the very end.
+/// The size of the final SHA-256, which covers all preceding bytes.
 const SHA_BYTES: u64 = 32;
 
-/// What stands before the SHA-256: how long the snapshot file in front is, as 64 bits,
-/// little-endian.
+/// The size of the field before the SHA-256: the snapshot file's length as a little-endian `u64`.
 const LENGTH_BYTES: u64 = 8;
 
-/// How many zeros stand between a snapshot file of that length and what says so.
+/// Returns the number of zero bytes between the snapshot file and the length field.
 const fn padding(file_bytes: u64) -> u64 {
     let over = (file_bytes + LENGTH_BYTES) % SECTOR_BYTES;
     if over == 0 { 0 } else { SECTOR_BYTES - over }

@@ -1,12 +1,11 @@
-//! A data directory of a new cluster, made of a backup.
+//! Restoring a backup into the data directory of a new cluster.
 //!
-//! Every member of the new cluster is restored from the same file, with the same settings but its
-//! own name; the stores come out equal. The cluster has another id than the old one, so that
-//! members of the old one that still run cannot speak to it; the names and URLs of the old members
-//! are forgotten.
+//! All members are restored from the same file with the same settings, except for their names, so
+//! their stores are identical. The new cluster has a different id, so surviving members of the old
+//! cluster cannot connect to it. The names and URLs of the old members are discarded.
 //!
-//! The files are made in a directory below the data directory, and are moved up when they are
-//! durable. So the data directory may be a mount point, and the one above it may be read-only.
+//! The files are written to a subdirectory and moved up once they are durable. The data directory
+//! may therefore be a mount point, and its parent may be read-only.
 
 use std::fs::{self, File};
 use std::io;
@@ -23,31 +22,31 @@ use super::Backup;
 use crate::identity::Cluster;
 use crate::machine::{Attributes, Machine};
 
-/// The directory of the files until they are complete. A data directory with nothing else is free.
+/// The subdirectory for incomplete files. A data directory that holds nothing else is still empty.
 const STAGING: &str = ".restoring";
 
-/// What is to be made of a backup.
+/// The settings of a restore.
 #[derive(Clone, Debug)]
 pub struct RestoreOptions {
-    /// The member's name, one of the cluster's.
+    /// The member's name, which must appear in `cluster`.
     pub name: String,
     /// The new cluster.
     pub cluster: Cluster,
-    /// Where the member's data goes. Nothing may be there.
+    /// The data directory, which must be empty or missing.
     pub data_dir: PathBuf,
-    /// How far to move the revision; 0 leaves it, with all history.
+    /// The amount to add to the revision. With 0, the revision and all history are kept.
     pub revision_bump: i64,
 }
 
 impl RestoreOptions {
-    /// How far the revision is moved by default: more than any cluster changes between two backups.
+    /// The default revision bump, which exceeds the number of writes between any two backups.
     pub const REVISION_BUMP: i64 = 1_000_000_000;
 }
 
-/// Why nothing was made of a backup. There is nothing new on the disk then.
+/// An error from restoring a backup. A failed restore removes its temporary files.
 #[derive(Debug, thiserror::Error)]
 pub enum RestoreError {
-    /// The name is none of the cluster's.
+    /// The member's name is not in the initial cluster.
     #[error(
         "'{name}' is not in the initial cluster ({known}); add it there, or set the name to one of \
          these"
@@ -55,7 +54,7 @@ pub enum RestoreError {
     Nameless {
         /// The name.
         name: String,
-        /// Those there are.
+        /// The names in the initial cluster.
         known: String,
     },
     /// The new cluster would have the id of the old one.
@@ -67,13 +66,13 @@ pub enum RestoreError {
         /// The id.
         id: u64,
     },
-    /// There is something already.
+    /// The data directory is not empty.
     #[error("{path} is not empty; give a directory that is, or does not exist")]
     Taken {
         /// The data directory.
         path: PathBuf,
     },
-    /// The revision cannot be moved.
+    /// The revision bump is invalid.
     #[error("--bump-revision: {0}")]
     Bump(#[from] AdvanceError),
     /// The disk failed or is full.
@@ -81,13 +80,13 @@ pub enum RestoreError {
     Write {
         /// The data directory.
         path: PathBuf,
-        /// What the operating system said.
+        /// The I/O error.
         error: io::Error,
     },
 }
 
-/// Makes a data directory of a backup. `bootstrap` writes what a replica begins with into a new
-/// directory: identity, membership, and the state. The numbers of the restored store.
+/// Restores a backup into a data directory, and returns the status of the restored store.
+/// `bootstrap` writes the replica's identity, membership and state into an empty directory.
 ///
 /// # Errors
 /// See [`RestoreError`].
@@ -113,17 +112,17 @@ pub fn restore(
         store.advance(*revision_bump)?;
     }
     let status = store.status();
-    // As a member has it: within sessions, of which there are none yet.
+    // A member's snapshot includes the session table, which starts empty.
     let machine = Machine::new(store, backup.topics, Attributes::default());
     let body = Sessions::new(machine).snapshot();
-    // The members that are restored elsewhere know this directory by the number of the member.
+    // Members restored elsewhere identify this directory by the member id alone.
     let identity = Identity { cluster: cluster.id, member: seat.id, directory: 0 };
     let members = Membership::of_voters(cluster.seats.iter().map(|seat| NodeId::new(seat.id)));
     let is_new = !data_dir.exists();
     let staging = data_dir.join(STAGING);
     let made = make(&staging, data_dir, |disk| bootstrap(disk, identity, members, body));
     if let Err(error) = made {
-        // It is the first error that counts. What is left is removed by the next attempt.
+        // Report the original error. If the cleanup fails, the next attempt repeats it.
         fs::remove_dir_all(&staging).ok();
         if is_new {
             fs::remove_dir(data_dir).ok();
@@ -133,7 +132,7 @@ pub fn restore(
     Ok(status)
 }
 
-/// Returns whether a path has no data of a member, not even a part of it.
+/// Returns true if `path` holds no member data, not even from an incomplete restore.
 fn is_free(path: &Path) -> io::Result<bool> {
     match fs::read_dir(path) {
         Ok(mut entries) => {
@@ -166,8 +165,8 @@ fn make(
     File::open(data_dir)?.sync_all()
 }
 
-/// Moves all files into the data directory. The identity comes last: a member refuses to start
-/// without it, so it never starts with a part of the files.
+/// Moves all files into the data directory. The identity file is moved last: a member cannot start
+/// without it, and so never starts from an incomplete restore.
 fn move_up(staging: &Path, data_dir: &Path) -> io::Result<()> {
     let names = fs::read_dir(staging)?.map(|entry| Ok(entry?.file_name()));
     let mut names = names.collect::<io::Result<Vec<_>>>()?;

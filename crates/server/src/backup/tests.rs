@@ -1,4 +1,4 @@
-//! Backups that are whole, damaged, and none; and what is made of them.
+//! Tests of writing, loading and restoring valid and invalid backups.
 
 use std::fs;
 use std::io;
@@ -48,7 +48,7 @@ fn bytes_with(store: &Store, topics: &Topics) -> Vec<u8> {
     write(&content, about(), Vec::new()).unwrap()
 }
 
-/// Two topics, one of which has messages.
+/// Returns two topics, one of which has messages.
 fn topics() -> Topics {
     let mut topics = Topics::new();
     let create = |topic: &str| {
@@ -62,7 +62,7 @@ fn topics() -> Topics {
     topics
 }
 
-/// A directory with a file in it.
+/// Writes `bytes` to a file in a temporary directory.
 fn file(bytes: &[u8]) -> (TempDir, PathBuf) {
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path().join("backup");
@@ -121,7 +121,7 @@ fn every_damaged_byte_is_noticed() {
         let is_right = match &error {
             BackupError::Other { .. } => at < 8,
             BackupError::Cut { .. } => (sound.len() - 40..sound.len() - 32).contains(&at),
-            // Between the snapshot file and its length only the sum at the end notices.
+            // Only the final checksum detects damage in the padding.
             BackupError::Damaged { offset, .. } => {
                 let sum = sound.len() - 32;
                 [at, sum].iter().any(|at| *offset <= u64::try_from(*at).unwrap())
@@ -147,7 +147,7 @@ fn a_file_that_is_cut_off_or_goes_on_is_refused() {
         let error = load(&bytes).unwrap_err();
         assert!(matches!(error, BackupError::Cut { .. }), "{more} more: {error}");
     }
-    // Whole sectors out of the middle: the length is one that a backup can have.
+    // Remove a whole sector from the middle, so that the file length is still plausible.
     let large = bytes(&store(2_000));
     let holed = [&large[..1024], &large[1024 + 512..]].concat();
     assert!(matches!(load(&holed).unwrap_err(), BackupError::Cut { .. }));
@@ -187,7 +187,7 @@ fn options(directory: &TempDir, token: &str) -> RestoreOptions {
     }
 }
 
-/// Writes the state into a file, as a replica would into one of its own.
+/// Returns a function that writes the state to `path`.
 fn bootstrap(path: PathBuf) -> impl FnOnce(WriteOut) -> io::Result<()> {
     move |body| {
         let mut bytes = Vec::new();
@@ -221,7 +221,7 @@ fn a_restored_store_goes_on_at_a_later_revision_in_another_cluster() {
         assert_eq!((status.revision, status.keys), (1_000_001_501, 1_000));
         assert_eq!(status.compacted, status.revision);
         assert!(!staging.exists());
-        // What a member begins with, which reads it.
+        // A member's state machine must be able to read the restored state.
         let machine = Machine::new(Store::new(), Topics::new(), Attributes::default());
         let mut machine = Sessions::new(machine);
         let body = fs::read(options.data_dir.join("state")).unwrap();
@@ -285,7 +285,7 @@ fn what_cannot_be_restored_changes_nothing() {
 fn a_disk_that_fails_leaves_nothing_behind_and_may_be_tried_again() {
     let (directory, path) = file(&bytes(&store(3)));
     let options = options(&directory, "new");
-    // What an attempt that was killed left.
+    // These are the leftovers of an interrupted attempt.
     fs::create_dir_all(options.data_dir.join(".restoring/part")).unwrap();
     let full = |_: &_, _, _, _| Err(io::ErrorKind::StorageFull.into());
     let error = restore(Backup::load(&path).unwrap(), &options, full).unwrap_err();
@@ -294,7 +294,7 @@ fn a_disk_that_fails_leaves_nothing_behind_and_may_be_tried_again() {
     fs::remove_dir(&options.data_dir).unwrap();
     restore(Backup::load(&path).unwrap(), &options, full).unwrap_err();
     assert!(!options.data_dir.exists(), "a directory is left");
-    // An empty directory is as good as none.
+    // An existing empty directory is accepted.
     fs::create_dir(&options.data_dir).unwrap();
     restore(Backup::load(&path).unwrap(), &options, |_, _, _, _| Ok(())).unwrap();
     assert!(options.data_dir.is_dir());

@@ -12,23 +12,23 @@ use sha2::{Digest, Sha256};
 use super::padding;
 use crate::content::Content;
 
-/// What a backup says besides what clients have stored.
+/// The metadata of a backup.
 #[derive(Clone, Debug)]
 pub struct About {
-    /// The cluster.
+    /// The cluster's id.
     pub cluster: u64,
-    /// The member that writes it.
+    /// The id of the member that writes the backup.
     pub member: u64,
     /// All members.
     pub members: Vec<Member>,
-    /// An entry that is in it; some later ones may be, too.
+    /// A log entry that the backup covers. It may also cover later entries.
     pub point: EntryId,
 }
 
-/// Writes a backup to `out`, piece by piece. Gives `out` back, not flushed.
+/// Streams a backup to `out`, and returns `out` without flushing it.
 ///
 /// # Errors
-/// Those of `out`. What was written until then is no backup.
+/// Fails if a write fails. The partial output is not a valid backup.
 pub fn write<W: Write>(content: &Content, about: About, out: W) -> io::Result<W> {
     let status = content.store.view().status();
     let topics = content.topics.status();
@@ -53,7 +53,7 @@ pub fn write<W: Write>(content: &Content, about: About, out: W) -> io::Result<W>
     Ok(out)
 }
 
-/// Takes the sum of what goes out.
+/// A writer that hashes the bytes that it writes.
 #[derive(Debug)]
 struct Summed<W> {
     out: W,

@@ -1,7 +1,7 @@
-//! How many calls of each method there were, how they ended and how long they took.
+//! gRPC metrics: the number, status codes and durations of calls for each method.
 //!
-//! The methods are known from the start, so a call costs a look into a table that nobody changes,
-//! and a few additions.
+//! All methods are known at startup, so a call costs one lookup in an immutable table and a few
+//! atomic additions.
 
 use std::collections::HashMap;
 use std::pin::Pin;
@@ -19,10 +19,10 @@ use tonic::{Code, Status};
 
 use super::page::Labels;
 
-/// The packages of services that are not for clients.
+/// The package prefix of the peer services, which have no call metrics.
 const PEERS: &str = "quorate.peer.";
 
-/// The codes of gRPC, each at the place of its number.
+/// The gRPC status codes, indexed by number.
 const CODES: [(Code, &str); 17] = [
     (Code::Ok, "OK"),
     (Code::Cancelled, "Canceled"),
@@ -43,7 +43,7 @@ const CODES: [(Code, &str); 17] = [
     (Code::Unauthenticated, "Unauthenticated"),
 ];
 
-/// The name of a code as the other implementations of these metrics have it.
+/// Returns the label for a code, spelled as in other implementations of these metrics.
 pub(super) fn code_name(code: Code) -> &'static str {
     CODES[place(code)].1
 }
@@ -52,7 +52,7 @@ fn place(code: Code) -> usize {
     CODES.iter().position(|(known, _)| *known == code).expect("all codes are there")
 }
 
-/// From 5 ms to 10 s: the bounds that every implementation of these metrics has.
+/// The conventional histogram buckets for these metrics, from 5 ms to 10 s.
 static BOUNDS: [Duration; 11] = [
     Duration::from_millis(5),
     Duration::from_millis(10),
@@ -67,22 +67,22 @@ static BOUNDS: [Duration; 11] = [
     Duration::from_millis(10_000),
 ];
 
-/// See the module.
+/// The metrics of all client methods.
 #[derive(Debug)]
 pub(crate) struct Calls {
-    /// By the path of a request.
+    /// The counters, by request path.
     methods: HashMap<String, Arc<Counts>>,
     traffic: Arc<Traffic>,
 }
 
-/// The bytes of messages, over all methods.
+/// The message bytes of all methods.
 #[derive(Debug, Default)]
 pub(crate) struct Traffic {
     received: AtomicU64,
     sent: AtomicU64,
 }
 
-/// What is counted of one method.
+/// The counters of one method.
 #[derive(Debug)]
 pub(crate) struct Counts {
     method: Method,
@@ -106,7 +106,7 @@ impl Calls {
         Self { methods: methods.collect(), traffic: Arc::default() }
     }
 
-    /// A call of the method with this path begins. None is counted of a method that there is not.
+    /// Records the start of a call. Returns `None` if the method is unknown.
     pub(crate) fn begin(&self, path: &str) -> Option<Call> {
         let counts = self.methods.get(path)?.clone();
         counts.started.fetch_add(1, Ordering::Relaxed);
@@ -117,7 +117,7 @@ impl Calls {
         &self.traffic
     }
 
-    /// What is counted, in the order of the names.
+    /// Returns the counters, sorted by service and method.
     pub(super) fn methods(&self) -> impl Iterator<Item = &Counts> {
         let mut all: Vec<_> = self.methods.values().map(Arc::as_ref).collect();
         all.sort_unstable_by_key(|counts| (counts.method.service, counts.method.name));
@@ -145,7 +145,7 @@ impl Counts {
         self.started.load(Ordering::Relaxed)
     }
 
-    /// How many ended with each code. Success is always said, another once it was.
+    /// Returns the number of completed calls by code. Omits error codes that never occurred.
     pub(super) fn handled(&self) -> impl Iterator<Item = (Code, u64)> {
         let all = CODES.iter().zip(&self.handled);
         all.map(|((code, _), count)| (*code, count.load(Ordering::Relaxed)))
@@ -157,7 +157,7 @@ impl Counts {
     }
 }
 
-/// A call under way. One that is dropped was given up by its client.
+/// An active call. If it is dropped before it ends, it is recorded as cancelled.
 #[derive(Debug)]
 pub(crate) struct Call {
     counts: Arc<Counts>,
@@ -174,7 +174,7 @@ impl Call {
         }
     }
 
-    /// Ends it if these say how.
+    /// Ends the call if the headers contain a gRPC status.
     fn maybe_end(&mut self, headers: &HeaderMap) {
         if let Some(code) = headers.get(Status::GRPC_STATUS) {
             self.end(Code::from_bytes(code.as_bytes()));
@@ -291,7 +291,7 @@ mod tests {
 
     const PUT: &str = "/etcdserverpb.KV/Put";
 
-    /// A body of these frames.
+    /// A body that yields the given frames.
     struct Frames(VecDeque<Result<Frame<Bytes>, Status>>);
 
     impl Body for Frames {

@@ -1,12 +1,10 @@
-//! `GET /metrics`: what the member counts, for Prometheus.
+//! `GET /metrics`: the member's Prometheus metrics.
 //!
-//! Names are etcd's where the meaning is, so that its dashboards and alerts fit, and begin with
-//! `quorate_` elsewhere. docs/metrics.md lists them; a test compares the list with what is said
-//! here.
+//! Metrics that etcd also has use etcd's names, so its dashboards and alerts work. Our own metrics
+//! begin with `quorate_`. docs/metrics.md lists them all, and a test checks that list.
 //!
-//! **Invariant:** a look at the metrics waits for nothing and holds up nothing: it reads atomics,
-//! the store's numbers and the process's own files. It is answered by a member that has lost its
-//! leader, and by one that has stopped.
+//! **Invariant:** a scrape neither waits for the node nor delays it. It reads only atomics, store
+//! statistics and `/proc`, so it also works without a leader and after the member has stopped.
 
 pub(crate) mod calls;
 mod page;
@@ -25,7 +23,7 @@ use self::page::{Page, flag, number};
 use crate::API_VERSION;
 use crate::member::Member;
 
-/// The page.
+/// Returns the metrics page.
 pub(crate) fn answer(member: &Member) -> Response {
     match page(member).text() {
         Ok(text) => ([(CONTENT_TYPE, page::FORMAT)], text).into_response(),
@@ -143,7 +141,7 @@ fn raft(page: &mut Page, node: &NodeMetrics) {
     );
 }
 
-/// Shows this member always, and others while their disks are full.
+/// Adds the alarm gauge for this member, and for other members whose disks are full.
 fn alarms(page: &mut Page, member: &Member) {
     let full: BTreeSet<_> = member.alarms().iter().map(|alarm| alarm.member_id).collect();
     let labels = |id: u64| {
@@ -204,7 +202,7 @@ fn disk(page: &mut Page, node: &NodeMetrics) {
 
 fn store(page: &mut Page, member: &Member) {
     let store = member.reader.status();
-    // None of them is ever below zero, but for the compacted revision before there is one.
+    // Only the compacted revision can be negative, before the first compaction.
     let count = |value: i64| number(u64::try_from(value).unwrap_or(0));
     page.gauge(
         "etcd_mvcc_db_total_size_in_bytes",

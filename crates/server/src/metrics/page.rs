@@ -6,13 +6,13 @@ use prometheus::proto::{
 };
 use quorate_node::Durations;
 
-/// What the page is served as.
+/// The content type of the page.
 pub(super) const FORMAT: &str = prometheus::TEXT_FORMAT;
 
 /// The names and values of labels.
 pub(super) type Labels = Vec<(&'static str, String)>;
 
-/// See the module.
+/// A builder for the metrics page.
 #[derive(Debug, Default)]
 pub(super) struct Page {
     families: Vec<MetricFamily>,
@@ -74,7 +74,7 @@ impl Page {
         });
     }
 
-    /// Adds a family, unless it has no values: the format has none without.
+    /// Adds a metric family. Skips an empty family, which the format does not allow.
     fn add<T>(
         &mut self,
         name: &str,
@@ -101,7 +101,7 @@ impl Page {
         self.families.push(family);
     }
 
-    /// The page in the text format.
+    /// Renders the page in the text format.
     pub(super) fn text(&self) -> prometheus::Result<String> {
         TextEncoder::new().encode_to_string(&self.families)
     }
@@ -114,12 +114,12 @@ fn label((name, value): (&'static str, String)) -> LabelPair {
     pair
 }
 
-/// A number as Prometheus has them. Beyond 2^53, where its last digits are lost, no member gets.
+/// Converts a number to a sample. Precision is lost above 2^53, which no metric reaches.
 pub(super) fn number(value: u64) -> f64 {
     value as f64
 }
 
-/// Yes as 1, no as 0.
+/// Converts true to 1 and false to 0.
 pub(super) fn flag(value: bool) -> f64 {
     f64::from(u8::from(value))
 }

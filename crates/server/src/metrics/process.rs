@@ -1,12 +1,11 @@
-//! What the operating system knows of this process, by the names that Prometheus' clients use. What
-//! it does not say is left out.
+//! The standard Prometheus process metrics. Values that `/proc` does not provide are omitted.
 
 use procfs::process::Process;
 use procfs::{ProcResult, WithCurrentSystemInfo, boot_time_secs, ticks_per_second};
 
 use super::page::{Page, number};
 
-/// Adds it to the page.
+/// Adds the process metrics to the page.
 pub(super) fn add(page: &mut Page) {
     if let Err(error) = try_add(page) {
         tracing::debug!(%error, "some metrics of the process are missing");

@@ -1,16 +1,16 @@
-//! Which web pages may use a member.
+//! CORS, and protection against cross-site requests and DNS rebinding.
 //!
-//! A browser sends requests for every page that its user visits, also to members that only the user
-//! can reach. There are no passwords yet, so a member has to distinguish its own pages from others:
+//! Any web page can make a browser send requests to a member that only the browser's user can
+//! reach. There is no authentication yet, so a member checks these headers:
 //!
-//! - By `Origin`. A browser sends it with each request of another page that could change something.
-//!   Other clients do not send it, so they are not concerned, whatever their `Content-Type`.
-//! - By `Host`. The owner of a name can let it lead to a member's address after a page was loaded
-//!   (DNS rebinding). The page and the member then have the same origin. So a member accepts names
-//!   that no stranger can own, and those in its settings.
-//! - By the marks of a browser, where there is no `Origin`: [`is_browser`].
+//! - `Origin`. Browsers send it with every cross-origin request that could change data. Other
+//!   clients omit it, so they are unaffected regardless of their `Content-Type`.
+//! - `Host`. An attacker can point a domain at a member after a page has loaded (DNS rebinding).
+//!   The page and the member then share an origin. A member therefore accepts only private and
+//!   configured names.
+//! - Headers that identify a browser, if `Origin` is absent: see [`is_browser`].
 //!
-//! docs/rest.md, *Browsers*, has the reasons. gRPC and probes are not concerned.
+//! docs/rest.md, *Browsers*, explains the design. gRPC calls and probes are exempt.
 
 use std::net::IpAddr;
 use std::sync::PoisonError;
@@ -25,7 +25,7 @@ use super::failure::Failure;
 use super::{Web, idempotency, is_probe};
 use crate::session;
 
-/// The names and pages that a member accepts beside its own.
+/// The additional host names and origins that a member accepts.
 #[derive(Clone, Debug, Default)]
 pub struct WebAccess {
     /// Names of this member in the `Host` of a request; `*` allows all.
@@ -41,20 +41,19 @@ impl WebAccess {
     }
 }
 
-/// The way of a connection to this member.
+/// The network path of a connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Via {
-    /// From this machine: a browser may run beside the member.
+    /// A connection from this host, possibly from a local browser.
     Loopback,
-    /// From anywhere else.
+    /// Any other connection.
     Network,
 }
 
 /// The paths that the dashboards of other members may read.
 const FOR_MEMBERS_PAGES: [&str; 3] = ["/cluster", "/status", "/health"];
 
-/// Domains whose names are private: no stranger can own one in the public DNS. Names without a dot
-/// are private, too.
+/// Domains that cannot be registered in the public DNS. Names without a dot are also private.
 const PRIVATE_DOMAINS: [&str; 7] =
     [".localhost", ".local", ".internal", ".svc", ".home.arpa", ".lan", ".test"];
 
@@ -68,15 +67,15 @@ const CORS_REQUEST: HeaderValue = HeaderValue::from_static(
 );
 const CORS_ANSWER: HeaderValue = HeaderValue::from_static("etag, quorate-index, quorate-session");
 
-/// Answers a request, unless it may come from a page that must not use this member. Each answer has
-/// an index that is committed, and forbids browsers to guess its type.
+/// Rejects requests that may come from a disallowed page, and adds CORS headers. Also adds a
+/// committed index and `nosniff` to every response.
 pub(super) async fn guard(State(web): State<Web>, request: Request, next: Next) -> Response {
     let origin = request.headers().get(header::ORIGIN).cloned();
     let is_preflight = request.method() == Method::OPTIONS;
     let reader =
         origin.filter(|origin| web.may_read(origin, request.method(), request.uri().path()));
     let mut response = if is_preflight {
-        // Load balancers use it as a probe.
+        // Load balancers also use `OPTIONS` as a probe.
         StatusCode::OK.into_response()
     } else {
         match check(&request, reader.is_some(), |host| web.is_own(host)) {
@@ -101,15 +100,15 @@ pub(super) async fn guard(State(web): State<Web>, request: Request, next: Next) 
 }
 
 impl Web {
-    /// Returns true if the pages of another origin may see the answer to a request: those that
-    /// `--cors` lists, and the dashboards of other members.
+    /// Returns true if `origin` may read the response: it is listed in `--cors`, or it is another
+    /// member's dashboard.
     fn may_read(&self, origin: &HeaderValue, method: &Method, path: &str) -> bool {
         let is = |known: &str| known.trim_end_matches('/').as_bytes() == origin.as_bytes();
         self.access.origins.iter().any(|listed| listed == "*" || is(listed))
             || method == Method::GET && FOR_MEMBERS_PAGES.contains(&path) && self.is_members(is)
     }
 
-    /// Returns true if the URL of a member satisfies a condition.
+    /// Returns true if any member's client URL satisfies `condition`.
     fn is_members(&self, condition: impl Fn(&str) -> bool) -> bool {
         let known = self.member.attributes.read().unwrap_or_else(PoisonError::into_inner);
         let mut urls = known.values().flat_map(|member| &member.client_ur_ls);
@@ -124,7 +123,7 @@ impl Web {
     }
 }
 
-/// Refuses a request that may come from a page that must not use this member.
+/// Rejects a request that may come from a disallowed page.
 fn check(
     request: &Request,
     is_allowed: bool,
@@ -141,7 +140,7 @@ fn check(
     let name = host.as_ref().map(|host| name_of(host.host()));
     let is_known = match &name {
         Some(name) => is_private(name) || is_own(name),
-        // Browsers name a host.
+        // Browsers always send `Host`.
         None => !headers.contains_key(header::HOST),
     };
     let is_beside = request.extensions().get() == Some(&Via::Loopback);
@@ -157,12 +156,12 @@ fn check(
     }
     let has = |name: &HeaderName, value: &str| headers.get(name).is_some_and(|v| v == value);
     let is_foreign = has(&FETCH_SITE, "cross-site") || has(&FETCH_SITE, "same-site");
-    // A link from another page is harmless: that page never sees what it leads to.
+    // Following a link is harmless, because the linking page never sees the response.
     if is_foreign && !has(&FETCH_MODE, "navigate") {
         return Err(foreign_page(&HeaderValue::from_static("another site")));
     }
-    // The only request without a body that changes something. A page cannot add a header to it
-    // without permission.
+    // This is the only GET request that changes data. A page cannot add a custom header to it
+    // without CORS permission.
     let takes = uri.path().starts_with("/message/") && request.method() == Method::GET;
     if takes && is_browser(headers) && !idempotency::is_numbered(headers) {
         return Err(Failure::new(
@@ -195,9 +194,9 @@ fn foreign_page(origin: &HeaderValue) -> Failure {
     )
 }
 
-/// Returns true if a request may come from a browser. A page cannot prevent that its browser sends
-/// `Accept-Language`. Node.js sends it, too, but with a header that browsers send only beside
-/// `Sec-Fetch-Site`, and that pages cannot set.
+/// Returns true if a request may come from a browser. Pages cannot suppress `Accept-Language`.
+/// Node.js sends that header too, but sends `Sec-Fetch-Mode` without `Sec-Fetch-Site`, which a page
+/// cannot imitate.
 fn is_browser(headers: &HeaderMap) -> bool {
     let is_node = headers.contains_key(FETCH_MODE) && !headers.contains_key(FETCH_SITE);
     let marks = [header::ORIGIN, header::REFERER, header::ACCEPT_LANGUAGE, FETCH_SITE];
@@ -207,7 +206,7 @@ fn is_browser(headers: &HeaderMap) -> bool {
             || agent.is_some_and(|agent| agent.as_bytes().starts_with(b"Mozilla/")))
 }
 
-/// Returns true if no stranger can let a name lead here.
+/// Returns true if an attacker cannot control `name` through the public DNS.
 fn is_private(name: &str) -> bool {
     let address = name.trim_start_matches('[').trim_end_matches(']');
     address.parse::<IpAddr>().is_ok()
@@ -215,7 +214,8 @@ fn is_private(name: &str) -> bool {
         || PRIVATE_DOMAINS.iter().any(|domain| name.ends_with(domain))
 }
 
-/// Returns true if an origin is a page of the host that it asks. A proxy may have added TLS.
+/// Returns true if `origin` matches the requested host. The scheme may differ, because a proxy may
+/// terminate TLS.
 fn is_same_origin(origin: &HeaderValue, host: &Authority) -> bool {
     let origin: Option<Uri> = Uri::try_from(origin.as_bytes()).ok();
     let (Some(scheme), Some(page)) =
@@ -228,7 +228,7 @@ fn is_same_origin(origin: &HeaderValue, host: &Authority) -> bool {
     name_of(page.host()) == name_of(host.host()) && port(page) == port(host)
 }
 
-/// A host in the form in which names are compared.
+/// Normalizes a host name for comparison.
 fn name_of(host: &str) -> String {
     host.trim_end_matches('.').to_ascii_lowercase()
 }
@@ -247,7 +247,7 @@ mod tests {
 
     const OK: u16 = 200;
 
-    /// The status of a request with these headers, over the network or from this machine.
+    /// Returns the status code for a request with these headers.
     fn status(via: Via, call: &str, headers: &[(&str, &str)]) -> u16 {
         let (method, path) = call.split_once(' ').unwrap();
         let mut request = Request::builder().method(method).uri(path).extension(via);
@@ -320,7 +320,7 @@ mod tests {
         }
     }
 
-    /// It has no `Origin`, and to addresses that are not this machine no `Sec-Fetch-Site`.
+    /// An image request has no `Origin`, and has `Sec-Fetch-Site` only for loopback addresses.
     #[test]
     fn the_picture_of_another_page_takes_no_message() {
         let picture = [("host", "10.0.0.1:2379"), ("user-agent", "Mozilla/5.0"), BROWSER];

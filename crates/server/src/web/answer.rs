@@ -1,4 +1,4 @@
-//! What goes right, as a body.
+//! JSON responses, and their charge to the memory budget.
 
 use axum::http::{HeaderValue, StatusCode, header};
 use axum::response::{IntoResponse, Response};
@@ -6,14 +6,14 @@ use serde::Serialize;
 
 use super::counted::CanAskAgain;
 
-/// A JSON body, with a line end for people who read it on a terminal.
+/// Returns a JSON response with a trailing newline, for readability in a terminal.
 pub(super) fn json(status: StatusCode, body: &impl Serialize) -> Response {
     let mut bytes = bytes_of(body);
     bytes.push(b'\n');
     of_bytes(status, bytes)
 }
 
-/// A JSON body of a topic or a message, whose clients compare it to the byte.
+/// Returns a JSON response without a newline. Queue clients compare these bodies byte for byte.
 pub(super) fn exact(status: StatusCode, body: &impl Serialize) -> Response {
     of_bytes(status, bytes_of(body))
 }
@@ -27,18 +27,18 @@ fn of_bytes(status: StatusCode, bytes: Vec<u8>) -> Response {
     (status, [(header::CONTENT_TYPE, json)], bytes).into_response()
 }
 
-/// The answer to a read.
+/// Returns a retryable JSON response to a read.
 pub(super) fn of_read(body: &impl Serialize) -> Response {
     can_ask_again(json(StatusCode::OK, body))
 }
 
-/// Marks an answer that may be refused for want of room, and asked for again.
+/// Marks a response as [`CanAskAgain`].
 pub(super) fn can_ask_again(mut response: Response) -> Response {
     response.extensions_mut().insert(CanAskAgain);
     response
 }
 
-/// The answer to a change that succeeded and has no result.
+/// The response to a successful write without a result.
 #[derive(Serialize)]
 pub(super) struct Done {
     success: bool,
@@ -48,7 +48,7 @@ impl Done {
     pub(super) const BODY: Self = Self { success: true };
 }
 
-/// It is done, and there is nothing to add.
+/// Returns `{"success":true}`.
 pub(super) fn done() -> Response {
     json(StatusCode::OK, &Done::BODY)
 }

@@ -1,4 +1,5 @@
-//! Bodies of requests: bounded in bytes, and JSON. [`crate::request_body`] bounds them in time.
+//! Parsing of requests: the size-limited JSON body here, and headers and parameters in the
+//! submodules. [`crate::net::metered_body`] enforces the time limits.
 
 use std::time::Duration;
 
@@ -14,10 +15,10 @@ use tonic::{Code, Status};
 
 use super::failure::Failure;
 
-/// The time for which the rest of a refused body is read.
+/// The time limit for discarding the rest of a rejected body.
 const LET_GO_MAX: Duration = Duration::from_secs(5);
 
-/// Reads the whole body, of `bytes_max` at most.
+/// Reads the whole body, and fails if it exceeds `bytes_max`.
 pub(super) async fn read(request: Request, bytes_max: usize) -> Result<Bytes, Failure> {
     let mut body = request.into_body();
     let too_large = || {
@@ -44,8 +45,8 @@ pub(super) async fn read(request: Request, bytes_max: usize) -> Result<Bytes, Fa
     Ok(whole.freeze())
 }
 
-/// Takes the rest of a body that is too long, up to a bound: a client that still sends may lose the
-/// answer when its connection ends.
+/// Discards up to `bytes_max` of an oversized body. If the connection closed while the client was
+/// still sending, the client could miss the response.
 async fn let_go(body: &mut Body, bytes_max: usize) {
     let end = Instant::now() + LET_GO_MAX;
     let mut left = bytes_max;
@@ -56,10 +57,10 @@ async fn let_go(body: &mut Body, bytes_max: usize) {
     }
 }
 
-/// The body ended before its end.
+/// Converts an error from reading a body.
 fn cut_off(error: axum::Error) -> Failure {
     let error = error.into_inner();
-    // The reason of `crate::request_body` is a status.
+    // `Metered` reports its errors as a gRPC status.
     match error.downcast_ref::<Status>().map(|status| (status.code(), status.message())) {
         Some((Code::ResourceExhausted, _)) => return Failure::too_many_requests().and_goodbye(),
         Some((Code::DeadlineExceeded, text)) => {
@@ -70,16 +71,16 @@ fn cut_off(error: axum::Error) -> Failure {
     Failure::bad_request(format!("the body cannot be read: {error}")).and_goodbye()
 }
 
-/// What a JSON body says, which is an object.
+/// Parses a body that must be a JSON object.
 pub(super) fn json<T: DeserializeOwned>(body: &[u8], example: &str) -> Result<T, Failure> {
-    // Else the fields could be the elements of an array, without their names.
+    // serde would otherwise accept an array of unnamed fields.
     if body.trim_ascii_start().starts_with(b"[") {
         return Err(bad_json(&"it is an array", example));
     }
     serde_json::from_slice(body).map_err(|error| bad_json(&error, example))
 }
 
-/// The body is not what it should be.
+/// Returns the error for an invalid JSON body, with an example of a valid one.
 pub(super) fn bad_json(error: &impl std::fmt::Display, example: &str) -> Failure {
     Failure::bad_request(format!("the body is not as it should be: {error}; write {example}"))
 }
@@ -112,7 +113,7 @@ mod tests {
         }
     }
 
-    /// A body of a number of letters, one at a time.
+    /// A body of the given length that yields one byte at a time.
     struct Letters(usize);
 
     impl hyper::body::Body for Letters {

@@ -1,8 +1,8 @@
-//! `GET /cluster`: the statuses of all members, as this one gets to see them.
+//! `GET /cluster`: the statuses of all members, collected by this member.
 //!
-//! This member asks the others itself, so that a display needs to reach one member only, and shows
-//! as down what the members cannot reach. Displays that ask at the same time get the same answer,
-//! so however many there are, a member is asked a few times a second at most.
+//! A dashboard therefore needs to reach only one member. Members that this member cannot reach
+//! appear as down. The response is cached briefly, so the load on the other members does not grow
+//! with the number of dashboards.
 
 use std::time::Duration;
 
@@ -22,22 +22,22 @@ use super::failure::Failure;
 use super::{Web, status};
 use crate::fetch;
 
-/// How long another member may take to answer.
+/// The timeout for fetching another member's status.
 const PATIENCE: Duration = Duration::from_secs(1);
 
-/// An answer so old is given to the next who asks.
+/// The lifetime of a cached response.
 const AGE_MAX: Duration = Duration::from_millis(100);
 
-/// The last answer, and when it was made. Held while the next one is made, so that whoever asks
-/// meanwhile waits for it.
+/// The last response and its creation time. The lock is held during a refresh, so concurrent
+/// requests share the result.
 #[derive(Debug, Default)]
 pub(super) struct LastAnswer(Mutex<Option<(Instant, Bytes)>>);
 
-/// The body.
+/// The response body.
 #[derive(Serialize)]
 struct Body {
     cluster: String,
-    /// Who gathered this.
+    /// The id of the member that collected the statuses.
     asked: String,
     members: Vec<Row>,
 }
@@ -49,13 +49,13 @@ struct Row {
     client_urls: Vec<String>,
     peer_urls: Vec<String>,
     is_learner: bool,
-    /// What it says of itself, as it says it.
+    /// The member's unmodified `/status` response.
     status: Option<Box<RawValue>>,
     #[serde(skip_serializing_if = "Option::is_none")]
     error: Option<String>,
 }
 
-/// Needs no leader.
+/// Handles `GET /cluster`, which needs no leader.
 pub(super) async fn show(State(web): State<Web>) -> Result<Response, Failure> {
     let mut last = web.last_answer.0.lock().await;
     let bytes = match &*last {
@@ -103,7 +103,7 @@ async fn own_status(web: &Web) -> Result<Box<RawValue>, String> {
     Ok(to_raw_value(&body).expect("a status can be written as JSON"))
 }
 
-/// Asks another member at each of its client URLs, until it answers.
+/// Fetches another member's status, trying each of its client URLs in turn.
 async fn ask(record: &MemberRecord) -> Result<Box<RawValue>, String> {
     let mut causes = Vec::new();
     for url in &record.client_ur_ls {
@@ -122,8 +122,8 @@ async fn ask(record: &MemberRecord) -> Result<Box<RawValue>, String> {
     }
 }
 
-/// A member's status, if it is that member's: who advertises `localhost` leads the others to
-/// themselves.
+/// Parses a status and checks that it belongs to member `id`. An advertised `localhost` URL may
+/// lead to a different member.
 fn status_of(id: u64, body: &[u8]) -> Result<Box<RawValue>, String> {
     #[derive(Deserialize)]
     struct Whose {

@@ -1,9 +1,8 @@
-//! `If-Match` and `If-None-Match` (RFC 9110 §13): a change that is made only if the key is as it
-//! was when it was read.
+//! Conditional writes with `If-Match` and `If-None-Match` (RFC 9110 §13).
 //!
-//! The entity tag of a key is the revision that set it, in quotes. It is strong: another revision,
-//! other bytes. Of what the RFC allows only what a key needs is understood, one tag or `*`; all
-//! else is refused, since a condition that is overlooked is a change that nobody wanted.
+//! The ETag of a key is its modification revision in quotes, and is a strong validator. Only a
+//! single tag or `*` is supported. Other forms are rejected, because ignoring a condition could
+//! cause an unwanted write.
 
 use axum::http::{HeaderMap, HeaderName, HeaderValue, header};
 use axum::response::Response;
@@ -13,19 +12,19 @@ use quorate_proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetU
 
 use super::failure::Failure;
 
-/// What must hold of a key for it to be changed.
+/// The precondition of a write.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Condition {
-    /// There is none: `If-None-Match: *`.
+    /// The key does not exist: `If-None-Match: *`.
     Absent,
-    /// There is one: `If-Match: *`.
+    /// The key exists: `If-Match: *`.
     Present,
-    /// It was set by this revision: `If-Match: "7"`.
+    /// The key was last modified at this revision: `If-Match: "7"`.
     Unchanged(i64),
 }
 
 impl Condition {
-    /// As the head of a request says; none if it says nothing.
+    /// Parses the precondition from the request headers, if present.
     pub(super) fn of(headers: &HeaderMap) -> Result<Option<Self>, Failure> {
         let wanted = only(headers, &header::IF_MATCH)?;
         let unwanted = only(headers, &header::IF_NONE_MATCH)?;
@@ -41,7 +40,7 @@ impl Condition {
         }
     }
 
-    /// The same for a transaction.
+    /// Converts the precondition to a transaction comparison.
     pub(super) fn compare(self, key: Bytes) -> Compare {
         let (target, result, union) = match self {
             Self::Absent => {
@@ -63,7 +62,7 @@ impl Condition {
         }
     }
 
-    /// What is told when it does not hold.
+    /// Returns the error message for a failed precondition.
     pub(super) fn broken(self) -> &'static str {
         match self {
             Self::Absent => "the key is there already, and nothing was changed",
@@ -75,14 +74,14 @@ impl Condition {
     }
 }
 
-/// The answer with the entity tag of a revision.
+/// Sets the `ETag` header to `revision`.
 pub(super) fn tagged(mut response: Response, revision: i64) -> Response {
     let tag = HeaderValue::try_from(format!("\"{revision}\"")).expect("digits are ASCII");
     response.headers_mut().insert(header::ETAG, tag);
     response
 }
 
-/// The only value of a header.
+/// Returns the value of a header, and fails if the header is repeated.
 fn only<'h>(headers: &'h HeaderMap, name: &HeaderName) -> Result<Option<&'h str>, Failure> {
     let mut values = headers.get_all(name).iter();
     let value = match (values.next(), values.next()) {
@@ -94,7 +93,7 @@ fn only<'h>(headers: &'h HeaderMap, name: &HeaderName) -> Result<Option<&'h str>
     value.map(|value| Some(value.trim())).ok_or_else(bad)
 }
 
-/// The revision in an entity tag.
+/// Parses the revision in an ETag.
 fn tag(value: &str) -> Result<i64, Failure> {
     let digits = value.strip_prefix('"').and_then(|rest| rest.strip_suffix('"'));
     let digits = digits.filter(|digits| digits.bytes().all(|digit| digit.is_ascii_digit()));

@@ -11,12 +11,12 @@ use hyper::body::{Body, Frame, SizeHint};
 use super::failure::Failure;
 use crate::budget::Charge;
 
-/// Marks an answer that may be refused for want of room: nothing was changed for it, so that it can
-/// be asked for again. A message that was taken, and the word that something is done, are not.
+/// A marker for a response that may be rejected if it exceeds the memory budget. Its request
+/// changed nothing, so the client can retry. Responses to writes and takes are always delivered.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct CanAskAgain;
 
-/// Counts an answer on top of its request.
+/// Adds the size of a response to the charge of its request.
 pub(crate) fn counted(response: Response, charge: Arc<Charge>) -> Response<Counted> {
     let length = |response: &Response| {
         let exact = response.body().size_hint().exact();
@@ -87,7 +87,7 @@ mod tests {
         assert_eq!(read(8).status(), StatusCode::OK);
     }
 
-    /// It would be lost.
+    /// Rejecting the response would lose the message.
     #[test]
     fn what_was_taken_is_given_out_whatever_room_there_is() {
         let budget = Budget::new(10);

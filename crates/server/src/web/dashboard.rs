@@ -1,5 +1,5 @@
-//! The page at `/`: a dashboard that follows the cluster by `GET /cluster` (docs/status.md). Its
-//! files are in the binary, and it uses no others.
+//! The dashboard at `/`, which polls `GET /cluster` (docs/status.md). All of its files are embedded
+//! in the binary.
 
 use axum::http::{HeaderName, HeaderValue, header};
 use axum::response::{IntoResponse, Response};
@@ -47,13 +47,13 @@ const ASSETS: [Asset; 6] = [
     },
 ];
 
-/// What the page may do: its own scripts, styles and pictures, and to ask members, whose addresses
-/// change while it is open. Nobody may put it into a frame.
+/// The content security policy. The page may load only its own assets, and may not be framed. It
+/// may connect to any HTTP address, because the membership can change while it is open.
 const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; \
                       connect-src 'self' http:; base-uri 'none'; form-action 'none'; \
                       frame-ancestors 'none'";
 
-/// The page's paths. They are no part of the API, and so not in its document.
+/// Returns the dashboard's routes, which are not part of the OpenAPI document.
 pub(super) fn table() -> Vec<(&'static str, MethodRouter<Web>)> {
     ASSETS.iter().map(|asset| (asset.path, get(async || response(asset)))).collect()
 }
@@ -61,7 +61,7 @@ pub(super) fn table() -> Vec<(&'static str, MethodRouter<Web>)> {
 fn response(asset: &Asset) -> Response {
     let headers: [(HeaderName, &'static str); 5] = [
         (header::CONTENT_TYPE, asset.kind),
-        // Another version of the binary may answer the next time.
+        // The binary may be upgraded before the next request.
         (header::CACHE_CONTROL, "no-cache"),
         (header::CONTENT_SECURITY_POLICY, POLICY),
         (header::X_CONTENT_TYPE_OPTIONS, "nosniff"),
@@ -81,7 +81,7 @@ mod tests {
         ASSETS.iter().find(|asset| asset.path == path).unwrap().text
     }
 
-    /// Names of files in quotes, without their folder.
+    /// Returns the quoted file names in `text`, without their directories.
     fn named(text: &str) -> impl Iterator<Item = &str> {
         let ends = [".js", ".css", ".svg"];
         let quoted = text.split('"').filter(move |part| ends.iter().any(|end| part.ends_with(end)));
@@ -95,7 +95,7 @@ mod tests {
         assert_eq!(used, there.collect());
     }
 
-    /// The policy would keep it from working, in browsers only.
+    /// Browsers would block such content because of the content security policy.
     #[test]
     fn nothing_is_inline_or_from_elsewhere() {
         for asset in &ASSETS {

@@ -1,4 +1,4 @@
-//! How values stand in JSON: `?encoding=json`, the default, `text` or `base64`.
+//! The representation of values in JSON: `?encoding=json` (the default), `text` or `base64`.
 
 use axum::extract::Query;
 use axum::http::{StatusCode, Uri};
@@ -11,16 +11,16 @@ use serde_json::value::RawValue;
 
 use super::failure::Failure;
 
-/// What the query says.
+/// The `encoding` query parameter.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub(super) enum Encoding {
     /// Any JSON; see [`json`].
     #[default]
     Json,
-    /// A string, which is the value to the letter.
+    /// A string that holds the exact value.
     Text,
-    /// A string in base64 (RFC 4648 §4), for bytes that are no text.
+    /// A base64 string (RFC 4648 §4), for binary values.
     Base64,
 }
 
@@ -30,7 +30,7 @@ struct Asked {
     encoding: Encoding,
 }
 
-/// A value in an answer.
+/// A value in a response.
 #[derive(Debug, Serialize)]
 #[serde(untagged)]
 pub(super) enum Value<'a> {
@@ -40,7 +40,7 @@ pub(super) enum Value<'a> {
 }
 
 impl Encoding {
-    /// As a request's query asks for.
+    /// Parses the encoding from the query string.
     pub(super) fn of(uri: &Uri) -> Result<Self, Failure> {
         match Query::<Asked>::try_from_uri(uri) {
             Ok(Query(asked)) => Ok(asked.encoding),
@@ -51,7 +51,7 @@ impl Encoding {
         }
     }
 
-    /// The bytes of a value that came in JSON.
+    /// Decodes a request value into the bytes to store.
     pub(super) fn bytes(self, raw: &RawValue) -> Result<Bytes, Failure> {
         let text = json::stored(raw).map_err(|error| Failure::bad_request(error.to_string()))?;
         let is_string = raw.get().starts_with('"');
@@ -69,14 +69,14 @@ impl Encoding {
         }
     }
 
-    /// Bytes as they are shown.
+    /// Encodes stored bytes for a response.
     pub(super) fn shown(self, bytes: &[u8]) -> Result<Value<'_>, Failure> {
         if self == Self::Base64 {
             return Ok(Value::Base64(STANDARD.encode(bytes)));
         }
         match json::shown(bytes) {
             Shown::Value(raw) if self == Self::Json => Ok(Value::Json(raw)),
-            // It has no white space around it, so this is the whole.
+            // `raw` covers the whole value, which has no surrounding whitespace.
             Shown::Value(raw) => Ok(Value::Text(raw.get())),
             Shown::Text(text) => Ok(Value::Text(text)),
             Shown::Binary => {
@@ -87,13 +87,13 @@ impl Encoding {
     }
 }
 
-/// Bytes of whatever kind.
+/// Encodes bytes as base64.
 pub(super) fn base64(bytes: &[u8]) -> String {
     STANDARD.encode(bytes)
 }
 
-/// A message as it is shown: one that was taken must be shown somehow, so bytes that are no text
-/// come in base64.
+/// Encodes a message for a response. Binary messages use base64, because an error would lose a
+/// message that is already consumed.
 pub(super) fn shown_message(bytes: &[u8]) -> Value<'_> {
     match json::shown_message(bytes) {
         Shown::Value(raw) => Value::Json(raw),

@@ -1,4 +1,4 @@
-//! Entries of the log in a few words, for people.
+//! Short, human-readable descriptions of log entries.
 
 use bytes::Bytes;
 use quorate_node::{EntryDetail, EntryKind};
@@ -8,10 +8,10 @@ use quorate_replica::sessions;
 use quorate_store::Command;
 use serde::Serialize;
 
-/// Letters of a key that are shown.
+/// The maximum number of characters shown for a key.
 const KEY_LETTERS_MAX: usize = 40;
 
-/// An entry, as it is shown.
+/// A log entry in the status response.
 #[derive(Debug, Serialize)]
 pub(super) struct Entry {
     index: u64,
@@ -83,7 +83,7 @@ fn removal(delete: &DeleteRangeRequest) -> String {
     }
 }
 
-/// Of one that only puts, the first key; of others, how much they have.
+/// Describes a transaction: an unconditional put by its first key, and any other by its size.
 fn transaction(txn: &TxnRequest) -> String {
     let first = |op: &RequestOp| match &op.request {
         Some(Request::RequestPut(put)) => Some(key(&put.key)),
@@ -103,7 +103,7 @@ fn transaction(txn: &TxnRequest) -> String {
     }
 }
 
-/// A key in quotes, cut short.
+/// Quotes a key, and truncates it if it is long.
 fn key(bytes: &[u8]) -> String {
     let text = String::from_utf8_lossy(bytes);
     match text.char_indices().nth(KEY_LETTERS_MAX) {

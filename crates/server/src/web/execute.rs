@@ -25,7 +25,7 @@ struct Ran<'a> {
     result: &'a str,
 }
 
-/// Runs it.
+/// Handles `POST /executeCommand`.
 pub(super) async fn run(State(web): State<Web>, request: Request) -> Result<Response, Failure> {
     let Parsed { head, body, .. } = Parsed::of(&web, request).await?;
     let Line { command } = body::json(&body, EXAMPLE)?;
@@ -52,7 +52,7 @@ impl From<NotDone> for Failure {
     }
 }
 
-/// This member, for one request.
+/// The target that executes one request on the local member.
 struct Here<'a> {
     web: &'a Web,
     head: Option<&'a Head>,

@@ -1,4 +1,4 @@
-//! What goes wrong, as a status and a body.
+//! HTTP error responses.
 
 use axum::http::{HeaderMap, HeaderName, HeaderValue, StatusCode, header};
 use axum::response::{IntoResponse, Response};
@@ -13,13 +13,13 @@ use super::answer::{exact, json};
 use crate::member::Undecided;
 use crate::{session, status};
 
-/// A request that is not done.
+/// The error response to a request.
 #[derive(Debug)]
 pub(super) struct Failure {
     status: StatusCode,
-    /// Cause and mend; none where clients compare the whole body.
+    /// The cause and the suggested fix. It is omitted if clients compare the body byte for byte.
     error: Option<String>,
-    /// A header that goes with it.
+    /// An additional response header.
     header: Option<(HeaderName, HeaderValue)>,
 }
 
@@ -31,12 +31,11 @@ struct Body<'a> {
 }
 
 impl Failure {
-    /// With a reason.
     pub(super) fn new(status: StatusCode, error: impl Into<String>) -> Self {
         Self { status, error: Some(error.into()), header: None }
     }
 
-    /// Without a reason.
+    /// Creates an error without a message.
     pub(super) fn bare(status: StatusCode) -> Self {
         Self { status, error: None, header: None }
     }
@@ -53,7 +52,7 @@ impl Failure {
         Self::new(StatusCode::PAYLOAD_TOO_LARGE, error)
     }
 
-    /// The router says which methods there are.
+    /// Returns a 405 error. The router adds the `Allow` header.
     pub(super) fn method_not_allowed() -> Self {
         let error = "this path has other methods; the header Allow names them";
         Self::new(StatusCode::METHOD_NOT_ALLOWED, error)
@@ -68,23 +67,24 @@ impl Failure {
         Self::new(StatusCode::SERVICE_UNAVAILABLE, error)
     }
 
-    /// A reply of another kind than the command: a bug of ours.
+    /// Returns the error for a reply whose type does not match its command, which indicates a bug.
     pub(super) fn mismatch() -> Self {
         Self::new(StatusCode::INTERNAL_SERVER_ERROR, status::mismatch().message())
     }
 
-    /// A look at the head would take what nobody would get.
+    /// Returns a 405 error for a `HEAD` request, which would consume a message without delivering
+    /// it.
     pub(super) fn get_only() -> Self {
         let allow = (header::ALLOW, HeaderValue::from_static("GET"));
         Self { header: Some(allow), ..Self::method_not_allowed() }
     }
 
-    /// The reason in words.
+    /// Returns the error message.
     pub(super) fn text(self) -> String {
         self.error.unwrap_or_else(|| self.status.to_string())
     }
 
-    /// The connection is of no more use: what follows cannot be told from the rest of this request.
+    /// Closes the connection after the response, because the rest of the request was not read.
     pub(super) fn and_goodbye(self) -> Self {
         let close = (header::CONNECTION, HeaderValue::from_static("close"));
         Self { header: Some(close), ..self }
@@ -126,7 +126,7 @@ impl From<Undecided> for Failure {
 }
 
 impl Failure {
-    /// The header says which it is, for clients that number their requests.
+    /// Converts a session error, and names its kind in a header for session clients.
     fn of_session(error: SessionError) -> Self {
         let outcome = HeaderValue::from_static(session::outcome(&error));
         let failure = match error {
@@ -150,7 +150,7 @@ impl Failure {
 }
 
 impl Failure {
-    /// What another face of this member would have told.
+    /// Converts a gRPC status.
     pub(super) fn of_status(status: &Status) -> Self {
         let metadata: &HeaderMap = status.metadata().as_ref();
         let outcome = metadata.get(session::OUTCOME);
@@ -211,7 +211,7 @@ impl From<quorate_queue::Error> for Failure {
             (_, Code::InvalidArgument) => StatusCode::BAD_REQUEST,
             (_, Code::NotFound) => StatusCode::NOT_FOUND,
             (_, Code::AlreadyExists) => StatusCode::CONFLICT,
-            // Topics must go before others come: to wait is of no use.
+            // Retrying does not help until a topic is deleted.
             (_, Code::ResourceExhausted) => StatusCode::FORBIDDEN,
             (_, Code::Internal) => StatusCode::INTERNAL_SERVER_ERROR,
         };

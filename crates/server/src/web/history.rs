@@ -1,4 +1,4 @@
-//! `GET /watch`: what happens to the keys under a prefix, as it happens, a line of JSON each.
+//! `GET /watch`: a stream of changes to the keys under a prefix, as one JSON object per line.
 //!
 //! ```text
 //! {"type":"progress","revision":6}
@@ -6,17 +6,17 @@
 //! {"type":"delete","key":"a","revision":8}
 //! ```
 //!
-//! `progress` says that all changes up to its revision have been sent. It comes first, and then
-//! whenever the stream was silent for a while; the leader confirms it, so a client that hears it
-//! knows that it is not talking to a member which the others have left behind. The stream ends with
-//! a line that says why: `compacted`, if the history that it should go on with is forgotten, or
-//! `error`. A client goes on at another member, from the revision of the last line on.
+//! A `progress` line means that all changes up to its revision have been sent. It is sent first,
+//! and again whenever the stream is idle. The leader confirms it, so the client knows that the
+//! member is not partitioned.
 //!
-//! What must hold:
-//! - Every change is sent once, in order; the revision that a stream begins with is sent whole.
-//! - A watch costs a member at most one part of its stream in memory, however slow its client is.
-//!   One that takes nothing for long is ended.
-//! - Nobody asks the store on a timer: an apply wakes the watches, if there are any.
+//! The last line is `compacted` if the required history was compacted, or `error` otherwise. A
+//! client can resume at another member from the last revision that it received.
+//!
+//! Invariants:
+//! - Every change is sent once and in order, including all changes of the start revision.
+//! - A watch queues at most one chunk, however slow its client is. A stalled watch is closed.
+//! - Watches do not poll the store. The state machine wakes them after applying changes.
 
 use std::convert::Infallible;
 use std::pin::Pin;
@@ -41,28 +41,28 @@ use super::listing::{Content, Key, query, under};
 use super::{Web, answer};
 use crate::member::Member;
 
-/// Watches at a time on this member.
+/// The maximum number of concurrent watches on this member.
 pub(super) const WATCHES_MAX: usize = 1_000;
 
-/// The changes that are taken out of the store at a time. They share its memory.
+/// The maximum number of events read from the store at a time. Events share the store's memory.
 const EVENTS_MAX: usize = 4_096;
 
-/// A part of the stream is sent when it has so many bytes, or nothing more is there.
+/// The size at which a chunk is sent even though more events are available.
 const PART_BYTES: usize = 64 * 1024;
 
-/// A client that takes nothing for so long is left.
+/// The longest time that a client may stop reading.
 const SLOWNESS_MAX: Duration = Duration::from_secs(30);
 
-/// How often a silent stream says that it lives, if the request does not say.
+/// The default interval between `progress` lines on an idle stream.
 const HEARTBEAT_STANDARD_MS: u64 = 5_000;
-/// What it may say.
+/// The allowed range for `heartbeat_ms`.
 const HEARTBEAT_MS: std::ops::RangeInclusive<u64> = 100..=60_000;
 
 #[derive(Debug, Deserialize)]
 struct Asked {
     #[serde(default)]
     prefix: String,
-    /// To begin with; the next one without.
+    /// The start revision, which defaults to the next revision.
     revision: Option<i64>,
     heartbeat_ms: Option<u64>,
 }
@@ -98,7 +98,7 @@ enum Line<'a> {
 const FORGOTTEN: &str =
     "the history from this revision on is compacted; read the keys again and watch from there";
 
-/// `GET /watch`.
+/// Handles `GET /watch`.
 pub(super) async fn follow(State(web): State<Web>, uri: Uri) -> Result<Response, Failure> {
     let asked: Asked = query(&uri)?;
     let encoding = Encoding::of(&uri)?;
@@ -132,7 +132,7 @@ pub(super) async fn follow(State(web): State<Web>, uri: Uri) -> Result<Response,
     Ok((StatusCode::OK, [(header::CONTENT_TYPE, kind)], Body::new(parts)).into_response())
 }
 
-/// The history that a request needs is forgotten.
+/// Returns the 410 response for a request that needs compacted history.
 pub(super) fn compacted(web: &Web) -> Response {
     #[derive(Serialize)]
     struct Gone {
@@ -147,30 +147,30 @@ pub(super) fn compacted(web: &Web) -> Response {
 /// One watch.
 struct Stream {
     member: Arc<Member>,
-    /// None only while it looks for changes.
+    /// The store's watcher. It is `None` only while [`Self::next_changes`] runs.
     follower: Option<Follower>,
-    /// Wakes it; what it says does not matter.
+    /// The wake-up signal. Its value is unused.
     revisions: watch::Receiver<i64>,
     encoding: Encoding,
     heartbeat: Duration,
     parts: mpsc::Sender<Bytes>,
-    /// What is to be sent next.
+    /// The buffered output.
     lines: Vec<u8>,
     _place: OwnedSemaphorePermit,
 }
 
-/// Why a stream ends.
+/// The reason why a stream ends.
 enum End {
-    /// Its client has gone, or is too slow.
+    /// The client disconnected or stalled.
     Unheard,
-    /// The history is forgotten.
+    /// The required history was compacted.
     Compacted,
-    /// The member cannot go on.
+    /// The member cannot serve the watch.
     Member(&'static str),
 }
 
 impl Stream {
-    /// Sends until somebody has enough.
+    /// Streams changes until the watch ends, then sends the reason.
     async fn run(mut self, before: i64) {
         let Err(end) = self.go_on(before).await;
         match end {
@@ -181,17 +181,17 @@ impl Stream {
             }
             End::Member(error) => self.write(&Line::Error { error }),
         }
-        // Whether it is heard or not, it was the last word.
+        // The stream ends even if this send fails.
         self.send().await.ok();
     }
 
     async fn go_on(&mut self, before: i64) -> Result<Infallible, End> {
-        // What was asked for is in place: the client may go on.
+        // The first line confirms that the watch is established.
         self.write(&Line::Progress { revision: before });
         self.send().await?;
         let mut next = Instant::now() + self.heartbeat;
         loop {
-            // Before looking, so that nothing which comes after the look goes unseen.
+            // Reset the signal before reading, so that later changes trigger it again.
             self.revisions.mark_unchanged();
             if self.catch_up().await? {
                 next = Instant::now() + self.heartbeat;
@@ -209,7 +209,7 @@ impl Stream {
         }
     }
 
-    /// Sends what there is. Whether there was something.
+    /// Sends all available changes. Returns true if there were any.
     async fn catch_up(&mut self) -> Result<bool, End> {
         let mut is_news = false;
         loop {
@@ -228,8 +228,7 @@ impl Stream {
         }
     }
 
-    /// Returns the next changes. If the store has to search its history for them, that may take
-    /// long.
+    /// Returns the next changes. A search of older history runs on a blocking thread.
     async fn next_changes(&mut self) -> Result<Changes, End> {
         let unreadable = End::Member("the history cannot be read; ask another member");
         let Some(mut follower) = self.follower.take() else { return Err(unreadable) };
@@ -249,12 +248,12 @@ impl Stream {
         changes.map_err(|error| if error == Error::Compacted { End::Compacted } else { unreadable })
     }
 
-    /// Says that the stream lives, once the leader has confirmed that nothing is missing.
+    /// Sends a `progress` line once the leader has confirmed that this member is up to date.
     async fn beat(&mut self) -> Result<(), End> {
         let confirmed = self.member.confirm().await;
         confirmed.map_err(|_| End::Member("no leader confirms this member; ask another"))?;
         let revision = self.member.reader.revision();
-        // With what has come until now; more may come with it, which does no harm.
+        // Send all changes up to `revision` first. Including later changes is harmless.
         self.catch_up().await?;
         self.write(&Line::Progress { revision });
         self.send().await
@@ -263,8 +262,8 @@ impl Stream {
     fn write(&mut self, line: &Line<'_>) {
         let begin = self.lines.len();
         serde_json::to_writer(&mut self.lines, line).expect("what is sent can be written as JSON");
-        // A value that is JSON stands there as it was stored, perhaps over several lines; what ends
-        // a line in JSON means no more than a space.
+        // A stored JSON value may span several lines. Line breaks in JSON are only whitespace, so
+        // spaces can replace them.
         for byte in &mut self.lines[begin..] {
             if matches!(byte, b'\n' | b'\r') {
                 *byte = b' ';
@@ -296,7 +295,7 @@ fn line(event: &Event, encoding: Encoding) -> Line<'_> {
     }
 }
 
-/// The body of the answer.
+/// The response body.
 struct Parts(mpsc::Receiver<Bytes>);
 
 impl hyper::body::Body for Parts {
@@ -311,7 +310,7 @@ impl hyper::body::Body for Parts {
     }
 }
 
-/// The places for watches.
+/// Creates the semaphore that limits concurrent watches.
 pub(super) fn places() -> Arc<Semaphore> {
     Arc::new(Semaphore::new(WATCHES_MAX))
 }

@@ -1,10 +1,9 @@
-//! `Idempotency-Key`: exactly once for whoever sends one string with a request and its retries.
-//! Clients that number their requests send the headers of a session instead, which are those of
-//! gRPC ([`crate::session`]).
+//! The `Idempotency-Key` header: a request and its retries are applied once if they carry the same
+//! key. Clients can instead send the same session header as over gRPC ([`crate::session`]).
 //!
-//! The log names the request by the hash of its key (docs/sessions.md). The promise is as long as
-//! the cluster's memory of keys, which is apart from that of sessions: the last million. It has a
-//! fingerprint of the command, so the same key with another request is refused.
+//! The log identifies the request by the hash of its key (docs/sessions.md). The cluster remembers
+//! the last million keys, separately from sessions. It also stores a fingerprint of each command,
+//! and rejects a key that is reused for a different request.
 
 use axum::http::HeaderMap;
 use quorate_replica::sessions::{ClientId, Head};
@@ -15,18 +14,18 @@ use crate::session;
 
 /// The header's name.
 const NAME: &str = "idempotency-key";
-/// The letters of a key at most.
+/// The maximum length of a key.
 const LENGTH_MAX: usize = 255;
-/// What is hashed before the key, so that no other use of the hash has the same clients. Part of
-/// the interface: another one would forget all keys.
+/// The domain separator that is hashed before the key. Changing it would invalidate all remembered
+/// keys.
 const DOMAIN: &[u8] = b"quorate idempotency key\n";
 
-/// Returns true if a request has a key or a number of a session.
+/// Returns true if a request has an idempotency key or a session header.
 pub(super) fn is_numbered(headers: &HeaderMap) -> bool {
     headers.contains_key(NAME) || headers.contains_key(session::REQUEST)
 }
 
-/// The head that names a request, by its key or its number; none if it has neither.
+/// Returns the request's identity from its idempotency key or session header, if it has either.
 pub(super) fn head(headers: &HeaderMap) -> Result<Option<Head>, Failure> {
     let mut keys = headers.get_all(NAME).iter();
     let numbered = session::head_of(headers);
@@ -74,7 +73,7 @@ mod tests {
         assert_ne!(first.client, other.client);
     }
 
-    /// The logs of a running cluster hold what was made of keys before an upgrade.
+    /// After an upgrade, the log still holds hashes that the previous version computed.
     #[test]
     fn what_a_key_is_hashed_to_never_changes() {
         let head = of(&[b"key"]).unwrap().unwrap();

@@ -27,7 +27,7 @@ use crate::machine;
 const OBJECT_EXAMPLE: &str = r#"an object, such as {"y":7,"name":"Ada"}"#;
 const VALUE_EXAMPLE: &str = r#"{"value":7}, or any other JSON as the value"#;
 
-/// `PUT /kv`: sets all pairs of an object in one step.
+/// Handles `PUT /kv`, which sets all pairs of an object atomically.
 pub(super) async fn put_all(State(web): State<Web>, request: Request) -> Result<Response, Failure> {
     let Parsed { head, encoding, body } = Parsed::of(&web, request).await?;
     let pairs = json::pairs(&body).map_err(|error| bad_json(&error, OBJECT_EXAMPLE))?;
@@ -61,7 +61,7 @@ struct Written {
     value: Box<RawValue>,
 }
 
-/// `PUT /kv/K`.
+/// Handles `PUT /kv/K`.
 pub(super) async fn write(
     State(web): State<Web>,
     Rest(key): Rest,
@@ -85,7 +85,7 @@ pub(super) async fn write(
     }
 }
 
-/// The answer to `GET /kv/K`.
+/// The response to `GET /kv/K`.
 #[derive(Serialize)]
 struct Found<'a> {
     success: bool,
@@ -93,7 +93,7 @@ struct Found<'a> {
     value: Value<'a>,
 }
 
-/// `GET /kv/K`.
+/// Handles `GET /kv/K`.
 pub(super) async fn read(
     State(web): State<Web>,
     Rest(key): Rest,
@@ -105,7 +105,7 @@ pub(super) async fn read(
     Ok(tagged(answer::of_read(&found), pair.mod_revision))
 }
 
-/// `DELETE /kv/K`.
+/// Handles `DELETE /kv/K`.
 pub(super) async fn delete(
     State(web): State<Web>,
     Rest(key): Rest,
@@ -139,16 +139,16 @@ pub(super) async fn delete(
     Ok(tagged(response, revision(&removed.header)))
 }
 
-/// What the query of `DELETE /kv/K` says.
+/// The query parameters of `DELETE /kv/K`.
 #[derive(Default, Deserialize)]
 #[serde(default)]
 struct Asked {
-    /// Tell what there was.
+    /// True to return the deleted value.
     previous: bool,
 }
 
-/// A key as it was, and what a read of it would have shown. What is no text comes in base64: it is
-/// too late for a refusal.
+/// A deleted key and its value. Binary data uses base64, because the request can no longer be
+/// rejected.
 #[derive(Serialize)]
 struct Previous<'a> {
     success: bool,
@@ -165,7 +165,7 @@ impl<'a> Previous<'a> {
     }
 }
 
-/// The answer to a change whose condition does not hold: why, and what there is instead.
+/// The response to a write whose precondition failed, with the current value.
 #[derive(Serialize)]
 struct Broken<'a> {
     success: bool,
@@ -217,7 +217,7 @@ pub(super) async fn set(
     put_one(web, head, put).await.map(|_| ())
 }
 
-/// Has a put applied. Its revision.
+/// Proposes a put and returns its revision.
 async fn put_one(web: &Web, head: Option<&Head>, put: PutRequest) -> Result<i64, Failure> {
     match decide(web, head, Command::Put(put)).await? {
         Reply::Put(reply) => Ok(revision(&reply?.header)),
@@ -227,7 +227,7 @@ async fn put_one(web: &Web, head: Option<&Head>, put: PutRequest) -> Result<i64,
     }
 }
 
-/// The value of a key, if there is one.
+/// Returns the value of a key, if the key exists.
 pub(super) async fn find(web: &Web, key: &str) -> Result<Option<Bytes>, Failure> {
     Ok(find_pair(web, key).await?.map(|pair| pair.value))
 }
@@ -240,7 +240,7 @@ async fn find_pair(web: &Web, key: &str) -> Result<Option<KeyValue>, Failure> {
     Ok(found.kvs.into_iter().next())
 }
 
-/// Removes a key. Whether there was one.
+/// Deletes a key. Returns false if the key did not exist.
 pub(super) async fn remove(web: &Web, head: Option<&Head>, key: &str) -> Result<bool, Failure> {
     let delete = delete_one(key);
     check::delete_range(&delete)?;
@@ -265,7 +265,7 @@ async fn remove_one(
     }
 }
 
-/// Has a key changed if a condition holds; if not, the key is read, in the same step.
+/// Proposes a transaction that changes a key if `condition` holds, and reads the key otherwise.
 async fn change_if(
     web: &Web,
     head: Option<&Head>,
@@ -289,7 +289,7 @@ async fn change_if(
     }
 }
 
-/// What a removal in a transaction came to.
+/// Extracts the result of a delete from a transaction response.
 fn removed_by(reply: TxnResponse) -> Result<DeleteRangeResponse, Failure> {
     match reply.responses.into_iter().next().and_then(|op| op.response) {
         Some(response_op::Response::ResponseDeleteRange(removed)) => Ok(removed),
@@ -302,7 +302,7 @@ fn removed_by(reply: TxnResponse) -> Result<DeleteRangeResponse, Failure> {
     }
 }
 
-/// The revision in the head of an answer.
+/// Returns the revision in a response header.
 pub(super) fn revision(header: &Option<ResponseHeader>) -> i64 {
     header.as_ref().map_or(0, |header| header.revision)
 }

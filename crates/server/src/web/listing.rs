@@ -1,9 +1,8 @@
-//! `GET /kv`: the keys under a prefix, page by page; and `DELETE /kv`: all of them.
+//! `GET /kv` and `DELETE /kv`, which list or delete the keys under a prefix.
 //!
-//! All pages of a listing are of one moment. The first names its revision and the last key it has
-//! in the token for the next, and the next reads at that revision; so nothing is missed and nothing
-//! comes twice, whatever is changed between two pages. Should that revision be compacted meanwhile,
-//! the listing ends with 410.
+//! All pages of a listing are read at the same revision. The page token holds that revision and the
+//! last key returned, so concurrent writes cause neither gaps nor duplicates. If the revision is
+//! compacted in the meantime, the next request fails with 410.
 
 use axum::extract::{Query, Request, State};
 use axum::http::{StatusCode, Uri};
@@ -21,22 +20,23 @@ use super::encoding::{Encoding, Value};
 use super::failure::Failure;
 use super::{Web, answer, history, idempotency, kv};
 
-/// The pairs of a page, if the request does not say how many.
+/// The default number of pairs on a page.
 const LIMIT_STANDARD: usize = 1_000;
-/// More are not given at once.
+/// The maximum number of pairs on a page.
 const LIMIT_MAX: usize = 10_000;
 
-/// A page of more is cut, so that it comes at once and others are served meanwhile.
+/// The size above which a page is shortened, so that it is served quickly and delays no other
+/// client.
 const PAGE_BYTES: usize = 4 << 20;
 
-/// What a request asks for.
+/// The query parameters of `GET /kv`.
 #[derive(Debug, Default, PartialEq, Eq, Deserialize)]
 #[serde(default)]
 struct Asked {
     prefix: String,
-    /// Keys behind this one.
+    /// The key after which the listing starts.
     after: Option<String>,
-    /// The token of the page before.
+    /// The token from the previous page.
     page: Option<String>,
     limit: Option<usize>,
     keys_only: bool,
@@ -46,9 +46,9 @@ struct Asked {
 #[derive(Serialize)]
 struct Listed<'a> {
     success: bool,
-    /// All that is listed is of this one.
+    /// The revision at which the keys were read.
     revision: i64,
-    /// The keys from here on, those of this page among them.
+    /// The number of remaining keys, including those on this page.
     count: i64,
     more: bool,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -57,7 +57,7 @@ struct Listed<'a> {
     pairs: Option<Vec<Pair<'a>>>,
 }
 
-/// A key, with its value if that is asked for.
+/// A key, with its value if requested.
 #[derive(Serialize)]
 struct Pair<'a> {
     #[serde(flatten)]
@@ -67,7 +67,7 @@ struct Pair<'a> {
     revision: i64,
 }
 
-/// `GET /kv`.
+/// Handles `GET /kv`.
 pub(super) async fn list(State(web): State<Web>, uri: Uri) -> Result<Response, Failure> {
     let asked: Asked = query(&uri)?;
     let encoding = Encoding::of(&uri)?;
@@ -78,12 +78,12 @@ pub(super) async fn list(State(web): State<Web>, uri: Uri) -> Result<Response, F
     let reader = web.member.reader.clone().with_answer_bytes_max(PAGE_BYTES);
     let response = loop {
         let answer = match request.limit {
-            // One pair may be as large as it is.
+            // A single pair is exempt from the page size limit.
             1 => web.member.range(&web.member.reader, request.clone()).await?,
             _ => web.member.range(&reader, request.clone()).await?,
         };
         match answer {
-            // Fewer, then: the next page has the rest.
+            // Retry with fewer keys, and leave the rest for the next page.
             Err(Error::AnswerTooLarge { .. }) if request.limit > 1 => {
                 request.limit = (request.limit / 4).max(1);
             }
@@ -123,7 +123,7 @@ struct Removed {
     deleted: i64,
 }
 
-/// `DELETE /kv`: all keys under a prefix, in one step. It must be named, also if it is empty.
+/// Handles `DELETE /kv`, which deletes atomically. The prefix is required, but may be empty.
 pub(super) async fn remove(State(web): State<Web>, request: Request) -> Result<Response, Failure> {
     let head = idempotency::head(request.headers())?;
     let Doomed { prefix } = query(request.uri())?;
@@ -144,7 +144,7 @@ pub(super) async fn remove(State(web): State<Web>, request: Request) -> Result<R
     }
 }
 
-/// What the store is asked.
+/// Builds the range request for a page.
 fn range(asked: &Asked, page: Option<&Place>) -> Result<RangeRequest, Failure> {
     let limit = asked.limit.unwrap_or(LIMIT_STANDARD);
     if !(1..=LIMIT_MAX).contains(&limit) {
@@ -161,7 +161,7 @@ fn range(asked: &Asked, page: Option<&Place>) -> Result<RangeRequest, Failure> {
     };
     let (mut key, range_end) = under(asked.prefix.as_bytes());
     if let Some(mut after) = after {
-        // The next key that there can be.
+        // Appending a zero byte yields the smallest greater key.
         after.push(0);
         key = key.max(after.into());
     }
@@ -176,11 +176,11 @@ fn range(asked: &Asked, page: Option<&Place>) -> Result<RangeRequest, Failure> {
     })
 }
 
-/// A prefix as a range: its first key, and where it ends.
+/// Returns the start and end of the key range with this prefix.
 pub(super) fn under(prefix: &[u8]) -> (Bytes, Bytes) {
     let all = || Bytes::from_static(b"\0");
     let key = if prefix.is_empty() { all() } else { Bytes::copy_from_slice(prefix) };
-    // The last letter that has one after it; those behind it have none.
+    // Increment the last byte that is below 0xff, and drop the bytes after it.
     let end = prefix.iter().rposition(|letter| *letter < u8::MAX).map(|at| {
         let mut end = prefix[..=at].to_vec();
         end[at] += 1;
@@ -189,14 +189,14 @@ pub(super) fn under(prefix: &[u8]) -> (Bytes, Bytes) {
     (key, end.unwrap_or_else(all))
 }
 
-/// Reads the query of a request.
+/// Parses the query string.
 pub(super) fn query<T: serde::de::DeserializeOwned>(uri: &Uri) -> Result<T, Failure> {
     let read = Query::try_from_uri(uri);
     read.map(|Query(asked)| asked)
         .map_err(|error| Failure::bad_request(format!("the query: {}", error.body_text())))
 }
 
-/// Where a listing goes on: behind a key, as it was at a revision.
+/// The position at which a listing resumes: after `key`, at `revision`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct Place {
     revision: i64,
@@ -204,7 +204,7 @@ struct Place {
 }
 
 impl Place {
-    /// In letters that a URL can have.
+    /// Encodes the cursor as a URL-safe token.
     fn token(&self) -> String {
         let bytes = [&self.revision.to_be_bytes(), &self.key[..]].concat();
         URL_SAFE_NO_PAD.encode(bytes)
@@ -222,7 +222,7 @@ impl Place {
     }
 }
 
-/// A key; in base64 if it is no text, which other clients may have made.
+/// A key in a response. Binary keys, which gRPC clients can create, use base64.
 #[derive(Debug, PartialEq, Serialize)]
 pub(super) enum Key<'a> {
     #[serde(rename = "key")]
@@ -240,7 +240,7 @@ impl<'a> Key<'a> {
     }
 }
 
-/// A value among others; in base64 if it cannot be shown as it was asked for.
+/// A value in a response. It uses base64 if the requested encoding cannot represent it.
 #[derive(Debug, Serialize)]
 pub(super) enum Content<'a> {
     #[serde(rename = "value")]

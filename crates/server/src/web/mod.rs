@@ -1,19 +1,16 @@
-//! Plain HTTP beside gRPC: the REST API of docs/rest.md, and what looks after the member.
+//! The HTTP API (docs/rest.md), the health endpoints and the dashboard.
 //!
-//! At any member. What changes something is proposed like any other request, whoever leads; reads
-//! are linearizable. JSON goes in and comes out; what fails says so with a status and
-//! `{"success":false,"error":…}`. The bodies of topics and messages are compared byte for byte by
-//! their clients.
+//! Any member accepts any request. Writes are forwarded to the leader, and reads are linearizable.
+//! Bodies are JSON, and errors have the form `{"success":false,"error":…}`. Queue clients compare
+//! response bodies byte for byte.
 //!
-//! What must hold:
-//! - Whatever a client sends is answered with a status below 500, or 503; nothing of a request that
-//!   is refused is applied.
-//! - A body is bounded in bytes and in time, and counted as those of gRPC are
-//!   ([`crate::request_body`]).
-//! - Pages of strangers cannot use a member through a browser ([`access`]).
+//! Invariants:
+//! - No client input causes a 5xx status other than 503. A rejected request changes nothing.
+//! - Request bodies have size and time limits, and share the memory budget with gRPC
+//!   ([`crate::net::metered_body`]).
+//! - Third-party pages cannot use a member through a browser ([`cors`]).
 //! - A retry with the same `Idempotency-Key` is applied at most once ([`idempotency`]).
-//! - Every path here is in the OpenAPI document, and every path there is here ([`openapi`]); those
-//!   of the [`dashboard`] are not.
+//! - The OpenAPI document lists exactly the routes in [`table`], which excludes the dashboard.
 
 mod access;
 mod answer;
@@ -52,26 +49,26 @@ use failure::Failure;
 
 use crate::member::Member;
 
-/// A body may have so many times the bytes of the largest request, since JSON writes some letters
-/// with six and base64 three bytes with four.
+/// The body size limit as a multiple of the request size limit, to allow for JSON escapes and
+/// base64.
 const BODY_PER_REQUEST: usize = 2;
-/// What stands around them.
+/// The additional bytes allowed for the surrounding JSON.
 const BODY_MARGIN: usize = 64 * 1024;
 
-/// What all handlers share.
+/// The state shared by all handlers.
 #[derive(Clone, Debug)]
 struct Web {
     member: Arc<Member>,
     access: Arc<WebAccess>,
-    /// The bytes of a body at most.
+    /// The maximum size of a request body.
     body_max: usize,
-    /// What the others said of themselves last.
+    /// The cached response to `GET /cluster`.
     last_answer: Arc<cluster::LastAnswer>,
-    /// The places for watches.
+    /// The permits for watches.
     watches: Arc<Semaphore>,
 }
 
-/// Every path of the API, and what answers there.
+/// Returns every API path with its handlers.
 fn table() -> Vec<(&'static str, MethodRouter<Web>)> {
     vec![
         ("/topic", put(queue::create_topic).get(queue::list_topics)),
@@ -93,20 +90,19 @@ fn table() -> Vec<(&'static str, MethodRouter<Web>)> {
     ]
 }
 
-/// The probes. They are answered to all clients, and under any load.
+/// The probe paths, which are served to all clients and under any load.
 const PROBES: [&str; 5] = ["/health", "/livez", "/metrics", "/readyz", "/version"];
 
-/// Returns true if a path is that of a probe.
 pub(crate) fn is_probe(path: &str) -> bool {
     PROBES.contains(&path)
 }
 
-/// The answer on a connection that is there for probes.
+/// Returns the error for an ordinary request on a connection that serves only probes.
 pub(crate) fn too_many_connections() -> Response {
     Failure::too_many_requests().into_response()
 }
 
-/// The routes.
+/// Builds the HTTP router.
 pub(crate) fn routes(member: Arc<Member>, access: WebAccess) -> axum::Router {
     let body_max =
         member.request_bytes_max.saturating_mul(BODY_PER_REQUEST).saturating_add(BODY_MARGIN);
@@ -125,7 +121,7 @@ pub(crate) fn routes(member: Arc<Member>, access: WebAccess) -> axum::Router {
         .with_state(web)
 }
 
-/// The rest of a path, as text.
+/// An extractor for the wildcard part of a path.
 struct Rest(String);
 
 impl<S: Send + Sync> FromRequestParts<S> for Rest {
@@ -144,8 +140,7 @@ impl<S: Send + Sync> FromRequestParts<S> for Rest {
     }
 }
 
-/// The head of a request's session, its body, and what its query says, in the order in which
-/// mistakes are found.
+/// The common parts of a write request, in the order in which they are validated.
 struct Parsed {
     head: Option<quorate_replica::sessions::Head>,
     encoding: encoding::Encoding,

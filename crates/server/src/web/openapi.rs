@@ -4,10 +4,10 @@
 use axum::http::header;
 use axum::response::IntoResponse;
 
-/// The document.
+/// The OpenAPI document. It is written by hand, and tests compare it with the server.
 const DOCUMENT: &str = include_str!("openapi.json");
 
-/// `GET /openapi.json`.
+/// Handles `GET /openapi.json`.
 pub(super) async fn document() -> impl IntoResponse {
     ([(header::CONTENT_TYPE, "application/json")], DOCUMENT)
 }
@@ -20,7 +20,7 @@ mod tests {
 
     use super::*;
 
-    /// That each has the methods it says, and no others, is tested on a running member.
+    /// An integration test checks the methods of each path on a running member.
     #[test]
     fn every_path_is_in_the_document_and_the_other_way_round() {
         let document: Value = serde_json::from_str(DOCUMENT).unwrap();

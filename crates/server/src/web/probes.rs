@@ -1,4 +1,4 @@
-//! What looks after the member: its version, its health, and the probes of orchestrators.
+//! The monitoring endpoints: version, health, metrics, and the liveness and readiness probes.
 
 use axum::extract::State;
 use axum::http::{StatusCode, Uri, header};
@@ -8,7 +8,7 @@ use serde_json::json;
 use super::Web;
 use crate::{API_VERSION, metrics};
 
-/// As etcd's: which API is spoken.
+/// Handles `GET /version`, which reports the API version in etcd's format.
 pub(super) async fn version() -> Json<serde_json::Value> {
     Json(json!({
         "etcdserver": API_VERSION,
@@ -17,16 +17,17 @@ pub(super) async fn version() -> Json<serde_json::Value> {
     }))
 }
 
-/// Returns true if a query has a parameter with this value, perhaps among others of the same name.
+/// Returns true if the query string contains `name=value`. The parameter may be repeated.
 fn asks(uri: &Uri, name: &str, value: &str) -> bool {
     let mut pairs = uri.query().unwrap_or_default().split('&');
     pairs.any(|pair| pair.split_once('=') == Some((name, value)))
 }
 
-/// Healthy is a member that runs, takes writes, and has a quorum that confirms it. As in etcd,
-/// `?exclude=NOSPACE` ignores full disks. With `?serializable=true` the answer is about the member
-/// alone and needs no quorum: an orchestrator that restarts members for want of a leader would keep
-/// them from electing one.
+/// Handles `GET /health`. A healthy member is running, accepts writes, and can reach a quorum.
+///
+/// As in etcd, `?exclude=NOSPACE` ignores full disks, and `?serializable=true` skips the quorum
+/// check. Orchestrators need the latter, because restarting leaderless members could prevent an
+/// election.
 pub(super) async fn health(State(web): State<Web>, uri: Uri) -> Response {
     let member = &web.member;
     let answer = |code: StatusCode, health: &str, reason: &str| {
@@ -52,22 +53,21 @@ pub(super) async fn health(State(web): State<Web>, uri: Uri) -> Response {
     answer(StatusCode::OK, "true", "")
 }
 
-/// Answered by any member that runs, whatever its state.
+/// Handles `GET /metrics`, regardless of the member's state.
 pub(super) async fn metrics(State(web): State<Web>) -> Response {
     metrics::answer(&web.member)
 }
 
-/// A check of a probe: its name, and what is wrong, if something is.
+/// The name of a check, and the reason if it failed.
 type Check = (&'static str, Option<String>);
 
-/// `/livez`: the process lives, and its member has not stopped. To start it again helps one that
-/// fails here, if anything does.
+/// Handles `GET /livez`, which fails only if the member has stopped and needs a restart.
 pub(super) async fn livez(State(web): State<Web>, uri: Uri) -> Response {
     probe(&uri, &[running(&web)])
 }
 
-/// `/readyz`: clients may be sent here, since there is a leader, what was committed before this
-/// member started is applied, and writes find space.
+/// Handles `GET /readyz`. A ready member knows a leader, has caught up since its start, and accepts
+/// writes.
 pub(super) async fn readyz(State(web): State<Web>, uri: Uri) -> Response {
     let status = web.member.node.status();
     let caught_up = web.member.caught_up.get().is_some();
@@ -98,8 +98,8 @@ fn running(web: &Web) -> Check {
     ("running", web.member.node.halted().map(|halted| halted.to_string()))
 }
 
-/// In the form of etcd and of Kubernetes: `ok`, and a line for each check if one fails or the query
-/// has `verbose`.
+/// Formats the result like etcd and Kubernetes. Lists the individual checks if one fails, or with
+/// `?verbose`.
 fn probe(uri: &Uri, checks: &[Check]) -> Response {
     let line = |(name, wrong): &Check| match wrong {
         None => format!("[+]{name} ok\n"),

@@ -1,5 +1,5 @@
-//! `/topic` and `/message`: queues. Their bodies are compared by clients to the byte, so where a
-//! topic is there already, or none, or no message in it, nothing is added to them.
+//! The queue endpoints, `/topic` and `/message`. Clients compare their responses byte for byte, so
+//! the errors for an existing, missing or empty topic have no message.
 //!
 //! A take may wait for a message (`?wait_ms=`), as over gRPC: see [`crate::queue`].
 
@@ -33,7 +33,7 @@ struct NewTopic {
     topic: String,
 }
 
-/// `PUT /topic`.
+/// Handles `PUT /topic`.
 pub(super) async fn create_topic(
     State(web): State<Web>,
     request: Request,
@@ -52,7 +52,7 @@ struct Topics {
     topics: Vec<String>,
 }
 
-/// `GET /topic`.
+/// Handles `GET /topic`.
 pub(super) async fn list_topics(State(web): State<Web>) -> Result<Response, Failure> {
     web.member.confirm().await?;
     let topics = web.member.topics.topics().into_iter().map(|topic| topic.name).collect();
@@ -66,7 +66,7 @@ struct Shown<'a> {
     length: u64,
 }
 
-/// `GET /topic/T`.
+/// Handles `GET /topic/T`.
 pub(super) async fn show_topic(
     State(web): State<Web>,
     Rest(topic): Rest,
@@ -88,7 +88,7 @@ struct NewMessage {
     message: Box<RawValue>,
 }
 
-/// `PUT /message`.
+/// Handles `PUT /message`.
 pub(super) async fn append_message(
     State(web): State<Web>,
     request: Request,
@@ -108,7 +108,7 @@ struct Taken<'a> {
     message: Value<'a>,
 }
 
-/// `GET /message/T`: takes it, so a mere look at the head of the answer must not come here.
+/// Handles `GET /message/T`. It consumes the message, so `HEAD` is rejected.
 pub(super) async fn take_message(
     State(web): State<Web>,
     Rest(topic): Rest,
@@ -136,18 +136,18 @@ pub(super) async fn take_message(
     }
 }
 
-/// What the query of a take says.
+/// The query parameters of `GET /message/T`.
 #[derive(Default, Deserialize)]
 #[serde(default)]
 struct Wait {
-    /// How long to wait for a message.
+    /// The maximum time to wait for a message.
     wait_ms: u64,
 }
 
-/// What a client may ask for at a time: it should notice when a member is gone.
+/// The maximum `wait_ms`. It is short, so that clients notice a failed member.
 const WAIT_MS_MAX: u64 = 60_000;
 
-/// Makes a topic. Whether there was none.
+/// Creates a topic. Returns false if the topic already exists.
 pub(super) async fn create(web: &Web, head: Option<&Head>, topic: String) -> Result<bool, Failure> {
     check::name(&topic)?;
     let request = CreateTopicRequest { topic };
@@ -161,7 +161,7 @@ pub(super) async fn create(web: &Web, head: Option<&Head>, topic: String) -> Res
     }
 }
 
-/// Adds a message. Whether there is such a topic.
+/// Appends a message. Returns false if the topic does not exist.
 pub(super) async fn append(
     web: &Web,
     head: Option<&Head>,
@@ -180,7 +180,7 @@ pub(super) async fn append(
     }
 }
 
-/// Takes a message, if there is such a topic and one in it.
+/// Removes and returns the oldest message. Returns `None` if the topic is empty or missing.
 pub(super) async fn take(
     web: &Web,
     head: Option<&Head>,
@@ -198,7 +198,7 @@ pub(super) async fn take(
     }
 }
 
-/// Takes a message; if there is a topic and none in it, the next one that comes in time.
+/// Removes and returns the oldest message. If the topic is empty, waits for up to `wait`.
 async fn wait_for(
     web: &Web,
     head: Option<&Head>,

@@ -1,4 +1,4 @@
-//! `GET /status`: what a display shows of a member.
+//! `GET /status`: the state of this member, for dashboards.
 
 use std::collections::BTreeMap;
 use std::sync::PoisonError;
@@ -19,13 +19,13 @@ use super::{Web, entries};
 use crate::API_VERSION;
 use crate::member::Undecided;
 
-/// The last entries of the log that are shown.
+/// The number of recent log entries to show.
 const ENTRIES_MAX: u64 = 10;
 
-/// The owner answers within a round; one that is busy for longer than this shows nothing.
+/// The timeout for querying the driver, which normally responds within one round.
 const PATIENCE: Duration = Duration::from_secs(5);
 
-/// The body. Ids are in hexadecimal, as everywhere: not every reader of JSON has 64 bits.
+/// The response body.
 #[derive(Serialize)]
 pub(super) struct Body {
     role: &'static str,
@@ -73,12 +73,12 @@ struct Peer {
     silent_ms: u64,
 }
 
-/// Answers for this member alone: it needs no leader.
+/// Handles `GET /status`, which needs no leader.
 pub(super) async fn show(State(web): State<Web>) -> Result<Response, Failure> {
     Ok(answer::of_read(&body(&web).await?))
 }
 
-/// What this member says of itself.
+/// Collects this member's status.
 pub(super) async fn body(web: &Web) -> Result<Body, Failure> {
     let member = &web.member;
     let detail = match timeout(PATIENCE, member.node.detail(ENTRIES_MAX)).await {
@@ -119,14 +119,13 @@ fn topics(web: &Web) -> Vec<Topic> {
     topics.map(|topic| Topic { topic: topic.name, length: topic.length }).collect()
 }
 
-/// What the members call themselves, by id.
+/// Returns the published member names by id.
 fn names(web: &Web) -> BTreeMap<u64, String> {
     let known = web.member.attributes.read().unwrap_or_else(PoisonError::into_inner);
     known.iter().map(|(id, member)| (*id, member.name.clone())).collect()
 }
 
-/// In the three words of the paper: who asks for votes, or whether it would get them, is a
-/// candidate.
+/// Returns the role's name in the Raft paper. A pre-candidate is reported as a candidate.
 fn role(role: RoleName) -> &'static str {
     match role {
         RoleName::Follower => "Follower",
