@@ -49,32 +49,32 @@ pub enum Outcome {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Failure {
     /// The key does not exist.
-    #[error("there is no key {key:?}")]
+    #[error("key {key:?} not found")]
     NoKey {
         /// The requested key.
         key: String,
     },
     /// The topic does not exist.
-    #[error("there is no topic {topic:?}; make it with CREATE")]
+    #[error("topic {topic:?} not found; create it with CREATE")]
     NoTopic {
         /// The requested topic.
         topic: String,
     },
     /// The topic is empty or does not exist.
-    #[error("there is no message in topic {topic:?}")]
+    #[error("no message in topic {topic:?}")]
     NoMessage {
         /// The requested topic.
         topic: String,
     },
     /// The topic already exists.
-    #[error("there is a topic {topic:?} already")]
+    #[error("topic {topic:?} already exists")]
     TopicExists {
         /// The requested topic.
         topic: String,
     },
     /// The value is not valid UTF-8.
     #[error(
-        "the value of {key:?} is no text; read it with `quorate get`, or over HTTP with \
+        "the value of {key:?} is not UTF-8; read it with `quorate get`, or over HTTP with \
          GET /kv/KEY?encoding=base64"
     )]
     NotText {

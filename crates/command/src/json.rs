@@ -32,7 +32,7 @@ pub enum JsonError {
     #[error("a key is empty")]
     EmptyKey,
     /// A key appears more than once.
-    #[error("the key {0:?} stands in it twice")]
+    #[error("the key {0:?} appears twice")]
     Twice(String),
 }
 
@@ -100,7 +100,7 @@ pub fn shown_message(bytes: &[u8]) -> Shown<'_> {
 /// Encodes text as a message that holds a JSON string.
 #[must_use]
 pub fn message_of_text(text: &str) -> Bytes {
-    let json = serde_json::to_vec(text).expect("a text is JSON");
+    let json = serde_json::to_vec(text).expect("a string serializes to JSON");
     json.into()
 }
 
@@ -190,7 +190,7 @@ mod tests {
         assert!(cause("{}").contains("has no pairs"));
         assert!(cause("[1]").contains("expected a JSON object"));
         assert!(cause("{\"a\": }").contains("line 1 column 7"));
-        assert!(cause("{\"a\": 1, \"a\": 2}").contains("\"a\" stands in it twice"));
+        assert!(cause("{\"a\": 1, \"a\": 2}").contains("\"a\" appears twice"));
         assert!(cause("{\"\": 1}").contains("a key is empty"));
         let half = stored(&raw(r#""\ud800""#)).unwrap_err().to_string();
         assert!(half.contains("hex escape"), "{half}");

@@ -67,8 +67,8 @@ pub enum ParseError {
     },
     /// The number of arguments is wrong.
     #[error(
-        "{verb} is not followed by {given} words; write {usage}, with quotes around what has \
-         spaces",
+        "{verb} takes {arity}, got {given}. Usage: {usage} (quote arguments that contain spaces)",
+        arity = verb.arity(),
         usage = verb.usage()
     )]
     Arguments {
@@ -78,7 +78,7 @@ pub enum ParseError {
         given: usize,
     },
     /// A key or a topic is empty.
-    #[error("the {what} is empty; write {usage}", usage = verb.usage())]
+    #[error("the {what} is empty. Usage: {usage}", usage = verb.usage())]
     EmptyName {
         /// The command.
         verb: Verb,
@@ -86,14 +86,14 @@ pub enum ParseError {
         what: &'static str,
     },
     /// A closing quote is missing.
-    #[error("a quotation is not closed; end it with {quote}")]
+    #[error("a quoted string is not closed; end it with {quote}")]
     Unclosed {
         /// The missing quote character.
         quote: char,
     },
     /// A double-quoted string contains an unknown escape sequence.
     #[error(
-        "\\{found} means nothing; in double quotes write \\\" \\\\ \\n \\r or \\t, or use single \
+        "\\{found} is not a valid escape; in double quotes use \\\" \\\\ \\n \\r or \\t, or use single \
          quotes"
     )]
     Escape {
@@ -185,17 +185,17 @@ mod tests {
             (" \t ", "the line has no command"),
             ("FLY me", "unknown command \"FLY\"; type HELP"),
             ("help fly", "unknown command \"fly\""),
-            ("SET x", "SET is not followed by 1 words; write SET KEY VALUE"),
-            ("SET x hello world", "3 words; write SET KEY VALUE, with quotes around"),
-            ("GET", "0 words; write GET KEY"),
-            ("POP a b", "2 words; write POP TOPIC"),
-            ("HELP set get", "2 words; write HELP [COMMAND]"),
-            ("GET ''", "the key is empty; write GET KEY"),
-            ("APPEND '' m", "the topic is empty; write APPEND TOPIC MESSAGE"),
+            ("SET x", "SET takes 2 arguments, got 1. Usage: SET KEY VALUE"),
+            ("SET x hello world", "got 3. Usage: SET KEY VALUE (quote arguments"),
+            ("GET", "takes 1 argument, got 0. Usage: GET KEY"),
+            ("POP a b", "got 2. Usage: POP TOPIC"),
+            ("HELP set get", "got 2. Usage: HELP [COMMAND]"),
+            ("GET ''", "the key is empty. Usage: GET KEY"),
+            ("APPEND '' m", "the topic is empty. Usage: APPEND TOPIC MESSAGE"),
             ("SET x 'a", "not closed; end it with '"),
             ("SET x \"a", "not closed; end it with \""),
             ("SET x \"a\\", "not closed; end it with \""),
-            (r#"SET x "\x""#, r"\x means nothing; in double quotes write"),
+            (r#"SET x "\x""#, r"\x is not a valid escape; in double quotes use"),
         ] {
             let said = error(line);
             assert!(said.contains(expected), "{line:?}: {said}");

@@ -59,6 +59,15 @@ impl Verb {
         }
     }
 
+    /// Returns the expected number of arguments, for error messages.
+    pub(crate) const fn arity(self) -> &'static str {
+        match self {
+            Self::Set | Self::Append => "2 arguments",
+            Self::Get | Self::Del | Self::Create | Self::Pop => "1 argument",
+            Self::Help => "at most 1 argument",
+        }
+    }
+
     /// Returns a one-line description.
     #[must_use]
     pub const fn about(self) -> &'static str {
@@ -66,10 +75,10 @@ impl Verb {
             Self::Set => "stores the value under the key",
             Self::Get => "reads the value of the key",
             Self::Del => "removes the key",
-            Self::Create => "makes a topic, a queue of messages",
+            Self::Create => "creates a topic, a queue of messages",
             Self::Append => "adds a message to the end of the topic",
-            Self::Pop => "takes the oldest message of the topic: nobody gets it again",
-            Self::Help => "says this, or how a command is written",
+            Self::Pop => "removes and returns the oldest message of the topic",
+            Self::Help => "lists the commands, or describes one",
         }
     }
 }
@@ -91,6 +100,6 @@ pub fn help(about: Option<Verb>) -> String {
         // Writing to a string does not fail.
         writeln!(text, "{:<20}  {}", verb.usage(), verb.about()).ok();
     }
-    text.push_str("What has spaces is quoted: SET greeting 'hello world'");
+    text.push_str("Quote arguments that contain spaces: SET greeting 'hello world'");
     text
 }

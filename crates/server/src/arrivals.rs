@@ -205,7 +205,7 @@ mod tests {
         assert_eq!(woken(&mut tickets), [true]);
         let mut last = arrivals.ticket("t").unwrap();
         tickets.into_iter().for_each(Ticket::spend);
-        assert!(!is_woken(&mut last), "whoever has asked has nothing to pass on");
+        assert!(!is_woken(&mut last), "a finished waiter wakes no other waiter");
         drop(last);
         assert!(is_empty(&arrivals));
     }

@@ -78,7 +78,7 @@ impl<S> AuthorityFilter<S> {
             match Unit::read(&bytes[at..end]) {
                 Unit::Other(length) => self.passing = length,
                 Unit::Partial if end - at > BLOCK_MAX => {
-                    let error = "a client sent more headers than a request may have";
+                    let error = "the request headers are too large";
                     return Err(io::Error::new(io::ErrorKind::InvalidData, error));
                 }
                 Unit::Partial => {

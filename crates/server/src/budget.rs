@@ -83,7 +83,7 @@ impl Budget {
 
     fn give_back(&self, bytes: usize) {
         let before = self.bytes.fetch_sub(bytes, Ordering::Relaxed);
-        assert!(bytes <= before, "nothing is given back twice");
+        assert!(bytes <= before, "bytes are released only once");
     }
 
     /// Evicts the oldest incomplete request, and returns true if one existed. Its bytes are
@@ -309,14 +309,14 @@ mod tests {
     {
         let mut context = Context::from_waker(Waker::noop());
         let Poll::Ready(frame) = Pin::new(body).poll_frame(&mut context) else {
-            panic!("the parts are there")
+            panic!("the body is always ready")
         };
         let frame = match frame? {
             Ok(frame) => frame,
             Err(error) => return Some(Err(Status::from_error(error.into()).code().into())),
         };
         Some(frame.into_data().map_err(|frame| {
-            let trailers = frame.into_trailers().expect("it is one or the other");
+            let trailers = frame.into_trailers().expect("a frame holds data or trailers");
             Status::from_header_map(&trailers).expect("there is a status").code().into()
         }))
     }
@@ -336,7 +336,7 @@ mod tests {
         assert_eq!(
             budget.bytes.load(Ordering::Relaxed),
             0,
-            "an answer that is gone counts nothing"
+            "a dropped response releases its bytes"
         );
     }
 
@@ -347,6 +347,6 @@ mod tests {
         assert!(next(&mut stream).is_some_and(|part| part.is_ok()));
         assert!(!budget.has_room());
         assert!(next(&mut stream).is_some_and(|part| part.is_ok()));
-        assert_eq!(budget.bytes.load(Ordering::Relaxed), 4, "the part under way");
+        assert_eq!(budget.bytes.load(Ordering::Relaxed), 4, "only the current frame is charged");
     }
 }

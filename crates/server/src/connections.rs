@@ -125,7 +125,7 @@ impl Connections {
     pub(crate) async fn room(&self) -> SemaphorePermit<'_> {
         loop {
             match timeout(SEARCH_PAUSE, self.slots.acquire()).await {
-                Ok(permit) => return permit.expect("nobody closes it"),
+                Ok(permit) => return permit.expect("the semaphore is never closed"),
                 Err(_) => self.end_stalled(),
             }
         }
@@ -174,7 +174,7 @@ impl Connections {
             return;
         }
         let connections = stalled.len();
-        tracing::warn!(connections, "connections end: their clients do not read the answers");
+        tracing::warn!(connections, "closing connections whose clients stopped reading");
         for connection in &stalled {
             connection.is_stalled.store(true, Ordering::Relaxed);
             connection.is_ending.store(true, Ordering::Relaxed);
@@ -393,7 +393,7 @@ mod tests {
     async fn idle_connections_end_only_when_there_are_many() {
         let connections = Connections::new(100, FIRST_CALL_MAX);
         let mut slots = open(&connections, 90).await;
-        assert!(ending(&slots).is_empty(), "there is room");
+        assert!(ending(&slots).is_empty(), "the limit is not reached");
         for (time, slot) in slots.iter().enumerate() {
             has_been_idle_since(slot, 100 - time as u64);
         }

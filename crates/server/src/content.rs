@@ -101,7 +101,7 @@ mod tests {
     fn what_was_written_before_there_were_topics_is_read() {
         let mut old = Vec::new();
         store().snapshot().write_to(&mut old).unwrap();
-        assert_eq!(bytes(&Topics::new()), old, "and it is what is written without them");
+        assert_eq!(bytes(&Topics::new()), old, "unused topics are not written");
         let mut restored = Store::new();
         let loaded = read(&mut &old[..], &mut restored).unwrap();
         assert_eq!(restored.state_hash(), store().state_hash());

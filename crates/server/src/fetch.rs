@@ -20,7 +20,7 @@ const BYTES_MAX: usize = 16 * 1024 * 1024;
 #[derive(Debug, thiserror::Error)]
 pub enum FetchError {
     /// The URL is invalid.
-    #[error("{0:?} cannot be asked; write http://host:port/path")]
+    #[error("{0:?} is not a valid URL; use http://host:port/path")]
     Url(String),
     /// The connection could not be established.
     #[error("{authority}: {error}")]
@@ -39,7 +39,7 @@ pub enum FetchError {
         error: hyper::Error,
     },
     /// The response status was not 200.
-    #[error("{authority} answers {status} at {path}; does it run this version?")]
+    #[error("{authority} returned {status} for {path}; is it running this version of quorate?")]
     Status {
         /// The server's address.
         authority: Authority,
@@ -49,7 +49,7 @@ pub enum FetchError {
         status: StatusCode,
     },
     /// The document is too large.
-    #[error("{authority}: the answer has more than {BYTES_MAX} bytes, which no member's has")]
+    #[error("{authority}: the response has more than {BYTES_MAX} bytes; is this a member?")]
     TooLarge {
         /// The server's address.
         authority: Authority,
@@ -113,7 +113,7 @@ fn of_body(authority: &Authority, error: Box<dyn std::error::Error + Send + Sync
     match error.downcast::<hyper::Error>() {
         Ok(error) => FetchError::Broken { authority, error: *error },
         Err(other) => {
-            debug_assert!(other.is::<LengthLimitError>(), "bodies fail in two ways: {other}");
+            debug_assert!(other.is::<LengthLimitError>(), "unexpected body error: {other}");
             FetchError::TooLarge { authority }
         }
     }
@@ -159,7 +159,7 @@ mod tests {
             error
         };
         let missing = b"HTTP/1.1 404 Not Found\r\ncontent-length: 0\r\n\r\n";
-        assert!(cause(missing.into()).await.contains("answers 404 Not Found at /status"));
+        assert!(cause(missing.into()).await.contains("returned 404 Not Found for /status"));
         let cut = b"HTTP/1.1 200 OK\r\ncontent-length: 20\r\n\r\n{}";
         cause(cut.into()).await;
         cause(b"SSH-2.0-OpenSSH_9.2\r\n".into()).await;
@@ -180,7 +180,7 @@ mod tests {
     async fn what_is_no_address_is_refused() {
         for url in ["", "127.0.0.1:2379", "https://127.0.0.1:2379/", "unix://a/b", "/status"] {
             let error = fetch(url, PATIENCE).await.unwrap_err().to_string();
-            assert!(error.contains("write http://host:port/path"), "{url}: {error}");
+            assert!(error.contains("use http://host:port/path"), "{url}: {error}");
         }
     }
 }

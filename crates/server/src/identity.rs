@@ -29,10 +29,10 @@ pub struct Seat {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ClusterError {
     /// An item does not have the form `name=URL`.
-    #[error("'{0}' in the initial cluster is not name=URL; write n1=http://host:2380,n2=…")]
+    #[error("'{0}' in the initial cluster is not name=URL; use n1=http://host:2380,n2=…")]
     NotAPair(String),
     /// A URL is invalid.
-    #[error("'{url}' is not a URL that others can connect to: {reason}; write http://host:port")]
+    #[error("'{url}' is not a URL that others can connect to: {reason}; use http://host:port")]
     BadUrl {
         /// The URL.
         url: String,
@@ -40,10 +40,10 @@ pub enum ClusterError {
         reason: &'static str,
     },
     /// A URL appears more than once.
-    #[error("{0} stands twice in the initial cluster; each member needs its own peer URL")]
+    #[error("{0} appears twice in the initial cluster; each member needs its own peer URL")]
     Twice(String),
     /// The list is empty.
-    #[error("the initial cluster has no members; write n1=http://host:2380,…")]
+    #[error("the initial cluster has no members; use n1=http://host:2380,…")]
     Empty,
 }
 
@@ -103,15 +103,15 @@ pub fn check_url(url: &str) -> Result<(), ClusterError> {
         return Err(bad("it has a path"));
     }
     if host.contains(char::is_whitespace) {
-        return Err(bad("there is a space in it"));
+        return Err(bad("it contains whitespace"));
     }
     if host.contains(':') && !(host.starts_with('[') && host.ends_with(']')) {
         return Err(bad("its IPv6 address is not in brackets"));
     }
     match port.parse::<u16>() {
-        Ok(0) => Err(bad("its port is 0, which nobody can connect to")),
+        Ok(0) => Err(bad("its port is 0")),
         Ok(_) => Ok(()),
-        Err(_) => Err(bad("its port is no number up to 65535")),
+        Err(_) => Err(bad("its port is not a number from 1 to 65535")),
     }
 }
 
@@ -165,11 +165,11 @@ mod tests {
             ("a=h:1", "it does not begin with http://"),
             ("a=http://h", "it has no port"),
             ("a=http://:1", "it has no host"),
-            ("a=http://h:99999", "its port is no number up to 65535"),
+            ("a=http://h:99999", "its port is not a number from 1 to 65535"),
             ("a=http://h:1/x", "it has a path"),
             ("a=https://h:1", "TLS is not supported yet"),
             ("a=http://::1:2380", "its IPv6 address is not in brackets"),
-            ("a=http://h :1", "there is a space in it"),
+            ("a=http://h :1", "it contains whitespace"),
         ] {
             let url = text.trim_start_matches("a=").to_owned();
             assert_eq!(parse(text), Err(ClusterError::BadUrl { url, reason }), "{text}");

@@ -52,14 +52,14 @@ pub(crate) async fn serve(listener: TcpListener, faces: Faces) {
         let stream = match listener.accept().await {
             Ok((stream, _)) => stream,
             Err(error) => {
-                tracing::warn!(%error, "a connection was not accepted");
+                tracing::warn!(%error, "failed to accept a connection");
                 sleep(ACCEPT_PAUSE).await;
                 continue;
             }
         };
         let slot = CONNECTIONS.open(room);
         if let Err(error) = stream.set_nodelay(true) {
-            tracing::debug!(%error, "a connection ended as it began");
+            tracing::debug!(%error, "failed to set TCP_NODELAY; closing the connection");
             continue;
         }
         let via = match stream.local_addr() {
@@ -99,7 +99,7 @@ impl Protocols {
         let beginning = tokio::select! {
             beginning = beginning(&stream) => beginning,
             () = slot.end() => {
-                tracing::debug!("a connection ended: its client did not begin a request in time");
+                tracing::debug!("closing a connection that sent no request in time");
                 return;
             }
         };
@@ -116,7 +116,7 @@ impl Protocols {
             }
         };
         if let Err(error) = served {
-            tracing::debug!(%error, "a connection ended");
+            tracing::debug!(%error, "client connection failed");
         }
     }
 }

@@ -218,7 +218,7 @@ mod tests {
         let mut fourth = begin(&[b"12"]);
         assert_eq!(next(&mut fourth).await, Err(Code::ResourceExhausted));
         drop(third);
-        assert!(next(&mut begin(&[b"1234567890"])).await.is_ok(), "all is given back");
+        assert!(next(&mut begin(&[b"1234567890"])).await.is_ok(), "all bytes are released");
     }
 
     #[tokio::test]

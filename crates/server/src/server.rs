@@ -251,12 +251,12 @@ impl Server {
                 }
                 // The only voter remains leader until it stops.
                 Ok(Err(HandOverError::Refused(TransferError::NobodyElse))) => {}
-                Ok(Err(error)) => tracing::warn!(%error, "the leadership was not transferred"),
-                Err(_) => tracing::warn!("the leadership was not transferred in time"),
+                Ok(Err(error)) => tracing::warn!(%error, "leadership transfer failed"),
+                Err(_) => tracing::warn!("leadership transfer timed out"),
             }
         }
         if timeout(self.hand_over_max, node.flush()).await.is_err() {
-            tracing::warn!("some requests are not answered yet: whether they are done is unknown");
+            tracing::warn!("stopping with pending requests; their outcome is unknown");
         }
     }
 
@@ -345,7 +345,7 @@ async fn introduce(member: Arc<Member>, record: MemberRecord) {
         return;
     }
     while let Err(error) = member.node.propose(plain(publish(&record))).await {
-        tracing::warn!(%error, "this member's client URLs are not known to the others yet");
+        tracing::warn!(%error, "failed to publish this member's client URLs");
         if error == NodeError::Stopped {
             return;
         }

@@ -36,10 +36,10 @@ pub(crate) fn head_of(metadata: &HeaderMap) -> Result<Option<Head>, Status> {
     match (values.next(), values.next()) {
         (None, _) => Ok(None),
         (Some(value), None) => read(value.as_bytes()).map(Some).map_err(|wrong| {
-            Status::invalid_argument(format!("quorate: {REQUEST}: {wrong}; write {FORM}"))
+            Status::invalid_argument(format!("quorate: {REQUEST}: {wrong}; use {FORM}"))
         }),
         (Some(_), Some(_)) => {
-            Err(Status::invalid_argument(format!("quorate: {REQUEST}: it is there twice")))
+            Err(Status::invalid_argument(format!("quorate: {REQUEST}: the header is repeated")))
         }
     }
 }
@@ -48,18 +48,18 @@ pub(crate) fn head_of(metadata: &HeaderMap) -> Result<Option<Head>, Status> {
 fn read(value: &[u8]) -> Result<Head, &'static str> {
     let mut parts = value.split(|letter| *letter == b'-');
     let client = parts.next().and_then(client);
-    let client = client.ok_or("the client is 1 to 32 hexadecimal digits")?;
+    let client = client.ok_or("the client must be 1 to 32 hexadecimal digits")?;
     let mut next = |wrong| parts.next().map(|digits| number(digits).ok_or(wrong)).transpose();
-    let sequence = next("the sequence is a number of at most 64 bits")?;
+    let sequence = next("the sequence must be a number of at most 64 bits")?;
     let sequence = sequence.ok_or("the sequence is missing")?;
-    let acknowledged = next("what is acknowledged is a number of at most 64 bits")?.unwrap_or(0);
-    let since = next("since is a number of at most 64 bits")?.map(Index::new);
+    let acknowledged = next("acknowledged must be a number of at most 64 bits")?.unwrap_or(0);
+    let since = next("since must be a number of at most 64 bits")?.map(Index::new);
     let head = Head { client, sequence, acknowledged, since };
     match (parts.next(), sequence) {
         (Some(_), _) => Err("it has more than four parts"),
         (None, 0) => Err("sequences begin with 1"),
         (None, _) if head.is_sound() => Ok(head),
-        (None, _) => Err("what is acknowledged must be below the sequence"),
+        (None, _) => Err("acknowledged must be below the sequence"),
     }
 }
 
@@ -157,20 +157,20 @@ mod tests {
     #[test]
     fn what_is_wrong_is_named() {
         let wrong: [(&[_], _); 14] = [
-            (&["1-1", "1-1"], "it is there twice"),
-            (&[""], "the client is"),
-            (&["x-1"], "the client is"),
-            (&["000000000000000000000000000000001-1"], "the client is"),
+            (&["1-1", "1-1"], "the header is repeated"),
+            (&[""], "the client must be"),
+            (&["x-1"], "the client must be"),
+            (&["000000000000000000000000000000001-1"], "the client must be"),
             (&["1"], "the sequence is missing"),
-            (&["1-"], "the sequence is a number"),
-            (&["1-+1"], "the sequence is a number"),
-            (&["1-18446744073709551616"], "the sequence is a number"),
+            (&["1-"], "the sequence must be a number"),
+            (&["1-+1"], "the sequence must be a number"),
+            (&["1-18446744073709551616"], "the sequence must be a number"),
             (&["1-0"], "sequences begin with 1"),
-            (&["1-1-"], "what is acknowledged is a number"),
-            (&["1-1-1"], "what is acknowledged must be below"),
-            (&["1-1-0-soon"], "since is a number"),
+            (&["1-1-"], "acknowledged must be a number"),
+            (&["1-1-1"], "acknowledged must be below"),
+            (&["1-1-0-soon"], "since must be a number"),
             (&["1-1-0-7-"], "it has more than four parts"),
-            (&["8e03978e-40d5-43e8-bc93-6894a57f9324"], "the sequence is a number"),
+            (&["8e03978e-40d5-43e8-bc93-6894a57f9324"], "the sequence must be a number"),
         ];
         for (values, what) in wrong {
             let status = of(values).unwrap_err();

@@ -19,7 +19,7 @@ pub(crate) fn of(metadata: &MetadataMap) -> Result<Option<Duration>, Status> {
     match value.to_str().ok().and_then(parse) {
         Some(staleness) => Ok(Some(staleness)),
         None => Err(Status::invalid_argument(format!(
-            "{NAME} is {value:?}; write a whole number and a unit (ms, s, m or h), such as 250ms"
+            "invalid {NAME} {value:?}; use a whole number and a unit (ms, s, m or h), such as 250ms"
         ))),
     }
 }

@@ -96,7 +96,7 @@ pub(crate) fn timed_out() -> Status {
 
 /// Returns the error for a snapshot download whose client stopped reading.
 pub(crate) fn given_up() -> Status {
-    Status::aborted("quorate: the snapshot was given up: its client took nothing for too long")
+    Status::aborted("quorate: snapshot download aborted: the client stopped reading")
 }
 
 /// Returns the error for a request that exceeds a concurrency or memory limit.
@@ -107,14 +107,14 @@ pub(crate) fn too_many_requests() -> Status {
 /// Returns the error for a request body that arrives too slowly.
 pub(crate) fn too_slow(received: usize) -> Status {
     Status::deadline_exceeded(format!(
-        "the request did not arrive in time: {received} bytes did; send it without long pauses"
+        "the request did not arrive in time ({received} bytes received); send it without long pauses"
     ))
 }
 
 /// Returns the error for an unsupported service.
 pub(crate) fn no_service(service: &str) -> Status {
     Status::unimplemented(format!(
-        "unknown service {service}: quorate does not have it; docs/api.md lists what it has"
+        "unknown service {service}: quorate does not support it; see docs/api.md"
     ))
 }
 
@@ -122,7 +122,7 @@ pub(crate) fn no_service(service: &str) -> Status {
 pub(crate) fn no_method(path: &str) -> Status {
     let (service, method) = path.trim_start_matches('/').split_once('/').unwrap_or_default();
     Status::unimplemented(format!(
-        "unknown method {method} for service {service}; docs/api.md lists what quorate has"
+        "unknown method {method} for service {service}; see docs/api.md for the supported calls"
     ))
 }
 
@@ -138,5 +138,5 @@ pub(crate) fn no_leader() -> Status {
 
 /// Returns the error for a reply whose type does not match its command, which indicates a bug.
 pub(crate) fn mismatch() -> Status {
-    Status::internal("the reply is of another kind than the request; please report this")
+    Status::internal("the reply type does not match the request; please report this bug")
 }

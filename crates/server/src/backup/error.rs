@@ -20,8 +20,7 @@ pub enum BackupError {
     },
     /// The file is not a backup.
     #[error(
-        "{path} is no backup: it does not begin like one; give a file that `quorate snapshot save` \
-         made"
+        "{path} is not a backup; use a file created by `quorate snapshot save`"
     )]
     Other {
         /// The file.
@@ -29,7 +28,7 @@ pub enum BackupError {
     },
     /// The file is an etcd database.
     #[error(
-        "{path} is a database of etcd, which has another format; start etcd with it and copy the \
+        "{path} is an etcd database, which quorate cannot read; start etcd with it and copy the \
          keys through the API"
     )]
     Etcd {
@@ -46,7 +45,7 @@ pub enum BackupError {
     },
     /// The file is truncated, or is a snapshot file from a data directory.
     #[error(
-        "{path} is cut off: its {bytes} bytes do not end as a backup does; take another copy of it"
+        "{path} is truncated: its {bytes} bytes do not end with a backup trailer; use another copy"
     )]
     Cut {
         /// The file.
@@ -55,7 +54,7 @@ pub enum BackupError {
         bytes: u64,
     },
     /// The file is corrupt.
-    #[error("{path} is damaged at offset {offset} ({what}); take another copy of it")]
+    #[error("{path} is damaged at offset {offset} ({what}); use another copy")]
     Damaged {
         /// The file.
         path: PathBuf,
@@ -65,7 +64,7 @@ pub enum BackupError {
         what: String,
     },
     /// The checksums match, but the content is invalid.
-    #[error("{path} has content that makes no store ({what}); take another backup")]
+    #[error("{path} has invalid content ({what}); use another backup")]
     Content {
         /// The file.
         path: PathBuf,

@@ -57,12 +57,12 @@ impl Backup {
         let source = SnapshotSource::open(from, "the backup", file_bytes);
         let mut source = source.map_err(|error| BackupError::of_snapshot(path, error))?;
         let meta = Meta::decode(source.meta())
-            .map_err(|error| BackupError::content(path, format!("its meta part: {error}")))?;
+            .map_err(|error| BackupError::content(path, format!("invalid metadata: {error}")))?;
         let mut store = Store::new();
         let mut topics = Topics::new();
         let loaded = content::read(&mut source, &mut store);
         topics.replace(loaded.map_err(|error| BackupError::of_content(path, error))?);
-        let other = || BackupError::content(path, "it says other numbers of itself");
+        let other = || BackupError::content(path, "the data does not match the metadata");
         let held = topics.status();
         if (meta.topics, meta.messages) != (held.topics, held.messages) {
             return Err(other());
@@ -121,7 +121,7 @@ fn check_end<R: Read>(path: &Path, from: Summed<R>, file_bytes: u64) -> Result<(
     let Summed { mut from, sum } = from;
     from.read_to_end(&mut expected).map_err(read)?;
     if sum.finalize().as_slice() != expected {
-        let what = "the SHA-256 at the end is not that of the file";
+        let what = "the SHA-256 checksum does not match";
         return Err(BackupError::damaged(path, file_bytes + rest_bytes, what));
     }
     Ok(())

@@ -59,15 +59,15 @@ pub enum RestoreError {
     },
     /// The new cluster would have the id of the old one.
     #[error(
-        "the new cluster would have the id of the old one, {id:x}, and members of both could take \
-         each other for their own; give another --initial-cluster-token, here and to `serve`"
+        "the new cluster would have the id of the old one, {id:x}, so their members could connect \
+         to each other; use a different --initial-cluster-token, here and for `serve`"
     )]
     SameCluster {
         /// The id.
         id: u64,
     },
     /// The data directory is not empty.
-    #[error("{path} is not empty; give a directory that is, or does not exist")]
+    #[error("{path} is not empty; choose an empty or new directory")]
     Taken {
         /// The data directory.
         path: PathBuf,
@@ -76,7 +76,7 @@ pub enum RestoreError {
     #[error("--bump-revision: {0}")]
     Bump(#[from] AdvanceError),
     /// The disk failed or is full.
-    #[error("{path} cannot be made ({error}); check the path, its permissions and the disk")]
+    #[error("{path} cannot be created ({error}); check the path, its permissions and the disk")]
     Write {
         /// The data directory.
         path: PathBuf,

@@ -86,7 +86,7 @@ fn a_backup_comes_back_with_all_that_it_says() {
     for puts in [0, 1, 5_000] {
         let store = store(puts);
         let bytes = bytes(&store);
-        assert_eq!(bytes.len() % 512, 32, "etcd's clients see by it that there is a checksum");
+        assert_eq!(bytes.len() % 512, 32, "etcd's clients detect the checksum by the length");
         let backup = load(&bytes).unwrap();
         assert_eq!(backup.store.state_hash(), store.state_hash());
         assert_eq!(backup.store.status(), store.status());
@@ -214,7 +214,7 @@ fn a_restored_store_goes_on_at_a_later_revision_in_another_cluster() {
                 );
                 let ids = options.cluster.seats.iter().map(|seat| NodeId::new(seat.id));
                 assert_eq!(members, Membership::of_voters(ids));
-                assert!(is_vacant(&options.data_dir), "the files come when they are complete");
+                assert!(is_vacant(&options.data_dir), "incomplete files are not visible");
                 bootstrap(staging.join("state"))(body)
             });
         let status = status.unwrap();
@@ -229,7 +229,7 @@ fn a_restored_store_goes_on_at_a_later_revision_in_another_cluster() {
         assert_eq!(machine.machine().content().topics.state_hash(), topics().state_hash());
         digests.push(machine.digest());
     }
-    assert_eq!(digests[0], digests[1], "members are restored alike");
+    assert_eq!(digests[0], digests[1], "all members restore the same state");
 }
 
 /// A mount point cannot be replaced by another directory.
@@ -260,7 +260,7 @@ fn what_cannot_be_restored_changes_nothing() {
     let refused = |options: &RestoreOptions| {
         let before = fs::read_dir(directory.path()).unwrap().count();
         let backup = Backup::load(&path).unwrap();
-        let error = restore(backup, options, |_, _, _, _| panic!("it is refused")).unwrap_err();
+        let error = restore(backup, options, |_, _, _, _| panic!("not rejected")).unwrap_err();
         assert_eq!(fs::read_dir(directory.path()).unwrap().count(), before);
         error
     };
@@ -269,7 +269,7 @@ fn what_cannot_be_restored_changes_nothing() {
     let mut same = options(&directory, "old");
     same.cluster.id = CLUSTER;
     let error = refused(&same);
-    assert!(error.to_string().contains("give another --initial-cluster-token"), "{error}");
+    assert!(error.to_string().contains("a different --initial-cluster-token"), "{error}");
     for revision_bump in [-1, i64::MAX] {
         let error = refused(&RestoreOptions { revision_bump, ..options(&directory, "new") });
         assert!(error.to_string().contains("--bump-revision: revision 4 cannot"), "{error}");

@@ -1,16 +1,15 @@
-// The page: asks a member for the whole cluster, again and again, and shows what it says. When that
-// member dies, it asks the others.
+// Polls one member for the cluster status and renders it. Switches members if that one fails.
 
 import { LineChart, drawLanes, short } from "./charts.js";
 import { Model, roleOf, seconds } from "./model.js";
 
-/** The pause between two looks, and while there is no leader, when much happens. */
-const PAUSE = 500;
-const PAUSE_HURRIED = 150;
-/** How long a member may take to answer. */
-const PATIENCE = 3_000;
-/** How long a read is waited for. */
-const READ_PATIENCE = 15_000;
+/** The polling intervals in milliseconds, with and without a leader. */
+const POLL_INTERVAL = 500;
+const POLL_INTERVAL_FAST = 150;
+/** The timeout for a status request. */
+const POLL_TIMEOUT = 3_000;
+/** The timeout for a latency probe. */
+const READ_TIMEOUT = 15_000;
 
 const model = new Model();
 const $ = (id) => document.getElementById(id);
@@ -19,55 +18,55 @@ const charts = {
   latency: new LineChart($("latency"), " ms"),
 };
 const rows = new Map();
-/** The member whose log is shown; null is the one that is asked. */
+/** The member whose log is shown; null selects the polled member. */
 let selected = null;
 let isPaused = false;
-/** Where the member that is asked answers: empty is where the page came from. */
+/** The URL of the polled member; empty for the member that served the page. */
 let base = "";
-/** When the read that is under way began. */
+/** The start time of the active latency probe. */
 let readBegan = null;
 
 const sleep = (millis) => new Promise((wake) => setTimeout(wake, millis));
 const path = (name) => (base ? `${base}/${name}` : name);
 
-async function answerOf(url, patience) {
-  return fetch(url, { cache: "no-store", signal: AbortSignal.timeout(patience) });
+async function get(url, timeout) {
+  return fetch(url, { cache: "no-store", signal: AbortSignal.timeout(timeout) });
 }
 
-// Asking
+// Polling
 
-/** A member that has not served yet has said no name. */
+/** Uses the id as the name of members that have not published a name yet. */
 function named(view) {
   for (const member of view.members) member.name ||= member.id;
   return view;
 }
 
-/** Asks for the cluster, and goes on to the next member if this one does not answer. */
-async function look() {
+/** Fetches the cluster status. On failure, selects the next member for the following poll. */
+async function poll() {
   try {
-    const answer = await answerOf(path("cluster"), PATIENCE);
-    if (!answer.ok) throw new Error(`it answers ${answer.status}`);
-    announce(model.take(named(await answer.json()), performance.now()));
+    const response = await get(path("cluster"), POLL_TIMEOUT);
+    if (!response.ok) throw new Error(`HTTP status ${response.status}`);
+    announce(model.record(named(await response.json()), performance.now()));
   } catch {
     const all = ["", ...(model.view?.members ?? []).flatMap((member) => member.client_urls)];
     const tried = all.indexOf(base) + 1;
     base = all[tried % all.length].replace(/\/$/, "");
-    if (all.length <= tried) announce(model.lose(performance.now()));
+    if (all.length <= tried) announce(model.recordFailure(performance.now()));
   }
 }
 
 async function watch() {
   for (;;) {
     if (!isPaused) {
-      await look();
+      await poll();
       show();
     }
-    const isCalm = model.answered && model.view && Model.leaderOf(model.view);
-    await sleep(isCalm || isPaused ? PAUSE : PAUSE_HURRIED);
+    const hasLeader = model.answered && model.view && Model.leaderOf(model.view);
+    await sleep(hasLeader || isPaused ? POLL_INTERVAL : POLL_INTERVAL_FAST);
   }
 }
 
-/** Measures how long a member takes to know that its state is the newest. */
+/** Repeatedly measures the latency of a linearizable read. */
 async function measure() {
   for (;;) {
     if (!isPaused) {
@@ -75,28 +74,28 @@ async function measure() {
       readBegan = begun;
       let isAnswered = false;
       try {
-        const answer = await answerOf(path("health"), READ_PATIENCE);
-        await answer.arrayBuffer();
-        isAnswered = answer.ok;
+        const response = await get(path("health"), READ_TIMEOUT);
+        await response.arrayBuffer();
+        isAnswered = response.ok;
       } catch {
-        // It is shown as a gap; that the member does not answer, the other loop says.
+        // The chart shows a gap. The polling loop reports the unreachable member.
       }
       readBegan = null;
       const now = performance.now();
       model.measured(isAnswered ? now - begun : null, now);
     }
-    await sleep(PAUSE);
+    await sleep(POLL_INTERVAL);
   }
 }
 
-// Showing
+// Rendering
 
 function announce(news) {
   if (news.length) $("news").textContent = news.join(" ");
 }
 
-/** Sets a text only if it changes: what a reader has selected stays selected. */
-function say(element, text) {
+/** Sets the text only if it differs, which preserves the user's selection. */
+function setText(element, text) {
   if (element.textContent !== text) element.textContent = text;
 }
 
@@ -113,8 +112,8 @@ const nameOf = (id) => model.view.members.find((member) => member.id === id)?.na
 function show() {
   const { health, word, why } = model.health();
   $("health").dataset.health = health;
-  say($("health-word"), word);
-  say($("health-why"), why);
+  setText($("health-word"), word);
+  setText($("health-why"), why);
   document.title = `${word} · quorate`;
   if (!model.view) return;
   showFacts();
@@ -126,10 +125,10 @@ function show() {
 }
 
 function showFacts() {
-  const asked = model.view.members.find((member) => member.id === model.view.asked);
-  say($("cluster"), `cluster ${model.view.cluster}`);
+  const polled = model.view.members.find((member) => member.id === model.view.asked);
+  setText($("cluster"), `cluster ${model.view.cluster}`);
   const elsewhere = base ? ", since the member that this page came from does not answer" : "";
-  say($("seen-from"), `seen by ${asked?.name ?? model.view.asked}${elsewhere}`);
+  setText($("seen-from"), `seen by ${polled?.name ?? model.view.asked}${elsewhere}`);
 }
 
 function showMembers() {
@@ -140,9 +139,9 @@ function showMembers() {
     row.line.remove();
     rows.delete(id);
   }
-  members.forEach((member, place) => {
+  members.forEach((member, index) => {
     const row = rows.get(member.id) ?? makeRow(member);
-    if (body.rows[place] !== row.line) body.insertBefore(row.line, body.rows[place] ?? null);
+    if (body.rows[index] !== row.line) body.insertBefore(row.line, body.rows[index] ?? null);
     fillRow(row, model.answered ? member : { ...member, status: null });
   });
 }
@@ -178,16 +177,16 @@ function fillRow({ line, button, cells, lag, timer }, member) {
   line.dataset.role = role;
   line.toggleAttribute("data-selected", shownId() === member.id);
   button.ariaPressed = String(shownId() === member.id);
-  say(button, member.name);
+  setText(button, member.name);
   const learner = member.is_learner ? " (learner)" : "";
-  say(cells.role, (member.status ? member.status.role : "Down") + learner);
+  setText(cells.role, (member.status ? member.status.role : "Down") + learner);
   cells.role.title = member.error ?? "";
-  say(cells.term, number(status?.term));
-  say(cells.vote, status?.voted_for ? nameOf(status.voted_for) : "–");
-  say(cells.commit, number(status?.commit_index));
-  say(cells.applied, number(status?.applied_index));
+  setText(cells.term, number(status?.term));
+  setText(cells.vote, status?.voted_for ? nameOf(status.voted_for) : "–");
+  setText(cells.commit, number(status?.commit_index));
+  setText(cells.applied, number(status?.applied_index));
   const behind = model.lag(member);
-  // A whole bar is a hundred thousand entries; the scale is of powers, so that one entry can be seen.
+  // A full bar is 100,000 entries. The scale is logarithmic, so a lag of one entry is visible.
   fill(lag, Math.log10(1 + (behind ?? 0)) / 5, behind === null ? "–" : number(behind));
   const election = member.status?.election_timer;
   fill(timer, election ? election.elapsed_ms / election.limit_ms : 0,
@@ -196,7 +195,7 @@ function fillRow({ line, button, cells, lag, timer }, member) {
 
 function fill({ bar, text }, share, words) {
   bar.style.width = `${Math.min(100, Math.round(share * 100))}%`;
-  say(text, words);
+  setText(text, words);
 }
 
 const shownId = () => {
@@ -207,7 +206,7 @@ const shownId = () => {
 function showLog() {
   const member = model.view.members.find((other) => other.id === shownId());
   const known = member && model.last.get(member.id);
-  say($("log-title"), `Latest log entries on ${member?.name ?? shownId()}`);
+  setText($("log-title"), `Latest log entries on ${member?.name ?? shownId()}`);
   const entries = (known?.status.log ?? []).toReversed();
   const text = (className, textContent) => element("td", { className, textContent });
   const lines = entries.map((entry) => {
@@ -219,9 +218,9 @@ function showLog() {
   $("log-table").tBodies[0].replaceChildren(...lines);
   const isOld = !model.answered || !member?.status;
   const age = known ? seconds(performance.now() - known.at) : "";
-  say($("log-hint"), isOld && known
-    ? `${member.name} does not answer: this is what it said ${age} ago.`
-    : "Newest first; a star marks what is committed.");
+  setText($("log-hint"), isOld && known
+    ? `${member.name} does not answer: last updated ${age} ago.`
+    : "Newest first; a star marks committed entries.");
 }
 
 function showQueues() {
@@ -253,12 +252,12 @@ function showCharts() {
   const span = model.span(now);
   const { leaderless } = model;
   const latency = [...model.latency];
-  // A read that takes long is shown while it does.
-  if (readBegan !== null && PAUSE < now - readBegan) latency.push({ at: now, value: now - readBegan });
+  // Show a slow read while it is still in progress.
+  if (readBegan !== null && POLL_INTERVAL < now - readBegan) latency.push({ at: now, value: now - readBegan });
   const throughput = model.throughput.at(-1)?.value ?? null;
   const read = latency.at(-1)?.value ?? null;
-  say($("throughput-now"), throughput === null ? "–" : `${short(throughput)}/s`);
-  say($("latency-now"), read === null ? "–" : `${short(read)} ms`);
+  setText($("throughput-now"), throughput === null ? "–" : `${short(throughput)}/s`);
+  setText($("latency-now"), read === null ? "–" : `${short(read)} ms`);
   charts.throughput.draw({ points: model.throughput, leaderless, now, span, name: "Throughput" });
   charts.latency.draw({ points: latency, leaderless, now, span, name: "Latency" });
   const lanes = [...model.lanes.values()].sort((a, b) => (a.name < b.name ? -1 : 1));
@@ -267,7 +266,7 @@ function showCharts() {
   drawLanes($("timeline"), { lanes, now, span, words });
 }
 
-// Listening
+// Input
 
 function choose(id) {
   selected = id;
@@ -277,7 +276,7 @@ function choose(id) {
 function pause() {
   isPaused = !isPaused;
   $("pause").ariaPressed = String(isPaused);
-  say($("pause"), isPaused ? "Go on" : "Pause");
+  setText($("pause"), isPaused ? "Resume" : "Pause");
 }
 
 $("pause").addEventListener("click", pause);
@@ -287,16 +286,16 @@ document.addEventListener("keydown", (event) => {
 $("member-table").addEventListener("keydown", (event) => {
   const step = { ArrowUp: -1, ArrowDown: 1 }[event.key];
   const lines = [...$("member-table").tBodies[0].rows];
-  const place = lines.findIndex((line) => line.contains(document.activeElement));
-  if (!step || place === -1) return;
+  const index = lines.findIndex((line) => line.contains(document.activeElement));
+  if (!step || index === -1) return;
   event.preventDefault();
-  const next = lines[(place + step + lines.length) % lines.length];
+  const next = lines[(index + step + lines.length) % lines.length];
   next.querySelector("button").focus();
   next.querySelector("button").click();
 });
 addEventListener("resize", () => model.view && showCharts());
 
-await look();
+await poll();
 show();
 watch();
 measure();

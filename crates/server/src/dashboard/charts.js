@@ -1,4 +1,4 @@
-// Plots, drawn as SVG: a line over time, and lanes over time.
+// SVG time charts: line charts and role timelines.
 
 const NS = "http://www.w3.org/2000/svg";
 
@@ -9,20 +9,20 @@ function svg(tag, attributes, ...children) {
   return element;
 }
 
-/** The least of 1, 2 and 5 times a power of ten that is not below a value. */
+/** Rounds up to 1, 2 or 5 times a power of ten. */
 function roundUp(value) {
   const power = 10 ** Math.floor(Math.log10(value));
   return [1, 2, 5, 10].map((factor) => factor * power).find((bound) => value <= bound * 1.0001);
 }
 
-/** A number with no more digits than it needs. */
+/** Formats a number compactly. */
 export function short(value) {
   if (value === 0) return "0";
   if (value < 10) return value.toFixed(value < 1 ? 2 : 1);
   return Math.round(value).toLocaleString("en");
 }
 
-/** Places under a chart that are named, as parts of its span. */
+/** The positions of the time labels, as fractions of the span. */
 const TICKS = [1, 2 / 3, 1 / 3, 0];
 
 function timeAxis(x, now, span, bottom) {
@@ -33,7 +33,7 @@ function timeAxis(x, now, span, bottom) {
   }, part === 0 ? "now" : `−${Math.round(span * part / 1000)} s`));
 }
 
-/** A line over time, with a cursor for the pointer and for the arrow keys. */
+/** A line chart whose cursor follows the pointer and the arrow keys. */
 export class LineChart {
   #element;
   #unit;
@@ -128,7 +128,7 @@ export class LineChart {
   }
 }
 
-/** The pieces of a line between its gaps. */
+/** Splits a line at its gaps. */
 function runs(points) {
   const pieces = [[]];
   for (const point of points) {
@@ -141,7 +141,7 @@ function runs(points) {
 const LANE_HEIGHT = 30;
 const THICKNESS = { leader: 18, follower: 6, candidate: 12 };
 
-/** What each member was, one lane each. */
+/** Draws each member's roles over time, one lane per member. */
 export function drawLanes(element, { lanes, now, span, words }) {
   const width = Math.max(300, element.clientWidth);
   const longest = Math.max(...lanes.map((lane) => lane.name.length), 2);
@@ -150,8 +150,8 @@ export function drawLanes(element, { lanes, now, span, words }) {
   const x = (at) => Math.max(left, left + (width - 4 - left) * (1 - (now - at) / span));
   const height = bottom + 24;
   const picture = svg("svg", { height, viewBox: `0 0 ${width} ${height}`, "aria-hidden": true });
-  lanes.forEach((lane, place) => {
-    const middle = place * LANE_HEIGHT + LANE_HEIGHT / 2;
+  lanes.forEach((lane, index) => {
+    const middle = index * LANE_HEIGHT + LANE_HEIGHT / 2;
     const letters = Math.floor((left - 8) / 8);
     const name = letters < lane.name.length ? `${lane.name.slice(0, letters - 1)}…` : lane.name;
     picture.append(svg("path", { class: "grid", d: `M${left} ${middle}H${width - 4}` }));

@@ -1,48 +1,47 @@
-// What the page knows of the cluster: made of samples, with the time as an argument. It does not
-// know the page, nor the network.
+// The dashboard's state, built from timestamped samples. It uses neither the DOM nor the network.
 
-/** How far back the page looks, in milliseconds: further when there is more to see. */
+/** The chart spans in milliseconds. The span grows as history accumulates. */
 const SPANS = [30_000, 60_000, 120_000];
 const SPAN_MAX = SPANS.at(-1);
 
-/** Samples further apart than this have something between them that nobody saw. */
+/** The longest interval between samples that is not shown as a gap. */
 const GAP_MAX = 4_000;
 
-/** A rate is taken over at least so long, or it would jump with every sample. */
+/** The minimum window for a rate, which smooths the chart. */
 const RATE_SPAN = 1_000;
 
 const EVENTS_MAX = 50;
 
-/** A member's role in lower case; `down` if it does not answer. */
+/** Returns a member's role in lower case, or `down` if the member is unreachable. */
 export const roleOf = (member) => (member.status ? member.status.role.toLowerCase() : "down");
 
 export class Model {
   constructor() {
-    /** The last answer, and when it came. */
+    /** The last response and its arrival time. */
     this.view = null;
     this.seenAt = null;
     this.begunAt = null;
-    /** Whether anybody answered the last time. */
+    /** True unless all members were unreachable at the last attempt. */
     this.answered = false;
-    /** What each member said last, by id, whether it still answers or not. */
+    /** The last known status of each member, by id. */
     this.last = new Map();
-    /** What each member was, by id: `{ name, segments: [{ from, to, role, term }] }`. */
+    /** The role history of each member, by id: `{ name, segments: [{ from, to, role, term }] }`. */
     this.lanes = new Map();
-    /** When no leader answered: `[{ from, to }]`. */
+    /** The periods without a reachable leader: `[{ from, to }]`. */
     this.leaderless = [];
-    /** Committed entries at a time, the entries a second, and the milliseconds of a read. */
+    /** Samples of the commit index, entries per second, and read latency in milliseconds. */
     this.commits = [];
     this.throughput = [];
     this.latency = [];
-    /** What happened, newest first: `{ at, text }`. */
+    /** The events, newest first: `{ at, text }`. */
     this.events = [];
     this.leader = null;
-    /** Since when there is none, if there was one before. */
+    /** The time when the previous leader was last seen, while there is no leader. */
     this.leaderLostAt = null;
   }
 
-  /** Takes an answer to `/cluster`. Returns what is new in it, as texts. */
-  take(view, at) {
+  /** Records a response from `/cluster`. Returns the texts of the new events. */
+  record(view, at) {
     const news = this.#compare(view, at);
     this.view = view;
     this.seenAt = at;
@@ -58,8 +57,8 @@ export class Model {
     return news;
   }
 
-  /** Nobody answered. Returns what is new about that. */
-  lose(at) {
+  /** Records that no member responded. Returns the texts of the new events. */
+  recordFailure(at) {
     const news = this.answered ? ["No member answers."] : [];
     this.answered = false;
     for (const lane of this.lanes.values()) lane.put("down", undefined, at);
@@ -69,39 +68,39 @@ export class Model {
     return this.#note(news, at);
   }
 
-  /** A read took so many milliseconds; `null` if it was refused. */
+  /** Records a read latency in milliseconds, or `null` for a failed read. */
   measured(value, at) {
     this.latency.push({ at, value });
   }
 
-  /** How far back the charts look. */
+  /** Returns the time span of the charts. */
   span(now) {
     const age = now - (this.begunAt ?? now);
     return SPANS.find((span) => age < span) ?? SPAN_MAX;
   }
 
-  /** The leader of the highest term of those that answer. */
+  /** Returns the reachable leader with the highest term. */
   static leaderOf(view) {
     const leaders = view.members.filter((member) => roleOf(member) === "leader");
     return leaders.reduce((a, b) => (a && b.status.term < a.status.term ? a : b), null);
   }
 
   /**
-   * How many entries a member is behind the leader, as the leader knows it; one that it has not
-   * heard in its term, as that member said last. `null` if nobody knows.
+   * Returns the number of entries that a member is behind the leader, or `null` if unknown. Uses
+   * the leader's match index if available, and otherwise the member's last reported index.
    */
   lag(member) {
     const leader = this.answered && Model.leaderOf(this.view);
     if (!leader || leader.id === member.id) return null;
     const peer = leader.status.peers.find((peer) => peer.id === member.id);
-    const matched = peer?.match_index || this.last.get(member.id)?.status.last_index;
-    return peer && matched !== undefined ? Math.max(0, leader.status.last_index - matched) : null;
+    const matchIndex = peer?.match_index || this.last.get(member.id)?.status.last_index;
+    return peer && matchIndex !== undefined ? Math.max(0, leader.status.last_index - matchIndex) : null;
   }
 
-  /** How the cluster is: `{ health, word, why }`. */
+  /** Returns the cluster's health: `{ health, word, why }`. */
   health() {
     if (!this.answered) {
-      const why = this.view ? "What is shown below is what was known last." : "";
+      const why = this.view ? "Showing the last known state." : "";
       return { health: "lost", word: "No member answers", why };
     }
     const { members } = this.view;
@@ -112,9 +111,10 @@ export class Model {
     const missing = silent.length === 1 ? `${names} does not answer.` : `${names} do not answer.`;
     const leader = Model.leaderOf(this.view);
     if (!leader) {
-      const why = answering * 2 > voters.length
-        ? `${silent.length ? `${missing} ` : ""}The others elect a new one.`
-        : `${missing} A majority of the ${voters.length} voters must run.`;
+      const quorum = Math.floor(voters.length / 2) + 1;
+      const why = answering >= quorum
+        ? `${silent.length ? `${missing} ` : ""}An election is in progress.`
+        : `${missing} A majority of the ${voters.length} voters is required; start at least ${quorum - answering} more.`;
       return { health: "lost", word: "No leader", why };
     }
     const leads = `${leader.name} leads in term ${leader.status.term}.`;
@@ -123,7 +123,7 @@ export class Model {
     return { health: "well", word: "Healthy", why: `${leads} ${all} answer${members.length === 1 ? "s" : ""}.` };
   }
 
-  /** Finds what differs from the answer before. */
+  /** Records and returns the changes since the previous response. */
   #compare(view, at) {
     const news = [];
     const before = new Map((this.view?.members ?? []).map((member) => [member.id, member]));
@@ -143,7 +143,7 @@ export class Model {
     const now = leader && { id: leader.id, term: leader.status.term };
     if (now && (now.id !== this.leader?.id || now.term !== this.leader?.term)) {
       const since = this.leaderLostAt;
-      // From the last answer with a leader to the first with the next one: the real time is shorter.
+      // This interval lies between two polls, so it is an upper bound.
       const pause = since === null ? "" : `, after less than ${seconds(at - since)} without a leader`;
       news.push(`${leader.name} leads in term ${now.term}${pause}.`);
     }
@@ -167,16 +167,16 @@ export class Model {
     return lane;
   }
 
-  #leaderless(isSo, at) {
+  #leaderless(isLeaderless, at) {
     const last = this.leaderless.at(-1);
-    const goesOn = last?.open && at - last.to < GAP_MAX;
-    if (goesOn) last.to = at;
-    if (last?.open && !isSo) last.open = false;
-    if (isSo && !goesOn) this.leaderless.push({ from: this.seenAt ?? at, to: at, open: true });
+    const continues = last?.open && at - last.to < GAP_MAX;
+    if (continues) last.to = at;
+    if (last?.open && !isLeaderless) last.open = false;
+    if (isLeaderless && !continues) this.leaderless.push({ from: this.seenAt ?? at, to: at, open: true });
   }
 
   #count(commit, at) {
-    // Another member may answer, which has heard of less.
+    // The responding members may have changed, and may report a lower commit index.
     const value = Math.max(commit, this.commits.at(-1)?.value ?? 0);
     this.commits.push({ at, value });
     const from = this.commits.findLast((sample) => RATE_SPAN <= at - sample.at);
@@ -185,7 +185,7 @@ export class Model {
   }
 
   #prune(now) {
-    // A little more than is shown, so that lines begin outside.
+    // Keep a few extra samples, so that lines start outside the visible area.
     const from = now - SPAN_MAX - GAP_MAX;
     const isSeen = (sample) => from <= sample.at;
     this.commits = this.commits.filter(isSeen);
@@ -199,7 +199,7 @@ export class Model {
   }
 }
 
-/** What one member was over time. */
+/** The role history of one member. */
 class Lane {
   segments = [];
 
@@ -212,5 +212,5 @@ class Lane {
   }
 }
 
-/** A span in words, as exact as it is known. */
+/** Formats a duration in seconds. */
 export const seconds = (millis) => `${(millis / 1000).toFixed(millis < 10_000 ? 1 : 0)} s`;

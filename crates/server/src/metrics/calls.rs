@@ -49,7 +49,7 @@ pub(super) fn code_name(code: Code) -> &'static str {
 }
 
 fn place(code: Code) -> usize {
-    CODES.iter().position(|(known, _)| *known == code).expect("all codes are there")
+    CODES.iter().position(|(known, _)| *known == code).expect("every code is listed")
 }
 
 /// The conventional histogram buckets for these metrics, from 5 ms to 10 s.
@@ -313,7 +313,7 @@ mod tests {
 
     fn next(answer: &mut CountedAnswer<Frames>) {
         let mut context = Context::from_waker(Waker::noop());
-        assert!(Pin::new(answer).poll_frame(&mut context).is_ready(), "the frames are there");
+        assert!(Pin::new(answer).poll_frame(&mut context).is_ready(), "the body is always ready");
     }
 
     fn trailers(code: Code) -> Result<Frame<Bytes>, Status> {
@@ -339,7 +339,7 @@ mod tests {
         let data = Ok(Frame::data(Bytes::from_static(b"12345")));
         let mut whole = answer(&calls, vec![data, trailers(Code::Ok)]);
         next(&mut whole);
-        assert_eq!(handled(&calls), [(Code::Ok, 0)], "it is under way");
+        assert_eq!(handled(&calls), [(Code::Ok, 0)], "the call is still active");
         next(&mut whole);
         assert_eq!(handled(&calls), [(Code::Ok, 1)]);
         drop(whole);

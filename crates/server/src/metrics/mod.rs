@@ -49,94 +49,94 @@ fn server(page: &mut Page, member: &Member, node: &NodeMetrics) {
     let status = &node.status;
     let is_up = member.node.halted().is_none();
     let id = vec![("server_id", format!("{:x}", member.id))];
-    page.gauges("etcd_server_id", "Says which member this is; always 1.", [(id, 1.0)]);
+    page.gauges("etcd_server_id", "The id of this member, as a label; always 1.", [(id, 1.0)]);
     let version = vec![("server_version", API_VERSION.to_owned())];
     page.gauges(
         "etcd_server_version",
-        "Says which version of etcd's API is spoken; always 1.",
+        "The supported version of etcd's API, as a label; always 1.",
         [(version, 1.0)],
     );
     let version = vec![("version", env!("CARGO_PKG_VERSION").to_owned())];
-    page.gauges("quorate_build_info", "Says which version runs; always 1.", [(version, 1.0)]);
+    page.gauges("quorate_build_info", "The quorate version, as a label; always 1.", [(version, 1.0)]);
     page.gauge(
         "etcd_server_has_leader",
-        "Whether this member knows a leader.",
+        "1 if this member knows a leader, otherwise 0.",
         flag(is_up && status.leader.is_some()),
     );
     page.gauge(
         "etcd_server_is_leader",
-        "Whether this member leads, as far as it knows.",
+        "1 if this member considers itself the leader, otherwise 0.",
         flag(is_up && status.role == RoleName::Leader),
     );
     page.gauge(
         "etcd_server_is_learner",
-        "Whether this member has no vote.",
+        "1 if this member is not a voter, otherwise 0.",
         flag(status.standing != Standing::Voter),
     );
     page.counter(
         "etcd_server_leader_changes_seen_total",
-        "How often this member learned of another leader.",
+        "The number of leader changes seen.",
         number(node.leader_changes),
     );
     page.counter(
         "etcd_server_proposals_committed_total",
-        "The last entry that is known to be committed.",
+        "The highest log index known to be committed.",
         number(status.commit),
     );
     page.counter(
         "etcd_server_proposals_applied_total",
-        "The last entry that is applied.",
+        "The highest applied log index.",
         number(status.applied),
     );
     page.gauge(
         "etcd_server_proposals_pending",
-        "Proposals of this member's clients that are not applied yet.",
+        "The number of local proposals that are not yet applied.",
         number(node.proposals_pending),
     );
     page.counter(
         "etcd_server_proposals_failed_total",
-        "Proposals of this member's clients that were refused, or that took too long.",
+        "The number of local proposals that were rejected or timed out.",
         number(node.proposals_failed),
     );
     page.counter(
         "etcd_server_read_indexes_failed_total",
-        "Linearizable reads of this member's clients that were not confirmed.",
+        "The number of local linearizable reads that were rejected or timed out.",
         number(node.reads_failed),
     );
     page.gauge(
         "quorate_reads_waiting",
-        "Linearizable reads of this member's clients that wait to be confirmed.",
+        "The number of local linearizable reads waiting for confirmation.",
         number(node.reads_waiting),
     );
     page.gauge(
         "quorate_member_stopped",
-        "Whether the member has stopped by itself; its log says why.",
+        "1 if the member has stopped, otherwise 0. The reason is logged.",
         flag(!is_up),
     );
 }
 
 fn raft(page: &mut Page, node: &NodeMetrics) {
     let status = &node.status;
-    page.gauge("quorate_raft_term", "The term.", number(status.term));
+    page.gauge("quorate_raft_term", "The current term.", number(status.term));
     page.gauge(
         "quorate_raft_commit_index",
-        "The last entry that is known to be committed.",
+        "The highest log index known to be committed.",
         number(status.commit),
     );
     page.gauge(
         "quorate_raft_applied_index",
-        "The last entry that is applied.",
+        "The highest applied log index.",
         number(status.applied),
     );
-    page.gauge("quorate_raft_last_index", "The last entry of the log.", number(node.last));
+    page.gauge("quorate_raft_last_index", "The last log index.", number(node.last));
     page.gauge(
         "quorate_raft_durable_index",
-        "The last entry of the log that is synced.",
+        "The highest log index synced to disk.",
         number(node.durable),
     );
     page.counter(
         "quorate_raft_campaigns_total",
-        "How often this member stood for election.",
+        "The number of elections that this member started.",
         number(node.campaigns),
     );
 }
@@ -152,7 +152,7 @@ fn alarms(page: &mut Page, member: &Member) {
     let others = full.iter().filter(|id| **id != member.id).map(|id| (labels(*id), 1.0));
     page.gauges(
         "etcd_debugging_server_alarms",
-        "Whether the disk of a member is full, as far as this member knows.",
+        "1 if the labelled member is known to have a full disk, otherwise 0.",
         [own].into_iter().chain(others),
     );
 }
@@ -160,42 +160,42 @@ fn alarms(page: &mut Page, member: &Member) {
 fn disk(page: &mut Page, node: &NodeMetrics) {
     page.histogram(
         "etcd_disk_wal_fsync_duration_seconds",
-        "How long writes to the log took, each with the sync that made it durable.",
+        "The latency of log writes, including the sync.",
         [(vec![], node.syncs.clone())],
     );
     page.gauge(
         "quorate_disk_full",
-        "Whether the disk has no space for more proposals, which are refused then.",
+        "1 if proposals are rejected because the disk is full, otherwise 0.",
         flag(node.status.disk_full),
     );
     page.gauge(
         "quorate_snapshot_index",
-        "The last entry that the newest snapshot here covers.",
+        "The last log index covered by the newest local snapshot.",
         number(node.snapshot),
     );
     page.gauge(
         "quorate_snapshot_size_bytes",
-        "The length of the last snapshot that this member wrote.",
+        "The size of the last snapshot that this member wrote.",
         number(node.snapshot_bytes),
     );
     page.counter(
         "quorate_snapshots_taken_total",
-        "Snapshots that this member wrote.",
+        "The number of snapshots that this member wrote.",
         number(node.snapshots_taken),
     );
     page.counter(
         "quorate_snapshots_installed_total",
-        "Snapshots of other members that took the place of the state here.",
+        "The number of snapshots installed from other members.",
         number(node.snapshots_installed),
     );
     page.counter(
         "quorate_snapshot_transfers_restarted_total",
-        "Transfers of other members' snapshots that started over from the first byte.",
+        "The number of snapshot downloads that restarted from the first byte.",
         number(node.snapshot_transfers_restarted),
     );
     page.counter(
         "quorate_snapshots_failed_total",
-        "Snapshots that could not be written.",
+        "The number of snapshots that could not be written.",
         number(node.snapshots_failed),
     );
 }
@@ -206,15 +206,15 @@ fn store(page: &mut Page, member: &Member) {
     let count = |value: i64| number(u64::try_from(value).unwrap_or(0));
     page.gauge(
         "etcd_mvcc_db_total_size_in_bytes",
-        "The bytes of all versions of all keys that are kept, in memory.",
+        "The in-memory size of all retained key versions.",
         count(store.bytes),
     );
     page.gauge(
         "etcd_mvcc_db_total_size_in_use_in_bytes",
-        "The bytes of the newest versions of the keys that live.",
+        "The size of the latest versions of all existing keys.",
         count(store.bytes_live),
     );
-    page.gauge("etcd_debugging_mvcc_keys_total", "The keys that live.", count(store.keys));
+    page.gauge("etcd_debugging_mvcc_keys_total", "The number of keys.", count(store.keys));
     page.gauge(
         "etcd_debugging_mvcc_current_revision",
         "The revision of the store.",
@@ -227,7 +227,7 @@ fn store(page: &mut Page, member: &Member) {
     );
     page.gauge(
         "quorate_store_versions",
-        "The versions of keys that are kept, those of deleted keys included.",
+        "The number of retained key versions, including those of deleted keys.",
         count(store.versions),
     );
 }
@@ -237,32 +237,32 @@ fn peers(page: &mut Page, peers: &[PeerMetrics]) {
     let from = |peer: &PeerMetrics| vec![("From", format!("{:x}", peer.id.value()))];
     page.counters(
         "etcd_network_peer_sent_bytes_total",
-        "The bytes of the messages for the other member.",
+        "The number of message bytes sent to the peer.",
         peers.iter().map(|peer| (to(peer), number(peer.sent_bytes))),
     );
     page.counters(
         "etcd_network_peer_received_bytes_total",
-        "The bytes of the messages from the other member.",
+        "The number of message bytes received from the peer.",
         peers.iter().map(|peer| (from(peer), number(peer.received_bytes))),
     );
     page.counters(
         "etcd_network_peer_sent_failures_total",
-        "Messages for the other member that were dropped: no connection, or its queue was full.",
+        "The number of messages dropped because the peer was disconnected or its queue was full.",
         peers.iter().map(|peer| (to(peer), number(peer.dropped))),
     );
     page.histogram(
         "etcd_network_peer_round_trip_time_seconds",
-        "At a leader: how long the other member took to answer heartbeats.",
+        "The round-trip time of heartbeats to the peer. Leader only.",
         peers.iter().map(|peer| (to(peer), peer.round_trips.clone())),
     );
     page.gauges(
         "quorate_peer_connected",
-        "Whether the connection to the other member is up.",
+        "1 if the peer is connected, otherwise 0.",
         peers.iter().map(|peer| (to(peer), flag(peer.is_connected))),
     );
     page.gauges(
         "quorate_peer_match_index",
-        "At a leader: how far the other's log is known to be durable and like the leader's.",
+        "The highest log index known to be durably replicated on the peer. Leader only.",
         peers.iter().filter_map(|peer| Some((to(peer), number(peer.matched?)))),
     );
 }
@@ -270,12 +270,12 @@ fn peers(page: &mut Page, peers: &[PeerMetrics]) {
 fn grpc(page: &mut Page, calls: &calls::Calls) {
     page.counters(
         "grpc_server_started_total",
-        "Calls that began.",
+        "The number of gRPC calls started.",
         calls.methods().map(|method| (method.labels(), number(method.started()))),
     );
     page.counters(
         "grpc_server_handled_total",
-        "Calls that ended, by how.",
+        "The number of gRPC calls completed, by status code.",
         calls.methods().flat_map(|method| {
             method.handled().map(move |(code, count)| {
                 let mut labels = method.labels();
@@ -286,17 +286,17 @@ fn grpc(page: &mut Page, calls: &calls::Calls) {
     );
     page.histogram(
         "grpc_server_handling_seconds",
-        "How long calls took, from their beginning to the end of their answer.",
+        "The duration of gRPC calls, until the end of the response.",
         calls.methods().map(|method| (method.labels(), method.handling())),
     );
     page.counter(
         "etcd_network_client_grpc_received_bytes_total",
-        "The bytes of the messages from clients.",
+        "The number of message bytes received from gRPC clients.",
         number(calls.received_bytes()),
     );
     page.counter(
         "etcd_network_client_grpc_sent_bytes_total",
-        "The bytes of the messages to clients.",
+        "The number of message bytes sent to gRPC clients.",
         number(calls.sent_bytes()),
     );
 }

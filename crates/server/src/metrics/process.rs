@@ -8,7 +8,7 @@ use super::page::{Page, number};
 /// Adds the process metrics to the page.
 pub(super) fn add(page: &mut Page) {
     if let Err(error) = try_add(page) {
-        tracing::debug!(%error, "some metrics of the process are missing");
+        tracing::debug!(%error, "cannot read all process metrics");
     }
 }
 
@@ -18,32 +18,32 @@ fn try_add(page: &mut Page) -> ProcResult<()> {
     let seconds = |ticks: u64| number(ticks) / number(ticks_per_second());
     page.counter(
         "process_cpu_seconds_total",
-        "The processor time that the process has used.",
+        "Total user and system CPU time.",
         seconds(stat.utime + stat.stime),
     );
     page.gauge(
         "process_resident_memory_bytes",
-        "The memory that the process has.",
+        "Resident memory size.",
         number(stat.rss_bytes().get()),
     );
     page.gauge(
         "process_virtual_memory_bytes",
-        "The address space that the process has.",
+        "Virtual memory size.",
         number(stat.vsize),
     );
     page.gauge(
         "process_threads",
-        "The threads of the process.",
+        "The number of threads.",
         number(u64::try_from(stat.num_threads).unwrap_or(0)),
     );
     page.gauge(
         "process_start_time_seconds",
-        "When the process began, in seconds since 1970.",
+        "The start time of the process, in seconds since the Unix epoch.",
         number(boot_time_secs()?) + seconds(stat.starttime),
     );
-    page.gauge("process_open_fds", "The files it has open.", number(process.fd_count()? as u64));
+    page.gauge("process_open_fds", "Open file descriptors.", number(process.fd_count()? as u64));
     if let procfs::process::LimitValue::Value(most) = process.limits()?.max_open_files.soft_limit {
-        page.gauge("process_max_fds", "The files it may have open.", number(most));
+        page.gauge("process_max_fds", "The limit on open file descriptors.", number(most));
     }
     Ok(())
 }

@@ -166,8 +166,8 @@ fn check(
     if takes && is_browser(headers) && !idempotency::is_numbered(headers) {
         return Err(Failure::new(
             StatusCode::FORBIDDEN,
-            "this takes a message, and a browser may send it without its user's knowledge; use \
-             another client, or send an Idempotency-Key",
+            "this request consumes a message, and a browser may send it without its user's \
+             knowledge; use another client, or send an Idempotency-Key",
         ));
     }
     Ok(())
@@ -188,7 +188,7 @@ fn foreign_page(origin: &HeaderValue) -> Failure {
     Failure::new(
         StatusCode::FORBIDDEN,
         format!(
-            "a web page of {origin} sent this request, and may not use this member; to allow it, \
+            "a web page from {origin} sent this request, and may not use this member; to allow it, \
              start the member with --cors and the origin of the page"
         ),
     )

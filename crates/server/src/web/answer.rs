@@ -19,7 +19,7 @@ pub(super) fn exact(status: StatusCode, body: &impl Serialize) -> Response {
 }
 
 fn bytes_of(body: &impl Serialize) -> Vec<u8> {
-    serde_json::to_vec(body).expect("what is answered can be written as JSON")
+    serde_json::to_vec(body).expect("a response serializes to JSON")
 }
 
 fn of_bytes(status: StatusCode, bytes: Vec<u8>) -> Response {

@@ -22,7 +22,7 @@ const LET_GO_MAX: Duration = Duration::from_secs(5);
 pub(super) async fn read(request: Request, bytes_max: usize) -> Result<Bytes, Failure> {
     let mut body = request.into_body();
     let too_large = || {
-        let error = format!("the body has more than {bytes_max} bytes, which is the limit");
+        let error = format!("the body exceeds the limit of {bytes_max} bytes");
         Failure::too_large(error).and_goodbye()
     };
     let announced = usize::try_from(body.size_hint().lower()).unwrap_or(usize::MAX);
@@ -75,14 +75,14 @@ fn cut_off(error: axum::Error) -> Failure {
 pub(super) fn json<T: DeserializeOwned>(body: &[u8], example: &str) -> Result<T, Failure> {
     // serde would otherwise accept an array of unnamed fields.
     if body.trim_ascii_start().starts_with(b"[") {
-        return Err(bad_json(&"it is an array", example));
+        return Err(bad_json(&"expected an object, got an array", example));
     }
     serde_json::from_slice(body).map_err(|error| bad_json(&error, example))
 }
 
 /// Returns the error for an invalid JSON body, with an example of a valid one.
 pub(super) fn bad_json(error: &impl std::fmt::Display, example: &str) -> Failure {
-    Failure::bad_request(format!("the body is not as it should be: {error}; write {example}"))
+    Failure::bad_request(format!("invalid JSON: {error}; send {example}"))
 }
 
 #[cfg(test)]

@@ -63,7 +63,7 @@ pub(super) async fn show(State(web): State<Web>) -> Result<Response, Failure> {
         Some(_) | None => {
             let body = gather(&web).await?;
             let mut bytes =
-                serde_json::to_vec(&body).expect("what is answered can be written as JSON");
+                serde_json::to_vec(&body).expect("a response serializes to JSON");
             bytes.push(b'\n');
             let bytes = Bytes::from(bytes);
             *last = Some((Instant::now(), bytes.clone()));
@@ -80,7 +80,7 @@ pub(super) async fn show(State(web): State<Web>) -> Result<Response, Failure> {
 async fn gather(web: &Web) -> Result<Body, Failure> {
     let member = &web.member;
     let members = member.members().await.map_err(|status| {
-        Failure::unavailable(format!("who the members are is not known: {}", status.message()))
+        Failure::unavailable(format!("cannot read the membership: {}", status.message()))
     })?;
     let mut asked = JoinSet::new();
     for record in members {
@@ -117,7 +117,7 @@ async fn ask(record: &MemberRecord) -> Result<Box<RawValue>, String> {
         }
     }
     match causes.is_empty() {
-        true => Err("it has not said yet where clients reach it".to_owned()),
+        true => Err("the member has not published its client URLs yet".to_owned()),
         false => Err(causes.join(", ")),
     }
 }
@@ -130,13 +130,13 @@ fn status_of(id: u64, body: &[u8]) -> Result<Box<RawValue>, String> {
         id: String,
     }
     let Whose { id: found } = serde_json::from_slice(body)
-        .map_err(|error| format!("the answer is no member's status: {error}"))?;
+        .map_err(|error| format!("the response is not a member status: {error}"))?;
     if found != hex(id) {
         return Err(format!(
-            "another member answers there, {found}; mend its --advertise-client-urls"
+            "this URL belongs to member {found}; check --advertise-client-urls"
         ));
     }
-    serde_json::from_slice(body).map_err(|error| format!("the answer is no JSON: {error}"))
+    serde_json::from_slice(body).map_err(|error| format!("the response is not JSON: {error}"))
 }
 
 fn row(record: MemberRecord, status: Result<Box<RawValue>, String>) -> Row {
@@ -167,21 +167,21 @@ mod tests {
     fn a_status_is_that_of_the_member_that_was_meant() {
         let status = br#"{"role":"Leader","id":"1f","term":2.0}"#;
         let kept = status_of(0x1f, status).unwrap();
-        assert_eq!(kept.get().as_bytes(), status, "it is passed on as it came");
+        assert_eq!(kept.get().as_bytes(), status, "the status is unchanged");
         let other = status_of(0x2f, status).unwrap_err();
-        assert!(other.contains("another member answers there, 1f"), "{other}");
+        assert!(other.contains("this URL belongs to member 1f"), "{other}");
         for noise in [&b"{}"[..], b"[1]", b"{\"id\":\"1f\"} x", b"<html>"] {
-            assert!(status_of(0x1f, noise).unwrap_err().contains("no member's status"));
+            assert!(status_of(0x1f, noise).unwrap_err().contains("not a member status"));
         }
     }
 
     #[tokio::test]
     async fn who_cannot_be_asked_says_why() {
         let mut record = MemberRecord { id: 1, ..MemberRecord::default() };
-        assert!(ask(&record).await.unwrap_err().contains("not said yet"));
+        assert!(ask(&record).await.unwrap_err().contains("not published"));
         record.client_ur_ls = vec!["http://127.0.0.1:1/".into(), "nonsense".into()];
         let cause = ask(&record).await.unwrap_err();
         assert!(cause.contains("127.0.0.1:1: Connection refused"), "{cause}");
-        assert!(cause.contains(", \"nonsense/status\" cannot be asked"), "{cause}");
+        assert!(cause.contains(", \"nonsense/status\" is not a valid URL"), "{cause}");
     }
 }

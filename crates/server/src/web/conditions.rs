@@ -33,7 +33,7 @@ impl Condition {
             (Some("*"), None) => Ok(Some(Self::Present)),
             (Some(value), None) => tag(value).map(|revision| Some(Self::Unchanged(revision))),
             (None, Some("*")) => Ok(Some(Self::Absent)),
-            (None, Some(_)) => Err(Failure::bad_request("If-None-Match: write * here")),
+            (None, Some(_)) => Err(Failure::bad_request("If-None-Match: only * is supported")),
             (Some(_), Some(_)) => {
                 Err(Failure::bad_request("If-Match and If-None-Match: send one of the two"))
             }
@@ -65,10 +65,10 @@ impl Condition {
     /// Returns the error message for a failed precondition.
     pub(super) fn broken(self) -> &'static str {
         match self {
-            Self::Absent => "the key is there already, and nothing was changed",
-            Self::Present => "there is no such key, and nothing was changed",
+            Self::Absent => "the key already exists; nothing was changed",
+            Self::Present => "the key does not exist; nothing was changed",
             Self::Unchanged(_) => {
-                "the key is not of this revision any more, and nothing was changed; read it again"
+                "the key's revision does not match, so nothing was changed; read the key again"
             }
         }
     }
@@ -89,7 +89,7 @@ fn only<'h>(headers: &'h HeaderMap, name: &HeaderName) -> Result<Option<&'h str>
         (Some(value), None) => value.to_str().ok(),
         (Some(_), Some(_)) => None,
     };
-    let bad = || Failure::bad_request(format!("{name}: write it once, in ASCII"));
+    let bad = || Failure::bad_request(format!("{name}: send the header once, in ASCII"));
     value.map(|value| Some(value.trim())).ok_or_else(bad)
 }
 
@@ -98,7 +98,7 @@ fn tag(value: &str) -> Result<i64, Failure> {
     let digits = value.strip_prefix('"').and_then(|rest| rest.strip_suffix('"'));
     let digits = digits.filter(|digits| digits.bytes().all(|digit| digit.is_ascii_digit()));
     let revision = digits.and_then(|digits| digits.parse().ok()).filter(|revision| *revision > 0);
-    let mend = "If-Match: write one revision in quotes, as the header ETag has it, or *";
+    let mend = "If-Match: use one quoted revision, as in the ETag header, or *";
     revision.ok_or_else(|| Failure::bad_request(mend))
 }
 

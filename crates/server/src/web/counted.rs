@@ -94,7 +94,7 @@ mod tests {
         let take = |bytes| counted(answer(bytes, false), Charge::new(&budget));
         let (first, second) = (take(8), take(8));
         assert_eq!((first.status(), second.status()), (StatusCode::OK, StatusCode::OK));
-        assert!(!budget.has_room(), "they count all the same");
+        assert!(!budget.has_room(), "both responses are still charged");
         drop((first, second));
         assert!(budget.has_room());
     }

@@ -45,8 +45,8 @@ impl Encoding {
         match Query::<Asked>::try_from_uri(uri) {
             Ok(Query(asked)) => Ok(asked.encoding),
             Err(error) => {
-                let mend = "write encoding=json, text or base64";
-                Err(Failure::bad_request(format!("the query: {}; {mend}", error.body_text())))
+                let mend = "use encoding=json, text or base64";
+                Err(Failure::bad_request(format!("invalid query: {}; {mend}", error.body_text())))
             }
         }
     }
@@ -60,7 +60,7 @@ impl Encoding {
             Self::Text if is_string => Ok(text.into()),
             Self::Base64 if is_string => match STANDARD.decode(&text) {
                 Ok(bytes) => Ok(bytes.into()),
-                Err(error) => Err(Failure::bad_request(format!("no base64: {error}"))),
+                Err(error) => Err(Failure::bad_request(format!("invalid base64: {error}"))),
             },
             Self::Text | Self::Base64 => {
                 let error = format!("the value {} must be a string", raw.get());
@@ -80,7 +80,7 @@ impl Encoding {
             Shown::Value(raw) => Ok(Value::Text(raw.get())),
             Shown::Text(text) => Ok(Value::Text(text)),
             Shown::Binary => {
-                let error = "the value is no text; ask for it with ?encoding=base64";
+                let error = "the value is not UTF-8; request it with ?encoding=base64";
                 Err(Failure::new(StatusCode::NOT_ACCEPTABLE, error))
             }
         }
@@ -140,8 +140,8 @@ mod tests {
         assert_eq!(bytes(Encoding::Text, "7"), None);
         assert_eq!(bytes(Encoding::Base64, "\"AP8=\"").unwrap(), &b"\x00\xff"[..]);
         assert_eq!(bytes(Encoding::Base64, "\"AP8\""), None, "without padding");
-        assert_eq!(bytes(Encoding::Base64, "1234"), None, "a number is no text");
-        assert_eq!(bytes(Encoding::Json, r#""\ud800""#), None, "half a letter");
+        assert_eq!(bytes(Encoding::Base64, "1234"), None, "a number is not a string");
+        assert_eq!(bytes(Encoding::Json, r#""\ud800""#), None, "an unpaired surrogate");
     }
 
     #[test]

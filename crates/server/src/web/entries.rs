@@ -32,11 +32,11 @@ pub(super) fn shown(detail: &EntryDetail) -> Entry {
 fn described(kind: EntryKind, body: &Bytes) -> String {
     match kind {
         EntryKind::NoOp => "new term (no-op)".to_owned(),
-        EntryKind::Membership => "who the members are".to_owned(),
-        EntryKind::Check => "states are compared".to_owned(),
+        EntryKind::Membership => "membership change".to_owned(),
+        EntryKind::Check => "consistency check".to_owned(),
         EntryKind::Command => match sessions::inner(body) {
             Some((_, inner)) => command(&inner),
-            None => "not understood".to_owned(),
+            None => "unknown command".to_owned(),
         },
     }
 }
@@ -53,7 +53,7 @@ fn command(body: &Bytes) -> String {
         Ok(Command::DeleteRange(delete)) => removal(&delete),
         Ok(Command::Txn(txn)) => transaction(&txn),
         Ok(Command::Compact(compact)) => format!("compact to revision {}", compact.revision),
-        Err(_) => "not understood".to_owned(),
+        Err(_) => "unknown command".to_owned(),
     }
 }
 
@@ -72,14 +72,14 @@ fn of_queue(body: &Bytes) -> String {
         Ok(Command::Take(take) | Command::TakeWait(take)) => {
             format!("take from {}", topic(&take.topic))
         }
-        Err(_) => "not understood".to_owned(),
+        Err(_) => "unknown command".to_owned(),
     }
 }
 
 fn removal(delete: &DeleteRangeRequest) -> String {
     match delete.range_end.is_empty() {
         true => format!("delete {}", key(&delete.key)),
-        false => format!("delete from {} on", key(&delete.key)),
+        false => format!("delete range from {}", key(&delete.key)),
     }
 }
 
@@ -133,7 +133,7 @@ mod tests {
             ..DeleteRangeRequest::default()
         };
         assert_eq!(said(Command::DeleteRange(delete(""))), "delete \"y\"");
-        assert_eq!(said(Command::DeleteRange(delete("z"))), "delete from \"y\" on");
+        assert_eq!(said(Command::DeleteRange(delete("z"))), "delete range from \"y\"");
         let op = |key| RequestOp { request: Some(Request::RequestPut(put(key))) };
         let mut txn = TxnRequest { success: vec![op("a")], ..TxnRequest::default() };
         assert_eq!(said(Command::Txn(txn.clone())), "put \"a\"");
@@ -167,7 +167,7 @@ mod tests {
         assert_eq!(described(EntryKind::Command, &body), "put \"y\"");
         for noise in [&b""[..], b"\xff", b"\x7f", b"\xfe"] {
             let body = Bytes::copy_from_slice(noise);
-            assert_eq!(described(EntryKind::Command, &body), "not understood", "{noise:?}");
+            assert_eq!(described(EntryKind::Command, &body), "unknown command", "{noise:?}");
         }
         assert_eq!(described(EntryKind::NoOp, &Bytes::new()), "new term (no-op)");
     }

@@ -12,7 +12,7 @@ use super::answer;
 use super::failure::Failure;
 use super::{Parsed, Web, body, kv, queue};
 
-const EXAMPLE: &str = r#"{"command":"SET x 1"}; {"command":"HELP"} lists what there is"#;
+const EXAMPLE: &str = r#"{"command":"SET x 1"}; {"command":"HELP"} lists the commands"#;
 
 #[derive(Deserialize)]
 struct Line {

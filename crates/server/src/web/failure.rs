@@ -54,12 +54,12 @@ impl Failure {
 
     /// Returns a 405 error. The router adds the `Allow` header.
     pub(super) fn method_not_allowed() -> Self {
-        let error = "this path has other methods; the header Allow names them";
+        let error = "method not allowed; see the Allow header for the supported methods";
         Self::new(StatusCode::METHOD_NOT_ALLOWED, error)
     }
 
     pub(super) fn too_many_requests() -> Self {
-        let error = "too many requests are under way; wait a little and send it again";
+        let error = "too many requests; retry after a short delay";
         Self::new(StatusCode::TOO_MANY_REQUESTS, error)
     }
 
@@ -110,15 +110,15 @@ impl From<Undecided> for Failure {
                 Self::too_large("the request is too large; --max-request-bytes is the limit")
             }
             Undecided::TimedOut | Undecided::Node(NodeError::Unknown) => Self::unavailable(
-                "no answer in time, perhaps for want of a leader: what was to be changed may be \
-                 changed still; send it again, best with an Idempotency-Key",
+                "timed out: the cluster may have no leader. The change may still be applied. Retry \
+                 with an Idempotency-Key header to avoid applying it twice.",
             ),
             Undecided::Node(NodeError::Refused(Refused::Overloaded)) => Self::too_many_requests(),
             Undecided::Node(NodeError::Refused(Refused::DiskFull)) => {
                 Self::unavailable("the disk is full: nothing was changed; free some space")
             }
             Undecided::Node(NodeError::Stopped) => {
-                Self::unavailable("this member has stopped; ask another")
+                Self::unavailable("this member has stopped; try another member")
             }
             Undecided::Session(error) => Self::of_session(error),
         }
@@ -132,12 +132,12 @@ impl Failure {
         let failure = match error {
             SessionError::Reused { .. } => Self::new(
                 StatusCode::UNPROCESSABLE_ENTITY,
-                "this Idempotency-Key was another request's; draw a new key for each request",
+                "this Idempotency-Key was used for a different request; use a new key each time",
             ),
             SessionError::ReplyTooLarge { .. } => Self::new(
                 StatusCode::GONE,
-                "the request with this Idempotency-Key was applied, once; its answer was not kept; \
-                 read back what it did",
+                "the request with this Idempotency-Key was applied once, but its response was not \
+                 kept; read the data to see the result",
             ),
             SessionError::Malformed
             | SessionError::WentBack { .. }

@@ -96,7 +96,7 @@ enum Line<'a> {
 }
 
 const FORGOTTEN: &str =
-    "the history from this revision on is compacted; read the keys again and watch from there";
+    "the requested revision is compacted; read the keys again and watch from their revision";
 
 /// Handles `GET /watch`.
 pub(super) async fn follow(State(web): State<Web>, uri: Uri) -> Result<Response, Failure> {
@@ -104,7 +104,7 @@ pub(super) async fn follow(State(web): State<Web>, uri: Uri) -> Result<Response,
     let encoding = Encoding::of(&uri)?;
     let heartbeat = asked.heartbeat_ms.unwrap_or(HEARTBEAT_STANDARD_MS);
     if !HEARTBEAT_MS.contains(&heartbeat) {
-        let error = format!("heartbeat_ms={heartbeat}: write a number from 100 to 60000");
+        let error = format!("heartbeat_ms={heartbeat}: use a number from 100 to 60000");
         return Err(Failure::bad_request(error));
     }
     let place = web.watches.clone().try_acquire_owned();
@@ -198,7 +198,7 @@ impl Stream {
             }
             tokio::select! {
                 changed = self.revisions.changed() => {
-                    changed.map_err(|_| End::Member("this member has stopped; ask another"))?;
+                    changed.map_err(|_| End::Member("this member has stopped; try another member"))?;
                 }
                 () = self.parts.closed() => return Err(End::Unheard),
                 () = sleep_until(next) => {
@@ -230,7 +230,7 @@ impl Stream {
 
     /// Returns the next changes. A search of older history runs on a blocking thread.
     async fn next_changes(&mut self) -> Result<Changes, End> {
-        let unreadable = End::Member("the history cannot be read; ask another member");
+        let unreadable = End::Member("the history cannot be read; try another member");
         let Some(mut follower) = self.follower.take() else { return Err(unreadable) };
         let is_recent = follower.is_recent();
         let look = move || {
@@ -251,7 +251,7 @@ impl Stream {
     /// Sends a `progress` line once the leader has confirmed that this member is up to date.
     async fn beat(&mut self) -> Result<(), End> {
         let confirmed = self.member.confirm().await;
-        confirmed.map_err(|_| End::Member("no leader confirms this member; ask another"))?;
+        confirmed.map_err(|_| End::Member("cannot reach the leader; try another member"))?;
         let revision = self.member.reader.revision();
         // Send all changes up to `revision` first. Including later changes is harmless.
         self.catch_up().await?;
@@ -261,7 +261,7 @@ impl Stream {
 
     fn write(&mut self, line: &Line<'_>) {
         let begin = self.lines.len();
-        serde_json::to_writer(&mut self.lines, line).expect("what is sent can be written as JSON");
+        serde_json::to_writer(&mut self.lines, line).expect("a line serializes to JSON");
         // A stored JSON value may span several lines. Line breaks in JSON are only whitespace, so
         // spaces can replace them.
         for byte in &mut self.lines[begin..] {

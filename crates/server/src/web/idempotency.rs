@@ -33,14 +33,14 @@ pub(super) fn head(headers: &HeaderMap) -> Result<Option<Head>, Failure> {
     let Some(key) = keys.next() else { return Ok(numbered) };
     let bad = |what| Failure::bad_request(format!("Idempotency-Key: {what}"));
     if numbered.is_some() {
-        return Err(bad("the request has a number of its own; send one of the two"));
+        return Err(bad("the request also has a quorate-request header; send one of the two"));
     }
     if keys.next().is_some() {
-        return Err(bad("it is there twice; send one"));
+        return Err(bad("the header is repeated; send it once"));
     }
     let key = key.as_bytes();
     if !(1..=LENGTH_MAX).contains(&key.len()) || !key.iter().all(u8::is_ascii_graphic) {
-        return Err(bad("write 1 to 255 visible ASCII letters, without spaces"));
+        return Err(bad("use 1 to 255 visible ASCII characters, without spaces"));
     }
     let hash = Sha256::new().chain_update(DOMAIN).chain_update(key).finalize();
     let (half, _) = hash.split_first_chunk::<16>().expect("it has 32 bytes");

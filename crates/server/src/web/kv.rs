@@ -34,7 +34,7 @@ pub(super) async fn put_all(State(web): State<Web>, request: Request) -> Result<
     let most = web.member.limits.txn_ops_max;
     if pairs.len() > most {
         let error = format!(
-            "the object has {} pairs, and {most} is the limit (--max-txn-ops); set them in parts",
+            "the object has {} pairs, and {most} is the limit (--max-txn-ops); split the request",
             pairs.len()
         );
         return Err(Failure::bad_request(error));

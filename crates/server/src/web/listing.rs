@@ -127,7 +127,7 @@ struct Removed {
 pub(super) async fn remove(State(web): State<Web>, request: Request) -> Result<Response, Failure> {
     let head = idempotency::head(request.headers())?;
     let Doomed { prefix } = query(request.uri())?;
-    let mend = "name what is to go: ?prefix=P, or ?prefix= for all keys";
+    let mend = "a prefix is required: use ?prefix=P, or ?prefix= for all keys";
     let prefix = prefix.ok_or_else(|| Failure::bad_request(mend))?;
     let (key, range_end) = under(prefix.as_bytes());
     let delete = DeleteRangeRequest { key, range_end, prev_kv: false };
@@ -148,7 +148,7 @@ pub(super) async fn remove(State(web): State<Web>, request: Request) -> Result<R
 fn range(asked: &Asked, page: Option<&Place>) -> Result<RangeRequest, Failure> {
     let limit = asked.limit.unwrap_or(LIMIT_STANDARD);
     if !(1..=LIMIT_MAX).contains(&limit) {
-        let error = format!("limit={limit}: write a number from 1 to {LIMIT_MAX}");
+        let error = format!("limit={limit}: use a number from 1 to {LIMIT_MAX}");
         return Err(Failure::bad_request(error));
     }
     let after = match (page, &asked.after) {
@@ -168,7 +168,7 @@ fn range(asked: &Asked, page: Option<&Place>) -> Result<RangeRequest, Failure> {
     Ok(RangeRequest {
         key,
         range_end,
-        limit: i64::try_from(limit).expect("it is bounded"),
+        limit: i64::try_from(limit).expect("the limit was checked"),
         revision: page.map_or(0, |page| page.revision),
         keys_only: asked.keys_only,
         count_only: asked.count_only,
@@ -193,7 +193,7 @@ pub(super) fn under(prefix: &[u8]) -> (Bytes, Bytes) {
 pub(super) fn query<T: serde::de::DeserializeOwned>(uri: &Uri) -> Result<T, Failure> {
     let read = Query::try_from_uri(uri);
     read.map(|Query(asked)| asked)
-        .map_err(|error| Failure::bad_request(format!("the query: {}", error.body_text())))
+        .map_err(|error| Failure::bad_request(format!("invalid query: {}", error.body_text())))
 }
 
 /// The position at which a listing resumes: after `key`, at `revision`.
@@ -217,7 +217,7 @@ impl Place {
             let revision = Some(i64::from_be_bytes(*revision)).filter(|revision| *revision > 0)?;
             Some(Self { revision, key: Bytes::copy_from_slice(key) })
         });
-        let mend = "page: write what stood in the page before as next";
+        let mend = "page: invalid token; use the `next` field of the previous page";
         place.ok_or_else(|| Failure::bad_request(mend))
     }
 }
@@ -295,7 +295,7 @@ mod tests {
         let begin = |after: &str| range(&asked(after), None).unwrap().key;
         assert_eq!(begin("b1"), "b1\0");
         assert_eq!(begin("a"), "b");
-        assert_eq!(begin("c"), "c\0", "and so there is none");
+        assert_eq!(begin("c"), "c\0", "the range is empty");
         let both = Place { revision: 2, key: "b".into() };
         assert!(range(&asked("b"), Some(&both)).is_err());
         for limit in [0, LIMIT_MAX + 1] {

@@ -115,7 +115,7 @@ pub(crate) fn routes(member: Arc<Member>, access: WebAccess) -> axum::Router {
     };
     (table().into_iter().chain(dashboard::table()))
         .fold(axum::Router::new(), |router, (path, methods)| router.route(path, methods))
-        .fallback(async || Failure::not_found("there is nothing at this path; see /openapi.json"))
+        .fallback(async || Failure::not_found("not found; see /openapi.json for the available paths"))
         .method_not_allowed_fallback(async || Failure::method_not_allowed())
         .layer(from_fn_with_state(web.clone(), access::guard))
         .with_state(web)
@@ -133,7 +133,7 @@ impl<S: Send + Sync> FromRequestParts<S> for Rest {
         match rest {
             Ok(Path(rest)) => Ok(Self(rest)),
             Err(error) => Err(Failure::bad_request(format!(
-                "{}; write it in UTF-8, with %xx for what a URL cannot have",
+                "{}; the path must be percent-encoded UTF-8",
                 error.body_text()
             ))),
         }

@@ -77,7 +77,7 @@ pub(super) async fn readyz(State(web): State<Web>, uri: Uri) -> Response {
         ("caught_up", (!caught_up).then(|| "the log is still being applied".to_owned())),
         (
             "space",
-            status.refuses_writes.then(|| "a disk is full, and writes are refused".to_owned()),
+            status.refuses_writes.then(|| "a disk is full, so writes are rejected".to_owned()),
         ),
     ];
     probe(&uri, &checks)

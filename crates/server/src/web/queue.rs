@@ -120,7 +120,7 @@ pub(super) async fn take_message(
     let head = idempotency::head(request.headers())?;
     let Wait { wait_ms } = query(request.uri())?;
     if WAIT_MS_MAX < wait_ms {
-        let error = format!("wait_ms={wait_ms}: write {WAIT_MS_MAX} at most, and ask again");
+        let error = format!("wait_ms={wait_ms}: the maximum is {WAIT_MS_MAX}; retry to wait longer");
         return Err(Failure::bad_request(error));
     }
     let taken = match wait_ms {

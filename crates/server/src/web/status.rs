@@ -83,7 +83,7 @@ pub(super) async fn body(web: &Web) -> Result<Body, Failure> {
     let member = &web.member;
     let detail = match timeout(PATIENCE, member.node.detail(ENTRIES_MAX)).await {
         Ok(detail) => detail.map_err(Undecided::Node)?,
-        Err(_) => return Err(Failure::unavailable("the member is busy; ask again")),
+        Err(_) => return Err(Failure::unavailable("the member is busy; retry later")),
     };
     if member.node.halted().is_some() {
         return Err(Undecided::Node(NodeError::Stopped).into());
