@@ -119,6 +119,6 @@ pub async fn execute<T: Target + Sync>(command: &Command, target: &T) -> Result<
     })
 }
 
-fn done_if(is_so: bool, failure: impl FnOnce() -> Failure) -> Outcome {
-    if is_so { Outcome::Done } else { Outcome::Failed(failure()) }
+fn done_if(succeeded: bool, failure: impl FnOnce() -> Failure) -> Outcome {
+    if succeeded { Outcome::Done } else { Outcome::Failed(failure()) }
 }

@@ -33,7 +33,7 @@ pub enum JsonError {
     EmptyKey,
     /// A key appears more than once.
     #[error("the key {0:?} appears twice")]
-    Twice(String),
+    DuplicateKey(String),
 }
 
 /// Returns the key-value pairs of a JSON object in order. Pass each value to [`stored`].
@@ -51,7 +51,7 @@ pub fn pairs(json: &[u8]) -> Result<Vec<(String, Box<RawValue>)>, JsonError> {
             return Err(JsonError::EmptyKey);
         }
         if !seen.insert(key) {
-            return Err(JsonError::Twice(key.clone()));
+            return Err(JsonError::DuplicateKey(key.clone()));
         }
     }
     Ok(pairs)
@@ -84,7 +84,7 @@ pub enum Shown<'a> {
 #[must_use]
 pub fn shown(bytes: &[u8]) -> Shown<'_> {
     let Ok(text) = std::str::from_utf8(bytes) else { return Shown::Binary };
-    match whole(text) {
+    match parse_exact(text) {
         Some(raw) if !text.starts_with('"') => Shown::Value(raw),
         Some(_) | None => Shown::Text(text),
     }
@@ -94,7 +94,7 @@ pub fn shown(bytes: &[u8]) -> Shown<'_> {
 #[must_use]
 pub fn shown_message(bytes: &[u8]) -> Shown<'_> {
     let Ok(text) = std::str::from_utf8(bytes) else { return Shown::Binary };
-    whole(text).map_or(Shown::Text(text), Shown::Value)
+    parse_exact(text).map_or(Shown::Text(text), Shown::Value)
 }
 
 /// Encodes text as a message that holds a JSON string.
@@ -115,7 +115,7 @@ pub fn text_of_message(message: &[u8]) -> String {
 }
 
 /// Parses `text` if it is exactly one JSON value, without surrounding whitespace.
-fn whole(text: &str) -> Option<&RawValue> {
+fn parse_exact(text: &str) -> Option<&RawValue> {
     let raw: &RawValue = serde_json::from_str(text).ok()?;
     (raw.get().len() == text.len()).then_some(raw)
 }
@@ -185,7 +185,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_object_of_pairs_is_refused() {
+    fn invalid_objects_are_rejected() {
         let cause = |json: &str| pairs(json.as_bytes()).unwrap_err().to_string();
         assert!(cause("{}").contains("has no pairs"));
         assert!(cause("[1]").contains("expected a JSON object"));
@@ -197,7 +197,7 @@ mod tests {
     }
 
     #[test]
-    fn values_come_back_as_they_went_in() {
+    fn values_round_trip() {
         let values = [
             "7",
             "-0.50",
@@ -229,7 +229,7 @@ mod tests {
     }
 
     #[test]
-    fn bytes_of_other_clients_are_shown_as_what_they_are() {
+    fn non_json_bytes_are_shown_as_text_or_binary() {
         assert_eq!(json(shown(b"\"quoted\"")), r#""\"quoted\"""#);
         assert_eq!(json(shown(b"\xff")), "binary");
         assert_eq!(json(shown_message(b"plain text")), "\"plain text\"");
@@ -248,14 +248,14 @@ mod tests {
 
     /// Raw values are parsed without recursion.
     #[test]
-    fn depth_is_no_matter() {
+    fn deep_nesting_does_not_overflow_the_stack() {
         let deep = format!("{}{}", "[".repeat(100_000), "]".repeat(100_000));
         assert_eq!(json(shown(deep.as_bytes())), deep);
     }
 
     proptest! {
         #[test]
-        fn a_text_is_the_message_that_it_was(text: String) {
+        fn text_round_trips_as_a_message(text: String) {
             prop_assert_eq!(text_of_message(&message_of_text(&text)), text);
         }
 

@@ -154,7 +154,7 @@ mod tests {
     }
 
     #[test]
-    fn verbs_are_known_in_any_case_and_the_rest_is_kept_as_it_is() {
+    fn only_verbs_ignore_case() {
         assert_eq!("SET x 1".parse(), set("x", "1"));
         assert_eq!("  set\tX   One ".parse(), set("X", "One"));
         assert_eq!("Get x".parse(), Ok(Command::Get { key: "x".into() }));
@@ -178,7 +178,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_wrong_is_said_with_what_to_write() {
+    fn errors_explain_the_correct_syntax() {
         let error = |line: &str| line.parse::<Command>().unwrap_err().to_string();
         for (line, expected) in [
             ("", "the line has no command"),
@@ -197,14 +197,14 @@ mod tests {
             ("SET x \"a\\", "not closed; end it with \""),
             (r#"SET x "\x""#, r"\x is not a valid escape; in double quotes use"),
         ] {
-            let said = error(line);
-            assert!(said.contains(expected), "{line:?}: {said}");
+            let message = error(line);
+            assert!(message.contains(expected), "{line:?}: {message}");
         }
     }
 
     proptest! {
         #[test]
-        fn what_is_quoted_comes_back(key in "[^']+", value in "[^']*") {
+        fn quoted_arguments_round_trip(key in "[^']+", value in "[^']*") {
             prop_assert_eq!(format!("set '{key}' '{value}'").parse(), set(&key, &value));
         }
 

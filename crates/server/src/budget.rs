@@ -52,10 +52,10 @@ impl Budget {
     }
 
     /// Returns true if another request may begin. Evicts incomplete requests if necessary.
-    pub(crate) fn has_room(&self) -> bool {
+    pub(crate) fn has_capacity(&self) -> bool {
         let is_spent = || self.bytes_max <= self.bytes.load(Ordering::Relaxed);
         while is_spent() {
-            if !self.end_oldest() {
+            if !self.evict_oldest() {
                 return false;
             }
         }
@@ -64,38 +64,38 @@ impl Budget {
 
     /// Reserves `bytes`, evicting incomplete requests if necessary. Returns false if they do not
     /// fit.
-    fn try_take(&self, bytes: usize) -> bool {
-        let take = |before: usize| {
+    fn try_reserve(&self, bytes: usize) -> bool {
+        let reserve = |before: usize| {
             let after = before.checked_add(bytes)?;
             (before == 0 || after <= self.bytes_max).then_some(after)
         };
-        while self.bytes.fetch_update(Ordering::Relaxed, Ordering::Relaxed, take).is_err() {
-            if !self.end_oldest() {
+        while self.bytes.fetch_update(Ordering::Relaxed, Ordering::Relaxed, reserve).is_err() {
+            if !self.evict_oldest() {
                 return false;
             }
         }
         true
     }
 
-    fn take(&self, bytes: usize) {
+    fn reserve(&self, bytes: usize) {
         self.bytes.fetch_add(bytes, Ordering::Relaxed);
     }
 
-    fn give_back(&self, bytes: usize) {
+    fn release(&self, bytes: usize) {
         let before = self.bytes.fetch_sub(bytes, Ordering::Relaxed);
         assert!(bytes <= before, "bytes are released only once");
     }
 
     /// Evicts the oldest incomplete request, and returns true if one existed. Its bytes are
     /// released immediately, because the request fails at its next poll.
-    fn end_oldest(&self) -> bool {
+    fn evict_oldest(&self) -> bool {
         let Some((_, (charge, waker))) = self.incomplete().requests.pop_first() else {
             // Responses occupy the budget. Closing stalled connections releases it soon.
             CONNECTIONS.end_stalled();
             return false;
         };
-        charge.has_ended.store(true, Ordering::Relaxed);
-        self.give_back(charge.bytes.swap(0, Ordering::Acquire));
+        charge.is_evicted.store(true, Ordering::Relaxed);
+        self.release(charge.bytes.swap(0, Ordering::Acquire));
         waker.wake();
         true
     }
@@ -111,39 +111,39 @@ pub(crate) struct Charge {
     budget: Arc<Budget>,
     bytes: AtomicUsize,
     /// True if the request was evicted to free memory for others.
-    has_ended: AtomicBool,
+    is_evicted: AtomicBool,
 }
 
 impl Charge {
     /// Creates an empty charge.
     pub(crate) fn new(budget: &Arc<Budget>) -> Arc<Self> {
-        let (bytes, has_ended) = (AtomicUsize::new(0), AtomicBool::new(false));
-        Arc::new(Self { budget: budget.clone(), bytes, has_ended })
+        let (bytes, is_evicted) = (AtomicUsize::new(0), AtomicBool::new(false));
+        Arc::new(Self { budget: budget.clone(), bytes, is_evicted })
     }
 
     /// Reserves `bytes` more. Returns false if they do not fit, or if the request was evicted.
     pub(crate) fn try_add(&self, bytes: usize) -> bool {
-        let is_taken = self.budget.try_take(bytes);
-        if is_taken {
+        let is_reserved = self.budget.try_reserve(bytes);
+        if is_reserved {
             self.bytes.fetch_add(bytes, Ordering::Release);
         }
-        is_taken && !self.has_ended()
+        is_reserved && !self.is_evicted()
     }
 
     /// Reserves `bytes` more even if they exceed the budget, for a response that must be delivered.
     pub(crate) fn add(&self, bytes: usize) {
-        self.budget.take(bytes);
+        self.budget.reserve(bytes);
         self.bytes.fetch_add(bytes, Ordering::Release);
     }
 
-    pub(crate) fn has_ended(&self) -> bool {
-        self.has_ended.load(Ordering::Relaxed)
+    pub(crate) fn is_evicted(&self) -> bool {
+        self.is_evicted.load(Ordering::Relaxed)
     }
 }
 
 impl Drop for Charge {
     fn drop(&mut self) {
-        self.budget.give_back(*self.bytes.get_mut());
+        self.budget.release(*self.bytes.get_mut());
     }
 }
 
@@ -151,12 +151,12 @@ impl Drop for Charge {
 #[derive(Debug)]
 pub(crate) struct Waiting {
     charge: Arc<Charge>,
-    place: Option<u64>,
+    ticket: Option<u64>,
 }
 
 impl Waiting {
     pub(crate) fn new(charge: Arc<Charge>) -> Self {
-        Self { charge, place: None }
+        Self { charge, ticket: None }
     }
 
     /// Makes the request eligible for eviction, unless it has reserved no bytes.
@@ -165,18 +165,18 @@ impl Waiting {
             return;
         }
         let mut incomplete = self.charge.budget.incomplete();
-        let place = *self.place.get_or_insert_with(|| {
+        let ticket = *self.ticket.get_or_insert_with(|| {
             incomplete.next += 1;
             incomplete.next
         });
-        incomplete.requests.insert(place, (self.charge.clone(), waker.clone()));
+        incomplete.requests.insert(ticket, (self.charge.clone(), waker.clone()));
     }
 }
 
 impl Drop for Waiting {
     fn drop(&mut self) {
-        if let Some(place) = self.place {
-            self.charge.budget.incomplete().requests.remove(&place);
+        if let Some(ticket) = self.ticket {
+            self.charge.budget.incomplete().requests.remove(&ticket);
         }
     }
 }
@@ -208,7 +208,7 @@ impl<B> AnswerBody<B> {
     fn settle(&mut self) {
         match self.state {
             State::Goes(bytes) => {
-                self.budget.give_back(bytes);
+                self.budget.release(bytes);
                 self.state = State::Goes(0);
             }
             State::Begins | State::Refused => {}
@@ -244,18 +244,18 @@ impl<B: Body<Data = Bytes, Error = Status> + Unpin> Body for AnswerBody<B> {
             return Poll::Ready(frame);
         }
         match this.state {
-            State::Begins if !this.budget.try_take(length) => {
+            State::Begins if !this.budget.try_reserve(length) => {
                 this.state = State::Refused;
                 let mut trailers = HeaderMap::new();
-                let told = status::too_many_requests().add_header(&mut trailers);
-                Poll::Ready(Some(told.map(|()| Frame::trailers(trailers))))
+                let written = status::too_many_requests().add_header(&mut trailers);
+                Poll::Ready(Some(written.map(|()| Frame::trailers(trailers))))
             }
             State::Begins => {
                 this.state = State::Goes(length);
                 Poll::Ready(frame)
             }
             State::Goes(_) => {
-                this.budget.take(length);
+                this.budget.reserve(length);
                 this.state = State::Goes(length);
                 Poll::Ready(frame)
             }
@@ -324,13 +324,13 @@ mod tests {
     const EXHAUSTED: i32 = 8;
 
     #[test]
-    fn answers_that_nobody_reads_leave_no_room_for_others() {
+    fn unread_responses_exhaust_the_budget() {
         let budget = Budget::new(10);
         let answer = || AnswerBody::new(Parts::new(&[b"12345678"]), budget.clone());
-        let (mut unread, mut refused) = (answer(), answer());
+        let (mut unread, mut rejected) = (answer(), answer());
         assert!(next(&mut unread).is_some_and(|part| part.is_ok()));
-        assert_eq!(next(&mut refused), Some(Err(EXHAUSTED)));
-        assert!(refused.is_end_stream() && next(&mut refused).is_none());
+        assert_eq!(next(&mut rejected), Some(Err(EXHAUSTED)));
+        assert!(rejected.is_end_stream() && next(&mut rejected).is_none());
         assert_eq!(next(&mut unread), None, "it was read to the end");
         assert!(next(&mut answer()).is_some_and(|part| part.is_ok()));
         assert_eq!(
@@ -341,11 +341,11 @@ mod tests {
     }
 
     #[test]
-    fn one_body_passes_whatever_its_size_and_a_stream_goes_on() {
+    fn a_single_stream_may_exceed_the_budget() {
         let budget = Budget::new(2);
         let mut stream = AnswerBody::new(Parts::new(&[b"1234", b"5678"]), budget.clone());
         assert!(next(&mut stream).is_some_and(|part| part.is_ok()));
-        assert!(!budget.has_room());
+        assert!(!budget.has_capacity());
         assert!(next(&mut stream).is_some_and(|part| part.is_ok()));
         assert_eq!(budget.bytes.load(Ordering::Relaxed), 4, "only the current frame is charged");
     }

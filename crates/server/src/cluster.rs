@@ -36,7 +36,7 @@ impl ClusterService {
     /// Requests a membership change and waits until it completes.
     async fn change(&self, change: Change) -> Result<(), Status> {
         let is_removal = matches!(change, Change::Remove { .. });
-        match timeout(self.member.patience, self.member.node.change(change)).await {
+        match timeout(self.member.request_timeout, self.member.node.change(change)).await {
             Ok(changed) => changed.map_err(|error| status::of_change(&error, is_removal)),
             Err(_) => Err(status::timed_out()),
         }
@@ -56,7 +56,7 @@ impl Cluster for ClusterService {
     ) -> Result<Response<MemberAddResponse>, Status> {
         let MemberAddRequest { peer_ur_ls, is_learner } = request.into_inner();
         let urls = peer_urls(peer_ur_ls)?;
-        let id = draw_id(&urls);
+        let id = random_id(&urls);
         let (node_id, promote) = (NodeId::new(id), !is_learner);
         self.change(Change::Add { id: node_id, urls, promote }).await?;
         let members = self.member.members().await?;
@@ -120,7 +120,7 @@ fn peer_urls(urls: Vec<String>) -> Result<Vec<String>, Status> {
 }
 
 /// Returns a random non-zero id for a new member.
-fn draw_id(urls: &[String]) -> u64 {
+fn random_id(urls: &[String]) -> u64 {
     let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     // The keys of the standard library's hasher come from the operating system.
     RandomState::new().hash_one((now, std::process::id(), urls)).max(1)
@@ -131,7 +131,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn urls_are_kept_in_order_and_once_and_checked() {
+    fn urls_are_sorted_deduplicated_and_validated() {
         let urls = |urls: &[&str]| peer_urls(urls.iter().map(|&url| url.to_owned()).collect());
         let kept = urls(&["http://h:2/", "http://h:1", "http://h:2"]).unwrap();
         assert_eq!(kept, ["http://h:1", "http://h:2"]);

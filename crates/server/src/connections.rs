@@ -28,7 +28,7 @@ use tokio::time::{timeout, timeout_at};
 const CONNECTIONS_MAX: u64 = 10_000;
 
 /// The file descriptors reserved for the log, peer connections and other internal uses.
-const DESCRIPTORS_KEPT: u64 = 128;
+const DESCRIPTORS_RESERVED: u64 = 128;
 
 /// See [`Connections::first_call_max`].
 pub(crate) const FIRST_CALL_MAX: Duration = Duration::from_secs(10);
@@ -38,7 +38,7 @@ const STALL_MS_MAX: u64 = 30_000;
 
 /// The maximum size of a chunk passed to hyper. It must be small, because hyper buffers a chunk
 /// outside the budget while the client's flow-control window is closed.
-const PIECE_BYTES_MAX: usize = 16 * 1024;
+const CHUNK_BYTES_MAX: usize = 16 * 1024;
 
 /// The minimum interval between scans for stalled clients.
 const SEARCH_PAUSE: Duration = Duration::from_secs(1);
@@ -46,7 +46,7 @@ const SEARCH_PAUSE: Duration = Duration::from_secs(1);
 /// The connections of all members in this process, since they share its descriptors.
 pub(crate) static CONNECTIONS: LazyLock<Connections> = LazyLock::new(|| {
     let limit = getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX);
-    let slots = CONNECTIONS_MAX.min(limit.saturating_sub(DESCRIPTORS_KEPT).max(1));
+    let slots = CONNECTIONS_MAX.min(limit.saturating_sub(DESCRIPTORS_RESERVED).max(1));
     Connections::new(usize::try_from(slots).unwrap_or(usize::MAX), FIRST_CALL_MAX)
 });
 
@@ -55,9 +55,9 @@ pub(crate) static CONNECTIONS: LazyLock<Connections> = LazyLock::new(|| {
 pub(crate) struct Connections {
     slots: Semaphore,
     /// The number of open connections above which idle ones are closed.
-    crowded: usize,
+    evict_threshold: usize,
     /// The number of open connections above which new ones serve only probes.
-    full: usize,
+    probe_threshold: usize,
     /// The number of idle connections to close at a time.
     batch: usize,
     /// The time limit for the first call on a connection.
@@ -112,8 +112,8 @@ impl Connections {
     fn new(slots: usize, first_call_max: Duration) -> Self {
         Self {
             slots: Semaphore::new(slots.min(Semaphore::MAX_PERMITS)),
-            crowded: slots - slots / 10,
-            full: slots - slots / 32,
+            evict_threshold: slots - slots / 10,
+            probe_threshold: slots - slots / 32,
             batch: (slots / 100).max(1),
             first_call_max,
             open: Mutex::default(),
@@ -122,7 +122,7 @@ impl Connections {
     }
 
     /// Waits for a free slot, and closes stalled connections in the meantime.
-    pub(crate) async fn room(&self) -> SemaphorePermit<'_> {
+    pub(crate) async fn reserve(&self) -> SemaphorePermit<'_> {
         loop {
             match timeout(SEARCH_PAUSE, self.slots.acquire()).await {
                 Ok(permit) => return permit.expect("the semaphore is never closed"),
@@ -141,12 +141,12 @@ impl Connections {
             idle_since: AtomicU64::new(milliseconds(self.epoch)),
             unread: AtomicUsize::new(0),
             read_at: AtomicU64::new(0),
-            is_for_probes: open.connections.len() >= self.full,
+            is_for_probes: open.connections.len() >= self.probe_threshold,
             is_ending: AtomicBool::new(false),
             is_stalled: AtomicBool::new(false),
             end: Notify::new(),
         });
-        if open.connections.len() - open.ending >= self.crowded {
+        if open.connections.len() - open.ending >= self.evict_threshold {
             open.end_idle(self.batch);
         }
         let number = open.next;
@@ -220,8 +220,8 @@ impl Slot<'_> {
     /// Waits until the connection must close.
     pub(crate) async fn end(&self) {
         let connection = &self.connection;
-        let asked = timeout_at(self.first_call_by, connection.end.notified()).await;
-        if asked.is_err() && connection.had_call.load(Ordering::Relaxed) {
+        let notified = timeout_at(self.first_call_by, connection.end.notified()).await;
+        if notified.is_err() && connection.had_call.load(Ordering::Relaxed) {
             connection.end.notified().await;
         }
     }
@@ -243,7 +243,7 @@ impl Connection {
 
     /// Returns true if the connection was evicted before its first call, and so needs no graceful
     /// shutdown.
-    pub(crate) fn is_of_no_use(&self) -> bool {
+    pub(crate) fn is_evicted_unused(&self) -> bool {
         self.is_ending.load(Ordering::Relaxed) && !self.had_call.load(Ordering::Relaxed)
     }
 
@@ -303,9 +303,9 @@ pub(crate) struct CallBody<B> {
 impl<B> CallBody<B> {
     /// Wraps a response body. Until the first poll, the headers are recorded as one unread byte.
     pub(crate) fn new(body: B, call: Call) -> Self {
-        let mut answer = Self { body, call, rest: Bytes::new(), part: 0 };
-        answer.begin_part(1);
-        answer
+        let mut response = Self { body, call, rest: Bytes::new(), part: 0 };
+        response.begin_part(1);
+        response
     }
 
     /// Records that the client has read the previous chunk, and that `bytes` remain unread.
@@ -346,8 +346,8 @@ impl<B: Body<Data = Bytes> + Unpin> Body for CallBody<B> {
         }
         let left = self.rest.len();
         self.begin_part(left);
-        let piece = self.rest.split_to(left.min(PIECE_BYTES_MAX));
-        Poll::Ready(Some(Ok(Frame::data(piece))))
+        let chunk = self.rest.split_to(left.min(CHUNK_BYTES_MAX));
+        Poll::Ready(Some(Ok(Frame::data(chunk))))
     }
 
     fn is_end_stream(&self) -> bool {
@@ -374,7 +374,7 @@ mod tests {
     async fn open(connections: &Connections, count: usize) -> Vec<Slot<'_>> {
         let mut slots = Vec::new();
         for _ in 0..count {
-            slots.push(connections.open(connections.room().await));
+            slots.push(connections.open(connections.reserve().await));
         }
         slots
     }
@@ -411,11 +411,11 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn silent_connections_leave_room_for_any_number_of_others() {
+    async fn unused_connections_never_block_new_ones() {
         let connections = Connections::new(100, FIRST_CALL_MAX);
         let mut silent = open(&connections, 90).await;
         for _ in 0..1000 {
-            let new = connections.open(connections.room().await);
+            let new = connections.open(connections.reserve().await);
             assert!(!new.connection.is_for_probes);
             silent.retain(|slot| !slot.connection.is_ending.load(Ordering::Relaxed));
             silent.push(new);
@@ -424,15 +424,15 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_client_that_does_not_read_ends_when_its_room_is_needed() {
+    async fn stalled_clients_are_disconnected_on_demand() {
         let mut connections = Connections::new(100, FIRST_CALL_MAX);
         // Pretend that the process started long ago.
         connections.epoch -= Duration::from_millis(2 * STALL_MS_MAX);
         let slots = open(&connections, 3).await;
         let calls = slots.iter().map(|slot| slot.connection.begin_call());
-        let mut answers: Vec<_> = calls.map(|call| CallBody::new((), call)).collect();
-        for (answer, bytes) in answers.iter_mut().zip([10, 1000, 100]) {
-            answer.begin_part(bytes);
+        let mut responses: Vec<_> = calls.map(|call| CallBody::new((), call)).collect();
+        for (response, bytes) in responses.iter_mut().zip([10, 1000, 100]) {
+            response.begin_part(bytes);
         }
         connections.end_stalled();
         assert!(ending(&slots).is_empty(), "all have read just now");
@@ -443,42 +443,42 @@ mod tests {
         connections.end_stalled();
         assert_eq!(ending(&slots), [0, 2], "the other one reads");
         assert!(slots[2].connection.can_end() && !slots[1].connection.can_end());
-        drop(answers);
+        drop(responses);
         let unread = |slot: &Slot<'_>| slot.connection.unread.load(Ordering::Relaxed);
         assert_eq!(slots.iter().map(unread).sum::<usize>(), 0);
     }
 
     /// hyper would buffer a large frame outside the budget.
     #[tokio::test]
-    async fn a_long_answer_counts_until_the_client_takes_it() {
+    async fn a_large_response_is_tracked_until_it_is_read() {
         let connections = Connections::new(100, FIRST_CALL_MAX);
-        let slot = connections.open(connections.room().await);
+        let slot = connections.open(connections.reserve().await);
         let unread = || slot.connection.unread.load(Ordering::Relaxed);
         let body = http_body_util::Full::new(Bytes::from(vec![7; 40_000]));
-        let mut answer = CallBody::new(body, slot.connection.begin_call());
-        assert_eq!((unread(), answer.size_hint().exact()), (1, Some(40_000)));
+        let mut response = CallBody::new(body, slot.connection.begin_call());
+        assert_eq!((unread(), response.size_hint().exact()), (1, Some(40_000)));
         let mut context = Context::from_waker(std::task::Waker::noop());
         for (taken, left) in [(16_384, 40_000), (16_384, 23_616), (7232, 7232)] {
-            assert!(!answer.is_end_stream());
-            let Poll::Ready(Some(Ok(frame))) = Pin::new(&mut answer).poll_frame(&mut context)
+            assert!(!response.is_end_stream());
+            let Poll::Ready(Some(Ok(frame))) = Pin::new(&mut response).poll_frame(&mut context)
             else {
                 panic!("there is more");
             };
             assert_eq!(frame.into_data().unwrap(), vec![7; taken]);
             assert_eq!(unread(), left);
         }
-        assert!(answer.is_end_stream());
-        drop(answer);
+        assert!(response.is_end_stream());
+        drop(response);
         assert_eq!(unread(), 0);
     }
 
     #[tokio::test]
-    async fn the_last_places_are_for_probes() {
+    async fn the_last_slots_are_for_probes() {
         let connections = Connections::new(100, FIRST_CALL_MAX);
         let busy = open(&connections, 97).await;
         let calls: Vec<_> = busy.iter().map(|slot| slot.connection.begin_call()).collect();
         assert!(!calls.iter().any(Call::is_for_probes));
-        let last = connections.open(connections.room().await);
+        let last = connections.open(connections.reserve().await);
         let call = last.connection.begin_call();
         assert!(call.is_for_probes());
         last.end().await;

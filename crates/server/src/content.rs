@@ -98,7 +98,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_written_before_there_were_topics_is_read() {
+    fn the_format_without_topics_is_readable() {
         let mut old = Vec::new();
         store().snapshot().write_to(&mut old).unwrap();
         assert_eq!(bytes(&Topics::new()), old, "unused topics are not written");
@@ -109,7 +109,7 @@ mod tests {
     }
 
     #[test]
-    fn both_come_back() {
+    fn store_and_topics_round_trip() {
         let mut restored = Store::new();
         let loaded = read(&mut &bytes(&topics())[..], &mut restored).unwrap();
         assert_eq!(restored.state_hash(), store().state_hash());
@@ -117,11 +117,11 @@ mod tests {
     }
 
     #[test]
-    fn what_is_cut_off_changes_nothing() {
-        let sound = bytes(&topics());
-        for length in 0..sound.len() {
+    fn truncated_input_changes_nothing() {
+        let valid = bytes(&topics());
+        for length in 0..valid.len() {
             let mut restored = Store::new();
-            let error = read(&mut &sound[..length], &mut restored).unwrap_err();
+            let error = read(&mut &valid[..length], &mut restored).unwrap_err();
             assert_eq!(restored.state_hash(), Store::new().state_hash(), "{length}: {error:?}");
         }
     }

@@ -55,12 +55,12 @@ pub enum FetchError {
         authority: Authority,
     },
     /// The request timed out.
-    #[error("{authority} did not answer within {patience:?}")]
+    #[error("{authority} did not answer within {request_timeout:?}")]
     TimedOut {
         /// The server's address.
         authority: Authority,
         /// The timeout that expired.
-        patience: Duration,
+        request_timeout: Duration,
     },
 }
 
@@ -68,15 +68,15 @@ pub enum FetchError {
 ///
 /// # Errors
 /// Fails unless the complete document arrives within `request_timeout`.
-pub async fn fetch(url: &str, patience: Duration) -> Result<Bytes, FetchError> {
+pub async fn fetch(url: &str, request_timeout: Duration) -> Result<Bytes, FetchError> {
     let uri: Uri = url.parse().map_err(|_| FetchError::Url(url.to_owned()))?;
     let is_http = uri.scheme() == Some(&Scheme::HTTP);
     let authority = uri.authority().filter(|authority| is_http && !authority.host().is_empty());
     let authority = authority.ok_or_else(|| FetchError::Url(url.to_owned()))?.clone();
     let path = uri.path_and_query().map_or("/", |path| path.as_str());
-    match timeout(patience, exchange(&authority, path)).await {
+    match timeout(request_timeout, exchange(&authority, path)).await {
         Ok(outcome) => outcome,
-        Err(_) => Err(FetchError::TimedOut { authority, patience }),
+        Err(_) => Err(FetchError::TimedOut { authority, request_timeout }),
     }
 }
 
@@ -93,19 +93,19 @@ async fn exchange(authority: &Authority, path: &str) -> Result<Bytes, FetchError
         .header(header::CONNECTION, "close")
         .body(Empty::<Bytes>::new())
         .map_err(|_| FetchError::Url(format!("http://{authority}{path}")))?;
-    let answer = async move {
-        let answer = sender.send_request(request).await.map_err(broken)?;
-        let status = answer.status();
+    let response = async move {
+        let response = sender.send_request(request).await.map_err(broken)?;
+        let status = response.status();
         if status != StatusCode::OK {
             let (authority, path) = (authority.clone(), path.to_owned());
             return Err(FetchError::Status { authority, path, status });
         }
-        let body = Limited::new(answer.into_body(), BYTES_MAX).collect().await;
+        let body = Limited::new(response.into_body(), BYTES_MAX).collect().await;
         body.map(|body| body.to_bytes()).map_err(|error| of_body(authority, error))
     };
     // The connection must be polled too. Its errors also appear in the response.
-    let (answer, _) = tokio::join!(answer, connection);
-    answer
+    let (response, _) = tokio::join!(response, connection);
+    response
 }
 
 fn of_body(authority: &Authority, error: Box<dyn std::error::Error + Send + Sync>) -> FetchError {
@@ -126,10 +126,10 @@ mod tests {
 
     use super::*;
 
-    const PATIENCE: Duration = Duration::from_secs(60);
+    const TIMEOUT: Duration = Duration::from_secs(60);
 
     /// Starts a server that responds to one request with these bytes, and returns its URL.
-    async fn answering(answer: Vec<u8>) -> String {
+    async fn serve_once(response: Vec<u8>) -> String {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let port = listener.local_addr().unwrap().port();
         tokio::spawn(async move {
@@ -138,24 +138,24 @@ mod tests {
             let length = stream.read(&mut head).await.unwrap();
             assert!(head[..length].starts_with(b"GET /status HTTP/1.1\r\nhost: 127.0.0.1:"));
             // The client may disconnect early.
-            stream.write_all(&answer).await.ok();
+            stream.write_all(&response).await.ok();
         });
         format!("http://127.0.0.1:{port}/status")
     }
 
     #[tokio::test]
-    async fn a_document_comes_whole() {
-        let url = answering(b"HTTP/1.1 200 OK\r\ncontent-length: 2\r\n\r\n{}".into()).await;
-        assert_eq!(fetch(&url, PATIENCE).await.unwrap(), "{}");
+    async fn a_document_is_fetched() {
+        let url = serve_once(b"HTTP/1.1 200 OK\r\ncontent-length: 2\r\n\r\n{}".into()).await;
+        assert_eq!(fetch(&url, TIMEOUT).await.unwrap(), "{}");
     }
 
     #[tokio::test]
-    async fn what_is_no_document_says_where_and_why() {
-        let cause = async |answer: Vec<u8>| {
-            let url = answering(answer).await;
-            let error = fetch(&url, PATIENCE).await.unwrap_err().to_string();
-            let place = url.trim_start_matches("http://").trim_end_matches("/status");
-            assert!(error.contains(place), "{error}");
+    async fn errors_name_the_address_and_the_cause() {
+        let cause = async |response: Vec<u8>| {
+            let url = serve_once(response).await;
+            let error = fetch(&url, TIMEOUT).await.unwrap_err().to_string();
+            let address = url.trim_start_matches("http://").trim_end_matches("/status");
+            assert!(error.contains(address), "{error}");
             error
         };
         let missing = b"HTTP/1.1 404 Not Found\r\ncontent-length: 0\r\n\r\n";
@@ -169,7 +169,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn silence_is_waited_for_but_not_for_ever() {
+    async fn a_silent_server_times_out() {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let url = format!("http://{}/", listener.local_addr().unwrap());
         let error = fetch(&url, Duration::from_millis(20)).await.unwrap_err();
@@ -177,9 +177,9 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn what_is_no_address_is_refused() {
+    async fn invalid_urls_are_rejected() {
         for url in ["", "127.0.0.1:2379", "https://127.0.0.1:2379/", "unix://a/b", "/status"] {
-            let error = fetch(url, PATIENCE).await.unwrap_err().to_string();
+            let error = fetch(url, TIMEOUT).await.unwrap_err().to_string();
             assert!(error.contains("use http://host:port/path"), "{url}: {error}");
         }
     }

@@ -118,18 +118,18 @@ impl Table {
     fn has(&self, bits: u128, index: usize) -> Result<bool, Malformed> {
         match index.checked_sub(NEWEST) {
             None => Ok(false),
-            Some(place) if place < FIELDS_MAX => Ok(bits >> place & 1 == 1),
+            Some(position) if position < FIELDS_MAX => Ok(bits >> position & 1 == 1),
             Some(_) => Err(Malformed),
         }
     }
 
     /// Adjusts an index for the newer fields that were removed.
     fn renumber(&self, index: usize, end: usize) -> Result<Edit, Malformed> {
-        let Some(place) = index.checked_sub(NEWEST) else { return Ok(Edit::Keep) };
-        if place >= FIELDS_MAX {
+        let Some(position) = index.checked_sub(NEWEST) else { return Ok(Edit::Keep) };
+        if position >= FIELDS_MAX {
             return Err(Malformed);
         }
-        let newer = self.removed & ((1 << place) - 1);
+        let newer = self.removed & ((1 << position) - 1);
         match newer.count_ones() {
             0 => Ok(Edit::Keep),
             missing => Ok(Edit::Renumber(end, index - missing as usize)),
@@ -160,9 +160,9 @@ impl<'b> Reader<'b> {
         if number < usize::from(mask) {
             return Ok(number);
         }
-        for place in 0..4 {
+        for position in 0..4 {
             let byte = self.byte()?;
-            number += usize::from(byte & 0x7f) << (7 * place);
+            number += usize::from(byte & 0x7f) << (7 * position);
             if byte & 0x80 == 0 {
                 return Ok(number);
             }
@@ -243,13 +243,13 @@ const CODE: [(u32, &[u8]); 10] = [
 /// Decodes a Huffman-coded string. Returns `None` if it has a symbol that is not in [`CODE`].
 fn decode(coded: &[u8]) -> Option<Vec<u8>> {
     let mut text = Vec::with_capacity(coded.len() * 8 / 5);
-    let bits = coded.iter().flat_map(|byte| (0..8).rev().map(move |place| byte >> place & 1));
+    let bits = coded.iter().flat_map(|byte| (0..8).rev().map(move |position| byte >> position & 1));
     let (mut code, mut length) = (0, 0);
     for bit in bits {
         code = code << 1 | usize::from(bit);
         length += 1;
-        if let Some(letter) = letter(code, length)? {
-            text.push(letter);
+        if let Some(symbol) = symbol(code, length)? {
+            text.push(symbol);
             (code, length) = (0, 0);
         }
     }
@@ -258,18 +258,18 @@ fn decode(coded: &[u8]) -> Option<Vec<u8>> {
 }
 
 /// Returns the symbol with this code, or `Some(None)` if the code is incomplete.
-fn letter(code: usize, length: u32) -> Option<Option<u8>> {
+fn symbol(code: usize, length: u32) -> Option<Option<u8>> {
     let (mut first, mut before) = (0, 0);
-    for (bits, letters) in CODE {
+    for (bits, symbols) in CODE {
         if length < bits {
             return Some(None);
         }
         first <<= bits - before;
-        let place = code.checked_sub(first).filter(|_| length == bits);
-        if let Some(letter) = place.and_then(|place| letters.get(place)) {
-            return Some(Some(*letter));
+        let position = code.checked_sub(first).filter(|_| length == bits);
+        if let Some(symbol) = position.and_then(|position| symbols.get(position)) {
+            return Some(Some(*symbol));
         }
-        first += letters.len();
+        first += symbols.len();
         before = bits;
     }
     None
@@ -281,14 +281,14 @@ pub(crate) fn encode(text: &str) -> Option<Vec<u8>> {
     let mut bits = Vec::new();
     for wanted in text.bytes() {
         let (mut first, mut before, mut found) = (0, 0, None);
-        for (length, letters) in CODE {
+        for (length, symbols) in CODE {
             first <<= length - before;
-            let place = letters.iter().position(|letter| *letter == wanted);
-            found = found.or(place.map(|place| (first + place, length)));
-            (first, before) = (first + letters.len(), length);
+            let position = symbols.iter().position(|symbol| *symbol == wanted);
+            found = found.or(position.map(|position| (first + position, length)));
+            (first, before) = (first + symbols.len(), length);
         }
         let (code, length) = found?;
-        bits.extend((0..length).rev().map(|place| code >> place & 1 == 1));
+        bits.extend((0..length).rev().map(|position| code >> position & 1 == 1));
     }
     bits.resize(bits.len().next_multiple_of(8), true);
     let byte = |bits: &[bool]| bits.iter().fold(0, |byte, bit| byte << 1 | u8::from(*bit));

@@ -11,12 +11,12 @@ pub struct Cluster {
     /// The cluster's id.
     pub id: u64,
     /// The members, sorted by name.
-    pub seats: Vec<Seat>,
+    pub members: Vec<InitialMember>,
 }
 
 /// A member in `--initial-cluster`.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Seat {
+pub struct InitialMember {
     /// The member's id.
     pub id: u64,
     /// The member's name.
@@ -41,7 +41,7 @@ pub enum ClusterError {
     },
     /// A URL appears more than once.
     #[error("{0} appears twice in the initial cluster; each member needs its own peer URL")]
-    Twice(String),
+    DuplicateUrl(String),
     /// The list is empty.
     #[error("the initial cluster has no members; use n1=http://host:2380,…")]
     Empty,
@@ -60,28 +60,28 @@ impl Cluster {
             let url = url.trim_end_matches('/').to_owned();
             check_url(&url)?;
             if urls.values().flatten().any(|known| *known == url) {
-                return Err(ClusterError::Twice(url));
+                return Err(ClusterError::DuplicateUrl(url));
             }
             urls.entry(name.to_owned()).or_default().push(url);
         }
         if urls.is_empty() {
             return Err(ClusterError::Empty);
         }
-        let seats: Vec<_> = urls
+        let members: Vec<_> = urls
             .into_iter()
             .map(|(name, mut peer_urls)| {
                 peer_urls.sort();
-                Seat { id: member_id(&peer_urls, token), name, peer_urls }
+                InitialMember { id: member_id(&peer_urls, token), name, peer_urls }
             })
             .collect();
-        let id = cluster_id(&seats);
-        Ok(Self { id, seats })
+        let id = cluster_id(&members);
+        Ok(Self { id, members })
     }
 
     /// Returns the member with this name.
     #[must_use]
-    pub fn seat(&self, name: &str) -> Option<&Seat> {
-        self.seats.iter().find(|seat| seat.name == name)
+    pub fn member(&self, name: &str) -> Option<&InitialMember> {
+        self.members.iter().find(|member| member.name == name)
     }
 }
 
@@ -124,8 +124,8 @@ fn member_id(sorted_urls: &[String], token: &str) -> u64 {
     head(&hash.finalize())
 }
 
-fn cluster_id(seats: &[Seat]) -> u64 {
-    let mut ids: Vec<_> = seats.iter().map(|seat| seat.id).collect();
+fn cluster_id(members: &[InitialMember]) -> u64 {
+    let mut ids: Vec<_> = members.iter().map(|member| member.id).collect();
     ids.sort_unstable();
     let mut hash = Sha1::new();
     for id in ids {
@@ -148,18 +148,18 @@ mod tests {
     fn ids_are_those_that_etcd_computes() {
         // As printed by etcd 3.5 for its default member: --name default, token etcd-cluster.
         let cluster = Cluster::parse("default=http://localhost:2380", "etcd-cluster").unwrap();
-        assert_eq!(format!("{:x}", cluster.seats[0].id), "8e9e05c52164694d");
+        assert_eq!(format!("{:x}", cluster.members[0].id), "8e9e05c52164694d");
         assert_eq!(format!("{:x}", cluster.id), "cdf818194e3a8c32");
     }
 
     #[test]
-    fn what_names_no_cluster_is_refused_with_the_reason() {
+    fn invalid_clusters_are_rejected_with_a_reason() {
         let parse = |text| Cluster::parse(text, "t");
         assert_eq!(parse(""), Err(ClusterError::Empty));
         assert_eq!(parse("n1"), Err(ClusterError::NotAPair("n1".into())));
         assert_eq!(
             parse("a=http://h:1,b=http://h:1"),
-            Err(ClusterError::Twice("http://h:1".into()))
+            Err(ClusterError::DuplicateUrl("http://h:1".into()))
         );
         for (text, reason) in [
             ("a=h:1", "it does not begin with http://"),

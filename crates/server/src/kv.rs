@@ -58,7 +58,7 @@ impl Kv for KvService {
         let Reply::Put(reply) = self.propose(head.as_ref(), Command::Put(request)).await? else {
             return Err(status::mismatch());
         };
-        let mut response = reply.map_err(|error| decided(head.as_ref(), error))?;
+        let mut response = reply.map_err(|error| final_error(head.as_ref(), error))?;
         self.member.complete(&mut response.header);
         Ok(Response::new(response))
     }
@@ -76,7 +76,7 @@ impl Kv for KvService {
         else {
             return Err(status::mismatch());
         };
-        let mut response = reply.map_err(|error| decided(head.as_ref(), error))?;
+        let mut response = reply.map_err(|error| final_error(head.as_ref(), error))?;
         self.member.complete(&mut response.header);
         Ok(Response::new(response))
     }
@@ -98,7 +98,7 @@ impl Kv for KvService {
             };
             reply
         };
-        let mut response = reply.map_err(|error| decided(head.as_ref(), error))?;
+        let mut response = reply.map_err(|error| final_error(head.as_ref(), error))?;
         self.member.complete(&mut response.header);
         Ok(Response::new(response))
     }
@@ -115,15 +115,15 @@ impl Kv for KvService {
         else {
             return Err(status::mismatch());
         };
-        let mut response = reply.map_err(|error| decided(head.as_ref(), error))?;
+        let mut response = reply.map_err(|error| final_error(head.as_ref(), error))?;
         self.member.complete(&mut response.header);
         Ok(Response::new(response))
     }
 }
 
 /// Converts an error from applying a command, and marks it as final.
-fn decided(head: Option<&Head>, error: quorate_store::Error) -> Status {
-    session::decided(head, status::of_store(error))
+fn final_error(head: Option<&Head>, error: quorate_store::Error) -> Status {
+    session::mark_final(head, status::of_store(error))
 }
 
 /// Returns true if every read in a read-only transaction is serializable.

@@ -11,14 +11,14 @@
 //! - Errors carry etcd's codes and texts, because clients match on them.
 //! - Invalid input from a client can at worst close that client's connection.
 
-mod arrivals;
+mod waiters;
 mod authority;
 pub mod backup;
 mod budget;
 mod cluster;
 mod connections;
 mod content;
-mod faces;
+mod router;
 mod fetch;
 mod hpack;
 mod identity;
@@ -39,7 +39,7 @@ mod status;
 mod web;
 
 pub use fetch::{FetchError, fetch};
-pub use identity::{Cluster, ClusterError, Seat, check_url};
+pub use identity::{Cluster, ClusterError, InitialMember, check_url};
 pub use server::{Server, ServerConfig, ServerError};
 pub use web::WebAccess;
 

@@ -17,7 +17,7 @@ use tonic::body::Body;
 
 use crate::authority::AuthorityFilter;
 use crate::connections::{CONNECTIONS, Connection, FIRST_CALL_MAX, Slot};
-use crate::faces::{Answer, Faces};
+use crate::router::{ResponseFuture, Router};
 use crate::web::Via;
 
 /// The maximum number of concurrent calls on one connection.
@@ -39,16 +39,16 @@ const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(2 * 60);
 const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// The time that an idle client has to disconnect during a graceful shutdown.
-const GOODBYE_MAX: Duration = Duration::from_millis(250);
+const GRACE_PERIOD: Duration = Duration::from_millis(250);
 
 /// The pause after `accept` fails, which may mean that file descriptors are exhausted.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
 
 /// Accepts and serves connections until the future is dropped.
-pub(crate) async fn serve(listener: TcpListener, faces: Faces) {
+pub(crate) async fn serve(listener: TcpListener, router: Router) {
     let server = Arc::new(Protocols::new());
     loop {
-        let room = CONNECTIONS.room().await;
+        let permit = CONNECTIONS.reserve().await;
         let stream = match listener.accept().await {
             Ok((stream, _)) => stream,
             Err(error) => {
@@ -57,7 +57,7 @@ pub(crate) async fn serve(listener: TcpListener, faces: Faces) {
                 continue;
             }
         };
-        let slot = CONNECTIONS.open(room);
+        let slot = CONNECTIONS.open(permit);
         if let Err(error) = stream.set_nodelay(true) {
             tracing::debug!(%error, "failed to set TCP_NODELAY; closing the connection");
             continue;
@@ -66,7 +66,7 @@ pub(crate) async fn serve(listener: TcpListener, faces: Faces) {
             Ok(address) if address.ip().to_canonical().is_loopback() => Via::Loopback,
             Ok(_) | Err(_) => Via::Network,
         };
-        let client = Client { faces: faces.clone(), connection: slot.connection().clone(), via };
+        let client = Client { router: router.clone(), connection: slot.connection().clone(), via };
         let server = server.clone();
         tokio::spawn(async move { server.serve(stream, client, slot).await });
     }
@@ -96,20 +96,20 @@ impl Protocols {
 
     /// Serves a connection until either side closes it.
     async fn serve(&self, stream: TcpStream, client: Client, slot: Slot<'_>) {
-        let beginning = tokio::select! {
-            beginning = beginning(&stream) => beginning,
+        let protocol = tokio::select! {
+            protocol = detect_protocol(&stream) => protocol,
             () = slot.end() => {
                 tracing::debug!("closing a connection that sent no request in time");
                 return;
             }
         };
-        let served = match beginning {
-            Beginning::Http2 => {
+        let served = match protocol {
+            Protocol::Http2 => {
                 let stream = TokioIo::new(AuthorityFilter::new(stream));
                 let mut served = pin!(self.http2.serve_connection(stream, client));
                 until_end(&slot, served.as_mut(), |served| served.graceful_shutdown()).await
             }
-            Beginning::Http1 => {
+            Protocol::Http1 => {
                 let served = self.http1.serve_connection(TokioIo::new(stream), client);
                 let mut served = pin!(served);
                 until_end(&slot, served.as_mut(), |served| served.graceful_shutdown()).await
@@ -126,18 +126,18 @@ impl Protocols {
 async fn until_end<S: Future<Output = hyper::Result<()>>>(
     slot: &Slot<'_>,
     mut served: Pin<&mut S>,
-    say_goodbye: impl FnOnce(Pin<&mut S>),
+    shut_down: impl FnOnce(Pin<&mut S>),
 ) -> hyper::Result<()> {
     tokio::select! {
         served = served.as_mut() => return served,
         () = slot.end() => {}
     }
-    if slot.connection().is_of_no_use() {
+    if slot.connection().is_evicted_unused() {
         return Ok(());
     }
-    say_goodbye(served.as_mut());
+    shut_down(served.as_mut());
     loop {
-        match timeout(GOODBYE_MAX, served.as_mut()).await {
+        match timeout(GRACE_PERIOD, served.as_mut()).await {
             Ok(served) => return served,
             Err(_) if slot.connection().can_end() => return Ok(()),
             Err(_) => {}
@@ -147,30 +147,30 @@ async fn until_end<S: Future<Output = hyper::Result<()>>>(
 
 /// The protocol of a connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Beginning {
+enum Protocol {
     Http1,
     Http2,
 }
 
 /// Detects the protocol without consuming any bytes. Anything other than a complete HTTP/2 preface
 /// is treated as HTTP/1.
-async fn beginning(stream: &TcpStream) -> Beginning {
+async fn detect_protocol(stream: &TcpStream) -> Protocol {
     let mut bytes = [0; PREFACE.len()];
     while let Ok(length @ 1..) = stream.peek(&mut bytes).await {
         if bytes[..length] != PREFACE[..length] {
             break;
         }
         if length == PREFACE.len() {
-            return Beginning::Http2;
+            return Protocol::Http2;
         }
         sleep(PREFACE_PAUSE).await;
     }
-    Beginning::Http1
+    Protocol::Http1
 }
 
 /// The hyper service of one connection.
 struct Client {
-    faces: Faces,
+    router: Router,
     connection: Arc<Connection>,
     via: Via,
 }
@@ -178,9 +178,9 @@ struct Client {
 impl Service<Request<Incoming>> for Client {
     type Response = Response<Body>;
     type Error = Infallible;
-    type Future = Answer;
+    type Future = ResponseFuture;
 
-    fn call(&self, request: Request<Incoming>) -> Answer {
-        self.faces.answer(request, self.connection.begin_call(), self.via)
+    fn call(&self, request: Request<Incoming>) -> ResponseFuture {
+        self.router.respond(request, self.connection.begin_call(), self.via)
     }
 }

@@ -24,7 +24,7 @@ const PUBLISH: u8 = 0x80;
 
 /// The store, the topics and the members' attributes.
 #[derive(Debug)]
-pub(crate) struct Machine {
+pub(crate) struct ServerState {
     store: Store,
     topics: Topics,
     attributes: Attributes,
@@ -118,7 +118,7 @@ impl SavedReply for Reply {
     }
 }
 
-impl Machine {
+impl ServerState {
     pub(crate) fn new(store: Store, topics: Topics, attributes: Attributes) -> Self {
         let revisions = watch::Sender::new(store.status().revision);
         Self { store, topics, attributes, revisions }
@@ -132,12 +132,12 @@ impl Machine {
 
     /// Notifies the current watchers. A watcher that subscribes later finds the changes in the
     /// store.
-    fn tell(&self) {
+    fn notify_watchers(&self) {
         if self.revisions.receiver_count() > 0 {
             let revision = self.store.status().revision;
-            self.revisions.send_if_modified(|told| {
-                let is_new = *told != revision;
-                *told = revision;
+            self.revisions.send_if_modified(|notified| {
+                let is_new = *notified != revision;
+                *notified = revision;
                 is_new
             });
         }
@@ -178,7 +178,7 @@ pub(crate) fn publish(member: &Member) -> Bytes {
     body.freeze()
 }
 
-impl StateMachine for Machine {
+impl StateMachine for ServerState {
     type Reply = Reply;
 
     fn apply(&mut self, commands: &[Command], replies: &mut Vec<Reply>) {
@@ -200,7 +200,7 @@ impl StateMachine for Machine {
             let reply = self.store.apply(&command.body, store_wants);
             replies.extend(reply.map(Reply::Store));
         }
-        self.tell();
+        self.notify_watchers();
     }
 
     /// Writes the members' attributes, then the user data; see `docs/snapshot-format.md`.
@@ -218,7 +218,7 @@ impl StateMachine for Machine {
         let topics = content::read(from, &mut self.store)?;
         self.topics.replace(topics);
         *self.attributes.write().unwrap_or_else(PoisonError::into_inner) = known;
-        self.tell();
+        self.notify_watchers();
         Ok(())
     }
 
@@ -279,11 +279,11 @@ mod tests {
 
     use super::*;
 
-    fn machine() -> Machine {
-        Machine::new(Store::new(), Topics::new(), Attributes::default())
+    fn machine() -> ServerState {
+        ServerState::new(Store::new(), Topics::new(), Attributes::default())
     }
 
-    fn apply(machine: &mut Machine, command: &quorate_queue::Command) -> Reply {
+    fn apply(machine: &mut ServerState, command: &quorate_queue::Command) -> Reply {
         let mut replies = Vec::new();
         let body = command.encode();
         let command = Command { index: Index::new(1), body, wants: Wants::Reply };
@@ -291,7 +291,7 @@ mod tests {
         replies.pop().unwrap()
     }
 
-    fn with_messages(messages: Vec<Bytes>) -> Machine {
+    fn with_messages(messages: Vec<Bytes>) -> ServerState {
         let mut machine = machine();
         let create = CreateTopicRequest { topic: "t".into() };
         apply(&mut machine, &quorate_queue::Command::CreateTopic(create));
@@ -301,7 +301,7 @@ mod tests {
     }
 
     #[test]
-    fn whatever_is_taken_at_once_can_be_kept_and_told_again() {
+    fn the_largest_take_reply_fits_in_a_session() {
         let small = vec![Bytes::from_static(b"m"); 10_000];
         let large = vec![Bytes::from(vec![7; MESSAGE_BYTES_MAX]); 2];
         let exact = vec![Bytes::from(vec![7; ANSWER_BYTES_MAX / 2 - 21]); 2];
@@ -315,7 +315,7 @@ mod tests {
     }
 
     #[test]
-    fn replies_come_back_from_what_is_saved_of_them() {
+    fn saved_replies_round_trip() {
         let messages = vec![TopicMessage { id: 7, body: "m".into() }];
         let taken = quorate_queue::Reply::Take(Ok(TakeResponse { messages }));
         let malformed = quorate_store::Reply::Malformed(quorate_store::Error::Malformed);
@@ -339,7 +339,7 @@ mod tests {
     }
 
     #[test]
-    fn a_snapshot_has_all_of_it() {
+    fn a_snapshot_restores_the_whole_state() {
         let mut machine = with_messages(vec!["a".into(), "b".into()]);
         let member = Member { id: 7, name: "n7".into(), ..Member::default() };
         let body = publish(&member);

@@ -16,36 +16,36 @@ use tokio::time::timeout;
 use tonic::{Request, Response, Status};
 
 use crate::member::Member;
-use crate::snapshot::{self, Pieces};
+use crate::snapshot::{self, ChunkStream};
 use crate::{API_VERSION, session, status};
 
 /// The maximum number of concurrent full scans of the store, for snapshots and hashes.
-const WALKS_MAX: usize = 4;
+const SCANS_MAX: usize = 4;
 
 #[derive(Clone, Debug)]
 pub(crate) struct MaintenanceService {
     member: Arc<Member>,
     /// The permits for full scans.
-    walks: Arc<Semaphore>,
+    scans: Arc<Semaphore>,
 }
 
 impl MaintenanceService {
     pub(crate) fn new(member: Arc<Member>) -> Self {
-        Self { member, walks: Arc::new(Semaphore::new(WALKS_MAX)) }
+        Self { member, scans: Arc::new(Semaphore::new(SCANS_MAX)) }
     }
 
-    fn place(&self) -> Result<OwnedSemaphorePermit, Status> {
-        self.walks.clone().try_acquire_owned().map_err(|_| status::too_many_requests())
+    fn permit(&self) -> Result<OwnedSemaphorePermit, Status> {
+        self.scans.clone().try_acquire_owned().map_err(|_| status::too_many_requests())
     }
 
     /// Returns the hash of the store up to `revision`, and the view that was hashed.
     async fn hash_until(&self, revision: i64) -> Result<(u32, View), Status> {
-        let place = self.place()?;
+        let permit = self.permit()?;
         self.member.catch_up().await?;
         let view = self.member.reader.view();
         let hashing = tokio::task::spawn_blocking(move || {
             let hash = view.content_hash(revision).map_err(status::of_store);
-            drop(place);
+            drop(permit);
             hash.map(|hash| (hash, view))
         });
         // Joining the task can fail only while the process exits.
@@ -89,9 +89,9 @@ impl Maintenance for MaintenanceService {
         request: Request<MoveLeaderRequest>,
     ) -> Result<Response<MoveLeaderResponse>, Status> {
         let to = NodeId::new(request.into_inner().target_id);
-        match timeout(self.member.patience, self.member.node.transfer_leadership(Some(to))).await {
+        match timeout(self.member.request_timeout, self.member.node.transfer_leadership(Some(to))).await {
             Ok(Ok(_)) => Ok(Response::new(MoveLeaderResponse { header: None })),
-            Ok(Err(error)) => Err(status::of_hand_over(error)),
+            Ok(Err(error)) => Err(status::of_transfer(error)),
             Err(_) => Err(status::timed_out()),
         }
     }
@@ -126,15 +126,15 @@ impl Maintenance for MaintenanceService {
         }))
     }
 
-    type SnapshotStream = Pieces;
+    type SnapshotStream = ChunkStream;
 
     /// Streams a backup of the local state. As in etcd, this needs no quorum. After a restart,
     /// however, the member must first catch up, or the backup could lack committed data.
-    async fn snapshot(&self, _: Request<SnapshotRequest>) -> Result<Response<Pieces>, Status> {
-        let place = self.place()?;
+    async fn snapshot(&self, _: Request<SnapshotRequest>) -> Result<Response<ChunkStream>, Status> {
+        let permit = self.permit()?;
         self.member.catch_up().await?;
         let members = self.member.members().await?;
-        snapshot::stream(&self.member, members, place).await.map(Response::new)
+        snapshot::stream(&self.member, members, permit).await.map(Response::new)
     }
 
     /// Returns the local status without waiting for a leader.
@@ -166,7 +166,7 @@ impl Maintenance for MaintenanceService {
             quorate_version: env!("CARGO_PKG_VERSION").to_owned(),
         });
         // Clients use this index to start a session.
-        session::name_index(response.metadata_mut(), node.applied);
+        session::set_index(response.metadata_mut(), node.applied);
         Ok(response)
     }
 }

@@ -16,8 +16,8 @@ use tokio::time::timeout;
 use tonic::Status;
 use tonic::metadata::MetadataMap;
 
-use crate::arrivals::Arrivals;
-use crate::machine::{Attributes, Encode, Machine, Reply};
+use crate::waiters::Waiters;
+use crate::machine::{Attributes, Encode, ServerState, Reply};
 use crate::metrics::calls::Calls;
 use crate::reads::LongReads;
 use crate::{session, status};
@@ -25,13 +25,13 @@ use crate::{session, status};
 /// The local member, shared by all request handlers.
 #[derive(Debug)]
 pub(crate) struct Member {
-    pub(crate) node: Node<Sessions<Machine>>,
+    pub(crate) node: Node<Sessions<ServerState>>,
     pub(crate) reader: Reader,
-    /// The channel that announces new revisions; see [`Machine::revisions`].
+    /// The channel that announces new revisions; see [`ServerState::revisions`].
     pub(crate) revisions: watch::Sender<i64>,
     pub(crate) topics: quorate_queue::Reader,
     /// The requests that are blocked on empty topics.
-    pub(crate) arrivals: Arc<Arrivals>,
+    pub(crate) waiters: Arc<Waiters>,
     /// The cluster's id.
     pub(crate) cluster: u64,
     pub(crate) id: u64,
@@ -39,7 +39,7 @@ pub(crate) struct Member {
     pub(crate) attributes: Attributes,
     /// The names of all members.
     pub(crate) names: Names,
-    pub(crate) patience: Duration,
+    pub(crate) request_timeout: Duration,
     /// The maximum size of a request.
     pub(crate) request_bytes_max: usize,
     pub(crate) limits: quorate_store::check::Limits,
@@ -52,7 +52,7 @@ pub(crate) struct Member {
 
 /// An error from a proposal or a read, shared by the gRPC and HTTP APIs.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Undecided {
+pub(crate) enum RequestError {
     /// The request is too large, and was not proposed.
     TooLarge,
     /// The request timed out, but may still be applied.
@@ -63,13 +63,13 @@ pub(crate) enum Undecided {
     Session(SessionError),
 }
 
-impl From<Undecided> for Status {
-    fn from(undecided: Undecided) -> Self {
-        match undecided {
-            Undecided::TooLarge => status::too_large(),
-            Undecided::TimedOut => status::timed_out(),
-            Undecided::Node(error) => status::of_node(error),
-            Undecided::Session(error) => session::status(error),
+impl From<RequestError> for Status {
+    fn from(error: RequestError) -> Self {
+        match error {
+            RequestError::TooLarge => status::too_large(),
+            RequestError::TimedOut => status::timed_out(),
+            RequestError::Node(error) => status::of_node(error),
+            RequestError::Session(error) => session::status(error),
         }
     }
 }
@@ -108,44 +108,35 @@ impl Member {
         Ok(())
     }
 
-    /// [`Self::decide`], for gRPC.
-    pub(crate) async fn propose(
-        &self,
-        head: Option<&Head>,
-        command: &impl Encode,
-    ) -> Result<Reply, Status> {
-        self.decide(head, command).await.map_err(Status::from)
-    }
-
     /// Proposes a command like [`Self::propose`], but returns session errors separately.
-    pub(crate) async fn propose_once(
+    pub(crate) async fn try_propose(
         &self,
         head: Option<&Head>,
         command: &impl Encode,
     ) -> Result<Result<Reply, SessionError>, Status> {
-        match self.decide(head, command).await {
+        match self.propose(head, command).await {
             Ok(reply) => Ok(Ok(reply)),
-            Err(Undecided::Session(error)) => Ok(Err(error)),
-            Err(undecided) => Err(undecided.into()),
+            Err(RequestError::Session(error)) => Ok(Err(error)),
+            Err(error) => Err(error.into()),
         }
     }
 
     /// Proposes a command and waits until it is applied. With a session header, the command is
     /// applied at most once across retries.
-    pub(crate) async fn decide(
+    pub(crate) async fn propose(
         &self,
         head: Option<&Head>,
         command: &impl Encode,
-    ) -> Result<Reply, Undecided> {
+    ) -> Result<Reply, RequestError> {
         // The limit excludes the tag byte, which the server adds.
         if command.encoded_len() - 1 > self.request_bytes_max {
-            return Err(Undecided::TooLarge);
+            return Err(RequestError::TooLarge);
         }
         let proposed = self.node.propose(session::command(head, command));
-        match timeout(self.patience, proposed).await {
-            Ok(Ok(reply)) => reply.map_err(Undecided::Session),
-            Ok(Err(error)) => Err(Undecided::Node(error)),
-            Err(_) => Err(Undecided::TimedOut),
+        match timeout(self.request_timeout, proposed).await {
+            Ok(Ok(reply)) => reply.map_err(RequestError::Session),
+            Ok(Err(error)) => Err(RequestError::Node(error)),
+            Err(_) => Err(RequestError::TimedOut),
         }
     }
 
@@ -159,27 +150,22 @@ impl Member {
         match (staleness, is_serializable) {
             (Some(staleness), _) => self.linearize_within(staleness).await,
             (None, true) => self.catch_up().await,
-            (None, false) => self.linearize().await,
+            (None, false) => Ok(self.linearize().await?),
         }
     }
 
     async fn linearize_within(&self, staleness: Duration) -> Result<(), Status> {
-        match timeout(self.patience, self.node.linearize_within(staleness)).await {
+        match timeout(self.request_timeout, self.node.linearize_within(staleness)).await {
             Ok(confirmed) => confirmed.map_err(status::of_node),
             Err(_) => Err(status::timed_out()),
         }
     }
 
     /// Waits until a read of the local state is linearizable.
-    pub(crate) async fn linearize(&self) -> Result<(), Status> {
-        self.confirm().await.map_err(Status::from)
-    }
-
-    /// Waits until a read of the local state is linearizable.
-    pub(crate) async fn confirm(&self) -> Result<(), Undecided> {
-        match timeout(self.patience, self.node.linearize()).await {
-            Ok(confirmed) => confirmed.map_err(Undecided::Node),
-            Err(_) => Err(Undecided::TimedOut),
+    pub(crate) async fn linearize(&self) -> Result<(), RequestError> {
+        match timeout(self.request_timeout, self.node.linearize()).await {
+            Ok(confirmed) => confirmed.map_err(RequestError::Node),
+            Err(_) => Err(RequestError::TimedOut),
         }
     }
 
@@ -192,7 +178,7 @@ impl Member {
         if self.caught_up.get().is_some() {
             return Ok(());
         }
-        match timeout(self.patience, self.caught_up.wait()).await {
+        match timeout(self.request_timeout, self.caught_up.wait()).await {
             Ok(()) => Ok(()),
             Err(_) => Err(status::timed_out()),
         }

@@ -30,7 +30,7 @@ use quorate_replica::sessions::{Head, SessionError};
 use tokio::time::{Instant, timeout_at};
 use tonic::{Request, Response, Status};
 
-use crate::arrivals::Ticket;
+use crate::waiters::Waiter;
 use crate::machine;
 use crate::member::Member;
 use crate::{session, status};
@@ -60,7 +60,7 @@ impl Queue {
         let Reply::CreateTopic(reply) = self.propose(head, &command).await? else {
             return Err(status::mismatch());
         };
-        reply.map_err(|error| decided(head, error))
+        reply.map_err(|error| final_error(head, error))
     }
 
     /// Removes a topic with its messages.
@@ -74,7 +74,7 @@ impl Queue {
         let Reply::DeleteTopic(reply) = self.propose(head, &command).await? else {
             return Err(status::mismatch());
         };
-        reply.map_err(|error| decided(head, error))
+        reply.map_err(|error| final_error(head, error))
     }
 
     /// Appends messages to a topic.
@@ -87,7 +87,7 @@ impl Queue {
         let Reply::Append(reply) = self.propose(head, &Command::Append(request)).await? else {
             return Err(status::mismatch());
         };
-        reply.map_err(|error| decided(head, error))
+        reply.map_err(|error| final_error(head, error))
     }
 
     /// Removes and returns the oldest messages of a topic, without waiting.
@@ -97,7 +97,7 @@ impl Queue {
         request: TakeRequest,
     ) -> Result<TakeResponse, Status> {
         check::name(&request.topic).map_err(status::of_queue)?;
-        self.ask(head, &Command::Take(request)).await?.map_err(session::status)
+        self.propose_take(head, &Command::Take(request)).await?.map_err(session::status)
     }
 
     /// Removes and returns the oldest messages. If the topic is empty, waits for up to `wait`.
@@ -111,25 +111,25 @@ impl Queue {
         let deadline = Instant::now() + wait.min(WAIT_MAX);
         let waiting = Command::TakeWait(request.clone());
         // The woken waiter is kept until the next take completes.
-        let mut woken_by: Option<Ticket> = None;
+        let mut woken_by: Option<Waiter> = None;
         loop {
-            let ticket = self.member.arrivals.ticket(&request.topic);
-            let mut ticket = ticket.ok_or_else(status::too_many_requests)?;
-            let found = match self.ask(head, &waiting).await? {
+            let waiter = self.member.waiters.register(&request.topic);
+            let mut waiter = waiter.ok_or_else(status::too_many_requests)?;
+            let found = match self.propose_take(head, &waiting).await? {
                 Ok(found) => found,
                 // An earlier attempt closed the request; fetch its saved reply.
                 Err(SessionError::Reused { .. }) => return self.take(head, request).await,
                 Err(error) => return Err(session::status(error)),
             };
-            if let Some(ticket) = woken_by.take() {
-                ticket.spend();
+            if let Some(waiter) = woken_by.take() {
+                waiter.finish();
             }
             if !found.messages.is_empty() {
                 return Ok(found);
             }
             tokio::select! {
-                woken = timeout_at(deadline, ticket.woken()) => match woken {
-                    Ok(()) => woken_by = Some(ticket),
+                woken = timeout_at(deadline, waiter.woken()) => match woken {
+                    Ok(()) => woken_by = Some(waiter),
                     Err(_) => return self.close(head, request).await,
                 },
                 _ = self.member.node.stopped() => return Err(status::stopped()),
@@ -147,22 +147,22 @@ impl Queue {
             // Without a session, the request has no other attempts.
             return Ok(TakeResponse::default());
         }
-        match self.ask(head, &Command::Take(request.clone())).await? {
+        match self.propose_take(head, &Command::Take(request.clone())).await? {
             // Another attempt consumed messages first; fetch its saved reply.
             Err(SessionError::Reused { .. }) => {
-                self.ask(head, &Command::TakeWait(request)).await?.map_err(session::status)
+                self.propose_take(head, &Command::TakeWait(request)).await?.map_err(session::status)
             }
             closed => closed.map_err(session::status),
         }
     }
 
     /// Proposes a take, and returns session errors separately.
-    async fn ask(
+    async fn propose_take(
         &self,
         head: Option<&Head>,
         take: &Command,
     ) -> Result<Result<TakeResponse, SessionError>, Status> {
-        let reply = match self.member.propose_once(head, take).await? {
+        let reply = match self.member.try_propose(head, take).await? {
             Ok(machine::Reply::Queue(reply)) => reply,
             Ok(machine::Reply::Store(_) | machine::Reply::Published) => {
                 return Err(status::mismatch());
@@ -171,7 +171,7 @@ impl Queue {
         };
         match reply {
             Reply::Take(found) | Reply::TakeWait(found) => {
-                found.map(Ok).map_err(|error| decided(head, error))
+                found.map(Ok).map_err(|error| final_error(head, error))
             }
             Reply::Malformed(_)
             | Reply::CreateTopic(_)
@@ -214,8 +214,8 @@ impl Queue {
 }
 
 /// Converts an error from applying a command, and marks it as final.
-fn decided(head: Option<&Head>, error: quorate_queue::Error) -> Status {
-    session::decided(head, status::of_queue(error))
+fn final_error(head: Option<&Head>, error: quorate_queue::Error) -> Status {
+    session::mark_final(head, status::of_queue(error))
 }
 
 #[tonic::async_trait]

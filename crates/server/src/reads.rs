@@ -15,7 +15,7 @@ use tokio::sync::Semaphore;
 use tokio::task::spawn_blocking;
 use tokio::time::timeout;
 
-use crate::member::{Member, Undecided};
+use crate::member::{Member, RequestError};
 
 /// The maximum number of concurrent long reads. Each one needs a CPU, and memory for its response.
 const LONG_READS_MAX: usize = 4;
@@ -34,11 +34,11 @@ impl LongReads {
     /// Runs a read on a blocking thread, after waiting at most `request_timeout` for a permit.
     async fn run<T: Send + 'static>(
         &self,
-        patience: Duration,
+        request_timeout: Duration,
         read: impl FnOnce() -> T + Send + 'static,
-    ) -> Result<T, Undecided> {
-        let permit = timeout(patience, self.permits.clone().acquire_owned()).await;
-        let permit = permit.map_err(|_| Undecided::Node(NodeError::Refused(Refused::Overloaded)));
+    ) -> Result<T, RequestError> {
+        let permit = timeout(request_timeout, self.permits.clone().acquire_owned()).await;
+        let permit = permit.map_err(|_| RequestError::Node(NodeError::Refused(Refused::Overloaded)));
         let permit = permit?.expect("the semaphore is never closed");
         let reading = spawn_blocking(move || {
             let answer = read();
@@ -46,7 +46,7 @@ impl LongReads {
             answer
         });
         // A panic aborts the process, so joining fails only if the runtime shuts down.
-        reading.await.map_err(|_| Undecided::Node(NodeError::Stopped))
+        reading.await.map_err(|_| RequestError::Node(NodeError::Stopped))
     }
 }
 
@@ -56,7 +56,7 @@ impl Member {
         &self,
         reader: &Reader,
         request: RangeRequest,
-    ) -> Result<Result<RangeResponse, Error>, Undecided> {
+    ) -> Result<Result<RangeResponse, Error>, RequestError> {
         if reader.is_short(&request) {
             return Ok(reader.range(&request));
         }
@@ -68,7 +68,7 @@ impl Member {
     pub(crate) async fn read_txn(
         &self,
         request: TxnRequest,
-    ) -> Result<Result<TxnResponse, Error>, Undecided> {
+    ) -> Result<Result<TxnResponse, Error>, RequestError> {
         if self.reader.is_short_txn(&request) {
             return Ok(self.reader.txn(&request));
         }
@@ -80,8 +80,8 @@ impl Member {
     pub(crate) async fn run_long<T: Send + 'static>(
         &self,
         read: impl FnOnce() -> T + Send + 'static,
-    ) -> Result<T, Undecided> {
-        self.long_reads.run(self.patience, read).await
+    ) -> Result<T, RequestError> {
+        self.long_reads.run(self.request_timeout, read).await
     }
 }
 
@@ -104,8 +104,8 @@ mod tests {
         let others =
             reads.permits.clone().acquire_many_owned(u32::try_from(LONG_READS_MAX).unwrap());
         let others = others.await.unwrap();
-        let refused = Undecided::Node(NodeError::Refused(Refused::Overloaded));
-        assert_eq!(reads.run(Duration::ZERO, || 1).await, Err(refused));
+        let rejected = RequestError::Node(NodeError::Refused(Refused::Overloaded));
+        assert_eq!(reads.run(Duration::ZERO, || 1).await, Err(rejected));
         let (answer, ()) = tokio::join!(reads.run(Duration::MAX, || 1), async { drop(others) });
         assert_eq!(answer, Ok(1));
     }

@@ -23,7 +23,7 @@ use crate::status;
 
 /// The limits for clients that send slowly.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Patience {
+pub(crate) struct ReceiveLimits {
     /// The longest time without a byte.
     pub(crate) silence_max: Duration,
     /// The time in which a body of any size may arrive at any rate.
@@ -32,9 +32,9 @@ pub(crate) struct Patience {
     pub(crate) rate_min: u32,
 }
 
-impl Patience {
+impl ReceiveLimits {
     /// The limits of a server.
-    pub(crate) const USUAL: Self = Self {
+    pub(crate) const DEFAULT: Self = Self {
         silence_max: Duration::from_secs(5),
         time_min: Duration::from_secs(30),
         rate_min: 1024,
@@ -46,7 +46,7 @@ impl Patience {
 pub(crate) struct RequestBody<B> {
     body: B,
     charge: Arc<Charge>,
-    patience: Patience,
+    limits: ReceiveLimits,
     received: usize,
     /// Set since the body was first waited for.
     wait: Option<Wait>,
@@ -63,13 +63,13 @@ struct Wait {
 }
 
 impl<B> RequestBody<B> {
-    pub(crate) fn new(body: B, charge: Arc<Charge>, patience: Patience) -> Self {
-        Self { body, charge, patience, received: 0, wait: None }
+    pub(crate) fn new(body: B, charge: Arc<Charge>, limits: ReceiveLimits) -> Self {
+        Self { body, charge, limits, received: 0, wait: None }
     }
 
     /// Waits for more of the body, but not for too long.
     fn poll_patience(&mut self, context: &mut Context<'_>) -> Poll<Status> {
-        let Patience { silence_max, time_min, rate_min } = self.patience;
+        let ReceiveLimits { silence_max, time_min, rate_min } = self.limits;
         let wait = self.wait.get_or_insert_with(|| Wait {
             begun: Instant::now(),
             was_heard: true,
@@ -101,7 +101,7 @@ where
     ) -> Poll<Option<Result<Frame<Bytes>, Self::Error>>> {
         let this = self.get_mut();
         // Tonic answers with the status that it finds in an error.
-        if this.charge.has_ended() {
+        if this.charge.is_evicted() {
             return Poll::Ready(Some(Err(status::too_many_requests().into())));
         }
         let Poll::Ready(frame) = Pin::new(&mut this.body).poll_frame(context) else {
@@ -144,7 +144,7 @@ mod tests {
     use crate::budget::Budget;
 
     const LONG: Duration = Duration::from_secs(60);
-    const PATIENT: Patience = Patience { silence_max: LONG, time_min: LONG, rate_min: 1024 };
+    const LENIENT: ReceiveLimits = ReceiveLimits { silence_max: LONG, time_min: LONG, rate_min: 1024 };
 
     /// A body that pauses before each frame, and stalls after the last one.
     struct Parts {
@@ -177,11 +177,11 @@ mod tests {
         budget: &Arc<Budget>,
         parts: &[&'static [u8]],
         pause: Duration,
-        patience: Patience,
+        limits: ReceiveLimits,
     ) -> RequestBody<Parts> {
         let timer = Box::pin(sleep_until(Instant::now() + pause));
         let parts = Parts { parts: parts.iter().copied().collect(), pause, timer };
-        RequestBody::new(parts, Charge::new(budget), patience)
+        RequestBody::new(parts, Charge::new(budget), limits)
     }
 
     /// Returns the next data frame, or the code of the error.
@@ -200,9 +200,9 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn the_oldest_incomplete_request_makes_room_for_a_new_one() {
+    async fn a_new_request_evicts_the_oldest_incomplete_one() {
         let budget = Budget::new(10);
-        let begin = |parts| request(&budget, parts, Duration::ZERO, PATIENT);
+        let begin = |parts| request(&budget, parts, Duration::ZERO, LENIENT);
         let (mut first, mut second) = (begin(&[b"123"]), begin(&[b"1234"]));
         for body in [&mut first, &mut second] {
             assert!(next(body).await.is_ok());
@@ -224,8 +224,8 @@ mod tests {
     #[tokio::test]
     async fn a_silent_client_is_not_waited_for() {
         let budget = Budget::new(10);
-        let impatient = Patience { silence_max: Duration::from_millis(1), ..PATIENT };
-        let mut silent = request(&budget, &[b"1"], Duration::ZERO, impatient);
+        let strict = ReceiveLimits { silence_max: Duration::from_millis(1), ..LENIENT };
+        let mut silent = request(&budget, &[b"1"], Duration::ZERO, strict);
         assert!(next(&mut silent).await.is_ok());
         assert_eq!(next(&mut silent).await, Err(Code::DeadlineExceeded));
     }
@@ -236,8 +236,8 @@ mod tests {
         let pause = Duration::from_millis(5);
         let parts: [&[u8]; 20] = [b"1234567890"; 20];
         let slow = |rate_min| {
-            let patience = Patience { time_min: 4 * pause, rate_min, ..PATIENT };
-            request(&budget, &parts, pause, patience)
+            let limits = ReceiveLimits { time_min: 4 * pause, rate_min, ..LENIENT };
+            request(&budget, &parts, pause, limits)
         };
         // Each frame extends the deadline by 10 s.
         let mut honest = slow(1);

@@ -23,11 +23,11 @@ use tonic_health::ServingStatus;
 use tonic_health::pb::health_server::HealthServer;
 use tonic_health::server::HealthService;
 
-use crate::arrivals::Arrivals;
-use crate::faces::Faces;
-use crate::identity::{Cluster, Seat};
+use crate::waiters::Waiters;
+use crate::router::Router;
+use crate::identity::{Cluster, InitialMember};
 use crate::listen;
-use crate::machine::{Attributes, Machine, publish};
+use crate::machine::{Attributes, ServerState, publish};
 use crate::member::Member;
 use crate::metrics::calls::Calls;
 use crate::reads::LongReads;
@@ -98,7 +98,7 @@ pub enum ServerError {
         "'{name}' is not in the initial cluster ({known}); add it there, or set the name to one of \
          these"
     )]
-    Nameless {
+    UnknownName {
         /// The name.
         name: String,
         /// The names in the initial cluster.
@@ -115,7 +115,7 @@ pub struct Server {
     member: Arc<Member>,
     tasks: JoinSet<()>,
     /// The timeout for each step of [`Self::prepare_stop`].
-    hand_over_max: Duration,
+    stop_step_timeout: Duration,
 }
 
 impl Server {
@@ -124,17 +124,17 @@ impl Server {
     /// # Errors
     /// Fails if the settings are inconsistent, or the data directory cannot be used.
     pub async fn start(config: ServerConfig) -> Result<Self, ServerError> {
-        let Place { cluster, member: id, founds, joined } = Place::find(&config).await?;
-        let seats = config.cluster.seats.iter();
-        let others = seats.filter(|other| other.name != config.name && other.id != id.value());
+        let Identity { cluster, member: id, founds, joined } = Identity::find(&config).await?;
+        let members = config.cluster.members.iter();
+        let others = members.filter(|other| other.name != config.name && other.id != id.value());
         let peers = others
             .map(|other| Peer { id: NodeId::new(other.id), urls: other.peer_urls.clone() })
             .collect();
         let store = Store::new();
         let reader = store.reader().with_answer_bytes_max(config.range_bytes_max);
         let attributes = Attributes::default();
-        let arrivals = Arc::new(Arrivals::default());
-        let topics = Topics::new().watched_by(arrivals.clone());
+        let waiters = Arc::new(Waiters::default());
+        let topics = Topics::new().watched_by(waiters.clone());
         let topics_reader = topics.reader();
         let names = names(&attributes, &config.cluster);
         let node = NodeConfig {
@@ -152,7 +152,7 @@ impl Server {
             lease: config.lease,
             names: names.clone(),
         };
-        let machine = Machine::new(store, topics, attributes.clone());
+        let machine = ServerState::new(store, topics, attributes.clone());
         let revisions = machine.revisions();
         let node = Node::start(node, Sessions::new(machine)).await?;
         let (cluster, id) = (node.cluster(), id.value());
@@ -161,13 +161,13 @@ impl Server {
             reader,
             revisions,
             topics: topics_reader,
-            arrivals,
+            waiters,
             cluster,
             id,
             name: config.name.clone(),
             attributes,
             names,
-            patience: config.client_timeout,
+            request_timeout: config.client_timeout,
             request_bytes_max: config.request_bytes_max,
             limits: Limits { txn_ops_max: config.txn_ops_max },
             long_reads: LongReads::new(),
@@ -185,7 +185,7 @@ impl Server {
             client_ur_ls: config.advertise_client_urls,
             ..MemberRecord::default()
         };
-        tasks.spawn(introduce(member.clone(), record));
+        tasks.spawn(publish_attributes(member.clone(), record));
         // The gRPC health service reports `Serving` until the node stops, even without a leader.
         let (reporter, _) = tonic_health::server::health_reporter();
         reporter.set_service_status("", ServingStatus::Serving).await;
@@ -196,12 +196,12 @@ impl Server {
             node.stopped().await;
             reporter.set_service_status("", ServingStatus::NotServing).await;
         });
-        let faces = Faces::new(&member, health, config.range_bytes_max, access);
+        let router = Router::new(&member, health, config.range_bytes_max, access);
         for listener in config.client_listeners {
             listener.set_nonblocking(true)?;
-            tasks.spawn(listen::serve(TcpListener::from_std(listener)?, faces.clone()));
+            tasks.spawn(listen::serve(TcpListener::from_std(listener)?, router.clone()));
         }
-        Ok(Self { member, tasks, hand_over_max: config.timing.election_timeout_max })
+        Ok(Self { member, tasks, stop_step_timeout: config.timing.election_timeout_max })
     }
 
     /// Waits until the member has a leader and has applied all previously committed entries.
@@ -242,10 +242,10 @@ impl Server {
     /// Transfers leadership if possible, then waits for pending proposals. Both steps have a
     /// timeout. Call this before [`Self::stop`], so that the other members need not wait for an
     /// election timeout.
-    pub async fn hand_over(&self) {
+    pub async fn prepare_stop(&self) {
         let node = &self.member.node;
         if self.is_leader() {
-            match timeout(self.hand_over_max, node.transfer_leadership(None)).await {
+            match timeout(self.stop_step_timeout, node.transfer_leadership(None)).await {
                 Ok(Ok(to)) => {
                     tracing::info!("transferred the leadership to {}", self.member.names.of(to));
                 }
@@ -255,7 +255,7 @@ impl Server {
                 Err(_) => tracing::warn!("leadership transfer timed out"),
             }
         }
-        if timeout(self.hand_over_max, node.flush()).await.is_err() {
+        if timeout(self.stop_step_timeout, node.flush()).await.is_err() {
             tracing::warn!("stopping with pending requests; their outcome is unknown");
         }
     }
@@ -269,7 +269,7 @@ impl Server {
 }
 
 /// The identity of a starting member.
-struct Place {
+struct Identity {
     /// The id that the cluster was founded with.
     cluster: u64,
     member: NodeId,
@@ -278,28 +278,28 @@ struct Place {
     joined: Option<Joined>,
 }
 
-impl Place {
+impl Identity {
     /// Reads the identity from the data directory. If the directory is empty, derives the identity
     /// from the settings, or requests it from the cluster to join.
     async fn find(config: &ServerConfig) -> Result<Self, ServerError> {
-        let Cluster { id: cluster, seats } = &config.cluster;
-        let seat = config.cluster.seat(&config.name);
+        let Cluster { id: cluster, members } = &config.cluster;
+        let initial = config.cluster.member(&config.name);
         if let Some(Owned { cluster: owned, member }) = Owned::load(&config.data_dir, *cluster)? {
-            let is_of = |seat: &Seat| owned == *cluster && seat.id == member.value();
+            let owns_directory = |initial: &InitialMember| owned == *cluster && initial.id == member.value();
             // If the directory belongs to another listed member, the replica rejects it.
-            let member = match seat {
-                Some(seat) if seats.iter().any(is_of) => NodeId::new(seat.id),
+            let member = match initial {
+                Some(initial) if members.iter().any(owns_directory) => NodeId::new(initial.id),
                 Some(_) | None => member,
             };
-            let founds = seat.is_some_and(is_of);
+            let founds = initial.is_some_and(owns_directory);
             return Ok(Self { cluster: owned, member, founds, joined: None });
         }
-        let seat = seat.ok_or_else(|| nameless(config))?;
+        let initial = initial.ok_or_else(|| unknown_name(config))?;
         if !config.joins {
-            let member = NodeId::new(seat.id);
+            let member = NodeId::new(initial.id);
             return Ok(Self { cluster: *cluster, member, founds: true, joined: None });
         }
-        let urls: Vec<_> = seats.iter().flat_map(|other| other.peer_urls.clone()).collect();
+        let urls: Vec<_> = members.iter().flat_map(|other| other.peer_urls.clone()).collect();
         let joined = Joined::find(&urls, &config.advertise_peer_urls, config.timing).await;
         let joined = joined.map_err(StartError::Join)?;
         let (cluster, member) = (joined.cluster, joined.member);
@@ -310,29 +310,29 @@ impl Place {
 /// Returns the member names for log messages. Published names override those of the initial
 /// cluster.
 fn names(attributes: &Attributes, cluster: &Cluster) -> Names {
-    let (attributes, seats) = (attributes.clone(), cluster.seats.clone());
+    let (attributes, members) = (attributes.clone(), cluster.members.clone());
     Names::new(move |id| {
         let published = attributes.read().unwrap_or_else(PoisonError::into_inner);
         let published = published.get(&id.value()).map(|member| member.name.clone());
-        let is_seat = |seat: &&Seat| seat.id == id.value();
-        published.or_else(|| seats.iter().find(is_seat).map(|seat| seat.name.clone()))
+        let has_id = |initial: &&InitialMember| initial.id == id.value();
+        published.or_else(|| members.iter().find(has_id).map(|initial| initial.name.clone()))
     })
 }
 
-fn nameless(config: &ServerConfig) -> ServerError {
-    let known: Vec<_> = config.cluster.seats.iter().map(|seat| seat.name.as_str()).collect();
-    ServerError::Nameless { name: config.name.clone(), known: known.join(", ") }
+fn unknown_name(config: &ServerConfig) -> ServerError {
+    let known: Vec<_> = config.cluster.members.iter().map(|initial| initial.name.as_str()).collect();
+    ServerError::UnknownName { name: config.name.clone(), known: known.join(", ") }
 }
 
 /// The pause before retrying to publish this member's attributes.
-const INTRODUCTION_PAUSE: Duration = Duration::from_secs(1);
+const PUBLISH_RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The maximum size of a gRPC health request. It must be small, because these requests bypass the
 /// memory budget.
 const HEALTH_REQUEST_MAX: usize = 1024;
 
 /// Waits until the member has caught up, then publishes its name and client URLs if they changed.
-async fn introduce(member: Arc<Member>, record: MemberRecord) {
+async fn publish_attributes(member: Arc<Member>, record: MemberRecord) {
     if member.node.linearize().await.is_err() {
         return;
     }
@@ -349,6 +349,6 @@ async fn introduce(member: Arc<Member>, record: MemberRecord) {
         if error == NodeError::Stopped {
             return;
         }
-        tokio::time::sleep(INTRODUCTION_PAUSE).await;
+        tokio::time::sleep(PUBLISH_RETRY_INTERVAL).await;
     }
 }

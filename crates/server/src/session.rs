@@ -101,13 +101,13 @@ pub(crate) fn status(error: SessionError) -> Status {
     let metadata = status.metadata_mut();
     metadata.insert(OUTCOME, MetadataValue::from_static(outcome(&error)));
     if let SessionError::Expired { at } = error {
-        name_index(metadata, at.value());
+        set_index(metadata, at.value());
     }
     status
 }
 
 /// Marks a state machine error as final: every retry in the session returns the same error.
-pub(crate) fn decided(head: Option<&Head>, mut status: Status) -> Status {
+pub(crate) fn mark_final(head: Option<&Head>, mut status: Status) -> Status {
     if head.is_some() {
         status.metadata_mut().insert(OUTCOME, MetadataValue::from_static("decided"));
     }
@@ -115,7 +115,7 @@ pub(crate) fn decided(head: Option<&Head>, mut status: Status) -> Status {
 }
 
 /// Adds a committed index to the response metadata.
-pub(crate) fn name_index(metadata: &mut MetadataMap, index: u64) {
+pub(crate) fn set_index(metadata: &mut MetadataMap, index: u64) {
     metadata.insert(INDEX, MetadataValue::from(index));
 }
 
@@ -155,7 +155,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_wrong_is_named() {
+    fn header_errors_name_the_problem() {
         let wrong: [(&[_], _); 14] = [
             (&["1-1", "1-1"], "the header is repeated"),
             (&[""], "the client must be"),
@@ -181,7 +181,7 @@ mod tests {
     }
 
     #[test]
-    fn errors_say_what_the_log_decided() {
+    fn session_errors_carry_their_outcome() {
         let expired = status(SessionError::Expired { at: Index::new(7) });
         assert_eq!(expired.code(), Code::FailedPrecondition);
         assert_eq!(expired.metadata().get(OUTCOME).unwrap(), "expired");

@@ -18,15 +18,15 @@ use tokio::sync::{OwnedSemaphorePermit, mpsc};
 use tokio::time::timeout;
 use tonic::Status;
 
-use crate::backup::{self, About};
+use crate::backup::{self, BackupInfo};
 use crate::member::Member;
 use crate::status;
 
 /// The size of a chunk.
-const PIECE_BYTES: usize = 64 * 1024;
+const CHUNK_BYTES: usize = 64 * 1024;
 
 /// The capacity of each of the two channels, in chunks.
-const PIECES_MAX: usize = 2;
+const CHUNKS_MAX: usize = 2;
 
 /// The longest time that a client may stop reading.
 const STALL_MAX: Duration = Duration::from_secs(60);
@@ -38,39 +38,39 @@ const STALL_MAX: Duration = Duration::from_secs(60);
 pub(crate) async fn stream(
     member: &Arc<Member>,
     members: Vec<MemberRecord>,
-    place: OwnedSemaphorePermit,
-) -> Result<Pieces, Status> {
+    permit: OwnedSemaphorePermit,
+) -> Result<ChunkStream, Status> {
     // Read the applied index first, so that the data covers at least that index.
     let node = member.node.status();
     // Read on the driver thread, so that the store and the topics are consistent.
     let content = member.node.stale_read(|sessions| sessions.machine().content()).await;
     let content = content.map_err(status::of_node)?;
-    let about = About {
+    let info = BackupInfo {
         cluster: member.cluster,
         member: member.id,
         members,
         point: EntryId::new(Term::new(node.term), Index::new(node.applied)),
     };
-    let (pieces, written) = mpsc::channel(PIECES_MAX);
-    let (passed, taken) = mpsc::channel(PIECES_MAX);
+    let (chunks, written) = mpsc::channel(CHUNKS_MAX);
+    let (sender, receiver) = mpsc::channel(CHUNKS_MAX);
     let header = member.header(content.store.view().revision());
-    let cutter = Cutter { pieces, bytes: BytesMut::new() };
+    let writer = ChunkWriter { chunks, bytes: BytesMut::new() };
     let left = content.bytes_estimate();
     tokio::task::spawn_blocking(move || {
         // Writing fails only if the receiver is gone, so the error cannot be reported.
-        if let Ok(mut cutter) = backup::write(&content, about, cutter) {
-            cutter.cut(true).ok();
+        if let Ok(mut writer) = backup::write(&content, info, writer) {
+            writer.send_chunk(true).ok();
         }
-        drop(place);
+        drop(permit);
     });
-    tokio::spawn(pass(written, passed));
-    Ok(Pieces { taken, header, left, is_ended: false })
+    tokio::spawn(forward(written, sender));
+    Ok(ChunkStream { receiver, header, left, is_ended: false })
 }
 
 /// Forwards chunks until the backup is complete, or the client stalls or disconnects.
-async fn pass(mut written: mpsc::Receiver<Piece>, passed: mpsc::Sender<Piece>) {
-    while let Some(piece) = written.recv().await {
-        match timeout(STALL_MAX, passed.send(piece)).await {
+async fn forward(mut written: mpsc::Receiver<Chunk>, sender: mpsc::Sender<Chunk>) {
+    while let Some(chunk) = written.recv().await {
+        match timeout(STALL_MAX, sender.send(chunk)).await {
             Ok(Ok(())) => {}
             Ok(Err(_)) => return,
             Err(_) => {
@@ -82,34 +82,34 @@ async fn pass(mut written: mpsc::Receiver<Piece>, passed: mpsc::Sender<Piece>) {
 }
 
 /// A chunk of the backup file.
-struct Piece {
+struct Chunk {
     bytes: Bytes,
     is_last: bool,
 }
 
 /// A writer that splits its input into chunks.
-struct Cutter {
-    pieces: mpsc::Sender<Piece>,
+struct ChunkWriter {
+    chunks: mpsc::Sender<Chunk>,
     bytes: BytesMut,
 }
 
-impl Cutter {
+impl ChunkWriter {
     /// Sends the buffered bytes as one chunk.
-    fn cut(&mut self, is_last: bool) -> io::Result<()> {
-        let piece = Piece { bytes: self.bytes.split().freeze(), is_last };
-        let sent = self.pieces.blocking_send(piece);
+    fn send_chunk(&mut self, is_last: bool) -> io::Result<()> {
+        let chunk = Chunk { bytes: self.bytes.split().freeze(), is_last };
+        let sent = self.chunks.blocking_send(chunk);
         sent.map_err(|_| io::Error::from(io::ErrorKind::BrokenPipe))
     }
 }
 
-impl Write for Cutter {
+impl Write for ChunkWriter {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        if self.bytes.len() == PIECE_BYTES {
-            self.cut(false)?;
+        if self.bytes.len() == CHUNK_BYTES {
+            self.send_chunk(false)?;
         }
-        let room = PIECE_BYTES - self.bytes.len();
-        self.bytes.reserve(room);
-        let count = bytes.len().min(room);
+        let free = CHUNK_BYTES - self.bytes.len();
+        self.bytes.reserve(free);
+        let count = bytes.len().min(free);
         self.bytes.extend_from_slice(&bytes[..count]);
         Ok(count)
     }
@@ -122,24 +122,24 @@ impl Write for Cutter {
 /// The response stream. Only the last response reports zero remaining bytes. If the chunks end
 /// earlier, the stream returns an error.
 #[derive(Debug)]
-pub(crate) struct Pieces {
-    taken: mpsc::Receiver<Piece>,
+pub(crate) struct ChunkStream {
+    receiver: mpsc::Receiver<Chunk>,
     header: ResponseHeader,
     /// The estimated number of remaining bytes.
     left: u64,
     is_ended: bool,
 }
 
-impl Stream for Pieces {
+impl Stream for ChunkStream {
     type Item = Result<SnapshotResponse, Status>;
 
     fn poll_next(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Self::Item>> {
         if self.is_ended {
             return Poll::Ready(None);
         }
-        let Some(Piece { bytes, is_last }) = ready!(self.taken.poll_recv(context)) else {
+        let Some(Chunk { bytes, is_last }) = ready!(self.receiver.poll_recv(context)) else {
             self.is_ended = true;
-            return Poll::Ready(Some(Err(status::given_up())));
+            return Poll::Ready(Some(Err(status::snapshot_aborted())));
         };
         self.is_ended = is_last;
         let length = u64::try_from(bytes.len()).unwrap_or(u64::MAX);

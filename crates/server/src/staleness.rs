@@ -42,7 +42,7 @@ fn parse(text: &str) -> Option<Duration> {
 mod tests {
     use super::*;
 
-    fn asked(value: &'static str) -> Result<Option<Duration>, Status> {
+    fn parse_header(value: &'static str) -> Result<Option<Duration>, Status> {
         let mut metadata = MetadataMap::new();
         metadata.insert(NAME, value.parse().unwrap());
         of(&metadata)
@@ -52,15 +52,15 @@ mod tests {
     fn a_number_and_a_unit_are_an_age() {
         let ms = |count| Some(Duration::from_millis(count));
         for (text, age) in [("250ms", 250), ("0ms", 0), ("2s", 2000), ("1m", 60_000)] {
-            assert_eq!(asked(text).unwrap(), ms(age), "{text}");
+            assert_eq!(parse_header(text).unwrap(), ms(age), "{text}");
         }
         assert_eq!(of(&MetadataMap::new()).unwrap(), None);
     }
 
     #[test]
-    fn whatever_else_is_refused_and_the_form_named() {
+    fn invalid_values_are_rejected_with_an_example() {
         for bad in ["", "250", "ms", "-1s", "1.5s", "2 s", "250MS", "99999999999999999999h"] {
-            let status = asked(bad).unwrap_err();
+            let status = parse_header(bad).unwrap_err();
             assert_eq!(status.code(), tonic::Code::InvalidArgument, "{bad}");
             assert!(status.message().contains("such as 250ms"), "{}", status.message());
         }

@@ -35,7 +35,7 @@ pub(crate) fn stopped() -> Status {
 }
 
 /// Converts a leadership transfer error.
-pub(crate) fn of_hand_over(error: HandOverError) -> Status {
+pub(crate) fn of_transfer(error: HandOverError) -> Status {
     match error {
         HandOverError::Refused(TransferError::NotLeader { .. }) => {
             Status::failed_precondition("etcdserver: not leader")
@@ -95,7 +95,7 @@ pub(crate) fn timed_out() -> Status {
 }
 
 /// Returns the error for a snapshot download whose client stopped reading.
-pub(crate) fn given_up() -> Status {
+pub(crate) fn snapshot_aborted() -> Status {
     Status::aborted("quorate: snapshot download aborted: the client stopped reading")
 }
 

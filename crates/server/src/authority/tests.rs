@@ -18,9 +18,9 @@ use super::*;
 use crate::hpack::encode;
 
 /// A deterministic random number generator.
-struct Chance(u64);
+struct Rng(u64);
 
-impl Chance {
+impl Rng {
     fn below(&mut self, end: usize) -> usize {
         self.0 =
             self.0.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
@@ -36,7 +36,7 @@ type Field = (String, String);
 
 /// An HPACK encoder (RFC 7541) that picks a random representation for each field.
 struct Encoder {
-    chance: Chance,
+    rng: Rng,
     newest_first: VecDeque<Field>,
     bytes_max: usize,
 }
@@ -55,20 +55,20 @@ impl Encoder {
     fn write(&mut self, block: &mut Vec<u8>, name: &str, value: &str) {
         let known = STATIC.iter().copied();
         let added = self.newest_first.iter().enumerate();
-        let added = added.map(|(place, (name, value))| (62 + place, &name[..], &value[..]));
+        let added = added.map(|(position, (name, value))| (62 + position, &name[..], &value[..]));
         let same_name: Vec<_> = known.chain(added).filter(|&(_, known, _)| known == name).collect();
         let same = same_name.iter().find(|&&(_, _, known)| known == value);
         if let Some(&(index, _, _)) = same
-            && self.chance.below(4) > 0
+            && self.rng.below(4) > 0
         {
             number(block, 0x80, 7, index);
             return;
         }
-        let (kind, bits) = *self.chance.one_of(&[(0x40, 6), (0x40, 6), (0x00, 4), (0x10, 4)]);
-        let index = match self.chance.below(3) {
+        let (kind, bits) = *self.rng.one_of(&[(0x40, 6), (0x40, 6), (0x00, 4), (0x10, 4)]);
+        let index = match self.rng.below(3) {
             0 => 0,
             _ if same_name.is_empty() => 0,
-            _ => self.chance.one_of(&same_name).0,
+            _ => self.rng.one_of(&same_name).0,
         };
         number(block, kind, bits, index);
         if index == 0 {
@@ -82,7 +82,7 @@ impl Encoder {
     }
 
     fn text(&mut self, block: &mut Vec<u8>, text: &str) {
-        match encode(text).filter(|_| self.chance.below(2) == 0) {
+        match encode(text).filter(|_| self.rng.below(2) == 0) {
             Some(coded) => {
                 number(block, 0x80, 7, coded.len());
                 block.extend(coded);
@@ -125,22 +125,22 @@ fn number(block: &mut Vec<u8>, kind: u8, bits: u32, number: usize) {
 }
 
 /// Splits a header block into frames at random, with random padding and priority flags.
-fn frames(chance: &mut Chance, stream: u32, block: &[u8]) -> Vec<u8> {
+fn frames(rng: &mut Rng, stream: u32, block: &[u8]) -> Vec<u8> {
     let mut bytes = Vec::new();
     let (mut rest, mut kind) = (block, HEADERS);
     // `h2` accepts at most five frames.
-    for place in 0.. {
-        let is_last = place == 3 || chance.below(3) > 0;
-        let length = if is_last { rest.len() } else { chance.below(rest.len() + 1) };
+    for position in 0.. {
+        let is_last = position == 3 || rng.below(3) > 0;
+        let length = if is_last { rest.len() } else { rng.below(rest.len() + 1) };
         let (part, after) = rest.split_at(length);
         let (mut payload, mut flags) = (part.to_vec(), 0);
         if kind == HEADERS {
             flags |= END_STREAM;
-            if chance.below(4) == 0 {
+            if rng.below(4) == 0 {
                 flags |= PRIORITY;
                 payload = [&[0, 0, 0, 0, 16][..], &payload].concat();
             }
-            if chance.below(4) == 0 {
+            if rng.below(4) == 0 {
                 flags |= PADDED;
                 payload.insert(0, 3);
                 payload.extend([0; 3]);
@@ -200,28 +200,28 @@ async fn all_calls_arrive(seed: u64) {
     let mut seen = serve(server);
     let (mut answers, mut client) = split(client);
     tokio::spawn(async move { tokio::io::copy(&mut answers, &mut tokio::io::sink()).await });
-    let mut chance = Chance(seed);
+    let mut rng = Rng(seed);
     let mut encoder =
-        Encoder { chance: Chance(seed + 1000), newest_first: VecDeque::new(), bytes_max: 4096 };
+        Encoder { rng: Rng(seed + 1000), newest_first: VecDeque::new(), bytes_max: 4096 };
     let mut bytes = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0".to_vec();
     let mut expected = Vec::new();
     for call in 0..60 {
-        let path = format!("/{}", chance.below(5));
-        let authority = (chance.below(5) > 0).then(|| *chance.one_of(&AUTHORITIES));
+        let path = format!("/{}", rng.below(5));
+        let authority = (rng.below(5) > 0).then(|| *rng.one_of(&AUTHORITIES));
         let mut pseudo = vec![(":method", "POST"), (":scheme", "http"), (":path", &path)];
         if let Some(authority) = authority {
-            pseudo.insert(chance.below(pseudo.len() + 1), (":authority", authority));
+            pseudo.insert(rng.below(pseudo.len() + 1), (":authority", authority));
         }
         let mut fields = Vec::new();
         for name in ["user-agent", "a", "b", "c"] {
-            let letters = [3, 30, 300][chance.below(3)];
-            if chance.below(2) == 0 {
-                fields.push((name.to_owned(), format!("{}", chance.below(3)).repeat(letters)));
+            let letters = [3, 30, 300][rng.below(3)];
+            if rng.below(2) == 0 {
+                fields.push((name.to_owned(), format!("{}", rng.below(3)).repeat(letters)));
             }
         }
         let mut block = Vec::new();
-        if chance.below(10) == 0 {
-            let size = *chance.one_of(&[0, 100, 500, 4096]);
+        if rng.below(10) == 0 {
+            let size = *rng.one_of(&[0, 100, 500, 4096]);
             encoder.resize(&mut block, size);
         }
         for (name, value) in pseudo {
@@ -230,12 +230,12 @@ async fn all_calls_arrive(seed: u64) {
         for (name, value) in &fields {
             encoder.write(&mut block, name, value);
         }
-        bytes.extend(frames(&mut chance, 2 * call + 1, &block));
+        bytes.extend(frames(&mut rng, 2 * call + 1, &block));
         // Split the stream at random positions.
-        let length = chance.below(bytes.len() + 1);
+        let length = rng.below(bytes.len() + 1);
         client.write_all(&bytes[..length]).await.unwrap();
         bytes.drain(..length);
-        if chance.below(2) == 0 {
+        if rng.below(2) == 0 {
             client.write_all(&bytes).await.unwrap();
             bytes.clear();
         }

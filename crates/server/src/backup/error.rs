@@ -22,7 +22,7 @@ pub enum BackupError {
     #[error(
         "{path} is not a backup; use a file created by `quorate snapshot save`"
     )]
-    Other {
+    NotABackup {
         /// The file.
         path: PathBuf,
     },
@@ -47,7 +47,7 @@ pub enum BackupError {
     #[error(
         "{path} is truncated: its {bytes} bytes do not end with a backup trailer; use another copy"
     )]
-    Cut {
+    Truncated {
         /// The file.
         path: PathBuf,
         /// The length of the file.

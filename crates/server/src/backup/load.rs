@@ -53,7 +53,7 @@ impl Backup {
         let mut file = File::open(path).map_err(|error| BackupError::read(path, error))?;
         let (bytes, file_bytes) = measure(path, &mut file)?;
         let from =
-            Summed { from: BufReader::with_capacity(BUFFER_BYTES, file), sum: Sha256::new() };
+            Hashing { from: BufReader::with_capacity(BUFFER_BYTES, file), sum: Sha256::new() };
         let source = SnapshotSource::open(from, "the backup", file_bytes);
         let mut source = source.map_err(|error| BackupError::of_snapshot(path, error))?;
         let meta = Meta::decode(source.meta())
@@ -93,11 +93,11 @@ fn measure(path: &Path, file: &mut File) -> Result<(u64, u64), BackupError> {
         let is_etcd = head.get(ETCD_MAGIC_AT..ETCD_MAGIC_AT + ETCD_MAGIC.len());
         return Err(match is_etcd == Some(ETCD_MAGIC) {
             true => BackupError::Etcd { path: path.to_owned() },
-            false => BackupError::Other { path: path.to_owned() },
+            false => BackupError::NotABackup { path: path.to_owned() },
         });
     }
     let trailer = SHA_BYTES + LENGTH_BYTES;
-    let cut = || BackupError::Cut { path: path.to_owned(), bytes };
+    let cut = || BackupError::Truncated { path: path.to_owned(), bytes };
     if bytes < trailer || bytes % SECTOR_BYTES != SHA_BYTES {
         return Err(cut());
     }
@@ -111,14 +111,14 @@ fn measure(path: &Path, file: &mut File) -> Result<(u64, u64), BackupError> {
 }
 
 /// Verifies the trailer that follows the snapshot file.
-fn check_end<R: Read>(path: &Path, from: Summed<R>, file_bytes: u64) -> Result<(), BackupError> {
+fn check_end<R: Read>(path: &Path, from: Hashing<R>, file_bytes: u64) -> Result<(), BackupError> {
     let mut from = from;
     let read = |error| BackupError::read(path, error);
     let mut rest = Vec::new();
     let rest_bytes = padding(file_bytes) + LENGTH_BYTES;
     Read::take(&mut from, rest_bytes).read_to_end(&mut rest).map_err(read)?;
     let mut expected = Vec::new();
-    let Summed { mut from, sum } = from;
+    let Hashing { mut from, sum } = from;
     from.read_to_end(&mut expected).map_err(read)?;
     if sum.finalize().as_slice() != expected {
         let what = "the SHA-256 checksum does not match";
@@ -129,12 +129,12 @@ fn check_end<R: Read>(path: &Path, from: Summed<R>, file_bytes: u64) -> Result<(
 
 /// A reader that hashes the bytes that it returns.
 #[derive(Debug)]
-struct Summed<R> {
+struct Hashing<R> {
     from: R,
     sum: Sha256,
 }
 
-impl<R: Read> Read for Summed<R> {
+impl<R: Read> Read for Hashing<R> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         let count = self.from.read(buffer)?;
         self.sum.update(&buffer[..count]);

@@ -21,7 +21,7 @@ pub use error::BackupError;
 pub use load::Backup;
 pub use member::restore_member;
 pub use restore::{RestoreError, RestoreOptions, restore};
-pub use write::{About, write};
+pub use write::{BackupInfo, write};
 
 pub use crate::content::Content;
 

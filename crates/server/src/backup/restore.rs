@@ -20,7 +20,7 @@ use quorate_store::{AdvanceError, Status};
 
 use super::Backup;
 use crate::identity::Cluster;
-use crate::machine::{Attributes, Machine};
+use crate::machine::{Attributes, ServerState};
 
 /// The subdirectory for incomplete files. A data directory that holds nothing else is still empty.
 const STAGING: &str = ".restoring";
@@ -51,7 +51,7 @@ pub enum RestoreError {
         "'{name}' is not in the initial cluster ({known}); add it there, or set the name to one of \
          these"
     )]
-    Nameless {
+    UnknownName {
         /// The name.
         name: String,
         /// The names in the initial cluster.
@@ -68,7 +68,7 @@ pub enum RestoreError {
     },
     /// The data directory is not empty.
     #[error("{path} is not empty; choose an empty or new directory")]
-    Taken {
+    NotEmpty {
         /// The data directory.
         path: PathBuf,
     },
@@ -96,16 +96,16 @@ pub fn restore(
     bootstrap: impl FnOnce(&RealDisk, Identity, Membership, WriteOut) -> io::Result<()>,
 ) -> Result<Status, RestoreError> {
     let RestoreOptions { name, cluster, data_dir, revision_bump } = options;
-    let seat = cluster.seat(name).ok_or_else(|| {
-        let known: Vec<_> = cluster.seats.iter().map(|seat| seat.name.as_str()).collect();
-        RestoreError::Nameless { name: name.clone(), known: known.join(", ") }
+    let member = cluster.member(name).ok_or_else(|| {
+        let known: Vec<_> = cluster.members.iter().map(|member| member.name.as_str()).collect();
+        RestoreError::UnknownName { name: name.clone(), known: known.join(", ") }
     })?;
     if cluster.id == backup.cluster {
         return Err(RestoreError::SameCluster { id: cluster.id });
     }
     let failed = |error| RestoreError::Write { path: data_dir.clone(), error };
     if !is_free(data_dir).map_err(failed)? {
-        return Err(RestoreError::Taken { path: data_dir.clone() });
+        return Err(RestoreError::NotEmpty { path: data_dir.clone() });
     }
     let mut store = backup.store;
     if *revision_bump != 0 {
@@ -113,11 +113,11 @@ pub fn restore(
     }
     let status = store.status();
     // A member's snapshot includes the session table, which starts empty.
-    let machine = Machine::new(store, backup.topics, Attributes::default());
+    let machine = ServerState::new(store, backup.topics, Attributes::default());
     let body = Sessions::new(machine).snapshot();
     // Members restored elsewhere identify this directory by the member id alone.
-    let identity = Identity { cluster: cluster.id, member: seat.id, directory: 0 };
-    let members = Membership::of_voters(cluster.seats.iter().map(|seat| NodeId::new(seat.id)));
+    let identity = Identity { cluster: cluster.id, member: member.id, directory: 0 };
+    let members = Membership::of_voters(cluster.members.iter().map(|member| NodeId::new(member.id)));
     let is_new = !data_dir.exists();
     let staging = data_dir.join(STAGING);
     let made = make(&staging, data_dir, |disk| bootstrap(disk, identity, members, body));

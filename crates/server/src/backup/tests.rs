@@ -16,10 +16,10 @@ use quorate_replica::{StateMachine, WriteOut};
 use quorate_store::{Command, Store, Wants};
 use tempfile::TempDir;
 
-use super::{About, Backup, BackupError, RestoreError, RestoreOptions, restore, write};
+use super::{BackupInfo, Backup, BackupError, RestoreError, RestoreOptions, restore, write};
 use crate::content::Content;
 use crate::identity::Cluster;
-use crate::machine::{Attributes, Machine};
+use crate::machine::{Attributes, ServerState};
 
 const CLUSTER: u64 = 0xc1;
 
@@ -33,10 +33,10 @@ fn store(puts: usize) -> Store {
     store
 }
 
-fn about() -> About {
+fn info() -> BackupInfo {
     let member = Member { id: 1, name: "n1".into(), ..Member::default() };
     let point = EntryId::new(Term::new(3), Index::new(40));
-    About { cluster: CLUSTER, member: 1, members: vec![member], point }
+    BackupInfo { cluster: CLUSTER, member: 1, members: vec![member], point }
 }
 
 fn bytes(store: &Store) -> Vec<u8> {
@@ -45,7 +45,7 @@ fn bytes(store: &Store) -> Vec<u8> {
 
 fn bytes_with(store: &Store, topics: &Topics) -> Vec<u8> {
     let content = Content { store: store.snapshot(), topics: topics.snapshot() };
-    write(&content, about(), Vec::new()).unwrap()
+    write(&content, info(), Vec::new()).unwrap()
 }
 
 /// Returns two topics, one of which has messages.
@@ -82,7 +82,7 @@ fn load(bytes: &[u8]) -> Result<Backup, BackupError> {
 }
 
 #[test]
-fn a_backup_comes_back_with_all_that_it_says() {
+fn a_backup_round_trips_with_its_metadata() {
     for puts in [0, 1, 5_000] {
         let store = store(puts);
         let bytes = bytes(&store);
@@ -90,7 +90,7 @@ fn a_backup_comes_back_with_all_that_it_says() {
         let backup = load(&bytes).unwrap();
         assert_eq!(backup.store.state_hash(), store.state_hash());
         assert_eq!(backup.store.status(), store.status());
-        let About { cluster, member, members, point } = about();
+        let BackupInfo { cluster, member, members, point } = info();
         assert_eq!((backup.cluster, backup.member, backup.point), (cluster, member, point));
         assert_eq!(backup.members, members);
         assert_eq!(backup.bytes, u64::try_from(bytes.len()).unwrap());
@@ -99,7 +99,7 @@ fn a_backup_comes_back_with_all_that_it_says() {
 }
 
 #[test]
-fn topics_come_back_and_take_no_place_where_there_were_none() {
+fn topics_round_trip_and_are_omitted_if_unused() {
     let (store, topics) = (store(3), topics());
     let (with, without) = (load(&bytes_with(&store, &topics)), load(&bytes(&store)));
     let (with, without) = (with.unwrap(), without.unwrap());
@@ -113,17 +113,17 @@ fn topics_come_back_and_take_no_place_where_there_were_none() {
 
 #[test]
 fn every_damaged_byte_is_noticed() {
-    let sound = bytes_with(&store(3), &topics());
-    for at in 0..sound.len() {
-        let mut bytes = sound.clone();
+    let valid = bytes_with(&store(3), &topics());
+    for at in 0..valid.len() {
+        let mut bytes = valid.clone();
         bytes[at] ^= 0x10;
         let error = load(&bytes).unwrap_err();
         let is_right = match &error {
-            BackupError::Other { .. } => at < 8,
-            BackupError::Cut { .. } => (sound.len() - 40..sound.len() - 32).contains(&at),
+            BackupError::NotABackup { .. } => at < 8,
+            BackupError::Truncated { .. } => (valid.len() - 40..valid.len() - 32).contains(&at),
             // Only the final checksum detects damage in the padding.
             BackupError::Damaged { offset, .. } => {
-                let sum = sound.len() - 32;
+                let sum = valid.len() - 32;
                 [at, sum].iter().any(|at| *offset <= u64::try_from(*at).unwrap())
             }
             BackupError::Read { .. }
@@ -136,27 +136,27 @@ fn every_damaged_byte_is_noticed() {
 }
 
 #[test]
-fn a_file_that_is_cut_off_or_goes_on_is_refused() {
-    let sound = bytes(&store(3));
-    for length in 8..sound.len() {
-        let error = load(&sound[..length]).unwrap_err();
-        assert!(matches!(error, BackupError::Cut { .. }), "{length} bytes: {error}");
+fn a_truncated_or_extended_file_is_rejected() {
+    let valid = bytes(&store(3));
+    for length in 8..valid.len() {
+        let error = load(&valid[..length]).unwrap_err();
+        assert!(matches!(error, BackupError::Truncated { .. }), "{length} bytes: {error}");
     }
     for more in [1, 480, 512, 1024] {
-        let bytes = [&sound[..], &vec![0; more]].concat();
+        let bytes = [&valid[..], &vec![0; more]].concat();
         let error = load(&bytes).unwrap_err();
-        assert!(matches!(error, BackupError::Cut { .. }), "{more} more: {error}");
+        assert!(matches!(error, BackupError::Truncated { .. }), "{more} more: {error}");
     }
     // Remove a whole sector from the middle, so that the file length is still plausible.
     let large = bytes(&store(2_000));
     let holed = [&large[..1024], &large[1024 + 512..]].concat();
-    assert!(matches!(load(&holed).unwrap_err(), BackupError::Cut { .. }));
+    assert!(matches!(load(&holed).unwrap_err(), BackupError::Truncated { .. }));
 }
 
 #[test]
-fn what_is_no_backup_is_told_so() {
+fn other_files_are_rejected() {
     for bytes in [&b""[..], b"quorsn", b"a text\n"] {
-        assert!(matches!(load(bytes).unwrap_err(), BackupError::Other { .. }));
+        assert!(matches!(load(bytes).unwrap_err(), BackupError::NotABackup { .. }));
     }
     let mut etcd = vec![0; 4096];
     etcd[16..20].copy_from_slice(&0xed0c_daed_u32.to_le_bytes());
@@ -169,7 +169,7 @@ fn what_is_no_backup_is_told_so() {
 }
 
 #[test]
-fn a_later_format_is_told_from_damage() {
+fn a_newer_format_is_not_reported_as_damage() {
     let mut bytes = bytes(&store(3));
     bytes[12] = 9;
     let crc = crc32c::crc32c(&bytes[12..128]);
@@ -197,22 +197,22 @@ fn bootstrap(path: PathBuf) -> impl FnOnce(WriteOut) -> io::Result<()> {
 }
 
 #[test]
-fn a_restored_store_goes_on_at_a_later_revision_in_another_cluster() {
+fn a_restore_bumps_the_revision_and_changes_the_cluster_id() {
     let (directory, path) = file(&bytes_with(&store(1_500), &topics()));
     let mut digests = Vec::new();
     for name in ["n1", "n2"] {
         let mut options = options(&directory, "new");
         options.name = name.into();
         options.data_dir = directory.path().join(name);
-        let seat = options.cluster.seat(name).unwrap().id;
+        let member = options.cluster.member(name).unwrap().id;
         let staging = options.data_dir.join(".restoring");
         let status =
             restore(Backup::load(&path).unwrap(), &options, |_, identity, members, body| {
                 assert_eq!(
                     identity,
-                    Identity { cluster: options.cluster.id, member: seat, directory: 0 }
+                    Identity { cluster: options.cluster.id, member: member, directory: 0 }
                 );
-                let ids = options.cluster.seats.iter().map(|seat| NodeId::new(seat.id));
+                let ids = options.cluster.members.iter().map(|member| NodeId::new(member.id));
                 assert_eq!(members, Membership::of_voters(ids));
                 assert!(is_vacant(&options.data_dir), "incomplete files are not visible");
                 bootstrap(staging.join("state"))(body)
@@ -222,7 +222,7 @@ fn a_restored_store_goes_on_at_a_later_revision_in_another_cluster() {
         assert_eq!(status.compacted, status.revision);
         assert!(!staging.exists());
         // A member's state machine must be able to read the restored state.
-        let machine = Machine::new(Store::new(), Topics::new(), Attributes::default());
+        let machine = ServerState::new(Store::new(), Topics::new(), Attributes::default());
         let mut machine = Sessions::new(machine);
         let body = fs::read(options.data_dir.join("state")).unwrap();
         machine.restore(&mut &body[..]).unwrap();
@@ -247,7 +247,7 @@ fn a_directory_that_exists_stays_the_same_one() {
 }
 
 #[test]
-fn the_history_stays_if_that_is_asked_for() {
+fn a_restore_without_a_bump_keeps_the_history() {
     let (directory, path) = file(&bytes(&store(1_500)));
     let options = RestoreOptions { revision_bump: 0, ..options(&directory, "new") };
     let status = restore(Backup::load(&path).unwrap(), &options, |_, _, _, _| Ok(())).unwrap();
@@ -255,29 +255,29 @@ fn the_history_stays_if_that_is_asked_for() {
 }
 
 #[test]
-fn what_cannot_be_restored_changes_nothing() {
+fn a_rejected_restore_changes_nothing() {
     let (directory, path) = file(&bytes(&store(3)));
-    let refused = |options: &RestoreOptions| {
+    let rejected = |options: &RestoreOptions| {
         let before = fs::read_dir(directory.path()).unwrap().count();
         let backup = Backup::load(&path).unwrap();
         let error = restore(backup, options, |_, _, _, _| panic!("not rejected")).unwrap_err();
         assert_eq!(fs::read_dir(directory.path()).unwrap().count(), before);
         error
     };
-    let nameless = RestoreOptions { name: "n3".into(), ..options(&directory, "new") };
-    assert!(matches!(refused(&nameless), RestoreError::Nameless { .. }));
+    let unknown_name = RestoreOptions { name: "n3".into(), ..options(&directory, "new") };
+    assert!(matches!(rejected(&unknown_name), RestoreError::UnknownName { .. }));
     let mut same = options(&directory, "old");
     same.cluster.id = CLUSTER;
-    let error = refused(&same);
+    let error = rejected(&same);
     assert!(error.to_string().contains("a different --initial-cluster-token"), "{error}");
     for revision_bump in [-1, i64::MAX] {
-        let error = refused(&RestoreOptions { revision_bump, ..options(&directory, "new") });
+        let error = rejected(&RestoreOptions { revision_bump, ..options(&directory, "new") });
         assert!(error.to_string().contains("--bump-revision: revision 4 cannot"), "{error}");
     }
     let taken = options(&directory, "new");
     fs::create_dir(&taken.data_dir).unwrap();
     fs::write(taken.data_dir.join("log-1.seg"), "precious").unwrap();
-    assert!(matches!(refused(&taken), RestoreError::Taken { .. }));
+    assert!(matches!(rejected(&taken), RestoreError::NotEmpty { .. }));
     assert_eq!(fs::read(taken.data_dir.join("log-1.seg")).unwrap(), b"precious");
 }
 

@@ -14,7 +14,7 @@ use crate::content::Content;
 
 /// The metadata of a backup.
 #[derive(Clone, Debug)]
-pub struct About {
+pub struct BackupInfo {
     /// The cluster's id.
     pub cluster: u64,
     /// The id of the member that writes the backup.
@@ -29,7 +29,7 @@ pub struct About {
 ///
 /// # Errors
 /// Fails if a write fails. The partial output is not a valid backup.
-pub fn write<W: Write>(content: &Content, about: About, out: W) -> io::Result<W> {
+pub fn write<W: Write>(content: &Content, info: BackupInfo, out: W) -> io::Result<W> {
     let status = content.store.view().status();
     let topics = content.topics.status();
     let meta = Meta {
@@ -37,30 +37,30 @@ pub fn write<W: Write>(content: &Content, about: About, out: W) -> io::Result<W>
         revision: status.revision,
         compacted: status.compacted,
         keys: status.keys,
-        member: about.member,
-        members: about.members,
+        member: info.member,
+        members: info.members,
         topics: topics.topics,
         messages: topics.messages,
     };
-    let out = Summed { out, sum: Sha256::new() };
-    let mut sink = SnapshotSink::create(out, about.cluster, about.point, &meta.encode_to_vec())?;
+    let out = Hashing { out, sum: Sha256::new() };
+    let mut sink = SnapshotSink::create(out, info.cluster, info.point, &meta.encode_to_vec())?;
     content.write_to(&mut sink)?;
     let (mut out, file_bytes) = sink.finish()?;
     io::copy(&mut io::Read::take(io::repeat(0), padding(file_bytes)), &mut out)?;
     out.write_all(&file_bytes.to_le_bytes())?;
-    let Summed { mut out, sum } = out;
+    let Hashing { mut out, sum } = out;
     out.write_all(&sum.finalize())?;
     Ok(out)
 }
 
 /// A writer that hashes the bytes that it writes.
 #[derive(Debug)]
-struct Summed<W> {
+struct Hashing<W> {
     out: W,
     sum: Sha256,
 }
 
-impl<W: Write> Write for Summed<W> {
+impl<W: Write> Write for Hashing<W> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         let count = self.out.write(bytes)?;
         self.sum.update(&bytes[..count]);

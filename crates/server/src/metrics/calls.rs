@@ -45,10 +45,10 @@ const CODES: [(Code, &str); 17] = [
 
 /// Returns the label for a code, spelled as in other implementations of these metrics.
 pub(super) fn code_name(code: Code) -> &'static str {
-    CODES[place(code)].1
+    CODES[code_index(code)].1
 }
 
-fn place(code: Code) -> usize {
+fn code_index(code: Code) -> usize {
     CODES.iter().position(|(known, _)| *known == code).expect("every code is listed")
 }
 
@@ -71,7 +71,7 @@ static BOUNDS: [Duration; 11] = [
 #[derive(Debug)]
 pub(crate) struct Calls {
     /// The counters, by request path.
-    methods: HashMap<String, Arc<Counts>>,
+    methods: HashMap<String, Arc<MethodMetrics>>,
     traffic: Arc<Traffic>,
 }
 
@@ -84,7 +84,7 @@ pub(crate) struct Traffic {
 
 /// The counters of one method.
 #[derive(Debug)]
-pub(crate) struct Counts {
+pub(crate) struct MethodMetrics {
     method: Method,
     started: AtomicU64,
     handled: [AtomicU64; CODES.len()],
@@ -95,7 +95,7 @@ impl Calls {
     pub(crate) fn new() -> Self {
         let for_clients = METHODS.iter().filter(|method| !method.service.starts_with(PEERS));
         let methods = for_clients.map(|&method| {
-            let counts = Counts {
+            let counts = MethodMetrics {
                 method,
                 started: AtomicU64::new(0),
                 handled: [const { AtomicU64::new(0) }; CODES.len()],
@@ -107,10 +107,10 @@ impl Calls {
     }
 
     /// Records the start of a call. Returns `None` if the method is unknown.
-    pub(crate) fn begin(&self, path: &str) -> Option<Call> {
+    pub(crate) fn begin(&self, path: &str) -> Option<CallMetrics> {
         let counts = self.methods.get(path)?.clone();
         counts.started.fetch_add(1, Ordering::Relaxed);
-        Some(Call { counts, begun: Instant::now(), has_ended: false })
+        Some(CallMetrics { counts, begun: Instant::now(), has_ended: false })
     }
 
     pub(crate) fn traffic(&self) -> &Arc<Traffic> {
@@ -118,7 +118,7 @@ impl Calls {
     }
 
     /// Returns the counters, sorted by service and method.
-    pub(super) fn methods(&self) -> impl Iterator<Item = &Counts> {
+    pub(super) fn methods(&self) -> impl Iterator<Item = &MethodMetrics> {
         let mut all: Vec<_> = self.methods.values().map(Arc::as_ref).collect();
         all.sort_unstable_by_key(|counts| (counts.method.service, counts.method.name));
         all.into_iter()
@@ -133,7 +133,7 @@ impl Calls {
     }
 }
 
-impl Counts {
+impl MethodMetrics {
     pub(super) fn labels(&self) -> Labels {
         let Method { service, name, kind } = self.method;
         [("grpc_type", kind), ("grpc_service", service), ("grpc_method", name)]
@@ -159,17 +159,17 @@ impl Counts {
 
 /// An active call. If it is dropped before it ends, it is recorded as cancelled.
 #[derive(Debug)]
-pub(crate) struct Call {
-    counts: Arc<Counts>,
+pub(crate) struct CallMetrics {
+    counts: Arc<MethodMetrics>,
     begun: Instant,
     has_ended: bool,
 }
 
-impl Call {
+impl CallMetrics {
     fn end(&mut self, code: Code) {
         if !self.has_ended {
             self.has_ended = true;
-            self.counts.handled[place(code)].fetch_add(1, Ordering::Relaxed);
+            self.counts.handled[code_index(code)].fetch_add(1, Ordering::Relaxed);
             self.counts.handling.add(self.begun.elapsed());
         }
     }
@@ -182,7 +182,7 @@ impl Call {
     }
 }
 
-impl Drop for Call {
+impl Drop for CallMetrics {
     fn drop(&mut self) {
         self.end(Code::Cancelled);
     }
@@ -223,14 +223,14 @@ impl<B: Body<Data = Bytes> + Unpin> Body for CountedRequest<B> {
 pub(crate) struct CountedAnswer<B> {
     body: B,
     traffic: Arc<Traffic>,
-    call: Option<Call>,
+    call: Option<CallMetrics>,
 }
 
 impl<B> CountedAnswer<B> {
     /// Counts an answer to `call`, which has ended if its head says so.
     pub(crate) fn wrap(
         response: Response<B>,
-        mut call: Option<Call>,
+        mut call: Option<CallMetrics>,
         traffic: Arc<Traffic>,
     ) -> Response<Self> {
         if let Some(call) = &mut call {
@@ -327,9 +327,9 @@ mod tests {
     }
 
     #[test]
-    fn every_code_stands_at_its_number() {
-        for (place, (code, _)) in CODES.iter().enumerate() {
-            assert_eq!(usize::try_from(i32::from(*code)).unwrap(), place);
+    fn codes_are_indexed_by_number() {
+        for (code_index, (code, _)) in CODES.iter().enumerate() {
+            assert_eq!(usize::try_from(i32::from(*code)).unwrap(), code_index);
         }
     }
 
@@ -352,7 +352,7 @@ mod tests {
     }
 
     #[test]
-    fn a_call_that_nobody_waits_for_any_more_was_cancelled() {
+    fn a_dropped_call_is_recorded_as_cancelled() {
         let calls = Calls::new();
         drop(calls.begin(PUT));
         drop(answer(&calls, vec![trailers(Code::Ok)]));
@@ -360,10 +360,10 @@ mod tests {
     }
 
     #[test]
-    fn a_head_can_be_the_whole_answer() {
+    fn a_status_in_the_headers_ends_the_call() {
         let calls = Calls::new();
-        let refused = Status::resource_exhausted("").into_http::<()>();
-        drop(CountedAnswer::wrap(refused, calls.begin(PUT), calls.traffic().clone()));
+        let rejected = Status::resource_exhausted("").into_http::<()>();
+        drop(CountedAnswer::wrap(rejected, calls.begin(PUT), calls.traffic().clone()));
         assert_eq!(handled(&calls), [(Code::Ok, 0), (Code::ResourceExhausted, 1)]);
     }
 

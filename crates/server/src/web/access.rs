@@ -4,7 +4,7 @@
 //! reach. There is no authentication yet, so a member checks these headers:
 //!
 //! - `Origin`. Browsers send it with every cross-origin request that could change data. Other
-//!   clients omit it, so they are unaffected regardless of their `Content-Type`.
+//!   clients omit it, so they are unaffected regardless of their `PairValue-Type`.
 //! - `Host`. An attacker can point a domain at a member after a page has loaded (DNS rebinding).
 //!   The page and the member then share an origin. A member therefore accepts only private and
 //!   configured names.
@@ -21,7 +21,7 @@ use axum::http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode, Uri, he
 use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
 
-use super::failure::Failure;
+use super::failure::ApiError;
 use super::{Web, idempotency, is_probe};
 use crate::session;
 
@@ -65,7 +65,7 @@ const CORS_METHODS: HeaderValue = HeaderValue::from_static("GET, PUT, POST, DELE
 const CORS_REQUEST: HeaderValue = HeaderValue::from_static(
     "content-type, idempotency-key, quorate-request, if-match, if-none-match",
 );
-const CORS_ANSWER: HeaderValue = HeaderValue::from_static("etag, quorate-index, quorate-session");
+const CORS_RESPONSE: HeaderValue = HeaderValue::from_static("etag, quorate-index, quorate-session");
 
 /// Rejects requests that may come from a disallowed page, and adds CORS headers. Also adds a
 /// committed index and `nosniff` to every response.
@@ -90,7 +90,7 @@ pub(super) async fn guard(State(web): State<Web>, request: Request, next: Next) 
     headers.append(header::VARY, HeaderValue::from_static("origin"));
     if let Some(origin) = reader {
         headers.insert(header::ACCESS_CONTROL_ALLOW_ORIGIN, origin);
-        headers.insert(header::ACCESS_CONTROL_EXPOSE_HEADERS, CORS_ANSWER);
+        headers.insert(header::ACCESS_CONTROL_EXPOSE_HEADERS, CORS_RESPONSE);
         if is_preflight {
             headers.insert(header::ACCESS_CONTROL_ALLOW_METHODS, CORS_METHODS);
             headers.insert(header::ACCESS_CONTROL_ALLOW_HEADERS, CORS_REQUEST);
@@ -105,11 +105,11 @@ impl Web {
     fn may_read(&self, origin: &HeaderValue, method: &Method, path: &str) -> bool {
         let is = |known: &str| known.trim_end_matches('/').as_bytes() == origin.as_bytes();
         self.access.origins.iter().any(|listed| listed == "*" || is(listed))
-            || method == Method::GET && FOR_MEMBERS_PAGES.contains(&path) && self.is_members(is)
+            || method == Method::GET && FOR_MEMBERS_PAGES.contains(&path) && self.any_member_url(is)
     }
 
     /// Returns true if any member's client URL satisfies `condition`.
-    fn is_members(&self, condition: impl Fn(&str) -> bool) -> bool {
+    fn any_member_url(&self, condition: impl Fn(&str) -> bool) -> bool {
         let known = self.member.attributes.read().unwrap_or_else(PoisonError::into_inner);
         let mut urls = known.values().flat_map(|member| &member.client_ur_ls);
         urls.any(|url| condition(url))
@@ -119,7 +119,7 @@ impl Web {
     fn is_own(&self, host: &str) -> bool {
         let mut hosts = self.access.hosts.iter();
         hosts.any(|known| known == "*" || known.eq_ignore_ascii_case(host))
-            || self.is_members(|url| host_of_url(url).is_some_and(|known| known == host))
+            || self.any_member_url(|url| host_of_url(url).is_some_and(|known| known == host))
     }
 }
 
@@ -128,7 +128,7 @@ fn check(
     request: &Request,
     is_allowed: bool,
     is_own: impl FnOnce(&str) -> bool,
-) -> Result<(), Failure> {
+) -> Result<(), ApiError> {
     let (uri, headers) = (request.uri(), request.headers());
     if is_probe(uri.path()) {
         return Ok(());
@@ -143,8 +143,8 @@ fn check(
         // Browsers always send `Host`.
         None => !headers.contains_key(header::HOST),
     };
-    let is_beside = request.extensions().get() == Some(&Via::Loopback);
-    if !is_known && (is_beside || is_browser(headers)) {
+    let is_loopback = request.extensions().get() == Some(&Via::Loopback);
+    if !is_known && (is_loopback || is_browser(headers)) {
         return Err(unknown_host(name.as_deref().unwrap_or_default()));
     }
     if is_allowed {
@@ -163,8 +163,8 @@ fn check(
     // This is the only GET request that changes data. A page cannot add a custom header to it
     // without CORS permission.
     let takes = uri.path().starts_with("/message/") && request.method() == Method::GET;
-    if takes && is_browser(headers) && !idempotency::is_numbered(headers) {
-        return Err(Failure::new(
+    if takes && is_browser(headers) && !idempotency::has_request_id(headers) {
+        return Err(ApiError::new(
             StatusCode::FORBIDDEN,
             "this request consumes a message, and a browser may send it without its user's \
              knowledge; use another client, or send an Idempotency-Key",
@@ -173,8 +173,8 @@ fn check(
     Ok(())
 }
 
-fn unknown_host(name: &str) -> Failure {
-    Failure::new(
+fn unknown_host(name: &str) -> ApiError {
+    ApiError::new(
         StatusCode::MISDIRECTED_REQUEST,
         format!(
             "{name:?} is not a known name of this member, so a web page may have sent this request \
@@ -183,9 +183,9 @@ fn unknown_host(name: &str) -> Failure {
     )
 }
 
-fn foreign_page(origin: &HeaderValue) -> Failure {
+fn foreign_page(origin: &HeaderValue) -> ApiError {
     let origin = String::from_utf8_lossy(origin.as_bytes());
-    Failure::new(
+    ApiError::new(
         StatusCode::FORBIDDEN,
         format!(
             "a web page from {origin} sent this request, and may not use this member; to allow it, \
@@ -282,7 +282,7 @@ mod tests {
     }
 
     #[test]
-    fn a_name_that_a_stranger_owns_does_not_lead_a_browser_here() {
+    fn dns_rebinding_is_rejected() {
         let host = ("host", "evil.example:2379");
         let page = ("origin", "http://evil.example:2379");
         for call in ["GET /kv/k", "DELETE /kv?prefix=", "GET /", "GET /status"] {
@@ -300,7 +300,7 @@ mod tests {
     }
 
     #[test]
-    fn another_page_changes_nothing() {
+    fn cross_origin_requests_are_rejected() {
         let host = ("host", "localhost:2379");
         for origin in ["http://evil.example", "null", "http://localhost", "http://localhost:3000"] {
             for call in ["POST /executeCommand", "PUT /kv", "GET /message/t", "GET /kv/k"] {
@@ -322,7 +322,7 @@ mod tests {
 
     /// An image request has no `Origin`, and has `Sec-Fetch-Site` only for loopback addresses.
     #[test]
-    fn the_picture_of_another_page_takes_no_message() {
+    fn a_cross_site_image_cannot_consume_a_message() {
         let picture = [("host", "10.0.0.1:2379"), ("user-agent", "Mozilla/5.0"), BROWSER];
         assert_eq!(status(Via::Network, "GET /message/t", &picture), 403);
         let mut on_purpose = picture.to_vec();

@@ -4,7 +4,7 @@ use axum::http::{HeaderValue, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use serde::Serialize;
 
-use super::counted::CanAskAgain;
+use super::counted::Retryable;
 
 /// Returns a JSON response with a trailing newline, for readability in a terminal.
 pub(super) fn json(status: StatusCode, body: &impl Serialize) -> Response {
@@ -29,12 +29,12 @@ fn of_bytes(status: StatusCode, bytes: Vec<u8>) -> Response {
 
 /// Returns a retryable JSON response to a read.
 pub(super) fn of_read(body: &impl Serialize) -> Response {
-    can_ask_again(json(StatusCode::OK, body))
+    retryable(json(StatusCode::OK, body))
 }
 
-/// Marks a response as [`CanAskAgain`].
-pub(super) fn can_ask_again(mut response: Response) -> Response {
-    response.extensions_mut().insert(CanAskAgain);
+/// Marks a response as [`Retryable`].
+pub(super) fn retryable(mut response: Response) -> Response {
+    response.extensions_mut().insert(Retryable);
     response
 }
 

@@ -13,31 +13,31 @@ use serde::de::DeserializeOwned;
 use tokio::time::{Instant, timeout_at};
 use tonic::{Code, Status};
 
-use super::failure::Failure;
+use super::failure::ApiError;
 
 /// The time limit for discarding the rest of a rejected body.
-const LET_GO_MAX: Duration = Duration::from_secs(5);
+const DISCARD_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Reads the whole body, and fails if it exceeds `bytes_max`.
-pub(super) async fn read(request: Request, bytes_max: usize) -> Result<Bytes, Failure> {
+pub(super) async fn read(request: Request, bytes_max: usize) -> Result<Bytes, ApiError> {
     let mut body = request.into_body();
     let too_large = || {
         let error = format!("the body exceeds the limit of {bytes_max} bytes");
-        Failure::too_large(error).and_goodbye()
+        ApiError::too_large(error).and_close()
     };
     let announced = usize::try_from(body.size_hint().lower()).unwrap_or(usize::MAX);
     if announced > bytes_max {
         if announced - bytes_max <= bytes_max {
-            let_go(&mut body, announced).await;
+            discard(&mut body, announced).await;
         }
         return Err(too_large());
     }
     let mut whole = BytesMut::new();
     while let Some(frame) = body.frame().await {
-        let frame = frame.map_err(cut_off)?;
+        let frame = frame.map_err(read_error)?;
         let Ok(data) = frame.into_data() else { continue };
         if bytes_max - whole.len() < data.len() {
-            let_go(&mut body, bytes_max).await;
+            discard(&mut body, bytes_max).await;
             return Err(too_large());
         }
         whole.extend_from_slice(&data);
@@ -47,8 +47,8 @@ pub(super) async fn read(request: Request, bytes_max: usize) -> Result<Bytes, Fa
 
 /// Discards up to `bytes_max` of an oversized body. If the connection closed while the client was
 /// still sending, the client could miss the response.
-async fn let_go(body: &mut Body, bytes_max: usize) {
-    let end = Instant::now() + LET_GO_MAX;
+async fn discard(body: &mut Body, bytes_max: usize) {
+    let end = Instant::now() + DISCARD_TIMEOUT;
     let mut left = bytes_max;
     while let Ok(Some(Ok(frame))) = timeout_at(end, body.frame()).await {
         let length = frame.data_ref().map_or(0, Bytes::len);
@@ -58,21 +58,21 @@ async fn let_go(body: &mut Body, bytes_max: usize) {
 }
 
 /// Converts an error from reading a body.
-fn cut_off(error: axum::Error) -> Failure {
+fn read_error(error: axum::Error) -> ApiError {
     let error = error.into_inner();
     // `Metered` reports its errors as a gRPC status.
     match error.downcast_ref::<Status>().map(|status| (status.code(), status.message())) {
-        Some((Code::ResourceExhausted, _)) => return Failure::too_many_requests().and_goodbye(),
+        Some((Code::ResourceExhausted, _)) => return ApiError::too_many_requests().and_close(),
         Some((Code::DeadlineExceeded, text)) => {
-            return Failure::new(StatusCode::REQUEST_TIMEOUT, text).and_goodbye();
+            return ApiError::new(StatusCode::REQUEST_TIMEOUT, text).and_close();
         }
         Some(_) | None => {}
     }
-    Failure::bad_request(format!("the body cannot be read: {error}")).and_goodbye()
+    ApiError::bad_request(format!("the body cannot be read: {error}")).and_close()
 }
 
 /// Parses a body that must be a JSON object.
-pub(super) fn json<T: DeserializeOwned>(body: &[u8], example: &str) -> Result<T, Failure> {
+pub(super) fn json<T: DeserializeOwned>(body: &[u8], example: &str) -> Result<T, ApiError> {
     // serde would otherwise accept an array of unnamed fields.
     if body.trim_ascii_start().starts_with(b"[") {
         return Err(bad_json(&"expected an object, got an array", example));
@@ -81,8 +81,8 @@ pub(super) fn json<T: DeserializeOwned>(body: &[u8], example: &str) -> Result<T,
 }
 
 /// Returns the error for an invalid JSON body, with an example of a valid one.
-pub(super) fn bad_json(error: &impl std::fmt::Display, example: &str) -> Failure {
-    Failure::bad_request(format!("invalid JSON: {error}; send {example}"))
+pub(super) fn bad_json(error: &impl std::fmt::Display, example: &str) -> ApiError {
+    ApiError::bad_request(format!("invalid JSON: {error}; send {example}"))
 }
 
 #[cfg(test)]
@@ -101,15 +101,15 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_body_has_a_limit_whether_it_says_its_length_or_not() {
+    async fn the_size_limit_applies_with_or_without_content_length() {
         let of = |bytes| outcome(Body::from("x".repeat(bytes)), 10);
         assert_eq!(of(10).await, Ok("x".repeat(10).into()));
         for bytes in [11, 20, 21, 1000] {
             assert_eq!(of(bytes).await, Err(StatusCode::PAYLOAD_TOO_LARGE));
         }
         for bytes in [11, 1000] {
-            let unsaid = outcome(Body::new(Letters(bytes)), 10).await;
-            assert_eq!(unsaid, Err(StatusCode::PAYLOAD_TOO_LARGE));
+            let chunked = outcome(Body::new(Letters(bytes)), 10).await;
+            assert_eq!(chunked, Err(StatusCode::PAYLOAD_TOO_LARGE));
         }
     }
 
@@ -131,7 +131,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_body_that_was_ended_is_no_mistake_of_its_client() {
+    async fn eviction_and_timeout_are_not_bad_requests() {
         let cases: [(Box<dyn std::error::Error + Send + Sync>, _); 3] = [
             (crate::status::too_many_requests().into(), StatusCode::TOO_MANY_REQUESTS),
             (crate::status::too_slow(7).into(), StatusCode::REQUEST_TIMEOUT),

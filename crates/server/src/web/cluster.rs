@@ -17,13 +17,13 @@ use tokio::sync::Mutex;
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 
-use super::counted::CanAskAgain;
-use super::failure::Failure;
+use super::counted::Retryable;
+use super::failure::ApiError;
 use super::{Web, status};
 use crate::fetch;
 
 /// The timeout for fetching another member's status.
-const PATIENCE: Duration = Duration::from_secs(1);
+const FETCH_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The lifetime of a cached response.
 const AGE_MAX: Duration = Duration::from_millis(100);
@@ -31,14 +31,15 @@ const AGE_MAX: Duration = Duration::from_millis(100);
 /// The last response and its creation time. The lock is held during a refresh, so concurrent
 /// requests share the result.
 #[derive(Debug, Default)]
-pub(super) struct LastAnswer(Mutex<Option<(Instant, Bytes)>>);
+pub(super) struct Cache(Mutex<Option<(Instant, Bytes)>>);
 
 /// The response body.
 #[derive(Serialize)]
 struct Body {
     cluster: String,
     /// The id of the member that collected the statuses.
-    asked: String,
+    #[serde(rename = "asked")]
+    collected_by: String,
     members: Vec<Row>,
 }
 
@@ -56,8 +57,8 @@ struct Row {
 }
 
 /// Handles `GET /cluster`, which needs no leader.
-pub(super) async fn show(State(web): State<Web>) -> Result<Response, Failure> {
-    let mut last = web.last_answer.0.lock().await;
+pub(super) async fn show(State(web): State<Web>) -> Result<Response, ApiError> {
+    let mut last = web.cluster_cache.0.lock().await;
     let bytes = match &*last {
         Some((made_at, bytes)) if made_at.elapsed() < AGE_MAX => bytes.clone(),
         Some(_) | None => {
@@ -73,29 +74,29 @@ pub(super) async fn show(State(web): State<Web>) -> Result<Response, Failure> {
     drop(last);
     let json = HeaderValue::from_static("application/json");
     let mut response = (StatusCode::OK, [(header::CONTENT_TYPE, json)], bytes).into_response();
-    response.extensions_mut().insert(CanAskAgain);
+    response.extensions_mut().insert(Retryable);
     Ok(response)
 }
 
-async fn gather(web: &Web) -> Result<Body, Failure> {
+async fn gather(web: &Web) -> Result<Body, ApiError> {
     let member = &web.member;
     let members = member.members().await.map_err(|status| {
-        Failure::unavailable(format!("cannot read the membership: {}", status.message()))
+        ApiError::unavailable(format!("cannot read the membership: {}", status.message()))
     })?;
-    let mut asked = JoinSet::new();
+    let mut fetches = JoinSet::new();
     for record in members {
         let own = (record.id == member.id).then(|| web.clone());
-        asked.spawn(async move {
+        fetches.spawn(async move {
             let status = match own {
                 Some(web) => own_status(&web).await,
-                None => ask(&record).await,
+                None => fetch_status(&record).await,
             };
             row(record, status)
         });
     }
-    let mut members = asked.join_all().await;
+    let mut members = fetches.join_all().await;
     members.sort_unstable_by(|a, b| (&a.name, &a.id).cmp(&(&b.name, &b.id)));
-    Ok(Body { cluster: hex(member.cluster), asked: hex(member.id), members })
+    Ok(Body { cluster: hex(member.cluster), collected_by: hex(member.id), members })
 }
 
 async fn own_status(web: &Web) -> Result<Box<RawValue>, String> {
@@ -104,11 +105,11 @@ async fn own_status(web: &Web) -> Result<Box<RawValue>, String> {
 }
 
 /// Fetches another member's status, trying each of its client URLs in turn.
-async fn ask(record: &MemberRecord) -> Result<Box<RawValue>, String> {
+async fn fetch_status(record: &MemberRecord) -> Result<Box<RawValue>, String> {
     let mut causes = Vec::new();
     for url in &record.client_ur_ls {
         let url = format!("{}/status", url.trim_end_matches('/'));
-        match fetch(&url, PATIENCE).await {
+        match fetch(&url, FETCH_TIMEOUT).await {
             Ok(body) => match status_of(record.id, &body) {
                 Ok(status) => return Ok(status),
                 Err(cause) => causes.push(format!("{url}: {cause}")),
@@ -126,10 +127,10 @@ async fn ask(record: &MemberRecord) -> Result<Box<RawValue>, String> {
 /// lead to a different member.
 fn status_of(id: u64, body: &[u8]) -> Result<Box<RawValue>, String> {
     #[derive(Deserialize)]
-    struct Whose {
+    struct IdOnly {
         id: String,
     }
-    let Whose { id: found } = serde_json::from_slice(body)
+    let IdOnly { id: found } = serde_json::from_slice(body)
         .map_err(|error| format!("the response is not a member status: {error}"))?;
     if found != hex(id) {
         return Err(format!(
@@ -164,7 +165,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_status_is_that_of_the_member_that_was_meant() {
+    fn a_status_must_belong_to_the_expected_member() {
         let status = br#"{"role":"Leader","id":"1f","term":2.0}"#;
         let kept = status_of(0x1f, status).unwrap();
         assert_eq!(kept.get().as_bytes(), status, "the status is unchanged");
@@ -176,11 +177,11 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn who_cannot_be_asked_says_why() {
+    async fn an_unreachable_member_is_reported_with_the_cause() {
         let mut record = MemberRecord { id: 1, ..MemberRecord::default() };
-        assert!(ask(&record).await.unwrap_err().contains("not published"));
+        assert!(fetch_status(&record).await.unwrap_err().contains("not published"));
         record.client_ur_ls = vec!["http://127.0.0.1:1/".into(), "nonsense".into()];
-        let cause = ask(&record).await.unwrap_err();
+        let cause = fetch_status(&record).await.unwrap_err();
         assert!(cause.contains("127.0.0.1:1: Connection refused"), "{cause}");
         assert!(cause.contains(", \"nonsense/status\" is not a valid URL"), "{cause}");
     }

@@ -10,7 +10,7 @@ use bytes::Bytes;
 use quorate_proto::etcdserverpb::Compare;
 use quorate_proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
 
-use super::failure::Failure;
+use super::failure::ApiError;
 
 /// The precondition of a write.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -25,7 +25,7 @@ pub(super) enum Condition {
 
 impl Condition {
     /// Parses the precondition from the request headers, if present.
-    pub(super) fn of(headers: &HeaderMap) -> Result<Option<Self>, Failure> {
+    pub(super) fn of(headers: &HeaderMap) -> Result<Option<Self>, ApiError> {
         let wanted = only(headers, &header::IF_MATCH)?;
         let unwanted = only(headers, &header::IF_NONE_MATCH)?;
         match (wanted, unwanted) {
@@ -33,9 +33,9 @@ impl Condition {
             (Some("*"), None) => Ok(Some(Self::Present)),
             (Some(value), None) => tag(value).map(|revision| Some(Self::Unchanged(revision))),
             (None, Some("*")) => Ok(Some(Self::Absent)),
-            (None, Some(_)) => Err(Failure::bad_request("If-None-Match: only * is supported")),
+            (None, Some(_)) => Err(ApiError::bad_request("If-None-Match: only * is supported")),
             (Some(_), Some(_)) => {
-                Err(Failure::bad_request("If-Match and If-None-Match: send one of the two"))
+                Err(ApiError::bad_request("If-Match and If-None-Match: send one of the two"))
             }
         }
     }
@@ -63,7 +63,7 @@ impl Condition {
     }
 
     /// Returns the error message for a failed precondition.
-    pub(super) fn broken(self) -> &'static str {
+    pub(super) fn precondition_failed(self) -> &'static str {
         match self {
             Self::Absent => "the key already exists; nothing was changed",
             Self::Present => "the key does not exist; nothing was changed",
@@ -75,31 +75,31 @@ impl Condition {
 }
 
 /// Sets the `ETag` header to `revision`.
-pub(super) fn tagged(mut response: Response, revision: i64) -> Response {
+pub(super) fn with_etag(mut response: Response, revision: i64) -> Response {
     let tag = HeaderValue::try_from(format!("\"{revision}\"")).expect("digits are ASCII");
     response.headers_mut().insert(header::ETAG, tag);
     response
 }
 
 /// Returns the value of a header, and fails if the header is repeated.
-fn only<'h>(headers: &'h HeaderMap, name: &HeaderName) -> Result<Option<&'h str>, Failure> {
+fn only<'h>(headers: &'h HeaderMap, name: &HeaderName) -> Result<Option<&'h str>, ApiError> {
     let mut values = headers.get_all(name).iter();
     let value = match (values.next(), values.next()) {
         (None, _) => return Ok(None),
         (Some(value), None) => value.to_str().ok(),
         (Some(_), Some(_)) => None,
     };
-    let bad = || Failure::bad_request(format!("{name}: send the header once, in ASCII"));
+    let bad = || ApiError::bad_request(format!("{name}: send the header once, in ASCII"));
     value.map(|value| Some(value.trim())).ok_or_else(bad)
 }
 
 /// Parses the revision in an ETag.
-fn tag(value: &str) -> Result<i64, Failure> {
+fn tag(value: &str) -> Result<i64, ApiError> {
     let digits = value.strip_prefix('"').and_then(|rest| rest.strip_suffix('"'));
     let digits = digits.filter(|digits| digits.bytes().all(|digit| digit.is_ascii_digit()));
     let revision = digits.and_then(|digits| digits.parse().ok()).filter(|revision| *revision > 0);
-    let mend = "If-Match: use one quoted revision, as in the ETag header, or *";
-    revision.ok_or_else(|| Failure::bad_request(mend))
+    let hint = "If-Match: use one quoted revision, as in the ETag header, or *";
+    revision.ok_or_else(|| ApiError::bad_request(hint))
 }
 
 #[cfg(test)]
@@ -126,7 +126,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_not_understood_is_not_overlooked() {
+    fn unsupported_conditions_are_rejected() {
         let wrong: [&[(&str, &str)]; 12] = [
             &[("if-match", "")],
             &[("if-match", "7")],

@@ -8,13 +8,13 @@ use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
 use hyper::body::{Body, Frame, SizeHint};
 
-use super::failure::Failure;
+use super::failure::ApiError;
 use crate::budget::Charge;
 
 /// A marker for a response that may be rejected if it exceeds the memory budget. Its request
 /// changed nothing, so the client can retry. Responses to writes and takes are always delivered.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct CanAskAgain;
+pub(super) struct Retryable;
 
 /// Adds the size of a response to the charge of its request.
 pub(crate) fn counted(response: Response, charge: Arc<Charge>) -> Response<Counted> {
@@ -22,11 +22,11 @@ pub(crate) fn counted(response: Response, charge: Arc<Charge>) -> Response<Count
         let exact = response.body().size_hint().exact();
         exact.and_then(|length| usize::try_from(length).ok()).unwrap_or(0)
     };
-    let can_ask_again = response.extensions().get::<CanAskAgain>().is_some();
-    let response = if can_ask_again && !charge.try_add(length(&response)) {
-        Failure::too_many_requests().into_response()
+    let is_retryable = response.extensions().get::<Retryable>().is_some();
+    let response = if is_retryable && !charge.try_add(length(&response)) {
+        ApiError::too_many_requests().into_response()
     } else {
-        if !can_ask_again {
+        if !is_retryable {
             charge.add(length(&response));
         }
         response
@@ -68,16 +68,16 @@ mod tests {
     use super::*;
     use crate::budget::Budget;
 
-    fn answer(bytes: usize, can_ask_again: bool) -> Response {
+    fn answer(bytes: usize, is_retryable: bool) -> Response {
         let mut response = "x".repeat(bytes).into_response();
-        if can_ask_again {
-            response.extensions_mut().insert(CanAskAgain);
+        if is_retryable {
+            response.extensions_mut().insert(Retryable);
         }
         response
     }
 
     #[test]
-    fn what_can_be_asked_for_again_is_refused_where_there_is_no_room() {
+    fn a_retryable_response_over_budget_is_rejected() {
         let budget = Budget::new(10);
         let read = |bytes| counted(answer(bytes, true), Charge::new(&budget));
         let first = read(8);
@@ -89,13 +89,13 @@ mod tests {
 
     /// Rejecting the response would lose the message.
     #[test]
-    fn what_was_taken_is_given_out_whatever_room_there_is() {
+    fn a_consumed_message_is_delivered_over_budget() {
         let budget = Budget::new(10);
         let take = |bytes| counted(answer(bytes, false), Charge::new(&budget));
         let (first, second) = (take(8), take(8));
         assert_eq!((first.status(), second.status()), (StatusCode::OK, StatusCode::OK));
-        assert!(!budget.has_room(), "both responses are still charged");
+        assert!(!budget.has_capacity(), "both responses are still charged");
         drop((first, second));
-        assert!(budget.has_room());
+        assert!(budget.has_capacity());
     }
 }

@@ -89,7 +89,7 @@ mod tests {
     }
 
     #[test]
-    fn every_file_that_is_used_is_there_and_every_other_way_round() {
+    fn embedded_and_referenced_assets_match() {
         let used: BTreeSet<_> = ASSETS.iter().flat_map(|asset| named(asset.text)).collect();
         let there = ASSETS.iter().filter_map(|asset| asset.path.strip_prefix("/dashboard/"));
         assert_eq!(used, there.collect());

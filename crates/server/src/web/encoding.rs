@@ -9,7 +9,7 @@ use quorate_command::json::{self, Shown};
 use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
 
-use super::failure::Failure;
+use super::failure::ApiError;
 
 /// The `encoding` query parameter.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize)]
@@ -25,7 +25,7 @@ pub(super) enum Encoding {
 }
 
 #[derive(Deserialize)]
-struct Asked {
+struct Params {
     #[serde(default)]
     encoding: Encoding,
 }
@@ -41,36 +41,36 @@ pub(super) enum Value<'a> {
 
 impl Encoding {
     /// Parses the encoding from the query string.
-    pub(super) fn of(uri: &Uri) -> Result<Self, Failure> {
-        match Query::<Asked>::try_from_uri(uri) {
-            Ok(Query(asked)) => Ok(asked.encoding),
+    pub(super) fn of(uri: &Uri) -> Result<Self, ApiError> {
+        match Query::<Params>::try_from_uri(uri) {
+            Ok(Query(params)) => Ok(params.encoding),
             Err(error) => {
-                let mend = "use encoding=json, text or base64";
-                Err(Failure::bad_request(format!("invalid query: {}; {mend}", error.body_text())))
+                let hint = "use encoding=json, text or base64";
+                Err(ApiError::bad_request(format!("invalid query: {}; {hint}", error.body_text())))
             }
         }
     }
 
     /// Decodes a request value into the bytes to store.
-    pub(super) fn bytes(self, raw: &RawValue) -> Result<Bytes, Failure> {
-        let text = json::stored(raw).map_err(|error| Failure::bad_request(error.to_string()))?;
+    pub(super) fn bytes(self, raw: &RawValue) -> Result<Bytes, ApiError> {
+        let text = json::stored(raw).map_err(|error| ApiError::bad_request(error.to_string()))?;
         let is_string = raw.get().starts_with('"');
         match self {
             Self::Json => Ok(text.into()),
             Self::Text if is_string => Ok(text.into()),
             Self::Base64 if is_string => match STANDARD.decode(&text) {
                 Ok(bytes) => Ok(bytes.into()),
-                Err(error) => Err(Failure::bad_request(format!("invalid base64: {error}"))),
+                Err(error) => Err(ApiError::bad_request(format!("invalid base64: {error}"))),
             },
             Self::Text | Self::Base64 => {
                 let error = format!("the value {} must be a string", raw.get());
-                Err(Failure::bad_request(error))
+                Err(ApiError::bad_request(error))
             }
         }
     }
 
     /// Encodes stored bytes for a response.
-    pub(super) fn shown(self, bytes: &[u8]) -> Result<Value<'_>, Failure> {
+    pub(super) fn shown(self, bytes: &[u8]) -> Result<Value<'_>, ApiError> {
         if self == Self::Base64 {
             return Ok(Value::Base64(STANDARD.encode(bytes)));
         }
@@ -81,7 +81,7 @@ impl Encoding {
             Shown::Text(text) => Ok(Value::Text(text)),
             Shown::Binary => {
                 let error = "the value is not UTF-8; request it with ?encoding=base64";
-                Err(Failure::new(StatusCode::NOT_ACCEPTABLE, error))
+                Err(ApiError::new(StatusCode::NOT_ACCEPTABLE, error))
             }
         }
     }
@@ -122,7 +122,7 @@ mod tests {
     }
 
     #[test]
-    fn the_query_says_how() {
+    fn the_query_selects_the_encoding() {
         assert_eq!(of(""), Ok(Encoding::Json));
         assert_eq!(of("?other=1"), Ok(Encoding::Json));
         assert_eq!(of("?encoding=text"), Ok(Encoding::Text));
@@ -133,7 +133,7 @@ mod tests {
     }
 
     #[test]
-    fn values_go_in() {
+    fn request_values_are_decoded() {
         assert_eq!(bytes(Encoding::Json, "{\"a\": 1}").unwrap(), "{\"a\": 1}");
         assert_eq!(bytes(Encoding::Json, "\"a\"").unwrap(), "a");
         assert_eq!(bytes(Encoding::Text, "\"7\"").unwrap(), "7");
@@ -145,7 +145,7 @@ mod tests {
     }
 
     #[test]
-    fn values_come_out() {
+    fn response_values_are_encoded() {
         assert_eq!(shown(Encoding::Json, b"7").unwrap(), "7");
         assert_eq!(shown(Encoding::Json, b"blue").unwrap(), "\"blue\"");
         assert_eq!(shown(Encoding::Text, b"7").unwrap(), "\"7\"");

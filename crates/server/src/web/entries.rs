@@ -9,7 +9,7 @@ use quorate_store::Command;
 use serde::Serialize;
 
 /// The maximum number of characters shown for a key.
-const KEY_LETTERS_MAX: usize = 40;
+const KEY_CHARS_MAX: usize = 40;
 
 /// A log entry in the status response.
 #[derive(Debug, Serialize)]
@@ -106,7 +106,7 @@ fn transaction(txn: &TxnRequest) -> String {
 /// Quotes a key, and truncates it if it is long.
 fn key(bytes: &[u8]) -> String {
     let text = String::from_utf8_lossy(bytes);
-    match text.char_indices().nth(KEY_LETTERS_MAX) {
+    match text.char_indices().nth(KEY_CHARS_MAX) {
         Some((end, _)) => format!("{:?}…", &text[..end]),
         None => format!("{text:?}"),
     }
@@ -124,44 +124,44 @@ mod tests {
     }
 
     #[test]
-    fn commands_are_told_in_a_few_words() {
-        let said = |command: Command| described(EntryKind::Command, &command.encode());
-        assert_eq!(said(Command::Put(put("y"))), "put \"y\"");
+    fn commands_are_summarized() {
+        let render = |command: Command| described(EntryKind::Command, &command.encode());
+        assert_eq!(render(Command::Put(put("y"))), "put \"y\"");
         let delete = |range_end: &'static str| DeleteRangeRequest {
             key: "y".into(),
             range_end: range_end.into(),
             ..DeleteRangeRequest::default()
         };
-        assert_eq!(said(Command::DeleteRange(delete(""))), "delete \"y\"");
-        assert_eq!(said(Command::DeleteRange(delete("z"))), "delete range from \"y\"");
+        assert_eq!(render(Command::DeleteRange(delete(""))), "delete \"y\"");
+        assert_eq!(render(Command::DeleteRange(delete("z"))), "delete range from \"y\"");
         let op = |key| RequestOp { request: Some(Request::RequestPut(put(key))) };
         let mut txn = TxnRequest { success: vec![op("a")], ..TxnRequest::default() };
-        assert_eq!(said(Command::Txn(txn.clone())), "put \"a\"");
+        assert_eq!(render(Command::Txn(txn.clone())), "put \"a\"");
         txn.success.extend([op("b"), op("c")]);
-        assert_eq!(said(Command::Txn(txn.clone())), "put \"a\" and 2 more");
+        assert_eq!(render(Command::Txn(txn.clone())), "put \"a\" and 2 more");
         txn.failure.push(op("d"));
         let expected = "transaction: 0 conditions, 3 or 1 operations";
-        assert_eq!(said(Command::Txn(txn)), expected);
+        assert_eq!(render(Command::Txn(txn)), expected);
         let compact = CompactionRequest { revision: 5, physical: false };
-        assert_eq!(said(Command::Compact(compact)), "compact to revision 5");
+        assert_eq!(render(Command::Compact(compact)), "compact to revision 5");
         use quorate_proto::v1::{AppendRequest, CreateTopicRequest, TakeRequest};
         use quorate_queue::Command as OfQueue;
-        let said_of = |command: OfQueue| described(EntryKind::Command, &command.encode());
+        let render_queue = |command: OfQueue| described(EntryKind::Command, &command.encode());
         let create = OfQueue::CreateTopic(CreateTopicRequest { topic: "t".into() });
-        assert_eq!(said_of(create), "create topic \"t\"");
+        assert_eq!(render_queue(create), "create topic \"t\"");
         let mut append = AppendRequest { topic: "t".into(), messages: vec!["m".into()] };
-        assert_eq!(said_of(OfQueue::Append(append.clone())), "append to \"t\"");
+        assert_eq!(render_queue(OfQueue::Append(append.clone())), "append to \"t\"");
         append.messages.push("n".into());
-        assert_eq!(said_of(OfQueue::Append(append)), "append 2 to \"t\"");
+        assert_eq!(render_queue(OfQueue::Append(append)), "append 2 to \"t\"");
         let take = TakeRequest { topic: "t".into(), max: 1 };
-        assert_eq!(said_of(OfQueue::Take(take.clone())), "take from \"t\"");
-        assert_eq!(said_of(OfQueue::TakeWait(take)), "take from \"t\"");
-        let long = said(Command::Put(put(&"ключ".repeat(20))));
+        assert_eq!(render_queue(OfQueue::Take(take.clone())), "take from \"t\"");
+        assert_eq!(render_queue(OfQueue::TakeWait(take)), "take from \"t\"");
+        let long = render(Command::Put(put(&"ключ".repeat(20))));
         assert_eq!(long, format!("put \"{}\"…", "ключ".repeat(10)));
     }
 
     #[test]
-    fn sessions_are_looked_into_and_noise_is_named() {
+    fn session_headers_are_skipped_and_invalid_commands_labelled() {
         let head = Head { client: ClientId::new(1), sequence: 1, acknowledged: 0, since: None };
         let body = head.encode(&Command::Put(put("y")).encode());
         assert_eq!(described(EntryKind::Command, &body), "put \"y\"");

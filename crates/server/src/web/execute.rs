@@ -4,12 +4,12 @@ use axum::extract::{Request, State};
 use axum::http::StatusCode;
 use axum::response::Response;
 use bytes::Bytes;
-use quorate_command::{Command, Failure as NotDone, Outcome, Target, execute};
+use quorate_command::{Command, Failure as CommandFailure, Outcome, Target, execute};
 use quorate_replica::sessions::Head;
 use serde::{Deserialize, Serialize};
 
 use super::answer;
-use super::failure::Failure;
+use super::failure::ApiError;
 use super::{Parsed, Web, body, kv, queue};
 
 const EXAMPLE: &str = r#"{"command":"SET x 1"}; {"command":"HELP"} lists the commands"#;
@@ -20,69 +20,69 @@ struct Line {
 }
 
 #[derive(Serialize)]
-struct Ran<'a> {
+struct CommandResponse<'a> {
     success: bool,
     result: &'a str,
 }
 
 /// Handles `POST /executeCommand`.
-pub(super) async fn run(State(web): State<Web>, request: Request) -> Result<Response, Failure> {
+pub(super) async fn run(State(web): State<Web>, request: Request) -> Result<Response, ApiError> {
     let Parsed { head, body, .. } = Parsed::of(&web, request).await?;
     let Line { command } = body::json(&body, EXAMPLE)?;
     let command: Command = command.parse()?;
-    let here = Here { web: &web, head: head.as_ref() };
-    let result = match execute(&command, &here).await? {
+    let target = LocalTarget { web: &web, head: head.as_ref() };
+    let result = match execute(&command, &target).await? {
         Outcome::Done => "OK".to_owned(),
         Outcome::Text(text) => text,
         Outcome::Failed(failure) => return Err(failure.into()),
     };
-    Ok(answer::json(StatusCode::OK, &Ran { success: true, result: &result }))
+    Ok(answer::json(StatusCode::OK, &CommandResponse { success: true, result: &result }))
 }
 
-impl From<NotDone> for Failure {
-    fn from(failure: NotDone) -> Self {
+impl From<CommandFailure> for ApiError {
+    fn from(failure: CommandFailure) -> Self {
         let status = match failure {
-            NotDone::NoKey { .. } | NotDone::NoTopic { .. } | NotDone::NoMessage { .. } => {
+            CommandFailure::NoKey { .. } | CommandFailure::NoTopic { .. } | CommandFailure::NoMessage { .. } => {
                 StatusCode::NOT_FOUND
             }
-            NotDone::TopicExists { .. } => StatusCode::CONFLICT,
-            NotDone::NotText { .. } => StatusCode::NOT_ACCEPTABLE,
+            CommandFailure::TopicExists { .. } => StatusCode::CONFLICT,
+            CommandFailure::NotText { .. } => StatusCode::NOT_ACCEPTABLE,
         };
         Self::new(status, failure.to_string())
     }
 }
 
 /// The target that executes one request on the local member.
-struct Here<'a> {
+struct LocalTarget<'a> {
     web: &'a Web,
     head: Option<&'a Head>,
 }
 
-impl Target for Here<'_> {
-    type Error = Failure;
+impl Target for LocalTarget<'_> {
+    type Error = ApiError;
 
-    async fn set(&self, key: &str, value: &str) -> Result<(), Failure> {
+    async fn set(&self, key: &str, value: &str) -> Result<(), ApiError> {
         let value = Bytes::copy_from_slice(value.as_bytes());
         kv::set(self.web, self.head, key.to_owned(), value).await
     }
 
-    async fn get(&self, key: &str) -> Result<Option<Bytes>, Failure> {
+    async fn get(&self, key: &str) -> Result<Option<Bytes>, ApiError> {
         kv::find(self.web, key).await
     }
 
-    async fn delete(&self, key: &str) -> Result<bool, Failure> {
+    async fn delete(&self, key: &str) -> Result<bool, ApiError> {
         kv::remove(self.web, self.head, key).await
     }
 
-    async fn create(&self, topic: &str) -> Result<bool, Failure> {
+    async fn create(&self, topic: &str) -> Result<bool, ApiError> {
         queue::create(self.web, self.head, topic.to_owned()).await
     }
 
-    async fn append(&self, topic: &str, message: Bytes) -> Result<bool, Failure> {
+    async fn append(&self, topic: &str, message: Bytes) -> Result<bool, ApiError> {
         queue::append(self.web, self.head, topic.to_owned(), message).await
     }
 
-    async fn pop(&self, topic: &str) -> Result<Option<Bytes>, Failure> {
+    async fn pop(&self, topic: &str) -> Result<Option<Bytes>, ApiError> {
         queue::take(self.web, self.head, topic.to_owned()).await
     }
 }

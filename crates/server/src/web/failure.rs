@@ -10,12 +10,12 @@ use serde::Serialize;
 use tonic::{Code as GrpcCode, Status};
 
 use super::answer::{exact, json};
-use crate::member::Undecided;
+use crate::member::RequestError;
 use crate::{session, status};
 
 /// The error response to a request.
 #[derive(Debug)]
-pub(super) struct Failure {
+pub(super) struct ApiError {
     status: StatusCode,
     /// The cause and the suggested fix. It is omitted if clients compare the body byte for byte.
     error: Option<String>,
@@ -30,7 +30,7 @@ struct Body<'a> {
     error: Option<&'a str>,
 }
 
-impl Failure {
+impl ApiError {
     pub(super) fn new(status: StatusCode, error: impl Into<String>) -> Self {
         Self { status, error: Some(error.into()), header: None }
     }
@@ -85,13 +85,13 @@ impl Failure {
     }
 
     /// Closes the connection after the response, because the rest of the request was not read.
-    pub(super) fn and_goodbye(self) -> Self {
+    pub(super) fn and_close(self) -> Self {
         let close = (header::CONNECTION, HeaderValue::from_static("close"));
         Self { header: Some(close), ..self }
     }
 }
 
-impl IntoResponse for Failure {
+impl IntoResponse for ApiError {
     fn into_response(self) -> Response {
         let body = Body { success: false, error: self.error.as_deref() };
         let mut response = match body.error {
@@ -103,29 +103,29 @@ impl IntoResponse for Failure {
     }
 }
 
-impl From<Undecided> for Failure {
-    fn from(undecided: Undecided) -> Self {
-        match undecided {
-            Undecided::TooLarge | Undecided::Node(NodeError::TooLarge { .. }) => {
+impl From<RequestError> for ApiError {
+    fn from(error: RequestError) -> Self {
+        match error {
+            RequestError::TooLarge | RequestError::Node(NodeError::TooLarge { .. }) => {
                 Self::too_large("the request is too large; --max-request-bytes is the limit")
             }
-            Undecided::TimedOut | Undecided::Node(NodeError::Unknown) => Self::unavailable(
+            RequestError::TimedOut | RequestError::Node(NodeError::Unknown) => Self::unavailable(
                 "timed out: the cluster may have no leader. The change may still be applied. Retry \
                  with an Idempotency-Key header to avoid applying it twice.",
             ),
-            Undecided::Node(NodeError::Refused(Refused::Overloaded)) => Self::too_many_requests(),
-            Undecided::Node(NodeError::Refused(Refused::DiskFull)) => {
+            RequestError::Node(NodeError::Refused(Refused::Overloaded)) => Self::too_many_requests(),
+            RequestError::Node(NodeError::Refused(Refused::DiskFull)) => {
                 Self::unavailable("the disk is full: nothing was changed; free some space")
             }
-            Undecided::Node(NodeError::Stopped) => {
+            RequestError::Node(NodeError::Stopped) => {
                 Self::unavailable("this member has stopped; try another member")
             }
-            Undecided::Session(error) => Self::of_session(error),
+            RequestError::Session(error) => Self::of_session(error),
         }
     }
 }
 
-impl Failure {
+impl ApiError {
     /// Converts a session error, and names its kind in a header for session clients.
     fn of_session(error: SessionError) -> Self {
         let outcome = HeaderValue::from_static(session::outcome(&error));
@@ -149,7 +149,7 @@ impl Failure {
     }
 }
 
-impl Failure {
+impl ApiError {
     /// Converts a gRPC status.
     pub(super) fn of_status(status: &Status) -> Self {
         let metadata: &HeaderMap = status.metadata().as_ref();
@@ -191,7 +191,7 @@ impl Failure {
     }
 }
 
-impl From<quorate_store::Error> for Failure {
+impl From<quorate_store::Error> for ApiError {
     fn from(error: quorate_store::Error) -> Self {
         let status = match error.code() {
             Code::InvalidArgument | Code::OutOfRange => StatusCode::BAD_REQUEST,
@@ -203,7 +203,7 @@ impl From<quorate_store::Error> for Failure {
     }
 }
 
-impl From<quorate_queue::Error> for Failure {
+impl From<quorate_queue::Error> for ApiError {
     fn from(error: quorate_queue::Error) -> Self {
         use quorate_queue::{Code, Error};
         let status = match (error, error.code()) {
@@ -219,7 +219,7 @@ impl From<quorate_queue::Error> for Failure {
     }
 }
 
-impl From<quorate_command::ParseError> for Failure {
+impl From<quorate_command::ParseError> for ApiError {
     fn from(error: quorate_command::ParseError) -> Self {
         Self::bad_request(error.to_string())
     }

@@ -36,8 +36,8 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, watch};
 use tokio::time::{Instant, sleep_until, timeout};
 
 use super::encoding::Encoding;
-use super::failure::Failure;
-use super::listing::{Content, Key, query, under};
+use super::failure::ApiError;
+use super::listing::{PairValue, Key, query, prefix_range};
 use super::{Web, answer};
 use crate::member::Member;
 
@@ -48,18 +48,18 @@ pub(super) const WATCHES_MAX: usize = 1_000;
 const EVENTS_MAX: usize = 4_096;
 
 /// The size at which a chunk is sent even though more events are available.
-const PART_BYTES: usize = 64 * 1024;
+const CHUNK_BYTES: usize = 64 * 1024;
 
 /// The longest time that a client may stop reading.
-const SLOWNESS_MAX: Duration = Duration::from_secs(30);
+const STALL_MAX: Duration = Duration::from_secs(30);
 
 /// The default interval between `progress` lines on an idle stream.
-const HEARTBEAT_STANDARD_MS: u64 = 5_000;
+const HEARTBEAT_DEFAULT_MS: u64 = 5_000;
 /// The allowed range for `heartbeat_ms`.
 const HEARTBEAT_MS: std::ops::RangeInclusive<u64> = 100..=60_000;
 
 #[derive(Debug, Deserialize)]
-struct Asked {
+struct Params {
     #[serde(default)]
     prefix: String,
     /// The start revision, which defaults to the next revision.
@@ -75,7 +75,7 @@ enum Line<'a> {
         #[serde(flatten)]
         key: Key<'a>,
         #[serde(flatten)]
-        value: Content<'a>,
+        value: PairValue<'a>,
         revision: i64,
     },
     Delete {
@@ -95,41 +95,41 @@ enum Line<'a> {
     },
 }
 
-const FORGOTTEN: &str =
+const COMPACTED: &str =
     "the requested revision is compacted; read the keys again and watch from their revision";
 
 /// Handles `GET /watch`.
-pub(super) async fn follow(State(web): State<Web>, uri: Uri) -> Result<Response, Failure> {
-    let asked: Asked = query(&uri)?;
+pub(super) async fn stream(State(web): State<Web>, uri: Uri) -> Result<Response, ApiError> {
+    let params: Params = query(&uri)?;
     let encoding = Encoding::of(&uri)?;
-    let heartbeat = asked.heartbeat_ms.unwrap_or(HEARTBEAT_STANDARD_MS);
+    let heartbeat = params.heartbeat_ms.unwrap_or(HEARTBEAT_DEFAULT_MS);
     if !HEARTBEAT_MS.contains(&heartbeat) {
         let error = format!("heartbeat_ms={heartbeat}: use a number from 100 to 60000");
-        return Err(Failure::bad_request(error));
+        return Err(ApiError::bad_request(error));
     }
-    let place = web.watches.clone().try_acquire_owned();
-    let place = place.map_err(|_| Failure::too_many_requests())?;
-    web.member.confirm().await?;
-    let revision = asked.revision.unwrap_or_else(|| web.member.reader.revision() + 1).max(1);
+    let permit = web.watches.clone().try_acquire_owned();
+    let permit = permit.map_err(|_| ApiError::too_many_requests())?;
+    web.member.linearize().await?;
+    let revision = params.revision.unwrap_or_else(|| web.member.reader.revision() + 1).max(1);
     if revision < web.member.reader.compacted() {
         return Ok(compacted(&web));
     }
-    let (key, range_end) = under(asked.prefix.as_bytes());
-    let (parts, body) = mpsc::channel(1);
+    let (key, range_end) = prefix_range(params.prefix.as_bytes());
+    let (chunks, body) = mpsc::channel(1);
     let stream = Stream {
         revisions: web.member.revisions.subscribe(),
-        follower: Some(web.member.reader.follow(key, range_end, revision)),
+        watcher: Some(web.member.reader.follow(key, range_end, revision)),
         member: web.member,
         encoding,
         heartbeat: Duration::from_millis(heartbeat),
-        parts,
+        chunks,
         lines: Vec::new(),
-        _place: place,
+        _permit: permit,
     };
     tokio::spawn(stream.run(revision - 1));
     let kind = HeaderValue::from_static("application/x-ndjson");
-    let parts = Parts(body);
-    Ok((StatusCode::OK, [(header::CONTENT_TYPE, kind)], Body::new(parts)).into_response())
+    let chunks = Chunks(body);
+    Ok((StatusCode::OK, [(header::CONTENT_TYPE, kind)], Body::new(chunks)).into_response())
 }
 
 /// Returns the 410 response for a request that needs compacted history.
@@ -141,28 +141,28 @@ pub(super) fn compacted(web: &Web) -> Response {
         compacted: i64,
     }
     let compacted = web.member.reader.compacted();
-    answer::json(StatusCode::GONE, &Gone { success: false, error: FORGOTTEN, compacted })
+    answer::json(StatusCode::GONE, &Gone { success: false, error: COMPACTED, compacted })
 }
 
 /// One watch.
 struct Stream {
     member: Arc<Member>,
     /// The store's watcher. It is `None` only while [`Self::next_changes`] runs.
-    follower: Option<Follower>,
+    watcher: Option<Follower>,
     /// The wake-up signal. Its value is unused.
     revisions: watch::Receiver<i64>,
     encoding: Encoding,
     heartbeat: Duration,
-    parts: mpsc::Sender<Bytes>,
+    chunks: mpsc::Sender<Bytes>,
     /// The buffered output.
     lines: Vec<u8>,
-    _place: OwnedSemaphorePermit,
+    _permit: OwnedSemaphorePermit,
 }
 
 /// The reason why a stream ends.
 enum End {
     /// The client disconnected or stalled.
-    Unheard,
+    Disconnected,
     /// The required history was compacted.
     Compacted,
     /// The member cannot serve the watch.
@@ -172,12 +172,12 @@ enum End {
 impl Stream {
     /// Streams changes until the watch ends, then sends the reason.
     async fn run(mut self, before: i64) {
-        let Err(end) = self.go_on(before).await;
+        let Err(end) = self.stream_changes(before).await;
         match end {
-            End::Unheard => return,
+            End::Disconnected => return,
             End::Compacted => {
                 let compacted = self.member.reader.compacted();
-                self.write(&Line::Compacted { compacted, error: FORGOTTEN });
+                self.write(&Line::Compacted { compacted, error: COMPACTED });
             }
             End::Member(error) => self.write(&Line::Error { error }),
         }
@@ -185,7 +185,7 @@ impl Stream {
         self.send().await.ok();
     }
 
-    async fn go_on(&mut self, before: i64) -> Result<Infallible, End> {
+    async fn stream_changes(&mut self, before: i64) -> Result<Infallible, End> {
         // The first line confirms that the watch is established.
         self.write(&Line::Progress { revision: before });
         self.send().await?;
@@ -200,9 +200,9 @@ impl Stream {
                 changed = self.revisions.changed() => {
                     changed.map_err(|_| End::Member("this member has stopped; try another member"))?;
                 }
-                () = self.parts.closed() => return Err(End::Unheard),
+                () = self.chunks.closed() => return Err(End::Disconnected),
                 () = sleep_until(next) => {
-                    self.beat().await?;
+                    self.send_progress().await?;
                     next = Instant::now() + self.heartbeat;
                 }
             }
@@ -211,19 +211,19 @@ impl Stream {
 
     /// Sends all available changes. Returns true if there were any.
     async fn catch_up(&mut self) -> Result<bool, End> {
-        let mut is_news = false;
+        let mut has_changes = false;
         loop {
             let changes = self.next_changes().await?;
             for event in &changes.events {
                 self.write(&line(event, self.encoding));
-                is_news = true;
-                if PART_BYTES <= self.lines.len() {
+                has_changes = true;
+                if CHUNK_BYTES <= self.lines.len() {
                     self.send().await?;
                 }
             }
             if changes.through.is_some() {
                 self.send().await?;
-                return Ok(is_news);
+                return Ok(has_changes);
             }
         }
     }
@@ -231,26 +231,26 @@ impl Stream {
     /// Returns the next changes. A search of older history runs on a blocking thread.
     async fn next_changes(&mut self) -> Result<Changes, End> {
         let unreadable = End::Member("the history cannot be read; try another member");
-        let Some(mut follower) = self.follower.take() else { return Err(unreadable) };
-        let is_recent = follower.is_recent();
-        let look = move || {
-            let changes = follower.next(EVENTS_MAX);
-            (follower, changes)
+        let Some(mut watcher) = self.watcher.take() else { return Err(unreadable) };
+        let is_recent = watcher.is_recent();
+        let read = move || {
+            let changes = watcher.next(EVENTS_MAX);
+            (watcher, changes)
         };
-        let (follower, changes) = match is_recent {
-            true => look(),
-            false => match self.member.run_long(look).await {
+        let (watcher, changes) = match is_recent {
+            true => read(),
+            false => match self.member.run_long(read).await {
                 Ok(found) => found,
                 Err(_) => return Err(unreadable),
             },
         };
-        self.follower = Some(follower);
+        self.watcher = Some(watcher);
         changes.map_err(|error| if error == Error::Compacted { End::Compacted } else { unreadable })
     }
 
     /// Sends a `progress` line once the leader has confirmed that this member is up to date.
-    async fn beat(&mut self) -> Result<(), End> {
-        let confirmed = self.member.confirm().await;
+    async fn send_progress(&mut self) -> Result<(), End> {
+        let confirmed = self.member.linearize().await;
         confirmed.map_err(|_| End::Member("cannot reach the leader; try another member"))?;
         let revision = self.member.reader.revision();
         // Send all changes up to `revision` first. Including later changes is harmless.
@@ -276,10 +276,10 @@ impl Stream {
         if self.lines.is_empty() {
             return Ok(());
         }
-        let part = std::mem::take(&mut self.lines).into();
-        match timeout(SLOWNESS_MAX, self.parts.send(part)).await {
-            Ok(sent) => sent.map_err(|_| End::Unheard),
-            Err(_) => Err(End::Unheard),
+        let chunk = std::mem::take(&mut self.lines).into();
+        match timeout(STALL_MAX, self.chunks.send(chunk)).await {
+            Ok(sent) => sent.map_err(|_| End::Disconnected),
+            Err(_) => Err(End::Disconnected),
         }
     }
 }
@@ -288,7 +288,7 @@ fn line(event: &Event, encoding: Encoding) -> Line<'_> {
     match event {
         Event::Put(pair) => Line::Put {
             key: Key::of(&pair.key),
-            value: Content::of(&pair.value, encoding),
+            value: PairValue::of(&pair.value, encoding),
             revision: pair.mod_revision,
         },
         Event::Delete { key, revision } => Line::Delete { key: Key::of(key), revision: *revision },
@@ -296,9 +296,9 @@ fn line(event: &Event, encoding: Encoding) -> Line<'_> {
 }
 
 /// The response body.
-struct Parts(mpsc::Receiver<Bytes>);
+struct Chunks(mpsc::Receiver<Bytes>);
 
-impl hyper::body::Body for Parts {
+impl hyper::body::Body for Chunks {
     type Data = Bytes;
     type Error = Infallible;
 
@@ -306,11 +306,11 @@ impl hyper::body::Body for Parts {
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, Self::Error>>> {
-        self.0.poll_recv(context).map(|part| part.map(|part| Ok(Frame::data(part))))
+        self.0.poll_recv(context).map(|chunk| chunk.map(|chunk| Ok(Frame::data(chunk))))
     }
 }
 
 /// Creates the semaphore that limits concurrent watches.
-pub(super) fn places() -> Arc<Semaphore> {
+pub(super) fn permits() -> Arc<Semaphore> {
     Arc::new(Semaphore::new(WATCHES_MAX))
 }

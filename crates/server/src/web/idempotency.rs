@@ -9,7 +9,7 @@ use axum::http::HeaderMap;
 use quorate_replica::sessions::{ClientId, Head};
 use sha2::{Digest, Sha256};
 
-use super::failure::Failure;
+use super::failure::ApiError;
 use crate::session;
 
 /// The header's name.
@@ -21,17 +21,17 @@ const LENGTH_MAX: usize = 255;
 const DOMAIN: &[u8] = b"quorate idempotency key\n";
 
 /// Returns true if a request has an idempotency key or a session header.
-pub(super) fn is_numbered(headers: &HeaderMap) -> bool {
+pub(super) fn has_request_id(headers: &HeaderMap) -> bool {
     headers.contains_key(NAME) || headers.contains_key(session::REQUEST)
 }
 
 /// Returns the request's identity from its idempotency key or session header, if it has either.
-pub(super) fn head(headers: &HeaderMap) -> Result<Option<Head>, Failure> {
+pub(super) fn head(headers: &HeaderMap) -> Result<Option<Head>, ApiError> {
     let mut keys = headers.get_all(NAME).iter();
     let numbered = session::head_of(headers);
-    let numbered = numbered.map_err(|status| Failure::bad_request(status.message()))?;
+    let numbered = numbered.map_err(|status| ApiError::bad_request(status.message()))?;
     let Some(key) = keys.next() else { return Ok(numbered) };
-    let bad = |what| Failure::bad_request(format!("Idempotency-Key: {what}"));
+    let bad = |what| ApiError::bad_request(format!("Idempotency-Key: {what}"));
     if numbered.is_some() {
         return Err(bad("the request also has a quorate-request header; send one of the two"));
     }
@@ -54,7 +54,7 @@ mod tests {
 
     use super::*;
 
-    fn of(keys: &[&[u8]]) -> Result<Option<Head>, Failure> {
+    fn of(keys: &[&[u8]]) -> Result<Option<Head>, ApiError> {
         let mut headers = HeaderMap::new();
         for key in keys {
             headers.append(NAME, HeaderValue::from_bytes(key).unwrap());
@@ -75,7 +75,7 @@ mod tests {
 
     /// After an upgrade, the log still holds hashes that the previous version computed.
     #[test]
-    fn what_a_key_is_hashed_to_never_changes() {
+    fn the_hash_of_a_key_is_stable() {
         let head = of(&[b"key"]).unwrap().unwrap();
         assert_eq!(format!("{:032x}", head.client.value()), KEY_HASHED);
     }
@@ -83,7 +83,7 @@ mod tests {
     const KEY_HASHED: &str = "48ad3ee2e062a93e1efc3c1435a5c5cf";
 
     #[test]
-    fn what_is_no_key_is_refused() {
+    fn invalid_keys_are_rejected() {
         let long = [b'k'; 256];
         let cases: [&[&[u8]]; 6] =
             [&[b""], &[b"a b"], &[b"a\xe9"], &[b"a", b"a"], &[&long], &[b"\ta"]];

@@ -17,18 +17,18 @@ use serde_json::value::RawValue;
 
 use super::answer::{self, done};
 use super::body::{self, bad_json};
-use super::conditions::{Condition, tagged};
+use super::conditions::{Condition, with_etag};
 use super::encoding::{Encoding, Value};
-use super::failure::Failure;
-use super::listing::{Content, Key, query};
-use super::{Parsed, Rest, Web};
+use super::failure::ApiError;
+use super::listing::{PairValue, Key, query};
+use super::{Parsed, PathTail, Web};
 use crate::machine;
 
 const OBJECT_EXAMPLE: &str = r#"an object, such as {"y":7,"name":"Ada"}"#;
 const VALUE_EXAMPLE: &str = r#"{"value":7}, or any other JSON as the value"#;
 
 /// Handles `PUT /kv`, which sets all pairs of an object atomically.
-pub(super) async fn put_all(State(web): State<Web>, request: Request) -> Result<Response, Failure> {
+pub(super) async fn put_all(State(web): State<Web>, request: Request) -> Result<Response, ApiError> {
     let Parsed { head, encoding, body } = Parsed::of(&web, request).await?;
     let pairs = json::pairs(&body).map_err(|error| bad_json(&error, OBJECT_EXAMPLE))?;
     let most = web.member.limits.txn_ops_max;
@@ -37,51 +37,51 @@ pub(super) async fn put_all(State(web): State<Web>, request: Request) -> Result<
             "the object has {} pairs, and {most} is the limit (--max-txn-ops); split the request",
             pairs.len()
         );
-        return Err(Failure::bad_request(error));
+        return Err(ApiError::bad_request(error));
     }
     let put = |(key, raw): (String, Box<RawValue>)| {
         let (key, value) = (key.into(), encoding.bytes(&raw)?);
         let put = PutRequest { key, value, ..PutRequest::default() };
         Ok(RequestOp { request: Some(request_op::Request::RequestPut(put)) })
     };
-    let success = pairs.into_iter().map(put).collect::<Result<_, Failure>>()?;
+    let success = pairs.into_iter().map(put).collect::<Result<_, ApiError>>()?;
     let txn = TxnRequest { success, ..TxnRequest::default() };
     check::txn(&txn, web.member.limits)?;
-    match decide(&web, head.as_ref(), Command::Txn(txn)).await? {
-        Reply::Txn(reply) => Ok(tagged(done(), revision(&reply?.header))),
+    match propose(&web, head.as_ref(), Command::Txn(txn)).await? {
+        Reply::Txn(reply) => Ok(with_etag(done(), revision(&reply?.header))),
         Reply::Put(_) | Reply::DeleteRange(_) | Reply::Compact(_) | Reply::Malformed(_) => {
-            Err(Failure::mismatch())
+            Err(ApiError::mismatch())
         }
     }
 }
 
 /// The body of `PUT /kv/K`.
 #[derive(Deserialize)]
-struct Written {
+struct PutBody {
     value: Box<RawValue>,
 }
 
 /// Handles `PUT /kv/K`.
 pub(super) async fn write(
     State(web): State<Web>,
-    Rest(key): Rest,
+    PathTail(key): PathTail,
     request: Request,
-) -> Result<Response, Failure> {
+) -> Result<Response, ApiError> {
     let condition = Condition::of(request.headers())?;
     let Parsed { head, encoding, body } = Parsed::of(&web, request).await?;
-    let Written { value } = body::json(&body, VALUE_EXAMPLE)?;
+    let PutBody { value } = body::json(&body, VALUE_EXAMPLE)?;
     let put = PutRequest { key: key.into(), value: encoding.bytes(&value)?, ..Default::default() };
     check::put(&put)?;
     let Some(condition) = condition else {
         let revision = put_one(&web, head.as_ref(), put).await?;
-        return Ok(tagged(done(), revision));
+        return Ok(with_etag(done(), revision));
     };
     let key = put.key.clone();
     let change = request_op::Request::RequestPut(put);
     let reply = change_if(&web, head.as_ref(), condition, key.clone(), change).await?;
     match reply.succeeded {
-        true => Ok(tagged(done(), revision(&reply.header))),
-        false => broken(condition, &key, &reply, encoding),
+        true => Ok(with_etag(done(), revision(&reply.header))),
+        false => precondition_failed(condition, &key, &reply, encoding),
     }
 }
 
@@ -96,25 +96,25 @@ struct Found<'a> {
 /// Handles `GET /kv/K`.
 pub(super) async fn read(
     State(web): State<Web>,
-    Rest(key): Rest,
+    PathTail(key): PathTail,
     request: Request,
-) -> Result<Response, Failure> {
+) -> Result<Response, ApiError> {
     let encoding = Encoding::of(request.uri())?;
     let Some(pair) = find_pair(&web, &key).await? else { return Err(no_key(&key)) };
     let found = Found { success: true, key: &key, value: encoding.shown(&pair.value)? };
-    Ok(tagged(answer::of_read(&found), pair.mod_revision))
+    Ok(with_etag(answer::of_read(&found), pair.mod_revision))
 }
 
 /// Handles `DELETE /kv/K`.
 pub(super) async fn delete(
     State(web): State<Web>,
-    Rest(key): Rest,
+    PathTail(key): PathTail,
     request: Request,
-) -> Result<Response, Failure> {
+) -> Result<Response, ApiError> {
     let head = super::idempotency::head(request.headers())?;
     let condition = Condition::of(request.headers())?;
     let encoding = Encoding::of(request.uri())?;
-    let Asked { previous } = query(request.uri())?;
+    let Params { previous } = query(request.uri())?;
     let delete = DeleteRangeRequest { prev_kv: previous, ..delete_one(&key) };
     check::delete_range(&delete)?;
     let removed = match condition {
@@ -124,7 +124,7 @@ pub(super) async fn delete(
             let change = request_op::Request::RequestDeleteRange(delete);
             let reply = change_if(&web, head.as_ref(), condition, key.clone(), change).await?;
             if !reply.succeeded {
-                return broken(condition, &key, &reply, encoding);
+                return precondition_failed(condition, &key, &reply, encoding);
             }
             removed_by(reply)?
         }
@@ -136,13 +136,13 @@ pub(super) async fn delete(
         Some(pair) => answer::json(StatusCode::OK, &Previous::of(pair, encoding)),
         None => done(),
     };
-    Ok(tagged(response, revision(&removed.header)))
+    Ok(with_etag(response, revision(&removed.header)))
 }
 
 /// The query parameters of `DELETE /kv/K`.
 #[derive(Default, Deserialize)]
 #[serde(default)]
-struct Asked {
+struct Params {
     /// True to return the deleted value.
     previous: bool,
 }
@@ -155,33 +155,33 @@ struct Previous<'a> {
     #[serde(flatten)]
     key: Key<'a>,
     #[serde(flatten)]
-    value: Content<'a>,
+    value: PairValue<'a>,
 }
 
 impl<'a> Previous<'a> {
     fn of(pair: &'a KeyValue, encoding: Encoding) -> Self {
-        let value = Content::of(&pair.value, encoding);
+        let value = PairValue::of(&pair.value, encoding);
         Self { success: true, key: Key::of(&pair.key), value }
     }
 }
 
 /// The response to a write whose precondition failed, with the current value.
 #[derive(Serialize)]
-struct Broken<'a> {
+struct PreconditionFailed<'a> {
     success: bool,
     error: &'static str,
     #[serde(flatten)]
     key: Key<'a>,
     #[serde(flatten)]
-    value: Option<Content<'a>>,
+    value: Option<PairValue<'a>>,
 }
 
-fn broken(
+fn precondition_failed(
     condition: Condition,
     key: &[u8],
     reply: &TxnResponse,
     encoding: Encoding,
-) -> Result<Response, Failure> {
+) -> Result<Response, ApiError> {
     let found = match reply.responses.first().and_then(|op| op.response.as_ref()) {
         Some(response_op::Response::ResponseRange(found)) => found.kvs.first(),
         Some(
@@ -189,20 +189,20 @@ fn broken(
             | response_op::Response::ResponseDeleteRange(_)
             | response_op::Response::ResponseTxn(_),
         )
-        | None => return Err(Failure::mismatch()),
+        | None => return Err(ApiError::mismatch()),
     };
-    let value = found.map(|pair| Content::of(&pair.value, encoding));
-    let (key, error) = (Key::of(key), condition.broken());
-    let body = Broken { success: false, error, key, value };
+    let value = found.map(|pair| PairValue::of(&pair.value, encoding));
+    let (key, error) = (Key::of(key), condition.precondition_failed());
+    let body = PreconditionFailed { success: false, error, key, value };
     let response = answer::json(StatusCode::PRECONDITION_FAILED, &body);
     Ok(match found {
-        Some(pair) => tagged(response, pair.mod_revision),
+        Some(pair) => with_etag(response, pair.mod_revision),
         None => response,
     })
 }
 
-fn no_key(key: &str) -> Failure {
-    Failure::not_found(quorate_command::Failure::NoKey { key: key.to_owned() }.to_string())
+fn no_key(key: &str) -> ApiError {
+    ApiError::not_found(quorate_command::Failure::NoKey { key: key.to_owned() }.to_string())
 }
 
 /// Sets a key.
@@ -211,37 +211,37 @@ pub(super) async fn set(
     head: Option<&Head>,
     key: String,
     value: Bytes,
-) -> Result<(), Failure> {
+) -> Result<(), ApiError> {
     let put = PutRequest { key: key.into(), value, ..PutRequest::default() };
     check::put(&put)?;
     put_one(web, head, put).await.map(|_| ())
 }
 
 /// Proposes a put and returns its revision.
-async fn put_one(web: &Web, head: Option<&Head>, put: PutRequest) -> Result<i64, Failure> {
-    match decide(web, head, Command::Put(put)).await? {
+async fn put_one(web: &Web, head: Option<&Head>, put: PutRequest) -> Result<i64, ApiError> {
+    match propose(web, head, Command::Put(put)).await? {
         Reply::Put(reply) => Ok(revision(&reply?.header)),
         Reply::DeleteRange(_) | Reply::Txn(_) | Reply::Compact(_) | Reply::Malformed(_) => {
-            Err(Failure::mismatch())
+            Err(ApiError::mismatch())
         }
     }
 }
 
 /// Returns the value of a key, if the key exists.
-pub(super) async fn find(web: &Web, key: &str) -> Result<Option<Bytes>, Failure> {
+pub(super) async fn find(web: &Web, key: &str) -> Result<Option<Bytes>, ApiError> {
     Ok(find_pair(web, key).await?.map(|pair| pair.value))
 }
 
-async fn find_pair(web: &Web, key: &str) -> Result<Option<KeyValue>, Failure> {
+async fn find_pair(web: &Web, key: &str) -> Result<Option<KeyValue>, ApiError> {
     let range = RangeRequest { key: Bytes::copy_from_slice(key.as_bytes()), ..Default::default() };
     check::range(&range)?;
-    web.member.confirm().await?;
+    web.member.linearize().await?;
     let found = web.member.reader.range(&range)?;
     Ok(found.kvs.into_iter().next())
 }
 
 /// Deletes a key. Returns false if the key did not exist.
-pub(super) async fn remove(web: &Web, head: Option<&Head>, key: &str) -> Result<bool, Failure> {
+pub(super) async fn remove(web: &Web, head: Option<&Head>, key: &str) -> Result<bool, ApiError> {
     let delete = delete_one(key);
     check::delete_range(&delete)?;
     Ok(remove_one(web, head, delete).await?.deleted > 0)
@@ -256,11 +256,11 @@ async fn remove_one(
     web: &Web,
     head: Option<&Head>,
     delete: DeleteRangeRequest,
-) -> Result<DeleteRangeResponse, Failure> {
-    match decide(web, head, Command::DeleteRange(delete)).await? {
+) -> Result<DeleteRangeResponse, ApiError> {
+    match propose(web, head, Command::DeleteRange(delete)).await? {
         Reply::DeleteRange(reply) => Ok(reply?),
         Reply::Put(_) | Reply::Txn(_) | Reply::Compact(_) | Reply::Malformed(_) => {
-            Err(Failure::mismatch())
+            Err(ApiError::mismatch())
         }
     }
 }
@@ -272,7 +272,7 @@ async fn change_if(
     condition: Condition,
     key: Bytes,
     change: request_op::Request,
-) -> Result<TxnResponse, Failure> {
+) -> Result<TxnResponse, ApiError> {
     let look = RangeRequest { key: key.clone(), ..RangeRequest::default() };
     let op = |request| vec![RequestOp { request: Some(request) }];
     let txn = TxnRequest {
@@ -281,16 +281,16 @@ async fn change_if(
         failure: op(request_op::Request::RequestRange(look)),
     };
     check::txn(&txn, web.member.limits)?;
-    match decide(web, head, Command::Txn(txn)).await? {
+    match propose(web, head, Command::Txn(txn)).await? {
         Reply::Txn(reply) => Ok(reply?),
         Reply::Put(_) | Reply::DeleteRange(_) | Reply::Compact(_) | Reply::Malformed(_) => {
-            Err(Failure::mismatch())
+            Err(ApiError::mismatch())
         }
     }
 }
 
 /// Extracts the result of a delete from a transaction response.
-fn removed_by(reply: TxnResponse) -> Result<DeleteRangeResponse, Failure> {
+fn removed_by(reply: TxnResponse) -> Result<DeleteRangeResponse, ApiError> {
     match reply.responses.into_iter().next().and_then(|op| op.response) {
         Some(response_op::Response::ResponseDeleteRange(removed)) => Ok(removed),
         Some(
@@ -298,7 +298,7 @@ fn removed_by(reply: TxnResponse) -> Result<DeleteRangeResponse, Failure> {
             | response_op::Response::ResponseRange(_)
             | response_op::Response::ResponseTxn(_),
         )
-        | None => Err(Failure::mismatch()),
+        | None => Err(ApiError::mismatch()),
     }
 }
 
@@ -307,13 +307,13 @@ pub(super) fn revision(header: &Option<ResponseHeader>) -> i64 {
     header.as_ref().map_or(0, |header| header.revision)
 }
 
-pub(super) async fn decide(
+pub(super) async fn propose(
     web: &Web,
     head: Option<&Head>,
     command: Command,
-) -> Result<Reply, Failure> {
-    match web.member.decide(head, &command).await? {
+) -> Result<Reply, ApiError> {
+    match web.member.propose(head, &command).await? {
         machine::Reply::Store(reply) => Ok(reply),
-        machine::Reply::Queue(_) | machine::Reply::Published => Err(Failure::mismatch()),
+        machine::Reply::Queue(_) | machine::Reply::Published => Err(ApiError::mismatch()),
     }
 }

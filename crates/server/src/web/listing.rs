@@ -15,13 +15,13 @@ use quorate_proto::mvccpb::KeyValue;
 use quorate_store::{Command, Error, Reply, check};
 use serde::{Deserialize, Serialize};
 
-use super::conditions::tagged;
+use super::conditions::with_etag;
 use super::encoding::{Encoding, Value};
-use super::failure::Failure;
+use super::failure::ApiError;
 use super::{Web, answer, history, idempotency, kv};
 
 /// The default number of pairs on a page.
-const LIMIT_STANDARD: usize = 1_000;
+const LIMIT_DEFAULT: usize = 1_000;
 /// The maximum number of pairs on a page.
 const LIMIT_MAX: usize = 10_000;
 
@@ -32,7 +32,7 @@ const PAGE_BYTES: usize = 4 << 20;
 /// The query parameters of `GET /kv`.
 #[derive(Debug, Default, PartialEq, Eq, Deserialize)]
 #[serde(default)]
-struct Asked {
+struct Params {
     prefix: String,
     /// The key after which the listing starts.
     after: Option<String>,
@@ -63,18 +63,18 @@ struct Pair<'a> {
     #[serde(flatten)]
     key: Key<'a>,
     #[serde(flatten)]
-    value: Option<Content<'a>>,
+    value: Option<PairValue<'a>>,
     revision: i64,
 }
 
 /// Handles `GET /kv`.
-pub(super) async fn list(State(web): State<Web>, uri: Uri) -> Result<Response, Failure> {
-    let asked: Asked = query(&uri)?;
+pub(super) async fn list(State(web): State<Web>, uri: Uri) -> Result<Response, ApiError> {
+    let params: Params = query(&uri)?;
     let encoding = Encoding::of(&uri)?;
-    let page = asked.page.as_deref().map(Place::of_token).transpose()?;
-    let mut request = range(&asked, page.as_ref())?;
+    let page = params.page.as_deref().map(Cursor::of_token).transpose()?;
+    let mut request = range(&params, page.as_ref())?;
     check::range(&request)?;
-    web.member.confirm().await?;
+    web.member.linearize().await?;
     let reader = web.member.reader.clone().with_answer_bytes_max(PAGE_BYTES);
     let response = loop {
         let answer = match request.limit {
@@ -92,28 +92,28 @@ pub(super) async fn list(State(web): State<Web>, uri: Uri) -> Result<Response, F
         }
     };
     let revision = page.map_or_else(|| kv::revision(&response.header), |page| page.revision);
-    Ok(tagged(answer::of_read(&listed(&asked, &response, revision, encoding)), revision))
+    Ok(with_etag(answer::of_read(&listed(&params, &response, revision, encoding)), revision))
 }
 
 fn listed<'a>(
-    asked: &Asked,
+    params: &Params,
     response: &'a RangeResponse,
     revision: i64,
     encoding: Encoding,
 ) -> Listed<'a> {
     let last = response.kvs.last().filter(|_| response.more);
-    let next = last.map(|pair| Place { revision, key: pair.key.clone() }.token());
+    let next = last.map(|pair| Cursor { revision, key: pair.key.clone() }.token());
     let pair = |pair: &'a KeyValue| Pair {
         key: Key::of(&pair.key),
-        value: (!asked.keys_only).then(|| Content::of(&pair.value, encoding)),
+        value: (!params.keys_only).then(|| PairValue::of(&pair.value, encoding)),
         revision: pair.mod_revision,
     };
-    let pairs = (!asked.count_only).then(|| response.kvs.iter().map(pair).collect());
+    let pairs = (!params.count_only).then(|| response.kvs.iter().map(pair).collect());
     Listed { success: true, revision, count: response.count, more: next.is_some(), next, pairs }
 }
 
 #[derive(Debug, Deserialize)]
-struct Doomed {
+struct DeleteParams {
     prefix: Option<String>,
 }
 
@@ -124,42 +124,42 @@ struct Removed {
 }
 
 /// Handles `DELETE /kv`, which deletes atomically. The prefix is required, but may be empty.
-pub(super) async fn remove(State(web): State<Web>, request: Request) -> Result<Response, Failure> {
+pub(super) async fn remove(State(web): State<Web>, request: Request) -> Result<Response, ApiError> {
     let head = idempotency::head(request.headers())?;
-    let Doomed { prefix } = query(request.uri())?;
-    let mend = "a prefix is required: use ?prefix=P, or ?prefix= for all keys";
-    let prefix = prefix.ok_or_else(|| Failure::bad_request(mend))?;
-    let (key, range_end) = under(prefix.as_bytes());
+    let DeleteParams { prefix } = query(request.uri())?;
+    let hint = "a prefix is required: use ?prefix=P, or ?prefix= for all keys";
+    let prefix = prefix.ok_or_else(|| ApiError::bad_request(hint))?;
+    let (key, range_end) = prefix_range(prefix.as_bytes());
     let delete = DeleteRangeRequest { key, range_end, prev_kv: false };
     check::delete_range(&delete)?;
-    match kv::decide(&web, head.as_ref(), Command::DeleteRange(delete)).await? {
+    match kv::propose(&web, head.as_ref(), Command::DeleteRange(delete)).await? {
         Reply::DeleteRange(reply) => {
             let reply = reply?;
             let removed = Removed { success: true, deleted: reply.deleted };
-            Ok(tagged(answer::json(StatusCode::OK, &removed), kv::revision(&reply.header)))
+            Ok(with_etag(answer::json(StatusCode::OK, &removed), kv::revision(&reply.header)))
         }
         Reply::Put(_) | Reply::Txn(_) | Reply::Compact(_) | Reply::Malformed(_) => {
-            Err(Failure::mismatch())
+            Err(ApiError::mismatch())
         }
     }
 }
 
 /// Builds the range request for a page.
-fn range(asked: &Asked, page: Option<&Place>) -> Result<RangeRequest, Failure> {
-    let limit = asked.limit.unwrap_or(LIMIT_STANDARD);
+fn range(params: &Params, page: Option<&Cursor>) -> Result<RangeRequest, ApiError> {
+    let limit = params.limit.unwrap_or(LIMIT_DEFAULT);
     if !(1..=LIMIT_MAX).contains(&limit) {
         let error = format!("limit={limit}: use a number from 1 to {LIMIT_MAX}");
-        return Err(Failure::bad_request(error));
+        return Err(ApiError::bad_request(error));
     }
-    let after = match (page, &asked.after) {
+    let after = match (page, &params.after) {
         (None, None) => None,
         (Some(page), None) => Some(page.key.to_vec()),
         (None, Some(after)) => Some(after.clone().into_bytes()),
         (Some(_), Some(_)) => {
-            return Err(Failure::bad_request("after and page: send one of the two"));
+            return Err(ApiError::bad_request("after and page: send one of the two"));
         }
     };
-    let (mut key, range_end) = under(asked.prefix.as_bytes());
+    let (mut key, range_end) = prefix_range(params.prefix.as_bytes());
     if let Some(mut after) = after {
         // Appending a zero byte yields the smallest greater key.
         after.push(0);
@@ -170,18 +170,18 @@ fn range(asked: &Asked, page: Option<&Place>) -> Result<RangeRequest, Failure> {
         range_end,
         limit: i64::try_from(limit).expect("the limit was checked"),
         revision: page.map_or(0, |page| page.revision),
-        keys_only: asked.keys_only,
-        count_only: asked.count_only,
+        keys_only: params.keys_only,
+        count_only: params.count_only,
         ..RangeRequest::default()
     })
 }
 
 /// Returns the start and end of the key range with this prefix.
-pub(super) fn under(prefix: &[u8]) -> (Bytes, Bytes) {
+pub(super) fn prefix_range(prefix: &[u8]) -> (Bytes, Bytes) {
     let all = || Bytes::from_static(b"\0");
     let key = if prefix.is_empty() { all() } else { Bytes::copy_from_slice(prefix) };
     // Increment the last byte that is below 0xff, and drop the bytes after it.
-    let end = prefix.iter().rposition(|letter| *letter < u8::MAX).map(|at| {
+    let end = prefix.iter().rposition(|byte| *byte < u8::MAX).map(|at| {
         let mut end = prefix[..=at].to_vec();
         end[at] += 1;
         Bytes::from(end)
@@ -190,35 +190,35 @@ pub(super) fn under(prefix: &[u8]) -> (Bytes, Bytes) {
 }
 
 /// Parses the query string.
-pub(super) fn query<T: serde::de::DeserializeOwned>(uri: &Uri) -> Result<T, Failure> {
+pub(super) fn query<T: serde::de::DeserializeOwned>(uri: &Uri) -> Result<T, ApiError> {
     let read = Query::try_from_uri(uri);
-    read.map(|Query(asked)| asked)
-        .map_err(|error| Failure::bad_request(format!("invalid query: {}", error.body_text())))
+    read.map(|Query(params)| params)
+        .map_err(|error| ApiError::bad_request(format!("invalid query: {}", error.body_text())))
 }
 
 /// The position at which a listing resumes: after `key`, at `revision`.
 #[derive(Clone, Debug, PartialEq, Eq)]
-struct Place {
+struct Cursor {
     revision: i64,
     key: Bytes,
 }
 
-impl Place {
+impl Cursor {
     /// Encodes the cursor as a URL-safe token.
     fn token(&self) -> String {
         let bytes = [&self.revision.to_be_bytes(), &self.key[..]].concat();
         URL_SAFE_NO_PAD.encode(bytes)
     }
 
-    fn of_token(token: &str) -> Result<Self, Failure> {
+    fn of_token(token: &str) -> Result<Self, ApiError> {
         let bytes = URL_SAFE_NO_PAD.decode(token).ok();
-        let place = bytes.as_deref().and_then(|bytes| {
+        let cursor = bytes.as_deref().and_then(|bytes| {
             let (revision, key) = bytes.split_first_chunk()?;
             let revision = Some(i64::from_be_bytes(*revision)).filter(|revision| *revision > 0)?;
             Some(Self { revision, key: Bytes::copy_from_slice(key) })
         });
-        let mend = "page: invalid token; use the `next` field of the previous page";
-        place.ok_or_else(|| Failure::bad_request(mend))
+        let hint = "page: invalid token; use the `next` field of the previous page";
+        cursor.ok_or_else(|| ApiError::bad_request(hint))
     }
 }
 
@@ -242,17 +242,17 @@ impl<'a> Key<'a> {
 
 /// A value in a response. It uses base64 if the requested encoding cannot represent it.
 #[derive(Debug, Serialize)]
-pub(super) enum Content<'a> {
+pub(super) enum PairValue<'a> {
     #[serde(rename = "value")]
-    Asked(Value<'a>),
+    Encoded(Value<'a>),
     #[serde(rename = "value_base64")]
     Base64(String),
 }
 
-impl<'a> Content<'a> {
+impl<'a> PairValue<'a> {
     pub(super) fn of(value: &'a [u8], encoding: Encoding) -> Self {
         match encoding.shown(value) {
-            Ok(shown) => Self::Asked(shown),
+            Ok(shown) => Self::Encoded(shown),
             Err(_) => Self::Base64(super::encoding::base64(value)),
         }
     }
@@ -265,7 +265,7 @@ mod tests {
     #[test]
     fn a_prefix_ends_before_the_next_one() {
         let of = |prefix: &'static [u8]| {
-            let (key, end) = under(prefix);
+            let (key, end) = prefix_range(prefix);
             (key.to_vec(), end.to_vec())
         };
         assert_eq!(of(b"a/"), (b"a/".to_vec(), b"a0".to_vec()));
@@ -275,40 +275,40 @@ mod tests {
     }
 
     #[test]
-    fn a_token_names_a_place() {
+    fn page_tokens_round_trip() {
         for key in [&b""[..], b"key", b"\xff\0"] {
-            let place = Place { revision: 1 << 40, key: Bytes::from_static(key) };
-            assert_eq!(Place::of_token(&place.token()).unwrap(), place);
+            let cursor = Cursor { revision: 1 << 40, key: Bytes::from_static(key) };
+            assert_eq!(Cursor::of_token(&cursor.token()).unwrap(), cursor);
         }
         for bad in ["", "AAAA", "====", "%", "AAAAAAAAAAA"] {
-            assert!(Place::of_token(bad).is_err(), "{bad}");
+            assert!(Cursor::of_token(bad).is_err(), "{bad}");
         }
     }
 
     #[test]
     fn a_page_begins_behind_a_key_and_within_the_prefix() {
-        let asked = |after: &str| Asked {
+        let params = |after: &str| Params {
             prefix: "b".into(),
             after: Some(after.into()),
-            ..Asked::default()
+            ..Params::default()
         };
-        let begin = |after: &str| range(&asked(after), None).unwrap().key;
+        let begin = |after: &str| range(&params(after), None).unwrap().key;
         assert_eq!(begin("b1"), "b1\0");
         assert_eq!(begin("a"), "b");
         assert_eq!(begin("c"), "c\0", "the range is empty");
-        let both = Place { revision: 2, key: "b".into() };
-        assert!(range(&asked("b"), Some(&both)).is_err());
+        let both = Cursor { revision: 2, key: "b".into() };
+        assert!(range(&params("b"), Some(&both)).is_err());
         for limit in [0, LIMIT_MAX + 1] {
-            assert!(range(&Asked { limit: Some(limit), ..Asked::default() }, None).is_err());
+            assert!(range(&Params { limit: Some(limit), ..Params::default() }, None).is_err());
         }
     }
 
     #[test]
-    fn what_is_no_text_stands_in_base64() {
+    fn binary_data_uses_base64() {
         let json = |encoding| {
             let pair = Pair {
                 key: Key::of(b"\xff"),
-                value: Some(Content::of(b"\0\xff", encoding)),
+                value: Some(PairValue::of(b"\0\xff", encoding)),
                 revision: 3,
             };
             serde_json::to_string(&pair).unwrap()

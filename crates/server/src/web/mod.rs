@@ -45,7 +45,7 @@ use tokio::sync::Semaphore;
 pub(crate) use access::Via;
 pub use access::WebAccess;
 pub(crate) use counted::counted;
-use failure::Failure;
+use failure::ApiError;
 
 use crate::member::Member;
 
@@ -63,7 +63,7 @@ struct Web {
     /// The maximum size of a request body.
     body_max: usize,
     /// The cached response to `GET /cluster`.
-    last_answer: Arc<cluster::LastAnswer>,
+    cluster_cache: Arc<cluster::Cache>,
     /// The permits for watches.
     watches: Arc<Semaphore>,
 }
@@ -78,7 +78,7 @@ fn table() -> Vec<(&'static str, MethodRouter<Web>)> {
         ("/kv", get(listing::list).put(kv::put_all).delete(listing::remove)),
         ("/kv/{*key}", get(kv::read).put(kv::write).delete(kv::delete)),
         ("/executeCommand", post(execute::run)),
-        ("/watch", get(history::follow)),
+        ("/watch", get(history::stream)),
         ("/status", get(status::show)),
         ("/cluster", get(cluster::show)),
         ("/version", get(probes::version)),
@@ -99,7 +99,7 @@ pub(crate) fn is_probe(path: &str) -> bool {
 
 /// Returns the error for an ordinary request on a connection that serves only probes.
 pub(crate) fn too_many_connections() -> Response {
-    Failure::too_many_requests().into_response()
+    ApiError::too_many_requests().into_response()
 }
 
 /// Builds the HTTP router.
@@ -110,29 +110,29 @@ pub(crate) fn routes(member: Arc<Member>, access: WebAccess) -> axum::Router {
         member,
         access: Arc::new(access),
         body_max,
-        last_answer: Arc::default(),
-        watches: history::places(),
+        cluster_cache: Arc::default(),
+        watches: history::permits(),
     };
     (table().into_iter().chain(dashboard::table()))
         .fold(axum::Router::new(), |router, (path, methods)| router.route(path, methods))
-        .fallback(async || Failure::not_found("not found; see /openapi.json for the available paths"))
-        .method_not_allowed_fallback(async || Failure::method_not_allowed())
+        .fallback(async || ApiError::not_found("not found; see /openapi.json for the available paths"))
+        .method_not_allowed_fallback(async || ApiError::method_not_allowed())
         .layer(from_fn_with_state(web.clone(), access::guard))
         .with_state(web)
 }
 
 /// An extractor for the wildcard part of a path.
-struct Rest(String);
+struct PathTail(String);
 
-impl<S: Send + Sync> FromRequestParts<S> for Rest {
-    type Rejection = Failure;
+impl<S: Send + Sync> FromRequestParts<S> for PathTail {
+    type Rejection = ApiError;
 
-    async fn from_request_parts(parts: &mut Parts, state: &S) -> Result<Self, Failure> {
+    async fn from_request_parts(parts: &mut Parts, state: &S) -> Result<Self, ApiError> {
         let rest: Result<Path<String>, PathRejection> =
             Path::from_request_parts(parts, state).await;
         match rest {
             Ok(Path(rest)) => Ok(Self(rest)),
-            Err(error) => Err(Failure::bad_request(format!(
+            Err(error) => Err(ApiError::bad_request(format!(
                 "{}; the path must be percent-encoded UTF-8",
                 error.body_text()
             ))),
@@ -148,7 +148,7 @@ struct Parsed {
 }
 
 impl Parsed {
-    async fn of(web: &Web, request: Request) -> Result<Self, Failure> {
+    async fn of(web: &Web, request: Request) -> Result<Self, ApiError> {
         let head = idempotency::head(request.headers())?;
         let encoding = encoding::Encoding::of(request.uri())?;
         let body = body::read(request, web.body_max).await?;

@@ -18,7 +18,7 @@ pub(super) async fn version() -> Json<serde_json::Value> {
 }
 
 /// Returns true if the query string contains `name=value`. The parameter may be repeated.
-fn asks(uri: &Uri, name: &str, value: &str) -> bool {
+fn has_param(uri: &Uri, name: &str, value: &str) -> bool {
     let mut pairs = uri.query().unwrap_or_default().split('&');
     pairs.any(|pair| pair.split_once('=') == Some((name, value)))
 }
@@ -33,22 +33,22 @@ pub(super) async fn health(State(web): State<Web>, uri: Uri) -> Response {
     let answer = |code: StatusCode, health: &str, reason: &str| {
         (code, Json(json!({ "health": health, "reason": reason }))).into_response()
     };
-    let ill = |reason: &str| answer(StatusCode::SERVICE_UNAVAILABLE, "false", reason);
+    let unhealthy = |reason: &str| answer(StatusCode::SERVICE_UNAVAILABLE, "false", reason);
     if let Some(halted) = member.node.halted() {
-        return ill(&halted.to_string());
+        return unhealthy(&halted.to_string());
     }
     let status = member.node.status();
-    if status.refuses_writes && !asks(&uri, "exclude", "NOSPACE") {
-        return ill("ALARM NOSPACE");
+    if status.refuses_writes && !has_param(&uri, "exclude", "NOSPACE") {
+        return unhealthy("ALARM NOSPACE");
     }
-    if asks(&uri, "serializable", "true") {
+    if has_param(&uri, "serializable", "true") {
         return answer(StatusCode::OK, "true", "");
     }
     if status.leader.is_none() {
-        return ill("RAFT NO LEADER");
+        return unhealthy("RAFT NO LEADER");
     }
-    if let Err(status) = member.linearize().await {
-        return ill(status.message());
+    if let Err(status) = member.linearize().await.map_err(tonic::Status::from) {
+        return unhealthy(status.message());
     }
     answer(StatusCode::OK, "true", "")
 }
@@ -106,11 +106,11 @@ fn probe(uri: &Uri, checks: &[Check]) -> Response {
         Some(reason) => format!("[-]{name} failed: {reason}\n"),
     };
     let lines: String = checks.iter().map(line).collect();
-    let is_well = checks.iter().all(|(_, wrong)| wrong.is_none());
+    let is_healthy = checks.iter().all(|(_, wrong)| wrong.is_none());
     let is_verbose = uri.query().is_some_and(|query| {
         query.split('&').any(|pair| pair.split('=').next() == Some("verbose"))
     });
-    let (status, text) = match (is_well, is_verbose) {
+    let (status, text) = match (is_healthy, is_verbose) {
         (true, false) => (StatusCode::OK, "ok\n".to_owned()),
         (true, true) => (StatusCode::OK, lines + "ok\n"),
         (false, _) => (StatusCode::SERVICE_UNAVAILABLE, lines),
@@ -122,7 +122,7 @@ fn probe(uri: &Uri, checks: &[Check]) -> Response {
 mod tests {
     use super::*;
 
-    async fn said(uri: &'static str, checks: &[Check]) -> (u16, String) {
+    async fn render(uri: &'static str, checks: &[Check]) -> (u16, String) {
         let response = probe(&Uri::from_static(uri), checks);
         let status = response.status().as_u16();
         let body = axum::body::to_bytes(response.into_body(), 1000).await.unwrap();
@@ -130,14 +130,14 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_probe_says_what_is_wrong() {
-        let well = [("running", None), ("leader", None)];
-        assert_eq!(said("/readyz", &well).await, (200, "ok\n".into()));
+    async fn a_probe_lists_failed_checks() {
+        let healthy = [("running", None), ("leader", None)];
+        assert_eq!(render("/readyz", &healthy).await, (200, "ok\n".into()));
         let lines = "[+]running ok\n[+]leader ok\nok\n".to_owned();
-        assert_eq!(said("/readyz?verbose", &well).await, (200, lines.clone()));
-        assert_eq!(said("/readyz?a=b&verbose=true", &well).await, (200, lines));
-        let ill = [("running", None), ("leader", Some("no leader is known".to_owned()))];
+        assert_eq!(render("/readyz?verbose", &healthy).await, (200, lines.clone()));
+        assert_eq!(render("/readyz?a=b&verbose=true", &healthy).await, (200, lines));
+        let unhealthy = [("running", None), ("leader", Some("no leader is known".to_owned()))];
         let lines = "[+]running ok\n[-]leader failed: no leader is known\n".to_owned();
-        assert_eq!(said("/readyz", &ill).await, (503, lines));
+        assert_eq!(render("/readyz", &unhealthy).await, (503, lines));
     }
 }

@@ -9,7 +9,7 @@ use axum::extract::{Request, State};
 use axum::http::{Method, StatusCode};
 use axum::response::Response;
 use bytes::Bytes;
-use quorate_command::Failure as NotDone;
+use quorate_command::Failure as CommandFailure;
 use quorate_proto::v1::{AppendRequest, CreateTopicRequest, TakeRequest};
 use quorate_queue::{Command, Error, Reply, check};
 use quorate_replica::sessions::Head;
@@ -17,11 +17,11 @@ use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
 use tonic::Code;
 
-use super::answer::{self, Done, can_ask_again};
+use super::answer::{self, Done, retryable};
 use super::encoding::{Value, shown_message};
-use super::failure::Failure;
+use super::failure::ApiError;
 use super::listing::query;
-use super::{Parsed, Rest, Web, body, idempotency};
+use super::{Parsed, PathTail, Web, body, idempotency};
 use crate::machine;
 use crate::queue::Queue;
 
@@ -37,12 +37,12 @@ struct NewTopic {
 pub(super) async fn create_topic(
     State(web): State<Web>,
     request: Request,
-) -> Result<Response, Failure> {
+) -> Result<Response, ApiError> {
     let Parsed { head, body, .. } = Parsed::of(&web, request).await?;
     let NewTopic { topic } = body::json(&body, TOPIC_EXAMPLE)?;
     match create(&web, head.as_ref(), topic).await? {
         true => Ok(answer::exact(StatusCode::OK, &Done::BODY)),
-        false => Err(Failure::bare(StatusCode::CONFLICT)),
+        false => Err(ApiError::bare(StatusCode::CONFLICT)),
     }
 }
 
@@ -53,10 +53,10 @@ struct Topics {
 }
 
 /// Handles `GET /topic`.
-pub(super) async fn list_topics(State(web): State<Web>) -> Result<Response, Failure> {
-    web.member.confirm().await?;
+pub(super) async fn list_topics(State(web): State<Web>) -> Result<Response, ApiError> {
+    web.member.linearize().await?;
     let topics = web.member.topics.topics().into_iter().map(|topic| topic.name).collect();
-    Ok(can_ask_again(answer::exact(StatusCode::OK, &Topics { success: true, topics })))
+    Ok(retryable(answer::exact(StatusCode::OK, &Topics { success: true, topics })))
 }
 
 #[derive(Serialize)]
@@ -69,16 +69,16 @@ struct Shown<'a> {
 /// Handles `GET /topic/T`.
 pub(super) async fn show_topic(
     State(web): State<Web>,
-    Rest(topic): Rest,
-) -> Result<Response, Failure> {
+    PathTail(topic): PathTail,
+) -> Result<Response, ApiError> {
     check::name(&topic)?;
-    web.member.confirm().await?;
+    web.member.linearize().await?;
     match web.member.topics.length(&topic) {
         Ok(length) => {
             let shown = Shown { success: true, topic: &topic, length };
-            Ok(can_ask_again(answer::exact(StatusCode::OK, &shown)))
+            Ok(retryable(answer::exact(StatusCode::OK, &shown)))
         }
-        Err(_) => Err(Failure::not_found(NotDone::NoTopic { topic }.to_string())),
+        Err(_) => Err(ApiError::not_found(CommandFailure::NoTopic { topic }.to_string())),
     }
 }
 
@@ -92,13 +92,13 @@ struct NewMessage {
 pub(super) async fn append_message(
     State(web): State<Web>,
     request: Request,
-) -> Result<Response, Failure> {
+) -> Result<Response, ApiError> {
     let Parsed { head, body, .. } = Parsed::of(&web, request).await?;
     let NewMessage { topic, message } = body::json(&body, MESSAGE_EXAMPLE)?;
     let message = Bytes::copy_from_slice(message.get().as_bytes());
     match append(&web, head.as_ref(), topic, message).await? {
         true => Ok(answer::exact(StatusCode::OK, &Done::BODY)),
-        false => Err(Failure::bare(StatusCode::NOT_FOUND)),
+        false => Err(ApiError::bare(StatusCode::NOT_FOUND)),
     }
 }
 
@@ -111,17 +111,17 @@ struct Taken<'a> {
 /// Handles `GET /message/T`. It consumes the message, so `HEAD` is rejected.
 pub(super) async fn take_message(
     State(web): State<Web>,
-    Rest(topic): Rest,
+    PathTail(topic): PathTail,
     request: Request,
-) -> Result<Response, Failure> {
+) -> Result<Response, ApiError> {
     if request.method() != Method::GET {
-        return Err(Failure::get_only());
+        return Err(ApiError::get_only());
     }
     let head = idempotency::head(request.headers())?;
     let Wait { wait_ms } = query(request.uri())?;
     if WAIT_MS_MAX < wait_ms {
         let error = format!("wait_ms={wait_ms}: the maximum is {WAIT_MS_MAX}; retry to wait longer");
-        return Err(Failure::bad_request(error));
+        return Err(ApiError::bad_request(error));
     }
     let taken = match wait_ms {
         0 => take(&web, head.as_ref(), topic).await?,
@@ -132,7 +132,7 @@ pub(super) async fn take_message(
             let taken = Taken { success: true, message: shown_message(&message) };
             Ok(answer::exact(StatusCode::OK, &taken))
         }
-        None => Err(Failure::bare(StatusCode::NOT_FOUND)),
+        None => Err(ApiError::bare(StatusCode::NOT_FOUND)),
     }
 }
 
@@ -148,15 +148,15 @@ struct Wait {
 const WAIT_MS_MAX: u64 = 60_000;
 
 /// Creates a topic. Returns false if the topic already exists.
-pub(super) async fn create(web: &Web, head: Option<&Head>, topic: String) -> Result<bool, Failure> {
+pub(super) async fn create(web: &Web, head: Option<&Head>, topic: String) -> Result<bool, ApiError> {
     check::name(&topic)?;
     let request = CreateTopicRequest { topic };
-    match decide(web, head, Command::CreateTopic(request)).await? {
+    match propose(web, head, Command::CreateTopic(request)).await? {
         Reply::CreateTopic(Ok(_)) => Ok(true),
         Reply::CreateTopic(Err(Error::Exists)) => Ok(false),
         Reply::CreateTopic(Err(error)) | Reply::Malformed(error) => Err(error.into()),
         Reply::DeleteTopic(_) | Reply::Append(_) | Reply::Take(_) | Reply::TakeWait(_) => {
-            Err(Failure::mismatch())
+            Err(ApiError::mismatch())
         }
     }
 }
@@ -167,15 +167,15 @@ pub(super) async fn append(
     head: Option<&Head>,
     topic: String,
     message: Bytes,
-) -> Result<bool, Failure> {
+) -> Result<bool, ApiError> {
     let request = AppendRequest { topic, messages: vec![message] };
     check::append(&request)?;
-    match decide(web, head, Command::Append(request)).await? {
+    match propose(web, head, Command::Append(request)).await? {
         Reply::Append(Ok(_)) => Ok(true),
         Reply::Append(Err(Error::NotFound)) => Ok(false),
         Reply::Append(Err(error)) | Reply::Malformed(error) => Err(error.into()),
         Reply::CreateTopic(_) | Reply::DeleteTopic(_) | Reply::Take(_) | Reply::TakeWait(_) => {
-            Err(Failure::mismatch())
+            Err(ApiError::mismatch())
         }
     }
 }
@@ -185,15 +185,15 @@ pub(super) async fn take(
     web: &Web,
     head: Option<&Head>,
     topic: String,
-) -> Result<Option<Bytes>, Failure> {
+) -> Result<Option<Bytes>, ApiError> {
     check::name(&topic)?;
     let request = TakeRequest { topic, max: 1 };
-    match decide(web, head, Command::Take(request)).await? {
+    match propose(web, head, Command::Take(request)).await? {
         Reply::Take(Ok(taken)) => Ok(taken.messages.into_iter().next().map(|taken| taken.body)),
         Reply::Take(Err(Error::NotFound)) => Ok(None),
         Reply::Take(Err(error)) | Reply::Malformed(error) => Err(error.into()),
         Reply::CreateTopic(_) | Reply::DeleteTopic(_) | Reply::Append(_) | Reply::TakeWait(_) => {
-            Err(Failure::mismatch())
+            Err(ApiError::mismatch())
         }
     }
 }
@@ -204,20 +204,20 @@ async fn wait_for(
     head: Option<&Head>,
     topic: String,
     wait: Duration,
-) -> Result<Option<Bytes>, Failure> {
+) -> Result<Option<Bytes>, ApiError> {
     check::name(&topic)?;
     let request = TakeRequest { topic, max: 1 };
     let taken = Queue::new(web.member.clone()).take_wait(head, request, wait).await;
     match taken {
         Ok(taken) => Ok(taken.messages.into_iter().next().map(|taken| taken.body)),
         Err(status) if status.code() == Code::NotFound => Ok(None),
-        Err(status) => Err(Failure::of_status(&status)),
+        Err(status) => Err(ApiError::of_status(&status)),
     }
 }
 
-async fn decide(web: &Web, head: Option<&Head>, command: Command) -> Result<Reply, Failure> {
-    match web.member.decide(head, &command).await? {
+async fn propose(web: &Web, head: Option<&Head>, command: Command) -> Result<Reply, ApiError> {
+    match web.member.propose(head, &command).await? {
         machine::Reply::Queue(reply) => Ok(reply),
-        machine::Reply::Store(_) | machine::Reply::Published => Err(Failure::mismatch()),
+        machine::Reply::Store(_) | machine::Reply::Published => Err(ApiError::mismatch()),
     }
 }

@@ -14,16 +14,16 @@ use tokio::time::timeout;
 
 use super::answer;
 use super::entries::Entry;
-use super::failure::Failure;
+use super::failure::ApiError;
 use super::{Web, entries};
 use crate::API_VERSION;
-use crate::member::Undecided;
+use crate::member::RequestError;
 
 /// The number of recent log entries to show.
 const ENTRIES_MAX: u64 = 10;
 
 /// The timeout for querying the driver, which normally responds within one round.
-const PATIENCE: Duration = Duration::from_secs(5);
+const DRIVER_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The response body.
 #[derive(Serialize)]
@@ -74,19 +74,19 @@ struct Peer {
 }
 
 /// Handles `GET /status`, which needs no leader.
-pub(super) async fn show(State(web): State<Web>) -> Result<Response, Failure> {
+pub(super) async fn show(State(web): State<Web>) -> Result<Response, ApiError> {
     Ok(answer::of_read(&body(&web).await?))
 }
 
 /// Collects this member's status.
-pub(super) async fn body(web: &Web) -> Result<Body, Failure> {
+pub(super) async fn body(web: &Web) -> Result<Body, ApiError> {
     let member = &web.member;
-    let detail = match timeout(PATIENCE, member.node.detail(ENTRIES_MAX)).await {
-        Ok(detail) => detail.map_err(Undecided::Node)?,
-        Err(_) => return Err(Failure::unavailable("the member is busy; retry later")),
+    let detail = match timeout(DRIVER_TIMEOUT, member.node.detail(ENTRIES_MAX)).await {
+        Ok(detail) => detail.map_err(RequestError::Node)?,
+        Err(_) => return Err(ApiError::unavailable("the member is busy; retry later")),
     };
     if member.node.halted().is_some() {
-        return Err(Undecided::Node(NodeError::Stopped).into());
+        return Err(RequestError::Node(NodeError::Stopped).into());
     }
     let names = names(web);
     let peers = detail.peers.iter().map(|detail| peer(detail, &names)).collect();

@@ -25,7 +25,7 @@ use crate::maintenance::MaintenanceService;
 use crate::member::Member;
 use crate::metrics::calls::{CountedAnswer, CountedRequest};
 use crate::queue::Queue;
-use crate::request_body::{Patience, RequestBody};
+use crate::request_body::{ReceiveLimits, RequestBody};
 use crate::web::{Via, WebAccess};
 use crate::{status, web};
 
@@ -34,11 +34,11 @@ const REQUEST_MARGIN: usize = 512 * 1024;
 
 /// The size of the memory budget, in multiples of the largest request and the largest response.
 const LARGEST_REQUESTS: usize = 64;
-const LARGEST_ANSWERS: usize = 4;
+const LARGEST_RESPONSES: usize = 4;
 
 /// A cheaply cloned handle to the services behind a client URL.
 #[derive(Clone)]
-pub(crate) struct Faces {
+pub(crate) struct Router {
     services: Arc<Services>,
 }
 
@@ -53,7 +53,7 @@ struct Services {
     budget: Arc<Budget>,
 }
 
-impl Faces {
+impl Router {
     pub(crate) fn new(
         member: &Arc<Member>,
         health: HealthServer<HealthService>,
@@ -68,9 +68,9 @@ impl Faces {
             .max_decoding_message_size(request_max)
             .max_encoding_message_size(usize::MAX);
         let requests = LARGEST_REQUESTS.saturating_mul(request_max);
-        let answers = LARGEST_ANSWERS.saturating_mul(range_bytes_max);
+        let responses = LARGEST_RESPONSES.saturating_mul(range_bytes_max);
         let services = Services {
-            budget: Budget::new(requests.saturating_add(answers)),
+            budget: Budget::new(requests.saturating_add(responses)),
             kv,
             queue,
             cluster: ClusterServer::new(ClusterService::new(member.clone())),
@@ -83,27 +83,27 @@ impl Faces {
     }
 }
 
-impl Faces {
+impl Router {
     /// Dispatches a request to its service.
-    pub(crate) fn answer(&self, request: Request<Incoming>, call: Call, via: Via) -> Answer {
+    pub(crate) fn respond(&self, request: Request<Incoming>, call: Call, via: Via) -> ResponseFuture {
         let path = request.uri().path();
         let service = path.strip_prefix('/').and_then(|path| path.split_once('/'));
         let service = service.map_or("", |(service, _)| service);
         let is_grpc = is_grpc(&request);
         if call.is_for_probes() && !web::is_probe(path) && !(is_grpc && service == HEALTH) {
-            return refuse(is_grpc, call);
+            return reject(is_grpc, call);
         }
         if !is_grpc {
             return self.web(request, call, via);
         }
         match service {
             "etcdserverpb.KV" => self.within_budget(request, call, |services, request| {
-                let answer = services.kv.clone().call(request);
-                Box::pin(async move { answer.await.map(too_long).map(too_deep) })
+                let response = services.kv.clone().call(request);
+                Box::pin(async move { response.await.map(too_long).map(too_deep) })
             }),
             "quorate.v1.Queue" => self.within_budget(request, call, |services, request| {
-                let answer = services.queue.clone().call(request);
-                Box::pin(async move { answer.await.map(too_long) })
+                let response = services.queue.clone().call(request);
+                Box::pin(async move { response.await.map(too_long) })
             }),
             "etcdserverpb.Cluster" => self.within_budget(request, call, |services, request| {
                 services.cluster.clone().call(request)
@@ -118,8 +118,8 @@ impl Faces {
                 self.services.health.clone().call(request)
             }
             unknown => {
-                let refused = status::no_service(unknown).into_http::<Body>();
-                Box::pin(async { Ok(sealed(refused, call)) })
+                let rejected = status::no_service(unknown).into_http::<Body>();
+                Box::pin(async { Ok(with_call(rejected, call)) })
             }
         }
     }
@@ -129,48 +129,48 @@ impl Faces {
         &self,
         request: Request<Incoming>,
         call: Call,
-        answer: impl FnOnce(&Services, Request<CountedBody>) -> Answer,
-    ) -> Answer {
+        respond: impl FnOnce(&Services, Request<CountedBody>) -> ResponseFuture,
+    ) -> ResponseFuture {
         let calls = &self.services.member.calls;
         let counts = calls.begin(request.uri().path());
         let traffic = calls.traffic().clone();
         let budget = self.services.budget.clone();
-        let refusal = match (&counts, budget.has_room()) {
+        let rejection = match (&counts, budget.has_capacity()) {
             (None, _) => Some(status::no_method(request.uri().path())),
             (Some(_), false) => Some(status::too_many_requests()),
             (Some(_), true) => None,
         };
-        if let Some(status) = refusal {
-            let refused = CountedAnswer::wrap(status.into_http::<Body>(), counts, traffic);
-            return Box::pin(async { Ok(sealed(refused, call)) });
+        if let Some(status) = rejection {
+            let rejected = CountedAnswer::wrap(status.into_http::<Body>(), counts, traffic);
+            return Box::pin(async { Ok(with_call(rejected, call)) });
         }
         let charge = Charge::new(&budget);
         let (for_body, bytes) = (charge.clone(), traffic.clone());
         let request = request.map(|body| {
-            RequestBody::new(CountedRequest { body, traffic: bytes }, for_body, Patience::USUAL)
+            RequestBody::new(CountedRequest { body, traffic: bytes }, for_body, ReceiveLimits::DEFAULT)
         });
-        let answer = answer(&self.services, request);
+        let response = respond(&self.services, request);
         Box::pin(async move {
-            let answer = answer.await;
+            let response = response.await;
             drop(charge);
-            answer.map(|response| {
+            response.map(|response| {
                 let response = response.map(|body| AnswerBody::new(body, budget));
-                sealed(CountedAnswer::wrap(response, counts, traffic), call)
+                with_call(CountedAnswer::wrap(response, counts, traffic), call)
             })
         })
     }
 
     /// Calls the HTTP API, and meters the request and the response. The budget is checked only as
     /// body bytes arrive, so probes, which have no body, are served under any load.
-    fn web(&self, request: Request<Incoming>, call: Call, via: Via) -> Answer {
+    fn web(&self, request: Request<Incoming>, call: Call, via: Via) -> ResponseFuture {
         let charge = Charge::new(&self.services.budget);
         let for_body = charge.clone();
-        let mut request = request.map(|body| RequestBody::new(body, for_body, Patience::USUAL));
+        let mut request = request.map(|body| RequestBody::new(body, for_body, ReceiveLimits::DEFAULT));
         request.extensions_mut().insert(via);
-        let answer = self.services.web.clone().call(request);
+        let response = self.services.web.clone().call(request);
         Box::pin(async move {
-            let Ok(response) = answer.await;
-            Ok(sealed(web::counted(response, charge), call))
+            let Ok(response) = response.await;
+            Ok(with_call(web::counted(response, charge), call))
         })
     }
 }
@@ -180,10 +180,10 @@ const HEALTH: &str = "grpc.health.v1.Health";
 
 type CountedBody = RequestBody<CountedRequest<Incoming>>;
 
-pub(crate) type Answer = Pin<Box<dyn Future<Output = Result<Response<Body>, Infallible>> + Send>>;
+pub(crate) type ResponseFuture = Pin<Box<dyn Future<Output = Result<Response<Body>, Infallible>> + Send>>;
 
 /// Keeps `call` active until the response body is dropped.
-fn sealed<B>(response: Response<B>, call: Call) -> Response<Body>
+fn with_call<B>(response: Response<B>, call: Call) -> Response<Body>
 where
     B: hyper::body::Body<Data = Bytes, Error: Into<tonic::codegen::StdError>>
         + Send
@@ -194,10 +194,10 @@ where
 }
 
 /// Rejects a call on a connection that serves only probes.
-fn refuse(is_grpc: bool, call: Call) -> Answer {
+fn reject(is_grpc: bool, call: Call) -> ResponseFuture {
     let response = match is_grpc {
-        true => sealed(status::too_many_requests().into_http::<Body>(), call),
-        false => sealed(web::too_many_connections(), call),
+        true => with_call(status::too_many_requests().into_http::<Body>(), call),
+        false => with_call(web::too_many_connections(), call),
     };
     Box::pin(async { Ok(response) })
 }

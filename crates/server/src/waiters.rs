@@ -1,0 +1,234 @@
+//! Clients that are blocked on an empty topic.
+//!
+//! Each blocked request holds a [`Waiter`]. Each appended message wakes the oldest waiter of its
+//! topic, which then proposes a take. If a consumer on any member is faster, the request waits
+//! again.
+//!
+//! **Invariant:** no request sleeps while a message is available for it. A request therefore
+//! registers *before* it proposes a take. If a woken waiter is dropped before its take completes,
+//! it wakes the next waiter.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use quorate_queue::Watch;
+use tokio::sync::oneshot;
+
+/// The maximum number of concurrent waiters on this member.
+const WAITERS_MAX: usize = 10_000;
+
+/// The registry of this member's waiters.
+#[derive(Debug, Default)]
+pub(crate) struct Waiters {
+    registry: Mutex<Registry>,
+}
+
+#[derive(Debug, Default)]
+struct Registry {
+    /// The number of the most recent waiter.
+    last: u64,
+    /// The sleeping waiters, by number.
+    asleep: BTreeMap<u64, oneshot::Sender<()>>,
+    /// The numbers of the sleeping waiters, by topic.
+    topics: BTreeMap<String, BTreeSet<u64>>,
+}
+
+impl Registry {
+    fn remove(&mut self, topic: &str, waiter: u64) {
+        if let Some(blocked) = self.topics.get_mut(topic) {
+            blocked.remove(&waiter);
+            if blocked.is_empty() {
+                self.topics.remove(topic);
+            }
+        }
+        self.asleep.remove(&waiter);
+    }
+
+    /// Wakes the oldest waiter of a topic. Returns false if the topic has no waiters.
+    fn wake(&mut self, topic: &str) -> bool {
+        let first = self.topics.get(topic).and_then(|blocked| blocked.first().copied());
+        let Some(waiter) = first else { return false };
+        let waker = self.asleep.remove(&waiter);
+        self.remove(topic, waiter);
+        // If this waiter was just dropped, wake the next one.
+        waker.is_some_and(|waker| waker.send(()).is_ok() || self.wake(topic))
+    }
+}
+
+impl Waiters {
+    /// Registers a waiter for a topic. Returns `None` if there are too many waiters.
+    pub(crate) fn register(self: &Arc<Self>, topic: &str) -> Option<Waiter> {
+        let mut registry = self.registry();
+        if registry.asleep.len() >= WAITERS_MAX {
+            return None;
+        }
+        registry.last += 1;
+        let number = registry.last;
+        let (waker, woken) = oneshot::channel();
+        registry.asleep.insert(number, waker);
+        registry.topics.entry(topic.to_owned()).or_default().insert(number);
+        drop(registry);
+        let (waiters, topic) = (Arc::clone(self), topic.to_owned());
+        Some(Waiter { waiters, topic, number, woken, state: State::Waiting })
+    }
+
+    fn registry(&self) -> MutexGuard<'_, Registry> {
+        self.registry.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl Watch for Waiters {
+    fn appended(&self, topic: &str, messages: usize) {
+        let mut registry = self.registry();
+        for _ in 0..messages {
+            if !registry.wake(topic) {
+                return;
+            }
+        }
+    }
+
+    fn deleted(&self, topic: &str) {
+        let mut registry = self.registry();
+        while registry.wake(topic) {}
+    }
+
+    fn replaced(&self) {
+        let mut registry = self.registry();
+        while let Some(topic) = registry.topics.keys().next().cloned() {
+            registry.wake(&topic);
+        }
+    }
+}
+
+/// The registration of one blocked request.
+#[derive(Debug)]
+pub(crate) struct Waiter {
+    waiters: Arc<Waiters>,
+    topic: String,
+    number: u64,
+    woken: oneshot::Receiver<()>,
+    state: State,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum State {
+    /// The request has not seen a wake-up yet.
+    Waiting,
+    /// The request was woken, but has not completed a take since.
+    Woken,
+    /// The request completed a take after the wake-up.
+    Finished,
+}
+
+impl Waiter {
+    /// Waits until there may be a message.
+    pub(crate) async fn woken(&mut self) {
+        if self.state == State::Waiting {
+            // The sender is never dropped without sending. If it were, a retry would be harmless.
+            (&mut self.woken).await.ok();
+            self.state = State::Woken;
+        }
+    }
+
+    /// Records that a take completed after the wake-up, so that no other waiter is woken.
+    pub(crate) fn finish(mut self) {
+        self.state = State::Finished;
+    }
+}
+
+impl Drop for Waiter {
+    fn drop(&mut self) {
+        let must_wake_next = match self.state {
+            State::Waiting => {
+                self.woken.close();
+                self.woken.try_recv().is_ok()
+            }
+            State::Woken => true,
+            State::Finished => false,
+        };
+        let mut registry = self.waiters.registry();
+        registry.remove(&self.topic, self.number);
+        if must_wake_next {
+            registry.wake(&self.topic);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::task::{Context, Waker};
+
+    use super::*;
+
+    fn is_woken(waiter: &mut Waiter) -> bool {
+        let mut context = Context::from_waker(Waker::noop());
+        std::pin::pin!(waiter.woken()).poll(&mut context).is_ready()
+    }
+
+    fn woken(blocked: &mut [Waiter]) -> Vec<bool> {
+        blocked.iter_mut().map(is_woken).collect()
+    }
+
+    fn three(waiters: &Arc<Waiters>) -> Vec<Waiter> {
+        (0..3).map(|_| waiters.register("t").unwrap()).collect()
+    }
+
+    fn is_empty(waiters: &Waiters) -> bool {
+        let registry = waiters.registry();
+        registry.asleep.is_empty() && registry.topics.is_empty()
+    }
+
+    #[test]
+    fn each_message_wakes_the_oldest_waiter() {
+        let waiters = Arc::new(Waiters::default());
+        let mut blocked = three(&waiters);
+        waiters.appended("other", 3);
+        assert_eq!(woken(&mut blocked), [false; 3]);
+        waiters.appended("t", 1);
+        assert_eq!(woken(&mut blocked), [true, false, false]);
+        waiters.appended("t", 5);
+        assert_eq!(woken(&mut blocked), [true; 3]);
+        blocked.into_iter().for_each(Waiter::finish);
+        assert!(is_empty(&waiters));
+    }
+
+    #[test]
+    fn dropping_a_woken_waiter_wakes_the_next() {
+        let waiters = Arc::new(Waiters::default());
+        let mut blocked = three(&waiters);
+        waiters.appended("t", 1);
+        // This waiter has not seen its wake-up yet.
+        drop(blocked.remove(0));
+        assert_eq!(woken(&mut blocked), [true, false]);
+        // This waiter has seen its wake-up, but has not completed a take.
+        drop(blocked.remove(0));
+        assert_eq!(woken(&mut blocked), [true]);
+        let mut last = waiters.register("t").unwrap();
+        blocked.into_iter().for_each(Waiter::finish);
+        assert!(!is_woken(&mut last), "a finished waiter wakes no other waiter");
+        drop(last);
+        assert!(is_empty(&waiters));
+    }
+
+    #[test]
+    fn deleting_a_topic_or_restoring_wakes_all_waiters() {
+        let waiters = Arc::new(Waiters::default());
+        let mut blocked = three(&waiters);
+        let mut other = waiters.register("other").unwrap();
+        waiters.deleted("t");
+        assert_eq!(woken(&mut blocked), [true; 3]);
+        assert!(!is_woken(&mut other));
+        waiters.replaced();
+        assert!(is_woken(&mut other));
+        assert!(is_empty(&waiters));
+    }
+
+    #[test]
+    fn waiters_over_the_limit_are_rejected() {
+        let waiters = Arc::new(Waiters::default());
+        let all: Vec<_> = (0..WAITERS_MAX).map(|_| waiters.register("t").unwrap()).collect();
+        assert!(waiters.register("t").is_none());
+        drop(all);
+        assert!(waiters.register("t").is_some());
+    }
+}
