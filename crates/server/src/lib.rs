@@ -11,37 +11,21 @@
 //! - Errors carry etcd's codes and texts, because clients match on them.
 //! - Invalid input from a client can at worst close that client's connection.
 
-mod waiters;
-mod authority;
 pub mod backup;
-mod budget;
-mod cluster;
-mod connections;
-mod content;
-mod router;
-mod fetch;
-mod hpack;
-mod identity;
-mod kv;
-mod listen;
-mod machine;
-mod maintenance;
+mod grpc;
+mod http;
+mod initial_cluster;
 mod member;
 mod metrics;
-mod queue;
+mod net;
 mod reads;
-mod request_body;
 mod server;
-mod session;
-mod snapshot;
-mod staleness;
-mod status;
-mod web;
+mod state_machine;
 
-pub use fetch::{FetchError, fetch};
-pub use identity::{Cluster, ClusterError, InitialMember, check_url};
+pub use http::WebAccess;
+pub use initial_cluster::{Cluster, ClusterError, InitialMember, check_url};
+pub use net::http_client::{FetchError, fetch};
 pub use server::{Server, ServerConfig, ServerError};
-pub use web::WebAccess;
 
 /// The supported version of etcd's API. Clients parse it, so it has only digits and dots.
 pub const API_VERSION: &str = "3.6.4";

@@ -16,11 +16,11 @@ use tokio::time::timeout;
 use tonic::Status;
 use tonic::metadata::MetadataMap;
 
-use crate::waiters::Waiters;
-use crate::machine::{Attributes, Encode, ServerState, Reply};
+use crate::grpc::waiters::Waiters;
+use crate::grpc::{error, session};
 use crate::metrics::calls::Calls;
 use crate::reads::LongReads;
-use crate::{session, status};
+use crate::state_machine::{Attributes, Encode, Reply, ServerState};
 
 /// The local member, shared by all request handlers.
 #[derive(Debug)]
@@ -66,9 +66,9 @@ pub(crate) enum RequestError {
 impl From<RequestError> for Status {
     fn from(error: RequestError) -> Self {
         match error {
-            RequestError::TooLarge => status::too_large(),
-            RequestError::TimedOut => status::timed_out(),
-            RequestError::Node(error) => status::of_node(error),
+            RequestError::TooLarge => error::too_large(),
+            RequestError::TimedOut => error::timed_out(),
+            RequestError::Node(error) => error::of_node(error),
             RequestError::Session(error) => session::status(error),
         }
     }
@@ -103,7 +103,7 @@ impl Member {
     pub(crate) fn check_leader(&self, metadata: &MetadataMap) -> Result<(), Status> {
         let asks = metadata.get("hasleader").is_some_and(|value| value.as_bytes() == b"true");
         if asks && self.node.status().leader.is_none() {
-            return Err(status::no_leader());
+            return Err(error::no_leader());
         }
         Ok(())
     }
@@ -156,8 +156,8 @@ impl Member {
 
     async fn linearize_within(&self, staleness: Duration) -> Result<(), Status> {
         match timeout(self.request_timeout, self.node.linearize_within(staleness)).await {
-            Ok(confirmed) => confirmed.map_err(status::of_node),
-            Err(_) => Err(status::timed_out()),
+            Ok(confirmed) => confirmed.map_err(error::of_node),
+            Err(_) => Err(error::timed_out()),
         }
     }
 
@@ -173,20 +173,20 @@ impl Member {
     /// during log replay could return older data than earlier reads did.
     pub(crate) async fn catch_up(&self) -> Result<(), Status> {
         if self.node.halted().is_some() {
-            return Err(status::of_node(NodeError::Stopped));
+            return Err(error::of_node(NodeError::Stopped));
         }
         if self.caught_up.get().is_some() {
             return Ok(());
         }
         match timeout(self.request_timeout, self.caught_up.wait()).await {
             Ok(()) => Ok(()),
-            Err(_) => Err(status::timed_out()),
+            Err(_) => Err(error::timed_out()),
         }
     }
 
     /// Returns all members with their published attributes, sorted by id.
     pub(crate) async fn members(&self) -> Result<Vec<MemberRecord>, Status> {
-        let members = self.node.members().await.map_err(status::of_node)?;
+        let members = self.node.members().await.map_err(error::of_node)?;
         let known = self.attributes.read().unwrap_or_else(PoisonError::into_inner);
         let record = |member: MemberInfo| MemberRecord {
             id: member.id.value(),

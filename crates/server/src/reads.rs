@@ -38,7 +38,8 @@ impl LongReads {
         read: impl FnOnce() -> T + Send + 'static,
     ) -> Result<T, RequestError> {
         let permit = timeout(request_timeout, self.permits.clone().acquire_owned()).await;
-        let permit = permit.map_err(|_| RequestError::Node(NodeError::Refused(Refused::Overloaded)));
+        let permit =
+            permit.map_err(|_| RequestError::Node(NodeError::Refused(Refused::Overloaded)));
         let permit = permit?.expect("the semaphore is never closed");
         let reading = spawn_blocking(move || {
             let answer = read();

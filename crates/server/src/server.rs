@@ -23,15 +23,15 @@ use tonic_health::ServingStatus;
 use tonic_health::pb::health_server::HealthServer;
 use tonic_health::server::HealthService;
 
-use crate::waiters::Waiters;
-use crate::router::Router;
-use crate::identity::{Cluster, InitialMember};
-use crate::listen;
-use crate::machine::{Attributes, ServerState, publish};
+use crate::grpc::waiters::Waiters;
+use crate::http::WebAccess;
+use crate::initial_cluster::{Cluster, InitialMember};
 use crate::member::Member;
 use crate::metrics::calls::Calls;
+use crate::net::listen;
+use crate::net::router::Router;
 use crate::reads::LongReads;
-use crate::web::WebAccess;
+use crate::state_machine::{Attributes, ServerState, publish};
 
 /// The settings of a server. The listeners are already bound, so a port conflict is detected before
 /// anything is written.
@@ -285,7 +285,8 @@ impl Identity {
         let Cluster { id: cluster, members } = &config.cluster;
         let initial = config.cluster.member(&config.name);
         if let Some(Owned { cluster: owned, member }) = Owned::load(&config.data_dir, *cluster)? {
-            let owns_directory = |initial: &InitialMember| owned == *cluster && initial.id == member.value();
+            let owns_directory =
+                |initial: &InitialMember| owned == *cluster && initial.id == member.value();
             // If the directory belongs to another listed member, the replica rejects it.
             let member = match initial {
                 Some(initial) if members.iter().any(owns_directory) => NodeId::new(initial.id),
@@ -320,7 +321,8 @@ fn names(attributes: &Attributes, cluster: &Cluster) -> Names {
 }
 
 fn unknown_name(config: &ServerConfig) -> ServerError {
-    let known: Vec<_> = config.cluster.members.iter().map(|initial| initial.name.as_str()).collect();
+    let known: Vec<_> =
+        config.cluster.members.iter().map(|initial| initial.name.as_str()).collect();
     ServerError::UnknownName { name: config.name.clone(), known: known.join(", ") }
 }
 

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 
 use quorate_log::SnapshotError;
 
-use crate::content::ReadError;
+use crate::state_machine::content::ReadError;
 
 /// An error from reading a backup.
 #[derive(Debug, thiserror::Error)]
@@ -19,9 +19,7 @@ pub enum BackupError {
         error: io::Error,
     },
     /// The file is not a backup.
-    #[error(
-        "{path} is not a backup; use a file created by `quorate snapshot save`"
-    )]
+    #[error("{path} is not a backup; use a file created by `quorate snapshot save`")]
     NotABackup {
         /// The file.
         path: PathBuf,

@@ -19,7 +19,7 @@ use sha2::{Digest, Sha256};
 
 use super::error::BackupError;
 use super::{LENGTH_BYTES, SECTOR_BYTES, SHA_BYTES, padding};
-use crate::content;
+use crate::state_machine::content;
 
 /// A fully loaded and verified backup.
 #[derive(Debug)]

@@ -23,7 +23,7 @@ pub use member::restore_member;
 pub use restore::{RestoreError, RestoreOptions, restore};
 pub use write::{BackupInfo, write};
 
-pub use crate::content::Content;
+pub use crate::state_machine::content::Content;
 
 /// The length of a backup is a multiple of this size, plus [`SHA_BYTES`]. etcd's clients detect the
 /// trailing checksum from that length.

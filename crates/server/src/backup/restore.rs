@@ -19,8 +19,8 @@ use quorate_replica::{StateMachine, WriteOut};
 use quorate_store::{AdvanceError, Status};
 
 use super::Backup;
-use crate::identity::Cluster;
-use crate::machine::{Attributes, ServerState};
+use crate::initial_cluster::Cluster;
+use crate::state_machine::{Attributes, ServerState};
 
 /// The subdirectory for incomplete files. A data directory that holds nothing else is still empty.
 const STAGING: &str = ".restoring";
@@ -117,7 +117,8 @@ pub fn restore(
     let body = Sessions::new(machine).snapshot();
     // Members restored elsewhere identify this directory by the member id alone.
     let identity = Identity { cluster: cluster.id, member: member.id, directory: 0 };
-    let members = Membership::of_voters(cluster.members.iter().map(|member| NodeId::new(member.id)));
+    let members =
+        Membership::of_voters(cluster.members.iter().map(|member| NodeId::new(member.id)));
     let is_new = !data_dir.exists();
     let staging = data_dir.join(STAGING);
     let made = make(&staging, data_dir, |disk| bootstrap(disk, identity, members, body));

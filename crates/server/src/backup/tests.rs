@@ -16,10 +16,10 @@ use quorate_replica::{StateMachine, WriteOut};
 use quorate_store::{Command, Store, Wants};
 use tempfile::TempDir;
 
-use super::{BackupInfo, Backup, BackupError, RestoreError, RestoreOptions, restore, write};
-use crate::content::Content;
-use crate::identity::Cluster;
-use crate::machine::{Attributes, ServerState};
+use super::{Backup, BackupError, BackupInfo, RestoreError, RestoreOptions, restore, write};
+use crate::initial_cluster::Cluster;
+use crate::state_machine::content::Content;
+use crate::state_machine::{Attributes, ServerState};
 
 const CLUSTER: u64 = 0xc1;
 
@@ -210,7 +210,7 @@ fn a_restore_bumps_the_revision_and_changes_the_cluster_id() {
             restore(Backup::load(&path).unwrap(), &options, |_, identity, members, body| {
                 assert_eq!(
                     identity,
-                    Identity { cluster: options.cluster.id, member: member, directory: 0 }
+                    Identity { cluster: options.cluster.id, member, directory: 0 }
                 );
                 let ids = options.cluster.members.iter().map(|member| NodeId::new(member.id));
                 assert_eq!(members, Membership::of_voters(ids));

@@ -10,7 +10,7 @@ use quorate_raft::EntryId;
 use sha2::{Digest, Sha256};
 
 use super::padding;
-use crate::content::Content;
+use crate::state_machine::content::Content;
 
 /// The metadata of a backup.
 #[derive(Clone, Debug)]

@@ -57,7 +57,11 @@ fn server(page: &mut Page, member: &Member, node: &NodeMetrics) {
         [(version, 1.0)],
     );
     let version = vec![("version", env!("CARGO_PKG_VERSION").to_owned())];
-    page.gauges("quorate_build_info", "The quorate version, as a label; always 1.", [(version, 1.0)]);
+    page.gauges(
+        "quorate_build_info",
+        "The quorate version, as a label; always 1.",
+        [(version, 1.0)],
+    );
     page.gauge(
         "etcd_server_has_leader",
         "1 if this member knows a leader, otherwise 0.",

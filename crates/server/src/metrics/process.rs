@@ -26,11 +26,7 @@ fn try_add(page: &mut Page) -> ProcResult<()> {
         "Resident memory size.",
         number(stat.rss_bytes().get()),
     );
-    page.gauge(
-        "process_virtual_memory_bytes",
-        "Virtual memory size.",
-        number(stat.vsize),
-    );
+    page.gauge("process_virtual_memory_bytes", "Virtual memory size.", number(stat.vsize));
     page.gauge(
         "process_threads",
         "The number of threads.",

@@ -1,0 +1,288 @@
+//! The queue operations and their gRPC service (`docs/queue.md`).
+//!
+//! The HTTP API also uses [`Queue`], for blocking takes.
+//!
+//! # Blocking takes
+//!
+//! A blocking take is proposed immediately, as `TakeWait`. If the topic is empty, the session does
+//! not save the reply ([`quorate_queue::Reply::is_final`]). Once a message arrives, the take is
+//! proposed again with the same sequence number. If an earlier attempt already consumed messages, a
+//! retry at any member returns them without waiting.
+//!
+//! At the deadline, the request is *closed* by proposing a plain `Take`, whose reply is final even
+//! if empty. Otherwise, an attempt still waiting at another member could consume a message after
+//! the client received an empty response.
+//!
+//! The session saves the reply for only one of these two commands. Proposing the other one fails
+//! with `Reused`, and the server then proposes the saved one to obtain its reply.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use quorate_proto::v1::queue_server::Queue as QueueApi;
+use quorate_proto::v1::{
+    AppendRequest, AppendResponse, CreateTopicRequest, CreateTopicResponse, DeleteTopicRequest,
+    DeleteTopicResponse, LenRequest, LenResponse, ListTopicsRequest, ListTopicsResponse,
+    PeekRequest, PeekResponse, TakeRequest, TakeResponse, TakeWaitRequest,
+};
+use quorate_queue::{Command, Reply, check};
+use quorate_replica::sessions::{Head, SessionError};
+use tokio::time::{Instant, timeout_at};
+use tonic::{Request, Response, Status};
+
+use super::waiters::Waiter;
+use super::{error, session};
+use crate::member::Member;
+use crate::state_machine;
+
+/// The maximum wait of a blocking take, after which it returns no messages.
+const WAIT_MAX: Duration = Duration::from_hours(1);
+
+/// The queue service.
+#[derive(Clone, Debug)]
+pub(crate) struct Queue {
+    member: Arc<Member>,
+}
+
+impl Queue {
+    pub(crate) fn new(member: Arc<Member>) -> Self {
+        Self { member }
+    }
+
+    /// Creates a topic.
+    pub(crate) async fn create(
+        &self,
+        head: Option<&Head>,
+        topic: String,
+    ) -> Result<CreateTopicResponse, Status> {
+        check::name(&topic).map_err(error::of_queue)?;
+        let command = Command::CreateTopic(CreateTopicRequest { topic });
+        let Reply::CreateTopic(reply) = self.propose(head, &command).await? else {
+            return Err(error::mismatch());
+        };
+        reply.map_err(|error| final_error(head, error))
+    }
+
+    /// Removes a topic with its messages.
+    pub(crate) async fn delete(
+        &self,
+        head: Option<&Head>,
+        topic: String,
+    ) -> Result<DeleteTopicResponse, Status> {
+        check::name(&topic).map_err(error::of_queue)?;
+        let command = Command::DeleteTopic(DeleteTopicRequest { topic });
+        let Reply::DeleteTopic(reply) = self.propose(head, &command).await? else {
+            return Err(error::mismatch());
+        };
+        reply.map_err(|error| final_error(head, error))
+    }
+
+    /// Appends messages to a topic.
+    pub(crate) async fn append(
+        &self,
+        head: Option<&Head>,
+        request: AppendRequest,
+    ) -> Result<AppendResponse, Status> {
+        check::append(&request).map_err(error::of_queue)?;
+        let Reply::Append(reply) = self.propose(head, &Command::Append(request)).await? else {
+            return Err(error::mismatch());
+        };
+        reply.map_err(|error| final_error(head, error))
+    }
+
+    /// Removes and returns the oldest messages of a topic, without waiting.
+    pub(crate) async fn take(
+        &self,
+        head: Option<&Head>,
+        request: TakeRequest,
+    ) -> Result<TakeResponse, Status> {
+        check::name(&request.topic).map_err(error::of_queue)?;
+        self.propose_take(head, &Command::Take(request)).await?.map_err(session::status)
+    }
+
+    /// Removes and returns the oldest messages. If the topic is empty, waits for up to `wait`.
+    pub(crate) async fn take_wait(
+        &self,
+        head: Option<&Head>,
+        request: TakeRequest,
+        wait: Duration,
+    ) -> Result<TakeResponse, Status> {
+        check::name(&request.topic).map_err(error::of_queue)?;
+        let deadline = Instant::now() + wait.min(WAIT_MAX);
+        let waiting = Command::TakeWait(request.clone());
+        // The woken waiter is kept until the next take completes.
+        let mut woken_by: Option<Waiter> = None;
+        loop {
+            let waiter = self.member.waiters.register(&request.topic);
+            let mut waiter = waiter.ok_or_else(error::too_many_requests)?;
+            let found = match self.propose_take(head, &waiting).await? {
+                Ok(found) => found,
+                // An earlier attempt closed the request; fetch its saved reply.
+                Err(SessionError::Reused { .. }) => return self.take(head, request).await,
+                Err(error) => return Err(session::status(error)),
+            };
+            if let Some(waiter) = woken_by.take() {
+                waiter.finish();
+            }
+            if !found.messages.is_empty() {
+                return Ok(found);
+            }
+            tokio::select! {
+                woken = timeout_at(deadline, waiter.woken()) => match woken {
+                    Ok(()) => woken_by = Some(waiter),
+                    Err(_) => return self.close(head, request).await,
+                },
+                _ = self.member.node.stopped() => return Err(error::stopped()),
+            }
+        }
+    }
+
+    /// Closes a blocking take whose deadline has passed.
+    async fn close(
+        &self,
+        head: Option<&Head>,
+        request: TakeRequest,
+    ) -> Result<TakeResponse, Status> {
+        if head.is_none() {
+            // Without a session, the request has no other attempts.
+            return Ok(TakeResponse::default());
+        }
+        match self.propose_take(head, &Command::Take(request.clone())).await? {
+            // Another attempt consumed messages first; fetch its saved reply.
+            Err(SessionError::Reused { .. }) => {
+                self.propose_take(head, &Command::TakeWait(request)).await?.map_err(session::status)
+            }
+            closed => closed.map_err(session::status),
+        }
+    }
+
+    /// Proposes a take, and returns session errors separately.
+    async fn propose_take(
+        &self,
+        head: Option<&Head>,
+        take: &Command,
+    ) -> Result<Result<TakeResponse, SessionError>, Status> {
+        let reply = match self.member.try_propose(head, take).await? {
+            Ok(state_machine::Reply::Queue(reply)) => reply,
+            Ok(state_machine::Reply::Store(_) | state_machine::Reply::Published) => {
+                return Err(error::mismatch());
+            }
+            Err(error) => return Ok(Err(error)),
+        };
+        match reply {
+            Reply::Take(found) | Reply::TakeWait(found) => {
+                found.map(Ok).map_err(|error| final_error(head, error))
+            }
+            Reply::Malformed(_)
+            | Reply::CreateTopic(_)
+            | Reply::DeleteTopic(_)
+            | Reply::Append(_) => Err(error::mismatch()),
+        }
+    }
+
+    /// Returns the topics in creation order.
+    pub(crate) async fn topics(
+        &self,
+        request: ListTopicsRequest,
+    ) -> Result<ListTopicsResponse, Status> {
+        self.member.await_read(None, request.serializable).await?;
+        Ok(ListTopicsResponse { topics: self.member.topics.topics() })
+    }
+
+    /// Returns the oldest messages of a topic without removing them.
+    pub(crate) async fn peek(&self, request: PeekRequest) -> Result<PeekResponse, Status> {
+        check::name(&request.topic).map_err(error::of_queue)?;
+        self.member.await_read(None, request.serializable).await?;
+        let messages = self.member.topics.peek(&request.topic, request.max);
+        Ok(PeekResponse { messages: messages.map_err(error::of_queue)? })
+    }
+
+    /// Returns the number of messages in a topic.
+    pub(crate) async fn length(&self, request: LenRequest) -> Result<LenResponse, Status> {
+        check::name(&request.topic).map_err(error::of_queue)?;
+        self.member.await_read(None, request.serializable).await?;
+        let length = self.member.topics.length(&request.topic).map_err(error::of_queue)?;
+        Ok(LenResponse { length })
+    }
+
+    async fn propose(&self, head: Option<&Head>, command: &Command) -> Result<Reply, Status> {
+        match self.member.propose(head, command).await? {
+            state_machine::Reply::Queue(reply) => Ok(reply),
+            state_machine::Reply::Store(_) | state_machine::Reply::Published => {
+                Err(error::mismatch())
+            }
+        }
+    }
+}
+
+/// Converts an error from applying a command, and marks it as final.
+fn final_error(head: Option<&Head>, error: quorate_queue::Error) -> Status {
+    session::mark_final(head, error::of_queue(error))
+}
+
+#[tonic::async_trait]
+impl QueueApi for Queue {
+    async fn create_topic(
+        &self,
+        request: Request<CreateTopicRequest>,
+    ) -> Result<Response<CreateTopicResponse>, Status> {
+        let head = self.head(&request)?;
+        self.create(head.as_ref(), request.into_inner().topic).await.map(Response::new)
+    }
+
+    async fn list_topics(
+        &self,
+        request: Request<ListTopicsRequest>,
+    ) -> Result<Response<ListTopicsResponse>, Status> {
+        self.member.check_leader(request.metadata())?;
+        self.topics(request.into_inner()).await.map(Response::new)
+    }
+
+    async fn delete_topic(
+        &self,
+        request: Request<DeleteTopicRequest>,
+    ) -> Result<Response<DeleteTopicResponse>, Status> {
+        let head = self.head(&request)?;
+        self.delete(head.as_ref(), request.into_inner().topic).await.map(Response::new)
+    }
+
+    async fn append(
+        &self,
+        request: Request<AppendRequest>,
+    ) -> Result<Response<AppendResponse>, Status> {
+        let head = self.head(&request)?;
+        Self::append(self, head.as_ref(), request.into_inner()).await.map(Response::new)
+    }
+
+    async fn take(&self, request: Request<TakeRequest>) -> Result<Response<TakeResponse>, Status> {
+        let head = self.head(&request)?;
+        Self::take(self, head.as_ref(), request.into_inner()).await.map(Response::new)
+    }
+
+    async fn take_wait(
+        &self,
+        request: Request<TakeWaitRequest>,
+    ) -> Result<Response<TakeResponse>, Status> {
+        let head = self.head(&request)?;
+        let TakeWaitRequest { topic, max, wait_ms } = request.into_inner();
+        let (request, wait) = (TakeRequest { topic, max }, Duration::from_millis(wait_ms));
+        Self::take_wait(self, head.as_ref(), request, wait).await.map(Response::new)
+    }
+
+    async fn peek(&self, request: Request<PeekRequest>) -> Result<Response<PeekResponse>, Status> {
+        self.member.check_leader(request.metadata())?;
+        Self::peek(self, request.into_inner()).await.map(Response::new)
+    }
+
+    async fn len(&self, request: Request<LenRequest>) -> Result<Response<LenResponse>, Status> {
+        self.member.check_leader(request.metadata())?;
+        self.length(request.into_inner()).await.map(Response::new)
+    }
+}
+
+impl Queue {
+    fn head<T>(&self, request: &Request<T>) -> Result<Option<Head>, Status> {
+        self.member.check_leader(request.metadata())?;
+        session::head(request.metadata())
+    }
+}

@@ -1,0 +1,87 @@
+//! `POST /executeCommand`: a line of the command language.
+
+use axum::extract::{Request, State};
+use axum::http::StatusCode;
+use axum::response::Response;
+use bytes::Bytes;
+use quorate_command::{Command, Failure as CommandFailure, Outcome, Target, execute};
+use quorate_replica::sessions::Head;
+use serde::{Deserialize, Serialize};
+
+use super::error::ApiError;
+use super::{Parsed, Web, kv, queue, request, response};
+
+const EXAMPLE: &str = r#"{"command":"SET x 1"}; {"command":"HELP"} lists the commands"#;
+
+#[derive(Deserialize)]
+struct Line {
+    command: String,
+}
+
+#[derive(Serialize)]
+struct CommandResponse<'a> {
+    success: bool,
+    result: &'a str,
+}
+
+/// Handles `POST /executeCommand`.
+pub(super) async fn run(State(web): State<Web>, request: Request) -> Result<Response, ApiError> {
+    let Parsed { head, body, .. } = Parsed::of(&web, request).await?;
+    let Line { command } = request::json(&body, EXAMPLE)?;
+    let command: Command = command.parse()?;
+    let target = LocalTarget { web: &web, head: head.as_ref() };
+    let result = match execute(&command, &target).await? {
+        Outcome::Done => "OK".to_owned(),
+        Outcome::Text(text) => text,
+        Outcome::Failed(failure) => return Err(failure.into()),
+    };
+    Ok(response::json(StatusCode::OK, &CommandResponse { success: true, result: &result }))
+}
+
+impl From<CommandFailure> for ApiError {
+    fn from(failure: CommandFailure) -> Self {
+        let status = match failure {
+            CommandFailure::NoKey { .. }
+            | CommandFailure::NoTopic { .. }
+            | CommandFailure::NoMessage { .. } => StatusCode::NOT_FOUND,
+            CommandFailure::TopicExists { .. } => StatusCode::CONFLICT,
+            CommandFailure::NotText { .. } => StatusCode::NOT_ACCEPTABLE,
+        };
+        Self::new(status, failure.to_string())
+    }
+}
+
+/// The target that executes one request on the local member.
+struct LocalTarget<'a> {
+    web: &'a Web,
+    head: Option<&'a Head>,
+}
+
+impl Target for LocalTarget<'_> {
+    type Error = ApiError;
+
+    async fn set(&self, key: &str, value: &str) -> Result<(), ApiError> {
+        let value = Bytes::copy_from_slice(value.as_bytes());
+        kv::set(self.web, self.head, key.to_owned(), value).await
+    }
+
+    async fn get(&self, key: &str) -> Result<Option<Bytes>, ApiError> {
+        kv::find(self.web, key).await
+    }
+
+    async fn delete(&self, key: &str) -> Result<bool, ApiError> {
+        kv::remove(self.web, self.head, key).await
+    }
+
+    async fn create(&self, topic: &str) -> Result<bool, ApiError> {
+        queue::create(self.web, self.head, topic.to_owned()).await
+    }
+
+    async fn append(&self, topic: &str, message: Bytes) -> Result<bool, ApiError> {
+        queue::append(self.web, self.head, topic.to_owned(), message).await
+    }
+
+    async fn pop(&self, topic: &str) -> Result<Option<Bytes>, ApiError> {
+        queue::take(self.web, self.head, topic.to_owned()).await
+    }
+}

@@ -1,0 +1,328 @@
+//! `/kv`: keys and their values.
+
+mod etag;
+pub(super) mod listing;
+pub(super) mod watch;
+
+use axum::extract::{Request, State};
+use axum::http::StatusCode;
+use axum::response::Response;
+use bytes::Bytes;
+use quorate_command::json;
+use quorate_proto::etcdserverpb::{
+    DeleteRangeRequest, DeleteRangeResponse, PutRequest, RangeRequest, RequestOp, ResponseHeader,
+    TxnRequest, TxnResponse, request_op, response_op,
+};
+use quorate_proto::mvccpb::KeyValue;
+use quorate_replica::sessions::Head;
+use quorate_store::{Command, Reply, check};
+use serde::{Deserialize, Serialize};
+use serde_json::value::RawValue;
+
+use self::etag::{Condition, with_etag};
+use self::listing::{Key, PairValue, query};
+use super::error::ApiError;
+use super::request::encoding::{Encoding, Value};
+use super::request::{self, bad_json};
+use super::response::{self, done};
+use super::{Parsed, PathTail, Web};
+use crate::state_machine;
+
+const OBJECT_EXAMPLE: &str = r#"an object, such as {"y":7,"name":"Ada"}"#;
+const VALUE_EXAMPLE: &str = r#"{"value":7}, or any other JSON as the value"#;
+
+/// Handles `PUT /kv`, which sets all pairs of an object atomically.
+pub(super) async fn put_all(
+    State(web): State<Web>,
+    request: Request,
+) -> Result<Response, ApiError> {
+    let Parsed { head, encoding, body } = Parsed::of(&web, request).await?;
+    let pairs = json::pairs(&body).map_err(|error| bad_json(&error, OBJECT_EXAMPLE))?;
+    let most = web.member.limits.txn_ops_max;
+    if pairs.len() > most {
+        let error = format!(
+            "the object has {} pairs, and {most} is the limit (--max-txn-ops); split the request",
+            pairs.len()
+        );
+        return Err(ApiError::bad_request(error));
+    }
+    let put = |(key, raw): (String, Box<RawValue>)| {
+        let (key, value) = (key.into(), encoding.bytes(&raw)?);
+        let put = PutRequest { key, value, ..PutRequest::default() };
+        Ok(RequestOp { request: Some(request_op::Request::RequestPut(put)) })
+    };
+    let success = pairs.into_iter().map(put).collect::<Result<_, ApiError>>()?;
+    let txn = TxnRequest { success, ..TxnRequest::default() };
+    check::txn(&txn, web.member.limits)?;
+    match propose(&web, head.as_ref(), Command::Txn(txn)).await? {
+        Reply::Txn(reply) => Ok(with_etag(done(), revision(&reply?.header))),
+        Reply::Put(_) | Reply::DeleteRange(_) | Reply::Compact(_) | Reply::Malformed(_) => {
+            Err(ApiError::mismatch())
+        }
+    }
+}
+
+/// The body of `PUT /kv/K`.
+#[derive(Deserialize)]
+struct PutBody {
+    value: Box<RawValue>,
+}
+
+/// Handles `PUT /kv/K`.
+pub(super) async fn write(
+    State(web): State<Web>,
+    PathTail(key): PathTail,
+    request: Request,
+) -> Result<Response, ApiError> {
+    let condition = Condition::of(request.headers())?;
+    let Parsed { head, encoding, body } = Parsed::of(&web, request).await?;
+    let PutBody { value } = request::json(&body, VALUE_EXAMPLE)?;
+    let put = PutRequest { key: key.into(), value: encoding.bytes(&value)?, ..Default::default() };
+    check::put(&put)?;
+    let Some(condition) = condition else {
+        let revision = put_one(&web, head.as_ref(), put).await?;
+        return Ok(with_etag(done(), revision));
+    };
+    let key = put.key.clone();
+    let change = request_op::Request::RequestPut(put);
+    let reply = change_if(&web, head.as_ref(), condition, key.clone(), change).await?;
+    match reply.succeeded {
+        true => Ok(with_etag(done(), revision(&reply.header))),
+        false => precondition_failed(condition, &key, &reply, encoding),
+    }
+}
+
+/// The response to `GET /kv/K`.
+#[derive(Serialize)]
+struct Found<'a> {
+    success: bool,
+    key: &'a str,
+    value: Value<'a>,
+}
+
+/// Handles `GET /kv/K`.
+pub(super) async fn read(
+    State(web): State<Web>,
+    PathTail(key): PathTail,
+    request: Request,
+) -> Result<Response, ApiError> {
+    let encoding = Encoding::of(request.uri())?;
+    let Some(pair) = find_pair(&web, &key).await? else { return Err(no_key(&key)) };
+    let found = Found { success: true, key: &key, value: encoding.shown(&pair.value)? };
+    Ok(with_etag(response::of_read(&found), pair.mod_revision))
+}
+
+/// Handles `DELETE /kv/K`.
+pub(super) async fn delete(
+    State(web): State<Web>,
+    PathTail(key): PathTail,
+    request: Request,
+) -> Result<Response, ApiError> {
+    let head = super::idempotency::head(request.headers())?;
+    let condition = Condition::of(request.headers())?;
+    let encoding = Encoding::of(request.uri())?;
+    let Params { previous } = query(request.uri())?;
+    let delete = DeleteRangeRequest { prev_kv: previous, ..delete_one(&key) };
+    check::delete_range(&delete)?;
+    let removed = match condition {
+        None => remove_one(&web, head.as_ref(), delete).await?,
+        Some(condition) => {
+            let key = delete.key.clone();
+            let change = request_op::Request::RequestDeleteRange(delete);
+            let reply = change_if(&web, head.as_ref(), condition, key.clone(), change).await?;
+            if !reply.succeeded {
+                return precondition_failed(condition, &key, &reply, encoding);
+            }
+            removed_by(reply)?
+        }
+    };
+    if removed.deleted == 0 {
+        return Err(no_key(&key));
+    }
+    let response = match removed.prev_kvs.first() {
+        Some(pair) => response::json(StatusCode::OK, &Previous::of(pair, encoding)),
+        None => done(),
+    };
+    Ok(with_etag(response, revision(&removed.header)))
+}
+
+/// The query parameters of `DELETE /kv/K`.
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct Params {
+    /// True to return the deleted value.
+    previous: bool,
+}
+
+/// A deleted key and its value. Binary data uses base64, because the request can no longer be
+/// rejected.
+#[derive(Serialize)]
+struct Previous<'a> {
+    success: bool,
+    #[serde(flatten)]
+    key: Key<'a>,
+    #[serde(flatten)]
+    value: PairValue<'a>,
+}
+
+impl<'a> Previous<'a> {
+    fn of(pair: &'a KeyValue, encoding: Encoding) -> Self {
+        let value = PairValue::of(&pair.value, encoding);
+        Self { success: true, key: Key::of(&pair.key), value }
+    }
+}
+
+/// The response to a write whose precondition failed, with the current value.
+#[derive(Serialize)]
+struct PreconditionFailed<'a> {
+    success: bool,
+    error: &'static str,
+    #[serde(flatten)]
+    key: Key<'a>,
+    #[serde(flatten)]
+    value: Option<PairValue<'a>>,
+}
+
+fn precondition_failed(
+    condition: Condition,
+    key: &[u8],
+    reply: &TxnResponse,
+    encoding: Encoding,
+) -> Result<Response, ApiError> {
+    let found = match reply.responses.first().and_then(|op| op.response.as_ref()) {
+        Some(response_op::Response::ResponseRange(found)) => found.kvs.first(),
+        Some(
+            response_op::Response::ResponsePut(_)
+            | response_op::Response::ResponseDeleteRange(_)
+            | response_op::Response::ResponseTxn(_),
+        )
+        | None => return Err(ApiError::mismatch()),
+    };
+    let value = found.map(|pair| PairValue::of(&pair.value, encoding));
+    let (key, error) = (Key::of(key), condition.precondition_failed());
+    let body = PreconditionFailed { success: false, error, key, value };
+    let response = response::json(StatusCode::PRECONDITION_FAILED, &body);
+    Ok(match found {
+        Some(pair) => with_etag(response, pair.mod_revision),
+        None => response,
+    })
+}
+
+fn no_key(key: &str) -> ApiError {
+    ApiError::not_found(quorate_command::Failure::NoKey { key: key.to_owned() }.to_string())
+}
+
+/// Sets a key.
+pub(super) async fn set(
+    web: &Web,
+    head: Option<&Head>,
+    key: String,
+    value: Bytes,
+) -> Result<(), ApiError> {
+    let put = PutRequest { key: key.into(), value, ..PutRequest::default() };
+    check::put(&put)?;
+    put_one(web, head, put).await.map(|_| ())
+}
+
+/// Proposes a put and returns its revision.
+async fn put_one(web: &Web, head: Option<&Head>, put: PutRequest) -> Result<i64, ApiError> {
+    match propose(web, head, Command::Put(put)).await? {
+        Reply::Put(reply) => Ok(revision(&reply?.header)),
+        Reply::DeleteRange(_) | Reply::Txn(_) | Reply::Compact(_) | Reply::Malformed(_) => {
+            Err(ApiError::mismatch())
+        }
+    }
+}
+
+/// Returns the value of a key, if the key exists.
+pub(super) async fn find(web: &Web, key: &str) -> Result<Option<Bytes>, ApiError> {
+    Ok(find_pair(web, key).await?.map(|pair| pair.value))
+}
+
+async fn find_pair(web: &Web, key: &str) -> Result<Option<KeyValue>, ApiError> {
+    let range = RangeRequest { key: Bytes::copy_from_slice(key.as_bytes()), ..Default::default() };
+    check::range(&range)?;
+    web.member.linearize().await?;
+    let found = web.member.reader.range(&range)?;
+    Ok(found.kvs.into_iter().next())
+}
+
+/// Deletes a key. Returns false if the key did not exist.
+pub(super) async fn remove(web: &Web, head: Option<&Head>, key: &str) -> Result<bool, ApiError> {
+    let delete = delete_one(key);
+    check::delete_range(&delete)?;
+    Ok(remove_one(web, head, delete).await?.deleted > 0)
+}
+
+fn delete_one(key: &str) -> DeleteRangeRequest {
+    let key = Bytes::copy_from_slice(key.as_bytes());
+    DeleteRangeRequest { key, ..DeleteRangeRequest::default() }
+}
+
+async fn remove_one(
+    web: &Web,
+    head: Option<&Head>,
+    delete: DeleteRangeRequest,
+) -> Result<DeleteRangeResponse, ApiError> {
+    match propose(web, head, Command::DeleteRange(delete)).await? {
+        Reply::DeleteRange(reply) => Ok(reply?),
+        Reply::Put(_) | Reply::Txn(_) | Reply::Compact(_) | Reply::Malformed(_) => {
+            Err(ApiError::mismatch())
+        }
+    }
+}
+
+/// Proposes a transaction that changes a key if `condition` holds, and reads the key otherwise.
+async fn change_if(
+    web: &Web,
+    head: Option<&Head>,
+    condition: Condition,
+    key: Bytes,
+    change: request_op::Request,
+) -> Result<TxnResponse, ApiError> {
+    let look = RangeRequest { key: key.clone(), ..RangeRequest::default() };
+    let op = |request| vec![RequestOp { request: Some(request) }];
+    let txn = TxnRequest {
+        compare: vec![condition.compare(key)],
+        success: op(change),
+        failure: op(request_op::Request::RequestRange(look)),
+    };
+    check::txn(&txn, web.member.limits)?;
+    match propose(web, head, Command::Txn(txn)).await? {
+        Reply::Txn(reply) => Ok(reply?),
+        Reply::Put(_) | Reply::DeleteRange(_) | Reply::Compact(_) | Reply::Malformed(_) => {
+            Err(ApiError::mismatch())
+        }
+    }
+}
+
+/// Extracts the result of a delete from a transaction response.
+fn removed_by(reply: TxnResponse) -> Result<DeleteRangeResponse, ApiError> {
+    match reply.responses.into_iter().next().and_then(|op| op.response) {
+        Some(response_op::Response::ResponseDeleteRange(removed)) => Ok(removed),
+        Some(
+            response_op::Response::ResponsePut(_)
+            | response_op::Response::ResponseRange(_)
+            | response_op::Response::ResponseTxn(_),
+        )
+        | None => Err(ApiError::mismatch()),
+    }
+}
+
+/// Returns the revision in a response header.
+pub(super) fn revision(header: &Option<ResponseHeader>) -> i64 {
+    header.as_ref().map_or(0, |header| header.revision)
+}
+
+pub(super) async fn propose(
+    web: &Web,
+    head: Option<&Head>,
+    command: Command,
+) -> Result<Reply, ApiError> {
+    match web.member.propose(head, &command).await? {
+        state_machine::Reply::Store(reply) => Ok(reply),
+        state_machine::Reply::Queue(_) | state_machine::Reply::Published => {
+            Err(ApiError::mismatch())
+        }
+    }
+}

@@ -1,0 +1,316 @@
+//! `GET /watch`: a stream of changes to the keys under a prefix, as one JSON object per line.
+//!
+//! ```text
+//! {"type":"progress","revision":6}
+//! {"type":"put","key":"a","value":"1","revision":7}
+//! {"type":"delete","key":"a","revision":8}
+//! ```
+//!
+//! A `progress` line means that all changes up to its revision have been sent. It is sent first,
+//! and again whenever the stream is idle. The leader confirms it, so the client knows that the
+//! member is not partitioned.
+//!
+//! The last line is `compacted` if the required history was compacted, or `error` otherwise. A
+//! client can resume at another member from the last revision that it received.
+//!
+//! Invariants:
+//! - Every change is sent once and in order, including all changes of the start revision.
+//! - A watch queues at most one chunk, however slow its client is. A stalled watch is closed.
+//! - Watches do not poll the store. The state machine wakes them after applying changes.
+
+use std::convert::Infallible;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Poll};
+use std::time::Duration;
+
+use axum::body::Body;
+use axum::extract::State;
+use axum::http::{HeaderValue, StatusCode, Uri, header};
+use axum::response::{IntoResponse, Response};
+use bytes::Bytes;
+use hyper::body::Frame;
+use quorate_store::{Changes, Error, Event, Follower};
+use serde::{Deserialize, Serialize};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, watch};
+use tokio::time::{Instant, sleep_until, timeout};
+
+use super::listing::{Key, PairValue, prefix_range, query};
+use crate::http::error::ApiError;
+use crate::http::request::encoding::Encoding;
+use crate::http::{Web, response};
+use crate::member::Member;
+
+/// The maximum number of concurrent watches on this member.
+pub(crate) const WATCHES_MAX: usize = 1_000;
+
+/// The maximum number of events read from the store at a time. Events share the store's memory.
+const EVENTS_MAX: usize = 4_096;
+
+/// The size at which a chunk is sent even though more events are available.
+const CHUNK_BYTES: usize = 64 * 1024;
+
+/// The longest time that a client may stop reading.
+const STALL_MAX: Duration = Duration::from_secs(30);
+
+/// The default interval between `progress` lines on an idle stream.
+const HEARTBEAT_DEFAULT_MS: u64 = 5_000;
+/// The allowed range for `heartbeat_ms`.
+const HEARTBEAT_MS: std::ops::RangeInclusive<u64> = 100..=60_000;
+
+#[derive(Debug, Deserialize)]
+struct Params {
+    #[serde(default)]
+    prefix: String,
+    /// The start revision, which defaults to the next revision.
+    revision: Option<i64>,
+    heartbeat_ms: Option<u64>,
+}
+
+/// A line of the stream.
+#[derive(Serialize)]
+#[serde(tag = "type", rename_all = "lowercase")]
+enum Line<'a> {
+    Put {
+        #[serde(flatten)]
+        key: Key<'a>,
+        #[serde(flatten)]
+        value: PairValue<'a>,
+        revision: i64,
+    },
+    Delete {
+        #[serde(flatten)]
+        key: Key<'a>,
+        revision: i64,
+    },
+    Progress {
+        revision: i64,
+    },
+    Compacted {
+        compacted: i64,
+        error: &'a str,
+    },
+    Error {
+        error: &'a str,
+    },
+}
+
+const COMPACTED: &str =
+    "the requested revision is compacted; read the keys again and watch from their revision";
+
+/// Handles `GET /watch`.
+pub(crate) async fn stream(State(web): State<Web>, uri: Uri) -> Result<Response, ApiError> {
+    let params: Params = query(&uri)?;
+    let encoding = Encoding::of(&uri)?;
+    let heartbeat = params.heartbeat_ms.unwrap_or(HEARTBEAT_DEFAULT_MS);
+    if !HEARTBEAT_MS.contains(&heartbeat) {
+        let error = format!("heartbeat_ms={heartbeat}: use a number from 100 to 60000");
+        return Err(ApiError::bad_request(error));
+    }
+    let permit = web.watches.clone().try_acquire_owned();
+    let permit = permit.map_err(|_| ApiError::too_many_requests())?;
+    web.member.linearize().await?;
+    let revision = params.revision.unwrap_or_else(|| web.member.reader.revision() + 1).max(1);
+    if revision < web.member.reader.compacted() {
+        return Ok(compacted(&web));
+    }
+    let (key, range_end) = prefix_range(params.prefix.as_bytes());
+    let (chunks, body) = mpsc::channel(1);
+    let stream = Stream {
+        revisions: web.member.revisions.subscribe(),
+        watcher: Some(web.member.reader.follow(key, range_end, revision)),
+        member: web.member,
+        encoding,
+        heartbeat: Duration::from_millis(heartbeat),
+        chunks,
+        lines: Vec::new(),
+        _permit: permit,
+    };
+    tokio::spawn(stream.run(revision - 1));
+    let kind = HeaderValue::from_static("application/x-ndjson");
+    let chunks = Chunks(body);
+    Ok((StatusCode::OK, [(header::CONTENT_TYPE, kind)], Body::new(chunks)).into_response())
+}
+
+/// Returns the 410 response for a request that needs compacted history.
+pub(crate) fn compacted(web: &Web) -> Response {
+    #[derive(Serialize)]
+    struct Gone {
+        success: bool,
+        error: &'static str,
+        compacted: i64,
+    }
+    let compacted = web.member.reader.compacted();
+    response::json(StatusCode::GONE, &Gone { success: false, error: COMPACTED, compacted })
+}
+
+/// One watch.
+struct Stream {
+    member: Arc<Member>,
+    /// The store's watcher. It is `None` only while [`Self::next_changes`] runs.
+    watcher: Option<Follower>,
+    /// The wake-up signal. Its value is unused.
+    revisions: watch::Receiver<i64>,
+    encoding: Encoding,
+    heartbeat: Duration,
+    chunks: mpsc::Sender<Bytes>,
+    /// The buffered output.
+    lines: Vec<u8>,
+    _permit: OwnedSemaphorePermit,
+}
+
+/// The reason why a stream ends.
+enum End {
+    /// The client disconnected or stalled.
+    Disconnected,
+    /// The required history was compacted.
+    Compacted,
+    /// The member cannot serve the watch.
+    Member(&'static str),
+}
+
+impl Stream {
+    /// Streams changes until the watch ends, then sends the reason.
+    async fn run(mut self, before: i64) {
+        let Err(end) = self.stream_changes(before).await;
+        match end {
+            End::Disconnected => return,
+            End::Compacted => {
+                let compacted = self.member.reader.compacted();
+                self.write(&Line::Compacted { compacted, error: COMPACTED });
+            }
+            End::Member(error) => self.write(&Line::Error { error }),
+        }
+        // The stream ends even if this send fails.
+        self.send().await.ok();
+    }
+
+    async fn stream_changes(&mut self, before: i64) -> Result<Infallible, End> {
+        // The first line confirms that the watch is established.
+        self.write(&Line::Progress { revision: before });
+        self.send().await?;
+        let mut next = Instant::now() + self.heartbeat;
+        loop {
+            // Reset the signal before reading, so that later changes trigger it again.
+            self.revisions.mark_unchanged();
+            if self.catch_up().await? {
+                next = Instant::now() + self.heartbeat;
+            }
+            tokio::select! {
+                changed = self.revisions.changed() => {
+                    changed.map_err(|_| End::Member("this member has stopped; try another member"))?;
+                }
+                () = self.chunks.closed() => return Err(End::Disconnected),
+                () = sleep_until(next) => {
+                    self.send_progress().await?;
+                    next = Instant::now() + self.heartbeat;
+                }
+            }
+        }
+    }
+
+    /// Sends all available changes. Returns true if there were any.
+    async fn catch_up(&mut self) -> Result<bool, End> {
+        let mut has_changes = false;
+        loop {
+            let changes = self.next_changes().await?;
+            for event in &changes.events {
+                self.write(&line(event, self.encoding));
+                has_changes = true;
+                if CHUNK_BYTES <= self.lines.len() {
+                    self.send().await?;
+                }
+            }
+            if changes.through.is_some() {
+                self.send().await?;
+                return Ok(has_changes);
+            }
+        }
+    }
+
+    /// Returns the next changes. A search of older history runs on a blocking thread.
+    async fn next_changes(&mut self) -> Result<Changes, End> {
+        let unreadable = End::Member("the history cannot be read; try another member");
+        let Some(mut watcher) = self.watcher.take() else { return Err(unreadable) };
+        let is_recent = watcher.is_recent();
+        let read = move || {
+            let changes = watcher.next(EVENTS_MAX);
+            (watcher, changes)
+        };
+        let (watcher, changes) = match is_recent {
+            true => read(),
+            false => match self.member.run_long(read).await {
+                Ok(found) => found,
+                Err(_) => return Err(unreadable),
+            },
+        };
+        self.watcher = Some(watcher);
+        changes.map_err(|error| if error == Error::Compacted { End::Compacted } else { unreadable })
+    }
+
+    /// Sends a `progress` line once the leader has confirmed that this member is up to date.
+    async fn send_progress(&mut self) -> Result<(), End> {
+        let confirmed = self.member.linearize().await;
+        confirmed.map_err(|_| End::Member("cannot reach the leader; try another member"))?;
+        let revision = self.member.reader.revision();
+        // Send all changes up to `revision` first. Including later changes is harmless.
+        self.catch_up().await?;
+        self.write(&Line::Progress { revision });
+        self.send().await
+    }
+
+    fn write(&mut self, line: &Line<'_>) {
+        let begin = self.lines.len();
+        serde_json::to_writer(&mut self.lines, line).expect("a line serializes to JSON");
+        // A stored JSON value may span several lines. Line breaks in JSON are only whitespace, so
+        // spaces can replace them.
+        for byte in &mut self.lines[begin..] {
+            if matches!(byte, b'\n' | b'\r') {
+                *byte = b' ';
+            }
+        }
+        self.lines.push(b'\n');
+    }
+
+    async fn send(&mut self) -> Result<(), End> {
+        if self.lines.is_empty() {
+            return Ok(());
+        }
+        let chunk = std::mem::take(&mut self.lines).into();
+        match timeout(STALL_MAX, self.chunks.send(chunk)).await {
+            Ok(sent) => sent.map_err(|_| End::Disconnected),
+            Err(_) => Err(End::Disconnected),
+        }
+    }
+}
+
+fn line(event: &Event, encoding: Encoding) -> Line<'_> {
+    match event {
+        Event::Put(pair) => Line::Put {
+            key: Key::of(&pair.key),
+            value: PairValue::of(&pair.value, encoding),
+            revision: pair.mod_revision,
+        },
+        Event::Delete { key, revision } => Line::Delete { key: Key::of(key), revision: *revision },
+    }
+}
+
+/// The response body.
+struct Chunks(mpsc::Receiver<Bytes>);
+
+impl hyper::body::Body for Chunks {
+    type Data = Bytes;
+    type Error = Infallible;
+
+    fn poll_frame(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<Bytes>, Self::Error>>> {
+        self.0.poll_recv(context).map(|chunk| chunk.map(|chunk| Ok(Frame::data(chunk))))
+    }
+}
+
+/// Creates the semaphore that limits concurrent watches.
+pub(crate) fn permits() -> Arc<Semaphore> {
+    Arc::new(Semaphore::new(WATCHES_MAX))
+}

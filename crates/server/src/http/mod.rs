@@ -1,0 +1,153 @@
+//! The HTTP API (docs/rest.md), the health endpoints and the dashboard.
+//!
+//! Any member accepts any request. Writes are forwarded to the leader, and reads are linearizable.
+//! Bodies are JSON, and errors have the form `{"success":false,"error":…}`. Queue clients compare
+//! response bodies byte for byte.
+//!
+//! Invariants:
+//! - No client input causes a 5xx status other than 503. A rejected request changes nothing.
+//! - Request bodies have size and time limits, and share the memory budget with gRPC
+//!   ([`crate::net::metered_body`]).
+//! - Third-party pages cannot use a member through a browser ([`cors`]).
+//! - A retry with the same `Idempotency-Key` is applied at most once ([`idempotency`]).
+//! - The OpenAPI document lists exactly the routes in [`table`], which excludes the dashboard.
+
+mod cors;
+mod counted;
+mod error;
+mod execute;
+mod kv;
+mod openapi;
+mod queue;
+mod request;
+mod response;
+mod status;
+
+use std::sync::Arc;
+
+use axum::extract::rejection::PathRejection;
+use axum::extract::{FromRequestParts, Path, Request};
+use axum::http::request::Parts;
+use axum::middleware::from_fn_with_state;
+use axum::response::{IntoResponse, Response};
+use axum::routing::{MethodRouter, get, post, put};
+use tokio::sync::Semaphore;
+
+pub(crate) use cors::Via;
+pub use cors::WebAccess;
+pub(crate) use counted::counted;
+use error::ApiError;
+use kv::{listing, watch};
+use request::{encoding, idempotency};
+use status::{cluster, dashboard, health};
+
+use crate::member::Member;
+
+/// The body size limit as a multiple of the request size limit, to allow for JSON escapes and
+/// base64.
+const BODY_PER_REQUEST: usize = 2;
+/// The additional bytes allowed for the surrounding JSON.
+const BODY_MARGIN: usize = 64 * 1024;
+
+/// The state shared by all handlers.
+#[derive(Clone, Debug)]
+pub(crate) struct Web {
+    member: Arc<Member>,
+    access: Arc<WebAccess>,
+    /// The maximum size of a request body.
+    body_max: usize,
+    /// The cached response to `GET /cluster`.
+    cluster_cache: Arc<cluster::Cache>,
+    /// The permits for watches.
+    watches: Arc<Semaphore>,
+}
+
+/// Returns every API path with its handlers.
+fn table() -> Vec<(&'static str, MethodRouter<Web>)> {
+    vec![
+        ("/topic", put(queue::create_topic).get(queue::list_topics)),
+        ("/topic/{*topic}", get(queue::show_topic)),
+        ("/message", put(queue::append_message)),
+        ("/message/{*topic}", get(queue::take_message)),
+        ("/kv", get(listing::list).put(kv::put_all).delete(listing::remove)),
+        ("/kv/{*key}", get(kv::read).put(kv::write).delete(kv::delete)),
+        ("/executeCommand", post(execute::run)),
+        ("/watch", get(watch::stream)),
+        ("/status", get(status::show)),
+        ("/cluster", get(cluster::show)),
+        ("/version", get(health::version)),
+        ("/health", get(health::health)),
+        ("/metrics", get(health::metrics)),
+        ("/livez", get(health::livez)),
+        ("/readyz", get(health::readyz)),
+        ("/openapi.json", get(openapi::document)),
+    ]
+}
+
+/// The probe paths, which are served to all clients and under any load.
+const PROBES: [&str; 5] = ["/health", "/livez", "/metrics", "/readyz", "/version"];
+
+pub(crate) fn is_probe(path: &str) -> bool {
+    PROBES.contains(&path)
+}
+
+/// Returns the error for an ordinary request on a connection that serves only probes.
+pub(crate) fn too_many_connections() -> Response {
+    ApiError::too_many_requests().into_response()
+}
+
+/// Builds the HTTP router.
+pub(crate) fn routes(member: Arc<Member>, access: WebAccess) -> axum::Router {
+    let body_max =
+        member.request_bytes_max.saturating_mul(BODY_PER_REQUEST).saturating_add(BODY_MARGIN);
+    let web = Web {
+        member,
+        access: Arc::new(access),
+        body_max,
+        cluster_cache: Arc::default(),
+        watches: watch::permits(),
+    };
+    (table().into_iter().chain(dashboard::table()))
+        .fold(axum::Router::new(), |router, (path, methods)| router.route(path, methods))
+        .fallback(async || {
+            ApiError::not_found("not found; see /openapi.json for the available paths")
+        })
+        .method_not_allowed_fallback(async || ApiError::method_not_allowed())
+        .layer(from_fn_with_state(web.clone(), cors::guard))
+        .with_state(web)
+}
+
+/// An extractor for the wildcard part of a path.
+struct PathTail(String);
+
+impl<S: Send + Sync> FromRequestParts<S> for PathTail {
+    type Rejection = ApiError;
+
+    async fn from_request_parts(parts: &mut Parts, state: &S) -> Result<Self, ApiError> {
+        let rest: Result<Path<String>, PathRejection> =
+            Path::from_request_parts(parts, state).await;
+        match rest {
+            Ok(Path(rest)) => Ok(Self(rest)),
+            Err(error) => Err(ApiError::bad_request(format!(
+                "{}; the path must be percent-encoded UTF-8",
+                error.body_text()
+            ))),
+        }
+    }
+}
+
+/// The common parts of a write request, in the order in which they are validated.
+struct Parsed {
+    head: Option<quorate_replica::sessions::Head>,
+    encoding: encoding::Encoding,
+    body: bytes::Bytes,
+}
+
+impl Parsed {
+    async fn of(web: &Web, request: Request) -> Result<Self, ApiError> {
+        let head = idempotency::head(request.headers())?;
+        let encoding = encoding::Encoding::of(request.uri())?;
+        let body = request::read(request, web.body_max).await?;
+        Ok(Self { head, encoding, body })
+    }
+}

@@ -1,0 +1,171 @@
+//! `GET /status`: the state of this member, for dashboards.
+
+pub(super) mod cluster;
+pub(super) mod dashboard;
+pub(super) mod health;
+mod log_entries;
+
+use std::collections::BTreeMap;
+use std::sync::PoisonError;
+use std::time::Duration;
+
+use axum::extract::State;
+use axum::response::Response;
+use quorate_node::{
+    Error as NodeError, FlowName, NodeDetail, NodeId, PeerDetail, RoleName, Standing, TimerDetail,
+};
+use serde::Serialize;
+use tokio::time::timeout;
+
+use self::log_entries::Entry;
+use super::error::ApiError;
+use super::{Web, response};
+use crate::API_VERSION;
+use crate::member::RequestError;
+
+/// The number of recent log entries to show.
+const ENTRIES_MAX: u64 = 10;
+
+/// The timeout for querying the driver, which normally responds within one round.
+const DRIVER_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// The response body.
+#[derive(Serialize)]
+pub(super) struct Body {
+    role: &'static str,
+    term: u64,
+    id: String,
+    name: String,
+    cluster: String,
+    is_learner: bool,
+    leader: Option<String>,
+    voted_for: Option<String>,
+    commit_index: u64,
+    applied_index: u64,
+    durable_index: u64,
+    last_index: u64,
+    snapshot_index: u64,
+    election_timer: Option<Timer>,
+    peers: Vec<Peer>,
+    log: Vec<Entry>,
+    topics: Vec<Topic>,
+    revision: i64,
+    version: &'static str,
+    etcd_version: &'static str,
+}
+
+#[derive(Serialize)]
+struct Timer {
+    elapsed_ms: u64,
+    limit_ms: u64,
+}
+
+#[derive(Serialize)]
+struct Topic {
+    topic: String,
+    length: u64,
+}
+
+#[derive(Serialize)]
+struct Peer {
+    id: String,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    name: Option<String>,
+    state: &'static str,
+    match_index: u64,
+    next_index: u64,
+    silent_ms: u64,
+}
+
+/// Handles `GET /status`, which needs no leader.
+pub(super) async fn show(State(web): State<Web>) -> Result<Response, ApiError> {
+    Ok(response::of_read(&body(&web).await?))
+}
+
+/// Collects this member's status.
+pub(super) async fn body(web: &Web) -> Result<Body, ApiError> {
+    let member = &web.member;
+    let detail = match timeout(DRIVER_TIMEOUT, member.node.detail(ENTRIES_MAX)).await {
+        Ok(detail) => detail.map_err(RequestError::Node)?,
+        Err(_) => return Err(ApiError::unavailable("the member is busy; retry later")),
+    };
+    if member.node.halted().is_some() {
+        return Err(RequestError::Node(NodeError::Stopped).into());
+    }
+    let names = names(web);
+    let peers = detail.peers.iter().map(|detail| peer(detail, &names)).collect();
+    Ok(Body {
+        role: role(detail.role),
+        term: detail.term,
+        id: hex(NodeId::new(member.id)),
+        name: member.name.clone(),
+        cluster: format!("{:x}", member.cluster),
+        is_learner: detail.standing != Standing::Voter,
+        leader: detail.leader.map(hex),
+        voted_for: detail.voted_for.map(hex),
+        commit_index: detail.commit,
+        applied_index: detail.applied,
+        durable_index: detail.durable,
+        last_index: detail.last,
+        snapshot_index: detail.snapshot,
+        election_timer: detail.election_timer.map(timer),
+        peers,
+        log: log(&detail),
+        topics: topics(web),
+        revision: member.reader.revision(),
+        version: env!("CARGO_PKG_VERSION"),
+        etcd_version: API_VERSION,
+    })
+}
+
+fn topics(web: &Web) -> Vec<Topic> {
+    let topics = web.member.topics.topics().into_iter();
+    topics.map(|topic| Topic { topic: topic.name, length: topic.length }).collect()
+}
+
+/// Returns the published member names by id.
+fn names(web: &Web) -> BTreeMap<u64, String> {
+    let known = web.member.attributes.read().unwrap_or_else(PoisonError::into_inner);
+    known.iter().map(|(id, member)| (*id, member.name.clone())).collect()
+}
+
+/// Returns the role's name in the Raft paper. A pre-candidate is reported as a candidate.
+fn role(role: RoleName) -> &'static str {
+    match role {
+        RoleName::Follower => "Follower",
+        RoleName::PreCandidate | RoleName::Candidate => "Candidate",
+        RoleName::Leader => "Leader",
+    }
+}
+
+fn hex(id: NodeId) -> String {
+    format!("{:x}", id.value())
+}
+
+fn timer(timer: TimerDetail) -> Timer {
+    Timer { elapsed_ms: millis(timer.elapsed), limit_ms: millis(timer.limit) }
+}
+
+fn peer(peer: &PeerDetail, names: &BTreeMap<u64, String>) -> Peer {
+    let state = match peer.flow {
+        FlowName::Probing => "probe",
+        FlowName::Replicating => "replicate",
+        FlowName::Snapshot => "snapshot",
+    };
+    Peer {
+        id: hex(peer.id),
+        name: names.get(&peer.id.value()).cloned(),
+        state,
+        match_index: peer.matched,
+        next_index: peer.next,
+        silent_ms: millis(peer.silence),
+    }
+}
+
+fn log(detail: &NodeDetail) -> Vec<Entry> {
+    detail.entries.iter().map(log_entries::shown).collect()
+}
+
+fn millis(duration: Duration) -> u64 {
+    u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
+}

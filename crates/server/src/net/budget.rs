@@ -1,0 +1,352 @@
+//! The memory budget for request and response bodies, shared by all clients of a server.
+//!
+//! Partly received requests and unread responses occupy memory. Their size and their number are
+//! both limited, but the product could still exhaust the server's memory. Their bytes are therefore
+//! charged to one budget.
+//!
+//! If the budget is exhausted, the oldest incomplete request is evicted with
+//! [`too_many_requests`](crate::grpc::error::too_many_requests). If no request is incomplete, the
+//! new request or response is rejected instead. Clients that have stopped reading are then
+//! disconnected.
+//!
+//! If the budget is unused, a body of any size is accepted. A response stream is charged for its
+//! current frame, and can be rejected only at its first frame.
+//!
+//! Protocol state is not charged: the limits on connections and streams bound it. The working
+//! memory of reads and writes is not charged either: the request and response size limits bound it.
+
+use std::collections::BTreeMap;
+use std::pin::Pin;
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::task::{Context, Poll, Waker, ready};
+
+use bytes::Bytes;
+use http::HeaderMap;
+use hyper::body::{Body, Frame, SizeHint};
+use tonic::Status;
+
+use super::connections::CONNECTIONS;
+use crate::grpc::error;
+
+/// The memory budget of a server.
+#[derive(Debug)]
+pub(crate) struct Budget {
+    bytes_max: usize,
+    /// The bytes in use. This counter synchronizes no other data.
+    bytes: AtomicUsize,
+    incomplete: Mutex<Incomplete>,
+}
+
+/// The partly received requests, in the order in which they first had to wait for data.
+#[derive(Debug, Default)]
+struct Incomplete {
+    next: u64,
+    requests: BTreeMap<u64, (Arc<Charge>, Waker)>,
+}
+
+impl Budget {
+    pub(crate) fn new(bytes_max: usize) -> Arc<Self> {
+        let incomplete = Mutex::default();
+        Arc::new(Self { bytes_max, bytes: AtomicUsize::new(0), incomplete })
+    }
+
+    /// Returns true if another request may begin. Evicts incomplete requests if necessary.
+    pub(crate) fn has_capacity(&self) -> bool {
+        let is_spent = || self.bytes_max <= self.bytes.load(Ordering::Relaxed);
+        while is_spent() {
+            if !self.evict_oldest() {
+                return false;
+            }
+        }
+        true
+    }
+
+    /// Reserves `bytes`, evicting incomplete requests if necessary. Returns false if they do not
+    /// fit.
+    fn try_reserve(&self, bytes: usize) -> bool {
+        let reserve = |before: usize| {
+            let after = before.checked_add(bytes)?;
+            (before == 0 || after <= self.bytes_max).then_some(after)
+        };
+        while self.bytes.fetch_update(Ordering::Relaxed, Ordering::Relaxed, reserve).is_err() {
+            if !self.evict_oldest() {
+                return false;
+            }
+        }
+        true
+    }
+
+    fn reserve(&self, bytes: usize) {
+        self.bytes.fetch_add(bytes, Ordering::Relaxed);
+    }
+
+    fn release(&self, bytes: usize) {
+        let before = self.bytes.fetch_sub(bytes, Ordering::Relaxed);
+        assert!(bytes <= before, "bytes are released only once");
+    }
+
+    /// Evicts the oldest incomplete request, and returns true if one existed. Its bytes are
+    /// released immediately, because the request fails at its next poll.
+    fn evict_oldest(&self) -> bool {
+        let Some((_, (charge, waker))) = self.incomplete().requests.pop_first() else {
+            // Responses occupy the budget. Closing stalled connections releases it soon.
+            CONNECTIONS.end_stalled();
+            return false;
+        };
+        charge.is_evicted.store(true, Ordering::Relaxed);
+        self.release(charge.bytes.swap(0, Ordering::Acquire));
+        waker.wake();
+        true
+    }
+
+    fn incomplete(&self) -> MutexGuard<'_, Incomplete> {
+        self.incomplete.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// The bytes that one request has reserved. They are released on drop.
+#[derive(Debug)]
+pub(crate) struct Charge {
+    budget: Arc<Budget>,
+    bytes: AtomicUsize,
+    /// True if the request was evicted to free memory for others.
+    is_evicted: AtomicBool,
+}
+
+impl Charge {
+    /// Creates an empty charge.
+    pub(crate) fn new(budget: &Arc<Budget>) -> Arc<Self> {
+        let (bytes, is_evicted) = (AtomicUsize::new(0), AtomicBool::new(false));
+        Arc::new(Self { budget: budget.clone(), bytes, is_evicted })
+    }
+
+    /// Reserves `bytes` more. Returns false if they do not fit, or if the request was evicted.
+    pub(crate) fn try_add(&self, bytes: usize) -> bool {
+        let is_reserved = self.budget.try_reserve(bytes);
+        if is_reserved {
+            self.bytes.fetch_add(bytes, Ordering::Release);
+        }
+        is_reserved && !self.is_evicted()
+    }
+
+    /// Reserves `bytes` more even if they exceed the budget, for a response that must be delivered.
+    pub(crate) fn add(&self, bytes: usize) {
+        self.budget.reserve(bytes);
+        self.bytes.fetch_add(bytes, Ordering::Release);
+    }
+
+    pub(crate) fn is_evicted(&self) -> bool {
+        self.is_evicted.load(Ordering::Relaxed)
+    }
+}
+
+impl Drop for Charge {
+    fn drop(&mut self) {
+        self.budget.release(*self.bytes.get_mut());
+    }
+}
+
+/// A guard that lists a request as incomplete while it waits for data.
+#[derive(Debug)]
+pub(crate) struct Waiting {
+    charge: Arc<Charge>,
+    ticket: Option<u64>,
+}
+
+impl Waiting {
+    pub(crate) fn new(charge: Arc<Charge>) -> Self {
+        Self { charge, ticket: None }
+    }
+
+    /// Makes the request eligible for eviction, unless it has reserved no bytes.
+    pub(crate) fn wait(&mut self, waker: &Waker) {
+        if self.charge.bytes.load(Ordering::Relaxed) == 0 {
+            return;
+        }
+        let mut incomplete = self.charge.budget.incomplete();
+        let ticket = *self.ticket.get_or_insert_with(|| {
+            incomplete.next += 1;
+            incomplete.next
+        });
+        incomplete.requests.insert(ticket, (self.charge.clone(), waker.clone()));
+    }
+}
+
+impl Drop for Waiting {
+    fn drop(&mut self) {
+        if let Some(ticket) = self.ticket {
+            self.charge.budget.incomplete().requests.remove(&ticket);
+        }
+    }
+}
+
+/// The body of an answer. It is asked for its next part when the client's window has room for it,
+/// so until then the last one counts.
+#[derive(Debug)]
+pub(crate) struct AnswerBody<B> {
+    body: B,
+    budget: Arc<Budget>,
+    state: State,
+}
+
+/// How far an answer is.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum State {
+    Begins,
+    /// So many bytes are under way.
+    Goes(usize),
+    Refused,
+}
+
+impl<B> AnswerBody<B> {
+    pub(crate) fn new(body: B, budget: Arc<Budget>) -> Self {
+        Self { body, budget, state: State::Begins }
+    }
+
+    /// The part before is with the client, or will not be.
+    fn settle(&mut self) {
+        match self.state {
+            State::Goes(bytes) => {
+                self.budget.release(bytes);
+                self.state = State::Goes(0);
+            }
+            State::Begins | State::Refused => {}
+        }
+    }
+}
+
+impl<B> Drop for AnswerBody<B> {
+    fn drop(&mut self) {
+        self.settle();
+    }
+}
+
+impl<B: Body<Data = Bytes, Error = Status> + Unpin> Body for AnswerBody<B> {
+    type Data = Bytes;
+    type Error = Status;
+
+    fn poll_frame(
+        self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
+        let this = self.get_mut();
+        if this.state == State::Refused {
+            return Poll::Ready(None);
+        }
+        let frame = ready!(Pin::new(&mut this.body).poll_frame(context));
+        this.settle();
+        let length = match &frame {
+            Some(Ok(frame)) => frame.data_ref().map_or(0, Bytes::len),
+            Some(Err(_)) | None => 0,
+        };
+        if length == 0 {
+            return Poll::Ready(frame);
+        }
+        match this.state {
+            State::Begins if !this.budget.try_reserve(length) => {
+                this.state = State::Refused;
+                let mut trailers = HeaderMap::new();
+                let written = error::too_many_requests().add_header(&mut trailers);
+                Poll::Ready(Some(written.map(|()| Frame::trailers(trailers))))
+            }
+            State::Begins => {
+                this.state = State::Goes(length);
+                Poll::Ready(frame)
+            }
+            State::Goes(_) => {
+                this.budget.reserve(length);
+                this.state = State::Goes(length);
+                Poll::Ready(frame)
+            }
+            State::Refused => unreachable!("looked at above"),
+        }
+    }
+
+    fn is_end_stream(&self) -> bool {
+        self.state == State::Refused || self.body.is_end_stream()
+    }
+
+    fn size_hint(&self) -> SizeHint {
+        // What will be refused has another length.
+        SizeHint::default()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::VecDeque;
+    use std::task::Waker;
+
+    use super::*;
+
+    /// A body that yields the given frames.
+    struct Parts(VecDeque<&'static [u8]>);
+
+    impl Parts {
+        fn new(parts: &[&'static [u8]]) -> Self {
+            Self(parts.iter().copied().collect())
+        }
+    }
+
+    impl Body for Parts {
+        type Data = Bytes;
+        type Error = Status;
+
+        fn poll_frame(
+            mut self: Pin<&mut Self>,
+            _: &mut Context<'_>,
+        ) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
+            let next = self.0.pop_front();
+            Poll::Ready(next.map(|part| Ok(Frame::data(Bytes::from_static(part)))))
+        }
+    }
+
+    /// Returns the next data frame, or the gRPC code of the error or trailers.
+    fn next<B: Body<Data = Bytes> + Unpin>(body: &mut B) -> Option<Result<Bytes, i32>>
+    where
+        B::Error: Into<Box<dyn std::error::Error + Send + Sync>>,
+    {
+        let mut context = Context::from_waker(Waker::noop());
+        let Poll::Ready(frame) = Pin::new(body).poll_frame(&mut context) else {
+            panic!("the body is always ready")
+        };
+        let frame = match frame? {
+            Ok(frame) => frame,
+            Err(error) => return Some(Err(Status::from_error(error.into()).code().into())),
+        };
+        Some(frame.into_data().map_err(|frame| {
+            let trailers = frame.into_trailers().expect("a frame holds data or trailers");
+            Status::from_header_map(&trailers).expect("there is a status").code().into()
+        }))
+    }
+
+    const EXHAUSTED: i32 = 8;
+
+    #[test]
+    fn unread_responses_exhaust_the_budget() {
+        let budget = Budget::new(10);
+        let answer = || AnswerBody::new(Parts::new(&[b"12345678"]), budget.clone());
+        let (mut unread, mut rejected) = (answer(), answer());
+        assert!(next(&mut unread).is_some_and(|part| part.is_ok()));
+        assert_eq!(next(&mut rejected), Some(Err(EXHAUSTED)));
+        assert!(rejected.is_end_stream() && next(&mut rejected).is_none());
+        assert_eq!(next(&mut unread), None, "it was read to the end");
+        assert!(next(&mut answer()).is_some_and(|part| part.is_ok()));
+        assert_eq!(
+            budget.bytes.load(Ordering::Relaxed),
+            0,
+            "a dropped response releases its bytes"
+        );
+    }
+
+    #[test]
+    fn a_single_stream_may_exceed_the_budget() {
+        let budget = Budget::new(2);
+        let mut stream = AnswerBody::new(Parts::new(&[b"1234", b"5678"]), budget.clone());
+        assert!(next(&mut stream).is_some_and(|part| part.is_ok()));
+        assert!(!budget.has_capacity());
+        assert!(next(&mut stream).is_some_and(|part| part.is_ok()));
+        assert_eq!(budget.bytes.load(Ordering::Relaxed), 4, "only the current frame is charged");
+    }
+}

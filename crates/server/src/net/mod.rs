@@ -1,0 +1,9 @@
+//! Client connections, request routing, and the limits on connections and memory.
+
+mod authority;
+pub(crate) mod budget;
+mod connections;
+pub(crate) mod http_client;
+pub(crate) mod listen;
+pub(crate) mod metered_body;
+pub(crate) mod router;

@@ -1,0 +1,247 @@
+//! The router of a client port, which dispatches requests to the gRPC services or the HTTP API.
+
+use std::convert::Infallible;
+use std::future::Future;
+use std::pin::Pin;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use http::{Request, Response};
+use hyper::body::Incoming;
+use quorate_proto::etcdserverpb::cluster_server::ClusterServer;
+use quorate_proto::etcdserverpb::kv_server::KvServer;
+use quorate_proto::etcdserverpb::maintenance_server::MaintenanceServer;
+use quorate_proto::v1::queue_server::QueueServer;
+use tonic::body::Body;
+use tonic_health::pb::health_server::HealthServer;
+use tonic_health::server::HealthService;
+use tower::Service;
+
+use super::budget::{AnswerBody, Budget, Charge};
+use super::connections::{Call, CallBody};
+use super::metered_body::{ReceiveLimits, RequestBody};
+use crate::grpc::cluster::ClusterService;
+use crate::grpc::error;
+use crate::grpc::kv::KvService;
+use crate::grpc::maintenance::MaintenanceService;
+use crate::grpc::queue::Queue;
+use crate::http::{Via, WebAccess};
+use crate::member::Member;
+use crate::metrics::calls::{CountedAnswer, CountedRequest};
+
+/// The bytes that a gRPC message may exceed the request limit before decoding fails, as in etcd.
+const REQUEST_MARGIN: usize = 512 * 1024;
+
+/// The size of the memory budget, in multiples of the largest request and the largest response.
+const LARGEST_REQUESTS: usize = 64;
+const LARGEST_RESPONSES: usize = 4;
+
+/// A cheaply cloned handle to the services behind a client URL.
+#[derive(Clone)]
+pub(crate) struct Router {
+    services: Arc<Services>,
+}
+
+struct Services {
+    kv: KvServer<KvService>,
+    queue: QueueServer<Queue>,
+    cluster: ClusterServer<ClusterService>,
+    maintenance: MaintenanceServer<MaintenanceService>,
+    health: HealthServer<HealthService>,
+    web: axum::Router,
+    member: Arc<Member>,
+    budget: Arc<Budget>,
+}
+
+impl Router {
+    pub(crate) fn new(
+        member: &Arc<Member>,
+        health: HealthServer<HealthService>,
+        range_bytes_max: usize,
+        access: WebAccess,
+    ) -> Self {
+        let request_max = member.request_bytes_max.saturating_add(REQUEST_MARGIN);
+        let kv = KvServer::new(KvService::new(member.clone()))
+            .max_decoding_message_size(request_max)
+            .max_encoding_message_size(usize::MAX);
+        let queue = QueueServer::new(Queue::new(member.clone()))
+            .max_decoding_message_size(request_max)
+            .max_encoding_message_size(usize::MAX);
+        let requests = LARGEST_REQUESTS.saturating_mul(request_max);
+        let responses = LARGEST_RESPONSES.saturating_mul(range_bytes_max);
+        let services = Services {
+            budget: Budget::new(requests.saturating_add(responses)),
+            kv,
+            queue,
+            cluster: ClusterServer::new(ClusterService::new(member.clone())),
+            maintenance: MaintenanceServer::new(MaintenanceService::new(member.clone())),
+            health,
+            web: crate::http::routes(member.clone(), access),
+            member: member.clone(),
+        };
+        Self { services: Arc::new(services) }
+    }
+}
+
+impl Router {
+    /// Dispatches a request to its service.
+    pub(crate) fn respond(
+        &self,
+        request: Request<Incoming>,
+        call: Call,
+        via: Via,
+    ) -> ResponseFuture {
+        let path = request.uri().path();
+        let service = path.strip_prefix('/').and_then(|path| path.split_once('/'));
+        let service = service.map_or("", |(service, _)| service);
+        let is_grpc = is_grpc(&request);
+        if call.is_for_probes() && !crate::http::is_probe(path) && !(is_grpc && service == HEALTH) {
+            return reject(is_grpc, call);
+        }
+        if !is_grpc {
+            return self.web(request, call, via);
+        }
+        match service {
+            "etcdserverpb.KV" => self.within_budget(request, call, |services, request| {
+                let response = services.kv.clone().call(request);
+                Box::pin(async move { response.await.map(too_long).map(too_deep) })
+            }),
+            "quorate.v1.Queue" => self.within_budget(request, call, |services, request| {
+                let response = services.queue.clone().call(request);
+                Box::pin(async move { response.await.map(too_long) })
+            }),
+            "etcdserverpb.Cluster" => self.within_budget(request, call, |services, request| {
+                services.cluster.clone().call(request)
+            }),
+            "etcdserverpb.Maintenance" => self.within_budget(request, call, |services, request| {
+                services.maintenance.clone().call(request)
+            }),
+            // Probes are small, and are served under any load. A health watch may last
+            // indefinitely, so it does not protect its connection from eviction.
+            HEALTH => {
+                drop(call);
+                self.services.health.clone().call(request)
+            }
+            unknown => {
+                let rejected = error::no_service(unknown).into_http::<Body>();
+                Box::pin(async { Ok(with_call(rejected, call)) })
+            }
+        }
+    }
+
+    /// Calls a gRPC service, and meters the request and the response.
+    fn within_budget(
+        &self,
+        request: Request<Incoming>,
+        call: Call,
+        respond: impl FnOnce(&Services, Request<CountedBody>) -> ResponseFuture,
+    ) -> ResponseFuture {
+        let calls = &self.services.member.calls;
+        let counts = calls.begin(request.uri().path());
+        let traffic = calls.traffic().clone();
+        let budget = self.services.budget.clone();
+        let rejection = match (&counts, budget.has_capacity()) {
+            (None, _) => Some(error::no_method(request.uri().path())),
+            (Some(_), false) => Some(error::too_many_requests()),
+            (Some(_), true) => None,
+        };
+        if let Some(status) = rejection {
+            let rejected = CountedAnswer::wrap(status.into_http::<Body>(), counts, traffic);
+            return Box::pin(async { Ok(with_call(rejected, call)) });
+        }
+        let charge = Charge::new(&budget);
+        let (for_body, bytes) = (charge.clone(), traffic.clone());
+        let request = request.map(|body| {
+            RequestBody::new(
+                CountedRequest { body, traffic: bytes },
+                for_body,
+                ReceiveLimits::DEFAULT,
+            )
+        });
+        let response = respond(&self.services, request);
+        Box::pin(async move {
+            let response = response.await;
+            drop(charge);
+            response.map(|response| {
+                let response = response.map(|body| AnswerBody::new(body, budget));
+                with_call(CountedAnswer::wrap(response, counts, traffic), call)
+            })
+        })
+    }
+
+    /// Calls the HTTP API, and meters the request and the response. The budget is checked only as
+    /// body bytes arrive, so probes, which have no body, are served under any load.
+    fn web(&self, request: Request<Incoming>, call: Call, via: Via) -> ResponseFuture {
+        let charge = Charge::new(&self.services.budget);
+        let for_body = charge.clone();
+        let mut request =
+            request.map(|body| RequestBody::new(body, for_body, ReceiveLimits::DEFAULT));
+        request.extensions_mut().insert(via);
+        let response = self.services.web.clone().call(request);
+        Box::pin(async move {
+            let Ok(response) = response.await;
+            Ok(with_call(crate::http::counted(response, charge), call))
+        })
+    }
+}
+
+/// The standard gRPC health service.
+const HEALTH: &str = "grpc.health.v1.Health";
+
+type CountedBody = RequestBody<CountedRequest<Incoming>>;
+
+pub(crate) type ResponseFuture =
+    Pin<Box<dyn Future<Output = Result<Response<Body>, Infallible>> + Send>>;
+
+/// Keeps `call` active until the response body is dropped.
+fn with_call<B>(response: Response<B>, call: Call) -> Response<Body>
+where
+    B: hyper::body::Body<Data = Bytes, Error: Into<tonic::codegen::StdError>>
+        + Send
+        + Unpin
+        + 'static,
+{
+    response.map(|body| Body::new(CallBody::new(body, call)))
+}
+
+/// Rejects a call on a connection that serves only probes.
+fn reject(is_grpc: bool, call: Call) -> ResponseFuture {
+    let response = match is_grpc {
+        true => with_call(error::too_many_requests().into_http::<Body>(), call),
+        false => with_call(crate::http::too_many_connections(), call),
+    };
+    Box::pin(async { Ok(response) })
+}
+
+/// Replaces tonic's `OutOfRange` error for an oversized request with etcd's code and text.
+fn too_long(response: Response<Body>) -> Response<Body> {
+    let Some(status) = tonic::Status::from_header_map(response.headers()) else { return response };
+    let lengths = status
+        .message()
+        .strip_prefix("Error, decoded message length too large: found ")
+        .and_then(|rest| rest.strip_suffix(" bytes"))
+        .and_then(|rest| rest.split_once(" bytes, the limit is: "));
+    let Some((found, limit)) = lengths else { return response };
+    let text = format!("grpc: received message larger than max ({found} vs. {limit})");
+    tonic::Status::resource_exhausted(text).into_http()
+}
+
+/// Reports a transaction that exceeds the decoder's recursion limit as too deeply nested. tonic
+/// would report an internal error.
+fn too_deep(response: Response<Body>) -> Response<Body> {
+    let status = tonic::Status::from_header_map(response.headers());
+    let is_too_deep = status.is_some_and(|status| {
+        status.code() == tonic::Code::Internal
+            && status.message().starts_with("failed to decode Protobuf message")
+            && status.message().ends_with("recursion limit reached")
+    });
+    if is_too_deep { error::of_store(quorate_store::Error::TooDeep).into_http() } else { response }
+}
+
+/// Returns true for a gRPC request. gRPC needs HTTP/2, which browsers use only with TLS. Web pages
+/// therefore cannot send such requests, and CORS checks are unnecessary.
+fn is_grpc(request: &Request<Incoming>) -> bool {
+    let kind = request.headers().get(http::header::CONTENT_TYPE);
+    request.version() == http::Version::HTTP_2
+        && kind.is_some_and(|kind| kind.as_bytes().starts_with(b"application/grpc"))
+}

@@ -1,0 +1,366 @@
+//! The server's state machine: the store, the topics, and the members' attributes. The server wraps
+//! it in [`quorate_replica::sessions`].
+//!
+//! The first byte of a command selects its component. The store's tags are below [`PUBLISH`], and
+//! [`quorate_queue::TAGS`] are above it.
+
+pub(crate) mod content;
+
+use std::collections::BTreeMap;
+use std::io::{self, Read, Write};
+use std::sync::{Arc, PoisonError, RwLock};
+
+use bytes::{BufMut, Bytes, BytesMut};
+use prost::Message;
+use quorate_proto::etcdserverpb::Member;
+use quorate_queue::Topics;
+use quorate_replica::sessions::SavedReply;
+use quorate_replica::{Command, StateMachine, Wants, WriteOut};
+use quorate_store::Store;
+use tokio::sync::watch;
+
+use self::content::Content;
+
+/// The tag of the command that publishes a member's name and client URLs.
+const PUBLISH: u8 = 0x80;
+
+/// The store, the topics and the members' attributes.
+#[derive(Debug)]
+pub(crate) struct ServerState {
+    store: Store,
+    topics: Topics,
+    attributes: Attributes,
+    /// The channel that notifies watchers of new revisions.
+    revisions: watch::Sender<i64>,
+}
+
+/// The published names and client URLs by member id, shared with request handlers.
+pub(crate) type Attributes = Arc<RwLock<BTreeMap<u64, Member>>>;
+
+/// The result of a command.
+#[derive(Clone, Debug)]
+pub(crate) enum Reply {
+    /// The store's reply.
+    Store(quorate_store::Reply),
+    /// The topics' reply.
+    Queue(quorate_queue::Reply),
+    /// The member's attributes were recorded.
+    Published,
+}
+
+/// A command for the store or the topics.
+pub(crate) trait Encode {
+    /// Returns the encoded length in bytes.
+    fn encoded_len(&self) -> usize;
+
+    /// Appends the encoded command to `bytes`.
+    fn encode_to(&self, bytes: &mut BytesMut);
+}
+
+impl Encode for quorate_store::Command {
+    fn encoded_len(&self) -> usize {
+        self.encoded_len()
+    }
+
+    fn encode_to(&self, bytes: &mut BytesMut) {
+        self.encode_to(bytes);
+    }
+}
+
+impl Encode for quorate_queue::Command {
+    fn encoded_len(&self) -> usize {
+        self.encoded_len()
+    }
+
+    fn encode_to(&self, bytes: &mut BytesMut) {
+        self.encode_to(bytes);
+    }
+}
+
+/// The encoding of [`Reply::Published`]. Queue replies begin with higher bytes, and store replies
+/// with lower ones.
+const SAVED_PUBLISHED: u8 = PUBLISH;
+
+impl SavedReply for Reply {
+    fn saved_len(&self) -> usize {
+        match self {
+            Self::Store(reply) => reply.encoded_len(),
+            Self::Queue(reply) => reply.encoded_len(),
+            Self::Published => 1,
+        }
+    }
+
+    fn save(&self, out: &mut Vec<u8>) {
+        match self {
+            Self::Store(reply) => reply.encode(out),
+            Self::Queue(reply) => reply.encode(out),
+            Self::Published => out.push(SAVED_PUBLISHED),
+        }
+    }
+
+    fn load(bytes: &[u8]) -> Option<Self> {
+        match bytes {
+            [SAVED_PUBLISHED] => Some(Self::Published),
+            _ if quorate_queue::is_command(bytes) => {
+                quorate_queue::Reply::decode(bytes).map(Self::Queue)
+            }
+            _ => quorate_store::Reply::decode(bytes).map(Self::Store),
+        }
+    }
+
+    fn is_final(&self) -> bool {
+        match self {
+            Self::Store(_) | Self::Published => true,
+            Self::Queue(reply) => reply.is_final(),
+        }
+    }
+
+    fn first_byte(command: u8) -> u8 {
+        quorate_store::tag_of_0_1(command)
+    }
+}
+
+impl ServerState {
+    pub(crate) fn new(store: Store, topics: Topics, attributes: Attributes) -> Self {
+        let revisions = watch::Sender::new(store.status().revision);
+        Self { store, topics, attributes, revisions }
+    }
+
+    /// Returns the channel that notifies subscribers after each batch of commands that changes
+    /// keys.
+    pub(crate) fn revisions(&self) -> watch::Sender<i64> {
+        self.revisions.clone()
+    }
+
+    /// Notifies the current watchers. A watcher that subscribes later finds the changes in the
+    /// store.
+    fn notify_watchers(&self) {
+        if self.revisions.receiver_count() > 0 {
+            let revision = self.store.status().revision;
+            self.revisions.send_if_modified(|notified| {
+                let is_new = *notified != revision;
+                *notified = revision;
+                is_new
+            });
+        }
+    }
+
+    /// Returns a consistent snapshot of the store and the topics.
+    pub(crate) fn content(&self) -> Content {
+        Content { store: self.store.snapshot(), topics: self.topics.snapshot() }
+    }
+
+    fn apply_to_topics(&mut self, command: &Command, replies: &mut Vec<Reply>) {
+        let wants = match command.wants {
+            Wants::Reply => quorate_queue::Wants::Reply,
+            Wants::Nothing => quorate_queue::Wants::Nothing,
+        };
+        replies.extend(self.topics.apply(&command.body, wants).map(Reply::Queue));
+    }
+
+    fn publish(&self, body: &Bytes) {
+        // Every member ignores a malformed command.
+        if let Ok(member) = Member::decode(body.slice(1..)) {
+            let mut known = self.attributes.write().unwrap_or_else(PoisonError::into_inner);
+            known.insert(member.id, member);
+        }
+    }
+}
+
+/// Returns true if the command was created by [`publish`].
+pub(crate) fn is_publish(body: &[u8]) -> bool {
+    body.first() == Some(&PUBLISH)
+}
+
+/// Encodes the command that publishes a member's name and client URLs.
+pub(crate) fn publish(member: &Member) -> Bytes {
+    let mut body = BytesMut::with_capacity(1 + member.encoded_len());
+    body.put_u8(PUBLISH);
+    member.encode(&mut body).expect("the buffer grows");
+    body.freeze()
+}
+
+impl StateMachine for ServerState {
+    type Reply = Reply;
+
+    fn apply(&mut self, commands: &[Command], replies: &mut Vec<Reply>) {
+        for command in commands {
+            let wants = command.wants == Wants::Reply;
+            if is_publish(&command.body) {
+                self.publish(&command.body);
+                if wants {
+                    replies.push(Reply::Published);
+                }
+                continue;
+            }
+            if quorate_queue::is_command(&command.body) {
+                self.apply_to_topics(command, replies);
+                continue;
+            }
+            let store_wants =
+                if wants { quorate_store::Wants::Reply } else { quorate_store::Wants::Nothing };
+            let reply = self.store.apply(&command.body, store_wants);
+            replies.extend(reply.map(Reply::Store));
+        }
+        self.notify_watchers();
+    }
+
+    /// Writes the members' attributes, then the user data; see `docs/snapshot-format.md`.
+    fn snapshot(&self) -> WriteOut {
+        let known = self.attributes.read().unwrap_or_else(PoisonError::into_inner).clone();
+        let content = self.content();
+        Box::new(move |out| {
+            write_attributes(&known, out)?;
+            content.write_to(out)
+        })
+    }
+
+    fn restore(&mut self, from: &mut dyn Read) -> io::Result<()> {
+        let known = read_attributes(from)?;
+        let topics = content::read(from, &mut self.store)?;
+        self.topics.replace(topics);
+        *self.attributes.write().unwrap_or_else(PoisonError::into_inner) = known;
+        self.notify_watchers();
+        Ok(())
+    }
+
+    /// Equals the store's hash if topics were never used, for compatibility with versions that
+    /// predate topics.
+    fn digest(&self) -> u64 {
+        self.store.state_hash() ^ self.topics.state_hash()
+    }
+}
+
+/// Writes the number of members, then each member with a length prefix. Numbers are little-endian
+/// `u32`.
+fn write_attributes(known: &BTreeMap<u64, Member>, out: &mut dyn Write) -> io::Result<()> {
+    let number = |number: usize| {
+        let number = u32::try_from(number);
+        number
+            .map(u32::to_le_bytes)
+            .map_err(|error| io::Error::new(io::ErrorKind::InvalidInput, error))
+    };
+    out.write_all(&number(known.len())?)?;
+    for member in known.values() {
+        let bytes = member.encode_to_vec();
+        out.write_all(&number(bytes.len())?)?;
+        out.write_all(&bytes)?;
+    }
+    Ok(())
+}
+
+fn read_attributes(from: &mut dyn Read) -> io::Result<BTreeMap<u64, Member>> {
+    let mut known = BTreeMap::new();
+    for _ in 0..read_number(from)? {
+        let length = u64::from(read_number(from)?);
+        let mut bytes = Vec::new();
+        // If the input is truncated here, restoring the store fails afterwards.
+        Read::take(&mut *from, length).read_to_end(&mut bytes)?;
+        let member = Member::decode(&bytes[..])
+            .map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error))?;
+        known.insert(member.id, member);
+    }
+    Ok(known)
+}
+
+fn read_number(from: &mut dyn Read) -> io::Result<u32> {
+    let mut bytes = [0; 4];
+    from.read_exact(&mut bytes)?;
+    Ok(u32::from_le_bytes(bytes))
+}
+
+#[cfg(test)]
+mod tests {
+    use quorate_proto::v1::TakeResponse;
+    use quorate_proto::v1::{
+        AppendRequest, CreateTopicRequest, Message as TopicMessage, TakeRequest,
+    };
+    use quorate_queue::check::{ANSWER_BYTES_MAX, MESSAGE_BYTES_MAX};
+    use quorate_raft::Index;
+    use quorate_replica::sessions::Limits;
+
+    use super::*;
+
+    fn machine() -> ServerState {
+        ServerState::new(Store::new(), Topics::new(), Attributes::default())
+    }
+
+    fn apply(machine: &mut ServerState, command: &quorate_queue::Command) -> Reply {
+        let mut replies = Vec::new();
+        let body = command.encode();
+        let command = Command { index: Index::new(1), body, wants: Wants::Reply };
+        machine.apply(&[command], &mut replies);
+        replies.pop().unwrap()
+    }
+
+    fn with_messages(messages: Vec<Bytes>) -> ServerState {
+        let mut machine = machine();
+        let create = CreateTopicRequest { topic: "t".into() };
+        apply(&mut machine, &quorate_queue::Command::CreateTopic(create));
+        let append = AppendRequest { topic: "t".into(), messages };
+        apply(&mut machine, &quorate_queue::Command::Append(append));
+        machine
+    }
+
+    #[test]
+    fn the_largest_take_reply_fits_in_a_session() {
+        let small = vec![Bytes::from_static(b"m"); 10_000];
+        let large = vec![Bytes::from(vec![7; MESSAGE_BYTES_MAX]); 2];
+        let exact = vec![Bytes::from(vec![7; ANSWER_BYTES_MAX / 2 - 21]); 2];
+        for messages in [small, large, exact] {
+            let mut machine = with_messages(messages);
+            let take = TakeRequest { topic: "t".into(), max: u32::MAX };
+            let reply = apply(&mut machine, &quorate_queue::Command::Take(take));
+            let kept = u64::try_from(reply.saved_len()).unwrap();
+            assert!(kept <= Limits::STANDARD.reply_bytes_max, "{kept}");
+        }
+    }
+
+    #[test]
+    fn saved_replies_round_trip() {
+        let messages = vec![TopicMessage { id: 7, body: "m".into() }];
+        let taken = quorate_queue::Reply::Take(Ok(TakeResponse { messages }));
+        let malformed = quorate_store::Reply::Malformed(quorate_store::Error::Malformed);
+        for reply in [Reply::Queue(taken), Reply::Store(malformed), Reply::Published] {
+            let mut bytes = Vec::new();
+            reply.save(&mut bytes);
+            assert_eq!(bytes.len(), reply.saved_len());
+            let loaded = Reply::load(&bytes).unwrap();
+            assert_eq!(format!("{loaded:?}"), format!("{reply:?}"));
+        }
+    }
+
+    #[test]
+    fn the_digest_covers_the_topics_and_is_the_stores_without_any() {
+        let untouched = machine();
+        assert_eq!(untouched.digest(), untouched.store.state_hash());
+        let one = with_messages(vec!["a".into(), "b".into()]);
+        let other = with_messages(vec!["b".into(), "a".into()]);
+        assert_ne!(one.digest(), untouched.digest());
+        assert_ne!(one.digest(), other.digest());
+    }
+
+    #[test]
+    fn a_snapshot_restores_the_whole_state() {
+        let mut machine = with_messages(vec!["a".into(), "b".into()]);
+        let member = Member { id: 7, name: "n7".into(), ..Member::default() };
+        let body = publish(&member);
+        let command = Command { index: Index::new(9), body, wants: Wants::Nothing };
+        machine.apply(&[command], &mut Vec::new());
+        let mut bytes = Vec::new();
+        machine.snapshot()(&mut bytes).unwrap();
+        let mut other = with_messages(vec!["before".into()]);
+        other.restore(&mut &bytes[..]).unwrap();
+        assert_eq!(other.digest(), machine.digest());
+        let mut again = Vec::new();
+        other.snapshot()(&mut again).unwrap();
+        assert!(again == bytes);
+        // A truncated snapshot leaves the state unchanged.
+        for length in 0..bytes.len() {
+            let mut other = with_messages(vec!["before".into()]);
+            let before = other.digest();
+            other.restore(&mut &bytes[..length]).unwrap_err();
+            assert_eq!(other.digest(), before, "{length}");
+        }
+    }
+}
