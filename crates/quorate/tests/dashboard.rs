@@ -217,7 +217,7 @@ fn is_usable_by_keyboard(browser: &mut Browser) {
     }
     browser.value("document.getElementById('pause').focus()");
     browser.press("Enter");
-    assert_eq!(browser.text(&text_of("pause")), "Go on");
+    assert_eq!(browser.text(&text_of("pause")), "Resume");
     browser.press("Enter");
     browser.wait_for(&format!("{} === 'Pause'", text_of("pause")));
     browser.value("document.activeElement.blur()");

@@ -204,9 +204,9 @@ fn numbers_that_are_wrong(
     assert_eq!(reused.code(), Code::FailedPrecondition);
     assert!(reused.message().contains("sequence 9 was another request"), "{reused}");
     for (number, text) in [
-        ("00c0ffee", "quorate: quorate-request: the sequence is missing; write CLIENT-SEQUENCE-"),
-        ("00c0ffee-x", "quorate: quorate-request: the sequence is a number"),
-        ("me-1", "quorate: quorate-request: the client is 1 to 32"),
+        ("00c0ffee", "quorate: quorate-request: the sequence is missing; use CLIENT-SEQUENCE-"),
+        ("00c0ffee-x", "quorate: quorate-request: the sequence must be a number"),
+        ("me-1", "quorate: quorate-request: the client must be 1 to 32"),
     ] {
         let status = ask(set("wrong"), number).expect_err("it is refused");
         assert_eq!(status.code(), Code::InvalidArgument);

@@ -136,11 +136,11 @@ fn keys(round: &Round) {
     let found = (200, r#"{"success":true,"key":"a/b c","value":"d"}"#);
     round.says("GET /kv/a%2Fb%20c", None, found);
     round.says("DELETE /kv/a/b%20c", None, DONE);
-    round.refuses("DELETE /kv/a/b%20c", None, 404, "there is no key \"a/b c\"");
-    round.refuses("GET /kv/a/b%20c", None, 404, "there is no key");
+    round.refuses("DELETE /kv/a/b%20c", None, 404, "key \"a/b c\" not found");
+    round.refuses("GET /kv/a/b%20c", None, 404, "\" not found");
     // All of them or none.
     round.refuses("PUT /kv", r#"{"all":1,"":2}"#, 400, "a key is empty");
-    round.refuses("GET /kv/all", None, 404, "there is no key");
+    round.refuses("GET /kv/all", None, 404, "\" not found");
 }
 
 fn encodings(round: &Round) {
@@ -178,14 +178,14 @@ fn commands(round: &Round) {
     }
     round.says("GET /kv/x", None, (200, r#"{"success":true,"key":"x","value":1}"#));
     let call = "POST /executeCommand";
-    round.refuses(call, r#"{"command":"GET nothing"}"#, 404, "there is no key \"nothing\"");
-    round.refuses(call, r#"{"command":"POP jobs"}"#, 404, "there is no message");
-    round.refuses(call, r#"{"command":"POP none"}"#, 404, "there is no message");
-    round.refuses(call, r#"{"command":"APPEND none m"}"#, 404, "make it with CREATE");
+    round.refuses(call, r#"{"command":"GET nothing"}"#, 404, "key \"nothing\" not found");
+    round.refuses(call, r#"{"command":"POP jobs"}"#, 404, "no message");
+    round.refuses(call, r#"{"command":"POP none"}"#, 404, "no message");
+    round.refuses(call, r#"{"command":"APPEND none m"}"#, 404, "create it with CREATE");
     round.refuses(call, r#"{"command":"CREATE jobs"}"#, 409, "already");
-    round.refuses(call, r#"{"command":"GET bytes"}"#, 406, "no text");
+    round.refuses(call, r#"{"command":"GET bytes"}"#, 406, "not UTF-8");
     round.refuses(call, r#"{"command":"FLY"}"#, 400, "type HELP for a list");
-    round.refuses(call, r#"{"command":"SET x"}"#, 400, "write SET KEY VALUE");
+    round.refuses(call, r#"{"command":"SET x"}"#, 400, "Usage: SET KEY VALUE");
 }
 
 fn probes(round: &Round) {

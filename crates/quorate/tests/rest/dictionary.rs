@@ -77,7 +77,7 @@ fn a_change_is_made_only_under_its_condition() {
     assert_eq!(first.said(), DONE);
     let refused = put("2", "if-none-match", "*");
     assert_eq!((refused.status, tag(&refused)), (412, tag(&first)));
-    let reason = "the key is there already, and nothing was changed";
+    let reason = "the key already exists; nothing was changed";
     let expected = json!({"success": false, "error": reason, "key": "k", "value": 1});
     assert_eq!(refused.json(), expected, "with what is there");
     let second = put("2", "if-match", &tag(&first));

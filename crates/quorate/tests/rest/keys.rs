@@ -48,7 +48,7 @@ fn a_key_repeats_the_first_answer_at_any_member() {
     for port in &ports {
         let answer = send(*port, &other);
         assert_eq!(answer.status, 422, "{answer:?}");
-        assert!(answer.body.contains("this Idempotency-Key was another request's"), "{answer:?}");
+        assert!(answer.body.contains("Idempotency-Key was used for a different"), "{answer:?}");
     }
     says(ports[0], "GET /kv/b", None, (200, r#"{"success":true,"key":"b","value":2}"#));
 

@@ -32,8 +32,8 @@ fn a_script_prints_answers_and_fails_if_one_of_its_lines_does() {
     let outcome = repl(&cluster, "GET x\nPOP jobs\nFLY\nSET y 2");
     assert_eq!((outcome.code, outcome.stdout.as_str()), (Some(1), "OK\n"));
     for expected in [
-        "Error: line 1: there is no key \"x\"\n",
-        "Error: line 2: there is no message in topic \"jobs\"\n",
+        "Error: line 1: key \"x\" not found\n",
+        "Error: line 2: no message in topic \"jobs\"\n",
         "Error: line 3: unknown command \"FLY\"; type HELP for a list\n",
         "Error: 3 commands failed\n",
     ] {

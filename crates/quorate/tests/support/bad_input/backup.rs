@@ -78,8 +78,8 @@ async fn a_backup_is_whole_or_refused() {
         is_refused(&["snapshot", "status", path], &[path, text, "; "]);
         assert_eq!(fs::read(&file).unwrap(), bytes);
     };
-    is_refused_as(&sound[..sound.len() - 512], "is cut off");
-    is_refused_as(b"something else", "is no backup");
+    is_refused_as(&sound[..sound.len() - 512], "is truncated");
+    is_refused_as(b"something else", "is not a backup");
     let mut damaged = sound.clone();
     damaged[70_000] ^= 1;
     is_refused_as(&damaged, "is damaged at offset ");

@@ -97,14 +97,14 @@ fn a_variable_is_judged_as_its_flag_is() {
 fn urls_to_listen_on() {
     for flag in ["--listen-client-urls", "--listen-peer-urls"] {
         for (url, reason) in [
-            ("127.0.0.1:2379", "it does not begin with http://; write http://host:port"),
-            ("ftp://127.0.0.1:2379", "it does not begin with http://; write http://host:port"),
-            ("http://127.0.0.1", "it has no port; write http://host:port"),
-            ("http://127.0.0.1:0", "its port is 0, which nobody can connect to"),
-            ("http://127.0.0.1:99999", "its port is no number up to 65535"),
+            ("127.0.0.1:2379", "it does not begin with http://; use http://host:port"),
+            ("ftp://127.0.0.1:2379", "it does not begin with http://; use http://host:port"),
+            ("http://127.0.0.1", "it has no port; use http://host:port"),
+            ("http://127.0.0.1:0", "its port is 0"),
+            ("http://127.0.0.1:99999", "its port is not a number from 1 to 65535"),
             ("http://127.0.0.1:2379/path", "it has a path"),
-            ("http://::1:2379", "its IPv6 address is not in brackets; write http://host:port"),
-            ("https://127.0.0.1:2379", "TLS is not supported yet; write http://host:port"),
+            ("http://::1:2379", "its IPv6 address is not in brackets; use http://host:port"),
+            ("https://127.0.0.1:2379", "TLS is not supported yet; use http://host:port"),
             ("http://192.0.2.1:2379", "cannot listen there"),
         ] {
             // The peer URL is also the member's address by default: that one stays sound.
@@ -124,16 +124,16 @@ fn urls_to_be_reached_at() {
     for (url, reason) in [
         ("127.0.0.1:2380", "it does not begin with http://"),
         ("http://127.0.0.1", "it has no port"),
-        ("http://127.0.0.1:x", "its port is no number up to 65535"),
+        ("http://127.0.0.1:x", "its port is not a number from 1 to 65535"),
         ("https://127.0.0.1:2380", "TLS is not supported yet"),
     ] {
         let settings = Settings::sound().with("--initial-advertise-peer-urls", url);
-        settings.is_refused(&[url, reason, "write http://host:port"]);
+        settings.is_refused(&[url, reason, "use http://host:port"]);
     }
     for url in ["nonsense", "127.0.0.1:2379", "https://127.0.0.1:2379", "http://127.0.0.1"] {
         // What clients are told to connect to must be what they can connect to.
         let settings = Settings::sound().with("--advertise-client-urls", url);
-        settings.is_refused(&["--advertise-client-urls", url, "write http://host:port"]);
+        settings.is_refused(&["--advertise-client-urls", url, "use http://host:port"]);
     }
 }
 
@@ -157,7 +157,7 @@ fn initial_clusters() {
     member("n1").is_refused(&["'n1' in the initial cluster is not name=URL"]);
     member("=http://a:1").is_refused(&["is not name=URL"]);
     member(",").is_refused(&["the initial cluster has no members"]);
-    member("n1=http://a:1,n2=http://a:1").is_refused(&["http://a:1 stands twice"]);
+    member("n1=http://a:1,n2=http://a:1").is_refused(&["http://a:1 appears twice"]);
     member("n1=https://a:1").is_refused(&["https://a:1", "TLS is not supported yet"]);
     member("n2=http://a:1,n3=http://b:1")
         .is_refused(&["'n1' is not in the initial cluster", "n2, n3"]);
