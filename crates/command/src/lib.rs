@@ -16,7 +16,6 @@ mod execute;
 pub mod json;
 mod parse;
 mod verb;
-mod words;
 
 pub use execute::{Failure, Outcome, Target, execute};
 pub use parse::{Command, ParseError};

@@ -4,10 +4,10 @@
 //! recognize the escapes `\"`, `\\`, `\n`, `\r` and `\t`. As in a shell, quotes may begin in the
 //! middle of a word, and an empty pair of quotes is an empty word.
 
-use std::str::FromStr;
+use std::iter::Peekable;
+use std::str::{Chars, FromStr};
 
 use crate::verb::Verb;
-use crate::words::words;
 
 /// A parsed command. Keys and topic names are never empty.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -93,8 +93,8 @@ pub enum ParseError {
     },
     /// A double-quoted string contains an unknown escape sequence.
     #[error(
-        "\\{found} is not a valid escape; in double quotes use \\\" \\\\ \\n \\r or \\t, or use single \
-         quotes"
+        "\\{found} is not a valid escape; in double quotes use \\\" \\\\ \\n \\r or \\t, or use \
+         single quotes"
     )]
     Escape {
         /// The character after the backslash.
@@ -141,6 +141,61 @@ impl FromStr for Command {
 fn one(arguments: Vec<String>, wrong: ParseError) -> Result<String, ParseError> {
     let [word] = arguments.try_into().map_err(|_| wrong)?;
     Ok(word)
+}
+
+/// Splits a line into words.
+fn words(line: &str) -> Result<Vec<String>, ParseError> {
+    let mut left = line.chars().peekable();
+    let mut words = Vec::new();
+    loop {
+        while left.next_if(|c| c.is_whitespace()).is_some() {}
+        if left.peek().is_none() {
+            return Ok(words);
+        }
+        words.push(word(&mut left)?);
+    }
+}
+
+/// Reads the next word.
+fn word(left: &mut Peekable<Chars<'_>>) -> Result<String, ParseError> {
+    let mut word = String::new();
+    while let Some(c) = left.next_if(|c| !c.is_whitespace()) {
+        match c {
+            '\'' => literal(left, &mut word)?,
+            '"' => quoted(left, &mut word)?,
+            _ => word.push(c),
+        }
+    }
+    Ok(word)
+}
+
+fn literal(left: &mut Peekable<Chars<'_>>, word: &mut String) -> Result<(), ParseError> {
+    for c in left.by_ref() {
+        if c == '\'' {
+            return Ok(());
+        }
+        word.push(c);
+    }
+    Err(ParseError::Unclosed { quote: '\'' })
+}
+
+fn quoted(left: &mut Peekable<Chars<'_>>, word: &mut String) -> Result<(), ParseError> {
+    let unclosed = ParseError::Unclosed { quote: '"' };
+    while let Some(c) = left.next() {
+        match c {
+            '"' => return Ok(()),
+            '\\' => word.push(match left.next() {
+                Some(c @ ('"' | '\\')) => c,
+                Some('n') => '\n',
+                Some('r') => '\r',
+                Some('t') => '\t',
+                Some(found) => return Err(ParseError::Escape { found }),
+                None => return Err(unclosed),
+            }),
+            _ => word.push(c),
+        }
+    }
+    Err(unclosed)
 }
 
 #[cfg(test)]

@@ -115,6 +115,12 @@ pub fn check_url(url: &str) -> Result<(), ClusterError> {
     }
 }
 
+/// Formats a member or cluster id in hexadecimal, as etcd does. JSON responses use this form too,
+/// because some parsers cannot represent 64-bit integers.
+pub(crate) fn hex_id(id: u64) -> String {
+    format!("{id:x}")
+}
+
 fn member_id(sorted_urls: &[String], token: &str) -> u64 {
     let mut hash = Sha1::new();
     for url in sorted_urls {
@@ -148,8 +154,8 @@ mod tests {
     fn ids_are_those_that_etcd_computes() {
         // As printed by etcd 3.5 for its default member: --name default, token etcd-cluster.
         let cluster = Cluster::parse("default=http://localhost:2380", "etcd-cluster").unwrap();
-        assert_eq!(format!("{:x}", cluster.members[0].id), "8e9e05c52164694d");
-        assert_eq!(format!("{:x}", cluster.id), "cdf818194e3a8c32");
+        assert_eq!(hex_id(cluster.members[0].id), "8e9e05c52164694d");
+        assert_eq!(hex_id(cluster.id), "cdf818194e3a8c32");
     }
 
     #[test]

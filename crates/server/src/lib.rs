@@ -18,7 +18,6 @@ mod initial_cluster;
 mod member;
 mod metrics;
 mod net;
-mod reads;
 mod server;
 mod state_machine;
 

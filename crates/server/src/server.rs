@@ -26,11 +26,10 @@ use tonic_health::server::HealthService;
 use crate::grpc::waiters::Waiters;
 use crate::http::WebAccess;
 use crate::initial_cluster::{Cluster, InitialMember};
-use crate::member::Member;
+use crate::member::{LongReads, Member};
 use crate::metrics::calls::Calls;
 use crate::net::listen;
 use crate::net::router::Router;
-use crate::reads::LongReads;
 use crate::state_machine::{Attributes, ServerState, publish};
 
 /// The settings of a server. The listeners are already bound, so a port conflict is detected before

@@ -11,7 +11,6 @@
 
 mod error;
 mod load;
-mod member;
 mod restore;
 #[cfg(test)]
 mod tests;
@@ -19,8 +18,7 @@ mod write;
 
 pub use error::BackupError;
 pub use load::Backup;
-pub use member::restore_member;
-pub use restore::{RestoreError, RestoreOptions, restore};
+pub use restore::{RestoreError, RestoreOptions, restore, restore_member};
 pub use write::{BackupInfo, write};
 
 pub use crate::state_machine::content::Content;

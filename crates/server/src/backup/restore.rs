@@ -11,9 +11,9 @@ use std::fs::{self, File};
 use std::io;
 use std::path::{Path, PathBuf};
 
-use quorate_log::{IDENTITY_FILE, Identity, RealDisk};
+use quorate_log::{IDENTITY_FILE, Identity, Options, RealDisk};
 use quorate_node::is_vacant;
-use quorate_raft::{Membership, NodeId};
+use quorate_raft::{EntryId, Index, Membership, NodeId, Term};
 use quorate_replica::sessions::Sessions;
 use quorate_replica::{StateMachine, WriteOut};
 use quorate_store::{AdvanceError, Status};
@@ -179,4 +179,20 @@ fn move_up(staging: &Path, data_dir: &Path) -> io::Result<()> {
         fs::rename(staging.join(&name), data_dir.join(&name))?;
     }
     Ok(())
+}
+
+/// The log position of the restored snapshot. The new cluster's log starts after it.
+const POINT: EntryId = EntryId::new(Term::new(1), Index::new(1));
+
+/// Restores a backup into the data directory of a member of a new cluster. Returns the status of
+/// the restored store.
+///
+/// # Errors
+/// See [`RestoreError`].
+pub fn restore_member(backup: Backup, options: &RestoreOptions) -> Result<Status, RestoreError> {
+    restore(backup, options, |disk, identity, members, body| {
+        let log = Options::default();
+        quorate_replica::bootstrap(disk, identity, log, members.into(), POINT, body)
+            .map_err(io::Error::other)
+    })
 }

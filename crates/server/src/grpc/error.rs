@@ -107,7 +107,7 @@ pub(crate) fn too_many_requests() -> Status {
 /// Returns the error for a request body that arrives too slowly.
 pub(crate) fn too_slow(received: usize) -> Status {
     Status::deadline_exceeded(format!(
-        "the request did not arrive in time ({received} bytes received); send it without long pauses"
+        "the request did not arrive in time ({received} bytes received); avoid long pauses"
     ))
 }
 

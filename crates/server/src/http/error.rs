@@ -120,7 +120,7 @@ impl From<RequestError> for ApiError {
                 Self::unavailable("the disk is full: nothing was changed; free some space")
             }
             RequestError::Node(NodeError::Stopped) => {
-                Self::unavailable("this member has stopped; try another member")
+                Self::unavailable("this member has stopped; try another one")
             }
             RequestError::Session(error) => Self::of_session(error),
         }

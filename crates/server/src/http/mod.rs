@@ -13,11 +13,9 @@
 //! - The OpenAPI document lists exactly the routes in [`table`], which excludes the dashboard.
 
 mod cors;
-mod counted;
 mod error;
 mod execute;
 mod kv;
-mod openapi;
 mod queue;
 mod request;
 mod response;
@@ -27,6 +25,7 @@ use std::sync::Arc;
 
 use axum::extract::rejection::PathRejection;
 use axum::extract::{FromRequestParts, Path, Request};
+use axum::http::header;
 use axum::http::request::Parts;
 use axum::middleware::from_fn_with_state;
 use axum::response::{IntoResponse, Response};
@@ -35,10 +34,10 @@ use tokio::sync::Semaphore;
 
 pub(crate) use cors::Via;
 pub use cors::WebAccess;
-pub(crate) use counted::counted;
 use error::ApiError;
 use kv::{listing, watch};
 use request::{encoding, idempotency};
+pub(crate) use response::metered;
 use status::{cluster, dashboard, health};
 
 use crate::member::Member;
@@ -80,7 +79,7 @@ fn table() -> Vec<(&'static str, MethodRouter<Web>)> {
         ("/metrics", get(health::metrics)),
         ("/livez", get(health::livez)),
         ("/readyz", get(health::readyz)),
-        ("/openapi.json", get(openapi::document)),
+        ("/openapi.json", get(openapi)),
     ]
 }
 
@@ -149,5 +148,39 @@ impl Parsed {
         let encoding = encoding::Encoding::of(request.uri())?;
         let body = request::read(request, web.body_max).await?;
         Ok(Self { head, encoding, body })
+    }
+}
+
+/// The OpenAPI document. It is written by hand, and tests compare it with the server.
+const OPENAPI: &str = include_str!("openapi.json");
+
+/// Handles `GET /openapi.json`.
+async fn openapi() -> impl IntoResponse {
+    ([(header::CONTENT_TYPE, "application/json")], OPENAPI)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeSet;
+
+    use serde_json::Value;
+
+    use super::*;
+
+    /// An integration test checks the methods of each path on a running member.
+    #[test]
+    fn every_path_is_in_the_document_and_the_other_way_round() {
+        let document: Value = serde_json::from_str(OPENAPI).unwrap();
+        let documented: BTreeSet<_> =
+            document["paths"].as_object().unwrap().keys().cloned().collect();
+        let served: BTreeSet<_> =
+            table().into_iter().map(|(path, _)| path.replace("{*", "{")).collect();
+        assert_eq!(documented, served);
+    }
+
+    #[test]
+    fn the_document_is_of_this_version() {
+        let document: Value = serde_json::from_str(OPENAPI).unwrap();
+        assert_eq!(document["info"]["version"], env!("CARGO_PKG_VERSION"));
     }
 }

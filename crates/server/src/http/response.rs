@@ -1,10 +1,15 @@
 //! JSON responses, and their charge to the memory budget.
 
+use std::sync::Arc;
+
 use axum::http::{HeaderValue, StatusCode, header};
 use axum::response::{IntoResponse, Response};
+use hyper::body::Body;
 use serde::Serialize;
 
-use super::counted::Retryable;
+use super::error::ApiError;
+use crate::net::budget::Charge;
+use crate::net::metered_body::Metered;
 
 /// Returns a JSON response with a trailing newline, for readability in a terminal.
 pub(super) fn json(status: StatusCode, body: &impl Serialize) -> Response {
@@ -51,4 +56,67 @@ impl Done {
 /// Returns `{"success":true}`.
 pub(super) fn done() -> Response {
     json(StatusCode::OK, &Done::BODY)
+}
+
+/// A marker for a response that may be rejected if it exceeds the memory budget. Its request
+/// changed nothing, so the client can retry. Responses to writes and takes are always delivered.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Retryable;
+
+/// Adds the size of a response to the charge of its request.
+pub(crate) fn metered(
+    response: Response,
+    charge: Arc<Charge>,
+) -> Response<Metered<axum::body::Body>> {
+    let length = |response: &Response| {
+        let exact = response.body().size_hint().exact();
+        exact.and_then(|length| usize::try_from(length).ok()).unwrap_or(0)
+    };
+    let is_retryable = response.extensions().get::<Retryable>().is_some();
+    let response = if is_retryable && !charge.try_add(length(&response)) {
+        ApiError::too_many_requests().into_response()
+    } else {
+        if !is_retryable {
+            charge.add(length(&response));
+        }
+        response
+    };
+    response.map(|body| Metered::http_response(body, charge))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::net::budget::Budget;
+
+    fn answer(bytes: usize, is_retryable: bool) -> Response {
+        let mut response = "x".repeat(bytes).into_response();
+        if is_retryable {
+            response.extensions_mut().insert(Retryable);
+        }
+        response
+    }
+
+    #[test]
+    fn a_retryable_response_over_budget_is_rejected() {
+        let budget = Budget::new(10);
+        let read = |bytes| metered(answer(bytes, true), Charge::new(&budget));
+        let first = read(8);
+        assert_eq!(first.status(), StatusCode::OK);
+        assert_eq!(read(8).status(), StatusCode::TOO_MANY_REQUESTS);
+        drop(first);
+        assert_eq!(read(8).status(), StatusCode::OK);
+    }
+
+    /// Rejecting the response would lose the message.
+    #[test]
+    fn a_consumed_message_is_delivered_over_budget() {
+        let budget = Budget::new(10);
+        let take = |bytes| metered(answer(bytes, false), Charge::new(&budget));
+        let (first, second) = (take(8), take(8));
+        assert_eq!((first.status(), second.status()), (StatusCode::OK, StatusCode::OK));
+        assert!(!budget.has_capacity(), "both responses are still charged");
+        drop((first, second));
+        assert!(budget.has_capacity());
+    }
 }

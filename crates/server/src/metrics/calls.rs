@@ -4,15 +4,11 @@
 //! atomic additions.
 
 use std::collections::HashMap;
-use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::task::{Context, Poll, ready};
 use std::time::{Duration, Instant};
 
-use bytes::Bytes;
-use http::{HeaderMap, Response};
-use hyper::body::{Body, Frame, SizeHint};
+use http::HeaderMap;
 use quorate_node::{DurationCounts, Durations};
 use quorate_proto::{METHODS, Method};
 use tonic::{Code, Status};
@@ -78,8 +74,8 @@ pub(crate) struct Calls {
 /// The message bytes of all methods.
 #[derive(Debug, Default)]
 pub(crate) struct Traffic {
-    received: AtomicU64,
-    sent: AtomicU64,
+    pub(crate) received: AtomicU64,
+    pub(crate) sent: AtomicU64,
 }
 
 /// The counters of one method.
@@ -166,7 +162,7 @@ pub(crate) struct CallMetrics {
 }
 
 impl CallMetrics {
-    fn end(&mut self, code: Code) {
+    pub(crate) fn end(&mut self, code: Code) {
         if !self.has_ended {
             self.has_ended = true;
             self.counts.handled[code_index(code)].fetch_add(1, Ordering::Relaxed);
@@ -175,7 +171,7 @@ impl CallMetrics {
     }
 
     /// Ends the call if the headers contain a gRPC status.
-    fn maybe_end(&mut self, headers: &HeaderMap) {
+    pub(crate) fn maybe_end(&mut self, headers: &HeaderMap) {
         if let Some(code) = headers.get(Status::GRPC_STATUS) {
             self.end(Code::from_bytes(code.as_bytes()));
         }
@@ -188,106 +184,19 @@ impl Drop for CallMetrics {
     }
 }
 
-/// The body of a request, whose bytes count.
-#[derive(Debug)]
-pub(crate) struct CountedRequest<B> {
-    pub(crate) body: B,
-    pub(crate) traffic: Arc<Traffic>,
-}
-
-impl<B: Body<Data = Bytes> + Unpin> Body for CountedRequest<B> {
-    type Data = Bytes;
-    type Error = B::Error;
-
-    fn poll_frame(
-        self: Pin<&mut Self>,
-        context: &mut Context<'_>,
-    ) -> Poll<Option<Result<Frame<Bytes>, B::Error>>> {
-        let this = self.get_mut();
-        let frame = ready!(Pin::new(&mut this.body).poll_frame(context));
-        count(&this.traffic.received, &frame);
-        Poll::Ready(frame)
-    }
-
-    fn is_end_stream(&self) -> bool {
-        self.body.is_end_stream()
-    }
-
-    fn size_hint(&self) -> SizeHint {
-        self.body.size_hint()
-    }
-}
-
-/// The body of an answer, whose bytes count, and whose end is that of its call.
-#[derive(Debug)]
-pub(crate) struct CountedAnswer<B> {
-    body: B,
-    traffic: Arc<Traffic>,
-    call: Option<CallMetrics>,
-}
-
-impl<B> CountedAnswer<B> {
-    /// Counts an answer to `call`, which has ended if its head says so.
-    pub(crate) fn wrap(
-        response: Response<B>,
-        mut call: Option<CallMetrics>,
-        traffic: Arc<Traffic>,
-    ) -> Response<Self> {
-        if let Some(call) = &mut call {
-            call.maybe_end(response.headers());
-        }
-        response.map(|body| Self { body, traffic, call })
-    }
-}
-
-impl<B: Body<Data = Bytes, Error = Status> + Unpin> Body for CountedAnswer<B> {
-    type Data = Bytes;
-    type Error = Status;
-
-    fn poll_frame(
-        self: Pin<&mut Self>,
-        context: &mut Context<'_>,
-    ) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
-        let this = self.get_mut();
-        let frame = ready!(Pin::new(&mut this.body).poll_frame(context));
-        count(&this.traffic.sent, &frame);
-        if let Some(call) = &mut this.call {
-            match &frame {
-                Some(Ok(frame)) => {
-                    if let Some(trailers) = frame.trailers_ref() {
-                        call.maybe_end(trailers);
-                    }
-                }
-                Some(Err(status)) => call.end(status.code()),
-                None => call.end(Code::Ok),
-            }
-        }
-        Poll::Ready(frame)
-    }
-
-    fn is_end_stream(&self) -> bool {
-        self.body.is_end_stream()
-    }
-
-    fn size_hint(&self) -> SizeHint {
-        self.body.size_hint()
-    }
-}
-
-fn count<E>(bytes: &AtomicU64, frame: &Option<Result<Frame<Bytes>, E>>) {
-    if let Some(Ok(frame)) = frame
-        && let Some(data) = frame.data_ref()
-    {
-        bytes.fetch_add(data.len() as u64, Ordering::Relaxed);
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use std::collections::VecDeque;
-    use std::task::Waker;
+    use std::pin::Pin;
+    use std::task::{Context, Poll, Waker};
+
+    use bytes::Bytes;
+    use http::Response;
+    use hyper::body::{Body, Frame};
 
     use super::*;
+    use crate::net::budget::Budget;
+    use crate::net::metered_body::Metered;
 
     const PUT: &str = "/etcdserverpb.KV/Put";
 
@@ -306,12 +215,17 @@ mod tests {
         }
     }
 
-    fn answer(calls: &Calls, frames: Vec<Result<Frame<Bytes>, Status>>) -> CountedAnswer<Frames> {
-        let response = Response::new(Frames(frames.into()));
-        CountedAnswer::wrap(response, calls.begin(PUT), calls.traffic().clone()).into_body()
+    fn metered<B>(calls: &Calls, response: Response<B>) -> Metered<B> {
+        let (budget, traffic) = (Budget::new(usize::MAX), calls.traffic().clone());
+        Metered::grpc_response(response, budget, calls.begin(PUT), traffic).into_body()
     }
 
-    fn next(answer: &mut CountedAnswer<Frames>) {
+    fn answer(calls: &Calls, frames: Vec<Result<Frame<Bytes>, Status>>) -> Metered<Frames> {
+        let response = Response::new(Frames(frames.into()));
+        metered(calls, response)
+    }
+
+    fn next(answer: &mut Metered<Frames>) {
         let mut context = Context::from_waker(Waker::noop());
         assert!(Pin::new(answer).poll_frame(&mut context).is_ready(), "the body is always ready");
     }
@@ -363,7 +277,7 @@ mod tests {
     fn a_status_in_the_headers_ends_the_call() {
         let calls = Calls::new();
         let rejected = Status::resource_exhausted("").into_http::<()>();
-        drop(CountedAnswer::wrap(rejected, calls.begin(PUT), calls.traffic().clone()));
+        drop(metered(&calls, rejected));
         assert_eq!(handled(&calls), [(Code::Ok, 0), (Code::ResourceExhausted, 1)]);
     }
 

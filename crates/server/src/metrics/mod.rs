@@ -21,6 +21,7 @@ use quorate_proto::etcdserverpb::AlarmType;
 use self::calls::code_name;
 use self::page::{Page, flag, number};
 use crate::API_VERSION;
+use crate::initial_cluster::hex_id;
 use crate::member::Member;
 
 /// Returns the metrics page.
@@ -48,7 +49,7 @@ fn page(member: &Member) -> Page {
 fn server(page: &mut Page, member: &Member, node: &NodeMetrics) {
     let status = &node.status;
     let is_up = member.node.halted().is_none();
-    let id = vec![("server_id", format!("{:x}", member.id))];
+    let id = vec![("server_id", hex_id(member.id))];
     page.gauges("etcd_server_id", "The id of this member, as a label; always 1.", [(id, 1.0)]);
     let version = vec![("server_version", API_VERSION.to_owned())];
     page.gauges(
@@ -150,7 +151,7 @@ fn alarms(page: &mut Page, member: &Member) {
     let full: BTreeSet<_> = member.alarms().iter().map(|alarm| alarm.member_id).collect();
     let labels = |id: u64| {
         let alarm = ("alarm_type", AlarmType::Nospace.as_str_name().to_owned());
-        vec![alarm, ("server_id", format!("{id:x}"))]
+        vec![alarm, ("server_id", hex_id(id))]
     };
     let own = (labels(member.id), flag(full.contains(&member.id)));
     let others = full.iter().filter(|id| **id != member.id).map(|id| (labels(*id), 1.0));
@@ -237,8 +238,8 @@ fn store(page: &mut Page, member: &Member) {
 }
 
 fn peers(page: &mut Page, peers: &[PeerMetrics]) {
-    let to = |peer: &PeerMetrics| vec![("To", format!("{:x}", peer.id.value()))];
-    let from = |peer: &PeerMetrics| vec![("From", format!("{:x}", peer.id.value()))];
+    let to = |peer: &PeerMetrics| vec![("To", hex_id(peer.id.value()))];
+    let from = |peer: &PeerMetrics| vec![("From", hex_id(peer.id.value()))];
     page.counters(
         "etcd_network_peer_sent_bytes_total",
         "The number of message bytes sent to the peer.",

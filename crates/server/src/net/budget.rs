@@ -16,18 +16,11 @@
 //! memory of reads and writes is not charged either: the request and response size limits bound it.
 
 use std::collections::BTreeMap;
-use std::pin::Pin;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use std::task::{Context, Poll, Waker, ready};
-
-use bytes::Bytes;
-use http::HeaderMap;
-use hyper::body::{Body, Frame, SizeHint};
-use tonic::Status;
+use std::task::Waker;
 
 use super::connections::CONNECTIONS;
-use crate::grpc::error;
 
 /// The memory budget of a server.
 #[derive(Debug)]
@@ -181,112 +174,65 @@ impl Drop for Waiting {
     }
 }
 
-/// The body of an answer. It is asked for its next part when the client's window has room for it,
-/// so until then the last one counts.
+/// The reservation for the current frame of a response stream. A frame stays charged until the
+/// next one replaces it, because the stream is polled only as fast as the client reads.
 #[derive(Debug)]
-pub(crate) struct AnswerBody<B> {
-    body: B,
+pub(crate) struct FrameCharge {
     budget: Arc<Budget>,
-    state: State,
+    bytes: usize,
+    has_started: bool,
 }
 
-/// How far an answer is.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum State {
-    Begins,
-    /// So many bytes are under way.
-    Goes(usize),
-    Refused,
-}
-
-impl<B> AnswerBody<B> {
-    pub(crate) fn new(body: B, budget: Arc<Budget>) -> Self {
-        Self { body, budget, state: State::Begins }
+impl FrameCharge {
+    pub(crate) fn new(budget: Arc<Budget>) -> Self {
+        Self { budget, bytes: 0, has_started: false }
     }
 
-    /// The part before is with the client, or will not be.
-    fn settle(&mut self) {
-        match self.state {
-            State::Goes(bytes) => {
-                self.budget.release(bytes);
-                self.state = State::Goes(0);
-            }
-            State::Begins | State::Refused => {}
+    /// Releases the previous frame and reserves `bytes` for the next. Returns false if the first
+    /// data frame does not fit. Later frames may exceed the budget.
+    pub(crate) fn try_replace(&mut self, bytes: usize) -> bool {
+        if self.bytes > 0 {
+            self.budget.release(std::mem::take(&mut self.bytes));
         }
+        if bytes == 0 {
+            return true;
+        }
+        if self.has_started {
+            self.budget.reserve(bytes);
+        } else if !self.budget.try_reserve(bytes) {
+            return false;
+        }
+        (self.bytes, self.has_started) = (bytes, true);
+        true
     }
 }
 
-impl<B> Drop for AnswerBody<B> {
+impl Drop for FrameCharge {
     fn drop(&mut self) {
-        self.settle();
-    }
-}
-
-impl<B: Body<Data = Bytes, Error = Status> + Unpin> Body for AnswerBody<B> {
-    type Data = Bytes;
-    type Error = Status;
-
-    fn poll_frame(
-        self: Pin<&mut Self>,
-        context: &mut Context<'_>,
-    ) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
-        let this = self.get_mut();
-        if this.state == State::Refused {
-            return Poll::Ready(None);
-        }
-        let frame = ready!(Pin::new(&mut this.body).poll_frame(context));
-        this.settle();
-        let length = match &frame {
-            Some(Ok(frame)) => frame.data_ref().map_or(0, Bytes::len),
-            Some(Err(_)) | None => 0,
-        };
-        if length == 0 {
-            return Poll::Ready(frame);
-        }
-        match this.state {
-            State::Begins if !this.budget.try_reserve(length) => {
-                this.state = State::Refused;
-                let mut trailers = HeaderMap::new();
-                let written = error::too_many_requests().add_header(&mut trailers);
-                Poll::Ready(Some(written.map(|()| Frame::trailers(trailers))))
-            }
-            State::Begins => {
-                this.state = State::Goes(length);
-                Poll::Ready(frame)
-            }
-            State::Goes(_) => {
-                this.budget.reserve(length);
-                this.state = State::Goes(length);
-                Poll::Ready(frame)
-            }
-            State::Refused => unreachable!("looked at above"),
-        }
-    }
-
-    fn is_end_stream(&self) -> bool {
-        self.state == State::Refused || self.body.is_end_stream()
-    }
-
-    fn size_hint(&self) -> SizeHint {
-        // What will be refused has another length.
-        SizeHint::default()
+        self.budget.release(self.bytes);
     }
 }
 
 #[cfg(test)]
 mod tests {
     use std::collections::VecDeque;
-    use std::task::Waker;
+    use std::pin::Pin;
+    use std::task::{Context, Poll};
+
+    use bytes::Bytes;
+    use http::Response;
+    use hyper::body::{Body, Frame};
+    use tonic::Status;
 
     use super::*;
+    use crate::net::metered_body::Metered;
 
     /// A body that yields the given frames.
     struct Parts(VecDeque<&'static [u8]>);
 
-    impl Parts {
-        fn new(parts: &[&'static [u8]]) -> Self {
-            Self(parts.iter().copied().collect())
-        }
+    fn response(budget: &Arc<Budget>, parts: &[&'static [u8]]) -> Metered<Parts> {
+        let response = Response::new(Parts(parts.iter().copied().collect()));
+        Metered::grpc_response(response, budget.clone(), None, Arc::default()).into_body()
     }
 
     impl Body for Parts {
@@ -326,7 +272,7 @@ mod tests {
     #[test]
     fn unread_responses_exhaust_the_budget() {
         let budget = Budget::new(10);
-        let answer = || AnswerBody::new(Parts::new(&[b"12345678"]), budget.clone());
+        let answer = || response(&budget, &[b"12345678"]);
         let (mut unread, mut rejected) = (answer(), answer());
         assert!(next(&mut unread).is_some_and(|part| part.is_ok()));
         assert_eq!(next(&mut rejected), Some(Err(EXHAUSTED)));
@@ -343,7 +289,7 @@ mod tests {
     #[test]
     fn a_single_stream_may_exceed_the_budget() {
         let budget = Budget::new(2);
-        let mut stream = AnswerBody::new(Parts::new(&[b"1234", b"5678"]), budget.clone());
+        let mut stream = response(&budget, &[b"1234", b"5678"]);
         assert!(next(&mut stream).is_some_and(|part| part.is_ok()));
         assert!(!budget.has_capacity());
         assert!(next(&mut stream).is_some_and(|part| part.is_ok()));

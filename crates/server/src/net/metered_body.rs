@@ -1,39 +1,135 @@
-//! The body of a request while it arrives: counted in the budget, and not waited for without end.
+//! The body wrapper that charges bytes to the [budget](super::budget) and records gRPC metrics.
 //!
-//! A client may be slow, but not silent, and it may not take for ever. The limits are those of
-//! other servers for the same purpose: some seconds of silence, and an average rate after half a
-//! minute. A large request over a slow link arrives, as long as there is room for it
-//! ([`crate::net::budget`]).
-//!
-//! This is for calls with one request. The body of a call with a stream of requests may be silent
-//! for as long as its client likes, and must not be one of these.
+//! Request bodies also have two time limits: a short idle timeout, and a minimum average rate after
+//! a grace period. A large request can therefore still arrive over a slow link. Client-streaming
+//! calls may be idle indefinitely, so they must not use [`Metered::request`].
 
 use std::pin::Pin;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use bytes::Bytes;
+use http::{HeaderMap, Response};
 use hyper::body::{Body, Frame, SizeHint};
 use tokio::time::{Instant, Sleep, sleep_until};
-use tonic::Status;
+use tonic::codegen::StdError;
+use tonic::{Code, Status};
 
-use super::budget::{Charge, Waiting};
+use super::budget::{Budget, Charge, FrameCharge, Waiting};
 use crate::grpc::error;
+use crate::metrics::calls::{CallMetrics, Traffic};
 
-/// The limits for clients that send slowly.
+/// A request or response body whose bytes are charged to the budget.
+#[derive(Debug)]
+pub(crate) struct Metered<B> {
+    body: B,
+    meter: Meter,
+}
+
+#[derive(Debug)]
+enum Meter {
+    /// A request accumulates its charge as frames arrive.
+    Request(RequestMeter),
+    /// A gRPC response is charged one frame at a time.
+    GrpcResponse(ResponseMeter),
+    /// An HTTP response is charged in advance, until it is dropped.
+    HttpResponse { _charge: Arc<Charge> },
+}
+
+type NextFrame = Option<Result<Frame<Bytes>, StdError>>;
+
+impl<B> Metered<B> {
+    /// Wraps a request body. Only gRPC requests have `traffic` metrics.
+    pub(crate) fn request(
+        body: B,
+        charge: Arc<Charge>,
+        limits: ReceiveLimits,
+        traffic: Option<Arc<Traffic>>,
+    ) -> Self {
+        let meter = RequestMeter { charge, limits, traffic, received: 0, wait: None };
+        Self { body, meter: Meter::Request(meter) }
+    }
+
+    /// Wraps the body of a gRPC response. Ends `call` now if the headers already contain a status.
+    pub(crate) fn grpc_response(
+        response: Response<B>,
+        budget: Arc<Budget>,
+        mut call: Option<CallMetrics>,
+        traffic: Arc<Traffic>,
+    ) -> Response<Self> {
+        if let Some(call) = &mut call {
+            call.maybe_end(response.headers());
+        }
+        let charge = FrameCharge::new(budget);
+        let meter = ResponseMeter { charge, call, traffic, is_rejected: false };
+        response.map(|body| Self { body, meter: Meter::GrpcResponse(meter) })
+    }
+
+    /// Wraps the body of an HTTP response whose size is already included in `charge`.
+    pub(crate) fn http_response(body: B, charge: Arc<Charge>) -> Self {
+        Self { body, meter: Meter::HttpResponse { _charge: charge } }
+    }
+}
+
+impl<B: Body<Data = Bytes, Error: Into<StdError>> + Unpin> Body for Metered<B> {
+    type Data = Bytes;
+    type Error = StdError;
+
+    fn poll_frame(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<NextFrame> {
+        let Self { body, meter } = self.get_mut();
+        let mut poll = || Pin::new(&mut *body).poll_frame(context).map_err(Into::into);
+        Poll::Ready(match meter {
+            Meter::Request(meter) if meter.charge.is_evicted() => fail(error::too_many_requests()),
+            Meter::Request(meter) => match poll() {
+                Poll::Ready(frame) => meter.record(frame),
+                Poll::Pending => fail(ready!(meter.poll_deadline(context))),
+            },
+            Meter::GrpcResponse(meter) if meter.is_rejected => None,
+            Meter::GrpcResponse(meter) => meter.record(ready!(poll())),
+            Meter::HttpResponse { .. } => ready!(poll()),
+        })
+    }
+
+    fn is_end_stream(&self) -> bool {
+        matches!(&self.meter, Meter::GrpcResponse(meter) if meter.is_rejected)
+            || self.body.is_end_stream()
+    }
+
+    fn size_hint(&self) -> SizeHint {
+        match self.meter {
+            // The response may still be rejected, which would change its length.
+            Meter::GrpcResponse(_) => SizeHint::default(),
+            Meter::Request(_) | Meter::HttpResponse { .. } => self.body.size_hint(),
+        }
+    }
+}
+
+/// Fails a request body. tonic and the HTTP API extract `status` from the error for their response.
+fn fail(status: Status) -> NextFrame {
+    Some(Err(status.into()))
+}
+
+fn data_len(frame: &NextFrame) -> usize {
+    match frame {
+        Some(Ok(frame)) => frame.data_ref().map_or(0, Bytes::len),
+        Some(Err(_)) | None => 0,
+    }
+}
+
+/// The time limits for receiving a request body.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct ReceiveLimits {
-    /// The longest time without a byte.
-    pub(crate) silence_max: Duration,
-    /// The time in which a body of any size may arrive at any rate.
-    pub(crate) time_min: Duration,
-    /// The bytes that each second beyond that costs.
-    pub(crate) rate_min: u32,
+    /// The longest allowed pause between frames.
+    silence_max: Duration,
+    /// The grace period, during which any rate is accepted.
+    time_min: Duration,
+    /// The number of received bytes that extend the deadline by one second.
+    rate_min: u32,
 }
 
 impl ReceiveLimits {
-    /// The limits of a server.
     pub(crate) const DEFAULT: Self = Self {
         silence_max: Duration::from_secs(5),
         time_min: Duration::from_secs(30),
@@ -41,43 +137,58 @@ impl ReceiveLimits {
     };
 }
 
-/// See the module.
 #[derive(Debug)]
-pub(crate) struct RequestBody<B> {
-    body: B,
+struct RequestMeter {
     charge: Arc<Charge>,
     limits: ReceiveLimits,
+    traffic: Option<Arc<Traffic>>,
     received: usize,
-    /// Set since the body was first waited for.
+    /// The timer state, created the first time that no data is available.
     wait: Option<Wait>,
 }
 
-/// A body that has not arrived as a whole yet.
 #[derive(Debug)]
 struct Wait {
     begun: Instant,
-    /// True if something has arrived since the timer was set.
-    was_heard: bool,
+    /// True if a frame has arrived since the timer was set.
+    has_progressed: bool,
     timer: Pin<Box<Sleep>>,
     waiting: Waiting,
 }
 
-impl<B> RequestBody<B> {
-    pub(crate) fn new(body: B, charge: Arc<Charge>, limits: ReceiveLimits) -> Self {
-        Self { body, charge, limits, received: 0, wait: None }
+impl RequestMeter {
+    /// Records a received frame. Replaces it with an error if it exceeds the budget.
+    fn record(&mut self, frame: NextFrame) -> NextFrame {
+        if !matches!(frame, Some(Ok(_))) {
+            // The body has ended or failed, so it can no longer be evicted.
+            self.wait = None;
+            return frame;
+        }
+        let length = data_len(&frame);
+        self.received += length;
+        if let Some(traffic) = &self.traffic {
+            traffic.received.fetch_add(length as u64, Ordering::Relaxed);
+        }
+        if let Some(wait) = &mut self.wait {
+            wait.has_progressed = true;
+        }
+        if length > 0 && !self.charge.try_add(length) {
+            return fail(error::too_many_requests());
+        }
+        frame
     }
 
-    /// Waits for more of the body, but not for too long.
-    fn poll_patience(&mut self, context: &mut Context<'_>) -> Poll<Status> {
+    /// Lists the request as incomplete, and returns an error once a time limit expires.
+    fn poll_deadline(&mut self, context: &mut Context<'_>) -> Poll<Status> {
         let ReceiveLimits { silence_max, time_min, rate_min } = self.limits;
         let wait = self.wait.get_or_insert_with(|| Wait {
             begun: Instant::now(),
-            was_heard: true,
+            has_progressed: true,
             timer: Box::pin(sleep_until(Instant::now())),
             waiting: Waiting::new(self.charge.clone()),
         });
-        if wait.was_heard {
-            wait.was_heard = false;
+        if wait.has_progressed {
+            wait.has_progressed = false;
             let earned = Duration::from_secs(self.received as u64) / rate_min;
             let end = wait.begun + time_min + earned;
             wait.timer.as_mut().reset(end.min(Instant::now() + silence_max));
@@ -88,48 +199,37 @@ impl<B> RequestBody<B> {
     }
 }
 
-impl<B> Body for RequestBody<B>
-where
-    B: Body<Data = Bytes, Error: Into<Box<dyn std::error::Error + Send + Sync>>> + Unpin,
-{
-    type Data = Bytes;
-    type Error = Box<dyn std::error::Error + Send + Sync>;
+#[derive(Debug)]
+struct ResponseMeter {
+    charge: FrameCharge,
+    call: Option<CallMetrics>,
+    traffic: Arc<Traffic>,
+    is_rejected: bool,
+}
 
-    fn poll_frame(
-        self: Pin<&mut Self>,
-        context: &mut Context<'_>,
-    ) -> Poll<Option<Result<Frame<Bytes>, Self::Error>>> {
-        let this = self.get_mut();
-        // Tonic answers with the status that it finds in an error.
-        if this.charge.is_evicted() {
-            return Poll::Ready(Some(Err(error::too_many_requests().into())));
+impl ResponseMeter {
+    /// Records an outgoing frame. Replaces it with error trailers if the budget rejects it.
+    fn record(&mut self, mut frame: NextFrame) -> NextFrame {
+        let length = data_len(&frame);
+        if !self.charge.try_replace(length) {
+            self.is_rejected = true;
+            let mut trailers = HeaderMap::new();
+            let written = error::too_many_requests().add_header(&mut trailers);
+            frame = Some(written.map(|()| Frame::trailers(trailers)).map_err(Into::into));
+        } else if length > 0 {
+            self.traffic.sent.fetch_add(length as u64, Ordering::Relaxed);
         }
-        let Poll::Ready(frame) = Pin::new(&mut this.body).poll_frame(context) else {
-            let too_slow = ready!(this.poll_patience(context));
-            return Poll::Ready(Some(Err(too_slow.into())));
-        };
-        let Some(Ok(data)) = frame.as_ref().map(|frame| frame.as_ref().map(Frame::data_ref)) else {
-            // It has arrived, or never will.
-            this.wait = None;
-            return Poll::Ready(frame.map(|frame| frame.map_err(Into::into)));
-        };
-        let length = data.map_or(0, Bytes::len);
-        this.received += length;
-        if let Some(wait) = &mut this.wait {
-            wait.was_heard = true;
+        let Some(call) = &mut self.call else { return frame };
+        match &frame {
+            Some(Ok(frame)) => {
+                if let Some(trailers) = frame.trailers_ref() {
+                    call.maybe_end(trailers);
+                }
+            }
+            Some(Err(error)) => call.end(error.downcast_ref().map_or(Code::Unknown, Status::code)),
+            None => call.end(Code::Ok),
         }
-        if length > 0 && !this.charge.try_add(length) {
-            return Poll::Ready(Some(Err(error::too_many_requests().into())));
-        }
-        Poll::Ready(frame.map(|frame| frame.map_err(Into::into)))
-    }
-
-    fn is_end_stream(&self) -> bool {
-        self.body.is_end_stream()
-    }
-
-    fn size_hint(&self) -> SizeHint {
-        self.body.size_hint()
+        frame
     }
 }
 
@@ -138,10 +238,7 @@ mod tests {
     use std::collections::VecDeque;
     use std::future::poll_fn;
 
-    use tonic::Code;
-
     use super::*;
-    use crate::net::budget::Budget;
 
     const LONG: Duration = Duration::from_secs(60);
     const LENIENT: ReceiveLimits =
@@ -179,14 +276,14 @@ mod tests {
         parts: &[&'static [u8]],
         pause: Duration,
         limits: ReceiveLimits,
-    ) -> RequestBody<Parts> {
+    ) -> Metered<Parts> {
         let timer = Box::pin(sleep_until(Instant::now() + pause));
         let parts = Parts { parts: parts.iter().copied().collect(), pause, timer };
-        RequestBody::new(parts, Charge::new(budget), limits)
+        Metered::request(parts, Charge::new(budget), limits, None)
     }
 
     /// Returns the next data frame, or the code of the error.
-    async fn next(body: &mut RequestBody<Parts>) -> Result<Bytes, Code> {
+    async fn next(body: &mut Metered<Parts>) -> Result<Bytes, Code> {
         let frame = poll_fn(|context| Pin::new(&mut *body).poll_frame(context)).await;
         match frame.expect("it has no end") {
             Ok(frame) => Ok(frame.into_data().expect("there are no trailers")),
@@ -195,7 +292,7 @@ mod tests {
     }
 
     /// Polls the body once, and asserts that it is waiting for data.
-    async fn wait(body: &mut RequestBody<Parts>) {
+    async fn wait(body: &mut Metered<Parts>) {
         let poll = poll_fn(|context| Poll::Ready(Pin::new(&mut *body).poll_frame(context))).await;
         assert!(poll.is_pending());
     }
@@ -252,6 +349,6 @@ mod tests {
             outcome = next(&mut dripping).await;
         }
         assert_eq!(outcome, Err(Code::DeadlineExceeded));
-        assert!(dripping.received < 200);
+        assert!(matches!(&dripping.meter, Meter::Request(meter) if meter.received < 200));
     }
 }

@@ -17,9 +17,9 @@ use tonic_health::pb::health_server::HealthServer;
 use tonic_health::server::HealthService;
 use tower::Service;
 
-use super::budget::{AnswerBody, Budget, Charge};
+use super::budget::{Budget, Charge};
 use super::connections::{Call, CallBody};
-use super::metered_body::{ReceiveLimits, RequestBody};
+use super::metered_body::{Metered, ReceiveLimits};
 use crate::grpc::cluster::ClusterService;
 use crate::grpc::error;
 use crate::grpc::kv::KvService;
@@ -27,7 +27,6 @@ use crate::grpc::maintenance::MaintenanceService;
 use crate::grpc::queue::Queue;
 use crate::http::{Via, WebAccess};
 use crate::member::Member;
-use crate::metrics::calls::{CountedAnswer, CountedRequest};
 
 /// The bytes that a gRPC message may exceed the request limit before decoding fails, as in etcd.
 const REQUEST_MARGIN: usize = 512 * 1024;
@@ -81,9 +80,7 @@ impl Router {
         };
         Self { services: Arc::new(services) }
     }
-}
 
-impl Router {
     /// Dispatches a request to its service.
     pub(crate) fn respond(
         &self,
@@ -134,38 +131,31 @@ impl Router {
         &self,
         request: Request<Incoming>,
         call: Call,
-        respond: impl FnOnce(&Services, Request<CountedBody>) -> ResponseFuture,
+        respond: impl FnOnce(&Services, Request<Metered<Incoming>>) -> ResponseFuture,
     ) -> ResponseFuture {
         let calls = &self.services.member.calls;
-        let counts = calls.begin(request.uri().path());
+        let metrics = calls.begin(request.uri().path());
         let traffic = calls.traffic().clone();
         let budget = self.services.budget.clone();
-        let rejection = match (&counts, budget.has_capacity()) {
+        let rejection = match (&metrics, budget.has_capacity()) {
             (None, _) => Some(error::no_method(request.uri().path())),
             (Some(_), false) => Some(error::too_many_requests()),
             (Some(_), true) => None,
         };
         if let Some(status) = rejection {
-            let rejected = CountedAnswer::wrap(status.into_http::<Body>(), counts, traffic);
+            let rejected = status.into_http::<Body>();
+            let rejected = Metered::grpc_response(rejected, budget, metrics, traffic);
             return Box::pin(async { Ok(with_call(rejected, call)) });
         }
         let charge = Charge::new(&budget);
-        let (for_body, bytes) = (charge.clone(), traffic.clone());
         let request = request.map(|body| {
-            RequestBody::new(
-                CountedRequest { body, traffic: bytes },
-                for_body,
-                ReceiveLimits::DEFAULT,
-            )
+            Metered::request(body, charge.clone(), ReceiveLimits::DEFAULT, Some(traffic.clone()))
         });
         let response = respond(&self.services, request);
         Box::pin(async move {
-            let response = response.await;
+            let Ok(response) = response.await;
             drop(charge);
-            response.map(|response| {
-                let response = response.map(|body| AnswerBody::new(body, budget));
-                with_call(CountedAnswer::wrap(response, counts, traffic), call)
-            })
+            Ok(with_call(Metered::grpc_response(response, budget, metrics, traffic), call))
         })
     }
 
@@ -173,22 +163,19 @@ impl Router {
     /// body bytes arrive, so probes, which have no body, are served under any load.
     fn web(&self, request: Request<Incoming>, call: Call, via: Via) -> ResponseFuture {
         let charge = Charge::new(&self.services.budget);
-        let for_body = charge.clone();
-        let mut request =
-            request.map(|body| RequestBody::new(body, for_body, ReceiveLimits::DEFAULT));
+        let mut request = request
+            .map(|body| Metered::request(body, charge.clone(), ReceiveLimits::DEFAULT, None));
         request.extensions_mut().insert(via);
         let response = self.services.web.clone().call(request);
         Box::pin(async move {
             let Ok(response) = response.await;
-            Ok(with_call(crate::http::counted(response, charge), call))
+            Ok(with_call(crate::http::metered(response, charge), call))
         })
     }
 }
 
 /// The standard gRPC health service.
 const HEALTH: &str = "grpc.health.v1.Health";
-
-type CountedBody = RequestBody<CountedRequest<Incoming>>;
 
 pub(crate) type ResponseFuture =
     Pin<Box<dyn Future<Output = Result<Response<Body>, Infallible>> + Send>>;

@@ -118,7 +118,7 @@ pub(super) async fn delete(
     PathTail(key): PathTail,
     request: Request,
 ) -> Result<Response, ApiError> {
-    let head = super::idempotency::head(request.headers())?;
+    let head = request::idempotency::head(request.headers())?;
     let condition = Condition::of(request.headers())?;
     let encoding = Encoding::of(request.uri())?;
     let Params { previous } = query(request.uri())?;

@@ -198,7 +198,7 @@ impl Stream {
             }
             tokio::select! {
                 changed = self.revisions.changed() => {
-                    changed.map_err(|_| End::Member("this member has stopped; try another member"))?;
+                    changed.map_err(|_| End::Member("this member has stopped; try another one"))?;
                 }
                 () = self.chunks.closed() => return Err(End::Disconnected),
                 () = sleep_until(next) => {

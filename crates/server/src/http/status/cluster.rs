@@ -19,8 +19,9 @@ use tokio::time::Instant;
 
 use crate::fetch;
 use crate::http::Web;
-use crate::http::counted::Retryable;
 use crate::http::error::ApiError;
+use crate::http::response::Retryable;
+use crate::initial_cluster::hex_id;
 
 /// The timeout for fetching another member's status.
 const FETCH_TIMEOUT: Duration = Duration::from_secs(1);
@@ -95,7 +96,7 @@ async fn gather(web: &Web) -> Result<Body, ApiError> {
     }
     let mut members = fetches.join_all().await;
     members.sort_unstable_by(|a, b| (&a.name, &a.id).cmp(&(&b.name, &b.id)));
-    Ok(Body { cluster: hex(member.cluster), collected_by: hex(member.id), members })
+    Ok(Body { cluster: hex_id(member.cluster), collected_by: hex_id(member.id), members })
 }
 
 async fn own_status(web: &Web) -> Result<Box<RawValue>, String> {
@@ -131,7 +132,7 @@ fn status_of(id: u64, body: &[u8]) -> Result<Box<RawValue>, String> {
     }
     let IdOnly { id: found } = serde_json::from_slice(body)
         .map_err(|error| format!("the response is not a member status: {error}"))?;
-    if found != hex(id) {
+    if found != hex_id(id) {
         return Err(format!("this URL belongs to member {found}; check --advertise-client-urls"));
     }
     serde_json::from_slice(body).map_err(|error| format!("the response is not JSON: {error}"))
@@ -143,7 +144,7 @@ fn row(record: MemberRecord, status: Result<Box<RawValue>, String>) -> Row {
         Err(error) => (None, Some(error)),
     };
     Row {
-        id: hex(record.id),
+        id: hex_id(record.id),
         name: record.name,
         client_urls: record.client_ur_ls,
         peer_urls: record.peer_ur_ls,
@@ -151,10 +152,6 @@ fn row(record: MemberRecord, status: Result<Box<RawValue>, String>) -> Row {
         status,
         error,
     }
-}
-
-fn hex(id: u64) -> String {
-    format!("{id:x}")
 }
 
 #[cfg(test)]

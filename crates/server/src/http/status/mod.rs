@@ -21,6 +21,7 @@ use self::log_entries::Entry;
 use super::error::ApiError;
 use super::{Web, response};
 use crate::API_VERSION;
+use crate::initial_cluster::hex_id;
 use crate::member::RequestError;
 
 /// The number of recent log entries to show.
@@ -97,12 +98,12 @@ pub(super) async fn body(web: &Web) -> Result<Body, ApiError> {
     Ok(Body {
         role: role(detail.role),
         term: detail.term,
-        id: hex(NodeId::new(member.id)),
+        id: hex_id(member.id),
         name: member.name.clone(),
-        cluster: format!("{:x}", member.cluster),
+        cluster: hex_id(member.cluster),
         is_learner: detail.standing != Standing::Voter,
-        leader: detail.leader.map(hex),
-        voted_for: detail.voted_for.map(hex),
+        leader: detail.leader.map(NodeId::value).map(hex_id),
+        voted_for: detail.voted_for.map(NodeId::value).map(hex_id),
         commit_index: detail.commit,
         applied_index: detail.applied,
         durable_index: detail.durable,
@@ -138,10 +139,6 @@ fn role(role: RoleName) -> &'static str {
     }
 }
 
-fn hex(id: NodeId) -> String {
-    format!("{:x}", id.value())
-}
-
 fn timer(timer: TimerDetail) -> Timer {
     Timer { elapsed_ms: millis(timer.elapsed), limit_ms: millis(timer.limit) }
 }
@@ -153,7 +150,7 @@ fn peer(peer: &PeerDetail, names: &BTreeMap<u64, String>) -> Peer {
         FlowName::Snapshot => "snapshot",
     };
     Peer {
-        id: hex(peer.id),
+        id: hex_id(peer.id.value()),
         name: names.get(&peer.id.value()).cloned(),
         state,
         match_index: peer.matched,
