@@ -1,99 +1,103 @@
-//! From a line to a command.
+//! The parser of the command language.
+//!
+//! Whitespace separates words. Single quotes preserve their content literally. Double quotes also
+//! recognize the escapes `\"`, `\\`, `\n`, `\r` and `\t`. As in a shell, quotes may begin in the
+//! middle of a word, and an empty pair of quotes is an empty word.
 
-use std::str::FromStr;
+use std::iter::Peekable;
+use std::str::{Chars, FromStr};
 
 use crate::verb::Verb;
-use crate::words::words;
 
-/// A line of the language. Keys and topics are not empty.
+/// A parsed command. Keys and topic names are never empty.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Command {
     /// `SET KEY VALUE`
     Set {
-        /// Under which key.
+        /// The key to set.
         key: String,
-        /// What.
+        /// The value to store.
         value: String,
     },
     /// `GET KEY`
     Get {
-        /// Which.
+        /// The key to read.
         key: String,
     },
     /// `DEL KEY`
     Del {
-        /// Which.
+        /// The key to delete.
         key: String,
     },
     /// `CREATE TOPIC`
     Create {
-        /// Its name.
+        /// The topic to create.
         topic: String,
     },
     /// `APPEND TOPIC MESSAGE`
     Append {
-        /// To which.
+        /// The topic to append to.
         topic: String,
-        /// What.
+        /// The message to append.
         message: String,
     },
     /// `POP TOPIC`
     Pop {
-        /// Of which.
+        /// The topic to consume from.
         topic: String,
     },
     /// `HELP [COMMAND]`
     Help {
-        /// Of one command only.
+        /// The command to describe, or `None` for all commands.
         about: Option<Verb>,
     },
 }
 
-/// What is wrong with a line.
+/// A syntax error in a command line.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ParseError {
-    /// There is nothing in it.
+    /// The line is blank.
     #[error("the line has no command; type HELP for a list")]
     Empty,
-    /// It begins with something else than a verb.
+    /// The command name is unknown.
     #[error("unknown command {word:?}; type HELP for a list")]
     Unknown {
-        /// With this.
+        /// The unknown name.
         word: String,
     },
-    /// There is too little or too much behind the verb.
+    /// The number of arguments is wrong.
     #[error(
-        "{verb} is not followed by {given} words; write {usage}, with quotes around what has \
-         spaces",
+        "{verb} takes {arity}, got {given}. Usage: {usage} (quote arguments that contain spaces)",
+        arity = verb.arity(),
         usage = verb.usage()
     )]
     Arguments {
-        /// The verb.
+        /// The command.
         verb: Verb,
-        /// So many words stand behind it.
+        /// The number of arguments found.
         given: usize,
     },
     /// A key or a topic is empty.
-    #[error("the {what} is empty; write {usage}", usage = verb.usage())]
+    #[error("the {what} is empty. Usage: {usage}", usage = verb.usage())]
     EmptyName {
-        /// Of this command.
+        /// The command.
         verb: Verb,
-        /// A key or a topic.
+        /// The kind of argument: `"key"` or `"topic"`.
         what: &'static str,
     },
-    /// A quotation has no end.
-    #[error("a quotation is not closed; end it with {quote}")]
+    /// A closing quote is missing.
+    #[error("a quoted string is not closed; end it with {quote}")]
     Unclosed {
-        /// What ends it.
+        /// The missing quote character.
         quote: char,
     },
-    /// A backslash in double quotes has no meaning.
+    /// A double-quoted string contains an unknown escape sequence.
     #[error(
-        "\\{found} means nothing; in double quotes write \\\" \\\\ \\n \\r or \\t, or use single \
-         quotes"
+        "\\{found} is not a valid escape; in double quotes use \\\" \\\\ \\n \\r or \\t, or use \
+         single quotes"
     )]
     Escape {
-        /// What stands behind the backslash.
+        /// The character after the backslash.
         found: char,
     },
 }
@@ -139,6 +143,61 @@ fn one(arguments: Vec<String>, wrong: ParseError) -> Result<String, ParseError> 
     Ok(word)
 }
 
+/// Splits a line into words.
+fn words(line: &str) -> Result<Vec<String>, ParseError> {
+    let mut left = line.chars().peekable();
+    let mut words = Vec::new();
+    loop {
+        while left.next_if(|c| c.is_whitespace()).is_some() {}
+        if left.peek().is_none() {
+            return Ok(words);
+        }
+        words.push(word(&mut left)?);
+    }
+}
+
+/// Reads the next word.
+fn word(left: &mut Peekable<Chars<'_>>) -> Result<String, ParseError> {
+    let mut word = String::new();
+    while let Some(c) = left.next_if(|c| !c.is_whitespace()) {
+        match c {
+            '\'' => literal(left, &mut word)?,
+            '"' => quoted(left, &mut word)?,
+            _ => word.push(c),
+        }
+    }
+    Ok(word)
+}
+
+fn literal(left: &mut Peekable<Chars<'_>>, word: &mut String) -> Result<(), ParseError> {
+    for c in left.by_ref() {
+        if c == '\'' {
+            return Ok(());
+        }
+        word.push(c);
+    }
+    Err(ParseError::Unclosed { quote: '\'' })
+}
+
+fn quoted(left: &mut Peekable<Chars<'_>>, word: &mut String) -> Result<(), ParseError> {
+    let unclosed = ParseError::Unclosed { quote: '"' };
+    while let Some(c) = left.next() {
+        match c {
+            '"' => return Ok(()),
+            '\\' => word.push(match left.next() {
+                Some(c @ ('"' | '\\')) => c,
+                Some('n') => '\n',
+                Some('r') => '\r',
+                Some('t') => '\t',
+                Some(found) => return Err(ParseError::Escape { found }),
+                None => return Err(unclosed),
+            }),
+            _ => word.push(c),
+        }
+    }
+    Err(unclosed)
+}
+
 #[cfg(test)]
 mod tests {
     use proptest::prelude::*;
@@ -150,7 +209,7 @@ mod tests {
     }
 
     #[test]
-    fn verbs_are_known_in_any_case_and_the_rest_is_kept_as_it_is() {
+    fn only_verbs_ignore_case() {
         assert_eq!("SET x 1".parse(), set("x", "1"));
         assert_eq!("  set\tX   One ".parse(), set("X", "One"));
         assert_eq!("Get x".parse(), Ok(Command::Get { key: "x".into() }));
@@ -174,33 +233,33 @@ mod tests {
     }
 
     #[test]
-    fn what_is_wrong_is_said_with_what_to_write() {
+    fn errors_explain_the_correct_syntax() {
         let error = |line: &str| line.parse::<Command>().unwrap_err().to_string();
         for (line, expected) in [
             ("", "the line has no command"),
             (" \t ", "the line has no command"),
             ("FLY me", "unknown command \"FLY\"; type HELP"),
             ("help fly", "unknown command \"fly\""),
-            ("SET x", "SET is not followed by 1 words; write SET KEY VALUE"),
-            ("SET x hello world", "3 words; write SET KEY VALUE, with quotes around"),
-            ("GET", "0 words; write GET KEY"),
-            ("POP a b", "2 words; write POP TOPIC"),
-            ("HELP set get", "2 words; write HELP [COMMAND]"),
-            ("GET ''", "the key is empty; write GET KEY"),
-            ("APPEND '' m", "the topic is empty; write APPEND TOPIC MESSAGE"),
+            ("SET x", "SET takes 2 arguments, got 1. Usage: SET KEY VALUE"),
+            ("SET x hello world", "got 3. Usage: SET KEY VALUE (quote arguments"),
+            ("GET", "takes 1 argument, got 0. Usage: GET KEY"),
+            ("POP a b", "got 2. Usage: POP TOPIC"),
+            ("HELP set get", "got 2. Usage: HELP [COMMAND]"),
+            ("GET ''", "the key is empty. Usage: GET KEY"),
+            ("APPEND '' m", "the topic is empty. Usage: APPEND TOPIC MESSAGE"),
             ("SET x 'a", "not closed; end it with '"),
             ("SET x \"a", "not closed; end it with \""),
             ("SET x \"a\\", "not closed; end it with \""),
-            (r#"SET x "\x""#, r"\x means nothing; in double quotes write"),
+            (r#"SET x "\x""#, r"\x is not a valid escape; in double quotes use"),
         ] {
-            let said = error(line);
-            assert!(said.contains(expected), "{line:?}: {said}");
+            let message = error(line);
+            assert!(message.contains(expected), "{line:?}: {message}");
         }
     }
 
     proptest! {
         #[test]
-        fn what_is_quoted_comes_back(key in "[^']+", value in "[^']*") {
+        fn quoted_arguments_round_trip(key in "[^']+", value in "[^']*") {
             prop_assert_eq!(format!("set '{key}' '{value}'").parse(), set(&key, &value));
         }
 

@@ -1,79 +1,85 @@
-//! What the services of one member share.
+//! The state that a member's services share, and the paths of writes and reads.
+//!
+//! One thread serves many clients and their health probes, so reads must not block it. A read of a
+//! few keys is faster than a thread switch, and runs inline. Longer reads run on a blocking thread.
+//! They use an immutable view of the store, so they do not delay writes.
 
 use std::sync::{Arc, PoisonError};
 use std::time::Duration;
 
 use quorate_node::{Error as NodeError, MemberInfo, Names, Node};
-use quorate_proto::etcdserverpb::{AlarmMember, AlarmType, Member as MemberRecord, ResponseHeader};
+use quorate_proto::etcdserverpb::{
+    AlarmMember, AlarmType, Member as MemberRecord, RangeRequest, RangeResponse, ResponseHeader,
+    TxnRequest, TxnResponse,
+};
+use quorate_replica::Refused;
 use quorate_replica::sessions::{Head, SessionError, Sessions};
-use quorate_store::Reader;
-use tokio::sync::{SetOnce, watch};
+use quorate_store::{Error, Reader};
+use tokio::sync::{Semaphore, SetOnce, watch};
+use tokio::task::spawn_blocking;
 use tokio::time::timeout;
 use tonic::Status;
 use tonic::metadata::MetadataMap;
 
-use crate::arrivals::Arrivals;
-use crate::machine::{Attributes, Encode, Machine, Reply};
+use crate::grpc::waiters::Waiters;
+use crate::grpc::{error, session};
 use crate::metrics::calls::Calls;
-use crate::reads::LongReads;
-use crate::{session, status};
+use crate::state_machine::{Attributes, Encode, Reply, ServerState};
 
-/// A member, as its services see it.
+/// The local member, shared by all request handlers.
 #[derive(Debug)]
 pub(crate) struct Member {
-    pub(crate) node: Node<Sessions<Machine>>,
+    pub(crate) node: Node<Sessions<ServerState>>,
     pub(crate) reader: Reader,
-    /// Where an apply tells that there may be changes of keys; see [`Machine::revisions`].
+    /// The channel that announces new revisions; see [`ServerState::revisions`].
     pub(crate) revisions: watch::Sender<i64>,
     pub(crate) topics: quorate_queue::Reader,
-    /// Who waits for messages.
-    pub(crate) arrivals: Arc<Arrivals>,
+    /// The requests that are blocked on empty topics.
+    pub(crate) waiters: Arc<Waiters>,
     /// The cluster's id.
     pub(crate) cluster: u64,
     pub(crate) id: u64,
-    /// What people call it.
     pub(crate) name: String,
     pub(crate) attributes: Attributes,
     /// The names of all members.
     pub(crate) names: Names,
-    /// How long a request may take.
-    pub(crate) patience: Duration,
-    /// The bytes of a request at most.
+    pub(crate) request_timeout: Duration,
+    /// The maximum size of a request.
     pub(crate) request_bytes_max: usize,
     pub(crate) limits: quorate_store::check::Limits,
     pub(crate) long_reads: LongReads,
-    /// Set once this life has applied what was committed before it began.
+    /// Set once this incarnation has applied all entries committed before it started.
     pub(crate) caught_up: SetOnce<()>,
-    /// What is counted of the calls of its clients.
+    /// The gRPC metrics.
     pub(crate) calls: Calls,
 }
 
-/// Why the cluster did not decide a request, whatever API it came by.
+/// An error from a proposal or a read, shared by the gRPC and HTTP APIs.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Undecided {
-    /// It has too many bytes, and was not proposed.
+pub(crate) enum RequestError {
+    /// The request is too large, and was not proposed.
     TooLarge,
-    /// It took too long, and may still be applied.
+    /// The request timed out, but may still be applied.
     TimedOut,
-    /// The node has no answer.
+    /// The node returned an error.
     Node(NodeError),
-    /// Its session forbids it.
+    /// The client's session rejected the request.
     Session(SessionError),
 }
 
-impl From<Undecided> for Status {
-    fn from(undecided: Undecided) -> Self {
-        match undecided {
-            Undecided::TooLarge => status::too_large(),
-            Undecided::TimedOut => status::timed_out(),
-            Undecided::Node(error) => status::of_node(error),
-            Undecided::Session(error) => session::status(error),
+impl From<RequestError> for Status {
+    fn from(error: RequestError) -> Self {
+        match error {
+            RequestError::TooLarge => error::too_large(),
+            RequestError::TimedOut => error::timed_out(),
+            RequestError::Node(error) => error::of_node(error),
+            RequestError::Session(error) => session::status(error),
         }
     }
 }
 
 impl Member {
-    /// The head of an answer that was made at `revision`.
+    /// Returns the header for a response at `revision`.
     pub(crate) fn header(&self, revision: i64) -> ResponseHeader {
         ResponseHeader {
             cluster_id: self.cluster,
@@ -83,72 +89,63 @@ impl Member {
         }
     }
 
-    /// The alarms: one for each member whose disk is full, as far as this member knows. They end by
-    /// themselves when there is space again.
+    /// Returns one alarm for each member that is known to have a full disk. An alarm clears
+    /// automatically once space is available.
     pub(crate) fn alarms(&self) -> Vec<AlarmMember> {
         let full = self.node.members_without_space().into_iter();
         let alarm = AlarmType::Nospace.into();
         full.map(|id| AlarmMember { member_id: id.value(), alarm }).collect()
     }
 
-    /// Puts the cluster, the member and the term into a head that has its revision.
+    /// Fills in the cluster id, member id and term of a header, keeping its revision.
     pub(crate) fn complete(&self, header: &mut Option<ResponseHeader>) {
         let revision = header.as_ref().map_or(0, |header| header.revision);
         *header = Some(self.header(revision));
     }
 
-    /// Refuses a caller who wants an answer only from a member with a leader, if there is none.
+    /// Rejects a request with etcd's `hasleader` metadata if no leader is known.
     pub(crate) fn check_leader(&self, metadata: &MetadataMap) -> Result<(), Status> {
         let asks = metadata.get("hasleader").is_some_and(|value| value.as_bytes() == b"true");
         if asks && self.node.status().leader.is_none() {
-            return Err(status::no_leader());
+            return Err(error::no_leader());
         }
         Ok(())
     }
 
-    /// [`Self::decide`], for gRPC.
-    pub(crate) async fn propose(
-        &self,
-        head: Option<&Head>,
-        command: &impl Encode,
-    ) -> Result<Reply, Status> {
-        self.decide(head, command).await.map_err(Status::from)
-    }
-
-    /// The same; why its session refused it is for the caller.
-    pub(crate) async fn propose_once(
+    /// Proposes a command like [`Self::propose`], but returns session errors separately.
+    pub(crate) async fn try_propose(
         &self,
         head: Option<&Head>,
         command: &impl Encode,
     ) -> Result<Result<Reply, SessionError>, Status> {
-        match self.decide(head, command).await {
+        match self.propose(head, command).await {
             Ok(reply) => Ok(Ok(reply)),
-            Err(Undecided::Session(error)) => Ok(Err(error)),
-            Err(undecided) => Err(undecided.into()),
+            Err(RequestError::Session(error)) => Ok(Err(error)),
+            Err(error) => Err(error.into()),
         }
     }
 
-    /// Has a command agreed on and applied, once if it belongs to a session; with an error for any
-    /// API.
-    pub(crate) async fn decide(
+    /// Proposes a command and waits until it is applied. With a session header, the command is
+    /// applied at most once across retries.
+    pub(crate) async fn propose(
         &self,
         head: Option<&Head>,
         command: &impl Encode,
-    ) -> Result<Reply, Undecided> {
-        // The first byte is ours, not the client's.
+    ) -> Result<Reply, RequestError> {
+        // The limit excludes the tag byte, which the server adds.
         if command.encoded_len() - 1 > self.request_bytes_max {
-            return Err(Undecided::TooLarge);
+            return Err(RequestError::TooLarge);
         }
         let proposed = self.node.propose(session::command(head, command));
-        match timeout(self.patience, proposed).await {
-            Ok(Ok(reply)) => reply.map_err(Undecided::Session),
-            Ok(Err(error)) => Err(Undecided::Node(error)),
-            Err(_) => Err(Undecided::TimedOut),
+        match timeout(self.request_timeout, proposed).await {
+            Ok(Ok(reply)) => reply.map_err(RequestError::Session),
+            Ok(Err(error)) => Err(RequestError::Node(error)),
+            Err(_) => Err(RequestError::TimedOut),
         }
     }
 
-    /// Waits until a read of this member's own state may be served as it asks: so stale at most, or
-    /// of any age, or linearizable.
+    /// Waits until the local state satisfies the requested consistency: bounded staleness,
+    /// serializable or linearizable.
     pub(crate) async fn await_read(
         &self,
         staleness: Option<Duration>,
@@ -157,48 +154,43 @@ impl Member {
         match (staleness, is_serializable) {
             (Some(staleness), _) => self.linearize_within(staleness).await,
             (None, true) => self.catch_up().await,
-            (None, false) => self.linearize().await,
+            (None, false) => Ok(self.linearize().await?),
         }
     }
 
     async fn linearize_within(&self, staleness: Duration) -> Result<(), Status> {
-        match timeout(self.patience, self.node.linearize_within(staleness)).await {
-            Ok(confirmed) => confirmed.map_err(status::of_node),
-            Err(_) => Err(status::timed_out()),
+        match timeout(self.request_timeout, self.node.linearize_within(staleness)).await {
+            Ok(confirmed) => confirmed.map_err(error::of_node),
+            Err(_) => Err(error::timed_out()),
         }
     }
 
-    /// Waits until a read of this member's own state is linearizable.
-    pub(crate) async fn linearize(&self) -> Result<(), Status> {
-        self.confirm().await.map_err(Status::from)
-    }
-
-    /// [`Self::linearize`], with an error for any API.
-    pub(crate) async fn confirm(&self) -> Result<(), Undecided> {
-        match timeout(self.patience, self.node.linearize()).await {
-            Ok(confirmed) => confirmed.map_err(Undecided::Node),
-            Err(_) => Err(Undecided::TimedOut),
+    /// Waits until a read of the local state is linearizable.
+    pub(crate) async fn linearize(&self) -> Result<(), RequestError> {
+        match timeout(self.request_timeout, self.node.linearize()).await {
+            Ok(confirmed) => confirmed.map_err(RequestError::Node),
+            Err(_) => Err(RequestError::TimedOut),
         }
     }
 
-    /// Waits until this member's own state is at least what it was before its last stop: a start
-    /// replays the log, and meanwhile the state would be older than what was read here before.
+    /// Waits until the local state is at least as new as before the last restart. Otherwise, reads
+    /// during log replay could return older data than earlier reads did.
     pub(crate) async fn catch_up(&self) -> Result<(), Status> {
         if self.node.halted().is_some() {
-            return Err(status::of_node(NodeError::Stopped));
+            return Err(error::of_node(NodeError::Stopped));
         }
         if self.caught_up.get().is_some() {
             return Ok(());
         }
-        match timeout(self.patience, self.caught_up.wait()).await {
+        match timeout(self.request_timeout, self.caught_up.wait()).await {
             Ok(()) => Ok(()),
-            Err(_) => Err(status::timed_out()),
+            Err(_) => Err(error::timed_out()),
         }
     }
 
-    /// All members, with what they have said of themselves.
+    /// Returns all members with their published attributes, sorted by id.
     pub(crate) async fn members(&self) -> Result<Vec<MemberRecord>, Status> {
-        let members = self.node.members().await.map_err(status::of_node)?;
+        let members = self.node.members().await.map_err(error::of_node)?;
         let known = self.attributes.read().unwrap_or_else(PoisonError::into_inner);
         let record = |member: MemberInfo| MemberRecord {
             id: member.id.value(),
@@ -209,5 +201,98 @@ impl Member {
         let mut members: Vec<_> = members.into_iter().map(record).collect();
         members.sort_unstable_by_key(|member| member.id);
         Ok(members)
+    }
+
+    /// Reads a range of keys.
+    pub(crate) async fn range(
+        &self,
+        reader: &Reader,
+        request: RangeRequest,
+    ) -> Result<Result<RangeResponse, Error>, RequestError> {
+        if reader.is_short(&request) {
+            return Ok(reader.range(&request));
+        }
+        let reader = reader.clone();
+        self.run_long(move || reader.range(&request)).await
+    }
+
+    /// Executes a read-only transaction.
+    pub(crate) async fn read_txn(
+        &self,
+        request: TxnRequest,
+    ) -> Result<Result<TxnResponse, Error>, RequestError> {
+        if self.reader.is_short_txn(&request) {
+            return Ok(self.reader.txn(&request));
+        }
+        let reader = self.reader.clone();
+        self.run_long(move || reader.txn(&request)).await
+    }
+
+    /// Runs a long read on a blocking thread.
+    pub(crate) async fn run_long<T: Send + 'static>(
+        &self,
+        read: impl FnOnce() -> T + Send + 'static,
+    ) -> Result<T, RequestError> {
+        self.long_reads.run(self.request_timeout, read).await
+    }
+}
+
+/// The maximum number of concurrent long reads. Each one needs a CPU, and memory for its response.
+const LONG_READS_MAX: usize = 4;
+
+/// The limiter for a member's long reads.
+#[derive(Debug)]
+pub(crate) struct LongReads {
+    permits: Arc<Semaphore>,
+}
+
+impl LongReads {
+    pub(crate) fn new() -> Self {
+        Self { permits: Arc::new(Semaphore::new(LONG_READS_MAX)) }
+    }
+
+    /// Runs a read on a blocking thread, after waiting at most `request_timeout` for a permit.
+    async fn run<T: Send + 'static>(
+        &self,
+        request_timeout: Duration,
+        read: impl FnOnce() -> T + Send + 'static,
+    ) -> Result<T, RequestError> {
+        let permit = timeout(request_timeout, self.permits.clone().acquire_owned()).await;
+        let permit =
+            permit.map_err(|_| RequestError::Node(NodeError::Refused(Refused::Overloaded)));
+        let permit = permit?.expect("the semaphore is never closed");
+        let reading = spawn_blocking(move || {
+            let answer = read();
+            drop(permit);
+            answer
+        });
+        // A panic aborts the process, so joining fails only if the runtime shuts down.
+        reading.await.map_err(|_| RequestError::Node(NodeError::Stopped))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::thread;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn a_long_read_leaves_its_thread_to_other_clients() {
+        let reads = LongReads::new();
+        let thread = reads.run(Duration::MAX, || thread::current().id()).await;
+        assert_ne!(thread, Ok(thread::current().id()));
+    }
+
+    #[tokio::test]
+    async fn a_long_read_waits_for_the_others() {
+        let reads = LongReads::new();
+        let others =
+            reads.permits.clone().acquire_many_owned(u32::try_from(LONG_READS_MAX).unwrap());
+        let others = others.await.unwrap();
+        let rejected = RequestError::Node(NodeError::Refused(Refused::Overloaded));
+        assert_eq!(reads.run(Duration::ZERO, || 1).await, Err(rejected));
+        let (answer, ()) = tokio::join!(reads.run(Duration::MAX, || 1), async { drop(others) });
+        assert_eq!(answer, Ok(1));
     }
 }

@@ -1,4 +1,4 @@
-//! A member of a cluster, from its settings to its end.
+//! The configuration, startup and shutdown of a server.
 
 use std::net::TcpListener as StdListener;
 use std::path::PathBuf;
@@ -23,84 +23,84 @@ use tonic_health::ServingStatus;
 use tonic_health::pb::health_server::HealthServer;
 use tonic_health::server::HealthService;
 
-use crate::arrivals::Arrivals;
-use crate::faces::Faces;
-use crate::identity::{Cluster, Seat};
-use crate::listen;
-use crate::machine::{Attributes, Machine, publish};
-use crate::member::Member;
+use crate::grpc::waiters::Waiters;
+use crate::http::WebAccess;
+use crate::initial_cluster::{Cluster, InitialMember};
+use crate::member::{LongReads, Member};
 use crate::metrics::calls::Calls;
-use crate::reads::LongReads;
-use crate::web::WebAccess;
+use crate::net::listen;
+use crate::net::router::Router;
+use crate::state_machine::{Attributes, ServerState, publish};
 
-/// The settings of a server. The listeners are bound already, so that a port in use is found out
-/// before anything is written.
+/// The settings of a server. The listeners are already bound, so a port conflict is detected before
+/// anything is written.
 #[derive(Debug)]
 pub struct ServerConfig {
-    /// The member's name, one of the cluster's.
+    /// The member's name, which must appear in `cluster`.
     pub name: String,
-    /// The members that the cluster begins with. For one that [joins](Self::joins) a running
-    /// cluster: itself, and members that run. Of no meaning once the member has data.
+    /// The initial members. If this member [joins](Self::joins) a cluster, the list names this
+    /// member and running members. Ignored once the member has data.
     pub cluster: Cluster,
-    /// Where the other members reach this one.
+    /// The URLs that other members use to reach this member.
     pub advertise_peer_urls: Vec<String>,
-    /// This member was added to a running cluster, and begins with nothing: it asks the others who
-    /// it is. Of no meaning once it has data.
+    /// True if this member was added to a running cluster, and must request its id from the other
+    /// members. Ignored once the member has data.
     pub joins: bool,
-    /// The other members are lost for good: this one goes on as the only one, with what it has.
+    /// True to continue as a single-member cluster with the local data, after all other members
+    /// were permanently lost.
     pub force_new_cluster: bool,
-    /// Where the member's data is; made if there is none.
+    /// The data directory, which is created if missing.
     pub data_dir: PathBuf,
-    /// Where clients connect to.
+    /// The listeners for client connections.
     pub client_listeners: Vec<StdListener>,
-    /// What clients are told to connect to.
+    /// The URLs advertised to clients.
     pub advertise_client_urls: Vec<String>,
-    /// Where the other members connect to.
+    /// The listeners for peer connections.
     pub peer_listeners: Vec<StdListener>,
-    /// The timers of Raft.
+    /// The Raft timeouts.
     pub timing: Timing,
-    /// When snapshots are taken, and how much of the log stays.
+    /// The policy for snapshots and log retention.
     pub snapshots: SnapshotPolicy,
-    /// Whether a leader answers reads by a lease; the same on all members.
+    /// The settings for lease reads, if enabled. They must be the same on all members.
     pub lease: Option<LeaseConfig>,
-    /// How long a client's request may take before it fails.
+    /// The timeout for client requests.
     pub client_timeout: Duration,
-    /// The bytes of a request at most.
+    /// The maximum size of a request.
     pub request_bytes_max: usize,
-    /// The operations of a transaction at most.
+    /// The maximum number of operations in a transaction.
     pub txn_ops_max: usize,
-    /// The bytes of the answer to a read at most.
+    /// The maximum size of a read response.
     pub range_bytes_max: usize,
-    /// Which web pages may use this member, and by which names.
+    /// The allowed origins and host names for browser requests.
     pub web_access: WebAccess,
 }
 
 impl ServerConfig {
-    /// How long a request may take by default, with the default timers: an election and the work.
+    /// The default request timeout, which allows for an election with the default Raft timeouts.
     pub const CLIENT_TIMEOUT: Duration = Duration::from_secs(7);
-    /// The largest request by default: 1.5 MiB.
+    /// The default request size limit: 1.5 MiB.
     pub const REQUEST_BYTES_MAX: usize = 1_572_864;
-    /// The operations of a transaction by default.
+    /// The default limit on operations in a transaction.
     pub const TXN_OPS_MAX: usize = 128;
-    /// The largest answer to a read by default: 64 MiB.
+    /// The default size limit for a read response: 64 MiB.
     pub const RANGE_BYTES_MAX: usize = 64 * 1024 * 1024;
 }
 
-/// Why a server does not start.
+/// An error from starting a server.
 #[derive(Debug, thiserror::Error)]
 pub enum ServerError {
-    /// The node does not start.
+    /// The node failed to start.
     #[error(transparent)]
     Node(#[from] StartError),
-    /// The name is none of the cluster's.
+    /// The member's name is not in the initial cluster.
     #[error(
         "'{name}' is not in the initial cluster ({known}); add it there, or set the name to one of \
          these"
     )]
-    Nameless {
+    UnknownName {
         /// The name.
         name: String,
-        /// Those there are.
+        /// The names in the initial cluster.
         known: String,
     },
     /// A listener cannot be used.
@@ -113,27 +113,27 @@ pub enum ServerError {
 pub struct Server {
     member: Arc<Member>,
     tasks: JoinSet<()>,
-    /// How long the parts of [`Self::hand_over`] may take.
-    hand_over_max: Duration,
+    /// The timeout for each step of [`Self::prepare_stop`].
+    stop_step_timeout: Duration,
 }
 
 impl Server {
     /// Starts the member and serves its clients, in the current runtime.
     ///
     /// # Errors
-    /// If the settings contradict each other, or the data directory cannot be used.
+    /// Fails if the settings are inconsistent, or the data directory cannot be used.
     pub async fn start(config: ServerConfig) -> Result<Self, ServerError> {
-        let Place { cluster, member: id, founds, joined } = Place::find(&config).await?;
-        let seats = config.cluster.seats.iter();
-        let others = seats.filter(|other| other.name != config.name && other.id != id.value());
+        let Identity { cluster, member: id, founds, joined } = Identity::find(&config).await?;
+        let members = config.cluster.members.iter();
+        let others = members.filter(|other| other.name != config.name && other.id != id.value());
         let peers = others
             .map(|other| Peer { id: NodeId::new(other.id), urls: other.peer_urls.clone() })
             .collect();
         let store = Store::new();
         let reader = store.reader().with_answer_bytes_max(config.range_bytes_max);
         let attributes = Attributes::default();
-        let arrivals = Arc::new(Arrivals::default());
-        let topics = Topics::new().watched_by(arrivals.clone());
+        let waiters = Arc::new(Waiters::default());
+        let topics = Topics::new().watched_by(waiters.clone());
         let topics_reader = topics.reader();
         let names = names(&attributes, &config.cluster);
         let node = NodeConfig {
@@ -151,7 +151,7 @@ impl Server {
             lease: config.lease,
             names: names.clone(),
         };
-        let machine = Machine::new(store, topics, attributes.clone());
+        let machine = ServerState::new(store, topics, attributes.clone());
         let revisions = machine.revisions();
         let node = Node::start(node, Sessions::new(machine)).await?;
         let (cluster, id) = (node.cluster(), id.value());
@@ -160,13 +160,13 @@ impl Server {
             reader,
             revisions,
             topics: topics_reader,
-            arrivals,
+            waiters,
             cluster,
             id,
             name: config.name.clone(),
             attributes,
             names,
-            patience: config.client_timeout,
+            request_timeout: config.client_timeout,
             request_bytes_max: config.request_bytes_max,
             limits: Limits { txn_ops_max: config.txn_ops_max },
             long_reads: LongReads::new(),
@@ -184,9 +184,8 @@ impl Server {
             client_ur_ls: config.advertise_client_urls,
             ..MemberRecord::default()
         };
-        tasks.spawn(introduce(member.clone(), record));
-        // Serving from the first moment until it stops, as a whole: which member leads is not its
-        // business.
+        tasks.spawn(publish_attributes(member.clone(), record));
+        // The gRPC health service reports `Serving` until the node stops, even without a leader.
         let (reporter, _) = tonic_health::server::health_reporter();
         reporter.set_service_status("", ServingStatus::Serving).await;
         let health = HealthService::from_health_reporter(reporter.clone());
@@ -196,71 +195,71 @@ impl Server {
             node.stopped().await;
             reporter.set_service_status("", ServingStatus::NotServing).await;
         });
-        let faces = Faces::new(&member, health, config.range_bytes_max, access);
+        let router = Router::new(&member, health, config.range_bytes_max, access);
         for listener in config.client_listeners {
             listener.set_nonblocking(true)?;
-            tasks.spawn(listen::serve(TcpListener::from_std(listener)?, faces.clone()));
+            tasks.spawn(listen::serve(TcpListener::from_std(listener)?, router.clone()));
         }
-        Ok(Self { member, tasks, hand_over_max: config.timing.election_timeout_max })
+        Ok(Self { member, tasks, stop_step_timeout: config.timing.election_timeout_max })
     }
 
-    /// Waits until the member can serve: it has a leader and has applied what was there before.
-    /// Returns false if it stopped before.
+    /// Waits until the member has a leader and has applied all previously committed entries.
+    /// Returns false if the member stops first.
     pub async fn ready(&self) -> bool {
         self.member.node.linearize().await.is_ok()
     }
 
-    /// The cluster's id.
+    /// Returns the cluster's id.
     #[must_use]
     pub fn cluster(&self) -> u64 {
         self.member.cluster
     }
 
-    /// The member's id.
+    /// Returns the member's id.
     #[must_use]
     pub fn id(&self) -> u64 {
         self.member.id
     }
 
-    /// Whether this member leads.
+    /// Returns true if this member is the leader.
     #[must_use]
     pub fn is_leader(&self) -> bool {
         self.member.node.status().leader == Some(NodeId::new(self.member.id))
     }
 
-    /// Waits until the member stops by itself, and says why.
+    /// Waits until the member stops, and returns the reason.
     pub async fn stopped(&self) -> Halted {
         self.member.node.stopped().await
     }
 
-    /// [`Self::stopped`], free of the server's lifetime.
+    /// Returns a future like [`Self::stopped`] that does not borrow the server.
     pub fn watch(&self) -> impl Future<Output = Halted> + Send + 'static {
         let node = self.member.node.clone();
         async move { node.stopped().await }
     }
 
-    /// Hands the leadership over, if this member has it and another can take it, and waits until
-    /// what its clients have proposed is answered; neither for long. To be called before
-    /// [`Self::stop`], so that the others need no election timeout to find a leader.
-    pub async fn hand_over(&self) {
+    /// Transfers leadership if possible, then waits for pending proposals. Both steps have a
+    /// timeout. Call this before [`Self::stop`], so that the other members need not wait for an
+    /// election timeout.
+    pub async fn prepare_stop(&self) {
         let node = &self.member.node;
         if self.is_leader() {
-            match timeout(self.hand_over_max, node.transfer_leadership(None)).await {
+            match timeout(self.stop_step_timeout, node.transfer_leadership(None)).await {
                 Ok(Ok(to)) => {
                     tracing::info!("transferred the leadership to {}", self.member.names.of(to));
                 }
-                // The only voter leads to its end.
+                // The only voter remains leader until it stops.
                 Ok(Err(HandOverError::Refused(TransferError::NobodyElse))) => {}
-                Ok(Err(error)) => tracing::warn!(%error, "the leadership was not transferred"),
-                Err(_) => tracing::warn!("the leadership was not transferred in time"),
+                Ok(Err(error)) => tracing::warn!(%error, "leadership transfer failed"),
+                Err(_) => tracing::warn!("leadership transfer timed out"),
             }
         }
-        if timeout(self.hand_over_max, node.flush()).await.is_err() {
-            tracing::warn!("some requests are not answered yet: whether they are done is unknown");
+        if timeout(self.stop_step_timeout, node.flush()).await.is_err() {
+            tracing::warn!("stopping with pending requests; their outcome is unknown");
         }
     }
 
-    /// Stops in order.
+    /// Shuts down cleanly.
     pub async fn stop(mut self) -> Halted {
         let halted = self.member.node.stop().await;
         self.tasks.shutdown().await;
@@ -268,38 +267,39 @@ impl Server {
     }
 }
 
-/// The place of a member in its cluster.
-struct Place {
+/// The identity of a starting member.
+struct Identity {
     /// The id that the cluster was founded with.
     cluster: u64,
     member: NodeId,
-    /// Whether the cluster begins, or began, with the members that the settings name.
+    /// True if the cluster is, or was, founded with the configured members.
     founds: bool,
     joined: Option<Joined>,
 }
 
-impl Place {
-    /// Returns what the data directory says. If it is empty, the settings count, or the members of
-    /// the cluster that this one joins.
+impl Identity {
+    /// Reads the identity from the data directory. If the directory is empty, derives the identity
+    /// from the settings, or requests it from the cluster to join.
     async fn find(config: &ServerConfig) -> Result<Self, ServerError> {
-        let Cluster { id: cluster, seats } = &config.cluster;
-        let seat = config.cluster.seat(&config.name);
+        let Cluster { id: cluster, members } = &config.cluster;
+        let initial = config.cluster.member(&config.name);
         if let Some(Owned { cluster: owned, member }) = Owned::load(&config.data_dir, *cluster)? {
-            let is_of = |seat: &Seat| owned == *cluster && seat.id == member.value();
-            // If another member of the list has this directory, the replica refuses it.
-            let member = match seat {
-                Some(seat) if seats.iter().any(is_of) => NodeId::new(seat.id),
+            let owns_directory =
+                |initial: &InitialMember| owned == *cluster && initial.id == member.value();
+            // If the directory belongs to another listed member, the replica rejects it.
+            let member = match initial {
+                Some(initial) if members.iter().any(owns_directory) => NodeId::new(initial.id),
                 Some(_) | None => member,
             };
-            let founds = seat.is_some_and(is_of);
+            let founds = initial.is_some_and(owns_directory);
             return Ok(Self { cluster: owned, member, founds, joined: None });
         }
-        let seat = seat.ok_or_else(|| nameless(config))?;
+        let initial = initial.ok_or_else(|| unknown_name(config))?;
         if !config.joins {
-            let member = NodeId::new(seat.id);
+            let member = NodeId::new(initial.id);
             return Ok(Self { cluster: *cluster, member, founds: true, joined: None });
         }
-        let urls: Vec<_> = seats.iter().flat_map(|other| other.peer_urls.clone()).collect();
+        let urls: Vec<_> = members.iter().flat_map(|other| other.peer_urls.clone()).collect();
         let joined = Joined::find(&urls, &config.advertise_peer_urls, config.timing).await;
         let joined = joined.map_err(StartError::Join)?;
         let (cluster, member) = (joined.cluster, joined.member);
@@ -307,32 +307,33 @@ impl Place {
     }
 }
 
-/// Returns the names of the members for the log: those that they published, and before that those
-/// of the initial cluster.
+/// Returns the member names for log messages. Published names override those of the initial
+/// cluster.
 fn names(attributes: &Attributes, cluster: &Cluster) -> Names {
-    let (attributes, seats) = (attributes.clone(), cluster.seats.clone());
+    let (attributes, members) = (attributes.clone(), cluster.members.clone());
     Names::new(move |id| {
         let published = attributes.read().unwrap_or_else(PoisonError::into_inner);
         let published = published.get(&id.value()).map(|member| member.name.clone());
-        let is_seat = |seat: &&Seat| seat.id == id.value();
-        published.or_else(|| seats.iter().find(is_seat).map(|seat| seat.name.clone()))
+        let has_id = |initial: &&InitialMember| initial.id == id.value();
+        published.or_else(|| members.iter().find(has_id).map(|initial| initial.name.clone()))
     })
 }
 
-fn nameless(config: &ServerConfig) -> ServerError {
-    let known: Vec<_> = config.cluster.seats.iter().map(|seat| seat.name.as_str()).collect();
-    ServerError::Nameless { name: config.name.clone(), known: known.join(", ") }
+fn unknown_name(config: &ServerConfig) -> ServerError {
+    let known: Vec<_> =
+        config.cluster.members.iter().map(|initial| initial.name.as_str()).collect();
+    ServerError::UnknownName { name: config.name.clone(), known: known.join(", ") }
 }
 
-/// The pause before a member that was refused introduces itself again.
-const INTRODUCTION_PAUSE: Duration = Duration::from_secs(1);
+/// The pause before retrying to publish this member's attributes.
+const PUBLISH_RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
-/// The bytes of a request for the health of a member: it names a service. These requests are
-/// answered under any load, so they have to be small.
+/// The maximum size of a gRPC health request. It must be small, because these requests bypass the
+/// memory budget.
 const HEALTH_REQUEST_MAX: usize = 1024;
 
-/// Tells the cluster this member's name and client URLs, unless it knows them from before.
-async fn introduce(member: Arc<Member>, record: MemberRecord) {
+/// Waits until the member has caught up, then publishes its name and client URLs if they changed.
+async fn publish_attributes(member: Arc<Member>, record: MemberRecord) {
     if member.node.linearize().await.is_err() {
         return;
     }
@@ -345,10 +346,10 @@ async fn introduce(member: Arc<Member>, record: MemberRecord) {
         return;
     }
     while let Err(error) = member.node.propose(plain(publish(&record))).await {
-        tracing::warn!(%error, "this member's client URLs are not known to the others yet");
+        tracing::warn!(%error, "failed to publish this member's client URLs");
         if error == NodeError::Stopped {
             return;
         }
-        tokio::time::sleep(INTRODUCTION_PAUSE).await;
+        tokio::time::sleep(PUBLISH_RETRY_INTERVAL).await;
     }
 }

@@ -78,8 +78,8 @@ async fn backups_are_verified_and_not_overwritten() {
         is_rejected(&["snapshot", "status", path], &[path, text, "; "]);
         assert_eq!(fs::read(&file).unwrap(), bytes);
     };
-    is_rejected_as(&valid[..valid.len() - 512], "is cut off");
-    is_rejected_as(b"something else", "is no backup");
+    is_rejected_as(&valid[..valid.len() - 512], "is truncated");
+    is_rejected_as(b"something else", "is not a backup");
     let mut damaged = valid.clone();
     damaged[70_000] ^= 1;
     is_rejected_as(&damaged, "is damaged at offset ");

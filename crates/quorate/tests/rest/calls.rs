@@ -136,11 +136,11 @@ fn keys(round: &Round) {
     let found = (200, r#"{"success":true,"key":"a/b c","value":"d"}"#);
     round.check("GET /kv/a%2Fb%20c", None, found);
     round.check("DELETE /kv/a/b%20c", None, DONE);
-    round.rejects("DELETE /kv/a/b%20c", None, 404, "there is no key \"a/b c\"");
-    round.rejects("GET /kv/a/b%20c", None, 404, "there is no key");
+    round.rejects("DELETE /kv/a/b%20c", None, 404, "key \"a/b c\" not found");
+    round.rejects("GET /kv/a/b%20c", None, 404, "\" not found");
     // A multi-key put is atomic.
     round.rejects("PUT /kv", r#"{"all":1,"":2}"#, 400, "a key is empty");
-    round.rejects("GET /kv/all", None, 404, "there is no key");
+    round.rejects("GET /kv/all", None, 404, "\" not found");
 }
 
 fn encodings(round: &Round) {
@@ -178,14 +178,14 @@ fn commands(round: &Round) {
     }
     round.check("GET /kv/x", None, (200, r#"{"success":true,"key":"x","value":1}"#));
     let call = "POST /executeCommand";
-    round.rejects(call, r#"{"command":"GET nothing"}"#, 404, "there is no key \"nothing\"");
-    round.rejects(call, r#"{"command":"POP jobs"}"#, 404, "there is no message");
-    round.rejects(call, r#"{"command":"POP none"}"#, 404, "there is no message");
-    round.rejects(call, r#"{"command":"APPEND none m"}"#, 404, "make it with CREATE");
+    round.rejects(call, r#"{"command":"GET nothing"}"#, 404, "key \"nothing\" not found");
+    round.rejects(call, r#"{"command":"POP jobs"}"#, 404, "no message");
+    round.rejects(call, r#"{"command":"POP none"}"#, 404, "no message");
+    round.rejects(call, r#"{"command":"APPEND none m"}"#, 404, "create it with CREATE");
     round.rejects(call, r#"{"command":"CREATE jobs"}"#, 409, "already");
-    round.rejects(call, r#"{"command":"GET bytes"}"#, 406, "no text");
+    round.rejects(call, r#"{"command":"GET bytes"}"#, 406, "not UTF-8");
     round.rejects(call, r#"{"command":"FLY"}"#, 400, "type HELP for a list");
-    round.rejects(call, r#"{"command":"SET x"}"#, 400, "write SET KEY VALUE");
+    round.rejects(call, r#"{"command":"SET x"}"#, 400, "Usage: SET KEY VALUE");
 }
 
 fn probes(round: &Round) {

@@ -77,7 +77,7 @@ fn a_change_is_made_only_under_its_condition() {
     assert_eq!(first.parts(), DONE);
     let rejected = put("2", "if-none-match", "*");
     assert_eq!((rejected.status, tag(&rejected)), (412, tag(&first)));
-    let reason = "the key is there already, and nothing was changed";
+    let reason = "the key already exists; nothing was changed";
     let expected = json!({"success": false, "error": reason, "key": "k", "value": 1});
     assert_eq!(rejected.json(), expected, "the error includes the current value");
     let second = put("2", "if-match", &tag(&first));

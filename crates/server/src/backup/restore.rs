@@ -1,93 +1,92 @@
-//! A data directory of a new cluster, made of a backup.
+//! Restoring a backup into the data directory of a new cluster.
 //!
-//! Every member of the new cluster is restored from the same file, with the same settings but its
-//! own name; the stores come out equal. The cluster has another id than the old one, so that
-//! members of the old one that still run cannot speak to it; the names and URLs of the old members
-//! are forgotten.
+//! All members are restored from the same file with the same settings, except for their names, so
+//! their stores are identical. The new cluster has a different id, so surviving members of the old
+//! cluster cannot connect to it. The names and URLs of the old members are discarded.
 //!
-//! The files are made in a directory below the data directory, and are moved up when they are
-//! durable. So the data directory may be a mount point, and the one above it may be read-only.
+//! The files are written to a subdirectory and moved up once they are durable. The data directory
+//! may therefore be a mount point, and its parent may be read-only.
 
 use std::fs::{self, File};
 use std::io;
 use std::path::{Path, PathBuf};
 
-use quorate_log::{IDENTITY_FILE, Identity, RealDisk};
+use quorate_log::{IDENTITY_FILE, Identity, Options, RealDisk};
 use quorate_node::is_vacant;
-use quorate_raft::{Membership, NodeId};
+use quorate_raft::{EntryId, Index, Membership, NodeId, Term};
 use quorate_replica::sessions::Sessions;
 use quorate_replica::{StateMachine, WriteOut};
 use quorate_store::{AdvanceError, Status};
 
 use super::Backup;
-use crate::identity::Cluster;
-use crate::machine::{Attributes, Machine};
+use crate::initial_cluster::Cluster;
+use crate::state_machine::{Attributes, ServerState};
 
-/// The directory of the files until they are complete. A data directory with nothing else is free.
+/// The subdirectory for incomplete files. A data directory that holds nothing else is still empty.
 const STAGING: &str = ".restoring";
 
-/// What is to be made of a backup.
+/// The settings of a restore.
 #[derive(Clone, Debug)]
 pub struct RestoreOptions {
-    /// The member's name, one of the cluster's.
+    /// The member's name, which must appear in `cluster`.
     pub name: String,
     /// The new cluster.
     pub cluster: Cluster,
-    /// Where the member's data goes. Nothing may be there.
+    /// The data directory, which must be empty or missing.
     pub data_dir: PathBuf,
-    /// How far to move the revision; 0 leaves it, with all history.
+    /// The amount to add to the revision. With 0, the revision and all history are kept.
     pub revision_bump: i64,
 }
 
 impl RestoreOptions {
-    /// How far the revision is moved by default: more than any cluster changes between two backups.
+    /// The default revision bump, which exceeds the number of writes between any two backups.
     pub const REVISION_BUMP: i64 = 1_000_000_000;
 }
 
-/// Why nothing was made of a backup. There is nothing new on the disk then.
+/// An error from restoring a backup. A failed restore removes its temporary files.
 #[derive(Debug, thiserror::Error)]
 pub enum RestoreError {
-    /// The name is none of the cluster's.
+    /// The member's name is not in the initial cluster.
     #[error(
         "'{name}' is not in the initial cluster ({known}); add it there, or set the name to one of \
          these"
     )]
-    Nameless {
+    UnknownName {
         /// The name.
         name: String,
-        /// Those there are.
+        /// The names in the initial cluster.
         known: String,
     },
     /// The new cluster would have the id of the old one.
     #[error(
-        "the new cluster would have the id of the old one, {id:x}, and members of both could take \
-         each other for their own; give another --initial-cluster-token, here and to `serve`"
+        "the new cluster would have the id of the old one, {id:x}, so their members could connect \
+         to each other; use a different --initial-cluster-token, here and for `serve`"
     )]
     SameCluster {
         /// The id.
         id: u64,
     },
-    /// There is something already.
-    #[error("{path} is not empty; give a directory that is, or does not exist")]
-    Taken {
+    /// The data directory is not empty.
+    #[error("{path} is not empty; choose an empty or new directory")]
+    NotEmpty {
         /// The data directory.
         path: PathBuf,
     },
-    /// The revision cannot be moved.
+    /// The revision bump is invalid.
     #[error("--bump-revision: {0}")]
     Bump(#[from] AdvanceError),
     /// The disk failed or is full.
-    #[error("{path} cannot be made ({error}); check the path, its permissions and the disk")]
+    #[error("{path} cannot be created ({error}); check the path, its permissions and the disk")]
     Write {
         /// The data directory.
         path: PathBuf,
-        /// What the operating system said.
+        /// The I/O error.
         error: io::Error,
     },
 }
 
-/// Makes a data directory of a backup. `bootstrap` writes what a replica begins with into a new
-/// directory: identity, membership, and the state. The numbers of the restored store.
+/// Restores a backup into a data directory, and returns the status of the restored store.
+/// `bootstrap` writes the replica's identity, membership and state into an empty directory.
 ///
 /// # Errors
 /// See [`RestoreError`].
@@ -97,33 +96,34 @@ pub fn restore(
     bootstrap: impl FnOnce(&RealDisk, Identity, Membership, WriteOut) -> io::Result<()>,
 ) -> Result<Status, RestoreError> {
     let RestoreOptions { name, cluster, data_dir, revision_bump } = options;
-    let seat = cluster.seat(name).ok_or_else(|| {
-        let known: Vec<_> = cluster.seats.iter().map(|seat| seat.name.as_str()).collect();
-        RestoreError::Nameless { name: name.clone(), known: known.join(", ") }
+    let member = cluster.member(name).ok_or_else(|| {
+        let known: Vec<_> = cluster.members.iter().map(|member| member.name.as_str()).collect();
+        RestoreError::UnknownName { name: name.clone(), known: known.join(", ") }
     })?;
     if cluster.id == backup.cluster {
         return Err(RestoreError::SameCluster { id: cluster.id });
     }
     let failed = |error| RestoreError::Write { path: data_dir.clone(), error };
     if !is_free(data_dir).map_err(failed)? {
-        return Err(RestoreError::Taken { path: data_dir.clone() });
+        return Err(RestoreError::NotEmpty { path: data_dir.clone() });
     }
     let mut store = backup.store;
     if *revision_bump != 0 {
         store.advance(*revision_bump)?;
     }
     let status = store.status();
-    // As a member has it: within sessions, of which there are none yet.
-    let machine = Machine::new(store, backup.topics, Attributes::default());
+    // A member's snapshot includes the session table, which starts empty.
+    let machine = ServerState::new(store, backup.topics, Attributes::default());
     let body = Sessions::new(machine).snapshot();
-    // The members that are restored elsewhere know this directory by the number of the member.
-    let identity = Identity { cluster: cluster.id, member: seat.id, directory: 0 };
-    let members = Membership::of_voters(cluster.seats.iter().map(|seat| NodeId::new(seat.id)));
+    // Members restored elsewhere identify this directory by the member id alone.
+    let identity = Identity { cluster: cluster.id, member: member.id, directory: 0 };
+    let members =
+        Membership::of_voters(cluster.members.iter().map(|member| NodeId::new(member.id)));
     let is_new = !data_dir.exists();
     let staging = data_dir.join(STAGING);
     let made = make(&staging, data_dir, |disk| bootstrap(disk, identity, members, body));
     if let Err(error) = made {
-        // It is the first error that counts. What is left is removed by the next attempt.
+        // Report the original error. If the cleanup fails, the next attempt repeats it.
         fs::remove_dir_all(&staging).ok();
         if is_new {
             fs::remove_dir(data_dir).ok();
@@ -133,7 +133,7 @@ pub fn restore(
     Ok(status)
 }
 
-/// Returns whether a path has no data of a member, not even a part of it.
+/// Returns true if `path` holds no member data, not even from an incomplete restore.
 fn is_free(path: &Path) -> io::Result<bool> {
     match fs::read_dir(path) {
         Ok(mut entries) => {
@@ -166,8 +166,8 @@ fn make(
     File::open(data_dir)?.sync_all()
 }
 
-/// Moves all files into the data directory. The identity comes last: a member refuses to start
-/// without it, so it never starts with a part of the files.
+/// Moves all files into the data directory. The identity file is moved last: a member cannot start
+/// without it, and so never starts from an incomplete restore.
 fn move_up(staging: &Path, data_dir: &Path) -> io::Result<()> {
     let names = fs::read_dir(staging)?.map(|entry| Ok(entry?.file_name()));
     let mut names = names.collect::<io::Result<Vec<_>>>()?;
@@ -179,4 +179,20 @@ fn move_up(staging: &Path, data_dir: &Path) -> io::Result<()> {
         fs::rename(staging.join(&name), data_dir.join(&name))?;
     }
     Ok(())
+}
+
+/// The log position of the restored snapshot. The new cluster's log starts after it.
+const POINT: EntryId = EntryId::new(Term::new(1), Index::new(1));
+
+/// Restores a backup into the data directory of a member of a new cluster. Returns the status of
+/// the restored store.
+///
+/// # Errors
+/// See [`RestoreError`].
+pub fn restore_member(backup: Backup, options: &RestoreOptions) -> Result<Status, RestoreError> {
+    restore(backup, options, |disk, identity, members, body| {
+        let log = Options::default();
+        quorate_replica::bootstrap(disk, identity, log, members.into(), POINT, body)
+            .map_err(io::Error::other)
+    })
 }

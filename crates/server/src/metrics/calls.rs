@@ -1,28 +1,24 @@
-//! How many calls of each method there were, how they ended and how long they took.
+//! gRPC metrics: the number, status codes and durations of calls for each method.
 //!
-//! The methods are known from the start, so a call costs a look into a table that nobody changes,
-//! and a few additions.
+//! All methods are known at startup, so a call costs one lookup in an immutable table and a few
+//! atomic additions.
 
 use std::collections::HashMap;
-use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::task::{Context, Poll, ready};
 use std::time::{Duration, Instant};
 
-use bytes::Bytes;
-use http::{HeaderMap, Response};
-use hyper::body::{Body, Frame, SizeHint};
+use http::HeaderMap;
 use quorate_node::{DurationCounts, Durations};
 use quorate_proto::{METHODS, Method};
 use tonic::{Code, Status};
 
 use super::page::Labels;
 
-/// The packages of services that are not for clients.
+/// The package prefix of the peer services, which have no call metrics.
 const PEERS: &str = "quorate.peer.";
 
-/// The codes of gRPC, each at the place of its number.
+/// The gRPC status codes, indexed by number.
 const CODES: [(Code, &str); 17] = [
     (Code::Ok, "OK"),
     (Code::Cancelled, "Canceled"),
@@ -43,16 +39,16 @@ const CODES: [(Code, &str); 17] = [
     (Code::Unauthenticated, "Unauthenticated"),
 ];
 
-/// The name of a code as the other implementations of these metrics have it.
+/// Returns the label for a code, spelled as in other implementations of these metrics.
 pub(super) fn code_name(code: Code) -> &'static str {
-    CODES[place(code)].1
+    CODES[code_index(code)].1
 }
 
-fn place(code: Code) -> usize {
-    CODES.iter().position(|(known, _)| *known == code).expect("all codes are there")
+fn code_index(code: Code) -> usize {
+    CODES.iter().position(|(known, _)| *known == code).expect("every code is listed")
 }
 
-/// From 5 ms to 10 s: the bounds that every implementation of these metrics has.
+/// The conventional histogram buckets for these metrics, from 5 ms to 10 s.
 static BOUNDS: [Duration; 11] = [
     Duration::from_millis(5),
     Duration::from_millis(10),
@@ -67,24 +63,24 @@ static BOUNDS: [Duration; 11] = [
     Duration::from_millis(10_000),
 ];
 
-/// See the module.
+/// The metrics of all client methods.
 #[derive(Debug)]
 pub(crate) struct Calls {
-    /// By the path of a request.
-    methods: HashMap<String, Arc<Counts>>,
+    /// The counters, by request path.
+    methods: HashMap<String, Arc<MethodMetrics>>,
     traffic: Arc<Traffic>,
 }
 
-/// The bytes of messages, over all methods.
+/// The message bytes of all methods.
 #[derive(Debug, Default)]
 pub(crate) struct Traffic {
-    received: AtomicU64,
-    sent: AtomicU64,
+    pub(crate) received: AtomicU64,
+    pub(crate) sent: AtomicU64,
 }
 
-/// What is counted of one method.
+/// The counters of one method.
 #[derive(Debug)]
-pub(crate) struct Counts {
+pub(crate) struct MethodMetrics {
     method: Method,
     started: AtomicU64,
     handled: [AtomicU64; CODES.len()],
@@ -95,7 +91,7 @@ impl Calls {
     pub(crate) fn new() -> Self {
         let for_clients = METHODS.iter().filter(|method| !method.service.starts_with(PEERS));
         let methods = for_clients.map(|&method| {
-            let counts = Counts {
+            let counts = MethodMetrics {
                 method,
                 started: AtomicU64::new(0),
                 handled: [const { AtomicU64::new(0) }; CODES.len()],
@@ -106,19 +102,19 @@ impl Calls {
         Self { methods: methods.collect(), traffic: Arc::default() }
     }
 
-    /// A call of the method with this path begins. None is counted of a method that there is not.
-    pub(crate) fn begin(&self, path: &str) -> Option<Call> {
+    /// Records the start of a call. Returns `None` if the method is unknown.
+    pub(crate) fn begin(&self, path: &str) -> Option<CallMetrics> {
         let counts = self.methods.get(path)?.clone();
         counts.started.fetch_add(1, Ordering::Relaxed);
-        Some(Call { counts, begun: Instant::now(), has_ended: false })
+        Some(CallMetrics { counts, begun: Instant::now(), has_ended: false })
     }
 
     pub(crate) fn traffic(&self) -> &Arc<Traffic> {
         &self.traffic
     }
 
-    /// What is counted, in the order of the names.
-    pub(super) fn methods(&self) -> impl Iterator<Item = &Counts> {
+    /// Returns the counters, sorted by service and method.
+    pub(super) fn methods(&self) -> impl Iterator<Item = &MethodMetrics> {
         let mut all: Vec<_> = self.methods.values().map(Arc::as_ref).collect();
         all.sort_unstable_by_key(|counts| (counts.method.service, counts.method.name));
         all.into_iter()
@@ -133,7 +129,7 @@ impl Calls {
     }
 }
 
-impl Counts {
+impl MethodMetrics {
     pub(super) fn labels(&self) -> Labels {
         let Method { service, name, kind } = self.method;
         [("grpc_type", kind), ("grpc_service", service), ("grpc_method", name)]
@@ -145,7 +141,7 @@ impl Counts {
         self.started.load(Ordering::Relaxed)
     }
 
-    /// How many ended with each code. Success is always said, another once it was.
+    /// Returns the number of completed calls by code. Omits error codes that never occurred.
     pub(super) fn handled(&self) -> impl Iterator<Item = (Code, u64)> {
         let all = CODES.iter().zip(&self.handled);
         all.map(|((code, _), count)| (*code, count.load(Ordering::Relaxed)))
@@ -157,141 +153,54 @@ impl Counts {
     }
 }
 
-/// A call under way. One that is dropped was given up by its client.
+/// An active call. If it is dropped before it ends, it is recorded as cancelled.
 #[derive(Debug)]
-pub(crate) struct Call {
-    counts: Arc<Counts>,
+pub(crate) struct CallMetrics {
+    counts: Arc<MethodMetrics>,
     begun: Instant,
     has_ended: bool,
 }
 
-impl Call {
-    fn end(&mut self, code: Code) {
+impl CallMetrics {
+    pub(crate) fn end(&mut self, code: Code) {
         if !self.has_ended {
             self.has_ended = true;
-            self.counts.handled[place(code)].fetch_add(1, Ordering::Relaxed);
+            self.counts.handled[code_index(code)].fetch_add(1, Ordering::Relaxed);
             self.counts.handling.add(self.begun.elapsed());
         }
     }
 
-    /// Ends it if these say how.
-    fn maybe_end(&mut self, headers: &HeaderMap) {
+    /// Ends the call if the headers contain a gRPC status.
+    pub(crate) fn maybe_end(&mut self, headers: &HeaderMap) {
         if let Some(code) = headers.get(Status::GRPC_STATUS) {
             self.end(Code::from_bytes(code.as_bytes()));
         }
     }
 }
 
-impl Drop for Call {
+impl Drop for CallMetrics {
     fn drop(&mut self) {
         self.end(Code::Cancelled);
-    }
-}
-
-/// The body of a request, whose bytes count.
-#[derive(Debug)]
-pub(crate) struct CountedRequest<B> {
-    pub(crate) body: B,
-    pub(crate) traffic: Arc<Traffic>,
-}
-
-impl<B: Body<Data = Bytes> + Unpin> Body for CountedRequest<B> {
-    type Data = Bytes;
-    type Error = B::Error;
-
-    fn poll_frame(
-        self: Pin<&mut Self>,
-        context: &mut Context<'_>,
-    ) -> Poll<Option<Result<Frame<Bytes>, B::Error>>> {
-        let this = self.get_mut();
-        let frame = ready!(Pin::new(&mut this.body).poll_frame(context));
-        count(&this.traffic.received, &frame);
-        Poll::Ready(frame)
-    }
-
-    fn is_end_stream(&self) -> bool {
-        self.body.is_end_stream()
-    }
-
-    fn size_hint(&self) -> SizeHint {
-        self.body.size_hint()
-    }
-}
-
-/// The body of an answer, whose bytes count, and whose end is that of its call.
-#[derive(Debug)]
-pub(crate) struct CountedAnswer<B> {
-    body: B,
-    traffic: Arc<Traffic>,
-    call: Option<Call>,
-}
-
-impl<B> CountedAnswer<B> {
-    /// Counts an answer to `call`, which has ended if its head says so.
-    pub(crate) fn wrap(
-        response: Response<B>,
-        mut call: Option<Call>,
-        traffic: Arc<Traffic>,
-    ) -> Response<Self> {
-        if let Some(call) = &mut call {
-            call.maybe_end(response.headers());
-        }
-        response.map(|body| Self { body, traffic, call })
-    }
-}
-
-impl<B: Body<Data = Bytes, Error = Status> + Unpin> Body for CountedAnswer<B> {
-    type Data = Bytes;
-    type Error = Status;
-
-    fn poll_frame(
-        self: Pin<&mut Self>,
-        context: &mut Context<'_>,
-    ) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
-        let this = self.get_mut();
-        let frame = ready!(Pin::new(&mut this.body).poll_frame(context));
-        count(&this.traffic.sent, &frame);
-        if let Some(call) = &mut this.call {
-            match &frame {
-                Some(Ok(frame)) => {
-                    if let Some(trailers) = frame.trailers_ref() {
-                        call.maybe_end(trailers);
-                    }
-                }
-                Some(Err(status)) => call.end(status.code()),
-                None => call.end(Code::Ok),
-            }
-        }
-        Poll::Ready(frame)
-    }
-
-    fn is_end_stream(&self) -> bool {
-        self.body.is_end_stream()
-    }
-
-    fn size_hint(&self) -> SizeHint {
-        self.body.size_hint()
-    }
-}
-
-fn count<E>(bytes: &AtomicU64, frame: &Option<Result<Frame<Bytes>, E>>) {
-    if let Some(Ok(frame)) = frame
-        && let Some(data) = frame.data_ref()
-    {
-        bytes.fetch_add(data.len() as u64, Ordering::Relaxed);
     }
 }
 
 #[cfg(test)]
 mod tests {
     use std::collections::VecDeque;
-    use std::task::Waker;
+    use std::pin::Pin;
+    use std::task::{Context, Poll, Waker};
+
+    use bytes::Bytes;
+    use http::Response;
+    use hyper::body::{Body, Frame};
 
     use super::*;
+    use crate::net::budget::Budget;
+    use crate::net::metered_body::Metered;
 
     const PUT: &str = "/etcdserverpb.KV/Put";
 
-    /// A body of these frames.
+    /// A body that yields the given frames.
     struct Frames(VecDeque<Result<Frame<Bytes>, Status>>);
 
     impl Body for Frames {
@@ -306,14 +215,19 @@ mod tests {
         }
     }
 
-    fn answer(calls: &Calls, frames: Vec<Result<Frame<Bytes>, Status>>) -> CountedAnswer<Frames> {
-        let response = Response::new(Frames(frames.into()));
-        CountedAnswer::wrap(response, calls.begin(PUT), calls.traffic().clone()).into_body()
+    fn metered<B>(calls: &Calls, response: Response<B>) -> Metered<B> {
+        let (budget, traffic) = (Budget::new(usize::MAX), calls.traffic().clone());
+        Metered::grpc_response(response, budget, calls.begin(PUT), traffic).into_body()
     }
 
-    fn next(answer: &mut CountedAnswer<Frames>) {
+    fn answer(calls: &Calls, frames: Vec<Result<Frame<Bytes>, Status>>) -> Metered<Frames> {
+        let response = Response::new(Frames(frames.into()));
+        metered(calls, response)
+    }
+
+    fn next(answer: &mut Metered<Frames>) {
         let mut context = Context::from_waker(Waker::noop());
-        assert!(Pin::new(answer).poll_frame(&mut context).is_ready(), "the frames are there");
+        assert!(Pin::new(answer).poll_frame(&mut context).is_ready(), "the body is always ready");
     }
 
     fn trailers(code: Code) -> Result<Frame<Bytes>, Status> {
@@ -327,9 +241,9 @@ mod tests {
     }
 
     #[test]
-    fn every_code_stands_at_its_number() {
-        for (place, (code, _)) in CODES.iter().enumerate() {
-            assert_eq!(usize::try_from(i32::from(*code)).unwrap(), place);
+    fn codes_are_indexed_by_number() {
+        for (code_index, (code, _)) in CODES.iter().enumerate() {
+            assert_eq!(usize::try_from(i32::from(*code)).unwrap(), code_index);
         }
     }
 
@@ -339,7 +253,7 @@ mod tests {
         let data = Ok(Frame::data(Bytes::from_static(b"12345")));
         let mut whole = answer(&calls, vec![data, trailers(Code::Ok)]);
         next(&mut whole);
-        assert_eq!(handled(&calls), [(Code::Ok, 0)], "it is under way");
+        assert_eq!(handled(&calls), [(Code::Ok, 0)], "the call is still active");
         next(&mut whole);
         assert_eq!(handled(&calls), [(Code::Ok, 1)]);
         drop(whole);
@@ -352,7 +266,7 @@ mod tests {
     }
 
     #[test]
-    fn a_call_that_nobody_waits_for_any_more_was_cancelled() {
+    fn a_dropped_call_is_recorded_as_cancelled() {
         let calls = Calls::new();
         drop(calls.begin(PUT));
         drop(answer(&calls, vec![trailers(Code::Ok)]));
@@ -360,10 +274,10 @@ mod tests {
     }
 
     #[test]
-    fn a_head_can_be_the_whole_answer() {
+    fn a_status_in_the_headers_ends_the_call() {
         let calls = Calls::new();
-        let refused = Status::resource_exhausted("").into_http::<()>();
-        drop(CountedAnswer::wrap(refused, calls.begin(PUT), calls.traffic().clone()));
+        let rejected = Status::resource_exhausted("").into_http::<()>();
+        drop(metered(&calls, rejected));
         assert_eq!(handled(&calls), [(Code::Ok, 0), (Code::ResourceExhausted, 1)]);
     }
 

@@ -1,0 +1,142 @@
+//! gRPC errors. They use etcd's codes and texts, because clients match on both.
+
+use quorate_node::{ChangeError, ChangeErrorKind, Error as NodeError, HandOverError};
+use quorate_raft::TransferError;
+use quorate_replica::Refused;
+use tonic::{Code, Status};
+
+/// Converts a store error.
+pub(crate) fn of_store(error: quorate_store::Error) -> Status {
+    Status::new(Code::from_i32(error.code().number()), error.to_string())
+}
+
+/// Converts a queue error.
+pub(crate) fn of_queue(error: quorate_queue::Error) -> Status {
+    Status::new(Code::from_i32(error.code().number()), error.to_string())
+}
+
+/// etcd's text for a write that is rejected for lack of disk space.
+pub(crate) const NO_SPACE: &str = "etcdserver: mvcc: database space exceeded";
+
+/// Converts a node error.
+pub(crate) fn of_node(error: NodeError) -> Status {
+    match error {
+        NodeError::Refused(Refused::Overloaded) => too_many_requests(),
+        NodeError::Refused(Refused::DiskFull) => Status::resource_exhausted(NO_SPACE),
+        NodeError::Unknown => timed_out(),
+        NodeError::TooLarge { .. } => too_large(),
+        NodeError::Stopped => stopped(),
+    }
+}
+
+/// Returns the error for a member that has stopped.
+pub(crate) fn stopped() -> Status {
+    Status::unavailable("etcdserver: server stopped")
+}
+
+/// Converts a leadership transfer error.
+pub(crate) fn of_transfer(error: HandOverError) -> Status {
+    match error {
+        HandOverError::Refused(TransferError::NotLeader { .. }) => {
+            Status::failed_precondition("etcdserver: not leader")
+        }
+        HandOverError::Refused(TransferError::NotAVoter | TransferError::NobodyElse) => {
+            Status::failed_precondition("etcdserver: bad leader transferee")
+        }
+        HandOverError::Refused(error @ TransferError::UnderWay { .. }) => {
+            Status::unavailable(error.to_string())
+        }
+        HandOverError::NotTaken { .. } => {
+            Status::unavailable("etcdserver: request timed out, leader transfer took too long")
+        }
+        HandOverError::Stopped => of_node(NodeError::Stopped),
+    }
+}
+
+/// Converts a membership change error.
+pub(crate) fn of_change(error: &ChangeError, is_removal: bool) -> Status {
+    let too_few = "etcdserver: re-configuration failed due to not enough started members";
+    match error.kind {
+        ChangeErrorKind::NotFound => Status::not_found("etcdserver: member not found"),
+        ChangeErrorKind::Exists | ChangeErrorKind::WasRemoved => {
+            Status::failed_precondition("etcdserver: member ID already exist")
+        }
+        ChangeErrorKind::AddressTaken => {
+            Status::failed_precondition("etcdserver: Peer URLs already exists")
+        }
+        ChangeErrorKind::NotALearner => {
+            Status::failed_precondition("etcdserver: can only promote a learner member")
+        }
+        ChangeErrorKind::NotReady => Status::failed_precondition(
+            "etcdserver: can only promote a learner member which is in sync with leader",
+        ),
+        ChangeErrorKind::Unreachable => Status::unavailable("etcdserver: unhealthy cluster"),
+        ChangeErrorKind::TooMany => {
+            Status::failed_precondition("etcdserver: too many learner members in cluster")
+        }
+        // The request would remove the last member.
+        ChangeErrorKind::Invalid if is_removal => Status::failed_precondition(too_few),
+        ChangeErrorKind::Invalid => bad_urls(),
+        ChangeErrorKind::UnderWay => Status::unavailable(format!("quorate: {error}")),
+        ChangeErrorKind::DiskFull => of_node(NodeError::Refused(Refused::DiskFull)),
+        ChangeErrorKind::NotLeader | ChangeErrorKind::Unknown => timed_out(),
+        ChangeErrorKind::Stopped => of_node(NodeError::Stopped),
+    }
+}
+
+/// Returns the error for invalid member URLs.
+pub(crate) fn bad_urls() -> Status {
+    Status::invalid_argument("etcdserver: given member URLs are invalid")
+}
+
+/// Returns the error for a request that timed out. Its proposal may still be applied.
+pub(crate) fn timed_out() -> Status {
+    Status::unavailable("etcdserver: request timed out")
+}
+
+/// Returns the error for a snapshot download whose client stopped reading.
+pub(crate) fn snapshot_aborted() -> Status {
+    Status::aborted("quorate: snapshot download aborted: the client stopped reading")
+}
+
+/// Returns the error for a request that exceeds a concurrency or memory limit.
+pub(crate) fn too_many_requests() -> Status {
+    Status::resource_exhausted("etcdserver: too many requests")
+}
+
+/// Returns the error for a request body that arrives too slowly.
+pub(crate) fn too_slow(received: usize) -> Status {
+    Status::deadline_exceeded(format!(
+        "the request did not arrive in time ({received} bytes received); avoid long pauses"
+    ))
+}
+
+/// Returns the error for an unsupported service.
+pub(crate) fn no_service(service: &str) -> Status {
+    Status::unimplemented(format!(
+        "unknown service {service}: quorate does not support it; see docs/api.md"
+    ))
+}
+
+/// Returns the error for an unsupported method. `path` has the form `/service/method`.
+pub(crate) fn no_method(path: &str) -> Status {
+    let (service, method) = path.trim_start_matches('/').split_once('/').unwrap_or_default();
+    Status::unimplemented(format!(
+        "unknown method {method} for service {service}; see docs/api.md for the supported calls"
+    ))
+}
+
+/// Returns the error for an oversized request.
+pub(crate) fn too_large() -> Status {
+    Status::invalid_argument("etcdserver: request is too large")
+}
+
+/// Returns the error for a request that requires a known leader.
+pub(crate) fn no_leader() -> Status {
+    Status::unavailable("etcdserver: no leader")
+}
+
+/// Returns the error for a reply whose type does not match its command, which indicates a bug.
+pub(crate) fn mismatch() -> Status {
+    Status::internal("the reply type does not match the request; please report this bug")
+}

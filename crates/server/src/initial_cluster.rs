@@ -1,0 +1,185 @@
+//! The `--initial-cluster` setting. Member and cluster ids are derived from it as in etcd, so users
+//! see the ids that they expect.
+
+use std::collections::BTreeMap;
+
+use sha1::{Digest, Sha1};
+
+/// The initial membership of a cluster, which is configured identically on all members.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Cluster {
+    /// The cluster's id.
+    pub id: u64,
+    /// The members, sorted by name.
+    pub members: Vec<InitialMember>,
+}
+
+/// A member in `--initial-cluster`.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct InitialMember {
+    /// The member's id.
+    pub id: u64,
+    /// The member's name.
+    pub name: String,
+    /// The URLs that other members connect to.
+    pub peer_urls: Vec<String>,
+}
+
+/// An error in `--initial-cluster`.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum ClusterError {
+    /// An item does not have the form `name=URL`.
+    #[error("'{0}' in the initial cluster is not name=URL; use n1=http://host:2380,n2=…")]
+    NotAPair(String),
+    /// A URL is invalid.
+    #[error("'{url}' is not a URL that others can connect to: {reason}; use http://host:port")]
+    BadUrl {
+        /// The URL.
+        url: String,
+        /// A description of the problem.
+        reason: &'static str,
+    },
+    /// A URL appears more than once.
+    #[error("{0} appears twice in the initial cluster; each member needs its own peer URL")]
+    DuplicateUrl(String),
+    /// The list is empty.
+    #[error("the initial cluster has no members; use n1=http://host:2380,…")]
+    Empty,
+}
+
+impl Cluster {
+    /// Parses `n1=http://host:port,n2=…`. Repeating a name adds another URL to that member.
+    ///
+    /// # Errors
+    /// Fails if the list is empty or malformed, or has a duplicate URL.
+    pub fn parse(text: &str, token: &str) -> Result<Self, ClusterError> {
+        let mut urls: BTreeMap<String, Vec<String>> = BTreeMap::new();
+        for part in text.split(',').map(str::trim).filter(|part| !part.is_empty()) {
+            let pair = part.split_once('=').filter(|(name, _)| !name.is_empty());
+            let (name, url) = pair.ok_or_else(|| ClusterError::NotAPair(part.to_owned()))?;
+            let url = url.trim_end_matches('/').to_owned();
+            check_url(&url)?;
+            if urls.values().flatten().any(|known| *known == url) {
+                return Err(ClusterError::DuplicateUrl(url));
+            }
+            urls.entry(name.to_owned()).or_default().push(url);
+        }
+        if urls.is_empty() {
+            return Err(ClusterError::Empty);
+        }
+        let members: Vec<_> = urls
+            .into_iter()
+            .map(|(name, mut peer_urls)| {
+                peer_urls.sort();
+                InitialMember { id: member_id(&peer_urls, token), name, peer_urls }
+            })
+            .collect();
+        let id = cluster_id(&members);
+        Ok(Self { id, members })
+    }
+
+    /// Returns the member with this name.
+    #[must_use]
+    pub fn member(&self, name: &str) -> Option<&InitialMember> {
+        self.members.iter().find(|member| member.name == name)
+    }
+}
+
+/// Checks that a member's URL has the form `http://host:port`.
+///
+/// # Errors
+/// Fails if the URL has another form, or if its port is 0.
+pub fn check_url(url: &str) -> Result<(), ClusterError> {
+    let bad = |reason| ClusterError::BadUrl { url: url.to_owned(), reason };
+    if url.starts_with("https://") {
+        return Err(bad("TLS is not supported yet"));
+    }
+    let rest = url.strip_prefix("http://").ok_or_else(|| bad("it does not begin with http://"))?;
+    let (host, port) = rest.rsplit_once(':').ok_or_else(|| bad("it has no port"))?;
+    if host.is_empty() {
+        return Err(bad("it has no host"));
+    }
+    if host.contains('/') || port.contains('/') {
+        return Err(bad("it has a path"));
+    }
+    if host.contains(char::is_whitespace) {
+        return Err(bad("it contains whitespace"));
+    }
+    if host.contains(':') && !(host.starts_with('[') && host.ends_with(']')) {
+        return Err(bad("its IPv6 address is not in brackets"));
+    }
+    match port.parse::<u16>() {
+        Ok(0) => Err(bad("its port is 0")),
+        Ok(_) => Ok(()),
+        Err(_) => Err(bad("its port is not a number from 1 to 65535")),
+    }
+}
+
+/// Formats a member or cluster id in hexadecimal, as etcd does. JSON responses use this form too,
+/// because some parsers cannot represent 64-bit integers.
+pub(crate) fn hex_id(id: u64) -> String {
+    format!("{id:x}")
+}
+
+fn member_id(sorted_urls: &[String], token: &str) -> u64 {
+    let mut hash = Sha1::new();
+    for url in sorted_urls {
+        hash.update(url);
+    }
+    hash.update(token);
+    head(&hash.finalize())
+}
+
+fn cluster_id(members: &[InitialMember]) -> u64 {
+    let mut ids: Vec<_> = members.iter().map(|member| member.id).collect();
+    ids.sort_unstable();
+    let mut hash = Sha1::new();
+    for id in ids {
+        hash.update(id.to_be_bytes());
+    }
+    head(&hash.finalize())
+}
+
+/// Returns the first eight bytes of a hash as a big-endian number.
+fn head(hash: &[u8]) -> u64 {
+    let head = hash.first_chunk::<8>().expect("SHA-1 has twenty bytes");
+    u64::from_be_bytes(*head)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn ids_are_those_that_etcd_computes() {
+        // As printed by etcd 3.5 for its default member: --name default, token etcd-cluster.
+        let cluster = Cluster::parse("default=http://localhost:2380", "etcd-cluster").unwrap();
+        assert_eq!(hex_id(cluster.members[0].id), "8e9e05c52164694d");
+        assert_eq!(hex_id(cluster.id), "cdf818194e3a8c32");
+    }
+
+    #[test]
+    fn invalid_clusters_are_rejected_with_a_reason() {
+        let parse = |text| Cluster::parse(text, "t");
+        assert_eq!(parse(""), Err(ClusterError::Empty));
+        assert_eq!(parse("n1"), Err(ClusterError::NotAPair("n1".into())));
+        assert_eq!(
+            parse("a=http://h:1,b=http://h:1"),
+            Err(ClusterError::DuplicateUrl("http://h:1".into()))
+        );
+        for (text, reason) in [
+            ("a=h:1", "it does not begin with http://"),
+            ("a=http://h", "it has no port"),
+            ("a=http://:1", "it has no host"),
+            ("a=http://h:99999", "its port is not a number from 1 to 65535"),
+            ("a=http://h:1/x", "it has a path"),
+            ("a=https://h:1", "TLS is not supported yet"),
+            ("a=http://::1:2380", "its IPv6 address is not in brackets"),
+            ("a=http://h :1", "it contains whitespace"),
+        ] {
+            let url = text.trim_start_matches("a=").to_owned();
+            assert_eq!(parse(text), Err(ClusterError::BadUrl { url, reason }), "{text}");
+        }
+        assert!(parse("a=http://[::1]:2380").is_ok());
+    }
+}

@@ -1,0 +1,496 @@
+//! The limit on client connections, and the choice of connections to close at that limit.
+//!
+//! Each connection uses a file descriptor and some memory. Legitimate clients stay idle for hours,
+//! so there is no idle timeout. However, a new connection must send its first request soon. Near
+//! the limit, idle connections are closed: first those that were never used, then those idle the
+//! longest.
+//!
+//! A connection with an active call is closed only if its client has stopped reading and other
+//! clients need its resources ([`super::budget`]). The last few slots serve only health probes, so
+//! that a busy member is not mistaken for a dead one.
+//!
+//! There is no limit for each remote address: all clients behind a proxy or a NAT share one.
+
+use std::collections::BTreeMap;
+use std::pin::Pin;
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
+use std::sync::{Arc, LazyLock, Mutex, MutexGuard, PoisonError};
+use std::task::{Context, Poll};
+use std::time::{Duration, Instant};
+
+use bytes::Bytes;
+use hyper::body::{Body, Frame, SizeHint};
+use rustix::process::{Resource, getrlimit};
+use tokio::sync::{Notify, Semaphore, SemaphorePermit};
+use tokio::time::{timeout, timeout_at};
+
+/// The maximum number of connections in this process. Further connections wait to be accepted.
+const CONNECTIONS_MAX: u64 = 10_000;
+
+/// The file descriptors reserved for the log, peer connections and other internal uses.
+const DESCRIPTORS_RESERVED: u64 = 128;
+
+/// See [`Connections::first_call_max`].
+pub(crate) const FIRST_CALL_MAX: Duration = Duration::from_secs(10);
+
+/// The milliseconds without reading after which a client may be disconnected to free its resources.
+const STALL_MS_MAX: u64 = 30_000;
+
+/// The maximum size of a chunk passed to hyper. It must be small, because hyper buffers a chunk
+/// outside the budget while the client's flow-control window is closed.
+const CHUNK_BYTES_MAX: usize = 16 * 1024;
+
+/// The minimum interval between scans for stalled clients.
+const SEARCH_PAUSE: Duration = Duration::from_secs(1);
+
+/// The connections of all members in this process, since they share its descriptors.
+pub(crate) static CONNECTIONS: LazyLock<Connections> = LazyLock::new(|| {
+    let limit = getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX);
+    let slots = CONNECTIONS_MAX.min(limit.saturating_sub(DESCRIPTORS_RESERVED).max(1));
+    Connections::new(usize::try_from(slots).unwrap_or(usize::MAX), FIRST_CALL_MAX)
+});
+
+/// The table of open connections.
+#[derive(Debug)]
+pub(crate) struct Connections {
+    slots: Semaphore,
+    /// The number of open connections above which idle ones are closed.
+    evict_threshold: usize,
+    /// The number of open connections above which new ones serve only probes.
+    probe_threshold: usize,
+    /// The number of idle connections to close at a time.
+    batch: usize,
+    /// The time limit for the first call on a connection.
+    first_call_max: Duration,
+    open: Mutex<Open>,
+    /// The reference point of [`Connection::idle_since`] and [`Connection::read_at`].
+    epoch: Instant,
+}
+
+#[derive(Debug, Default)]
+struct Open {
+    next: u64,
+    connections: BTreeMap<u64, Arc<Connection>>,
+    /// The number of connections that are closing.
+    ending: usize,
+    /// The time of the last scan for stalled clients.
+    searched_at: Option<Instant>,
+}
+
+/// An open connection.
+#[derive(Debug)]
+pub(crate) struct Connection {
+    epoch: Instant,
+    /// The number of active calls.
+    calls: AtomicUsize,
+    had_call: AtomicBool,
+    /// The time when the last call ended or the connection opened, in milliseconds since `epoch`.
+    idle_since: AtomicU64,
+    /// The response bytes that the client has not read yet.
+    unread: AtomicUsize,
+    /// The time when the client last read a response chunk, in milliseconds since `epoch`.
+    read_at: AtomicU64,
+    /// True if the connection serves only probes.
+    is_for_probes: bool,
+    is_ending: AtomicBool,
+    /// True if the client has stopped reading, so the connection closes despite active calls.
+    is_stalled: AtomicBool,
+    end: Notify,
+}
+
+/// The slot of an open connection.
+#[derive(Debug)]
+pub(crate) struct Slot<'c> {
+    connections: &'c Connections,
+    number: u64,
+    connection: Arc<Connection>,
+    first_call_by: tokio::time::Instant,
+    _permit: SemaphorePermit<'c>,
+}
+
+impl Connections {
+    fn new(slots: usize, first_call_max: Duration) -> Self {
+        Self {
+            slots: Semaphore::new(slots.min(Semaphore::MAX_PERMITS)),
+            evict_threshold: slots - slots / 10,
+            probe_threshold: slots - slots / 32,
+            batch: (slots / 100).max(1),
+            first_call_max,
+            open: Mutex::default(),
+            epoch: Instant::now(),
+        }
+    }
+
+    /// Waits for a free slot, and closes stalled connections in the meantime.
+    pub(crate) async fn reserve(&self) -> SemaphorePermit<'_> {
+        loop {
+            match timeout(SEARCH_PAUSE, self.slots.acquire()).await {
+                Ok(permit) => return permit.expect("the semaphore is never closed"),
+                Err(_) => self.end_stalled(),
+            }
+        }
+    }
+
+    /// Registers an accepted connection. If too many are open, closes some idle ones.
+    pub(crate) fn open<'c>(&'c self, permit: SemaphorePermit<'c>) -> Slot<'c> {
+        let mut open = self.lock();
+        let connection = Arc::new(Connection {
+            epoch: self.epoch,
+            calls: AtomicUsize::new(0),
+            had_call: AtomicBool::new(false),
+            idle_since: AtomicU64::new(milliseconds(self.epoch)),
+            unread: AtomicUsize::new(0),
+            read_at: AtomicU64::new(0),
+            is_for_probes: open.connections.len() >= self.probe_threshold,
+            is_ending: AtomicBool::new(false),
+            is_stalled: AtomicBool::new(false),
+            end: Notify::new(),
+        });
+        if open.connections.len() - open.ending >= self.evict_threshold {
+            open.end_idle(self.batch);
+        }
+        let number = open.next;
+        open.next += 1;
+        open.connections.insert(number, connection.clone());
+        let first_call_by = tokio::time::Instant::now() + self.first_call_max;
+        Slot { connections: self, number, connection, first_call_by, _permit: permit }
+    }
+
+    /// Closes the connections that have unread responses and made no progress for [`STALL_MS_MAX`].
+    pub(crate) fn end_stalled(&self) {
+        let mut open = self.lock();
+        if open.searched_at.is_some_and(|time| time.elapsed() < SEARCH_PAUSE) {
+            return;
+        }
+        open.searched_at = Some(Instant::now());
+        let stalled_since = milliseconds(self.epoch).checked_sub(STALL_MS_MAX);
+        let is_stalled = |connection: &&Arc<Connection>| {
+            connection.unread.load(Ordering::Relaxed) > 0
+                && Some(connection.read_at.load(Ordering::Relaxed)) < stalled_since
+                && !connection.is_ending.load(Ordering::Relaxed)
+        };
+        let stalled: Vec<_> = open.connections.values().filter(is_stalled).cloned().collect();
+        if stalled.is_empty() {
+            return;
+        }
+        let connections = stalled.len();
+        tracing::warn!(connections, "closing connections whose clients stopped reading");
+        for connection in &stalled {
+            connection.is_stalled.store(true, Ordering::Relaxed);
+            connection.is_ending.store(true, Ordering::Relaxed);
+            connection.end.notify_one();
+        }
+        open.ending += connections;
+    }
+
+    fn lock(&self) -> MutexGuard<'_, Open> {
+        self.open.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl Open {
+    /// Closes up to `count` idle connections: first unused ones, then those idle the longest.
+    fn end_idle(&mut self, count: usize) {
+        let is_idle = |connection: &&Arc<Connection>| {
+            connection.is_idle() && !connection.is_ending.load(Ordering::Relaxed)
+        };
+        let mut idle: Vec<_> = (self.connections.values().filter(is_idle))
+            .map(|connection| {
+                let had_call = connection.had_call.load(Ordering::Relaxed);
+                (had_call, connection.idle_since.load(Ordering::Relaxed), connection)
+            })
+            .collect();
+        if count < idle.len() {
+            idle.select_nth_unstable_by_key(count, |&(had_call, since, _)| (had_call, since));
+            idle.truncate(count);
+        }
+        for (_, _, connection) in &idle {
+            connection.is_ending.store(true, Ordering::Relaxed);
+            connection.end.notify_one();
+        }
+        self.ending += idle.len();
+    }
+}
+
+impl Slot<'_> {
+    pub(crate) fn connection(&self) -> &Arc<Connection> {
+        &self.connection
+    }
+
+    /// Waits until the connection must close.
+    pub(crate) async fn end(&self) {
+        let connection = &self.connection;
+        let notified = timeout_at(self.first_call_by, connection.end.notified()).await;
+        if notified.is_err() && connection.had_call.load(Ordering::Relaxed) {
+            connection.end.notified().await;
+        }
+    }
+}
+
+impl Drop for Slot<'_> {
+    fn drop(&mut self) {
+        let mut open = self.connections.lock();
+        open.connections.remove(&self.number);
+        open.ending -= usize::from(self.connection.is_ending.load(Ordering::Relaxed));
+    }
+}
+
+impl Connection {
+    /// Returns true if no call is active.
+    fn is_idle(&self) -> bool {
+        self.calls.load(Ordering::Relaxed) == 0
+    }
+
+    /// Returns true if the connection was evicted before its first call, and so needs no graceful
+    /// shutdown.
+    pub(crate) fn is_evicted_unused(&self) -> bool {
+        self.is_ending.load(Ordering::Relaxed) && !self.had_call.load(Ordering::Relaxed)
+    }
+
+    /// Returns true if the connection may be dropped after the grace period.
+    pub(crate) fn can_end(&self) -> bool {
+        self.is_idle() || self.is_stalled.load(Ordering::Relaxed)
+    }
+
+    /// Records the start of a call.
+    pub(crate) fn begin_call(self: &Arc<Self>) -> Call {
+        self.calls.fetch_add(1, Ordering::Relaxed);
+        self.had_call.store(true, Ordering::Relaxed);
+        if self.is_for_probes {
+            // Close the connection after this call, to free the slot for the next probe.
+            self.end.notify_one();
+        }
+        Call { connection: self.clone() }
+    }
+}
+
+/// An active call. Its connection is not idle until this guard is dropped.
+#[derive(Debug)]
+pub(crate) struct Call {
+    connection: Arc<Connection>,
+}
+
+impl Call {
+    /// Returns true if the connection serves only probes.
+    pub(crate) fn is_for_probes(&self) -> bool {
+        self.connection.is_for_probes
+    }
+}
+
+impl Drop for Call {
+    fn drop(&mut self) {
+        let connection = &self.connection;
+        connection.idle_since.store(milliseconds(connection.epoch), Ordering::Relaxed);
+        connection.calls.fetch_sub(1, Ordering::Relaxed);
+    }
+}
+
+fn milliseconds(epoch: Instant) -> u64 {
+    u64::try_from(epoch.elapsed().as_millis()).unwrap_or(u64::MAX)
+}
+
+/// A response body that keeps its call active. It yields small chunks to detect a stalled client.
+#[derive(Debug)]
+pub(crate) struct CallBody<B> {
+    body: B,
+    call: Call,
+    /// The unsent remainder of the current frame.
+    rest: Bytes,
+    /// This body's contribution to [`Connection::unread`].
+    part: usize,
+}
+
+impl<B> CallBody<B> {
+    /// Wraps a response body. Until the first poll, the headers are recorded as one unread byte.
+    pub(crate) fn new(body: B, call: Call) -> Self {
+        let mut response = Self { body, call, rest: Bytes::new(), part: 0 };
+        response.begin_part(1);
+        response
+    }
+
+    /// Records that the client has read the previous chunk, and that `bytes` remain unread.
+    fn begin_part(&mut self, bytes: usize) {
+        let connection = &self.call.connection;
+        if self.part == 0 && bytes == 0 {
+            return;
+        }
+        connection.read_at.store(milliseconds(connection.epoch), Ordering::Relaxed);
+        connection.unread.fetch_add(bytes, Ordering::Relaxed);
+        connection.unread.fetch_sub(self.part, Ordering::Relaxed);
+        self.part = bytes;
+    }
+}
+
+impl<B> Drop for CallBody<B> {
+    fn drop(&mut self) {
+        self.begin_part(0);
+    }
+}
+
+impl<B: Body<Data = Bytes> + Unpin> Body for CallBody<B> {
+    type Data = Bytes;
+    type Error = B::Error;
+
+    fn poll_frame(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<Bytes>, B::Error>>> {
+        if self.rest.is_empty() {
+            let frame = Pin::new(&mut self.body).poll_frame(context).map_ok(Frame::into_data);
+            if let Poll::Ready(Some(Ok(Ok(data)))) = frame {
+                self.rest = data;
+            } else {
+                self.begin_part(0);
+                return frame.map_ok(|frame| frame.map_or_else(|trailers| trailers, Frame::data));
+            }
+        }
+        let left = self.rest.len();
+        self.begin_part(left);
+        let chunk = self.rest.split_to(left.min(CHUNK_BYTES_MAX));
+        Poll::Ready(Some(Ok(Frame::data(chunk))))
+    }
+
+    fn is_end_stream(&self) -> bool {
+        self.rest.is_empty() && self.body.is_end_stream()
+    }
+
+    fn size_hint(&self) -> SizeHint {
+        let (rest, body) = (self.rest.len() as u64, self.body.size_hint());
+        let mut hint = SizeHint::new();
+        hint.set_lower(body.lower() + rest);
+        if let Some(upper) = body.upper() {
+            hint.set_upper(upper + rest);
+        }
+        hint
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::time::timeout;
+
+    use super::*;
+
+    async fn open(connections: &Connections, count: usize) -> Vec<Slot<'_>> {
+        let mut slots = Vec::new();
+        for _ in 0..count {
+            slots.push(connections.open(connections.reserve().await));
+        }
+        slots
+    }
+
+    fn ending(slots: &[Slot<'_>]) -> Vec<usize> {
+        let is_ending = |slot: &Slot<'_>| slot.connection.is_ending.load(Ordering::Relaxed);
+        (0..slots.len()).filter(|&slot| is_ending(&slots[slot])).collect()
+    }
+
+    fn has_been_idle_since(slot: &Slot<'_>, time: u64) {
+        drop(slot.connection.begin_call());
+        slot.connection.idle_since.store(time, Ordering::Relaxed);
+    }
+
+    #[tokio::test]
+    async fn idle_connections_end_only_when_there_are_many() {
+        let connections = Connections::new(100, FIRST_CALL_MAX);
+        let mut slots = open(&connections, 90).await;
+        assert!(ending(&slots).is_empty(), "the limit is not reached");
+        for (time, slot) in slots.iter().enumerate() {
+            has_been_idle_since(slot, 100 - time as u64);
+        }
+        slots.extend(open(&connections, 1).await);
+        assert_eq!(ending(&slots), [89], "it was idle for the longest time");
+        let call = slots[88].connection.begin_call();
+        slots.extend(open(&connections, 1).await);
+        assert_eq!(ending(&slots), [89, 90], "it never had a call");
+        slots.truncate(90);
+        slots.extend(open(&connections, 1).await);
+        has_been_idle_since(&slots[90], 1000);
+        slots.extend(open(&connections, 1).await);
+        assert_eq!(ending(&slots), [87, 89], "the one before has a call");
+        drop(call);
+    }
+
+    #[tokio::test]
+    async fn unused_connections_never_block_new_ones() {
+        let connections = Connections::new(100, FIRST_CALL_MAX);
+        let mut silent = open(&connections, 90).await;
+        for _ in 0..1000 {
+            let new = connections.open(connections.reserve().await);
+            assert!(!new.connection.is_for_probes);
+            silent.retain(|slot| !slot.connection.is_ending.load(Ordering::Relaxed));
+            silent.push(new);
+        }
+        assert_eq!(silent.len(), 90);
+    }
+
+    #[tokio::test]
+    async fn stalled_clients_are_disconnected_on_demand() {
+        let mut connections = Connections::new(100, FIRST_CALL_MAX);
+        // Pretend that the process started long ago.
+        connections.epoch -= Duration::from_millis(2 * STALL_MS_MAX);
+        let slots = open(&connections, 3).await;
+        let calls = slots.iter().map(|slot| slot.connection.begin_call());
+        let mut responses: Vec<_> = calls.map(|call| CallBody::new((), call)).collect();
+        for (response, bytes) in responses.iter_mut().zip([10, 1000, 100]) {
+            response.begin_part(bytes);
+        }
+        connections.end_stalled();
+        assert!(ending(&slots).is_empty(), "all have read just now");
+        connections.lock().searched_at = None;
+        for slot in [0, 2] {
+            slots[slot].connection.read_at.store(0, Ordering::Relaxed);
+        }
+        connections.end_stalled();
+        assert_eq!(ending(&slots), [0, 2], "the other one reads");
+        assert!(slots[2].connection.can_end() && !slots[1].connection.can_end());
+        drop(responses);
+        let unread = |slot: &Slot<'_>| slot.connection.unread.load(Ordering::Relaxed);
+        assert_eq!(slots.iter().map(unread).sum::<usize>(), 0);
+    }
+
+    /// hyper would buffer a large frame outside the budget.
+    #[tokio::test]
+    async fn a_large_response_is_tracked_until_it_is_read() {
+        let connections = Connections::new(100, FIRST_CALL_MAX);
+        let slot = connections.open(connections.reserve().await);
+        let unread = || slot.connection.unread.load(Ordering::Relaxed);
+        let body = http_body_util::Full::new(Bytes::from(vec![7; 40_000]));
+        let mut response = CallBody::new(body, slot.connection.begin_call());
+        assert_eq!((unread(), response.size_hint().exact()), (1, Some(40_000)));
+        let mut context = Context::from_waker(std::task::Waker::noop());
+        for (taken, left) in [(16_384, 40_000), (16_384, 23_616), (7232, 7232)] {
+            assert!(!response.is_end_stream());
+            let Poll::Ready(Some(Ok(frame))) = Pin::new(&mut response).poll_frame(&mut context)
+            else {
+                panic!("there is more");
+            };
+            assert_eq!(frame.into_data().unwrap(), vec![7; taken]);
+            assert_eq!(unread(), left);
+        }
+        assert!(response.is_end_stream());
+        drop(response);
+        assert_eq!(unread(), 0);
+    }
+
+    #[tokio::test]
+    async fn the_last_slots_are_for_probes() {
+        let connections = Connections::new(100, FIRST_CALL_MAX);
+        let busy = open(&connections, 97).await;
+        let calls: Vec<_> = busy.iter().map(|slot| slot.connection.begin_call()).collect();
+        assert!(!calls.iter().any(Call::is_for_probes));
+        let last = connections.open(connections.reserve().await);
+        let call = last.connection.begin_call();
+        assert!(call.is_for_probes());
+        last.end().await;
+    }
+
+    #[tokio::test]
+    async fn a_connection_without_a_call_ends_and_one_that_had_a_call_stays() {
+        let moment = Duration::from_millis(5);
+        let connections = Connections::new(100, moment);
+        let slots = open(&connections, 2).await;
+        drop(slots[1].connection.begin_call());
+        slots[0].end().await;
+        assert!(timeout(5 * moment, slots[1].end()).await.is_err());
+    }
+}
