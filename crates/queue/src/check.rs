@@ -1,36 +1,38 @@
-//! What is wrong with a request whatever the topics hold, and the bounds of the machine.
+//! Stateless request validation, and the limits of the state machine.
 //!
-//! It is asked before a request is proposed, and again in apply. So these bounds are part of the
-//! state machine: all members have the same.
+//! Requests are validated before they are proposed and again when they are applied. The limits are
+//! therefore part of the state machine, and are equal on all members.
 
 use quorate_proto::v1::{AppendRequest, Message};
 
 use crate::Error;
 
-/// The bytes of a topic's name at most.
+/// The maximum length of a topic name, in bytes.
 pub const NAME_BYTES_MAX: usize = 255;
 
-/// Topics at a time at most.
+/// The maximum number of topics.
 pub const TOPICS_MAX: usize = 10_000;
 
-/// The bytes of a message at most: it must fit into an answer that sessions keep.
+/// The maximum size of a message, in bytes. A message must fit into a reply that sessions cache.
 pub const MESSAGE_BYTES_MAX: usize = 1_000_000;
 
-/// Messages that are appended or taken in one step at most.
+/// The maximum number of messages in one append or take request.
 pub const MESSAGES_MAX: usize = 10_000;
 
-/// The bytes of an answer at most, each message with [`MESSAGE_OVERHEAD`]. Just below what sessions
-/// keep of one reply: a larger one could not be told again, and what was taken would be lost.
+/// The maximum size of a reply, including [`MESSAGE_OVERHEAD`] for each message.
+///
+/// This is just below the largest reply that sessions cache. A larger reply could not be returned
+/// to a retry, so its messages would be lost.
 pub const ANSWER_BYTES_MAX: usize = (1 << 20) - 16;
 
-/// What a message takes in an answer beside its bytes: a tag and a length of its own, a tag and a
-/// number of up to ten bytes, a tag and a length of its body.
+/// The maximum protobuf overhead of a message in a reply, in bytes. It covers three tags, the
+/// message length, the ID and the body length.
 pub const MESSAGE_OVERHEAD: usize = 1 + 4 + 1 + 10 + 1 + 4;
 
 /// Checks the name of a topic.
 ///
 /// # Errors
-/// If it is empty or too long.
+/// Fails if the name is empty or too long.
 pub fn name(name: &str) -> Result<(), Error> {
     if name.is_empty() {
         Err(Error::EmptyName)
@@ -41,10 +43,10 @@ pub fn name(name: &str) -> Result<(), Error> {
     }
 }
 
-/// Checks messages that shall be appended.
+/// Checks an append request.
 ///
 /// # Errors
-/// If the name is none, or there are no messages, or too many, or one is too large.
+/// Fails if the name is invalid, the batch is empty or too long, or a message is too large.
 pub fn append(request: &AppendRequest) -> Result<(), Error> {
     name(&request.topic)?;
     if request.messages.is_empty() {
@@ -60,7 +62,7 @@ pub fn append(request: &AppendRequest) -> Result<(), Error> {
     Ok(())
 }
 
-/// What still fits into an answer.
+/// The remaining capacity of a reply.
 #[derive(Debug)]
 pub(crate) struct Portion {
     messages_left: usize,
@@ -68,13 +70,13 @@ pub(crate) struct Portion {
 }
 
 impl Portion {
-    /// For so many messages; 0 is 1.
+    /// Creates a budget for at most `max` messages. A `max` of 0 means 1.
     pub(crate) fn new(max: u32) -> Self {
         let max = usize::try_from(max).unwrap_or(usize::MAX);
         Self { messages_left: max.clamp(1, MESSAGES_MAX), bytes_left: ANSWER_BYTES_MAX }
     }
 
-    /// Takes the room of a message, if there is room.
+    /// Reserves space for a message. Returns false if the message does not fit.
     pub(crate) fn admits(&mut self, message: &[u8]) -> bool {
         let bytes_left = self.bytes_left.checked_sub(message.len() + MESSAGE_OVERHEAD);
         let (Some(messages_left), Some(bytes_left)) =
@@ -87,7 +89,7 @@ impl Portion {
     }
 }
 
-/// A message as it is told.
+/// Copies a stored message into its protobuf form.
 pub(crate) fn told(id: u64, body: &[u8]) -> Message {
     Message { id, body: bytes::Bytes::copy_from_slice(body) }
 }

@@ -1,7 +1,7 @@
-//! Commands as the log holds them.
+//! Commands and their encoding in the log.
 //!
-//! A command is one byte that says which, then the protobuf request. The bytes are the log's
-//! format: a tag, once given, keeps its meaning.
+//! A command is a one-byte tag followed by the protobuf request. Tags are part of the log format
+//! and must never change their meaning.
 
 use std::ops::RangeInclusive;
 
@@ -11,11 +11,11 @@ use quorate_proto::v1::{AppendRequest, CreateTopicRequest, DeleteTopicRequest, T
 
 use crate::Error;
 
-/// The first bytes of commands of this machine, those that have no meaning yet among them. Whoever
-/// has several machines behind one log tells by it whose a command is.
+/// The tags that are reserved for queue commands, including unused ones. If several state machines
+/// share a log, the tag selects the state machine.
 pub const TAGS: RangeInclusive<u8> = 0x90..=0x9f;
 
-/// Whether the bytes, which are a command of some machine, are for this one.
+/// Returns whether an encoded command belongs to the queue.
 #[must_use]
 pub fn is_command(bytes: &[u8]) -> bool {
     bytes.first().is_some_and(|tag| TAGS.contains(tag))
@@ -24,28 +24,28 @@ pub fn is_command(bytes: &[u8]) -> bool {
 /// A change to the topics.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Command {
-    /// Makes a topic.
+    /// Creates a topic.
     CreateTopic(CreateTopicRequest),
-    /// Removes a topic.
+    /// Deletes a topic.
     DeleteTopic(DeleteTopicRequest),
-    /// Puts messages at the end of a topic.
+    /// Appends messages to a topic.
     Append(AppendRequest),
-    /// Takes messages from the beginning of a topic.
+    /// Removes and returns the oldest messages of a topic.
     Take(TakeRequest),
-    /// The same, of somebody who waits: if there is no message, the request is not over
+    /// A take request from a waiting consumer. If the topic is empty, the request stays pending
     /// ([`Reply::is_final`](crate::Reply::is_final)).
     TakeWait(TakeRequest),
 }
 
 impl Command {
-    /// The bytes for the log.
+    /// Encodes the command for the log.
     pub fn encode(&self) -> Bytes {
         let mut bytes = BytesMut::with_capacity(self.encoded_len());
         self.encode_to(&mut bytes);
         bytes.freeze()
     }
 
-    /// How many bytes [`encode`](Self::encode) gives.
+    /// Returns the length of the encoded command, in bytes.
     pub fn encoded_len(&self) -> usize {
         1 + match self {
             Self::CreateTopic(request) => request.encoded_len(),
@@ -55,7 +55,7 @@ impl Command {
         }
     }
 
-    /// Appends the bytes for the log, for a caller who has something to put before them.
+    /// Appends the encoded command to `bytes`, which may already contain a prefix.
     pub fn encode_to(&self, bytes: &mut BytesMut) {
         match self {
             Self::CreateTopic(request) => encode(bytes, TAG_CREATE_TOPIC, request),
@@ -66,10 +66,10 @@ impl Command {
         }
     }
 
-    /// Reads what [`encode`](Self::encode) wrote. Messages are slices of `bytes`, not copies.
+    /// Decodes a command. Messages are slices of `bytes`, not copies.
     ///
     /// # Errors
-    /// [`Error::Malformed`] for anything else.
+    /// Returns [`Error::Malformed`] if the bytes are not a valid command.
     pub fn decode(bytes: &Bytes) -> Result<Self, Error> {
         let (&tag, _) = bytes.split_first().ok_or(Error::Malformed)?;
         let body = bytes.slice(1..);

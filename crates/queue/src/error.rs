@@ -1,41 +1,41 @@
-//! What can be wrong with a request.
+//! Request errors.
 
 use crate::check::{MESSAGE_BYTES_MAX, MESSAGES_MAX, NAME_BYTES_MAX, TOPICS_MAX};
 
-/// Why a request was refused. It has changed nothing then.
+/// The reason for rejecting a request. A rejected request changes nothing.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Error {
-    /// There is a topic of that name.
-    #[error("quorate: the topic exists already")]
+    /// A topic with this name already exists.
+    #[error("quorate: the topic already exists")]
     Exists,
-    /// There is no topic of that name.
+    /// The topic does not exist.
     #[error("quorate: topic not found; create it first")]
     NotFound,
-    /// A topic without a name.
-    #[error("quorate: a topic needs a name; give one of 1 to {NAME_BYTES_MAX} bytes")]
+    /// The topic name is empty.
+    #[error("quorate: the topic name is empty; use 1 to {NAME_BYTES_MAX} bytes")]
     EmptyName,
-    /// A name with too many bytes.
-    #[error("quorate: the topic's name is too long; give one of 1 to {NAME_BYTES_MAX} bytes")]
+    /// The topic name exceeds [`NAME_BYTES_MAX`].
+    #[error("quorate: the topic name is too long; use 1 to {NAME_BYTES_MAX} bytes")]
     LongName,
-    /// An append without messages.
-    #[error("quorate: there is no message to append; give at least one, it may be empty")]
+    /// The append request contains no messages.
+    #[error("quorate: no messages to append; provide at least one, which may be empty")]
     NoMessages,
-    /// An append of too many messages.
-    #[error("quorate: too many messages in one step; append at most {MESSAGES_MAX}")]
+    /// The append request exceeds [`MESSAGES_MAX`].
+    #[error("quorate: too many messages in one request; append at most {MESSAGES_MAX}")]
     TooManyMessages,
-    /// A message with too many bytes.
-    #[error("quorate: the message is too large; it may have {MESSAGE_BYTES_MAX} bytes")]
+    /// A message exceeds [`MESSAGE_BYTES_MAX`].
+    #[error("quorate: the message is too large; the limit is {MESSAGE_BYTES_MAX} bytes")]
     MessageTooLarge,
-    /// There are as many topics as there may be.
-    #[error("quorate: there are {TOPICS_MAX} topics, no more are possible; delete one first")]
+    /// The number of topics has reached [`TOPICS_MAX`].
+    #[error("quorate: the limit of {TOPICS_MAX} topics has been reached; delete a topic first")]
     TooManyTopics,
-    /// The bytes of a command are none.
-    #[error("quorate: the command does not decode")]
+    /// The command cannot be decoded.
+    #[error("quorate: cannot decode the command")]
     Malformed,
 }
 
 impl Error {
-    /// The code that goes with the text.
+    /// Returns the gRPC status code for this error.
     pub fn code(&self) -> Code {
         match self {
             Self::Exists => Code::AlreadyExists,
@@ -51,23 +51,23 @@ impl Error {
     }
 }
 
-/// The gRPC status codes that errors of this crate have.
+/// The gRPC status codes that this crate uses.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Code {
-    /// The request is wrong, whatever the state.
+    /// The request is invalid regardless of the state.
     InvalidArgument,
-    /// What the request names does not exist.
+    /// The topic does not exist.
     NotFound,
-    /// What it shall make exists.
+    /// The topic already exists.
     AlreadyExists,
-    /// It needs more than may be had.
+    /// The request exceeds a limit.
     ResourceExhausted,
-    /// A bug of ours.
+    /// An internal error, which indicates a bug.
     Internal,
 }
 
 impl Code {
-    /// The number that gRPC knows the code by.
+    /// Returns the numeric gRPC code.
     pub fn number(self) -> i32 {
         match self {
             Self::InvalidArgument => 3,

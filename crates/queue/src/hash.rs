@@ -1,47 +1,45 @@
-//! A running hash of everything that was applied.
+//! A running hash of all applied changes.
 //!
-//! Members compare it at equal places of the log: unequal hashes say that their topics have parted.
-//! It is a chain, so it covers the order of changes too. What was taken is taken in with its bytes:
-//! so a message that a member lost or changed is noticed when it is taken, at the latest. It is
-//! meant to notice accidents, not to withstand somebody who looks for collisions.
+//! Members compare the hash at the same log index to detect divergence. The hash is chained, so it
+//! also covers the order of changes. A take request hashes the bodies that it removes, which
+//! reveals a lost or corrupted message. The hash is not cryptographic.
 
-/// The hash of all changes so far.
+/// The hash of all applied changes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct StateHash(u64);
 
 impl StateHash {
-    /// Nothing has happened: this number and no other. A member whose version knows no topics has
-    /// the same as long as nobody uses them.
+    /// The hash before the first change. It must be 0, so that releases with and without topics
+    /// agree while topics are unused.
     pub(crate) const UNTOUCHED: Self = Self(0);
 
-    /// Goes on from a hash that [`value`](Self::value) gave.
+    /// Resumes from a saved [`value`](Self::value).
     pub(crate) fn from_value(value: u64) -> Self {
         Self(value)
     }
 
-    /// The hash as a number.
     pub(crate) fn value(self) -> u64 {
         self.0
     }
 
-    /// Takes in that a topic was made.
+    /// Hashes the creation of a topic.
     pub(crate) fn create(&mut self, created: u64, name: &str) {
         self.numbers(KIND_CREATE, created);
         self.bytes(name.as_bytes());
     }
 
-    /// Takes in that a topic is gone, with so many messages.
+    /// Hashes the deletion of a topic, with the number of messages that it contained.
     pub(crate) fn delete(&mut self, created: u64, messages: u64) {
         self.numbers(KIND_DELETE, created);
         self.numbers(messages, 0);
     }
 
-    /// Takes in that a message was appended.
+    /// Hashes an appended message.
     pub(crate) fn append(&mut self, created: u64, id: u64, message: &[u8]) {
         self.message(KIND_APPEND, created, id, message);
     }
 
-    /// Takes in that a message was taken.
+    /// Hashes a consumed message.
     pub(crate) fn take(&mut self, created: u64, id: u64, message: &[u8]) {
         self.message(KIND_TAKE, created, id, message);
     }
@@ -56,7 +54,7 @@ impl StateHash {
         self.0 = fold(self.0 ^ first ^ SEEDS[0], second ^ SEEDS[1]);
     }
 
-    /// Takes in the bytes and their number, so that neighbours cannot trade bytes.
+    /// Hashes the bytes and their length. The length separates adjacent fields.
     fn bytes(&mut self, bytes: &[u8]) {
         let (blocks, rest) = bytes.as_chunks::<16>();
         let mut hash = self.0;

@@ -1,31 +1,31 @@
-//! Topics of messages as a state machine: first in, first out, each message taken once.
+//! A state machine for message queues, called topics. Each message is delivered once, in FIFO
+//! order.
 //!
-//! A [`Topics`] applies [`Command`]s in the order of the log, on one thread. Any number of
-//! [`Reader`]s look at it meanwhile. The same commands make the same topics, the same replies and
-//! the same [`Topics::state_hash`] on every member.
+//! [`Topics`] applies [`Command`]s in log order, on one thread. Any number of [`Reader`]s can read
+//! concurrently. The same commands produce the same topics, replies and [`Topics::state_hash`] on
+//! every member.
 //!
-//! # How it is built
+//! # Design
 //!
-//! - Topics stand in the order of their creation, which is a number that is never given twice.
-//! - The messages of a topic lie in chunks, copied there out of the log's memory. They are numbered
-//!   from 1 on, and whoever takes some is told their numbers.
-//! - A [`Snapshot`] shares the chunks, of which only the last one of a topic can change; while a
-//!   snapshot has it, a new one is begun. So to take one copies a pointer for each chunk and no
-//!   message.
+//! - Topics are ordered by their creation number, which is never reused.
+//! - Messages are copied from the log into chunks. Each topic numbers its messages from 1, and
+//!   consumers receive these numbers as IDs.
+//! - A [`Snapshot`] copies one pointer per chunk and no messages. Only the last chunk of a topic
+//!   can change. If a snapshot shares that chunk, the next append starts a new one.
 //!
 //! # Invariants
 //!
-//! - What an apply does depends on the commands so far and on nothing else: no clock, no
-//!   randomness, no order of a hash map, no setting of this member, no reader.
-//! - No command fails half-way: a batch of messages is appended as a whole or not at all.
-//! - Whatever is taken in one step fits into a reply that sessions keep
-//!   ([`check::ANSWER_BYTES_MAX`]), so that it can be told again.
-//! - No bytes from a log or a snapshot make it panic.
+//! - The result of a command depends only on earlier commands. It never depends on clocks,
+//!   randomness, hash map order, member settings or readers.
+//! - Commands are atomic: a batch of messages is appended completely or not at all.
+//! - The reply to a take request always fits into the session cache ([`check::REPLY_BYTES_MAX`]),
+//!   so a retry receives the same messages.
+//! - Invalid bytes in a log or snapshot never cause a panic.
 //!
-//! # Left out
+//! # Out of scope
 //!
-//! Who is asking, and whether they asked before: that is for the sessions around it. Waiting for a
-//! message: a [`Watch`] is told when there may be one.
+//! The session layer identifies clients and deduplicates their requests. The server implements
+//! waiting for messages, and uses an [`Observer`] to learn about new ones.
 
 pub mod check;
 mod command;

@@ -1,49 +1,48 @@
-//! The messages of a topic: a row that grows at its end and is taken from its beginning.
+//! The messages of one topic.
 //!
-//! They lie behind each other in chunks. A chunk that a snapshot shares is never changed: what is
-//! appended meanwhile begins another one. How messages are spread over chunks is therefore this
-//! member's own business, and nothing that anybody sees may depend on it.
+//! Messages are stored contiguously in chunks. A chunk that a snapshot shares is immutable, so the
+//! next append starts a new chunk. Chunk boundaries therefore differ between members, and must not
+//! affect any visible result.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-/// See the module.
+/// A FIFO queue of messages.
 ///
-/// **Invariants:** no chunk is empty, and of the first one fewer are taken than it has; `count` and
-/// `bytes` are of what is not taken.
+/// **Invariants:** every chunk contains at least one unconsumed message. `count` and `bytes`
+/// include only unconsumed messages.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Messages {
     chunks: VecDeque<Arc<Chunk>>,
-    /// How many messages of the first chunk are taken.
+    /// The number of consumed messages in the first chunk.
     taken: usize,
     count: u64,
     bytes: u64,
 }
 
-/// Some messages in a row.
+/// A run of consecutive messages.
 #[derive(Debug, Default)]
 struct Chunk {
     bytes: Vec<u8>,
-    /// Where each ends.
+    /// The end offset of each message in `bytes`.
     ends: Vec<usize>,
 }
 
 impl Messages {
-    /// How many there are.
     pub(crate) fn count(&self) -> u64 {
         self.count
     }
 
-    /// Their bytes.
+    /// Returns the total size of the messages.
     pub(crate) fn bytes(&self) -> u64 {
         self.bytes
     }
 
-    /// Copies a message to the end.
+    /// Appends a copy of a message.
     pub(crate) fn push(&mut self, message: &[u8]) {
         self.count += 1;
         self.bytes += number(message.len());
-        // A chunk that somebody shares is not to be had.
+        // `get_mut` fails if a snapshot shares the chunk.
         let last = self.chunks.back_mut().and_then(Arc::get_mut);
         match last.filter(|chunk| chunk.has_room(message.len())) {
             Some(chunk) => chunk.push(message),
@@ -55,7 +54,6 @@ impl Messages {
         }
     }
 
-    /// The first message.
     pub(crate) fn front(&self) -> Option<&[u8]> {
         self.chunks.front().map(|chunk| chunk.at(self.taken))
     }
@@ -72,7 +70,7 @@ impl Messages {
         }
     }
 
-    /// All of them, the first one first.
+    /// Returns all messages, oldest first.
     pub(crate) fn iter(&self) -> impl Iterator<Item = &[u8]> {
         let all = self.chunks.iter().flat_map(|chunk| (0..chunk.ends.len()).map(|at| chunk.at(at)));
         all.skip(self.taken)
@@ -99,8 +97,8 @@ fn number(length: usize) -> u64 {
     u64::try_from(length).expect("a length fits")
 }
 
-/// What a chunk has at most, unless one message alone has more. A snapshot copies a pointer for
-/// each; a taken message is freed with the last of its chunk.
+/// The maximum size of a chunk, unless it holds a single larger message. Larger chunks make
+/// snapshots cheaper, but keep consumed messages in memory for longer.
 const CHUNK_BYTES: usize = 64 * 1024;
 const CHUNK_MESSAGES: usize = 4096;
 
@@ -153,6 +151,6 @@ mod tests {
         assert_eq!(all(&messages), [b"2", b"3"]);
         drop(shared);
         messages.push(b"4");
-        assert_eq!(messages.chunks.len(), 2, "alone again, the last chunk is gone on with");
+        assert_eq!(messages.chunks.len(), 2, "the last chunk is reused once it is unshared");
     }
 }

@@ -8,7 +8,8 @@ use crate::check::{Portion, told};
 use crate::state::{Shared, Status};
 use crate::{Error, Snapshot};
 
-/// Looks at topics from any thread, while their owner applies. What it answers is of one moment.
+/// A handle that reads topics from any thread while commands are applied. Each call sees a
+/// consistent state.
 #[derive(Clone, Debug)]
 pub struct Reader {
     shared: Arc<Shared>,
@@ -19,7 +20,7 @@ impl Reader {
         Self { shared }
     }
 
-    /// All topics, in order of their creation.
+    /// Returns all topics in creation order.
     #[must_use]
     pub fn topics(&self) -> Vec<Topic> {
         let state = self.shared.read();
@@ -32,18 +33,19 @@ impl Reader {
         topics.collect()
     }
 
-    /// How many messages a topic has.
+    /// Returns the number of messages in a topic.
     ///
     /// # Errors
-    /// If there is no such topic.
+    /// Fails if the topic does not exist.
     pub fn length(&self, topic: &str) -> Result<u64, Error> {
         self.shared.read().topic(topic).map(|topic| topic.messages.count())
     }
 
-    /// The messages at the beginning of a topic: as many as a take of `max` would be given.
+    /// Returns the messages that a take request with the same `max` would return, without removing
+    /// them.
     ///
     /// # Errors
-    /// If there is no such topic.
+    /// Fails if the topic does not exist.
     pub fn peek(&self, topic: &str, max: u32) -> Result<Vec<Message>, Error> {
         let state = self.shared.read();
         let topic = state.topic(topic)?;
@@ -53,13 +55,13 @@ impl Reader {
         Ok(shown.map(|(id, message)| told(id, message)).collect())
     }
 
-    /// The topics as they are now, to be written. Copies no message.
+    /// Returns a snapshot of the current state, without copying messages.
     #[must_use]
     pub fn snapshot(&self) -> Snapshot {
         Snapshot::new(self.shared.read().clone())
     }
 
-    /// The numbers of all topics together.
+    /// Returns the totals over all topics.
     #[must_use]
     pub fn status(&self) -> Status {
         self.shared.read().status()

@@ -1,7 +1,8 @@
-//! What commands come to, and that as bytes: what sessions keep of them in snapshots.
+//! Replies, and the encoding in which sessions cache them.
 //!
-//! A reply is one byte that says of what, the command's own, then one byte: 0 and the protobuf
-//! message, or the number of the error. Numbers, once given, keep their meaning.
+//! A reply starts with the tag of its command and a status byte. Status 0 is followed by the
+//! protobuf response; any other status is an error number. These numbers must never change their
+//! meaning.
 
 use prost::Message;
 use quorate_proto::v1::{AppendResponse, CreateTopicResponse, DeleteTopicResponse, TakeResponse};
@@ -9,26 +10,26 @@ use quorate_proto::v1::{AppendResponse, CreateTopicResponse, DeleteTopicResponse
 use crate::Error;
 use crate::command::{TAG_APPEND, TAG_CREATE_TOPIC, TAG_DELETE_TOPIC, TAG_TAKE, TAG_TAKE_WAIT};
 
-/// What a command came to.
+/// The result of a command.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Reply {
-    /// Of a new topic.
+    /// The result of creating a topic.
     CreateTopic(Result<CreateTopicResponse, Error>),
-    /// Of the end of a topic.
+    /// The result of deleting a topic.
     DeleteTopic(Result<DeleteTopicResponse, Error>),
-    /// Of messages that were brought.
+    /// The result of appending messages.
     Append(Result<AppendResponse, Error>),
-    /// Of messages that were asked for.
+    /// The result of a take request.
     Take(Result<TakeResponse, Error>),
-    /// The same, of somebody who waits.
+    /// The result of a take request from a waiting consumer.
     TakeWait(Result<TakeResponse, Error>),
-    /// Of bytes that are no command; nothing was changed.
+    /// The command could not be decoded and changed nothing.
     Malformed(Error),
 }
 
 impl Reply {
-    /// Whether the request is over. One that waits for a message and found none is not: it has
-    /// changed nothing, and is to be asked again under the same number.
+    /// Returns whether the request is complete. A `TakeWait` that found no message has changed
+    /// nothing, and should be retried with the same sequence number.
     #[must_use]
     pub fn is_final(&self) -> bool {
         match self {
@@ -42,7 +43,7 @@ impl Reply {
         }
     }
 
-    /// How many bytes [`Self::encode`] appends.
+    /// Returns the length of the encoded reply, in bytes.
     pub fn encoded_len(&self) -> usize {
         2 + match self {
             Self::CreateTopic(result) => length(result),
@@ -53,7 +54,7 @@ impl Reply {
         }
     }
 
-    /// Appends the bytes.
+    /// Appends the encoded reply to `out`.
     pub fn encode(&self, out: &mut Vec<u8>) {
         match self {
             Self::CreateTopic(result) => put(out, TAG_CREATE_TOPIC, result),
@@ -65,7 +66,7 @@ impl Reply {
         }
     }
 
-    /// Reads what [`Self::encode`] appended, all of it; none if it is something else.
+    /// Decodes a reply. Returns `None` unless `bytes` contains exactly one valid reply.
     pub fn decode(bytes: &[u8]) -> Option<Self> {
         let (&[tag, outcome], body) = bytes.split_first_chunk::<2>()?;
         Some(match tag {
@@ -133,7 +134,7 @@ fn error(number: u8) -> Option<Error> {
 
 const OK: u8 = 0;
 
-/// The last of the tags of this crate, which no command will have.
+/// The last tag in the queue's range. No command may use it.
 const TAG_MALFORMED: u8 = 0x9f;
 
 #[cfg(test)]

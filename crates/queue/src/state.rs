@@ -1,4 +1,4 @@
-//! The topics themselves, as the writer and the readers share them.
+//! The state that the writer and the readers share.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, RwLock, RwLockReadGuard, RwLockWriteGuard};
@@ -7,7 +7,7 @@ use crate::Error;
 use crate::hash::StateHash;
 use crate::messages::Messages;
 
-/// The topics behind a lock that both sides hold for one command, or one answer, at a time.
+/// The state behind a lock, which is held for one command or one read at a time.
 #[derive(Debug, Default)]
 pub(crate) struct Shared(RwLock<State>);
 
@@ -23,40 +23,38 @@ impl Shared {
 
 /// All topics. A clone shares their messages.
 ///
-/// **Invariants:** `names` and `topics` have the same topics; each `created` is below `next`;
-/// `status` is of all topics together.
+/// **Invariants:** `names` and `topics` contain the same topics. Each `created` is below `next`.
+/// `status` is the sum over all topics.
 #[derive(Clone, Debug)]
 pub(crate) struct State {
-    /// Each topic's number, by its name.
+    /// The creation number of each topic, by name.
     names: BTreeMap<Arc<str>, u64>,
-    /// The topics in order of their creation.
+    /// The topics, by creation number.
     topics: BTreeMap<u64, Topic>,
-    /// The number of the next new topic.
+    /// The creation number of the next topic.
     pub(crate) next: u64,
-    /// Of all that was applied.
     pub(crate) hash: StateHash,
     status: Status,
 }
 
-/// A topic.
 #[derive(Clone, Debug)]
 pub(crate) struct Topic {
     pub(crate) name: Arc<str>,
-    /// Its place in the order of creation.
+    /// The creation number.
     pub(crate) created: u64,
-    /// The number of its first message, or of the next one if there is none.
+    /// The ID of the oldest message. If the topic is empty, this is the ID of the next message.
     pub(crate) first: u64,
     pub(crate) messages: Messages,
 }
 
-/// The numbers of all topics together.
+/// The totals over all topics.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Status {
-    /// How many topics there are.
+    /// The number of topics.
     pub topics: u64,
-    /// How many messages they have.
+    /// The number of messages.
     pub messages: u64,
-    /// The bytes of these messages.
+    /// The total size of the messages, in bytes.
     pub bytes: u64,
 }
 
@@ -67,7 +65,7 @@ impl Default for State {
 }
 
 impl State {
-    /// No topics, of which the next has this number.
+    /// Creates an empty state whose first topic will have the creation number `next`.
     pub(crate) fn begin(next: u64, hash: StateHash) -> Self {
         let (names, topics) = (BTreeMap::new(), BTreeMap::new());
         Self { names, topics, next, hash, status: Status::default() }
@@ -77,12 +75,12 @@ impl State {
         self.status
     }
 
-    /// The topics in order of their creation.
+    /// Returns the topics in creation order.
     pub(crate) fn topics(&self) -> impl Iterator<Item = &Topic> {
         self.topics.values()
     }
 
-    /// How many topics there are.
+    /// Returns the number of topics.
     pub(crate) fn count(&self) -> usize {
         self.topics.len()
     }
@@ -96,7 +94,7 @@ impl State {
         Ok(self.topics.get(created).expect(BOTH))
     }
 
-    /// Adds a topic, whose name and number no other one has.
+    /// Adds a topic. Its name and creation number must be unused.
     pub(crate) fn insert(&mut self, topic: Topic) {
         self.status.topics += 1;
         self.status.messages += topic.messages.count();
@@ -114,7 +112,7 @@ impl State {
         Ok(topic)
     }
 
-    /// Changes the messages of a topic; the hash is there to take in how.
+    /// Runs `change` on a topic and updates the totals. `change` must update the hash.
     pub(crate) fn change<T>(
         &mut self,
         name: &str,
@@ -139,4 +137,4 @@ impl Topic {
 
 /// A panic ends the process, so no lock is ever poisoned outside of a test that fails anyway.
 const NO_PANIC: &str = "no thread panicked while it held the lock";
-const BOTH: &str = "a name is that of a topic";
+const BOTH: &str = "every name maps to a topic";

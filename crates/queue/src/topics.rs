@@ -1,4 +1,4 @@
-//! The writer's side: the state machine.
+//! The state machine and its read handle.
 
 use std::sync::Arc;
 
@@ -13,30 +13,30 @@ use crate::snapshot::Loaded;
 use crate::state::{Shared, Status, Topic};
 use crate::{Command, Error, Reader, Reply, Snapshot};
 
-/// Whether somebody waits for the reply to a command.
+/// The choice between building a reply and skipping it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Wants {
-    /// Somebody does.
+    /// The caller needs the reply.
     Reply,
-    /// Nobody does: the same change, and nothing built for an answer.
+    /// The command has the same effect, but returns no reply.
     Nothing,
 }
 
-/// Is told what those who wait for a message may want to know, by the thread that applies: it must
-/// not hold that up.
+/// Callbacks for waking waiting consumers. They run on the thread that applies commands, and must
+/// not block.
 pub trait Watch: std::fmt::Debug + Send + Sync {
-    /// So many messages were appended to a topic.
+    /// Reports the number of messages that were appended to a topic.
     fn appended(&self, topic: &str, messages: usize);
 
-    /// A topic is gone.
+    /// Reports that a topic was deleted.
     fn deleted(&self, topic: &str);
 
-    /// Everything may be different.
+    /// Reports that a snapshot replaced all topics.
     fn replaced(&self);
 }
 
-/// The state machine. One thread owns it and applies the log to it; others look at it through
-/// [`reader`](Self::reader)s.
+/// The state machine. One thread applies the log to it, and other threads use a
+/// [`reader`](Self::reader).
 #[derive(Debug, Default)]
 pub struct Topics {
     shared: Arc<Shared>,
@@ -44,21 +44,21 @@ pub struct Topics {
 }
 
 impl Topics {
-    /// No topics.
+    /// Creates a state machine without topics.
     #[must_use]
     pub fn new() -> Self {
         Self::default()
     }
 
-    /// The same, and somebody is told of what happens.
+    /// Sets the observer that is notified of changes.
     #[must_use]
     pub fn watched_by(self, watch: Arc<dyn Watch>) -> Self {
         Self { watch: Some(watch), ..self }
     }
 
-    /// Applies one command as it stands in the log. The reply, if it is wanted.
+    /// Applies one encoded command. Returns the reply if the caller requested it.
     ///
-    /// Bytes that are no command change nothing. They do so everywhere, so members stay equal.
+    /// A malformed command changes nothing on any member, so members cannot diverge.
     pub fn apply(&mut self, command: &Bytes, wants: Wants) -> Option<Reply> {
         let reply = match Command::decode(command) {
             Ok(Command::CreateTopic(request)) => Reply::CreateTopic(self.create(&request)),
@@ -74,36 +74,36 @@ impl Topics {
         }
     }
 
-    /// Somebody who looks at these topics, for another thread.
+    /// Returns a read handle for use on other threads.
     #[must_use]
     pub fn reader(&self) -> Reader {
         Reader::new(Arc::clone(&self.shared))
     }
 
-    /// The hash of all that was applied; 0 if nothing was that changed anything. Members that
-    /// applied the same commands have the same.
+    /// Returns the hash of all applied changes, or 0 before the first change. Members that applied
+    /// the same commands have the same hash.
     #[must_use]
     pub fn state_hash(&self) -> u64 {
         self.shared.read().hash.value()
     }
 
-    /// The numbers of all topics together.
+    /// Returns the totals over all topics.
     #[must_use]
     pub fn status(&self) -> Status {
         self.shared.read().status()
     }
 
-    /// The topics as they are now, to be written by another thread. Copies no message.
+    /// Returns a snapshot that another thread can write. No messages are copied.
     #[must_use]
     pub fn snapshot(&self) -> Snapshot {
         self.reader().snapshot()
     }
 
-    /// Puts what [`load`](crate::load) read in place of everything. From then on these topics are
-    /// as if they had applied what the written ones had.
+    /// Replaces the whole state with the result of [`load`](crate::load). The state machine then
+    /// behaves exactly like the one that wrote the snapshot.
     pub fn replace(&mut self, loaded: Loaded) {
         let old = std::mem::replace(&mut *self.shared.write(), loaded.into_state());
-        // Many messages take a while to free: not under the lock.
+        // Freeing many messages is slow, so do it outside the lock.
         drop(old);
         if let Some(watch) = &self.watch {
             watch.replaced();

@@ -1,6 +1,6 @@
-//! Random commands against a model too simple to be wrong: a list of lists.
+//! Property tests that compare the queue with a simple model: a list of lists.
 
-#![expect(clippy::unwrap_used, reason = "the helpers of a test are a test too")]
+#![expect(clippy::unwrap_used, reason = "test helpers may panic")]
 
 use bytes::Bytes;
 use proptest::prelude::*;
@@ -11,7 +11,7 @@ use quorate_proto::v1::{
 use quorate_queue::check::{ANSWER_BYTES_MAX, MESSAGE_OVERHEAD, MESSAGES_MAX, TOPICS_MAX};
 use quorate_queue::{Command, Error, MAGIC, Reply, Snapshot, Status, Topics, Wants, load};
 
-/// The topics in order of their creation, each with the messages that are left.
+/// The topics in creation order, each with its remaining messages.
 #[derive(Clone, Debug, Default)]
 struct Model {
     made: u64,
@@ -41,7 +41,7 @@ impl Model {
             return Err(Error::Exists);
         }
         self.made += 1;
-        // What is not told of a topic until it is asked for: how many messages it ever had.
+        // The model uses `length` for the number of messages ever appended.
         let topic = Topic { name: name.into(), created: self.made, length: 0, bytes: 0 };
         self.topics.push((topic, Vec::new()));
         Ok(CreateTopicResponse { created: self.made })
@@ -127,7 +127,7 @@ fn command() -> impl Strategy<Value = Command> {
     ]
 }
 
-/// What a snapshot writes, as long as it says.
+/// Serializes a snapshot and checks its predicted length.
 fn written(snapshot: &Snapshot) -> Vec<u8> {
     let mut bytes = Vec::new();
     snapshot.write_to(&mut bytes).unwrap();
@@ -135,13 +135,13 @@ fn written(snapshot: &Snapshot) -> Vec<u8> {
     bytes
 }
 
-/// Other topics that are restored from what these wrote; something follows it.
+/// Returns a copy of `topics`, restored from a snapshot that is followed by other data.
 fn restored(topics: &Topics) -> Topics {
     let mut bytes = written(&topics.snapshot());
     bytes.extend(b"more");
     let mut rest = bytes.strip_prefix(&MAGIC).unwrap();
     let loaded = load(&mut rest).unwrap();
-    assert_eq!(rest, b"more", "nothing behind it is read");
+    assert_eq!(rest, b"more", "data after the snapshot is left unread");
     assert_eq!(loaded.status(), topics.status());
     let mut other = Topics::new();
     other.replace(loaded);
@@ -155,8 +155,8 @@ proptest! {
         ..Default::default()
     })]
 
-    /// Whatever is applied, with restores between: each answer is the model's, on a member that
-    /// answers and on one that does not.
+    /// Every reply matches the model, even across restores. A member that builds no replies reaches
+    /// the same state.
     #[test]
     fn every_answer_is_the_models(
         commands in prop::collection::vec((command(), 0_u8..8), 1..40),
@@ -200,11 +200,11 @@ proptest! {
         }
         prop_assert_eq!(written(&topics.snapshot()), written(&follower.snapshot()));
         for (snapshot, bytes) in held {
-            prop_assert_eq!(written(&snapshot), bytes, "applies change no snapshot");
+            prop_assert_eq!(written(&snapshot), bytes, "later commands do not change a snapshot");
         }
     }
 
-    /// No bytes make it panic, or a reply where nothing waits, and equal bytes do equal things.
+    /// Arbitrary bytes never cause a panic, and have the same effect on every member.
     #[test]
     fn arbitrary_bytes_are_applied_alike(
         sound in prop::collection::vec(command(), 1..10),

@@ -1,6 +1,6 @@
-//! The bytes of a snapshot: as described, and what is made of others.
+//! Tests of the snapshot format and of damaged snapshots.
 
-#![expect(clippy::unwrap_used, reason = "the helpers of a test are a test too")]
+#![expect(clippy::unwrap_used, reason = "test helpers may panic")]
 
 use quorate_proto::v1::{AppendRequest, CreateTopicRequest, TakeRequest};
 use quorate_queue::{Command, MAGIC, RestoreError, Topics, Wants, load};
@@ -44,7 +44,7 @@ fn the_bytes_are_those_that_are_described() {
         number(topics.state_hash()),
         number(3),
         number(2),
-        // In order of creation.
+        // Topics appear in creation order.
         [number(1), number(1), number(1), number(1)].concat(),
         b"\x05\0later".to_vec(),
         b"\x01\0\0\0x".to_vec(),
@@ -80,7 +80,7 @@ fn every_damaged_byte_is_an_error_or_makes_other_topics() {
             damaged[at] = byte;
             match restored(&damaged) {
                 Ok(mut topics) => {
-                    // Whatever it is, it can be used.
+                    // Any accepted state must be usable.
                     let take = TakeRequest { topic: "early".into(), max: 9 };
                     topics.apply(&Command::Take(take).encode(), Wants::Nothing);
                     assert!(bytes(&restored(&bytes(&topics)).unwrap()) == bytes(&topics));
@@ -109,7 +109,7 @@ fn every_cut_is_an_error() {
 #[test]
 fn what_is_announced_takes_no_memory_until_it_comes() {
     let mut many = bytes(&small());
-    // The number of the first topic's messages, and the length of the whole.
+    // Inflate the number of messages in the first topic, and the total length.
     many[8 + 4 + 8 + 24 + 16..][..8].copy_from_slice(&(1_u64 << 59).to_le_bytes());
     many[8 + 4..][..8].copy_from_slice(&u64::MAX.to_le_bytes());
     assert!(restored(&many).is_err());
@@ -130,16 +130,16 @@ fn a_later_format_is_told_from_damage() {
 fn what_counts_wrong_is_refused() {
     let sound = bytes(&small());
     let (head, topic) = (8 + 4 + 8, 24);
-    // Another number at a place, and a part of what is said of it.
+    // Each case has an offset, the value to write there, and part of the expected error.
     for (at, value, part) in [
         (head + 8, 2, "topics are out of order"),
-        (head + 16, 10_001, "more topics than there may be"),
+        (head + 16, 10_001, "too many topics"),
         (head + 16, 1, "no end mark"),
         (head + topic, 0, "topics are out of order"),
         (head + topic, 2, "topics are out of order"),
-        (head + topic + 8, 0, "the number of a message"),
-        (head + topic + 8, u64::MAX, "the number of a message"),
-        (head + topic + 24, 2, "not as many as announced"),
+        (head + topic + 8, 0, "a message ID"),
+        (head + topic + 8, u64::MAX, "a message ID"),
+        (head + topic + 24, 2, "do not match their declared size"),
     ] {
         let mut wrong = sound.clone();
         wrong[at..at + 8].copy_from_slice(&u64::to_le_bytes(value));
@@ -149,11 +149,11 @@ fn what_counts_wrong_is_refused() {
     let mut twice = sound.clone();
     let place = sound.windows(5).position(|name| name == b"early").unwrap();
     twice[place..place + 5].copy_from_slice(b"later");
-    assert!(restored(&twice).unwrap_err().to_string().contains("stands twice"));
+    assert!(restored(&twice).unwrap_err().to_string().contains("duplicated"));
     twice[place] = 0xff;
     assert!(restored(&twice).unwrap_err().to_string().contains("not UTF-8"));
     let mut long = sound;
     long[8 + 4] += 1;
     long.push(0);
-    assert!(restored(&long).unwrap_err().to_string().contains("more behind the end mark"));
+    assert!(restored(&long).unwrap_err().to_string().contains("data after the end marker"));
 }

@@ -197,12 +197,12 @@ fn numbers_that_are_wrong(
     assert_eq!(back.code(), Code::FailedPrecondition);
     assert_eq!(
         back.message(),
-        "quorate: session: sequence 3 went back: all up to 8 are acknowledged; give each new \
-         request a higher one"
+        "quorate: session: sequence 3 is too old: all up to 8 are acknowledged; use a higher \
+         sequence for each new request"
     );
     let reused = ask(set("wrong"), ahead).expect_err("it is refused");
     assert_eq!(reused.code(), Code::FailedPrecondition);
-    assert!(reused.message().contains("sequence 9 was another request"), "{reused}");
+    assert!(reused.message().contains("sequence 9 was used by another request"), "{reused}");
     for (number, text) in [
         ("00c0ffee", "quorate: quorate-request: the sequence is missing; write CLIENT-SEQUENCE-"),
         ("00c0ffee-x", "quorate: quorate-request: the sequence is a number"),

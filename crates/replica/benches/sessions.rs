@@ -1,9 +1,10 @@
-//! What sessions cost an apply: the server's store with and without them.
+//! Measures the overhead of sessions by applying commands to the store with and without them.
 //!
-//! `cargo bench -p quorate-replica --bench sessions`. Times are of the processor, for a machine
-//! with other work; the least of several rounds, taken in turns, is what counts. With the number
-//! of a case behind `--`, from 0 for the store alone to 3, only that one is applied, in two rounds,
-//! for tools that count instructions.
+//! Run `cargo bench -p quorate-replica --bench sessions`. The benchmark reports the lowest CPU time
+//! of several interleaved rounds, so other load has little effect.
+//!
+//! For instruction-level profiling, pass a case number from 0 (no sessions) to 3 after `--`. Only
+//! that case then runs, for two rounds.
 
 #![expect(clippy::print_stdout, reason = "a bench prints what it measured")]
 
@@ -18,7 +19,7 @@ use quorate_replica::{Command, StateMachine, Wants, WriteOut};
 use quorate_store::Store;
 
 const KEYS: u64 = 100_000;
-/// Commands in one call, as a busy member has them.
+/// The number of commands per call, typical of a busy member.
 const BATCH: usize = 64;
 const ROUNDS: usize = 7;
 
@@ -36,7 +37,7 @@ fn main() {
         let mut wrapped = cases.map(|_| Sessions::new(Machine(Store::new())));
         let mut best = [u64::MAX; 3];
         for round in 0..if only.is_some() { 2 } else { ROUNDS } {
-            let first = u64::try_from(round).expect("it fits") * KEYS + 1;
+            let first = u64::try_from(round).expect("the number fits") * KEYS + 1;
             if is_chosen(0) {
                 let commands = commands(first, wants, |_| None);
                 best_bare = best_bare.min(measure(&mut bare, &commands));
@@ -50,7 +51,7 @@ fn main() {
         }
         println!("update of 256 bytes, {wants:?}");
         if is_chosen(0) {
-            println!("  the store alone: {best_bare} ns");
+            println!("  bare store: {best_bare} ns");
         }
         for (case, (name, _)) in cases.iter().enumerate().filter(|(case, _)| is_chosen(case + 1)) {
             println!("  with sessions, {name}: {} ns", best[case]);
@@ -58,14 +59,13 @@ fn main() {
     }
 }
 
-/// The head of the command with a number, if it has one.
+/// A function that returns the optional header for a command number.
 type Headed = fn(u64) -> Option<Head>;
 
-/// The store as a state machine, as the server has it.
+/// The store, wrapped as a state machine as in the server.
 #[derive(Debug)]
 struct Machine(Store);
 
-/// Its reply.
 #[derive(Clone, Debug)]
 struct Reply(quorate_store::Reply);
 
@@ -106,9 +106,9 @@ impl StateMachine for Machine {
     }
 }
 
-/// A request of a client that waits for each answer before the next.
+/// Returns the header for a client that sends one request at a time.
 fn head(number: u64, clients: u64) -> Head {
-    // Ids as they are drawn: far apart.
+    // Spread the IDs as if they were random.
     let client = u128::from((number % clients + 1).wrapping_mul(0x9e37_79b9_7f4a_7c15)) << 64;
     let sequence = number / clients + 1;
     let since = Some(Index::new(1));
@@ -127,7 +127,7 @@ fn commands(first: u64, wants: Wants, head: impl Fn(u64) -> Option<Head>) -> Vec
     (first..first + KEYS).map(command).collect()
 }
 
-/// The nanoseconds of one command.
+/// Returns the average CPU time per command, in nanoseconds.
 #[inline(never)]
 fn measure<M: StateMachine>(machine: &mut M, commands: &[Command]) -> u64 {
     let mut replies = Vec::with_capacity(BATCH);
@@ -140,9 +140,9 @@ fn measure<M: StateMachine>(machine: &mut M, commands: &[Command]) -> u64 {
     (processor_nanos() - start) / KEYS
 }
 
-/// How long this thread has run so far.
+/// Returns the CPU time of this thread.
 fn processor_nanos() -> u64 {
-    let schedstat = std::fs::read_to_string("/proc/thread-self/schedstat").expect("Linux has it");
+    let schedstat = std::fs::read_to_string("/proc/thread-self/schedstat").expect("procfs is mounted");
     let nanos = schedstat.split(' ').next().expect("its first number is the time");
-    nanos.parse().expect("it is a number")
+    nanos.parse().expect("the field is numeric")
 }

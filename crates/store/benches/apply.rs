@@ -1,8 +1,8 @@
-//! What an apply and a read cost, and what a million keys weigh.
+//! Measures the time of writes and reads, and the memory used by a million keys.
 //!
-//! `cargo bench -p quorate-store`; an argument names the one measurement to make. Each is made in a
-//! process of its own, so that none sees the memory of another. Times are of the processor, for a
-//! machine with other work.
+//! Run `cargo bench -p quorate-store`, optionally with the name of one benchmark. Each benchmark
+//! runs in its own process to isolate its memory use. Times are CPU times, so other load has little
+//! effect.
 
 #![expect(clippy::print_stdout, reason = "a bench prints what it measured")]
 
@@ -38,8 +38,8 @@ fn main() {
             Some(_) => {}
             None => {
                 println!("{name}");
-                let program = std::env::current_exe().expect("it runs");
-                let status = Command::new(program).arg(name).status().expect("it runs again");
+                let program = std::env::current_exe().expect("the executable has a path");
+                let status = Command::new(program).arg(name).status().expect("the benchmark starts");
                 assert!(status.success(), "{name} failed");
             }
         }
@@ -73,7 +73,7 @@ fn reads() {
     for name in ["get, first time", "get"] {
         measure(name, KEYS, || {
             for request in &requests {
-                black_box(reader.range(request).expect("it is right"));
+                black_box(reader.range(request).expect("the request is valid"));
             }
         });
     }
@@ -86,11 +86,11 @@ fn reads() {
     for name in ["range of 100, first time", "range of 100"] {
         measure(name, 1_000, || {
             for request in &hundred {
-                black_box(reader.range(request).expect("it is right"));
+                black_box(reader.range(request).expect("the request is valid"));
             }
         });
     }
-    // What the machine gives at best: the same keys and values in the standard library's map.
+    // As a baseline, read the same keys and values from a `BTreeMap`.
     let value = Bytes::from(vec![b'v'; 256]);
     let map: BTreeMap<Bytes, Bytes> =
         (0..KEYS).map(|number| (key(number), value.clone())).collect();
@@ -102,7 +102,7 @@ fn reads() {
     let count = RangeRequest { range_end: "\0".into(), count_only: true, ..one(0) };
     measure("count of all, each", 100, || {
         for _ in 0..100 {
-            black_box(reader.range(&count).expect("it is right"));
+            black_box(reader.range(&count).expect("the request is valid"));
         }
     });
     measure("view", KEYS, || {
@@ -133,7 +133,7 @@ fn txns() {
     measure("compare and put", KEYS, || apply_all(&mut store, &txns, Wants::Reply));
 }
 
-/// Applies while another thread reads all keys over and over.
+/// Applies commands while another thread repeatedly reads all keys.
 #[expect(clippy::disallowed_methods, reason = "a bench measures time")]
 fn contended() {
     let (mut store, mut random) = (filled(KEYS), Random(4));
@@ -145,7 +145,7 @@ fn contended() {
         let reading = scope.spawn(|| {
             let mut reads = 0;
             while !done.load(Ordering::Relaxed) {
-                black_box(reader.range(&all).expect("it is right"));
+                black_box(reader.range(&all).expect("the request is valid"));
                 reads += 1;
             }
             reads
@@ -195,20 +195,20 @@ fn compaction() {
     });
 }
 
-/// Writes a million keys, and makes a store of them.
+/// Writes and restores a snapshot of a million keys.
 fn snapshot() {
     let store = filled(MILLION);
     let (mut bytes, before) = (Vec::with_capacity(400_000_000), resident());
     let snapshot = store.snapshot();
     measure("write, each of a million keys", MILLION, || {
-        snapshot.write_to(&mut bytes).expect("a vector takes all");
+        snapshot.write_to(&mut bytes).expect("writing to a vector succeeds");
     });
-    let written = u64::try_from(bytes.len()).expect("it fits");
+    let written = u64::try_from(bytes.len()).expect("the number fits");
     let beside = resident().saturating_sub(before + written);
     println!("  bytes a key: {}, memory beside them {} KB", written / MILLION, beside / 1_000);
     let mut copy = Store::new();
     for name in ["restore, each", "restore over another, each"] {
-        measure(name, MILLION, || copy.restore(&mut &bytes[..]).expect("it is whole"));
+        measure(name, MILLION, || copy.restore(&mut &bytes[..]).expect("the snapshot is valid"));
     }
     assert_eq!(copy.status(), store.status());
     drop((store, snapshot));
@@ -232,7 +232,7 @@ fn memory(random: bool) {
     let reader = store.reader();
     for number in 0..MILLION {
         let get = RangeRequest { key: key(number), ..Default::default() };
-        black_box(reader.range(&get).expect("it is right"));
+        black_box(reader.range(&get).expect("the request is valid"));
     }
     show("after reading each");
     let status = store.status();
@@ -243,7 +243,7 @@ fn memory(random: bool) {
         .collect();
     measure("get among a million", KEYS, || {
         for request in &requests {
-            black_box(reader.range(request).expect("it is right"));
+            black_box(reader.range(request).expect("the request is valid"));
         }
     });
     let count = RangeRequest {
@@ -254,7 +254,7 @@ fn memory(random: bool) {
     };
     measure("count of a million, each", 10, || {
         for _ in 0..10 {
-            black_box(reader.range(&count).expect("it is right"));
+            black_box(reader.range(&count).expect("the request is valid"));
         }
     });
     let updates = commands((0..KEYS).map(|_| put(random.below(MILLION))));
@@ -279,14 +279,14 @@ fn measure(name: &str, count: u64, work: impl FnOnce()) {
     println!("  {name}: {} ns", (processor_nanos() - start) / count);
 }
 
-/// How long this thread has run so far.
+/// Returns the CPU time of this thread.
 fn processor_nanos() -> u64 {
-    let schedstat = std::fs::read_to_string("/proc/thread-self/schedstat").expect("Linux has it");
+    let schedstat = std::fs::read_to_string("/proc/thread-self/schedstat").expect("procfs is mounted");
     let nanos = schedstat.split(' ').next().expect("its first number is the time");
-    nanos.parse().expect("it is a number")
+    nanos.parse().expect("the field is numeric")
 }
 
-/// Commands in one buffer, as a node gets them.
+/// Encodes commands into one shared buffer, as a node receives them.
 fn commands(commands: impl IntoIterator<Item = Change>) -> Vec<Bytes> {
     let mut buffer = BytesMut::new();
     let mut ends = vec![0];
@@ -303,7 +303,7 @@ fn put(number: u64) -> Change {
     Change::Put(PutRequest { key: key(number), value, ..Default::default() })
 }
 
-/// A key of sixteen bytes.
+/// Returns a 16-byte key.
 fn key(number: u64) -> Bytes {
     Bytes::from(format!("/keys/{number:010}"))
 }
@@ -315,11 +315,11 @@ fn shuffled(count: u64) -> Vec<u64> {
     numbers.into_iter().map(|(_, number)| number).collect()
 }
 
-/// The resident memory, in bytes.
+/// Returns the resident memory, in bytes.
 fn resident() -> u64 {
-    let statm = std::fs::read_to_string("/proc/self/statm").expect("Linux has it");
+    let statm = std::fs::read_to_string("/proc/self/statm").expect("procfs is mounted");
     let pages = statm.split(' ').nth(1).expect("its second number is the resident pages");
-    pages.parse::<u64>().expect("it is a number") * 4096
+    pages.parse::<u64>().expect("the field is numeric") * 4096
 }
 
 /// A small generator of the xorshift family.

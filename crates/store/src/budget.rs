@@ -1,11 +1,11 @@
-//! The limits on the work and the reply of one request.
+//! Limits on the work and the reply size of one request.
 //!
-//! A transaction costs all members the same work, because each of them applies it. So each of them
-//! must judge it by the same limits, and [`CommandLimits`] are a part of the state machine. A
-//! member's own settings decide only about the replies to reads.
+//! Every member applies a transaction, so all members must enforce the same limits.
+//! [`CommandLimits`] are therefore part of the state machine. A member's own settings limit only
+//! the responses to reads.
 //!
-//! Version 0.1.0 had no limits. Its commands have tags of their own in the log, and are applied
-//! without limits, as they were at first. A change of a limit needs new tags again.
+//! Version 0.1.0 had no limits. Its commands have separate tags in the log, and are still applied
+//! without limits. Changing a limit requires new tags again.
 
 use std::cell::Cell;
 
@@ -13,27 +13,27 @@ use quorate_proto::mvccpb::KeyValue;
 
 use crate::{Error, Reader};
 
-/// The limits on one command. All members of a cluster have the same.
+/// The limits on one command. They must be equal on all members.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct CommandLimits {
-    /// The keys that all conditions and operations of a transaction examine together.
+    /// The maximum number of keys that a transaction may examine.
     ///
-    /// Each condition and each operation examines one key, and a range one more for each key in it.
-    /// Keys that were removed since the last compaction are still in it. Both lists of operations
-    /// are included. If values are compared or sorted, each 256 bytes of a value are one more key.
+    /// Each comparison and operation costs one key, plus one for each key in its range. This
+    /// includes keys deleted since the last compaction, and the operations of both branches. If
+    /// values are compared or sorted, every 256 bytes cost one more key.
     pub keys_max: usize,
-    /// The bytes of all pairs that a transaction or a removal returns, with
-    /// [`PAIR_BYTES`](Reader::PAIR_BYTES) more for each pair.
+    /// The maximum size of all pairs that a transaction or a delete returns. Each pair is charged
+    /// an extra [`PAIR_BYTES`](Reader::PAIR_BYTES).
     pub reply_bytes_max: usize,
 }
 
 impl CommandLimits {
-    /// A million keys, which take some tenths of a second, and as many bytes as a read returns by
-    /// default.
+    /// The default limits: about a million keys (a few tenths of a second of work), and the default
+    /// response size of a read.
     pub const STANDARD: Self = Self { keys_max: 1 << 20, reply_bytes_max: 64 << 20 };
 }
 
-/// The bytes of a value that cost as much as another key when they are compared.
+/// The number of compared value bytes that cost as much as one key.
 pub(crate) const VALUE_BLOCK: usize = 256;
 
 /// The keys and bytes that a request may still use.
@@ -41,27 +41,27 @@ pub(crate) const VALUE_BLOCK: usize = 256;
 pub(crate) struct Budget {
     keys_left: Cell<usize>,
     bytes_left: Cell<usize>,
-    /// The error of a reply with too many bytes.
+    /// The error to return if the reply is too large.
     too_large: Error,
 }
 
 impl Budget {
-    /// The budget of a command.
+    /// Returns the budget of a command.
     pub(crate) fn of_command(limits: CommandLimits) -> Self {
         Self::new(limits.keys_max, limits.reply_bytes_max, Error::ReplyTooLarge)
     }
 
-    /// The budget of a transaction that only reads.
+    /// Returns the budget of a read-only transaction.
     pub(crate) fn of_read_txn(limits: CommandLimits, bytes_max: usize) -> Self {
         Self::new(limits.keys_max, bytes_max, Error::AnswerTooLarge { bytes_max })
     }
 
-    /// The budget of a plain read, which may examine all keys.
+    /// Returns the budget of a range request, which may examine any number of keys.
     pub(crate) fn of_range(bytes_max: usize) -> Self {
         Self::new(usize::MAX, bytes_max, Error::AnswerTooLarge { bytes_max })
     }
 
-    /// A budget of keys alone.
+    /// Returns a budget for examining keys without returning them.
     pub(crate) fn of_keys(keys_max: usize) -> Self {
         Self::new(keys_max, 0, Error::ReplyTooLarge)
     }
@@ -70,14 +70,14 @@ impl Budget {
         Self { keys_left: Cell::new(keys_max), bytes_left: Cell::new(bytes_max), too_large }
     }
 
-    /// Uses some keys.
+    /// Charges for examining `keys` keys.
     pub(crate) fn take_keys(&self, keys: usize) -> Result<(), Error> {
         let left = self.keys_left.get().checked_sub(keys).ok_or(Error::TooManyKeys)?;
         self.keys_left.set(left);
         Ok(())
     }
 
-    /// Uses the bytes of a pair in the reply.
+    /// Charges for returning a pair.
     pub(crate) fn take_pair(&self, pair: &KeyValue) -> Result<(), Error> {
         let bytes = pair.key.len() + pair.value.len() + Reader::PAIR_BYTES;
         let left = self.bytes_left.get().checked_sub(bytes).ok_or(self.too_large)?;
@@ -85,7 +85,7 @@ impl Budget {
         Ok(())
     }
 
-    /// A number of pairs that certainly have too many bytes.
+    /// Returns a number of pairs that is certain to exceed the remaining bytes.
     pub(crate) fn too_many_pairs(&self) -> usize {
         self.bytes_left.get() / Reader::PAIR_BYTES + 1
     }

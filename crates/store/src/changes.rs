@@ -1,20 +1,19 @@
-//! What happened to keys, in order: what a watch shows.
+//! Watching a key range for changes.
 //!
-//! A [`Follower`] is a cursor over the changes of a range of keys, and no channel: whoever asks is
-//! given what happened since it last asked, out of the history that the store has anyway. So a slow
-//! one costs nothing, and sees everything unless a compaction overtakes it, which it is told.
+//! A [`Watcher`] is a cursor into the history that the store already keeps. It has no buffer, so a
+//! slow watcher uses no extra memory. If a compaction overtakes a watcher, the watcher returns an
+//! error.
 //!
-//! Two ways lead to the same answer. The [`Journal`] has the latest changes of all keys, in order,
-//! while somebody follows; what it does not reach is looked for in the tree, where a leaf without
-//! newer versions is passed over at one glance.
+//! Changes have two equivalent sources. While any watcher exists, the [`Journal`] holds the latest
+//! changes in order. Older changes are found by searching the tree, which skips leaves without
+//! newer versions.
 //!
 //! # Invariants
 //!
-//! - A follower is shown each change of its keys that is made at its first revision or later: once,
-//!   in the order of revisions, and within one in the order in which the command made them.
-//! - It is never shown a part of what another read at the same revision would not see: nothing of
-//!   a command that is still being applied.
-//! - Who follows is no part of the state: no reply, no hash and no snapshot depends on it.
+//! - A watcher returns each change to its keys exactly once, from its start revision onward.
+//!   Changes are ordered by revision, then by their order within the command.
+//! - A watcher never sees the changes of a command that is still being applied.
+//! - Watchers are not part of the replicated state. No reply, hash or snapshot depends on them.
 
 use std::collections::{BinaryHeap, VecDeque};
 use std::sync::Arc;
@@ -28,16 +27,16 @@ use crate::shared::{Moment, Shared};
 use crate::span::Span;
 use crate::view::View;
 
-/// One change of one key.
+/// A change to one key.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Event {
-    /// It was set; the pair as it was from then on.
+    /// The key was set. The pair contains its new state.
     Put(KeyValue),
-    /// It was removed.
+    /// The key was deleted.
     Delete {
         /// The key.
         key: Bytes,
-        /// The revision that removed it.
+        /// The revision of the deletion.
         revision: i64,
     },
 }
@@ -50,7 +49,7 @@ impl Event {
         }
     }
 
-    /// The revision that made it.
+    /// Returns the revision of the change.
     pub fn revision(&self) -> i64 {
         match self {
             Self::Put(pair) => pair.mod_revision,
@@ -59,23 +58,23 @@ impl Event {
     }
 }
 
-/// What a [`Follower`] was given at once.
+/// A batch of events from a [`Watcher`].
 #[derive(Clone, Debug, PartialEq)]
 pub struct Changes {
-    /// In order.
+    /// The events, oldest first.
     pub events: Vec<Event>,
-    /// With these, all changes up to this revision have been given. None if there may be more to
-    /// ask for at once.
+    /// The revision up to which all changes have now been returned. It is `None` if more events may
+    /// be available immediately.
     pub through: Option<i64>,
 }
 
-/// Follows the changes of a range of keys. Made by [`Reader::follow`](crate::Reader::follow).
+/// A cursor over the changes to a key range, created by [`Reader::watch`](crate::Reader::watch).
 #[derive(Debug)]
 pub struct Follower {
     shared: Arc<Shared>,
     key: Bytes,
     range_end: Bytes,
-    /// The place of the next change to be given, or a place before it.
+    /// A lower bound on the position of the next change to return.
     next: Point,
 }
 
@@ -88,20 +87,21 @@ impl Follower {
         Self { shared, key, range_end, next: Point::start_of(revision) }
     }
 
-    /// Returns whether [`next`](Self::next) takes the changes from the journal. Otherwise it
-    /// searches the history of all keys, which may take long.
+    /// Returns whether [`next`](Self::next) can use the journal. Otherwise it searches the tree,
+    /// which may be slow.
     pub fn is_recent(&self) -> bool {
         let versions = self.shared.read();
         let end = Point::start_of(versions.status.revision + 1);
         end <= self.next || versions.journal.has_all_from(self.next.revision)
     }
 
-    /// The next changes, `events_max` at most, and at least one at a time. None of them if nothing
-    /// happened, or the revision to begin with has not come yet; when one may have come is for the
-    /// caller to know, who applies.
+    /// Returns up to `events_max` further changes. An `events_max` of 0 means 1.
+    ///
+    /// This method never waits: if there are no new changes, the batch is empty. Call it again
+    /// after applying commands.
     ///
     /// # Errors
-    /// [`Error::Compacted`] if some that were not given yet may be forgotten.
+    /// Returns [`Error::Compacted`] if a compaction may have removed undelivered changes.
     pub fn next(&mut self, events_max: usize) -> Result<Changes, Error> {
         let events_max = events_max.max(1);
         let span = Span::new(&self.key, &self.range_end);
@@ -140,7 +140,7 @@ impl Drop for Follower {
     }
 }
 
-/// Looks in the tree.
+/// Searches the tree for the first `limit` changes at or after `from`.
 fn search(moment: &Moment<'_>, span: &Span<'_>, from: Point, most: usize) -> Vec<Version> {
     let end = Point::start_of(moment.status.revision + 1);
     let mut earliest = Earliest { from, end, most, found: BinaryHeap::new() };
@@ -148,11 +148,11 @@ fn search(moment: &Moment<'_>, span: &Span<'_>, from: Point, most: usize) -> Vec
     earliest.found.into_sorted_vec().into_iter().map(|Found(version)| version).collect()
 }
 
-/// The place of a change among all changes.
+/// The position of a change in the history.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Point {
     pub(crate) revision: i64,
-    /// Among those of the revision.
+    /// The sub-revision, which orders the changes within a revision.
     pub(crate) sub: i64,
 }
 
@@ -166,34 +166,34 @@ impl Point {
     }
 }
 
-/// Where a search goes on.
+/// The point at which a search for changes resumes.
 #[derive(Clone, Debug)]
 pub(crate) struct Onward {
-    /// At this key, or the next one if it is gone.
+    /// The key to resume at. If it no longer exists, the search resumes at the next key.
     pub(crate) key: Box<[u8]>,
-    /// With its change at this place, or a later one.
+    /// A lower bound on the next change to that key.
     pub(crate) point: Point,
 }
 
-/// The earliest changes from a place on, as many as are wanted, out of those that are shown in the
-/// order of keys.
+/// A collector that receives changes in key order and keeps the earliest `limit` of them.
 #[derive(Debug)]
 pub(crate) struct Earliest {
     from: Point,
-    /// What comes from here on is not wanted.
+    /// The exclusive upper bound of the search.
     end: Point,
     most: usize,
-    /// The latest on top.
+    /// The collected changes, with the latest on top.
     found: BinaryHeap<Found>,
 }
 
 impl Earliest {
-    /// Nothing before this is wanted.
+    /// Returns the inclusive lower bound of the search.
     pub(crate) fn from(&self) -> Point {
         self.from
     }
 
-    /// Nothing from here on is wanted, or not any more.
+    /// Returns the exclusive upper bound of the search. The bound tightens once the collector is
+    /// full.
     pub(crate) fn end(&self) -> Point {
         match self.found.peek() {
             Some(Found(latest)) if self.is_full() => latest.point(),
@@ -201,7 +201,7 @@ impl Earliest {
         }
     }
 
-    /// Takes one between the two.
+    /// Adds a change, which must be within the bounds.
     pub(crate) fn add(&mut self, version: &Version) {
         if self.is_full() {
             self.found.pop();
@@ -214,7 +214,7 @@ impl Earliest {
     }
 }
 
-/// A version in the order of changes.
+/// A version, ordered by its position.
 #[derive(Debug)]
 struct Found(Version);
 
@@ -238,22 +238,21 @@ impl PartialEq for Found {
 
 impl Eq for Found {}
 
-/// The latest changes in order, kept while somebody follows.
+/// The latest changes in order. The journal is maintained only while a watcher exists.
 #[derive(Debug, Default)]
 pub(crate) struct Journal {
     followers: usize,
-    /// It has everything that happened after this revision, and perhaps a part of what happened in
-    /// it.
+    /// The journal contains all changes after this revision. Earlier changes may be missing.
     after: i64,
     versions: VecDeque<Version>,
     bytes: i64,
 }
 
 impl Journal {
-    /// One more follows, at the current revision.
+    /// Registers a watcher at the current revision.
     fn begin(&mut self, revision: i64) {
         if self.followers == 0 {
-            // A command may be half-way through the next revision.
+            // A command may already have written part of the next revision.
             self.after = revision + 1;
         }
         self.followers += 1;
@@ -266,7 +265,7 @@ impl Journal {
         }
     }
 
-    /// Notes what was just written. Nothing if nobody follows.
+    /// Records a new version if any watcher exists.
     pub(crate) fn note(&mut self, version: &Version) {
         if self.followers == 0 {
             return;
@@ -280,32 +279,32 @@ impl Journal {
         }
     }
 
-    /// Removes the changes after `revision`, which a command made and took back.
+    /// Removes the changes after `revision`, for a command that is rolled back.
     pub(crate) fn roll_back(&mut self, revision: i64) {
         while let Some(last) = self.versions.pop_back_if(|last| revision < last.revision()) {
             self.bytes -= last.bytes();
         }
     }
 
-    /// All is another now: what happened before this revision, and in it, is in the tree alone.
+    /// Clears the journal after a restore. Changes up to `revision` are then only in the tree.
     pub(crate) fn restart(&mut self, revision: i64) {
         *self = Self { followers: self.followers, after: revision, ..Self::default() };
     }
 
-    /// Returns whether no change since `revision` is missing here.
+    /// Returns whether the journal contains all changes at and after `revision`.
     fn has_all_from(&self, revision: i64) -> bool {
         self.followers > 0 && self.after < revision
     }
 
-    /// The first changes in `span` within these places, `most` at most; none if some may be missing
-    /// here.
+    /// Returns the first `limit` changes to `span` within `positions`. Returns `None` if the
+    /// journal may lack some of them.
     fn find(
         &self,
         span: &Span<'_>,
         places: std::ops::Range<Point>,
         most: usize,
     ) -> Option<Vec<Version>> {
-        // Of what has not come yet nothing is missing.
+        // The start position is in the future, so no change can be missing.
         if places.end <= places.start {
             return Some(Vec::new());
         }
@@ -320,10 +319,11 @@ impl Journal {
     }
 }
 
-/// How many changes the journal has at most. Who is further behind is shown them out of the tree.
+/// The maximum number of changes in the journal. A watcher that is further behind searches the
+/// tree.
 const JOURNAL_LENGTH_MAX: usize = 4096;
 
-/// How many bytes they may keep, removed versions among them.
+/// The maximum size of the versions in the journal, including compacted ones.
 const JOURNAL_BYTES_MAX: i64 = 8 << 20;
 
 #[cfg(test)]

@@ -1,7 +1,7 @@
-//! What is wrong with a request whatever the state: asked before it is proposed or read.
+//! Stateless request validation, which runs before a request is proposed or read.
 //!
-//! Pure functions, with etcd's findings in etcd's order. Nothing here may decide what an apply
-//! does, since limits are settings of a member.
+//! These functions return the same errors as etcd, in the same order. They must not affect how a
+//! command is applied, because their limits are per-member settings.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -13,12 +13,11 @@ use quorate_proto::etcdserverpb::{
 use crate::Error;
 use crate::range::sorting;
 
-/// What a member allows.
+/// The request limits of a member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Limits {
-    /// The operations of a transaction and of all transactions in it. Each of them uses as
-    /// many as the longest of its three lists has: the conditions, and the operations of either
-    /// branch.
+    /// The maximum number of operations in a transaction, including nested transactions. Each
+    /// transaction is charged the length of its longest list: `compare`, `success` or `failure`.
     pub txn_ops_max: usize,
 }
 
@@ -28,15 +27,15 @@ impl Default for Limits {
     }
 }
 
-/// The levels of transactions inside each other. A decoder of protobuf reads 100 levels of
-/// messages, and a level of transactions takes two of them. The reply must have room to spare,
-/// since members save it and read it again.
+/// The maximum nesting depth of transactions. The protobuf decoder accepts 100 levels of messages,
+/// and each transaction uses two. The reply must stay well below that limit, because members cache
+/// it and decode it again.
 pub const TXN_DEPTH_MAX: usize = 32;
 
-/// Checks a read.
+/// Checks a range request.
 ///
 /// # Errors
-/// Without a key, or with a sorting that does not exist.
+/// Fails if the key is empty or a sort option is invalid.
 pub fn range(request: &RangeRequest) -> Result<(), Error> {
     has_key(&request.key)?;
     sorting(request).map(|_| ())
@@ -45,7 +44,7 @@ pub fn range(request: &RangeRequest) -> Result<(), Error> {
 /// Checks a put.
 ///
 /// # Errors
-/// Without a key, or with a value or lease beside the wish to keep the present one.
+/// Fails if the key is empty, or if the request both provides and ignores a value or lease.
 pub fn put(request: &PutRequest) -> Result<(), Error> {
     has_key(&request.key)?;
     if request.ignore_value && !request.value.is_empty() {
@@ -57,10 +56,10 @@ pub fn put(request: &PutRequest) -> Result<(), Error> {
     Ok(())
 }
 
-/// Checks a removal.
+/// Checks a delete request.
 ///
 /// # Errors
-/// Without a key.
+/// Fails if the key is empty.
 pub fn delete_range(request: &DeleteRangeRequest) -> Result<(), Error> {
     has_key(&request.key)
 }
@@ -68,8 +67,8 @@ pub fn delete_range(request: &DeleteRangeRequest) -> Result<(), Error> {
 /// Checks a transaction.
 ///
 /// # Errors
-/// With too many levels or operations, with one that would be refused on its own or is none, or
-/// when it sets a key twice or removes what it sets.
+/// Fails if the transaction is nested too deeply, has too many operations, or contains an invalid
+/// or empty operation. Also fails if it sets a key twice, or sets and deletes the same key.
 pub fn txn(request: &TxnRequest, limits: Limits) -> Result<(), Error> {
     if depth(request) > TXN_DEPTH_MAX {
         return Err(Error::TooDeep);
@@ -80,10 +79,10 @@ pub fn txn(request: &TxnRequest, limits: Limits) -> Result<(), Error> {
     Ok(())
 }
 
-/// Checks a compaction: whatever can be wrong with one is wrong by the state.
+/// Checks a compaction request.
 ///
 /// # Errors
-/// None so far.
+/// Never fails: all compaction errors depend on the state.
 pub fn compact(_request: &CompactionRequest) -> Result<(), Error> {
     Ok(())
 }
@@ -92,7 +91,7 @@ fn has_key(key: &[u8]) -> Result<(), Error> {
     if key.is_empty() { Err(Error::EmptyKey) } else { Ok(()) }
 }
 
-/// Returns the levels of a transaction; 1 if there is no other one inside.
+/// Returns the nesting depth, which is 1 without nested transactions.
 fn depth(request: &TxnRequest) -> usize {
     let inner = |op: &RequestOp| match &op.request {
         Some(Request::RequestTxn(request)) => depth(request),
@@ -104,7 +103,7 @@ fn depth(request: &TxnRequest) -> usize {
     1 + request.success.iter().chain(&request.failure).map(inner).max().unwrap_or(0)
 }
 
-/// Checks each operation, and their number. Returns how many more there may be.
+/// Checks each operation and the limit `ops_max`. Returns the unused part of the limit.
 fn ops(request: &TxnRequest, ops_max: usize) -> Result<usize, Error> {
     let count = request.compare.len().max(request.success.len()).max(request.failure.len());
     let mut rest = ops_max.checked_sub(count).ok_or(Error::TooManyOps)?;
@@ -123,7 +122,7 @@ fn ops(request: &TxnRequest, ops_max: usize) -> Result<usize, Error> {
     Ok(rest)
 }
 
-/// What a list of operations sets and removes, whichever way its inner transactions go.
+/// The keys that a list of operations may set or delete, in any branch.
 #[derive(Default)]
 struct Writes<'r> {
     sets: BTreeSet<&'r [u8]>,
@@ -131,8 +130,8 @@ struct Writes<'r> {
 }
 
 impl<'r> Writes<'r> {
-    /// Gathers them: this list's removals first, then inner transactions in their order, then its
-    /// own puts. So a removal in a later inner transaction may meet a put of an earlier one.
+    /// Collects the list's own deletes, then its nested transactions, then its own puts. A nested
+    /// transaction may therefore delete a key that an earlier nested transaction sets.
     fn of(ops: &'r [RequestOp]) -> Result<Self, Error> {
         let mut writes = Self::default();
         for op in ops {
@@ -153,7 +152,7 @@ impl<'r> Writes<'r> {
         Ok(writes)
     }
 
-    /// Takes in an inner transaction. Only one of its lists runs, so both may set one key.
+    /// Adds a nested transaction. Only one branch runs, so both branches may set the same key.
     fn inner(&mut self, request: &'r TxnRequest) -> Result<(), Error> {
         let success = Self::of(&request.success)?;
         let failure = Self::of(&request.failure)?;
@@ -176,14 +175,14 @@ impl<'r> Writes<'r> {
     }
 }
 
-/// A set of keys: disjoint spans by their first keys.
+/// A set of keys, stored as disjoint spans and indexed by start key.
 #[derive(Default)]
 struct Spans<'r>(BTreeMap<&'r [u8], Before<'r>>);
 
-/// The end of a span: this key, and itself too or not.
+/// The end key of a span, either inclusive or exclusive.
 type Before<'r> = (&'r [u8], Includes);
 
-/// Whether the end of a span belongs to it. Ordered, so that of two ends the later is the greater.
+/// A flag for an inclusive end key. An inclusive end sorts after an exclusive one.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Includes {
     No,
@@ -191,8 +190,8 @@ enum Includes {
 }
 
 impl<'r> Spans<'r> {
-    /// Adds what a removal names. As in etcd, one that ends at or before its first key has no keys
-    /// here, and neither has one without an end, which is written so.
+    /// Adds the range of a delete request. As in etcd, a range whose end is not after its start is
+    /// treated as empty. This includes open-ended ranges, whose end is `\0`.
     fn add(&mut self, key: &'r [u8], range_end: &'r [u8]) {
         if range_end.is_empty() {
             self.insert(key, (key, Includes::Yes));
@@ -207,7 +206,7 @@ impl<'r> Spans<'r> {
         }
     }
 
-    /// Adds a span, and swallows those that it meets.
+    /// Adds a span and merges it with overlapping or adjacent spans.
     fn insert(&mut self, mut start: &'r [u8], mut end: Before<'r>) {
         while let Some((&other_start, &other_end)) = self.0.range(..=end.0).next_back() {
             if other_end.0 < start {
@@ -356,7 +355,7 @@ mod tests {
             vec![txn_op(vec![put_op("k")], vec![delete_op("k", "")])],
             vec![txn_op(vec![delete_op("k", "")], vec![put_op("k")])],
             vec![put_op("c"), delete_op("a", "c")],
-            // As in etcd, these are not looked for.
+            // As in etcd, these conflicts are not detected.
             vec![txn_op(vec![put_op("k")], vec![]), txn_op(vec![delete_op("k", "")], vec![])],
             vec![put_op("b"), delete_op("a", "\0")],
             vec![put_op("b"), delete_op("b", "a")],
@@ -366,7 +365,7 @@ mod tests {
         }
     }
 
-    /// Whatever the order in which spans are added, a key is in their union or not.
+    /// The union of spans does not depend on their insertion order.
     #[test]
     fn spans_are_joined_right() {
         let spans =

@@ -1,7 +1,7 @@
-//! Commands as the log holds them, and what comes of them.
+//! Commands and their encoding in the log.
 //!
-//! A command is one byte that says which, then the protobuf request. The bytes are the log's
-//! format: a tag, once given, keeps its meaning.
+//! A command is a one-byte tag followed by the protobuf request. Tags are part of the log format
+//! and must never change their meaning.
 
 use bytes::{BufMut, Bytes, BytesMut};
 use prost::Message;
@@ -12,28 +12,28 @@ use quorate_proto::etcdserverpb::{
 
 use crate::Error;
 
-/// A change to the store. Reads are no commands: they need no place in the log.
+/// A change to the store. Reads bypass the log, so they are not commands.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Command {
     /// Sets a key.
     Put(PutRequest),
-    /// Removes keys.
+    /// Deletes a range of keys.
     DeleteRange(DeleteRangeRequest),
-    /// Compares, then does one of two lists of operations.
+    /// Evaluates comparisons, then runs one of two lists of operations.
     Txn(TxnRequest),
-    /// Forgets old versions.
+    /// Discards old versions.
     Compact(CompactionRequest),
 }
 
 impl Command {
-    /// The bytes for the log.
+    /// Encodes the command for the log.
     pub fn encode(&self) -> Bytes {
         let mut bytes = BytesMut::with_capacity(self.encoded_len());
         self.encode_to(&mut bytes);
         bytes.freeze()
     }
 
-    /// How many bytes [`encode`](Self::encode) gives.
+    /// Returns the length of the encoded command, in bytes.
     pub fn encoded_len(&self) -> usize {
         1 + match self {
             Self::Put(request) => request.encoded_len(),
@@ -43,7 +43,7 @@ impl Command {
         }
     }
 
-    /// Appends the bytes for the log, for a caller who has something to put before them.
+    /// Appends the encoded command to `bytes`, which may already contain a prefix.
     pub fn encode_to(&self, bytes: &mut BytesMut) {
         match self {
             Self::Put(request) => encode(bytes, TAG_PUT, request),
@@ -53,11 +53,10 @@ impl Command {
         }
     }
 
-    /// Reads what [`encode`](Self::encode) wrote. Keys and values are slices of `bytes`, not
-    /// copies.
+    /// Decodes a command. Keys and values are slices of `bytes`, not copies.
     ///
     /// # Errors
-    /// [`Error::Malformed`] for anything else.
+    /// Returns [`Error::Malformed`] if the bytes are not a valid command.
     pub fn decode(bytes: &Bytes) -> Result<Self, Error> {
         let (&tag, _) = bytes.split_first().ok_or(Error::Malformed)?;
         let body = bytes.slice(1..);
@@ -74,39 +73,41 @@ impl Command {
     }
 }
 
-/// What a command came to. The header of a response has the revision only; whoever answers a client
-/// adds who and where it is.
+/// The result of a command. A response header contains only the revision; the server fills in the
+/// other fields.
+///
+/// The encoding methods are in `ops/reply.rs`.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Reply {
-    /// Of a put.
+    /// The result of a put.
     Put(Result<PutResponse, Error>),
-    /// Of a removal.
+    /// The result of a delete.
     DeleteRange(Result<DeleteRangeResponse, Error>),
-    /// Of a transaction.
+    /// The result of a transaction.
     Txn(Result<TxnResponse, Error>),
-    /// Of a compaction.
+    /// The result of a compaction.
     Compact(Result<CompactionResponse, Error>),
-    /// Of bytes that are no command; nothing was changed.
+    /// The command could not be decoded and changed nothing.
     Malformed(Error),
 }
 
-/// Whether somebody waits for the reply to a command.
+/// The choice between building a reply and skipping it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Wants {
-    /// Somebody does.
+    /// The caller needs the reply.
     Reply,
-    /// Nobody does: the same change, and nothing built for an answer.
+    /// The command has the same effect, but returns no reply.
     Nothing,
 }
 
-/// Returns whether [`CommandLimits`](crate::CommandLimits) apply to a command. They do not apply to
-/// the commands of version 0.1.0: members that loaded a snapshot after such a command would differ
-/// from members that replay it.
+/// Returns whether [`CommandLimits`](crate::CommandLimits) apply to a command. Commands from
+/// version 0.1.0 are exempt. Otherwise, members that replay such a command would diverge from
+/// members that load a later snapshot.
 pub(crate) fn is_limited(bytes: &[u8]) -> bool {
     matches!(bytes.first(), Some(&(TAG_DELETE_RANGE | TAG_TXN)))
 }
 
-/// Returns the first byte that version 0.1.0 gives to a command with this one.
+/// Returns the tag that version 0.1.0 uses for the same command.
 #[must_use]
 pub const fn tag_of_0_1(tag: u8) -> u8 {
     match tag {

@@ -1,37 +1,37 @@
-//! The physical half of a compaction: removing what nobody can read any more.
+//! Physical compaction, which frees versions that can no longer be read.
 //!
-//! The logical half is one number, moved in the apply of the command. The removal goes through all
-//! keys in order, a few hundred with each later apply. It is no part of what members agree on:
-//! nothing that can be read, and not the hash, depends on how far it came.
+//! A compaction command only advances the compacted revision. The compactor then scans all keys in
+//! order, one small step after each command. Its progress is not replicated state: it affects
+//! neither reads nor the hash.
 
 use crate::leaf::Removed;
 use crate::shared::Shared;
 
-/// How far the removal came.
+/// The progress of physical compaction.
 #[derive(Debug)]
 pub(crate) struct Sweep {
-    /// What is not readable from this revision on is to go.
+    /// The revision to compact to.
     wanted: i64,
-    /// What was not readable from this one on is gone.
+    /// The revision up to which compaction is complete.
     done: i64,
-    /// A pass through the keys under way: what it removes up to, and the key where it goes on.
+    /// The target revision and the next key of the current pass.
     pass: Option<(i64, Box<[u8]>)>,
 }
 
 impl Sweep {
-    /// There is nothing to remove of a store that this revision was compacted in; -1 for none.
+    /// Creates an idle compactor. `compacted` is -1 if the store was never compacted.
     pub(crate) fn new(compacted: i64) -> Self {
         Self { wanted: compacted, done: compacted, pass: None }
     }
 
-    /// Asks for the removal of what nobody can read since this revision was compacted.
+    /// Schedules physical compaction up to the revision `compacted`.
     pub(crate) fn wanted(&mut self, compacted: i64) {
-        assert!(self.wanted < compacted, "compactions go forward");
+        assert!(self.wanted < compacted, "the compacted revision only increases");
         self.wanted = compacted;
     }
 
-    /// Removes a bounded amount, if there is something to remove that no view may read. Whether
-    /// there may be more.
+    /// Frees a bounded number of versions that no view can read. Returns whether more work may
+    /// remain.
     pub(crate) fn step(&mut self, shared: &Shared) -> bool {
         if self.done == self.wanted {
             return false;

@@ -1,9 +1,10 @@
-//! The conditions of transactions.
+//! The comparisons of transactions.
 //!
-//! A key that does not exist compares as zero, but for its value, which equals nothing and differs
-//! from nothing. A range holds if each of its keys does; an empty one is like one missing key. As
-//! in etcd, an unknown target compares as equal, an unknown relation always holds, and an operand
-//! of another target's kind counts as zero.
+//! The numeric fields of a missing key compare as zero, and every comparison of its value fails. A
+//! comparison on a range must hold for every key. An empty range behaves like one missing key.
+//!
+//! As in etcd, an unknown target compares as equal, and an unknown operator always holds. An
+//! operand that does not match the target is treated as zero.
 
 use std::cmp::Ordering;
 use std::ops::ControlFlow;
@@ -16,7 +17,7 @@ use crate::record::Version;
 use crate::shared::Moment;
 use crate::span::Span;
 
-/// Whether all conditions hold at the current revision.
+/// Returns whether all comparisons hold at the current revision.
 pub(crate) fn all_hold(moment: &Moment<'_>, compares: &[Compare]) -> bool {
     compares.iter().all(|compare| holds(moment, compare))
 }
@@ -28,7 +29,7 @@ fn holds(moment: &Moment<'_>, compare: &Compare) -> bool {
     if comparer.found { comparer.holds } else { holds_for_none(compare) }
 }
 
-/// Compares key after key, up to the first that does not fit.
+/// A visitor that stops at the first key that fails the comparison.
 struct Comparer<'r> {
     compare: &'r Compare,
     found: bool,
@@ -85,7 +86,7 @@ fn relates(compare: &Compare, ordering: Ordering) -> bool {
     }
 }
 
-/// The number to compare with, if it is of the target's kind.
+/// Returns the numeric operand, or 0 if it does not match the target.
 fn number(compare: &Compare) -> i64 {
     let target = CompareTarget::try_from(compare.target);
     match (&compare.target_union, target) {
@@ -97,7 +98,7 @@ fn number(compare: &Compare) -> i64 {
     }
 }
 
-/// The value to compare with.
+/// Returns the value operand, or an empty slice if the operand has another type.
 fn value(compare: &Compare) -> &[u8] {
     match &compare.target_union {
         Some(TargetUnion::Value(value)) => value,

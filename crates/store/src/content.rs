@@ -16,7 +16,11 @@ use crate::leaf::{Historian, Place};
 use crate::record::Version;
 use crate::shared::Moment;
 
-/// The hash of what can be read at revisions up to `revision`, 0 or less for the current one.
+/// Returns a hash of the history from the compacted revision to `revision`. A `revision` of 0 or
+/// less means the current revision.
+///
+/// Operators compare this hash between members that have the same compacted revision. It covers
+/// only readable versions, in key order, so the progress of physical compaction has no effect.
 pub(crate) fn hash(moment: &Moment<'_>, revision: i64) -> Result<u32, Error> {
     let revision = moment.status.revision_to_read(revision)?;
     let mut content = Content { hash: StateHash::new(), key: Vec::new() };
@@ -30,10 +34,10 @@ pub(crate) fn hash(moment: &Moment<'_>, revision: i64) -> Result<u32, Error> {
     Ok(u32::try_from(high ^ low).expect("32 bits are left"))
 }
 
-/// What was seen so far.
+/// A visitor that hashes every version.
 struct Content {
     hash: StateHash,
-    /// The key at hand.
+    /// The current key.
     key: Vec<u8>,
 }
 

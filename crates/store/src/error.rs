@@ -1,49 +1,49 @@
-//! What can be wrong with a request, in etcd's words.
+//! Request errors.
 //!
-//! Clients recognise an error by its text before they look at its code, so the texts are part of
-//! the interface and equal etcd's to the letter.
+//! etcd clients recognize errors by their text. Messages that start with `etcdserver:` must
+//! therefore match etcd's exactly.
 
 use crate::CommandLimits;
 
-/// Why a request was refused. Nothing was changed by a request that got one of these.
+/// The reason for rejecting a request. A rejected request changes nothing.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Error {
-    /// An answer has more bytes than a reader may give. Our own word: etcd sends whatever there is.
+    /// The response to a read exceeds the reader's size limit. etcd has no such limit.
     #[error(
-        "quorate: the answer has more than {bytes_max} bytes; ask for less at a time, with a limit \
-         and then from the last key on, or raise --max-range-bytes"
+        "quorate: the response has more than {bytes_max} bytes; read in pages by setting a limit \
+         and resuming after the last key, or raise --max-range-bytes"
     )]
     AnswerTooLarge {
-        /// So many it may have.
+        /// The limit, in bytes.
         bytes_max: usize,
     },
-    /// The revision to read at, or to compact to, is already compacted.
+    /// The requested revision has already been compacted.
     #[error("etcdserver: mvcc: required revision has been compacted")]
     Compacted,
-    /// Two puts of a transaction set one key, or one removes what another sets.
+    /// A transaction sets a key twice, or sets and deletes the same key.
     #[error("etcdserver: duplicate key given in txn request")]
     DuplicateKey,
-    /// A request without a key.
+    /// The key is empty.
     #[error("etcdserver: key is not provided")]
     EmptyKey,
-    /// The revision to read at, or to compact to, has not happened yet.
+    /// The requested revision is newer than the current revision.
     #[error("etcdserver: mvcc: required revision is a future revision")]
     FutureRevision,
-    /// A sort order or sort target that does not exist.
+    /// The sort order or sort target is unknown.
     #[error("etcdserver: invalid sort option")]
     InvalidSortOption,
-    /// A put keeps the value or lease of a key that does not exist. Also the answer to an operation
-    /// of a transaction that is none.
+    /// A put uses `ignore_value` or `ignore_lease` on a missing key, or a transaction contains an
+    /// empty operation.
     #[error("etcdserver: key not found")]
     KeyNotFound,
-    /// The lease to attach a key to does not exist.
+    /// The requested lease does not exist.
     #[error("etcdserver: requested lease not found")]
     LeaseNotFound,
-    /// A put that keeps the lease brings one.
+    /// A put sets both `lease` and `ignore_lease`.
     #[error("etcdserver: lease is provided")]
     LeaseProvided,
-    /// The bytes of a command are none. Our own word: etcd has no such answer.
-    #[error("quorate: the command does not decode")]
+    /// The command cannot be decoded. etcd has no such error.
+    #[error("quorate: cannot decode the command")]
     Malformed,
     /// A command returns more than [`CommandLimits`] allow. etcd has no such limit.
     #[error(
@@ -59,10 +59,9 @@ pub enum Error {
         CommandLimits::STANDARD.keys_max
     )]
     TooManyKeys,
-    /// Transactions stand inside each other with more levels than allowed. Our own word: etcd has
-    /// no such limit.
+    /// Transactions are nested too deeply. etcd has no such limit.
     #[error(
-        "quorate: the transaction has more than {} levels of transactions inside each other; use \
+        "quorate: the transaction has more than {} levels of nested transactions; use \
          fewer levels",
         crate::check::TXN_DEPTH_MAX
     )]
@@ -70,17 +69,17 @@ pub enum Error {
     /// A transaction has more operations than allowed.
     #[error("etcdserver: too many operations in txn request")]
     TooManyOps,
-    /// A put that keeps the value brings one.
+    /// A put sets both `value` and `ignore_value`.
     #[error("etcdserver: value is provided")]
     ValueProvided,
-    /// A transaction that changes something was asked of a reader. Our own word: the caller has to
-    /// propose it.
-    #[error("quorate: a transaction that writes cannot be read")]
+    /// A reader received a transaction that writes, which must be proposed instead. etcd has no
+    /// such error.
+    #[error("quorate: a transaction that writes cannot run as a read")]
     WritesInRead,
 }
 
 impl Error {
-    /// The code that goes with the text.
+    /// Returns the gRPC status code for this error.
     pub fn code(&self) -> Code {
         match self {
             Self::Compacted | Self::FutureRevision => Code::OutOfRange,
@@ -101,23 +100,23 @@ impl Error {
     }
 }
 
-/// The gRPC status codes that errors of this crate have.
+/// The gRPC status codes that this crate uses.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Code {
-    /// The request is wrong, whatever the state.
+    /// The request is invalid regardless of the state.
     InvalidArgument,
-    /// What the request names does not exist.
+    /// The requested resource does not exist.
     NotFound,
-    /// It needs more than may be had.
+    /// The request exceeds a limit.
     ResourceExhausted,
-    /// The revision is outside of what is kept.
+    /// The revision is outside the stored history.
     OutOfRange,
-    /// A bug of ours.
+    /// An internal error, which indicates a bug.
     Internal,
 }
 
 impl Code {
-    /// The number that gRPC knows the code by.
+    /// Returns the numeric gRPC code.
     pub fn number(self) -> i32 {
         match self {
             Self::InvalidArgument => 3,

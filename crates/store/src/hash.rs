@@ -1,30 +1,28 @@
-//! A running hash of everything that was applied.
+//! The running hash of all applied changes, and the hash of the readable content.
 //!
-//! Members compare it at equal places of the log: unequal hashes say that their states have parted.
-//! It is a chain, so it covers the order of changes too. It is meant to notice accidents, not to
-//! withstand somebody who looks for collisions.
+//! Members compare the running hash at the same log index to detect divergence. It is chained, so
+//! it also covers the order of changes. Neither hash is cryptographic.
 
-/// The hash of all changes so far.
+/// The hash of all applied changes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct StateHash(u64);
 
 impl StateHash {
-    /// The hash of an empty store.
+    /// Returns the hash of an empty store.
     pub(crate) fn new() -> Self {
         Self(SEEDS[0])
     }
 
-    /// Goes on from a hash that [`value`](Self::value) gave.
+    /// Resumes from a saved [`value`](Self::value).
     pub(crate) fn from_value(value: u64) -> Self {
         Self(value)
     }
 
-    /// The hash as a number.
     pub(crate) fn value(self) -> u64 {
         self.0
     }
 
-    /// Takes in that `key` was set.
+    /// Hashes a put.
     pub(crate) fn set(&mut self, place: (i64, i64), key: &[u8], value: &[u8], lease: i64) {
         self.number(KIND_SET, place.0);
         self.number(place.1.cast_unsigned(), lease);
@@ -32,24 +30,24 @@ impl StateHash {
         self.bytes(value);
     }
 
-    /// Takes in that `key` was removed.
+    /// Hashes the deletion of a key.
     pub(crate) fn remove(&mut self, place: (i64, i64), key: &[u8]) {
         self.number(KIND_REMOVE, place.0);
         self.number(place.1.cast_unsigned(), 0);
         self.bytes(key);
     }
 
-    /// Takes in that history before `revision` was forgotten.
+    /// Hashes a compaction.
     pub(crate) fn compact(&mut self, revision: i64) {
         self.number(KIND_COMPACT, revision);
     }
 
-    /// Takes in that the revision was moved to `revision` without a change.
+    /// Hashes a jump to `revision` that changes no key.
     pub(crate) fn advance(&mut self, revision: i64) {
         self.number(KIND_ADVANCE, revision);
     }
 
-    /// Takes in what a version has besides what [`set`](Self::set) takes.
+    /// Hashes the fields of a version that [`set`](Self::set) omits.
     pub(crate) fn life(&mut self, create_revision: i64, version: i64) {
         self.number(create_revision.cast_unsigned(), version);
     }
@@ -58,8 +56,8 @@ impl StateHash {
         self.0 = fold(self.0 ^ first ^ SEEDS[1], second.cast_unsigned() ^ SEEDS[2]);
     }
 
-    /// Takes in the bytes and their number, so that neighbours cannot trade bytes. Two lanes, since
-    /// one multiplication need not wait for the other.
+    /// Hashes the bytes and their length, which separates adjacent fields. Two lanes let the
+    /// processor run the multiplications in parallel.
     fn bytes(&mut self, bytes: &[u8]) {
         let (blocks, rest) = bytes.as_chunks::<32>();
         let (mut left, mut right) = (self.0 ^ SEEDS[3], self.0.rotate_left(32) ^ SEEDS[4]);

@@ -1,13 +1,14 @@
-//! A few dozen neighbouring keys with all their versions.
+//! A leaf of the tree: a few dozen adjacent keys with all their versions.
 //!
-//! The keys of a leaf lie one after the other in one buffer, so that a search touches few cache
-//! lines, and each takes its own length and four bytes.
+//! The keys share one contiguous buffer, so a search touches few cache lines. The overhead is four
+//! bytes per key.
 //!
 //! # Invariants
 //!
-//! - Keys ascend strictly. Of one key, revisions never fall from the oldest version to the newest;
-//!   they are equal where one transaction changed a key twice.
-//! - A key's oldest version is no tombstone, unless a compaction removed what was before it.
+//! - Keys ascend strictly. The revisions of a key never decrease. Two revisions are equal if one
+//!   transaction changed the key twice.
+//! - The oldest version of a key is not a tombstone, unless a compaction removed the versions
+//!   before it.
 
 mod changes;
 mod undo;
@@ -22,76 +23,75 @@ use crate::span::Span;
 pub(crate) use changes::Searched;
 pub(crate) use walk::{Historian, Place};
 
-/// A few dozen keys.
+/// A sorted run of keys with their histories.
 #[derive(Debug, Default)]
 pub(crate) struct Leaf {
-    /// All keys, one after the other.
+    /// All keys, concatenated.
     keys: Vec<u8>,
-    /// Where in `keys` each key ends. Four bytes do: a leaf splits long before its keys take more,
-    /// and no message of protobuf brings a key of two gigabytes.
+    /// The end offset of each key in `keys`. 32 bits suffice, because leaves split early and
+    /// protobuf limits a key to 2 GiB.
     ends: Vec<u32>,
-    /// What each key was and is.
+    /// The history of each key.
     entries: Vec<Entry>,
-    /// How many keys live now.
+    /// The number of live keys.
     live: usize,
-    /// How many versions a compaction might remove: all that are not a live key's newest.
+    /// The number of versions that a compaction might remove: all except the newest version of each
+    /// live key.
     stale: usize,
-    /// A revision that no version in here is newer than.
+    /// An upper bound on the revisions in this leaf.
     newest: i64,
 }
 
 /// The history of one key.
 #[derive(Debug)]
 struct Entry {
-    /// What it is now.
     newest: Version,
-    /// What it was, oldest first.
+    /// The earlier versions, oldest first.
     #[expect(
         clippy::box_collection,
-        reason = "most keys have none: it costs them one word, not four"
+        reason = "most keys have no older versions, and then use one word instead of four"
     )]
     older: Option<Box<VecDeque<Version>>>,
 }
 
-/// Sees the keys that live at a revision, in their order.
+/// A visitor of the keys that are live at one revision, in key order.
 pub(crate) trait Visitor {
-    /// Sees the next key's version. Breaking ends the scan.
+    /// Visits the version of the next key. `Break` ends the scan.
     fn visit(&mut self, version: &Version) -> ControlFlow<()>;
-    /// Whether only the number of the keys to come matters.
+    /// Returns whether the visitor needs only the number of remaining keys.
     fn counts_only(&self) -> bool;
-    /// Is told of so many more keys, once [`counts_only`](Self::counts_only).
+    /// Adds `keys` to the total. It replaces `visit` once [`counts_only`](Self::counts_only) is
+    /// true.
     fn count(&mut self, keys: usize);
 }
 
-/// How the scan of a leaf ended.
+/// The result of scanning a leaf.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum Scanned {
-    /// The span or the visitor's interest ends here.
+    /// The span ended, or the visitor stopped the scan.
     Ended,
-    /// The budget does: the key at this place is next.
+    /// The budget ran out. The scan resumes at this slot.
     Paused(usize),
-    /// The leaf does.
+    /// The scan reached the end of the leaf.
     Through,
 }
 
-/// What a compaction removed.
+/// The number and total size of the versions that a compaction removed.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Removed {
-    /// So many versions.
     pub(crate) versions: i64,
-    /// That took so many bytes.
     pub(crate) bytes: i64,
 }
 
 impl Leaf {
-    /// Appends to a key's history the version that `make` makes of its newest one.
+    /// Appends a version to a key's history. `make` builds it from the previous version, if any.
     pub(crate) fn push(&mut self, key: &[u8], make: impl FnOnce(Option<&Version>) -> Version) {
         match self.find(key) {
             Ok(at) => {
                 let entry = &mut self.entries[at];
                 let version = make(Some(&entry.newest));
                 let (was_live, is_live) = (!entry.newest.is_tombstone(), !version.is_tombstone());
-                assert!(entry.newest.revision() <= version.revision(), "a revision fell");
+                assert!(entry.newest.revision() <= version.revision(), "a revision decreased");
                 self.newest = self.newest.max(version.revision());
                 self.live = self.live + usize::from(is_live) - usize::from(was_live);
                 self.stale = self.stale + usize::from(was_live) + usize::from(!is_live);
@@ -107,13 +107,13 @@ impl Leaf {
         }
     }
 
-    /// The version of `key` that a reader at `revision` sees.
+    /// Returns the version of `key` that is live at `revision`.
     pub(crate) fn at(&self, key: &[u8], revision: i64) -> Option<&Version> {
         self.entries[self.find(key).ok()?].at(revision)
     }
 
-    /// Shows the keys of `span` from place `from` on to `visitor`, each as it was at `revision`.
-    /// Every key costs one of `budget`; a leaf that is counted at one stroke costs one as a whole.
+    /// Visits the keys of `span` that are live at `revision`, starting at slot `from`. Each key
+    /// costs one unit of `budget`. Counting or skipping a whole leaf also costs one unit.
     pub(crate) fn scan(
         &self,
         from: usize,
@@ -150,8 +150,9 @@ impl Leaf {
         Scanned::Through
     }
 
-    /// Removes what nobody reads at `floor` or later, from place `from` on. Every key and every
-    /// removed version costs one of `budget`. The place of the key to go on with, if it runs out.
+    /// Removes the versions that are not needed at `floor` or later, starting at slot `from`. Each
+    /// key and each removed version costs one unit of `budget`. If the budget runs out, returns the
+    /// slot to resume at.
     pub(crate) fn forget(
         &mut self,
         from: usize,
@@ -182,8 +183,8 @@ impl Leaf {
         None
     }
 
-    /// Moves the upper keys into a new leaf: half of them, or only the last if that was just added,
-    /// so that keys that come in order fill their leaves.
+    /// Moves the upper half of the keys into a new leaf. If `added` is the last key, only that key
+    /// moves, so sequential inserts produce full leaves.
     pub(crate) fn split(&mut self, added: &[u8]) -> Self {
         let middle = match self.last_key() {
             Some(last) if last == added => self.entries.len() - 1,
@@ -209,7 +210,7 @@ impl Leaf {
         upper
     }
 
-    /// The place of `key`, or the one where it would be.
+    /// Returns the slot of `key`, or its insertion point as the error.
     pub(crate) fn find(&self, key: &[u8]) -> Result<usize, usize> {
         let (mut low, mut high) = (0, self.entries.len());
         while low < high {
@@ -223,17 +224,17 @@ impl Leaf {
         Err(low)
     }
 
-    /// The key at a place.
+    /// Returns the key in slot `at`.
     pub(crate) fn key(&self, at: usize) -> &[u8] {
         &self.keys[self.key_start(at)..self.key_end(at)]
     }
 
-    /// Whether there is no key, not even a dead one.
+    /// Returns whether the leaf has neither live nor deleted keys.
     pub(crate) fn is_empty(&self) -> bool {
         self.entries.is_empty()
     }
 
-    /// Whether it should be split.
+    /// Returns whether the leaf should be split.
     pub(crate) fn is_too_large(&self) -> bool {
         KEYS_MAX < self.entries.len() || (1 < self.entries.len() && BYTES_MAX < self.keys.len())
     }
@@ -243,7 +244,7 @@ impl Leaf {
     }
 
     fn key_end(&self, at: usize) -> usize {
-        usize::try_from(self.ends[at]).expect("memory has at least 32 bits")
+        usize::try_from(self.ends[at]).expect("usize has at least 32 bits")
     }
 
     fn last_key(&self) -> Option<&[u8]> {
@@ -252,7 +253,8 @@ impl Leaf {
 
     fn insert(&mut self, at: usize, key: &[u8], version: Version) {
         if self.entries.len() == self.entries.capacity() {
-            // In small steps: a million half-empty leaves would be a hundred megabytes.
+            // Grow in small steps: half-empty leaves could waste a hundred megabytes in a large
+            // store.
             self.entries.reserve_exact(GROWTH);
             self.ends.reserve_exact(GROWTH);
             self.keys.reserve_exact(GROWTH * key.len());
@@ -266,7 +268,7 @@ impl Leaf {
         self.entries.insert(at, Entry { newest: version, older: None });
     }
 
-    /// Takes out a key of which no version is left.
+    /// Removes a key that has no versions left.
     fn remove(&mut self, at: usize) {
         let start = self.key_start(at);
         let length = self.key_end(at) - start;
@@ -297,11 +299,11 @@ fn offset(bytes: usize) -> u32 {
     u32::try_from(bytes).expect("the keys of a leaf take less than four gigabytes")
 }
 
-/// How far [`Entry::forget`] came.
+/// The result of [`Entry::compact`].
 enum Cut {
-    /// Nothing is left to remove.
+    /// All unneeded versions were removed.
     Done,
-    /// Nothing is left at all.
+    /// No version is needed, so the caller must remove the entry.
     Entry,
     /// The budget ran out.
     Unfinished,
@@ -313,7 +315,7 @@ impl Entry {
         self.older.get_or_insert_with(|| Box::new(VecDeque::with_capacity(1))).push_back(old);
     }
 
-    /// The version that lives at `revision`.
+    /// Returns the version that is live at `revision`.
     fn at(&self, revision: i64) -> Option<&Version> {
         let version = if self.newest.revision() <= revision {
             &self.newest
@@ -325,13 +327,13 @@ impl Entry {
         (!version.is_tombstone()).then_some(version)
     }
 
-    /// The versions that a compaction might remove.
+    /// Returns the number of versions that a compaction might remove.
     fn stale(&self) -> usize {
         self.older.as_ref().map_or(0, |older| older.len()) + usize::from(self.newest.is_tombstone())
     }
 
-    /// How many of the oldest versions nobody needs who reads at `floor` or later, or who watches
-    /// from `floor` on. What happened *at* `floor` stays, tombstones too: a watch may start there.
+    /// Returns the number of oldest versions that no read or watch needs at `floor` or later.
+    /// Changes *at* `floor` are kept, including tombstones, because a watch may start there.
     fn unneeded(&self, floor: i64) -> usize {
         let older = |at: usize| self.older.as_ref().and_then(|older| older.get(at));
         let version = |at: usize| older(at).unwrap_or(&self.newest);
@@ -375,18 +377,18 @@ impl Entry {
         if unneeded == 0 {
             return Cut::Done;
         }
-        assert!(self.newest.is_tombstone(), "a key that lives keeps its newest version");
+        assert!(self.newest.is_tombstone(), "a live key keeps its newest version");
         removed.versions += 1;
         removed.bytes += self.newest.bytes();
         Cut::Entry
     }
 }
 
-/// How many keys a leaf holds at most.
+/// The maximum number of keys in a leaf.
 const KEYS_MAX: usize = 64;
 
-/// How many bytes they take, with some more for the last: moving them must stay cheap.
+/// The total key size above which a leaf splits, so that moving keys stays cheap.
 const BYTES_MAX: usize = 1 << 16;
 
-/// How many keys' room a full leaf gets more.
+/// The number of slots by which a full leaf grows.
 const GROWTH: usize = 8;

@@ -1,37 +1,36 @@
-//! The server's state machine: keys with their history, as etcd v3 means them.
+//! The server's state machine: a multi-version key-value store with etcd v3 semantics.
 //!
-//! A [`Store`] applies [`Command`]s in the order of the log, on one thread. Any number of
-//! [`Reader`]s answer from it meanwhile, each through a [`View`]: the store as it stood at one
-//! revision, which no later apply and no compaction changes. The same commands make the same state,
-//! the same replies and the same [`Store::state_hash`] on every member.
+//! A [`Store`] applies [`Command`]s in log order, on one thread. Any number of [`Reader`]s can read
+//! concurrently. A [`View`] pins one revision, and is unaffected by later commands and compactions.
+//! The same commands produce the same state, replies and [`Store::state_hash`] on every member.
 //!
-//! # How it is built
+//! # Design
 //!
-//! - A [revision](Reader::revision) counts the applied changes. A key keeps a version for each
-//!   revision that changed it; a removal is a version too (a tombstone). A view is a number:
-//!   reading at revision 7 is reading, of each key, the newest version that is not newer than 7.
-//! - Versions stay in place in one ordered tree behind a lock, which every reader holds for a
-//!   bounded number of keys at a time and then lets go. A reader needs no longer hold: nothing that
-//!   it may see changes.
-//! - A compaction moves the oldest readable revision at once. The versions nobody can read any more
-//!   go piece by piece in later applies, and not while a view that may read them is alive.
-//! - A [`Follower`] is given the changes of some keys in order, out of the history; a journal of
-//!   the latest ones, kept while somebody follows, saves it the search.
-//! - A [`Snapshot`] is a view that can be written, piece by piece as a long read goes. It has what
-//!   can be read and nothing else, so members with equal state write equal bytes.
+//! - Each command that changes keys increments the [revision](Reader::revision). Every change adds
+//!   a version to its key, and a deletion adds a tombstone. A read at revision 7 returns the newest
+//!   version of each key at or before revision 7.
+//! - All versions are stored in one ordered tree behind a lock. A reader releases the lock after a
+//!   bounded number of keys. This is safe because the versions that it can see are immutable.
+//! - A compaction advances the oldest readable revision immediately. Later commands free the old
+//!   versions incrementally, once no view needs them.
+//! - A [`Watcher`] reads the changes to a key range from the history. A journal of recent changes
+//!   usually avoids a search of the tree.
+//! - A [`Snapshot`] is a view that is serialized incrementally. It contains only readable versions,
+//!   so members with equal state write identical bytes.
 //!
 //! # Invariants
 //!
-//! - What an apply does depends on the commands so far and on nothing else: no clock, no
-//!   randomness, no order of a hash map, no setting of this member, no reader.
-//! - No command fails half-way. If a transaction exceeds its [limits](CommandLimits) after its
-//!   first change, the store rolls its changes back before any reader can see them.
-//! - No bytes from a log make it panic.
+//! - The result of a command depends only on earlier commands. It never depends on clocks,
+//!   randomness, hash map order, member settings or readers.
+//! - Commands are atomic. If a transaction exceeds its [limits](CommandLimits) after its first
+//!   change, the store rolls it back before any reader can see it.
+//! - Invalid bytes in the log never cause a panic.
 //!
-//! # Left out
+//! # Out of scope
 //!
-//! Leases: a put that names one fails. When to ask a [`Follower`]: whoever applies knows that there
-//! may be something new. Everything about members, and who is asking.
+//! Leases are not supported, so a put with a lease fails. The store sends no notifications: the
+//! caller polls each [`Watcher`] after applying commands. The store knows nothing about members or
+//! clients.
 
 mod budget;
 mod changes;

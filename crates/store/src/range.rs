@@ -1,12 +1,15 @@
-//! Reads of keys.
+//! Range requests.
 //!
-//! The count is of all keys in the range, whatever limit and filters say. Two of etcd's turns are
-//! kept on purpose, since clients can see them: a sort target without an order sorts upwards, but
-//! only what the limit let through (and one key more); and revisions below 1 mean the current one.
+//! `count` includes all keys in the range, regardless of the limit and filters. Clients can observe
+//! two quirks of etcd, so both are preserved:
 //!
-//! An answer has a bound on its bytes. Gathering ends where it goes beyond, if all that is gathered
-//! is for the answer. If a sort decides about that, the answer is measured after the sort, and few
-//! more pairs are kept than the limit lets through.
+//! - A sort target without a sort order sorts in ascending order, but only the first `limit + 1`
+//!   keys.
+//! - A revision below 1 means the current revision.
+//!
+//! The response size is limited. If every collected pair will be returned, the scan stops as soon
+//! as the size is exceeded. If a sort selects the pairs, the size is checked after sorting.
+//! Intermediate sorts bound the number of pairs in memory.
 
 use std::cmp::Ordering;
 use std::ops::ControlFlow;
@@ -22,7 +25,7 @@ use crate::record::{Facts, Version};
 use crate::shared::{Moment, Status};
 use crate::span::{End, Span};
 
-/// Answers a read.
+/// Executes a range request.
 pub(crate) fn range(moment: &Moment<'_>, request: &RangeRequest) -> Result<RangeResponse, Error> {
     let sorting = sorting(request)?;
     let revision = moment.status.revision_to_read(request.revision)?;
@@ -31,7 +34,7 @@ pub(crate) fn range(moment: &Moment<'_>, request: &RangeRequest) -> Result<Range
     collector.respond(moment.status.revision)
 }
 
-/// Answers a read of one key from the versions at hand, in one go.
+/// Executes a single-key read, using `at` to look up the version.
 pub(crate) fn get<'v>(
     at: impl FnOnce(&[u8], i64) -> Option<&'v Version>,
     status: &Status,
@@ -39,7 +42,7 @@ pub(crate) fn get<'v>(
 ) -> Result<RangeResponse, Error> {
     let sorting = sorting(request)?;
     let revision = status.revision_to_read(request.revision)?;
-    // One pair is no longer than the request that set it.
+    // No budget is needed: one pair is no larger than the request that set it.
     let mut collector = Collector::new(request, sorting, None);
     if let Some(version) = at(&request.key, revision) {
         if collector.counts_only() {
@@ -51,39 +54,39 @@ pub(crate) fn get<'v>(
     collector.respond(status.revision)
 }
 
-/// Whether a request names one key.
+/// Returns whether a request reads a single key.
 pub(crate) fn is_get(request: &RangeRequest) -> bool {
     matches!(Span::new(&request.key, &request.range_end).end, End::One)
 }
 
-/// Returns whether a request sorts values, which may be long.
+/// Returns whether a request sorts by value, which is slow for large values.
 pub(crate) fn sorts_values(request: &RangeRequest) -> bool {
     request.sort_target == i32::from(SortTarget::Value)
 }
 
-/// The order and target of a request, if such exist.
+/// Parses the sort order and sort target of a request.
 pub(crate) fn sorting(request: &RangeRequest) -> Result<(SortOrder, SortTarget), Error> {
     let order = SortOrder::try_from(request.sort_order).map_err(|_| Error::InvalidSortOption)?;
     let target = SortTarget::try_from(request.sort_target).map_err(|_| Error::InvalidSortOption)?;
     Ok((order, target))
 }
 
-/// Gathers an answer.
+/// A visitor that builds a range response.
 struct Collector<'r> {
     request: &'r RangeRequest,
     order: SortOrder,
     target: SortTarget,
-    /// How many pairs to gather: more would be cut off again.
+    /// The number of pairs to collect. Further keys are only counted.
     wanted: usize,
-    /// The pairs that the answer can use at most, and one more, which shows that there are more.
+    /// The maximum number of pairs in the response, plus one to detect that more exist.
     usable: usize,
     pairs: Vec<KeyValue>,
-    /// The keys seen.
+    /// The number of keys visited.
     count: usize,
     budget: Option<&'r Budget>,
-    /// Whether every pair that is gathered, up to the limit, will be in the answer.
+    /// True if every collected pair, up to the limit, will be in the response.
     is_final: bool,
-    /// Why there is no answer.
+    /// The error that stopped the scan.
     error: Option<Error>,
 }
 
@@ -103,7 +106,7 @@ impl<'r> Collector<'r> {
             (false, false) => usize::MAX,
         };
         let usable = limit.min(budget.map_or(usize::MAX, Budget::too_many_pairs)).saturating_add(1);
-        // A sort of values first uses its keys of the budget, and then the bytes.
+        // A sort by value must charge all keys to the budget before it charges any bytes.
         let is_final = keeps_order || (limit == usize::MAX && target != SortTarget::Value);
         let (pairs, count, error) = (Vec::new(), 0, None);
         Self { request, order, target, wanted, usable, pairs, count, budget, is_final, error }
@@ -125,7 +128,7 @@ impl<'r> Collector<'r> {
         if let Some(budget) = budget.filter(|_| !is_final) {
             pairs.iter().try_for_each(|pair| budget.take_pair(pair))?;
         }
-        let count = i64::try_from(count).expect("memory has fewer keys than that");
+        let count = i64::try_from(count).expect("the number of keys fits");
         Ok(RangeResponse { header: header(revision), kvs: pairs, more, count })
     }
 
@@ -135,7 +138,7 @@ impl<'r> Collector<'r> {
         if !self.wants(version, &facts) {
             return;
         }
-        // Values that are only sorted by are dropped afterwards.
+        // Values that are needed only for sorting are cleared afterwards.
         let pair = if self.request.keys_only && !sorts_values(self.request) {
             version.key_only(&facts)
         } else {
@@ -151,7 +154,7 @@ impl<'r> Collector<'r> {
         }
     }
 
-    /// Uses the budget for the next pair.
+    /// Charges the next pair to the budget.
     fn charge(&self, budget: &Budget, pair: &KeyValue) -> Result<(), Error> {
         if self.target == SortTarget::Value {
             budget.take_keys(pair.value.len() / VALUE_BLOCK)?;
@@ -162,7 +165,7 @@ impl<'r> Collector<'r> {
         budget.take_pair(pair)
     }
 
-    /// Sorts the pairs, which come in the order of their keys; equal ones stay in that order.
+    /// Sorts the pairs. The sort is stable, so ties stay in key order.
     fn sort(&mut self) {
         let target = self.target;
         let compare = |left: &KeyValue, right: &KeyValue| match target {
@@ -209,8 +212,8 @@ impl Visitor for Collector<'_> {
     }
 }
 
-/// The head of an answer.
-#[expect(clippy::unnecessary_wraps, reason = "the message has it optional")]
+/// Returns a response header that contains only the revision.
+#[expect(clippy::unnecessary_wraps, reason = "the protobuf field is optional")]
 pub(crate) fn header(revision: i64) -> Option<ResponseHeader> {
     Some(ResponseHeader { revision, ..ResponseHeader::default() })
 }
@@ -226,5 +229,5 @@ fn has_filter(request: &RangeRequest) -> bool {
         || request.max_create_revision != 0
 }
 
-/// The pairs that are gathered before the first sort. Fewer take little memory.
+/// The minimum number of pairs that triggers an intermediate sort.
 const PAIRS_KEPT: usize = 1024;

@@ -1,45 +1,44 @@
 //! One version of a key.
 //!
-//! A version is a stamp beside one buffer that has the rest: a few small numbers, the key and the
-//! value. One allocation holds a version, and an answer holds it too (by count, without a copy).
+//! A version consists of its revision and one buffer with the metadata, the key and the value.
+//! Responses share this buffer by reference counting.
 //!
-//! The buffer: five numbers in seven-bit groups, low first (length of the key, sub-revision,
-//! revisions since the creation, version, lease), then the key, then the value. This is a form in
-//! memory, not a format of a file.
+//! The buffer starts with five varints: key length, sub-revision, revisions since creation, version
+//! and lease. The key and the value follow. This layout exists only in memory.
 
 use bytes::Bytes;
 use quorate_proto::mvccpb::KeyValue;
 
 use crate::changes::Point;
 
-/// What a key was from a revision on: set, or removed.
+/// The state of a key after a put or a delete.
 #[derive(Clone, Debug)]
 pub(crate) struct Version {
-    /// Twice the revision that made it, plus one for a tombstone; so that reading at a revision and
-    /// counting keys need not look into the record.
+    /// Twice the revision, plus one for a tombstone. Scans can check both without decoding the
+    /// record.
     stamp: i64,
-    /// The rest.
+    /// The encoded metadata, key and value.
     record: Bytes,
 }
 
-/// The numbers of a version and where its bytes are.
+/// The decoded metadata of a version.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Facts {
-    /// The revision of the last creation of the key.
+    /// The revision at which the key was last created.
     pub(crate) create_revision: i64,
-    /// Changes since then; 1 is the first.
+    /// The number of puts since the key was created, starting at 1.
     pub(crate) version: i64,
-    /// The lease it is attached to; 0 for none.
+    /// The attached lease, or 0.
     pub(crate) lease: i64,
-    /// Its place among the changes of its revision, from 0.
+    /// The sub-revision, which numbers the changes within a revision from 0.
     pub(crate) sub: i64,
-    /// Where the key starts.
+    /// The offset of the key in the record.
     key_at: usize,
-    /// Where the value starts.
+    /// The offset of the value in the record.
     value_at: usize,
 }
 
-/// What a put makes of a key; the key's bytes and the revision come with it.
+/// The fields that a put stores, apart from the key and the revision.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Fields<'a> {
     pub(crate) create_revision: i64,
@@ -49,40 +48,38 @@ pub(crate) struct Fields<'a> {
 }
 
 impl Version {
-    /// The version that a put at `revision` makes.
+    /// Creates the version for a put at `revision`.
     pub(crate) fn set(revision: i64, sub: i64, key: &[u8], fields: Fields<'_>) -> Self {
         let age = revision - fields.create_revision;
         let numbers = [sub, age, fields.version, fields.lease];
         Self { stamp: revision * 2, record: record(key, numbers, fields.value) }
     }
 
-    /// The version that a removal at `revision` makes.
+    /// Creates the version for a delete at `revision`.
     pub(crate) fn tombstone(revision: i64, sub: i64, key: &[u8]) -> Self {
         Self { stamp: revision * 2 + 1, record: record(key, [sub, 0, 0, 0], &[]) }
     }
 
-    /// The revision that made it.
     pub(crate) fn revision(&self) -> i64 {
         self.stamp >> 1
     }
 
-    /// Its place among all changes.
+    /// Returns the position of this version in the history.
     pub(crate) fn point(&self) -> Point {
         Point { revision: self.revision(), sub: self.facts().sub }
     }
 
-    /// Whether it says that the key is gone.
     pub(crate) fn is_tombstone(&self) -> bool {
         self.stamp & 1 == 1
     }
 
-    /// The bytes it takes.
+    /// Returns the memory size of this version.
     pub(crate) fn bytes(&self) -> i64 {
         let bytes = self.record.len() + size_of::<Self>();
-        i64::try_from(bytes).expect("memory has fewer bytes than that")
+        i64::try_from(bytes).expect("a size fits")
     }
 
-    /// Reads the numbers.
+    /// Decodes the metadata.
     pub(crate) fn facts(&self) -> Facts {
         let mut at = 0;
         let mut next = || take_number(&self.record, &mut at);
@@ -99,28 +96,27 @@ impl Version {
         }
     }
 
-    /// The key, sharing the version's memory.
+    /// Returns the key without copying it.
     pub(crate) fn key(&self) -> Bytes {
         let facts = self.facts();
         self.record.slice(facts.key_at..facts.value_at)
     }
 
-    /// The value.
     pub(crate) fn value(&self, facts: &Facts) -> &[u8] {
         &self.record[facts.value_at..]
     }
 
-    /// The value, sharing the version's memory.
+    /// Returns the value without copying it.
     pub(crate) fn value_shared(&self, facts: &Facts) -> Bytes {
         self.record.slice(facts.value_at..)
     }
 
-    /// The pair as clients see it, sharing the version's memory.
+    /// Returns the protobuf pair, which shares the version's memory.
     pub(crate) fn key_value(&self, facts: &Facts) -> KeyValue {
         KeyValue { value: self.value_shared(facts), ..self.key_only(facts) }
     }
 
-    /// The pair as clients see it, but for the value.
+    /// Returns the protobuf pair with an empty value.
     pub(crate) fn key_only(&self, facts: &Facts) -> KeyValue {
         KeyValue {
             key: self.record.slice(facts.key_at..facts.value_at),
@@ -133,11 +129,11 @@ impl Version {
     }
 }
 
-/// Lays a record out, in memory of exactly its size.
+/// Encodes a record into an allocation of exactly the required size.
 fn record(key: &[u8], numbers: [i64; 4], value: &[u8]) -> Bytes {
     let mut head = [0; NUMBER_BYTES_MAX * 5];
     let mut head_length = 0;
-    let key_length = i64::try_from(key.len()).expect("memory has fewer bytes than that");
+    let key_length = i64::try_from(key.len()).expect("a size fits");
     put_number(&mut head, &mut head_length, key_length);
     for number in numbers {
         put_number(&mut head, &mut head_length, number);

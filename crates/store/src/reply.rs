@@ -1,7 +1,7 @@
-//! Replies as bytes: what sessions keep of them in snapshots.
+//! The encoding in which sessions cache replies.
 //!
-//! A reply is one byte that says of what, then one byte: 0 and etcd's protobuf message, or the
-//! number of the error. Numbers, once given, keep their meaning.
+//! A reply starts with a tag and a status byte. Status 0 is followed by the protobuf response; any
+//! other status is an error number. These numbers must never change their meaning.
 
 use prost::Message;
 use quorate_proto::etcdserverpb::{
@@ -11,7 +11,7 @@ use quorate_proto::etcdserverpb::{
 use crate::{Error, Reply};
 
 impl Reply {
-    /// How many bytes [`Self::encode`] appends.
+    /// Returns the length of the encoded reply, in bytes.
     pub fn encoded_len(&self) -> usize {
         2 + match self {
             Self::Put(result) => length(result),
@@ -22,7 +22,7 @@ impl Reply {
         }
     }
 
-    /// Appends the bytes.
+    /// Appends the encoded reply to `out`.
     pub fn encode(&self, out: &mut Vec<u8>) {
         match self {
             Self::Put(result) => put(out, TAG_PUT, result),
@@ -33,7 +33,7 @@ impl Reply {
         }
     }
 
-    /// Reads what [`Self::encode`] appended, all of it; none if it is something else.
+    /// Decodes a reply. Returns `None` unless `bytes` contains exactly one valid reply.
     pub fn decode(bytes: &[u8]) -> Option<Self> {
         let (&[tag, outcome], body) = bytes.split_first_chunk::<2>()?;
         Some(match tag {
@@ -71,7 +71,7 @@ fn take<M: Message + Default>(outcome: u8, body: &[u8]) -> Option<Result<M, Erro
 
 fn number(error: Error) -> u8 {
     match error {
-        Error::AnswerTooLarge { .. } => unreachable!("only reads have a bound on their answer"),
+        Error::AnswerTooLarge { .. } => unreachable!("only reads return this error"),
         Error::Compacted => 1,
         Error::DuplicateKey => 2,
         Error::EmptyKey => 3,

@@ -1,13 +1,12 @@
-//! What the writer and the readers share.
+//! Multi-version storage, shared by the writer and the readers.
 //!
-//! One lock holds the versions, held for a bounded number of keys at a time by both sides. What a
-//! long transaction has written so far stands in the tree above the current revision, where no
-//! reader looks; raising the revision publishes all of it at once.
+//! One lock protects all versions, and is held for a bounded number of keys at a time. A
+//! transaction writes its changes at the next revision, which readers ignore. Advancing the current
+//! revision then publishes all changes atomically.
 //!
-//! Pins hold back the physical part of a compaction. A view pins the compacted revision that it was
-//! made under; versions that are needed from the lowest pin on stay. A restore puts another tree in
-//! place of the present one, and begins an epoch; the old tree stays beside it while pins of its
-//! epoch do, and nobody changes it any more.
+//! A view *pins* the compacted revision at the time of its creation. Physical compaction keeps all
+//! versions that the lowest pin needs. A restore replaces the tree and starts a new *epoch*. The
+//! old tree remains, read-only, until the last pin of its epoch is released.
 //!
 //! Lock order: the versions, then the pins.
 
@@ -30,56 +29,54 @@ pub(crate) struct Shared {
     pins: Mutex<Pins>,
 }
 
-/// The tree, and what may be read of it.
+/// The tree and its published state.
 #[derive(Debug)]
 pub(crate) struct Versions {
-    /// The versions.
     pub(crate) tree: Tree,
-    /// What is published.
+    /// The status that readers see.
     pub(crate) status: Status,
-    /// The hash of all that was applied up to there.
+    /// The state hash that corresponds to `status`.
     pub(crate) hash: StateHash,
-    /// The latest changes, for those who follow.
+    /// The latest changes, for watchers.
     pub(crate) journal: Journal,
     /// The trees of earlier epochs that views still read.
     replaced: BTreeMap<u64, Tree>,
 }
 
-/// What the views need.
+/// The pins of all open views.
 #[derive(Debug, Default)]
 struct Pins {
-    /// How often the tree was replaced.
+    /// The number of times that the tree was replaced.
     epoch: u64,
-    /// How many views there are, by what they need.
+    /// The number of views that hold each pin.
     views: BTreeMap<Pin, usize>,
 }
 
-/// What a view needs: a tree, from a revision on.
+/// The tree and the oldest revision that a view needs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Pin {
     epoch: u64,
     compacted: i64,
 }
 
-/// The numbers of a store at one moment.
+/// The revisions and size of a store at one point in time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Status {
-    /// The current revision; 1 for a store to which nothing happened.
+    /// The current revision, which is 1 for a new store.
     pub revision: i64,
     /// The oldest revision that can be read; -1 before the first compaction.
     pub compacted: i64,
-    /// How many keys live.
+    /// The number of live keys.
     pub keys: i64,
-    /// How many versions are kept, tombstones included.
+    /// The number of stored versions, including tombstones.
     pub versions: i64,
-    /// The bytes of all versions, with what each costs besides its key and value.
+    /// The size of all versions in bytes, including per-version overhead.
     pub bytes: i64,
-    /// The bytes of the live keys' newest versions.
+    /// The size of the newest versions of all live keys, in bytes.
     pub bytes_live: i64,
 }
 
 impl Shared {
-    /// An empty store.
     pub(crate) fn new(limits: CommandLimits) -> Self {
         let status =
             Status { revision: 1, compacted: -1, keys: 0, versions: 0, bytes: 0, bytes_live: 0 };
@@ -97,7 +94,7 @@ impl Shared {
         self.versions.write().expect(NO_PANIC)
     }
 
-    /// Keeps everything that can be read now until [`unpin`](Self::unpin).
+    /// Retains all currently readable versions until [`unpin`](Self::unpin) is called.
     pub(crate) fn pin(&self) -> (Status, StateHash, Pin) {
         let versions = self.read();
         let mut pins = self.pins();
@@ -106,7 +103,7 @@ impl Shared {
         (versions.status, versions.hash, pin)
     }
 
-    /// Takes back one [`pin`](Self::pin).
+    /// Releases one [`pin`](Self::pin).
     pub(crate) fn unpin(&self, pin: Pin) {
         let mut pins = self.pins();
         let count = pins.views.get_mut(&pin).expect("it was pinned");
@@ -116,19 +113,19 @@ impl Shared {
         }
         if pin.epoch < pins.epoch && pins.lowest(pin.epoch).is_none() {
             drop(pins);
-            // A large one takes a while to free: not under the lock.
+            // Freeing a large tree is slow, so do it outside the lock.
             let unused = self.write().replaced.remove(&pin.epoch);
             drop(unused);
         }
     }
 
-    /// The revision from which on everything must stay readable.
+    /// Returns the oldest revision that must stay readable.
     pub(crate) fn floor(&self, compacted: i64) -> i64 {
         let pins = self.pins();
         pins.lowest(pins.epoch).map_or(compacted, |lowest| lowest.min(compacted))
     }
 
-    /// Puts another tree in place of the present one, which stays for the views that there are.
+    /// Replaces the tree. The old tree is retained if any view still uses it.
     pub(crate) fn replace(&self, tree: Tree, status: Status, hash: StateHash) {
         let mut versions = self.write();
         let mut old = Some(std::mem::replace(&mut versions.tree, tree));
@@ -143,7 +140,7 @@ impl Shared {
         pins.epoch += 1;
         drop(pins);
         drop(versions);
-        // A large one takes a while to free: not under the lock.
+        // Freeing a large tree is slow, so do it outside the lock.
         drop(old);
     }
 
@@ -164,14 +161,14 @@ impl Shared {
 }
 
 impl Versions {
-    /// The tree that a view reads; without a pin, the present one.
+    /// Returns the tree for a pin, or the current tree if `pin` is `None`.
     fn tree_of(&self, pin: Option<Pin>) -> &Tree {
         pin.and_then(|pin| self.replaced.get(&pin.epoch)).unwrap_or(&self.tree)
     }
 }
 
 impl Pins {
-    /// The lowest revision that a view of this epoch needs.
+    /// Returns the lowest revision that a view of this epoch needs.
     fn lowest(&self, epoch: u64) -> Option<i64> {
         let from = Pin { epoch, compacted: i64::MIN };
         let to = Pin { epoch, compacted: i64::MAX };
@@ -180,7 +177,7 @@ impl Pins {
 }
 
 impl Status {
-    /// The revision that a request for `revision` reads at: its own, or the current for none.
+    /// Validates a requested revision. Resolves 0 or less to the current revision.
     pub(crate) fn revision_to_read(&self, revision: i64) -> Result<i64, Error> {
         if self.revision < revision {
             return Err(Error::FutureRevision);
@@ -189,27 +186,27 @@ impl Status {
         if revision < self.compacted { Err(Error::Compacted) } else { Ok(revision) }
     }
 
-    /// Takes out what a compaction removed.
+    /// Subtracts the versions that a compaction removed.
     pub(crate) fn remove(&mut self, removed: Removed) {
         self.versions -= removed.versions;
         self.bytes -= removed.bytes;
     }
 }
 
-/// The store as it stood at one moment: what reads read from. Whoever holds it sees to it that
-/// nothing readable is removed meanwhile, by a pin or by being the writer.
+/// The state and the budget that a read uses. The caller must hold a pin or be the writer, so that
+/// no readable version is freed.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Moment<'a> {
     pub(crate) shared: &'a Shared,
     pub(crate) status: Status,
-    /// None for the writer.
+    /// The view's pin, or `None` for the writer.
     pub(crate) pin: Option<Pin>,
-    /// The limits on the work and the reply; none for a command of version 0.1.0.
+    /// The limits on work and reply size, or `None` for a command from version 0.1.0.
     pub(crate) budget: Option<&'a Budget>,
 }
 
 impl Moment<'_> {
-    /// Shows the keys of `span`, each as it was at `revision`, to `visitor`.
+    /// Visits the keys of `span` that are live at `revision`.
     pub(crate) fn scan(&self, span: &Span<'_>, revision: i64, visitor: &mut impl Visitor) {
         let mut step =
             |from: &[u8]| self.shared.read().tree_of(self.pin).scan(from, span, revision, visitor);
@@ -219,7 +216,7 @@ impl Moment<'_> {
         }
     }
 
-    /// Uses the keys of the budget that an operation on these keys examines, each `weight` times.
+    /// Charges `weight` to the budget for each key that an operation on this range examines.
     pub(crate) fn charge(&self, key: &[u8], range_end: &[u8], weight: usize) -> Result<(), Error> {
         let Some(budget) = self.budget else { return Ok(()) };
         budget.take_keys(weight)?;
@@ -239,7 +236,7 @@ impl Moment<'_> {
         Ok(())
     }
 
-    /// Shows the changes of the keys of `span` to `earliest`, as far as it wants them.
+    /// Collects the earliest changes to `span`.
     pub(crate) fn changes(&self, span: &Span<'_>, earliest: &mut Earliest) {
         let mut next = Some(Onward { key: span.start.into(), point: earliest.from() });
         while let Some(from) = next {
@@ -247,13 +244,13 @@ impl Moment<'_> {
         }
     }
 
-    /// Shows a bounded part of all that can be read, at whichever revision, to `historian`: from
-    /// `from` on. Where to go on.
+    /// Visits a bounded part of the readable history, starting at `from`. Returns the cursor to
+    /// resume at, or `None` at the end.
     pub(crate) fn walk(&self, from: &Place, historian: &mut impl Historian) -> Option<Place> {
         self.walk_until(from, self.status.revision, historian)
     }
 
-    /// The same of what can be read at revisions up to `revision`.
+    /// Works like [`walk`](Self::walk), but ignores versions after `revision`.
     pub(crate) fn walk_until(
         &self,
         from: &Place,
@@ -280,14 +277,14 @@ mod tests {
         let (_, _, second) = shared.pin();
         shared.replace(Tree::new(), Status { compacted: 5, ..status }, hash);
         let (_, _, later) = shared.pin();
-        assert_eq!(shared.floor(7), 5, "views of before need nothing of what is now");
+        assert_eq!(shared.floor(7), 5, "old views do not pin the new tree");
         let replaced = || shared.read().replaced.keys().copied().collect::<Vec<_>>();
         assert_eq!(replaced(), [0]);
         shared.unpin(first);
         shared.replace(Tree::new(), status, hash);
         assert_eq!((replaced(), shared.floor(7)), (vec![0, 1], 7));
         shared.replace(Tree::new(), status, hash);
-        assert_eq!(replaced(), [0, 1], "nobody needs the one between");
+        assert_eq!(replaced(), [0, 1], "a tree without views is freed");
         shared.unpin(second);
         assert_eq!(replaced(), [1]);
         shared.unpin(later);

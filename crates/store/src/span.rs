@@ -1,27 +1,25 @@
-//! The keys that a request names.
+//! Key ranges.
 
-/// A range of keys, from what etcd's pair of `key` and `range_end` says.
+/// A key range, as defined by etcd's `key` and `range_end` fields.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Span<'a> {
     /// The first key.
     pub(crate) start: &'a [u8],
-    /// Where it ends.
     pub(crate) end: End<'a>,
 }
 
-/// Where a [`Span`] ends.
+/// The end of a [`Span`].
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum End<'a> {
-    /// After its first key: `range_end` is empty.
+    /// The span contains only its first key: `range_end` is empty.
     One,
-    /// Nowhere: `range_end` is one zero byte.
+    /// The span has no upper bound: `range_end` is one zero byte.
     Open,
-    /// Before this key. One that does not come after `start` leaves the span empty.
+    /// The span ends before this key. If the key is not after `start`, the span is empty.
     Before(&'a [u8]),
 }
 
 impl<'a> Span<'a> {
-    /// What `key` and `range_end` of a request mean.
     pub(crate) fn new(key: &'a [u8], range_end: &'a [u8]) -> Self {
         let end = match range_end {
             [] => End::One,
@@ -31,12 +29,12 @@ impl<'a> Span<'a> {
         Self { start: key, end }
     }
 
-    /// Whether a key is in it.
+    /// Returns whether the span contains `key`.
     pub(crate) fn has(&self, key: &[u8]) -> bool {
         self.start <= key && self.reaches(key)
     }
 
-    /// Whether the span has not ended before `key`, for a key from `start` on.
+    /// Returns whether `key` is before the end of the span. `key` must not be before `start`.
     pub(crate) fn reaches(&self, key: &[u8]) -> bool {
         match self.end {
             End::One => key == self.start,

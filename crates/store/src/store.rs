@@ -1,4 +1,4 @@
-//! The writer's side.
+//! The state machine that applies commands.
 
 use std::io::Read;
 use std::sync::Arc;
@@ -19,36 +19,35 @@ use crate::snapshot::{self, Restored};
 use crate::write::{Change, check_kept, check_lease, delete_range, put};
 use crate::{Command, CommandLimits, Error, Reader, Reply, RestoreError, Snapshot, Wants, txn};
 
-/// The state machine. One thread owns it and applies the log to it; others read through
-/// [`reader`](Self::reader)s.
+/// The state machine. One thread applies the log to it, and other threads use a
+/// [`reader`](Self::reader).
 #[derive(Debug)]
 pub struct Store {
     shared: Arc<Shared>,
-    /// Of all that was applied.
     hash: StateHash,
-    /// What is still to be removed of what was compacted.
     sweep: Sweep,
 }
 
 impl Store {
-    /// An empty store, at revision 1.
+    /// Creates an empty store at revision 1.
     pub fn new() -> Self {
         Self::with_limits(CommandLimits::STANDARD)
     }
 
-    /// An empty store with other limits. All members of a cluster need the same limits, for as long
-    /// as its log exists.
+    /// Creates an empty store with custom limits. All members must use the same limits for the
+    /// lifetime of the log.
     pub fn with_limits(limits: CommandLimits) -> Self {
         let shared = Arc::new(Shared::new(limits));
         Self { shared, hash: StateHash::new(), sweep: Sweep::new(-1) }
     }
 
-    /// Applies one command as it stands in the log. The reply, if it is wanted.
+    /// Applies one encoded command. Returns the reply if the caller requested it.
     ///
-    /// Bytes that are no command change nothing. They do so everywhere, so members stay equal.
+    /// A malformed command changes nothing on any member, so members cannot diverge.
     pub fn apply(&mut self, command: &Bytes, wants: Wants) -> Option<Reply> {
         let budget = is_limited(command).then(|| Budget::of_command(self.shared.limits));
-        // The limits apply to the reply, too. So every member builds it, and all judge it alike.
+        // The limits cover the reply size, so every member must build the reply to reach the same
+        // result.
         let built = if budget.is_some() { Wants::Reply } else { wants };
         let reply = match Command::decode(command) {
             Ok(Command::Put(request)) => Reply::Put(self.put(&request, wants)),
@@ -66,39 +65,38 @@ impl Store {
         }
     }
 
-    /// A reader of this store, for another thread.
+    /// Returns a read handle for use on other threads.
     pub fn reader(&self) -> Reader {
         Reader::new(Arc::clone(&self.shared))
     }
 
-    /// The hash of all that was applied. Members that applied the same commands have the same.
+    /// Returns the hash of all applied changes. Members that applied the same commands have the
+    /// same hash.
     pub fn state_hash(&self) -> u64 {
         self.hash.value()
     }
 
-    /// The numbers of the store.
+    /// Returns the current revisions and size.
     pub fn status(&self) -> Status {
         self.shared.read().status
     }
 
-    /// The store as it is now, to be written by another thread. Costs the same whatever the store
-    /// holds. Until it is dropped it holds back removals, as every [`View`](crate::View) does.
+    /// Creates a snapshot in constant time, for another thread to write. Like any
+    /// [`View`](crate::View), it delays physical compaction until it is dropped.
     pub fn snapshot(&self) -> Snapshot {
         self.reader().snapshot()
     }
 
-    /// Puts what [`Snapshot::write_to`] wrote in place of everything. From then on this store is as
-    /// if it had applied what the written one had: the same answers at every revision that can be
-    /// read, the same replies to further commands, the same hash.
+    /// Replaces the whole state with the output of [`Snapshot::write_to`]. The store then has the
+    /// same history, replies and hash as the store that wrote the snapshot.
     ///
-    /// [`Reader`]s see the new state, all of it at once; a [`View`](crate::View) that there is
-    /// keeps to the old one. So both are in memory for a while. `input` is read to its end, and is
-    /// the snapshot and nothing else. Whether the snapshot is newer than this store is for the
-    /// caller to know.
+    /// [`Reader`]s switch to the new state atomically. An existing [`View`](crate::View) keeps the
+    /// old state, so both states are in memory for a while. `input` must contain only the snapshot.
+    /// This method does not check that the snapshot is newer than the store.
     ///
     /// # Errors
-    /// If `input` fails or is no whole, sound snapshot of a known format. The store is then as it
-    /// was.
+    /// Fails if `input` fails, or if the snapshot is truncated, damaged or in an unknown format.
+    /// The store is then unchanged.
     pub fn restore(&mut self, input: &mut dyn Read) -> Result<(), RestoreError> {
         let Restored { tree, status, hash } = snapshot::read(input)?;
         self.shared.replace(tree, status, hash);
@@ -107,17 +105,17 @@ impl Store {
         Ok(())
     }
 
-    /// Moves the revision forward by `by` without a change, and forgets all history before the new
-    /// one. For a store that goes on from a backup: clients of the cluster that it replaces may
-    /// have seen later revisions than the backup has. Moved beyond them, no revision comes twice
-    /// with another meaning, and who asks for what happened since an old one is told that it is
-    /// compacted.
+    /// Increases the revision by `by` without changing any key, and compacts all earlier history.
     ///
-    /// Stores with equal states that are moved alike have equal states again.
+    /// Use this after restoring a backup, because clients may have seen revisions that the backup
+    /// lacks. Skipping those revisions prevents their reuse. A watch from an old revision then
+    /// fails as compacted.
+    ///
+    /// Equal stores remain equal if they advance by the same amount.
     ///
     /// # Errors
-    /// If `by` is not positive, or the revision would grow beyond what a snapshot may have. Nothing
-    /// is changed then.
+    /// Fails if `by` is not positive, or if the new revision is too large for a snapshot. The store
+    /// is then unchanged.
     pub fn advance(&mut self, by: i64) -> Result<(), AdvanceError> {
         let current = self.status().revision;
         let revision = current.checked_add(by).filter(|revision| *revision <= REVISION_MAX);
@@ -183,7 +181,7 @@ impl Store {
         }
         self.forget_before(request.revision);
         if request.physical {
-            // The rest goes with later commands, so that other commands need not wait for it.
+            // Bound the work so that other commands are not delayed. Later commands finish it.
             (0..PHYSICAL_STEPS_MAX).all(|_| self.sweep.step(&self.shared));
         }
         Ok(CompactionResponse { header: header(status.revision) })
@@ -199,19 +197,20 @@ impl Store {
     }
 }
 
-/// A revision cannot be moved so far.
+/// The error for an invalid argument to [`Store::advance`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("revision {current} cannot be moved forward by {by}; take a number from 1 to {most}")]
+#[error("cannot advance revision {current} by {by}; use a number from 1 to {most}")]
 pub struct AdvanceError {
     current: i64,
     by: i64,
     most: i64,
 }
 
-/// The steps of a physical compaction, which remove about a million versions.
+/// The maximum number of steps in a physical compaction command, enough for about a million
+/// versions.
 const PHYSICAL_STEPS_MAX: usize = 1 << 14;
 
-/// What no revision is moved beyond: as much again can still happen.
+/// The highest revision to advance to. It leaves half of the valid revisions for later commands.
 const REVISION_MAX: i64 = snapshot::NUMBER_MAX / 2;
 
 impl Default for Store {

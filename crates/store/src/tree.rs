@@ -1,7 +1,7 @@
-//! All keys in order, in leaves.
+//! The ordered tree of all keys.
 //!
-//! The leaves hang in a map under their fences: a leaf holds the keys from its own fence up to the
-//! next one's. The first fence is the empty key, so that every key has its leaf.
+//! The tree is a map from *fence* keys to leaves. A leaf holds the keys from its own fence up to
+//! the next fence. The first fence is the empty key, so every key belongs to a leaf.
 
 use std::collections::BTreeMap;
 use std::ops::Bound::{Excluded, Included, Unbounded};
@@ -15,18 +15,17 @@ use crate::span::Span;
 /// All keys with all their versions.
 #[derive(Debug)]
 pub(crate) struct Tree {
-    /// Never empty. No leaf but the first is without a key.
+    /// The leaves, by fence. The first leaf always exists, and is the only one that may be empty.
     leaves: BTreeMap<Box<[u8]>, Leaf>,
 }
 
 impl Tree {
-    /// No key.
     pub(crate) fn new() -> Self {
         Self { leaves: BTreeMap::from([(Box::default(), Leaf::default())]) }
     }
 
-    /// Appends to a key's history the version that `make` makes of its newest one, which may be a
-    /// tombstone.
+    /// Appends a version to a key's history. `make` builds it from the previous version, which may
+    /// be a tombstone.
     pub(crate) fn push(&mut self, key: &[u8], make: impl FnOnce(Option<&Version>) -> Version) {
         let leaf = self.leaf_mut(key);
         leaf.push(key, make);
@@ -36,10 +35,10 @@ impl Tree {
         }
     }
 
-    /// Adds a version, the newest of its key so far. No key in here comes after `key`, so nothing
-    /// is searched.
+    /// Appends a version to the last leaf, without searching the tree. No stored key may be greater
+    /// than `key`.
     pub(crate) fn append(&mut self, key: &[u8], version: Version) {
-        let mut last = self.leaves.last_entry().expect("there is the first fence");
+        let mut last = self.leaves.last_entry().expect("the first leaf always exists");
         let leaf = last.get_mut();
         leaf.push(key, |_| version);
         if leaf.is_too_large() {
@@ -48,13 +47,13 @@ impl Tree {
         }
     }
 
-    /// The version of `key` that a reader at `revision` sees.
+    /// Returns the version of `key` that is live at `revision`.
     pub(crate) fn at(&self, key: &[u8], revision: i64) -> Option<&Version> {
         self.leaf(key).1.at(key, revision)
     }
 
-    /// Shows the keys of `span` from `from` on to `visitor`, each as it was at `revision`. After a
-    /// bounded number of keys it stops, and says where to go on.
+    /// Visits the keys of `span` that are live at `revision`, starting at `from`. Stops after a
+    /// bounded number of keys, and returns the key to resume at.
     pub(crate) fn scan(
         &self,
         from: &[u8],
@@ -86,8 +85,8 @@ impl Tree {
         None
     }
 
-    /// Shows all versions that are needed for these revisions to `historian`, from `from` on. After
-    /// a bounded number of keys and versions it stops, and says where to go on.
+    /// Visits the versions that are needed to read at `revisions`, starting at `from`. Stops after
+    /// a bounded amount of work, and returns the cursor to resume at.
     pub(crate) fn walk(
         &self,
         from: &Place,
@@ -108,8 +107,8 @@ impl Tree {
         None
     }
 
-    /// Shows the changes of the keys of `span` to `earliest`, as far as it wants them, from `from`
-    /// on. After a bounded number of keys and changes it stops, and says where to go on.
+    /// Collects the changes to `span` in `earliest`, starting at `from`. Stops after a bounded
+    /// amount of work, and returns the cursor to resume at.
     pub(crate) fn changes(
         &self,
         from: &Onward,
@@ -119,7 +118,7 @@ impl Tree {
         let mut budget = SCAN_STEP;
         let (fence, _) = self.leaf(&from.key);
         for (fence, leaf) in self.leaves.range::<[u8], _>((Included(fence), Unbounded)) {
-            // The first may begin before the span.
+            // The first leaf may start before the span.
             if from.key < *fence && !span.reaches(fence) {
                 return None;
             }
@@ -135,8 +134,8 @@ impl Tree {
         None
     }
 
-    /// Removes what nobody reads at `floor` or later, from the key `from` on. After a bounded
-    /// number of keys it stops, and says where to go on.
+    /// Removes the versions that are not needed at `floor` or later, starting at `from`. Stops
+    /// after a bounded amount of work, and returns the key to resume at.
     pub(crate) fn forget(
         &mut self,
         from: &[u8],
@@ -168,9 +167,9 @@ impl Tree {
         next
     }
 
-    /// Counts the keys of `span` from `from` on that a compaction at `floor` keeps. All members
-    /// count alike, although each removes the other keys at another time. After a bounded number of
-    /// leaves it stops, and returns the key to resume at.
+    /// Returns the number of keys in `span`, starting at `from`, that survive a compaction at
+    /// `floor`. The total does not depend on the progress of physical compaction, so all members
+    /// agree on it. Stops after a bounded number of leaves, and also returns the key to resume at.
     pub(crate) fn count_kept(
         &self,
         from: &[u8],
@@ -181,7 +180,7 @@ impl Tree {
         let (fence, _) = self.leaf(from);
         let leaves = self.leaves.range::<[u8], _>((Included(fence), Unbounded));
         for (step, (fence, leaf)) in leaves.enumerate() {
-            // The first may begin before the span.
+            // The first leaf may start before the span.
             if *from < **fence && !span.reaches(fence) {
                 break;
             }
@@ -193,8 +192,8 @@ impl Tree {
         (keys, None)
     }
 
-    /// Removes the versions after `revision`, from the key `from` on. After a bounded number of
-    /// leaves it stops, and returns the key to resume at.
+    /// Removes the versions after `revision`, starting at `from`. Stops after a bounded number of
+    /// leaves, and returns the key to resume at.
     pub(crate) fn roll_back(&mut self, from: &[u8], revision: i64) -> Option<Box<[u8]>> {
         let (fence, _) = self.leaf(from);
         let fence: Box<[u8]> = fence.into();
@@ -229,11 +228,12 @@ impl Tree {
     }
 }
 
-/// How many keys a scan looks at before it lets the lock go: some ten microseconds of work.
+/// The number of keys that a scan visits before it releases the lock, roughly ten microseconds of
+/// work.
 const SCAN_STEP: usize = 128;
 
-/// How many keys and versions one step of a compaction looks at: more work for each, since it
-/// frees.
+/// The number of keys and versions per compaction step. It is lower than [`SCAN_STEP`] because
+/// freeing memory is slower.
 const FORGET_STEP: usize = 64;
 
 #[cfg(test)]

@@ -1,10 +1,14 @@
 //! Transactions.
 //!
-//! One goes in four steps: the keys that it examines are counted; all conditions along the path are
-//! evaluated, inner transactions' too, before anything changes; then everything on that path that
-//! depends on the state is checked; then it is done. From there on only a reply that is too large
-//! can fail it, and the caller rolls it back. So a transaction changes all or nothing, and every
-//! member does the same.
+//! A transaction runs in four steps:
+//!
+//! 1. Charge the keys that it examines to the budget.
+//! 2. Evaluate the comparisons, including nested ones, to select the branches.
+//! 3. Validate the selected operations against the state.
+//! 4. Execute the operations.
+//!
+//! Only the last step changes the store. It fails only if it exceeds the budget, and the caller
+//! then rolls it back. Transactions are therefore atomic, with the same result on every member.
 
 use quorate_proto::etcdserverpb::compare::TargetUnion;
 use quorate_proto::etcdserverpb::request_op::Request;
@@ -20,8 +24,8 @@ use crate::shared::{Moment, Shared};
 use crate::write::{Change, check_kept, check_lease, delete_range, put};
 use crate::{Error, Wants, compare};
 
-/// Whether a transaction changes nothing, whichever way it goes: its operations are reads, or
-/// transactions that are such. It needs no place in the log.
+/// Returns whether all branches of a transaction, including nested ones, contain only reads. Such a
+/// transaction can bypass the log.
 pub fn is_read_only(request: &TxnRequest) -> bool {
     let reads = |op: &RequestOp| match &op.request {
         Some(Request::RequestRange(_)) => true,
@@ -31,7 +35,7 @@ pub fn is_read_only(request: &TxnRequest) -> bool {
     request.success.iter().chain(&request.failure).all(reads)
 }
 
-/// Uses the budget for the keys that a transaction examines, whichever way it goes.
+/// Charges the keys that a transaction examines to the budget, including both branches.
 pub(crate) fn charge(moment: &Moment<'_>, request: &TxnRequest) -> Result<(), Error> {
     for compare in &request.compare {
         moment.charge(&compare.key, &compare.range_end, weight(compare))?;
@@ -52,7 +56,7 @@ pub(crate) fn charge(moment: &Moment<'_>, request: &TxnRequest) -> Result<(), Er
     Ok(())
 }
 
-/// Returns whether a transaction has a read that sorts values.
+/// Returns whether a transaction contains a read that sorts by value.
 pub(crate) fn sorts_values(request: &TxnRequest) -> bool {
     request.success.iter().chain(&request.failure).any(|op| match &op.request {
         Some(Request::RequestRange(request)) => range::sorts_values(request),
@@ -75,7 +79,7 @@ fn weight(compare: &Compare) -> usize {
     }
 }
 
-/// Answers a transaction that only reads.
+/// Executes a read-only transaction.
 pub(crate) fn read(moment: &Moment<'_>, request: &TxnRequest) -> Result<TxnResponse, Error> {
     if !is_read_only(request) {
         return Err(Error::WritesInRead);
@@ -102,19 +106,19 @@ pub(crate) fn apply(
     Ok(TxnResponse { header: header(change.seen().revision), ..response })
 }
 
-/// What a transaction does once its conditions are known.
+/// The branch that the comparisons of a transaction selected.
 struct Plan<'r> {
     succeeded: bool,
     steps: Vec<Step<'r>>,
 }
 
-/// One operation of it.
+/// One operation of a [`Plan`].
 enum Step<'r> {
     Range(&'r RangeRequest),
     Put(&'r PutRequest),
     DeleteRange(&'r DeleteRangeRequest),
     Txn(Plan<'r>),
-    /// An operation that says nothing; its answer says nothing either.
+    /// An empty operation, which has an empty response.
     Nothing,
 }
 
@@ -132,8 +136,8 @@ impl<'r> Plan<'r> {
         Self { succeeded, steps: ops.iter().map(step).collect() }
     }
 
-    /// Finds the first thing that would fail: of the puts, inner transactions' too, and then of the
-    /// reads, as etcd has it.
+    /// Returns the first error in the plan. As in etcd, all puts, including nested ones, are
+    /// checked before the reads.
     fn check(&self, moment: &Moment<'_>) -> Result<(), Error> {
         self.check_puts(moment)?;
         self.check_ranges(moment)
@@ -164,7 +168,7 @@ impl<'r> Plan<'r> {
         Ok(())
     }
 
-    /// Does it, for a plan without writes.
+    /// Executes a read-only plan.
     fn read(&self, moment: &Moment<'_>) -> Result<TxnResponse, Error> {
         self.respond(|step| match step {
             Step::Range(request) => Ok(Some(Response::ResponseRange(range(moment, request)?))),
@@ -174,7 +178,7 @@ impl<'r> Plan<'r> {
         })
     }
 
-    /// Does it.
+    /// Executes the plan.
     fn apply(
         &self,
         shared: &Shared,
@@ -201,8 +205,8 @@ impl<'r> Plan<'r> {
         })
     }
 
-    /// The answer, from the answer to each step. The head is there but empty: only the outermost
-    /// transaction's has the revision.
+    /// Builds the response from the result of each step. The header is left empty, because only the
+    /// outermost transaction reports the revision.
     fn respond(
         &self,
         mut answer: impl FnMut(&Step<'r>) -> Result<Option<Response>, Error>,
@@ -216,8 +220,8 @@ impl<'r> Plan<'r> {
     }
 }
 
-/// Whether a read inside of a transaction will succeed. Unlike outside, a revision below zero is
-/// not the current one but before any compaction.
+/// Validates a read inside a transaction. Unlike in a plain read, a negative revision is compared
+/// with the compacted revision before it is resolved.
 fn check_range(moment: &Moment<'_>, request: &RangeRequest) -> Result<(), Error> {
     sorting(request)?;
     if request.revision != 0 && request.revision < moment.status.compacted {

@@ -1,4 +1,4 @@
-//! The readers' side.
+//! Read handles and views.
 
 use std::sync::Arc;
 
@@ -11,7 +11,7 @@ use crate::range::{get, is_get, range, sorts_values};
 use crate::shared::{Moment, Pin, Shared, Status};
 use crate::{Error, Follower, Snapshot, content, txn};
 
-/// Reads a store from any thread, while its owner applies.
+/// A handle that reads a store from any thread while commands are applied.
 #[derive(Clone, Debug)]
 pub struct Reader {
     shared: Arc<Shared>,
@@ -23,22 +23,22 @@ impl Reader {
         Self { shared, answer_bytes_max: usize::MAX }
     }
 
-    /// The same reader, whose answers have at most so many bytes: those of all keys and values, and
-    /// [`PAIR_BYTES`](Self::PAIR_BYTES) more for each pair. A read of more ends where it goes
-    /// beyond them.
+    /// Limits the size of this reader's responses. The size includes all keys and values, plus
+    /// [`PAIR_BYTES`](Self::PAIR_BYTES) for each pair. A read fails as soon as it exceeds the
+    /// limit.
     #[must_use]
     pub fn with_answer_bytes_max(self, answer_bytes_max: usize) -> Self {
         Self { answer_bytes_max, ..self }
     }
 
-    /// What a pair counts in an answer besides its key and value.
+    /// The bytes charged for each returned pair in addition to its key and value.
     pub const PAIR_BYTES: usize = 32;
 
-    /// Answers a read at the current revision.
+    /// Executes a range request against the current state.
     ///
     /// # Errors
-    /// If its revision is compacted or has not happened, its sorting does not exist, or the answer
-    /// would be too large.
+    /// Fails if the revision is compacted or in the future, a sort option is invalid, or the
+    /// response is too large.
     pub fn range(&self, request: &RangeRequest) -> Result<RangeResponse, Error> {
         if !is_get(request) {
             return self.view().range(request);
@@ -48,23 +48,24 @@ impl Reader {
         get(|key, revision| versions.tree.at(key, revision), &versions.status, request)
     }
 
-    /// Answers a transaction that [only reads](crate::is_read_only), at the current revision.
+    /// Executes a [read-only](crate::is_read_only) transaction against the current state.
     ///
     /// # Errors
-    /// As [`range`](Self::range), and [`Error::WritesInRead`] if it does not only read.
+    /// Fails like [`range`](Self::range), or with [`Error::WritesInRead`] if the transaction
+    /// writes.
     pub fn txn(&self, request: &TxnRequest) -> Result<TxnResponse, Error> {
         self.view().txn(request)
     }
 
-    /// Returns whether a read takes less than a millisecond or so. A server runs longer ones where
-    /// they hold up no other client.
+    /// Returns whether a read should finish within about a millisecond. A server runs longer reads
+    /// where they cannot delay other clients.
     pub fn is_short(&self, request: &RangeRequest) -> bool {
         let budget = Budget::of_keys(SHORT_KEYS_MAX);
         let examines_few = || self.now(&budget).charge(&request.key, &request.range_end, 1).is_ok();
         is_get(request) || (!sorts_values(request) && examines_few())
     }
 
-    /// Returns the same for a transaction that only reads.
+    /// Returns whether a read-only transaction should finish within about a millisecond.
     pub fn is_short_txn(&self, request: &TxnRequest) -> bool {
         let budget = Budget::of_keys(SHORT_KEYS_MAX);
         !txn::sorts_values(request) && txn::charge(&self.now(&budget), request).is_ok()
@@ -74,43 +75,44 @@ impl Reader {
         Moment { shared: &self.shared, status: self.status(), pin: None, budget: Some(budget) }
     }
 
-    /// Pins the current revision. Costs the same whatever the store holds.
+    /// Pins the current revision, in constant time.
     pub fn view(&self) -> View {
         self.snapshot().into_view()
     }
 
-    /// Pins the current revision, to be written. Costs the same whatever the store holds.
+    /// Creates a snapshot of the current revision, in constant time.
     pub fn snapshot(&self) -> Snapshot {
         let (view, hash) = View::new(Arc::clone(&self.shared), self.answer_bytes_max);
         Snapshot::new(view, hash)
     }
 
-    /// Follows the changes of a range of keys, given as in a [`RangeRequest`], from this revision
-    /// on, which may be one to come. Until it is dropped, the store keeps its latest changes in a
-    /// journal, for all who follow together.
+    /// Watches a key range, specified as in a [`RangeRequest`]. The watch starts at `revision`,
+    /// which may be in the future. While any watcher exists, the store keeps one shared journal of
+    /// recent changes.
     pub fn follow(&self, key: Bytes, range_end: Bytes, revision: i64) -> Follower {
         Follower::new(Arc::clone(&self.shared), key, range_end, revision)
     }
 
-    /// The current revision.
+    /// Returns the current revision.
     pub fn revision(&self) -> i64 {
         self.status().revision
     }
 
-    /// The oldest revision that can be read; -1 before the first compaction.
+    /// Returns the oldest readable revision, or -1 before the first compaction.
     pub fn compacted(&self) -> i64 {
         self.status().compacted
     }
 
-    /// The numbers of the store, all of one moment.
+    /// Returns the current revisions and size.
     pub fn status(&self) -> Status {
         self.shared.read().status
     }
 }
 
-/// The store as it stood when the view was made, with all the history that it had then. While the
-/// view lives, compactions free nothing that it can read; so it should not live for long. A
-/// [restore](crate::Store::restore) does not change it either: all that was replaced stays for it.
+/// An immutable view of the store and its history at one revision.
+///
+/// Neither a compaction nor a [restore](crate::Store::restore) frees the versions that a view can
+/// read. Views should therefore be short-lived.
 #[derive(Debug)]
 pub struct View {
     shared: Arc<Shared>,
@@ -120,58 +122,58 @@ pub struct View {
 }
 
 impl View {
-    /// Pins the current revision. With it, the hash of all that had been applied.
+    /// Pins the current revision. Returns the view and its state hash.
     pub(crate) fn new(shared: Arc<Shared>, answer_bytes_max: usize) -> (Self, StateHash) {
         let (status, hash, pin) = shared.pin();
         (Self { shared, status, pin, answer_bytes_max }, hash)
     }
 
-    /// Answers a read.
+    /// Executes a range request.
     ///
     /// # Errors
-    /// If its revision was compacted or had not happened when the view was made, its sorting does
-    /// not exist, or the answer would be too large.
+    /// Fails if the revision is outside the view's history, a sort option is invalid, or the
+    /// response is too large.
     pub fn range(&self, request: &RangeRequest) -> Result<RangeResponse, Error> {
         let budget = Budget::of_range(self.answer_bytes_max);
         range(&Moment { budget: Some(&budget), ..self.moment() }, request)
     }
 
-    /// Answers a transaction that [only reads](crate::is_read_only).
+    /// Executes a [read-only](crate::is_read_only) transaction.
     ///
     /// # Errors
-    /// As [`range`](Self::range), and [`Error::WritesInRead`] if it does not only read.
+    /// Fails like [`range`](Self::range), or with [`Error::WritesInRead`] if the transaction
+    /// writes.
     pub fn txn(&self, request: &TxnRequest) -> Result<TxnResponse, Error> {
         let budget = Budget::of_read_txn(self.shared.limits, self.answer_bytes_max);
         txn::read(&Moment { budget: Some(&budget), ..self.moment() }, request)
     }
 
-    /// The hash of all that can be read at revisions up to `revision`; 0 or less for the current
-    /// one. Stores that are compacted alike and have the same history up to there have the same
-    /// hash, whatever happened later. It reads everything, a bounded number of keys at a time.
+    /// Returns a hash of the readable history up to `revision`, where 0 or less means the view's
+    /// revision. Stores with the same compacted revision and the same history up to `revision` have
+    /// the same hash. This method reads all keys, in bounded steps.
     ///
     /// # Errors
-    /// If the revision was compacted or had not happened when the view was made.
+    /// Fails if the revision is outside the view's history.
     pub fn content_hash(&self, revision: i64) -> Result<u32, Error> {
         content::hash(&self.moment(), revision)
     }
 
-    /// The revision that was current.
+    /// Returns the pinned revision.
     pub fn revision(&self) -> i64 {
         self.status.revision
     }
 
-    /// The numbers of the store as they were.
+    /// Returns the status of the store when the view was created.
     pub fn status(&self) -> Status {
         self.status
     }
 
-    /// What it reads from.
     pub(crate) fn moment(&self) -> Moment<'_> {
         Moment { shared: &self.shared, status: self.status, pin: Some(self.pin), budget: None }
     }
 }
 
-/// The keys that a short read examines at most.
+/// The maximum number of keys that a short read examines.
 const SHORT_KEYS_MAX: usize = 2_000;
 
 impl Drop for View {

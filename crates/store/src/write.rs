@@ -1,9 +1,8 @@
-//! Puts and removals, as commands and inside of transactions.
+//! Puts and deletes, both as commands and inside transactions.
 //!
-//! All changes of one command share one revision, the next; each has its place in it, from 0. They
-//! are written above the current revision, where nobody but the command itself looks, and
-//! [`Change::publish`] makes them current all at once. So a long one need not hold the lock
-//! throughout.
+//! All changes of a command share the next revision, and have sub-revisions starting at 0. Only the
+//! command itself sees them until [`Change::publish`] publishes them atomically. A long command can
+//! therefore release the lock between steps.
 
 use std::ops::ControlFlow;
 
@@ -22,20 +21,20 @@ use crate::shared::{Moment, Shared, Status, Versions};
 use crate::span::Span;
 use crate::{Error, Wants};
 
-/// What one command has changed so far.
+/// The unpublished changes of one command.
 #[derive(Debug)]
 pub(crate) struct Change<'c> {
-    /// The numbers of the store as they will be, but for the revision, which is that of before.
+    /// The status after these changes, except that the revision has not been incremented yet.
     status: Status,
-    /// How many changes there were.
+    /// The number of changes.
     made: i64,
     hash: &'c mut StateHash,
-    /// The limits on the command, if it has some.
+    /// The limits on the command, if any.
     budget: Option<&'c Budget>,
 }
 
 impl<'c> Change<'c> {
-    /// None yet, after what `status` says.
+    /// Starts an empty change on top of `status`.
     pub(crate) fn new(status: Status, hash: &'c mut StateHash, budget: Option<&'c Budget>) -> Self {
         Self { status, made: 0, hash, budget }
     }
@@ -48,14 +47,14 @@ impl<'c> Change<'c> {
         Moment { shared, status: self.seen(), pin: None, budget: self.budget }
     }
 
-    /// Uses the budget for pairs in the reply.
+    /// Charges the returned pairs to the budget.
     pub(crate) fn charge(&self, pairs: &[KeyValue]) -> Result<(), Error> {
         let Some(budget) = self.budget else { return Ok(()) };
         pairs.iter().try_for_each(|pair| budget.take_pair(pair))
     }
 
-    /// The numbers as the command itself sees them: the next revision is its own from its first
-    /// change on.
+    /// Returns the status as the command sees it. After its first change, the command sees the next
+    /// revision.
     pub(crate) fn seen(&self) -> Status {
         let revision = self.status.revision + i64::from(self.made > 0);
         Status { revision, ..self.status }
@@ -66,13 +65,13 @@ impl<'c> Change<'c> {
         self.made > 0
     }
 
-    /// Makes the changes current.
+    /// Makes the changes visible to readers.
     pub(crate) fn publish(self, versions: &mut Versions) {
         versions.status = self.seen();
         versions.hash = *self.hash;
     }
 
-    /// The place of the next change: revision and place in it.
+    /// Returns the revision and sub-revision of the next change.
     fn place(&self) -> (i64, i64) {
         (self.status.revision + 1, self.made)
     }
@@ -93,12 +92,12 @@ impl<'c> Change<'c> {
     }
 }
 
-/// Whether a put finds its lease. There are none yet.
+/// Rejects a put with a lease, because leases are not supported yet.
 pub(crate) fn check_lease(request: &PutRequest) -> Result<(), Error> {
     if request.lease == 0 { Ok(()) } else { Err(Error::LeaseNotFound) }
 }
 
-/// Whether a put that keeps something finds what it keeps.
+/// Rejects a put that uses `ignore_value` or `ignore_lease` on a missing key.
 pub(crate) fn check_kept(
     versions: &Versions,
     revision: i64,
@@ -111,9 +110,9 @@ pub(crate) fn check_kept(
     Ok(())
 }
 
-/// Sets a key. The checks passed before the first change of the command, so this cannot fail;
-/// should the key of a put that keeps something have been removed since, by the same transaction,
-/// then there is nothing to keep and the put sets what it brings.
+/// Sets a key. This cannot fail, because the request was validated before the command's first
+/// change. If the same transaction has since deleted the key, `ignore_value` and `ignore_lease`
+/// have no effect.
 pub(crate) fn put(
     versions: &mut Versions,
     change: &mut Change<'_>,
@@ -148,10 +147,10 @@ pub(crate) fn put(
     response
 }
 
-/// Removes keys, each change one tombstone.
+/// Deletes a range of keys by adding a tombstone to each.
 ///
 /// # Errors
-/// If the budget has no room for the removed pairs, which the request asks for. Nothing is removed.
+/// Fails if the requested previous pairs exceed the budget. No key is deleted in that case.
 pub(crate) fn delete_range(
     shared: &Shared,
     change: &mut Change<'_>,
@@ -177,7 +176,7 @@ pub(crate) fn delete_range(
             delete(&mut versions, change, key);
         }
     }
-    let deleted = i64::try_from(doomed.keys.len()).expect("memory has fewer keys than that");
+    let deleted = i64::try_from(doomed.keys.len()).expect("the number of keys fits");
     let header = header(change.seen().revision);
     Ok(DeleteRangeResponse { header, deleted, prev_kvs: doomed.pairs })
 }
@@ -193,13 +192,13 @@ fn delete(versions: &mut Versions, change: &mut Change<'_>, key: &[u8]) {
     });
 }
 
-/// Gathers what is to be removed.
+/// A visitor that collects the keys to delete.
 struct Doomed<'b> {
     keys: Vec<Bytes>,
     pairs: Vec<KeyValue>,
     wants_pairs: bool,
     budget: Option<&'b Budget>,
-    /// The reason to remove nothing.
+    /// The error that stopped the scan.
     error: Option<Error>,
 }
 
@@ -221,5 +220,5 @@ impl Visitor for Doomed<'_> {
     fn count(&mut self, _keys: usize) {}
 }
 
-/// How many keys are removed before the lock is let go for a moment.
+/// The number of keys that are deleted before the lock is briefly released.
 const DELETE_STEP: usize = 64;

@@ -1,6 +1,6 @@
-//! Readers beside a writer: whatever one view shows is of one revision.
+//! Tests of readers that run concurrently with the writer.
 
-#![expect(clippy::unwrap_used, reason = "the helpers of a test are a test too")]
+#![expect(clippy::unwrap_used, reason = "test helpers may panic")]
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
@@ -13,9 +13,8 @@ use quorate_proto::etcdserverpb::{
 };
 use quorate_store::{Command, Reader, Store, Wants};
 
-/// Every transaction sets all keys to its number, or removes all, and compactions follow close
-/// behind. A reader must see all keys with one value, or none, also when it reads twice and after
-/// waiting.
+/// Each command sets all keys to one value or deletes them all, and compactions follow closely. A
+/// view must show either no keys or all keys with the same value, on every read.
 #[test]
 fn a_view_never_shows_half_a_transaction() {
     let mut store = Store::new();
@@ -45,7 +44,7 @@ fn a_view_never_shows_half_a_transaction() {
     assert_eq!(store.status().versions, store.status().keys);
 }
 
-/// The revision of a reader never falls, and what it says is there can be read.
+/// A reader's revision never decreases, and the reported revision is always readable.
 #[test]
 fn a_reader_sees_what_it_is_told() {
     let mut store = Store::new();
@@ -73,11 +72,11 @@ fn a_reader_sees_what_it_is_told() {
     });
 }
 
-/// Reads until `done`; how often.
+/// Reads until `done` is set. Returns the number of reads.
 fn watch(reader: &Reader, done: &AtomicBool) -> usize {
     let mut reads = 0;
     let mut last = 0;
-    // At least once, should the writer be done before this thread began.
+    // Read at least once, in case the writer finished before this thread started.
     while reads == 0 || !done.load(Ordering::Relaxed) {
         let view = reader.view();
         assert!(last <= view.revision(), "revisions do not fall");

@@ -1,9 +1,9 @@
-//! Random commands against a model too simple to be wrong: a list of maps, one for each revision.
+//! Property tests that compare the store with a simple model: one map per revision.
 //!
-//! The model shares nothing with the store but the messages. It follows the published semantics of
-//! etcd v3, a map copied at every change.
+//! The model shares only the message types with the store. It follows the published semantics of
+//! etcd v3, and copies the map on every change.
 
-#![expect(clippy::unwrap_used, reason = "the helpers of a test are a test too")]
+#![expect(clippy::unwrap_used, reason = "test helpers may panic")]
 
 mod model {
     pub(crate) mod followers;
@@ -24,7 +24,7 @@ use quorate_store::{
     Command, CommandLimits, Error, Reply, Store, View, Wants, check, is_read_only,
 };
 
-/// Limits that some transactions exceed.
+/// Generates limits that some transactions exceed.
 fn limits() -> impl Strategy<Value = CommandLimits> {
     (1_usize..1_000, 1_usize..5_000)
         .prop_map(|(keys_max, reply_bytes_max)| CommandLimits { keys_max, reply_bytes_max })
@@ -37,8 +37,7 @@ proptest! {
         ..Default::default()
     })]
 
-    /// Whatever is applied and read, in whatever order, with views held and dropped: each answer is
-    /// the model's.
+    /// Every response matches the model, for any sequence of commands, reads and views.
     #[test]
     fn every_answer_is_the_models(steps in steps(), limits in limits()) {
         let mut store = Store::with_limits(limits);
@@ -68,7 +67,7 @@ proptest! {
                         prop_assert_eq!(reader.txn(&request), expected, "{:?}", request);
                         for (view, model) in &views {
                             let answer = view.txn(&request);
-                            // A view examines the keys that are newer than itself, too.
+                            // A view is also charged for keys that were created after it.
                             if answer != Err(Error::TooManyKeys) {
                                 prop_assert_eq!(answer, model.read_txn(&request));
                             }
@@ -89,8 +88,8 @@ proptest! {
         check_removal(&mut store, &mut model)?;
     }
 
-    /// A follower of any range, asked for any portions, is given what makes of each revision the
-    /// next; and one that comes later is given the same, as far as it is not compacted.
+    /// For any range and batch size, a watcher's events reproduce each revision. A later watcher
+    /// receives the same events, except for compacted ones.
     #[test]
     fn followers_are_given_all_that_happened(
         steps in steps(),
@@ -118,8 +117,8 @@ proptest! {
         prop_assert_eq!(drain(&mut late, portion, model.revision())?, given);
     }
 
-    /// Members save replies, and snapshots contain them. So each reply to a transaction that a
-    /// member accepts must be readable, however many levels the transaction has.
+    /// Sessions cache replies in encoded form. The reply to any accepted transaction must therefore
+    /// be decodable, regardless of its nesting depth.
     #[test]
     fn the_reply_to_whatever_is_accepted_can_be_read_again(steps in steps(), levels in 0..60) {
         let mut store = Store::new();
@@ -147,8 +146,7 @@ proptest! {
         }
     }
 
-    /// No bytes make the store panic, or a reply where nothing waits, and equal bytes do equal
-    /// things.
+    /// Arbitrary bytes never cause a panic, and have the same effect on every member.
     #[test]
     fn arbitrary_bytes_are_applied_alike(commands in prop::collection::vec(
         (0_u8..6, prop::collection::vec(any::<u8>(), 0..40)), 1..20,
@@ -165,7 +163,7 @@ proptest! {
         }
     }
 
-    /// Bytes that are nearly a command, too.
+    /// Commands with one flipped bit have the same effect on every member.
     #[test]
     fn damaged_commands_are_applied_alike(
         steps in steps(),
@@ -190,7 +188,7 @@ fn of_one(request: Request) -> TxnRequest {
     TxnRequest { success: vec![RequestOp { request: Some(request) }], ..TxnRequest::default() }
 }
 
-/// Everything, at every revision around those that can be read.
+/// Compares all keys at every readable revision, and at the two adjacent revisions.
 fn check_all_history(
     range: impl Fn(&RangeRequest) -> Result<RangeResponse, Error>,
     model: &Model,
@@ -204,7 +202,7 @@ fn check_all_history(
     Ok(())
 }
 
-/// After a compaction at the current revision, with no view left, only what lives remains.
+/// Checks that only live keys remain after a full compaction without open views.
 fn check_removal(store: &mut Store, model: &mut Model) -> Result<(), TestCaseError> {
     // Tombstones at the compacted revision would stay, so the last change is a put.
     let put = Command::Put(PutRequest { key: "end".into(), ..Default::default() });

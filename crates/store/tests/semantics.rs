@@ -1,6 +1,6 @@
-//! What etcd's clients rely on, rule by rule.
+//! Tests of the semantics that etcd clients rely on.
 
-#![expect(clippy::unwrap_used, reason = "the helpers of a test are a test too")]
+#![expect(clippy::unwrap_used, reason = "test helpers may panic")]
 
 mod semantics {
     pub(crate) mod bench;

@@ -1,6 +1,6 @@
 //! Snapshots: what is written, and that a store made of one goes on as the written one does.
 
-#![expect(clippy::unwrap_used, reason = "the helpers of a test are a test too")]
+#![expect(clippy::unwrap_used, reason = "test helpers may panic")]
 
 #[expect(dead_code, reason = "other stories need more words")]
 #[path = "semantics/bench.rs"]

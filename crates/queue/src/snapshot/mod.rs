@@ -1,18 +1,18 @@
-//! All topics with their messages, as bytes.
+//! Snapshots of all topics and their messages.
 //!
-//! The bytes are described in `docs/snapshot-format.md`. They depend on what was applied and on
-//! nothing else. They say how long they are, so that something else may follow.
+//! `docs/snapshot-format.md` describes the format. The bytes depend only on the applied commands. A
+//! snapshot includes its own length, so other data may follow it.
 //!
 //! # Invariants
 //!
-//! - Topics stand in order of their creation, and all counts are right; a snapshot in which they
-//!   are not is refused: it would not be what this machine wrote.
-//! - No bytes make [`load`] panic, nor what it returns: every number that an apply adds to has room
-//!   left for [as many changes](NUMBER_MAX) again.
+//! - Topics appear in creation order, and all totals match the content. Other snapshots are
+//!   rejected.
+//! - No input causes a panic in [`load`] or in later commands. Loaded counters are at most
+//!   [`NUMBER_MAX`], so they cannot overflow.
 //!
-//! # Left out
+//! # Out of scope
 //!
-//! Whose snapshot it is, of which place of the log, and checksums: that is for the file around it.
+//! The enclosing file stores the cluster identity, the log position and checksums.
 
 mod read;
 mod write;
@@ -22,24 +22,24 @@ use std::io;
 pub use read::{Loaded, load};
 pub use write::Snapshot;
 
-/// Why a snapshot was refused.
+/// The reason for rejecting a snapshot.
 #[derive(Debug, thiserror::Error)]
 pub enum RestoreError {
-    /// The bytes end too early.
-    #[error("the topics are cut off: they end before their end mark")]
+    /// The input ends too early.
+    #[error("the topic snapshot is truncated: the end marker is missing")]
     Cut,
-    /// A count, an order or a number in it is wrong, so nobody wrote it.
-    #[error("the topics are damaged: {what}")]
+    /// The snapshot contains an invalid value or is out of order.
+    #[error("the topic snapshot is damaged: {what}")]
     Damaged {
-        /// What is wrong.
+        /// A description of the damage.
         what: &'static str,
     },
-    /// A later version of the program wrote it.
-    #[error("the topics have format {found}, known is {known}: start a later version of quorate")]
+    /// A newer release wrote the snapshot.
+    #[error("topic snapshot format {found} is not supported (maximum {known}); upgrade quorate")]
     Newer {
-        /// The version of their format.
+        /// The format version of the snapshot.
         found: u32,
-        /// The latest that this program reads.
+        /// The newest format version that this release supports.
         known: u32,
     },
     /// The bytes could not be read.
@@ -48,7 +48,7 @@ pub enum RestoreError {
 }
 
 impl From<RestoreError> for io::Error {
-    /// What is wrong with the bytes is [`io::ErrorKind::InvalidData`].
+    /// Maps format errors to [`io::ErrorKind::InvalidData`].
     fn from(error: RestoreError) -> Self {
         match error {
             RestoreError::Read(error) => error,
@@ -59,25 +59,25 @@ impl From<RestoreError> for io::Error {
     }
 }
 
-/// What a snapshot of topics begins with, whatever its version.
+/// The first bytes of a topic snapshot, in every format version.
 pub const MAGIC: [u8; 8] = *b"quorqu\r\n";
 
-/// What it ends with.
+/// The end marker.
 const END: [u8; 8] = *b"\nquoend\n";
 
-/// The version of the format that is written. Older ones are none so far.
+/// The current format version.
 const VERSION: u32 = 1;
 
-/// The numbers before the topics: the hash, the number of the next topic, how many topics.
+/// The size of the header fields: the hash, the next creation number and the number of topics.
 const HEAD_BYTES: u64 = 3 * 8;
 
-/// The numbers of a topic: its own, that of its first message, how many messages, their bytes, and
-/// the length of its name.
+/// The size of a topic's fixed fields: creation number, first message ID, number of messages, total
+/// size and name length.
 const TOPIC_BYTES: u64 = 4 * 8 + 2;
 
-/// The length of a message.
+/// The size of a message's length prefix.
 const LENGTH_BYTES: u64 = 4;
 
-/// The largest number that is believed. No machine comes near it, and twice as much still fits
-/// wherever such numbers are kept.
+/// The largest accepted counter value. It is unreachable in practice, and twice this value still
+/// fits into every counter.
 const NUMBER_MAX: u64 = 1 << 60;

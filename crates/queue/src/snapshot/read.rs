@@ -1,7 +1,6 @@
 //! Reading a snapshot.
 //!
-//! Everything is built beside the present topics, so a snapshot that turns out wrong at its last
-//! byte has changed nothing.
+//! The new state is built separately from the current one, so an invalid snapshot changes nothing.
 
 use std::io::{BufReader, ErrorKind, Read, Take};
 
@@ -10,20 +9,20 @@ use crate::check::{self, MESSAGE_BYTES_MAX, TOPICS_MAX};
 use crate::hash::StateHash;
 use crate::state::{State, Status, Topic};
 
-/// Topics that were read, to be put in the place of others.
+/// Topics loaded from a snapshot, ready to replace the current state.
 #[derive(Debug, Default)]
 pub struct Loaded {
     state: State,
 }
 
 impl Loaded {
-    /// The hash of all that had been applied to them.
+    /// Returns the state hash of the snapshot.
     #[must_use]
     pub fn state_hash(&self) -> u64 {
         self.state.hash.value()
     }
 
-    /// The numbers of all topics together.
+    /// Returns the totals over all topics.
     #[must_use]
     pub fn status(&self) -> Status {
         self.state.status()
@@ -34,27 +33,26 @@ impl Loaded {
     }
 }
 
-/// Reads what [`Snapshot::write_to`](crate::Snapshot::write_to) wrote, from behind its
-/// [magic](crate::MAGIC) on: the caller has read that, to know what comes. Nothing behind it is
-/// read.
+/// Loads the output of [`Snapshot::write_to`](crate::Snapshot::write_to). The caller must already
+/// have consumed the [magic bytes](crate::MAGIC). Data after the snapshot is left unread.
 ///
 /// # Errors
-/// If `source` fails, or holds no whole, sound snapshot of a known format.
+/// Fails if `source` fails, or if the snapshot is truncated, damaged or in an unknown format.
 pub fn load(source: &mut dyn Read) -> Result<Loaded, RestoreError> {
     let version = u32::from_le_bytes(array(source)?);
     if VERSION < version {
         return Err(RestoreError::Newer { found: version, known: VERSION });
     }
     if version != VERSION {
-        return Err(damaged("no format has this number"));
+        return Err(damaged("the format version is invalid"));
     }
     let length = u64::from_le_bytes(array(source)?);
     let mut input = Input { source: BufReader::new(source.take(length)), buffer: Vec::new() };
     let hash = StateHash::from_value(input.any_number()?);
-    let next = input.number("the number of the next topic is out of range")?;
+    let next = input.number("the next creation number is out of range")?;
     let count = input.number("the number of topics is out of range")?;
     if usize::try_from(count).map_or(true, |count| count > TOPICS_MAX) {
-        return Err(damaged("there are more topics than there may be"));
+        return Err(damaged("there are too many topics"));
     }
     let mut state = State::begin(next, hash);
     let mut last = 0;
@@ -72,24 +70,25 @@ pub fn load(source: &mut dyn Read) -> Result<Loaded, RestoreError> {
 
 struct Input<'r> {
     source: BufReader<Take<&'r mut dyn Read>>,
-    /// Reused from message to message. It grows with what comes, never with what is announced.
+    /// A reusable message buffer. It grows only as data arrives, so a damaged length cannot exhaust
+    /// memory.
     buffer: Vec<u8>,
 }
 
 impl Input<'_> {
     fn topic(&mut self, state: &State) -> Result<Topic, RestoreError> {
-        let created = self.number("the number of a topic is out of range")?;
-        let first = self.number("the number of a message is out of range")?;
+        let created = self.number("a creation number is out of range")?;
+        let first = self.number("a message ID is out of range")?;
         let count = self.number("the number of messages is out of range")?;
-        let bytes = self.number("the bytes of messages are out of range")?;
+        let bytes = self.number("the total message size is out of range")?;
         let length = u16::from_le_bytes(array(&mut self.source)?);
         self.fill(usize::from(length))?;
         let name = str::from_utf8(&self.buffer).map_err(|_| damaged("a name is not UTF-8"))?;
         if check::name(name).is_err() || state.has(name) {
-            return Err(damaged("a name is none, or stands twice"));
+            return Err(damaged("a topic name is invalid or duplicated"));
         }
         if first == 0 {
-            return Err(damaged("the number of a message is out of range"));
+            return Err(damaged("a message ID is out of range"));
         }
         let mut topic = Topic { first, ..Topic::new(created, name) };
         for _ in 0..count {
@@ -102,19 +101,19 @@ impl Input<'_> {
             topic.messages.push(&self.buffer);
         }
         if topic.messages.bytes() != bytes {
-            return Err(damaged("the bytes of messages are not as many as announced"));
+            return Err(damaged("the messages do not match their declared size"));
         }
         Ok(topic)
     }
 
-    /// Sees to it that the end mark is there, and that the length was right.
+    /// Verifies the end marker and the declared length.
     fn end(&mut self) -> Result<(), RestoreError> {
         if array(&mut self.source)? != END {
-            return Err(damaged("there is no end mark behind the last topic"));
+            return Err(damaged("there is no end marker after the last topic"));
         }
         match array::<1>(&mut self.source) {
-            Ok(_) => Err(damaged("there is more behind the end mark")),
-            // All of the bytes are there if none of those announced is left.
+            Ok(_) => Err(damaged("there is data after the end marker")),
+            // The snapshot is complete if exactly the declared length has been read.
             Err(RestoreError::Cut) if self.source.get_ref().limit() == 0 => Ok(()),
             Err(RestoreError::Cut) => Err(damaged("the length is wrong")),
             Err(error) => Err(error),
@@ -143,11 +142,11 @@ fn damaged(what: &'static str) -> RestoreError {
     RestoreError::Damaged { what }
 }
 
-/// The next bytes.
+/// Reads the next `N` bytes.
 fn array<const N: usize>(source: &mut (impl Read + ?Sized)) -> Result<[u8; N], RestoreError> {
     let mut array = [0; N];
     source.read_exact(&mut array).map_err(|error| {
-        // What the source itself says of its end stays what it is.
+        // Preserve an end-of-file error that carries the source's own message.
         let is_end = error.kind() == ErrorKind::UnexpectedEof && error.get_ref().is_none();
         if is_end { RestoreError::Cut } else { error.into() }
     })?;

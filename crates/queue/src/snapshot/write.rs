@@ -6,7 +6,7 @@ use super::{END, HEAD_BYTES, LENGTH_BYTES, MAGIC, TOPIC_BYTES, VERSION};
 use crate::hash::StateHash;
 use crate::state::{State, Status, Topic};
 
-/// The topics as they stood at one moment, to be written. It shares their messages.
+/// A point-in-time copy of all topics. It shares message memory with the live state.
 #[derive(Debug)]
 pub struct Snapshot {
     state: State,
@@ -17,31 +17,31 @@ impl Snapshot {
         Self { state }
     }
 
-    /// Whether nothing had ever happened to them: then there is nothing to be written.
+    /// Returns whether no topic was ever created. Such a snapshot need not be written.
     #[must_use]
     pub fn is_untouched(&self) -> bool {
         self.state.hash == StateHash::UNTOUCHED
     }
 
-    /// The hash of all that had been applied.
+    /// Returns the state hash of the snapshot.
     #[must_use]
     pub fn state_hash(&self) -> u64 {
         self.state.hash.value()
     }
 
-    /// The numbers of all topics together.
+    /// Returns the totals over all topics.
     #[must_use]
     pub fn status(&self) -> Status {
         self.state.status()
     }
 
-    /// How many bytes [`write_to`](Self::write_to) writes.
+    /// Returns the number of bytes that [`write_to`](Self::write_to) writes.
     #[must_use]
     pub fn bytes(&self) -> u64 {
         8 + 4 + 8 + self.content_bytes()
     }
 
-    /// How many bytes follow the magic, the version and this number.
+    /// Returns the number of bytes after the magic, the version and the length field.
     fn content_bytes(&self) -> u64 {
         let topic = |topic: &Topic| {
             let messages = LENGTH_BYTES * topic.messages.count() + topic.messages.bytes();
@@ -50,11 +50,11 @@ impl Snapshot {
         HEAD_BYTES + self.state.topics().map(topic).sum::<u64>() + number(END.len())
     }
 
-    /// Writes everything: as often as wanted, always the same bytes. Members that applied the same
-    /// commands write the same. Nothing is locked meanwhile. `out` is not flushed.
+    /// Writes the snapshot without holding a lock. Members that applied the same commands write
+    /// identical bytes, on every call. `out` is not flushed.
     ///
     /// # Errors
-    /// Those of `out`. What was written until then is no snapshot.
+    /// Fails if `out` fails. The partial output is not a valid snapshot.
     pub fn write_to(&self, out: &mut dyn Write) -> io::Result<()> {
         let mut page = Vec::with_capacity(PAGE_BYTES);
         page.extend(MAGIC);
@@ -91,5 +91,5 @@ fn number(length: usize) -> u64 {
     u64::try_from(length).expect("a length fits")
 }
 
-/// What is gathered before it is written.
+/// The size of the write buffer.
 const PAGE_BYTES: usize = 1 << 16;

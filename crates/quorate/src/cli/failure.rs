@@ -73,7 +73,7 @@ fn refusal(code: Code, message: &str) -> Option<&'static str> {
         Some("send less in one step")
     } else if has("database space exceeded") {
         Some("free space on the members' disks")
-    } else if has("the topic exists already") {
+    } else if has("the topic already exists") {
         Some("use it, or give another name")
     } else if has("too many requests") {
         Some("the members are busy: try again later")

@@ -43,9 +43,9 @@ fn a_day_with_topics() {
     shell.prints(0, &["topic", "create", "jobs"], "OK\n");
     shell.prints(1, &["topic", "create", "a", "-w", "json"], "{\"created\":2}\n");
     shell.prints(2, &["topic", "list"], "jobs\na\n");
-    shell.fails(&["topic", "create", "jobs"], "the topic exists already (AlreadyExists); use it");
-    shell.fails(&["topic", "create", ""], "a topic needs a name; give one of 1 to 255 bytes");
-    shell.fails(&["topic", "create", &"x".repeat(256)], "the topic's name is too long");
+    shell.fails(&["topic", "create", "jobs"], "the topic already exists (AlreadyExists); use it");
+    shell.fails(&["topic", "create", ""], "the topic name is empty; use 1 to 255 bytes");
+    shell.fails(&["topic", "create", &"x".repeat(256)], "the topic name is too long");
     shell.fails(&["send", "other", "m"], "topic not found; create it first (NotFound)");
     shell.fails(&["take", "other"], "topic not found");
     shell.fails(&["peek", "other"], "topic not found");

@@ -97,7 +97,7 @@ fn a_wait_whose_time_was_up_takes_nothing_later() {
         let other = TakeWaitRequest { topic: "t".into(), max: 7, wait_ms: LONG };
         let reused = queue(member).await.take_wait(stamped(other, FIRST)).await.unwrap_err();
         assert_eq!(reused.code(), Code::FailedPrecondition);
-        assert!(reused.message().contains("sequence 1 was another request"), "{reused}");
+        assert!(reused.message().contains("sequence 1 was used by another request"), "{reused}");
         assert_eq!(crate::bodies(&take(member, SECOND).await), ["m"]);
     });
 }

@@ -1,4 +1,4 @@
-//! The state machine around a state machine.
+//! The wrapper that adds sessions to a state machine.
 
 use std::io::{self, Read};
 
@@ -11,64 +11,64 @@ use super::saved::SavedReply;
 use super::table::{Limits, Table};
 use crate::machine::{Command, StateMachine, Wants, WriteOut};
 
-/// A state machine that applies each request of a client once. See [the module](super).
+/// A state machine that applies each client request once. See [the module](super).
 ///
-/// Commands for it are made by [`Head::encode`](super::Head::encode), or by
-/// [`plain`](super::plain) for those without a session.
+/// Encode its commands with [`RequestHeader::encode`], or with [`plain`](super::plain) if they have
+/// no session.
 #[derive(Debug)]
 pub struct Sessions<M: StateMachine> {
     machine: M,
     table: Table,
     keys: Keys,
-    /// Reused from call to call.
+    /// A reusable buffer for the replies of the inner state machine.
     replies: Vec<M::Reply>,
 }
 
 impl<M: StateMachine<Reply: SavedReply>> Sessions<M> {
-    /// Around a machine in its initial state.
+    /// Wraps a state machine, which must be in its initial state.
     #[must_use]
     pub fn new(machine: M) -> Self {
         Self::with_limits(machine, Limits::STANDARD)
     }
 
-    /// The same with other bounds; see [`Limits`] for what that takes.
+    /// Wraps a state machine with custom [`Limits`], which must be equal on all members.
     ///
     /// # Panics
-    /// If the limits leave no room for a session, or for a key.
+    /// Panics if `sessions_max` or `keys_max` is 0.
     #[must_use]
     pub fn with_limits(machine: M, limits: Limits) -> Self {
         let (table, keys) = (Table::new(limits), Keys::new(limits));
         Self { machine, table, keys, replies: Vec::new() }
     }
 
-    /// The inner machine.
+    /// Returns the inner state machine.
     #[must_use]
     pub fn machine(&self) -> &M {
         &self.machine
     }
 
-    /// How many sessions are remembered.
+    /// Returns the number of sessions.
     #[must_use]
     pub fn sessions(&self) -> usize {
         self.table.sessions.len()
     }
 
-    /// What the kept replies count, as [`Limits::bytes_max`] bounds it.
+    /// Returns the size of the cached replies, as charged against [`Limits::bytes_max`].
     #[must_use]
     pub fn reply_bytes(&self) -> u64 {
         self.table.bytes
     }
 
-    /// Returns how many requests [with a key](Head::of_key) are remembered.
+    /// Returns the number of stored [idempotency keys](RequestHeader::of_key).
     #[must_use]
     pub fn keys(&self) -> usize {
         self.keys.len()
     }
 
-    /// Returns the head under which the request may be remembered already.
+    /// Returns the header under which an earlier attempt of the request may be stored.
     ///
-    /// Members of version 0.1.0 gave each key a session of its own, with the sequence 1. An attempt
-    /// in the one form is the repetition of an attempt in the other.
+    /// Version 0.1.0 stored each idempotency key as a session with sequence number 1. Both forms
+    /// identify the same request.
     fn remembered_as(&mut self, head: Head) -> Head {
         let key = Head::of_key(head.client);
         let session = Head { sequence: 1, ..key };
@@ -81,7 +81,7 @@ impl<M: StateMachine<Reply: SavedReply>> Sessions<M> {
         }
     }
 
-    /// Has commands without a session applied.
+    /// Applies commands that have no session.
     fn apply_plain(
         &mut self,
         commands: &[Command],
@@ -93,7 +93,7 @@ impl<M: StateMachine<Reply: SavedReply>> Sessions<M> {
         }
     }
 
-    /// Has a session's command applied, unless it was before.
+    /// Applies a session command unless it is a duplicate.
     fn apply_once(
         &mut self,
         command: &Command,
@@ -106,10 +106,10 @@ impl<M: StateMachine<Reply: SavedReply>> Sessions<M> {
         let is_wanted = command.wants == Wants::Reply;
         let (machine, replies) = (&mut self.machine, &mut self.replies);
         let apply = || {
-            // Also where nobody waits: this member may be asked for the reply later.
+            // Build the reply even if no client waits here: a retry may reach this member later.
             let inner = Command { index: command.index, body, wants: Wants::Reply };
             machine.apply(std::slice::from_ref(&inner), replies);
-            let reply = replies.pop().expect("the machine replies where it is asked to");
+            let reply = replies.pop().expect("the state machine returns every requested reply");
             assert!(replies.is_empty(), "one reply to one command");
             reply
         };
@@ -125,7 +125,7 @@ impl<M: StateMachine<Reply: SavedReply>> StateMachine for Sessions<M> {
     type Reply = Result<M::Reply, SessionError>;
 
     fn apply(&mut self, commands: &[Command], replies: &mut Vec<Self::Reply>) {
-        // Those without a session go on in runs, as they came.
+        // Pass consecutive commands without a session to the state machine as one batch.
         let mut run = 0;
         for (place, command) in commands.iter().enumerate() {
             let opened = envelope::open(&command.body);
@@ -152,7 +152,7 @@ impl<M: StateMachine<Reply: SavedReply>> StateMachine for Sessions<M> {
         self.apply_plain(&commands[run..], replies);
     }
 
-    /// The sessions, then the inner machine to the end.
+    /// Writes the sessions, followed by the inner state machine.
     fn snapshot(&self) -> WriteOut {
         let (table, keys) = (format::Frozen::of(&self.table), self.keys.freeze());
         let machine = self.machine.snapshot();

@@ -1,28 +1,28 @@
-//! A running hash of what the sessions did, and the fingerprint of a request.
+//! The running hash of the session table, and request fingerprints.
 //!
-//! Both are to notice accidents, not to withstand somebody who looks for collisions.
+//! Both detect accidental differences. Neither is cryptographic.
 
 use quorate_raft::Index;
 
 use super::envelope::Head;
 
-/// The hash of a table to which nothing has happened.
+/// The hash of a new table.
 pub(super) const EMPTY: u64 = SEEDS[0];
 
-/// What a command of a session came to.
+/// The outcome of a session command.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Step {
-    /// It was applied, and its reply counts so many bytes.
+    /// The command was applied, and `bytes` were charged for its reply.
     Applied { bytes: u64 },
-    /// It got the reply that was kept.
+    /// The command was a duplicate and received the cached reply.
     Repeated,
-    /// It was refused.
+    /// The command was rejected.
     Refused,
-    /// It changed nothing, and is to be asked again.
+    /// The command changed nothing and may be retried.
     Open,
 }
 
-/// Takes in what happened to a command.
+/// Hashes the outcome of a command.
 pub(super) fn step(hash: u64, at: Index, head: &Head, step: Step) -> u64 {
     let client = halves(head.client.value());
     let (kind, bytes) = match step {
@@ -36,23 +36,24 @@ pub(super) fn step(hash: u64, at: Index, head: &Head, step: Step) -> u64 {
     fold(hash ^ kind ^ SEEDS[5], bytes ^ head.acknowledged.rotate_left(32) ^ SEEDS[6])
 }
 
-/// Takes in that the session last used at `at` was forgotten.
+/// Hashes the eviction of the session that was last used at index `at`.
 pub(super) fn evicted(hash: u64, at: Index) -> u64 {
     fold(hash ^ SEEDS[7], at.value() ^ SEEDS[1])
 }
 
-/// One number for the table and the machine in it.
+/// Combines the hash of the table with the digest of the inner state machine.
 pub(super) fn both(table: u64, machine: u64) -> u64 {
     fold(table ^ SEEDS[2], machine ^ SEEDS[3])
 }
 
-/// A number in whose bits all bits of `number` have a say.
+/// Hashes a client ID to 64 bits.
 pub(super) fn spread(number: u128) -> u64 {
     let [low, high] = halves(number);
     fold(low ^ SEEDS[1], high ^ SEEDS[2])
 }
 
-/// Returns a number that tells two requests of one sequence apart. `first` replaces the first byte.
+/// Returns a hash that distinguishes different requests with the same sequence number. The first
+/// byte is mapped through `first` before it is hashed.
 pub(super) fn fingerprint(body: &[u8], first: impl Fn(u8) -> u8) -> u64 {
     let (blocks, rest) = body.as_chunks::<16>();
     let mut hash = SEEDS[0];
@@ -68,7 +69,6 @@ pub(super) fn fingerprint(body: &[u8], first: impl Fn(u8) -> u8) -> u64 {
     fold(hash ^ number(body.len()), SEEDS[2])
 }
 
-/// A length as a number.
 pub(super) fn number(length: usize) -> u64 {
     u64::try_from(length).expect("a length fits")
 }

@@ -1,20 +1,23 @@
-//! Commands as the log holds them: what stands before the inner machine's command.
+//! The envelope that wraps an inner command in the log.
 //!
-//! | first byte | then |
+//! | first byte | followed by |
 //! |---|---|
-//! | `0xff` | the head of a session's command, and the inner command |
-//! | `0xfe` | an inner command that has no session |
-//! | any other, or none | nothing stands before it: the whole is an inner command without session |
+//! | `0xff` | a request header and the inner command |
+//! | `0xfe` | an inner command without a session |
+//! | any other, or empty | the rest of an unwrapped inner command without a session |
 //!
-//! So a command without a session costs nothing, unless it begins with one of the two bytes, as
-//! neither UTF-8 nor protobuf does; and a log from before there were sessions keeps its meaning.
-//! Give such commands through [`plain`], which looks.
+//! A command without a session has no overhead unless it starts with `0xfe` or `0xff`. UTF-8 and
+//! protobuf never start with these bytes, so logs that predate sessions keep their meaning. Use
+//! [`plain`] to escape a command if necessary.
 //!
-//! The head is: the client, 16 bytes, big-endian; then three numbers of up to 64 bits in groups of
-//! seven, low first, the upper bit saying that another follows, in no more bytes than needed: the
-//! sequence; how many sequences below it are not acknowledged; *since* + 1, or 0 for none. If the
-//! sequence is 0, the first 16 bytes are a key that names this request alone, and the other two
-//! numbers are missing.
+//! The header starts with the client ID (16 bytes, big-endian). Three canonical varints follow:
+//!
+//! 1. the sequence number;
+//! 2. the number of unacknowledged sequence numbers below it;
+//! 3. `since` + 1, or 0 if `since` is not set.
+//!
+//! If the sequence number is 0, the first 16 bytes are an idempotency key, and the last two varints
+//! are omitted.
 
 use bytes::{BufMut, Bytes, BytesMut};
 use quorate_raft::Index;
@@ -22,65 +25,66 @@ use quorate_raft::Index;
 const SESSION: u8 = 0xff;
 const PLAIN: u8 = 0xfe;
 
-/// Names a client. Two clients with one id take each other's replies, so draw it at random.
+/// The ID of a client. Choose it at random: clients that share an ID receive each other's replies.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ClientId(u128);
 
 impl ClientId {
-    /// The client with this id.
+    /// Creates a client ID.
     #[must_use]
     pub fn new(id: u128) -> Self {
         Self(id)
     }
 
-    /// The id.
+    /// Returns the ID as an integer.
     #[must_use]
     pub fn value(self) -> u128 {
         self.0
     }
 }
 
-/// What a session's command has before the inner machine's command.
+/// The session fields that precede the inner command.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Head {
-    /// Who sends it.
+    /// The client that sends the request.
     pub client: ClientId,
-    /// The request's number, which all its attempts share; above `acknowledged`. Only a request
-    /// [with a key](Self::of_key) has 0.
+    /// The sequence number, which is equal in all attempts of a request. It must exceed
+    /// `acknowledged`, except that a request [with an idempotency key](Self::of_key) uses 0.
     pub sequence: u64,
-    /// The client needs no reply to this and any lower sequence, and sends none of them again.
+    /// The highest acknowledged sequence number. The client will not retry any request up to this
+    /// number, and no longer needs their replies.
     pub acknowledged: u64,
-    /// The index of a committed entry that the client knew of before the first attempt; the same in
-    /// all attempts. Without it the promise is as long as the memory of the table: see
-    /// [the module](super).
+    /// A committed index that the client knew before its first attempt. All attempts use the same
+    /// value. Without it, duplicates are detected only until the session is evicted; see [the
+    /// module](super).
     pub since: Option<Index>,
 }
 
 impl Head {
-    /// The most bytes that it takes.
+    /// The maximum size of an encoded header.
     pub const BYTES_MAX: usize = 1 + 16 + 3 * NUMBER_BYTES_MAX;
 
-    /// Returns the head of a request that has no number, but a key of its own. The key is drawn at
-    /// random, or is the hash of a random string; all attempts of the request carry it.
+    /// Returns the header for a request that has an idempotency key instead of a sequence number.
+    /// The key should be random, or the hash of a random string. All attempts use the same key.
     #[must_use]
     pub fn of_key(key: ClientId) -> Self {
         Self { client: key, sequence: 0, acknowledged: 0, since: None }
     }
 
-    /// Returns whether a key names the request, see [`Self::of_key`].
+    /// Returns whether the request has an [idempotency key](Self::of_key).
     #[must_use]
     pub fn is_key(&self) -> bool {
         *self == Self::of_key(self.client)
     }
 
-    /// Returns whether a client may send this: its sequence is above what it needs no reply to, or
-    /// it has a key.
+    /// Returns whether the sequence number exceeds `acknowledged`, or the request has an
+    /// idempotency key.
     #[must_use]
     pub fn is_sound(&self) -> bool {
         self.acknowledged < self.sequence || self.is_key()
     }
 
-    /// The command for the log, with `body` for the inner machine.
+    /// Encodes a log command that consists of this header and the inner command `body`.
     #[must_use]
     pub fn encode(&self, body: &[u8]) -> Bytes {
         let mut out = BytesMut::with_capacity(Self::BYTES_MAX + body.len());
@@ -89,12 +93,12 @@ impl Head {
         out.freeze()
     }
 
-    /// Writes it; the inner machine's command is to follow, to the end.
+    /// Appends the encoded header to `out`. The caller then appends the inner command.
     ///
     /// # Panics
-    /// If it [is not sound](Self::is_sound).
+    /// Panics if the header [is invalid](Self::is_valid).
     pub fn put(&self, out: &mut BytesMut) {
-        assert!(self.is_sound(), "a client never repeats what it has acknowledged");
+        assert!(self.is_sound(), "the sequence must exceed the acknowledged sequence");
         out.put_u8(SESSION);
         out.put_u128(self.client.0);
         put_number(out, self.sequence);
@@ -102,11 +106,11 @@ impl Head {
             return;
         }
         put_number(out, self.sequence - self.acknowledged - 1);
-        // The last index of all is never reached; the one before it says a little less.
+        // Saturation is safe: a lower `since` is more conservative, and no log reaches `u64::MAX`.
         put_number(out, self.since.map_or(0, |since| since.value().saturating_add(1)));
     }
 
-    /// Reads what [`Self::put`] wrote after its first byte; the length with that byte.
+    /// Decodes the bytes after the tag. Returns the header and its length, including the tag.
     fn take(bytes: &[u8]) -> Option<(Self, usize)> {
         let (client, mut rest) = bytes.split_first_chunk::<16>()?;
         let client = ClientId(u128::from_be_bytes(*client));
@@ -121,8 +125,8 @@ impl Head {
     }
 }
 
-/// The command for the log without a session: `body` itself, but for the rare ones that would be
-/// taken for something else.
+/// Encodes a log command without a session. Returns `body` unchanged, unless its first byte needs
+/// escaping.
 #[must_use]
 pub fn plain(body: Bytes) -> Bytes {
     match body.first() {
@@ -136,8 +140,8 @@ pub fn plain(body: Bytes) -> Bytes {
     }
 }
 
-/// The inner machine's command in one of the log, with the head of its session, if it has one; none
-/// if the bytes are of no form that there is. For displays.
+/// Splits a log command into its optional header and the inner command, for display. Returns `None`
+/// if the envelope is malformed.
 #[must_use]
 pub fn inner(command: &Bytes) -> Option<(Option<Head>, Bytes)> {
     match open(command) {
@@ -148,20 +152,20 @@ pub fn inner(command: &Bytes) -> Option<(Option<Head>, Bytes)> {
     }
 }
 
-/// What a command turns out to be.
+/// A decoded envelope.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Opened {
-    /// Without a session, as it is.
+    /// An unwrapped command without a session.
     Whole,
-    /// Without a session; the inner command begins so far on.
+    /// An escaped command without a session. The inner command starts at offset `begin`.
     Plain { begin: usize },
-    /// Of a session; the inner command begins so far on.
+    /// A session command. The inner command starts at offset `begin`.
     Session { head: Head, begin: usize },
-    /// Of no form that there is.
+    /// A command with an invalid header.
     Malformed,
 }
 
-/// Looks what a command is.
+/// Decodes the envelope of a command.
 pub(super) fn open(bytes: &[u8]) -> Opened {
     match bytes.split_first() {
         Some((&SESSION, rest)) => match Head::take(rest) {
@@ -253,7 +257,7 @@ mod tests {
             bytes.insert(0, SESSION);
             if let Opened::Session { head, begin } = open(&bytes) {
                 prop_assert!(head.is_sound());
-                // One way only to write it.
+                // The encoding is canonical.
                 prop_assert_eq!(&head.encode(&bytes[begin..])[..], &bytes[..]);
             }
         }

@@ -1,58 +1,58 @@
-//! Why a session's command was not applied, or its reply not repeated.
+//! Session errors.
 
 use quorate_raft::Index;
 
-/// Why a command of a session has no reply of the machine. All members agree on it, and the
-/// machine's state was not changed by the command that got it.
+/// The reason why a session command has no reply from the state machine. All members return the
+/// same error, and the command does not change the inner state machine.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum SessionError {
-    /// The bytes are no envelope.
-    #[error("quorate: session: the command does not decode")]
+    /// The envelope cannot be decoded.
+    #[error("quorate: session: cannot decode the command")]
     Malformed,
-    /// The client said before that it needs no reply to this sequence any more.
+    /// The client has already acknowledged this sequence number.
     #[error(
-        "quorate: session: sequence {sequence} went back: all up to {acknowledged} are \
-         acknowledged; give each new request a higher one"
+        "quorate: session: sequence {sequence} is too old: all up to {acknowledged} are \
+         acknowledged; use a higher sequence for each new request"
     )]
     WentBack {
-        /// The sequence of the request.
+        /// The sequence number of the request.
         sequence: u64,
-        /// Up to where the client needs no replies.
+        /// The highest acknowledged sequence number.
         acknowledged: u64,
     },
-    /// The session may have been forgotten since the request was first sent. This attempt was not
-    /// applied; an earlier one may have been.
+    /// The session may have been evicted since the request was first sent. This attempt was not
+    /// applied, but an earlier one may have been.
     #[error(
-        "quorate: session: expired: whether an earlier attempt was applied is unknown; read back \
-         before you send it as a new request"
+        "quorate: session: expired: an earlier attempt may have been applied; check the data \
+         before you send a new request"
     )]
     Expired {
-        /// Where the log is: with this as [`Head::since`](super::Head::since), a request that was
-        /// never sent before is applied.
+        /// The index of the rejected command. A new request can use it as
+        /// [`RequestHeader::since`](super::RequestHeader::since).
         at: Index,
     },
-    /// The client leaves too many replies unacknowledged.
+    /// The client has too many unacknowledged replies.
     #[error(
-        "quorate: session: too many replies are not acknowledged; raise the acknowledged sequence"
+        "quorate: session: too many replies are unacknowledged; raise the acknowledged sequence"
     )]
     Full,
-    /// The sequence was used before, for a request with other content.
+    /// A different request has already used this sequence number.
     #[error(
-        "quorate: session: sequence {sequence} was another request; give each new request a \
-         higher one"
+        "quorate: session: sequence {sequence} was used by another request; use a higher \
+         sequence for each new request"
     )]
     Reused {
-        /// The sequence of both.
+        /// The reused sequence number.
         sequence: u64,
     },
-    /// The request was applied before, once, but there is no reply to repeat: it was too large to
-    /// be kept, cannot be read, or was forgotten before its request.
+    /// The request was already applied, but its reply is unavailable. The reply was too large to
+    /// cache, cannot be decoded, or was evicted.
     #[error(
         "quorate: session: sequence {sequence} was applied once, but its reply was not kept; read \
-         back what it did"
+         the data to see the result"
     )]
     ReplyTooLarge {
-        /// The sequence of the request.
+        /// The sequence number of the request.
         sequence: u64,
     },
 }

@@ -1,7 +1,7 @@
-//! The sessions in a snapshot; `docs/sessions.md` says what every byte means.
+//! The snapshot format of sessions, which `docs/sessions.md` describes.
 //!
-//! Members with equal tables write equal bytes. What no table wrote is refused, and never takes
-//! more memory than it has bytes: counts are believed only as far as bytes follow.
+//! Members with equal tables write identical bytes. Invalid input is rejected. Memory is allocated
+//! only as data arrives, so a damaged length cannot exhaust it.
 
 use std::io::{self, Read, Write};
 use std::sync::Arc;
@@ -14,23 +14,24 @@ use super::keys::{FrozenKeys, Keys, Record};
 use super::saved::Saved;
 use super::table::{Kept, Limits, Session, Table};
 
-/// What it begins with, whatever its version.
+/// The first bytes, in every format version.
 const MAGIC: [u8; 8] = *b"quorses\n";
 
-/// The version with keys.
+/// The format version that includes idempotency keys.
 const VERSION: u32 = 2;
 
-/// The version that is written before the first request with a key, as by members that know none.
+/// The format version that is written until the first idempotency key is used. Older releases can
+/// read it.
 const VERSION_WITHOUT_KEYS: u32 = 1;
 
-/// What follows a kept reply's numbers.
+/// The tags that distinguish a cached reply from an omitted one.
 const REPLY: u8 = 1;
 const REPLY_TOO_LARGE: u8 = 2;
 
-/// What it ends with, so that what follows is not taken for more of it.
+/// The end marker, which separates the sessions from the data after them.
 const END: [u8; 8] = *b"\nsesend\n";
 
-/// A table as it was, to be written by another thread.
+/// A point-in-time copy of the table, which another thread can write.
 #[derive(Debug)]
 pub(super) struct Frozen {
     limits: Limits,
@@ -40,7 +41,7 @@ pub(super) struct Frozen {
 }
 
 impl Frozen {
-    /// Shares the sessions: a later command copies the one that it changes.
+    /// Shares the sessions with the table, which copies a session before changing it.
     pub(super) fn of(table: &Table) -> Self {
         let sessions = table.sessions.iter();
         Self {
@@ -119,7 +120,7 @@ fn save_keys(keys: &FrozenKeys, limits: &Limits, out: &mut dyn Write) -> io::Res
     out.write_all(&bytes)
 }
 
-/// The bytes of keys that are gathered before they are written.
+/// The size of the write buffer for keys.
 const PAGE_BYTES: usize = 1 << 16;
 
 fn bounds(limits: &Limits) -> [u64; 5] {
@@ -135,30 +136,30 @@ fn bounds(limits: &Limits) -> [u64; 5] {
     [sessions_max, client_replies_max, client_bytes_max, bytes_max, reply_bytes_max]
 }
 
-/// Reads the sessions and the keys, and nothing that stands behind them.
+/// Reads the sessions and the keys. Data after them is left unread.
 ///
-/// The replies stay the bytes that they are. One that cannot be read is lost for its client, but
-/// does not make the snapshot useless.
+/// Replies are not decoded here. An undecodable reply is lost for its client, but does not
+/// invalidate the snapshot.
 pub(super) fn read(from: &mut dyn Read, limits: Limits) -> io::Result<(Table, Keys)> {
     if array(from)? != MAGIC {
-        return Err(damage("these bytes are no sessions"));
+        return Err(damage("the data is not a session snapshot"));
     }
     let version = u32::from_le_bytes(array(from)?);
     if !(VERSION_WITHOUT_KEYS..=VERSION).contains(&version) {
         return Err(damage(format!(
-            "the sessions have format {version}, known is {VERSION}: start a later version"
+            "session format {version} is not supported (maximum {VERSION}); upgrade quorate"
         )));
     }
     for expected in bounds(&limits) {
         if take(from)? != expected {
-            return Err(damage("the sessions were kept with other limits than this machine has"));
+            return Err(damage("the sessions were saved with different limits"));
         }
     }
     let mut table = Table::new(limits);
     table.evicted_through = Index::new(take(from)?);
     table.hash = take(from)?;
     let count = take(from)?;
-    ensure(count <= limits.sessions_max, "more sessions than there can be")?;
+    ensure(count <= limits.sessions_max, "the snapshot has too many sessions")?;
     let mut sessions: Vec<(ClientId, Session)> = Vec::new();
     for _ in 0..count {
         let (client, session) = load(from, &table)?;
@@ -169,14 +170,14 @@ pub(super) fn read(from: &mut dyn Read, limits: Limits) -> io::Result<(Table, Ke
     }
     sessions.sort_unstable_by_key(|(_, session)| session.last_used);
     let is_apart = sessions.is_sorted_by(|(_, one), (_, next)| one.last_used < next.last_used);
-    ensure(is_apart, "two sessions were used by one command")?;
+    ensure(is_apart, "two sessions were last used at the same index")?;
     let fits = table.bytes <= limits.bytes_max || count <= 1;
-    ensure(fits, "more bytes of replies than there can be")?;
+    ensure(fits, "the cached replies exceed the total size limit")?;
     let keys = match version {
         VERSION_WITHOUT_KEYS => Keys::new(limits),
         _ => load_keys(from, limits)?,
     };
-    ensure(array(from)? == END, "the sessions do not end where they should")?;
+    ensure(array(from)? == END, "the end marker of the sessions is missing")?;
     for (client, session) in sessions {
         table.sessions.insert(client, session);
     }
@@ -185,7 +186,7 @@ pub(super) fn read(from: &mut dyn Read, limits: Limits) -> io::Result<(Table, Ke
 
 fn load_keys(from: &mut dyn Read, limits: Limits) -> io::Result<Keys> {
     let is_same = [take(from)?, take(from)?] == [limits.keys_max, limits.key_bytes_max];
-    ensure(is_same, "the keys were kept with other limits than this machine has")?;
+    ensure(is_same, "the keys were saved with different limits")?;
     let (hash, count) = (take(from)?, take(from)?);
     let mut records = Vec::new();
     for _ in 0..count {
@@ -193,7 +194,7 @@ fn load_keys(from: &mut dyn Read, limits: Limits) -> io::Result<Keys> {
         let fingerprint = take(from)?;
         records.push(Record { key, fingerprint, reply: load_reply(from, &limits)? });
     }
-    Keys::restore(limits, hash, records).ok_or_else(|| damage("no table can have these keys"))
+    Keys::restore(limits, hash, records).ok_or_else(|| damage("the key table is invalid"))
 }
 
 /// Reads one session.
@@ -203,9 +204,9 @@ fn load(from: &mut dyn Read, table: &Table) -> io::Result<(ClientId, Session)> {
     let (last_used, acknowledged) = (Index::new(take(from)?), take(from)?);
     let floor = Index::new(take(from)?);
     let is_remembered = table.evicted_through < last_used && floor <= table.evicted_through;
-    ensure(is_remembered, "a session that was forgotten")?;
+    ensure(is_remembered, "a session is inconsistent with the eviction index")?;
     let count = take(from)?;
-    ensure(count <= limits.client_replies_max, "more replies than a client can have")?;
+    ensure(count <= limits.client_replies_max, "a session has too many replies")?;
     let mut session = Session::new(last_used, acknowledged, floor);
     let mut above = acknowledged;
     let mut largest = 0;
@@ -218,9 +219,9 @@ fn load(from: &mut dyn Read, table: &Table) -> io::Result<(ClientId, Session)> {
         largest = kept.counts().max(largest);
         session.bytes += kept.counts();
         session.kept.push_back(kept);
-        // The reply that came last went beyond the bound, and may have any of the sequences.
+        // The last applied reply may exceed the limit, and may have any sequence number.
         let fits = session.bytes - largest < limits.client_bytes_max;
-        ensure(fits, "more bytes of replies than a client can have")?;
+        ensure(fits, "the replies of a session exceed the size limit")?;
     }
     Ok((client, session))
 }
@@ -232,11 +233,11 @@ fn load_reply(from: &mut dyn Read, limits: &Limits) -> io::Result<Option<Saved>>
             ensure(length <= limits.reply_bytes_max, "a reply is too large")?;
             let mut bytes = Vec::new();
             Read::take(&mut *from, length).read_to_end(&mut bytes)?;
-            ensure(number(bytes.len()) == length, "the bytes end within a reply")?;
+            ensure(number(bytes.len()) == length, "a reply is truncated")?;
             Ok(Some(Saved::new(&bytes)))
         }
         [REPLY_TOO_LARGE] => Ok(None),
-        [_] => Err(damage("a reply is of no kind that there is")),
+        [_] => Err(damage("a reply has an unknown tag")),
     }
 }
 

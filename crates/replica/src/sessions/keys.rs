@@ -1,12 +1,12 @@
-//! Requests that have a key instead of a number, such as those with an `Idempotency-Key`.
+//! Deduplication by idempotency key, as used for the `Idempotency-Key` HTTP header.
 //!
-//! Everybody can invent keys, and each belongs to one request. So keys have a table of their own:
-//! they never push out the session of a client, their records are small, and there are many of
-//! them. Nobody acknowledges a key, so the table forgets by the order of the log alone.
+//! Any client can create keys, and each key identifies only one request. Keys therefore have their
+//! own table of many small records, and never evict a session. Clients do not acknowledge keys, so
+//! eviction follows log order.
 //!
-//! **Invariants:** the records stand in the order in which their requests were applied, and the
-//! oldest is forgotten first. Replies have a bound of their own, and the oldest reply goes before
-//! the record that it belongs to: a repeated request is then refused, and not applied again.
+//! **Invariants:** records are stored in apply order, and the oldest is evicted first. Replies have
+//! a separate size limit, so a record can outlive its reply. A retry then receives an error and is
+//! not applied again.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -25,36 +25,36 @@ pub(super) struct Record {
     pub(super) key: ClientId,
     /// The fingerprint of the request's body.
     pub(super) fingerprint: u64,
-    /// The reply; none if it was too large, or is forgotten.
+    /// The reply, or `None` if it was too large or has been evicted.
     pub(super) reply: Option<Saved>,
 }
 
-/// The records. Each has a number, by which it is found.
+/// The table of idempotency keys. Records are addressed by consecutive numbers.
 #[derive(Debug)]
 pub(super) struct Keys {
     limits: Limits,
     /// The records in blocks of [`BLOCK`], which snapshots share.
     blocks: VecDeque<Arc<Vec<Record>>>,
     numbers: BTreeMap<ClientId, u64>,
-    /// The number of the oldest record, and that of the next one.
+    /// The numbers of the stored records are `first..next`.
     first: u64,
     next: u64,
-    /// The bytes of all replies.
+    /// The total size of the cached replies.
     bytes: u64,
-    /// Every record below this number has lost its reply.
+    /// The replies of all records below this number have been evicted.
     replies_from: u64,
     /// The running hash of all requests with a key; 0 before the first.
     pub(super) hash: u64,
-    /// Reused from reply to reply.
+    /// A reusable buffer for encoding replies.
     saving: Vec<u8>,
 }
 
-/// The records of a block. A command that comes after a snapshot copies one block.
+/// The number of records per block. The first command after a snapshot copies one block.
 const BLOCK: u64 = 1024;
 
 impl Keys {
     pub(super) fn new(limits: Limits) -> Self {
-        assert!(limits.keys_max > 0, "a table needs room for one key");
+        assert!(limits.keys_max > 0, "keys_max must be at least 1");
         Self {
             limits,
             blocks: VecDeque::new(),
@@ -68,17 +68,15 @@ impl Keys {
         }
     }
 
-    /// Returns how many keys are remembered.
     pub(super) fn len(&self) -> usize {
         self.numbers.len()
     }
 
-    /// Returns whether the table remembers a request with this key.
     pub(super) fn contains(&self, key: ClientId) -> bool {
         self.numbers.contains_key(&key)
     }
 
-    /// Replies to the command at `at`, and calls `apply` if its key is new.
+    /// Handles the command at index `at`. Calls `apply` only if its key is new.
     pub(super) fn command<R: SavedReply>(
         &mut self,
         at: Index,
@@ -112,7 +110,7 @@ impl Keys {
         is_wanted.then_some(Ok(reply))
     }
 
-    /// Adds the newest record, and forgets what is then over the limits.
+    /// Adds a record, then evicts records and replies until the table is within its limits.
     fn insert(&mut self, record: Record) {
         let before = self.numbers.insert(record.key, self.next);
         assert!(before.is_none(), "a key has one record");
@@ -131,7 +129,7 @@ impl Keys {
             self.blocks.push_back(Arc::new(Vec::with_capacity(capacity)));
         }
         self.bytes += length(record.reply.as_ref());
-        let last = self.blocks.back_mut().expect("the newest block has room");
+        let last = self.blocks.back_mut().expect("the newest block has a free slot");
         Arc::make_mut(last).push(record);
         self.next += 1;
     }
@@ -148,7 +146,7 @@ impl Keys {
         self.replies_from = self.replies_from.max(self.first);
     }
 
-    /// Forgets the oldest reply that is left.
+    /// Evicts the oldest remaining reply.
     fn forget_reply(&mut self) {
         let (block, slot) = self.slot(self.replies_from);
         self.replies_from += 1;
@@ -163,21 +161,21 @@ impl Keys {
         &self.blocks[block][slot]
     }
 
-    /// Returns the block and the slot in it that have the record with this number.
+    /// Returns the block and slot of the record with this number.
     fn slot(&self, number: u64) -> (usize, usize) {
         let index = |number| usize::try_from(number).expect("the record is in memory");
         (index(number / BLOCK - self.first / BLOCK), index(number % BLOCK))
     }
 
-    /// Returns the records as they are now, for a snapshot. It shares them with this table.
+    /// Returns a point-in-time copy for a snapshot. The copy shares its blocks with the table.
     pub(super) fn freeze(&self) -> FrozenKeys {
         let (_, skipped) = self.slot(self.first);
         let blocks = self.blocks.iter().map(Arc::clone).collect();
         FrozenKeys { hash: self.hash, count: self.len(), skipped, blocks }
     }
 
-    /// Returns the table that has these records, which a snapshot had in the same order. None if
-    /// no table can have them.
+    /// Rebuilds the table from the records of a snapshot, oldest first. Returns `None` if they
+    /// violate an invariant or a limit.
     pub(super) fn restore(limits: Limits, hash: u64, records: Vec<Record>) -> Option<Self> {
         let mut keys = Self { hash, ..Self::new(limits) };
         keys.numbers = records.iter().map(|record| record.key).zip(0..).collect();
@@ -189,12 +187,12 @@ impl Keys {
     }
 }
 
-/// The records at the moment of a snapshot.
+/// A point-in-time copy of the records.
 #[derive(Debug)]
 pub(super) struct FrozenKeys {
     pub(super) hash: u64,
     pub(super) count: usize,
-    /// The records of the first block that are forgotten.
+    /// The number of evicted records at the start of the first block.
     skipped: usize,
     blocks: Vec<Arc<Vec<Record>>>,
 }
@@ -218,7 +216,7 @@ mod tests {
         Keys::new(Limits { keys_max, key_bytes_max, ..Limits::STANDARD })
     }
 
-    /// Sends a request with this key, whose reply is the index. Returns the reply.
+    /// Sends a request with this key. If the request is applied, its reply is the index `at`.
     fn ask(keys: &mut Keys, at: u64, key: u64) -> Result<u64, SessionError> {
         let head = Head::of_key(ClientId::new(key.into()));
         keys.command(Index::new(at), &head, b"body", true, || at).expect("it is wanted")
@@ -241,7 +239,7 @@ mod tests {
             assert_eq!(ask(&mut keys, 1 << 20, key), Ok(key), "it was applied once");
         }
         assert_eq!(keys.blocks.len(), 3);
-        assert_eq!(ask(&mut keys, 1 << 20, first - 1), Ok(1 << 20), "it was forgotten");
+        assert_eq!(ask(&mut keys, 1 << 20, first - 1), Ok(1 << 20), "the key was evicted");
     }
 
     #[test]

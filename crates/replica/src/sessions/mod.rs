@@ -1,64 +1,69 @@
-//! Exactly once: a client that names itself and numbers its requests gets each applied once, and
-//! the first reply again when it asks again (thesis 6.3).
+//! Client sessions for exactly-once semantics (thesis 6.3). Each request is applied once, and every
+//! retry receives the original reply.
 //!
-//! [`Sessions`] is a state machine around any other. A command with a [`Head`] belongs to a
-//! session; the adapter remembers what came of it, and a second command with the same client and
-//! sequence gets that reply while the inner machine is not touched. All other commands reach the
-//! inner machine as they are. What is remembered is part of the replicated state: it is changed by
-//! applied commands only, it is inside the snapshot, and the digest covers it. So it survives
-//! changes of leader, restarts, snapshots and changes of membership, and all members remember
-//! alike.
+//! [`Sessions`] wraps any state machine. A command with a [`RequestHeader`] belongs to a session,
+//! and its reply is cached. A later command with the same client ID and sequence number receives
+//! the cached reply. Commands without a header reach the inner state machine unchanged.
 //!
-//! # What a client does
+//! The session table is part of the replicated state. Only applied commands change it, snapshots
+//! contain it, and the digest covers it. It is therefore equal on all members, and survives leader
+//! changes, restarts and membership changes.
 //!
-//! It draws a random [`ClientId`], gives each request a sequence of its own, from 1 on, and repeats
-//! a request with the same sequence until it has a reply. Several may be under way at once and
-//! arrive in any order. [`Head::acknowledged`] says up to where it needs no reply any more: there
-//! the machine forgets, and refuses what comes late ([`SessionError::WentBack`]).
+//! # Client protocol
 //!
-//! # How long it holds
+//! A client chooses a random [`ClientId`] and numbers its requests from 1. It retries a request
+//! with the same sequence number until it receives a reply. Several requests may be in flight, and
+//! may arrive in any order.
 //!
-//! The table is bounded ([`Limits`]), so it must forget: the session unused for longest goes first,
-//! by the log's index, never by a clock. A request whose session is gone could be the repetition of
-//! one that was applied. [`Head::since`] keeps the promise beyond that. It is the index of a
-//! committed entry that the client had learned of *before it sent the request for the first time*.
-//! Every attempt was then proposed after that entry was committed, so all of them stand behind it:
+//! The table discards all replies up to [`RequestHeader::acknowledged`]. It rejects late attempts
+//! of those requests with [`SessionError::WentBack`].
 //!
-//! 1. Let the request be applied at index *a*, so *since* < *a*. Its session was used at *a*.
-//! 2. If the session is forgotten later, it was last used at *a* or after. `evicted_through` is the
-//!    highest such index of all forgotten sessions, so *a* ≤ `evicted_through` from then on.
-//! 3. A later attempt finds no session and *since* < *a* ≤ `evicted_through`: it is refused
-//!    ([`SessionError::Expired`]). Turned round: with *since* ≥ `evicted_through` no attempt was
-//!    applied in a session that is forgotten, and to apply it now is right.
-//! 4. A session may have been begun anew meanwhile, by another request of the same client. It keeps
-//!    `evicted_through` as it was when it began (its *floor*), and the same comparison is made with
-//!    that: what an earlier session of the client did stands at or below the floor.
+//! # Eviction
 //!
-//! A client that gets `Expired` for an attempt that was its first knows that nothing was applied.
-//! It may take the index from the error as its new *since* and send again.
+//! If the table exceeds its [`Limits`], it evicts the least recently used session. Recency is
+//! measured by log index, never by a clock. A request without a known session could therefore be a
+//! duplicate.
 //!
-//! A request without *since* is applied if its session is not known: its promise is as long as the
-//! memory of the table, no longer.
+//! [`RequestHeader::since`] detects this case. It is a committed index that the client knew *before
+//! its first attempt*. Every attempt is proposed later, and therefore has a higher index:
 //!
-//! A request may have a key instead of a number ([`Head::of_key`]). Its promise is as long as the
-//! memory of the keys, which is longer, and apart from that of the sessions.
+//! 1. Suppose that the request is applied at index *a*, so *since* < *a*. Its session was used at
+//!    *a*.
+//! 2. `evicted_through` is the highest index at which any evicted session was used. If this session
+//!    is evicted, *a* ≤ `evicted_through` holds from then on.
+//! 3. A retry finds no session and *since* < `evicted_through`, so it is rejected with
+//!    [`SessionError::Expired`]. Conversely, if *since* ≥ `evicted_through`, no evicted session
+//!    contains an earlier attempt. The request is then safe to apply.
+//! 4. Another request from the same client may have recreated the session in the meantime. Each
+//!    session therefore stores the value of `evicted_through` at its creation, called its *floor*.
+//!    All commands of the client's earlier sessions are at or below the floor, so *since* is
+//!    compared with the floor instead.
+//!
+//! If the first attempt of a request fails with `Expired`, the request was not applied. The client
+//! may retry with the index from the error as its new *since*.
+//!
+//! A request without *since* is always applied if its session is unknown. Its duplicates are
+//! detected only until the session is evicted.
+//!
+//! A request may use an idempotency key instead of a sequence number ([`RequestHeader::of_key`]).
+//! Keys have a separate, larger table, and duplicates are detected until the key is evicted.
 //!
 //! # Invariants
 //!
-//! - What a command does depends on the commands so far and on [`Limits`], which are the same on
-//!   all members. Batches do not matter, nor who waits for a reply.
-//! - Every reply of a session's command is computed and kept on every member, also where nobody
-//!   waits: that member may have to repeat it.
-//! - A reply that is not [final](SavedReply::is_final) is not kept: a request that found nothing to
-//!   do yet may be asked again under its sequence until it has done something.
-//! - A reply is repeated only for the same bytes: a fingerprint of the body is kept with it
+//! - The result of a command depends only on earlier commands and on [`Limits`], which are equal on
+//!   all members. Batching and waiting clients have no effect.
+//! - Every member computes and caches the reply to a session command, because a retry may reach any
+//!   member.
+//! - A reply that is not [final](SavedReply::is_final) is not cached. The client may retry such a
+//!   request with the same sequence number until it has an effect.
+//! - A cached reply is returned only if the fingerprint of the request body matches
 //!   ([`SessionError::Reused`]).
-//! - No bytes make it panic, and bytes that are no envelope change nothing.
+//! - No input causes a panic, and a malformed envelope changes nothing.
 //!
-//! # Left out
+//! # Limitations
 //!
-//! A session's commands reach the inner machine one a call: whether the next one is a repetition,
-//! or finds its session forgotten, depends on the reply of the one before.
+//! Session commands reach the inner state machine one at a time. Each reply can determine whether
+//! the next command is a duplicate, or whether its session has been evicted.
 
 mod adapter;
 mod digest;

@@ -1,14 +1,14 @@
-//! Which sessions there are: by client, and by when they were used last.
+//! An LRU table of sessions, indexed by client ID.
 //!
-//! Every command looks one session up, and makes it the newest. So the sessions lie in *slots* that
-//! do not move, chained from the oldest to the newest by the numbers of their neighbours, and the
-//! lookup mostly costs a glance or two: *hints* say in which slots clients of such an id were last
-//! seen. They may all be wrong, as other clients may share them; then the ordered map is asked. So
-//! nothing that can be seen depends on how ids spread, and whatever ids somebody invents, a lookup
-//! takes no longer than one in the map.
+//! Every command looks up one session and marks it as the most recently used. Sessions are stored
+//! in fixed *slots*, which form a doubly linked list from oldest to newest.
 //!
-//! **Invariants:** `by_client` has the slots in use, each under its client; the chain has each of
-//! them once, by last use.
+//! A small cache of *hints* maps the hash of a client ID to recently used slots. If no hint
+//! matches, the lookup falls back to an ordered map. Hash collisions therefore never affect
+//! results, and cost at most one map lookup.
+//!
+//! **Invariants:** `by_client` maps each client to its occupied slot. The list contains each
+//! occupied slot once, ordered by last use.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -17,25 +17,25 @@ use super::digest::{number, spread};
 use super::envelope::ClientId;
 use super::table::Session;
 
-/// Where a session is, until it is forgotten.
+/// The slot of a session, valid until the session is evicted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Place(u32);
 
-/// See the module.
+/// The sessions, ordered by last use.
 #[derive(Debug, Default)]
 pub(super) struct Roster {
     slots: Vec<Slot>,
     /// Slots that are not in use.
     free: Vec<Place>,
     by_client: BTreeMap<ClientId, Place>,
-    /// Where to look first, the latest first. As many as a power of two, and twice as many places
-    /// as slots or more.
+    /// The hint buckets, each with its newest hint first. The number of buckets is a power of two.
+    /// There are at least twice as many hints as slots.
     hints: Vec<[Place; HINTS]>,
     oldest: Option<Place>,
     newest: Option<Place>,
 }
 
-/// Places that are looked at before the map is asked.
+/// The number of hints per bucket.
 const HINTS: usize = 4;
 
 #[derive(Debug)]
@@ -43,23 +43,22 @@ struct Slot {
     client: ClientId,
     older: Option<Place>,
     newer: Option<Place>,
-    /// Shared with snapshots that are being written; none if the slot is not in use.
+    /// The session, or `None` if the slot is free. Snapshots in progress share it.
     session: Option<Arc<Session>>,
 }
 
 impl Roster {
-    /// How many sessions there are.
     pub(super) fn len(&self) -> usize {
         self.by_client.len()
     }
 
-    /// The sessions, by client.
+    /// Returns the sessions, ordered by client ID.
     pub(super) fn iter(&self) -> impl Iterator<Item = (ClientId, &Arc<Session>)> {
         let session = |place: Place| self.slots[place.at()].session.as_ref().expect(IN_USE);
         self.by_client.iter().map(move |(client, place)| (*client, session(*place)))
     }
 
-    /// Where the session of a client is.
+    /// Returns the slot of a client's session.
     pub(super) fn find(&mut self, client: ClientId) -> Option<Place> {
         let hint = self.hint_of(client)?;
         let is_here = |guess: &&Place| {
@@ -74,12 +73,12 @@ impl Roster {
         Some(place)
     }
 
-    /// The session there, to be changed.
+    /// Returns a session for modification. If a snapshot shares it, it is copied first.
     pub(super) fn session(&mut self, place: Place) -> &mut Session {
         Arc::make_mut(self.slots[place.at()].session.as_mut().expect(IN_USE))
     }
 
-    /// The session there was used later than all others.
+    /// Marks a session as the most recently used.
     pub(super) fn touch(&mut self, place: Place) {
         if self.newest != Some(place) {
             self.unlink(place);
@@ -87,7 +86,7 @@ impl Roster {
         }
     }
 
-    /// Adds the session of a client that has none, as the newest.
+    /// Adds a session as the most recently used. The client must not have a session yet.
     pub(super) fn insert(&mut self, client: ClientId, session: Session) -> Place {
         let slot = Slot { client, older: None, newer: None, session: Some(Arc::new(session)) };
         let place = match self.free.pop() {
@@ -96,7 +95,7 @@ impl Roster {
                 place
             }
             None => {
-                let place = u32::try_from(self.slots.len()).expect("memory has no room for more");
+                let place = u32::try_from(self.slots.len()).expect("slot numbers fit in 32 bits");
                 self.slots.push(slot);
                 Place(place)
             }
@@ -105,7 +104,7 @@ impl Roster {
         assert!(before.is_none(), "a client has one session");
         self.link_newest(place);
         if HINTS * self.hints.len() < 2 * self.slots.len() {
-            // They fill again as clients are looked up.
+            // Later lookups repopulate the hints.
             self.hints = vec![[place; HINTS]; self.slots.len().next_power_of_two()];
         }
         let hint = self.hint_of(client).expect("there are hints");
@@ -113,13 +112,13 @@ impl Roster {
         place
     }
 
-    /// Removes the session that was unused for longest.
+    /// Removes the least recently used session.
     pub(super) fn pop_oldest(&mut self) -> Option<Arc<Session>> {
         let place = self.oldest?;
         self.unlink(place);
         let slot = &mut self.slots[place.at()];
         let removed = self.by_client.remove(&slot.client);
-        assert_eq!(removed, Some(place), "each stands in both");
+        assert_eq!(removed, Some(place), "the map and the list agree");
         self.free.push(place);
         slot.session.take()
     }
@@ -133,7 +132,7 @@ impl Roster {
     fn hint_of(&self, client: ClientId) -> Option<usize> {
         let last = number(self.hints.len()).checked_sub(1)?;
         let hint = spread(client.value()) & last;
-        Some(usize::try_from(hint).expect("it is below a length"))
+        Some(usize::try_from(hint).expect("a bucket index fits"))
     }
 
     fn unlink(&mut self, place: Place) {
@@ -161,12 +160,11 @@ impl Roster {
 
 impl Place {
     fn at(self) -> usize {
-        usize::try_from(self.0).expect("it is the place in a vector")
+        usize::try_from(self.0).expect("a slot index fits")
     }
 }
 
-/// What holds of a place that somebody has.
-const IN_USE: &str = "a place is of a session that there is";
+const IN_USE: &str = "a slot ID refers to an occupied slot";
 
 #[cfg(test)]
 mod tests {
@@ -177,7 +175,7 @@ mod tests {
 
     use super::*;
 
-    /// Clients whose ids differ in the upper half only, or in the lower one.
+    /// Returns client IDs that differ only in their upper half or only in their lower half.
     fn client(number: u8) -> ClientId {
         let number = u128::from(number);
         ClientId::new(if number.is_multiple_of(2) { number << 64 } else { number })
@@ -226,7 +224,7 @@ mod tests {
         let mut roster = Roster::default();
         let places: Vec<_> =
             (1..=200).map(|number| roster.insert(client(number), session(number.into()))).collect();
-        // One after the other, so that each finds the hint that another has left.
+        // Look up the clients in turn, so that they find each other's hints.
         for _ in 0..2 {
             for (number, place) in (1..=200).zip(&places) {
                 assert_eq!(roster.find(client(number)), Some(*place));

@@ -1,7 +1,7 @@
-//! Replies that can be kept, and how they are: as the bytes that a snapshot has of them.
+//! Cached replies, stored in their snapshot encoding.
 //!
-//! A kept reply is seldom asked for, and there are many: what counts is that it is small, shares no
-//! memory with the machine, and is not spread over the heap.
+//! Cached replies are numerous and rarely read. The encoded form is small, contiguous, and shares
+//! no memory with the state machine.
 
 use std::sync::Arc;
 
@@ -10,36 +10,35 @@ use bytes::Bytes;
 use super::digest::number;
 use super::error::SessionError;
 
-/// A reply that sessions can keep: in memory, to be repeated, and in snapshots.
+/// A reply that sessions can cache in memory and store in snapshots.
 ///
-/// Two replies that are equal must have equal bytes, on every member: snapshots are compared, and
-/// the number of bytes decides when sessions are forgotten. What is repeated to a client is loaded
-/// from the saved bytes.
+/// Equal replies must have identical encodings on every member, because snapshots are compared and
+/// reply sizes determine evictions. A retry receives the reply decoded from the saved bytes.
 pub trait SavedReply: Clone + Send + Sync + 'static {
-    /// How many bytes [`Self::save`] writes.
+    /// Returns the number of bytes that [`Self::save`] writes.
     fn saved_len(&self) -> usize;
 
-    /// Appends the bytes.
+    /// Appends the encoded reply to `out`.
     fn save(&self, out: &mut Vec<u8>);
 
-    /// Reads what [`Self::save`] wrote, all of it; none if it is something else. What is returned
-    /// is equal to what was saved, and takes as many bytes again.
+    /// Decodes a reply. Returns `None` unless `bytes` contains exactly one valid reply. The result
+    /// must equal the saved reply and have the same encoded length.
     ///
-    /// If this returns none for a reply that was saved, the reply is lost: a repeated request gets
-    /// [`SessionError::ReplyTooLarge`]. The saved bytes stay in the state, so all members agree.
+    /// If a saved reply cannot be decoded, a retry receives [`SessionError::ReplyTooLarge`]. The
+    /// saved bytes stay in the state, so all members still agree.
     fn load(bytes: &[u8]) -> Option<Self>;
 
-    /// Whether the request is over. One that is not is applied again when it is asked again, under
-    /// the same sequence: its reply is not kept. Only the reply of a command that changed nothing
-    /// may say so, such as that there is nothing yet of what was asked for. The default is that
-    /// every request is over.
+    /// Returns whether the request is complete. The default is true.
+    ///
+    /// A non-final reply is not cached, so a retry with the same sequence number is applied again.
+    /// Return false only if the command changed nothing, for example because a queue was empty.
     fn is_final(&self) -> bool {
         true
     }
 
-    /// Returns the byte that replaces the first one of a command when two requests are compared.
-    /// If a release encodes commands with another first byte, it returns the earlier one here. Then
-    /// a client can repeat a request across the upgrade. The default changes nothing.
+    /// Normalizes the first byte of a command before requests are compared. If a release changes
+    /// the tag of a command, return the old tag here. Clients can then retry a request across the
+    /// upgrade. The default returns the byte unchanged.
     fn first_byte(command: u8) -> u8 {
         command
     }
@@ -85,30 +84,30 @@ impl SavedReply for Bytes {
     }
 }
 
-/// The bytes of a kept reply; beside the other numbers if they are few.
+/// An encoded reply.
 #[derive(Clone, Debug)]
 pub(super) enum Saved {
-    /// So many of the bytes.
+    /// A short reply, stored inline with its length.
     Short(u8, [u8; SHORT_MAX]),
-    /// All of them. Shared, since a session is copied if it changes while a snapshot is written.
+    /// A reply on the heap. It is reference-counted because sessions are copied on write during a
+    /// snapshot.
     Long(Arc<[u8]>),
 }
 
-/// What an answer to a put takes, and a little more; [`Saved`] is no larger for it.
+/// The longest inline reply. It fits the reply to a put without enlarging [`Saved`].
 const SHORT_MAX: usize = 22;
 
-/// The capacity that stays allocated to save replies in.
+/// The capacity that the encoding buffer retains between replies.
 pub(super) const SAVING_BYTES_KEPT: usize = 64 * 1024;
 
-/// Returns the reply of a request that was applied before, or an error if it was not kept or cannot
-/// be read.
+/// Decodes a cached reply. Returns an error if the reply is missing or cannot be decoded.
 pub(super) fn load<R: SavedReply>(saved: Option<&Saved>, sequence: u64) -> Result<R, SessionError> {
     let reply = saved.and_then(|saved| R::load(saved.bytes()));
     reply.ok_or(SessionError::ReplyTooLarge { sequence })
 }
 
 impl Saved {
-    /// Returns the bytes of a reply; none if it has more than `bytes_max`. `buffer` is overwritten.
+    /// Encodes a reply, or returns `None` if it exceeds `bytes_max`. `buffer` is overwritten.
     pub(super) fn of(
         reply: &impl SavedReply,
         bytes_max: u64,
@@ -118,7 +117,7 @@ impl Saved {
         (number(length) <= bytes_max).then(|| {
             buffer.clear();
             reply.save(buffer);
-            assert_eq!(buffer.len(), length, "a reply's length is known");
+            assert_eq!(buffer.len(), length, "saved_len must match the output of save");
             Self::new(buffer)
         })
     }
@@ -152,6 +151,6 @@ mod tests {
             let bytes: Vec<u8> = (0..=u8::MAX).cycle().take(length).collect();
             assert_eq!(Saved::new(&bytes).bytes(), bytes);
         }
-        assert_eq!(size_of::<Option<Saved>>(), 24, "nothing is lost between the two");
+        assert_eq!(size_of::<Option<Saved>>(), 24, "the enum tags need no extra space");
     }
 }

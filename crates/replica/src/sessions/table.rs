@@ -1,4 +1,4 @@
-//! What is remembered of the clients, and when it is forgotten.
+//! The session table: deduplication, reply caching and eviction.
 
 use std::collections::VecDeque;
 
@@ -10,34 +10,36 @@ use super::error::SessionError;
 use super::roster::{Place, Roster};
 use super::saved::{SAVING_BYTES_KEPT, Saved, SavedReply, load};
 
-/// The bounds of the table. They decide what is forgotten, so they are part of the state machine:
-/// all members have the same, and keep them for as long as their log lives. A snapshot names them,
-/// and is refused by a machine with others.
+/// The limits of the session table. They determine evictions, so they are part of the state
+/// machine. All members must use the same limits for the lifetime of the log. A snapshot that was
+/// written with different limits is rejected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Limits {
-    /// Sessions at most; at least 1.
+    /// The maximum number of sessions; at least 1.
     pub sessions_max: u64,
-    /// Replies kept for one client; further requests are refused until it acknowledges some.
+    /// The maximum number of cached replies per client. At the limit, new requests are rejected
+    /// until the client acknowledges replies.
     pub client_replies_max: u64,
-    /// The same in bytes; the last reply may go beyond.
+    /// The maximum size of one client's cached replies. The last reply may exceed the limit.
     pub client_bytes_max: u64,
-    /// The bytes of all kept replies. Each counts [`Self::REPLY_OVERHEAD`] more than it has.
+    /// The maximum size of all cached replies, including [`Self::REPLY_OVERHEAD`] for each.
     pub bytes_max: u64,
-    /// A larger reply is not kept, only that there was one.
+    /// The maximum size of one cached reply. For a larger reply, the table records only that the
+    /// request was applied.
     pub reply_bytes_max: u64,
-    /// The requests [with a key](Head::of_key) that are remembered; at least 1.
+    /// The maximum number of stored [idempotency keys](RequestHeader::of_key); at least 1.
     pub keys_max: u64,
-    /// The bytes of all replies to them. Beyond that the oldest replies are forgotten, but not
-    /// their requests.
+    /// The maximum size of all replies cached for idempotency keys. Above it, the oldest replies
+    /// are evicted, but their keys remain.
     pub key_bytes_max: u64,
 }
 
 impl Limits {
-    /// What a kept reply counts beside its bytes.
+    /// The bytes charged for each cached reply in addition to its length.
     pub const REPLY_OVERHEAD: u64 = 256;
 
-    /// Ten thousand sessions, 64 MiB of replies, of which 8 MiB and 1024 for one client. Besides a
-    /// million keys, and 64 MiB of replies to them.
+    /// The default limits: 10,000 sessions with 64 MiB of replies, and a million keys with another
+    /// 64 MiB. One client may have 1024 replies or 8 MiB.
     pub const STANDARD: Self = Self {
         sessions_max: 10_000,
         client_replies_max: 1024,
@@ -49,60 +51,60 @@ impl Limits {
     };
 }
 
-/// What is remembered of one client.
+/// The state of one client.
 #[derive(Clone, Debug)]
 pub(super) struct Session {
-    /// The index of its last command.
+    /// The index of the client's last command.
     pub(super) last_used: Index,
-    /// The client needs no reply to this and any lower sequence.
+    /// The highest sequence number that the client has acknowledged.
     pub(super) acknowledged: u64,
-    /// Nothing that the client did at or below this index is remembered.
+    /// The client's commands at or below this index may belong to an evicted session.
     pub(super) floor: Index,
-    /// What its replies count.
+    /// The bytes charged for the cached replies.
     pub(super) bytes: u64,
-    /// Its replies above `acknowledged`, in order of their sequences.
+    /// The replies above `acknowledged`, ordered by sequence number.
     pub(super) kept: VecDeque<Kept>,
 }
 
-/// What is remembered of one request.
+/// The cached outcome of one request.
 #[derive(Clone, Debug)]
 pub(super) struct Kept {
     pub(super) sequence: u64,
-    /// Of the request's body.
+    /// The fingerprint of the request body.
     pub(super) fingerprint: u64,
-    /// The reply; none if it was too large.
+    /// The reply, or `None` if it was too large.
     pub(super) reply: Option<Saved>,
 }
 
 /// All sessions.
 ///
-/// **Invariants:** `bytes` is the sum of what the sessions count; each session's `kept` ascends
-/// strictly and lies above its `acknowledged`.
+/// **Invariants:** `bytes` is the sum of `bytes` over all sessions. The sequence numbers in each
+/// session's `cached` ascend strictly, and exceed its `acknowledged`.
 #[derive(Debug)]
 pub(super) struct Table {
     pub(super) limits: Limits,
-    /// The chain of their use is that of their last indexes.
+    /// The sessions. Their LRU order equals the order of `last_used`.
     pub(super) sessions: Roster,
     pub(super) bytes: u64,
-    /// The highest index at which a session that is forgotten was used.
+    /// The highest index at which any evicted session was used.
     pub(super) evicted_through: Index,
-    /// Of all that happened.
+    /// The running hash of all commands and evictions.
     pub(super) hash: u64,
-    /// Reused from reply to reply.
+    /// A reusable buffer for encoding replies.
     saving: Vec<u8>,
 }
 
-/// What to do with a command.
+/// The result of looking up a request.
 enum Verdict {
-    /// It is to be applied, and is of the session there.
+    /// The request is new, and belongs to the session in this slot.
     New(Place),
-    /// It was, with this reply.
+    /// The request was already applied, with this reply.
     Repeated(Saved),
 }
 
 impl Table {
     pub(super) fn new(limits: Limits) -> Self {
-        assert!(limits.sessions_max > 0, "a table without room is none");
+        assert!(limits.sessions_max > 0, "sessions_max must be at least 1");
         Self {
             limits,
             sessions: Roster::default(),
@@ -113,7 +115,7 @@ impl Table {
         }
     }
 
-    /// Answers the command at `at`, with `apply` if it was not applied yet.
+    /// Handles the command at index `at`. Calls `apply` only if the request is new.
     pub(super) fn command<R: SavedReply>(
         &mut self,
         at: Index,
@@ -148,7 +150,7 @@ impl Table {
         }
     }
 
-    /// A command of a session that there is.
+    /// Records the use of an existing session, and looks up the request in it.
     fn examine(
         &mut self,
         at: Index,
@@ -181,12 +183,12 @@ impl Table {
         if is_full { Err(SessionError::Full) } else { Ok(Verdict::New(place)) }
     }
 
-    /// A command of a client that is not known.
+    /// Creates a session for an unknown client.
     fn begin(&mut self, at: Index, head: &Head) -> Result<Place, SessionError> {
         if head.since.is_some_and(|since| since < self.evicted_through) {
             return Err(SessionError::Expired { at });
         }
-        // Of this client nothing was forgotten later than that. Who goes now is somebody else.
+        // Read the floor first: the evictions below affect only other clients.
         let floor = self.evicted_through;
         while self.limits.sessions_max <= number(self.sessions.len()) {
             self.evict();
@@ -194,7 +196,7 @@ impl Table {
         Ok(self.sessions.insert(head.client, Session::new(at, head.acknowledged, floor)))
     }
 
-    /// Remembers what a command of a session came to.
+    /// Caches the reply to an applied command.
     fn keep(
         &mut self,
         at: Index,
@@ -208,18 +210,18 @@ impl Table {
         let kept = Kept { sequence: head.sequence, fingerprint, reply: saved };
         let bytes = kept.counts();
         let session = self.sessions.session(place);
-        let at_place = session.place_of(head.sequence).expect_err("it was not applied before");
+        let at_place = session.place_of(head.sequence).expect_err("the request is new");
         session.kept.insert(at_place, kept);
         session.bytes += bytes;
         self.bytes += bytes;
         self.hash = digest::step(self.hash, at, head, Step::Applied { bytes });
-        // The newest stays, whatever it has: it is within the bounds of one client.
+        // Never evict the newest session. The per-client limits bound its size.
         while self.limits.bytes_max < self.bytes && self.sessions.len() > 1 {
             self.evict();
         }
     }
 
-    /// Forgets the session that was unused for longest.
+    /// Evicts the least recently used session.
     fn evict(&mut self) {
         let session = self.sessions.pop_oldest().expect("there are sessions");
         self.bytes -= session.bytes;
@@ -229,7 +231,7 @@ impl Table {
 }
 
 impl Kept {
-    /// What it counts.
+    /// Returns the bytes charged against the limits.
     pub(super) fn counts(&self) -> u64 {
         let length = self.reply.as_ref().map_or(0, |reply| number(reply.bytes().len()));
         length + Limits::REPLY_OVERHEAD
@@ -237,14 +239,13 @@ impl Kept {
 }
 
 impl Session {
-    /// One that has no reply yet.
     pub(super) fn new(last_used: Index, acknowledged: u64, floor: Index) -> Self {
         Self { last_used, acknowledged, floor, bytes: 0, kept: VecDeque::new() }
     }
 
-    /// Where a sequence stands, or would.
+    /// Returns the position of a sequence number, or its insertion point as the error.
     fn place_of(&self, sequence: u64) -> Result<usize, usize> {
-        // Nearly always behind all others.
+        // Most requests arrive in order, and need no search.
         match self.kept.back() {
             Some(last) if sequence <= last.sequence => {
                 self.kept.binary_search_by_key(&sequence, |kept| kept.sequence)
@@ -253,7 +254,7 @@ impl Session {
         }
     }
 
-    /// Forgets the replies that the client needs no more; what they counted.
+    /// Discards the replies up to `through`. Returns the number of bytes released.
     fn acknowledge(&mut self, through: u64) -> u64 {
         self.acknowledged = self.acknowledged.max(through);
         let before = self.bytes;

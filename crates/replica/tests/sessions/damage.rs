@@ -1,4 +1,4 @@
-//! Snapshots: what they keep, and what is refused.
+//! Tests of session snapshots, both valid and damaged.
 
 use proptest::prelude::*;
 use quorate_replica::StateMachine;
@@ -6,18 +6,18 @@ use quorate_replica::sessions::{Limits, SessionError, Sessions};
 
 use crate::rig::{Ledger, Rig, SMALL, head, keyed, reply, since};
 
-/// A table in which everything occurs.
+/// Returns a table with an eviction, acknowledged replies and an oversized reply.
 fn rich() -> Rig {
     let mut rig = Rig::new(SMALL);
     for client in 1..=4 {
-        rig.ask(since(client, 1, 0, rig.at), "first").expect("it is in order");
-        rig.ask(since(client, 3, 1, rig.at), "third").expect("it is in order");
+        rig.ask(since(client, 1, 0, rig.at), "first").expect("the request is accepted");
+        rig.ask(since(client, 3, 1, rig.at), "third").expect("the request is accepted");
     }
-    rig.ask(head(4, 4, 1), &"x".repeat(50)).expect("it is in order");
+    rig.ask(head(4, 4, 1), &"x".repeat(50)).expect("the request is accepted");
     rig
 }
 
-/// The same, and more requests with keys than are remembered.
+/// Returns the same table after more idempotency keys than it can store.
 fn rich_in_keys() -> Rig {
     let mut rig = rich();
     for (key, body) in (11..).zip(["first", "second", &"x".repeat(50), "fourth", "fifth"]) {
@@ -49,8 +49,8 @@ fn a_restored_machine_goes_on_as_the_other() {
     assert_eq!(new.bytes(), old.bytes());
 }
 
-/// The last reply of a client may go beyond the bound of its bytes, whichever sequence it has. A
-/// snapshot of that used to be refused, if the sequences behind it came before.
+/// Regression test: a client's last reply may exceed its byte limit, even with a low sequence
+/// number. Such a snapshot used to be rejected.
 #[test]
 fn a_client_whose_last_reply_was_out_of_order_is_restored() {
     let limits = Limits { client_bytes_max: 700, reply_bytes_max: 200, ..SMALL };
@@ -64,7 +64,7 @@ fn a_client_whose_last_reply_was_out_of_order_is_restored() {
     assert_eq!(new.bytes(), bytes);
 }
 
-/// What is written is the state at the moment of the snapshot, whatever is applied meanwhile.
+/// Commands applied after a snapshot was created do not change its bytes.
 #[test]
 fn a_snapshot_stands_still() {
     let mut rig = rich();
@@ -81,7 +81,7 @@ fn the_digest_covers_table_and_machine() {
     let digest = |rig: &Rig| rig.machine.digest();
     let (mut one, mut other) = (rich(), rich());
     assert_eq!(digest(&one), digest(&other));
-    // The ledger gets the same, the tables do not.
+    // The ledgers receive the same command, but the session tables differ.
     one.ask(head(4, 5, 4), "same").unwrap();
     other.ask(head(5, 5, 4), "same").unwrap();
     assert_ne!(digest(&one), digest(&other));
@@ -96,7 +96,7 @@ fn what_is_cut_off_changes_nothing() {
     let (whole, mut rig) = (rich_in_keys().bytes(), Rig::new(SMALL));
     rig.ask(head(8, 1, 0), "mine").unwrap();
     let before = rig.bytes();
-    // The ledger ends with any entry, so the cut is to be before its first.
+    // The ledger is valid after any complete entry, so truncate before its first entry.
     let table = whole.len()
         - rich_in_keys().machine.machine().entries.iter().fold(0, |n, e| n + 4 + e.len());
     for length in 0..table {
@@ -114,18 +114,18 @@ fn other_limits_and_versions_are_refused_by_name() {
         let mut machine = Sessions::with_limits(Ledger::default(), limits);
         machine.restore(&mut &bytes[..]).unwrap_err().to_string()
     };
-    assert!(refusal(Limits::STANDARD, &bytes).contains("other limits"));
+    assert!(refusal(Limits::STANDARD, &bytes).contains("different limits"));
     let mut newer = bytes.clone();
     newer[8] = 3;
-    assert!(refusal(SMALL, &newer).contains("format 3, known is 2"));
+    assert!(refusal(SMALL, &newer).contains("format 3 is not supported (maximum 2)"));
     let bytes = rich_in_keys().bytes();
     let other = Limits { keys_max: 5, ..SMALL };
-    assert!(refusal(other, &bytes).contains("other limits"));
-    assert!(refusal(SMALL, b"something else").contains("no sessions"));
+    assert!(refusal(other, &bytes).contains("different limits"));
+    assert!(refusal(SMALL, b"something else").contains("not a session snapshot"));
 }
 
 proptest! {
-    /// Damage is refused or makes some other table that works; it never makes the program stop.
+    /// A damaged snapshot is either rejected or yields a working table. It never causes a panic.
     #[test]
     fn damage_does_no_harm(place: prop::sample::Index, bit in 0..8_u8) {
         let mut bytes = rich_in_keys().bytes();

@@ -1,4 +1,4 @@
-//! Requests that have a key instead of a number.
+//! Tests of idempotency keys.
 
 use quorate_replica::StateMachine;
 use quorate_replica::sessions::{Limits, SessionError};
@@ -16,7 +16,7 @@ fn a_request_with_a_key_is_applied_once() {
     assert_eq!((rig.machine.sessions(), rig.machine.keys()), (0, 2));
 }
 
-/// Each key used to be a session, so other clients' keys pushed out both.
+/// Regression test: each key used to be a session, so keys evicted both sessions and other keys.
 #[test]
 fn keys_never_push_out_a_session_and_outlive_ten_thousand_others() {
     let mut rig = Rig::new(Limits::STANDARD);
@@ -36,11 +36,11 @@ fn the_oldest_key_is_forgotten_first() {
         rig.ask(keyed(key), "a").unwrap();
     }
     assert_eq!(rig.ask(keyed(2), "a"), Ok(reply(2, b"a")));
-    assert_eq!(rig.ask(keyed(1), "a"), Ok(reply(6, b"a")), "it was forgotten");
+    assert_eq!(rig.ask(keyed(1), "a"), Ok(reply(6, b"a")), "the key was evicted");
 }
 
-/// Version 0.1.0 made each key a session with the sequence 1. While a cluster is upgraded, attempts
-/// of one request may come in both forms.
+/// Version 0.1.0 stored each key as a session with sequence number 1. During an upgrade, attempts
+/// of one request may arrive in both forms.
 #[test]
 fn both_forms_of_a_key_are_one_request() {
     let mut rig = Rig::new(SMALL);
@@ -71,13 +71,13 @@ fn a_restored_machine_remembers_the_same_keys() {
 #[test]
 fn keys_are_part_of_the_digest() {
     let (mut one, mut other) = (Rig::new(SMALL), Rig::new(SMALL));
-    // The inner machines get the same, the tables do not.
+    // The inner state machines receive the same command, but the key tables differ.
     one.ask(keyed(1), "same").unwrap();
     other.ask(keyed(2), "same").unwrap();
     assert_ne!(one.machine.digest(), other.machine.digest());
 }
 
-/// Members that know no keys read the snapshot of a cluster that uses none.
+/// Releases without idempotency keys can read the snapshot as long as no key was used.
 #[test]
 fn a_snapshot_without_keys_is_that_of_version_0_1_0() {
     let mut rig = Rig::new(SMALL);

@@ -1,5 +1,5 @@
-//! Replies that are saved and cannot be read again: the fault of a machine, which must not become
-//! the fault of the cluster.
+//! Tests of cached replies that cannot be decoded. Such a state machine bug must not stop the
+//! cluster.
 
 use std::io::{self, Read};
 
@@ -9,7 +9,7 @@ use quorate_replica::{Command, StateMachine, Wants, WriteOut};
 
 use crate::rig::{SMALL, head, keyed};
 
-/// Counts its commands.
+/// A state machine that increments a counter for each command.
 #[derive(Debug, Default)]
 struct Counter(u8);
 
@@ -67,12 +67,12 @@ fn ask(machine: &mut Sessions<Counter>, at: u64, head: Head) -> Result<Fragile, 
 
 fn bytes(machine: &Sessions<Counter>) -> Vec<u8> {
     let mut bytes = Vec::new();
-    machine.snapshot()(&mut bytes).expect("memory has room");
+    machine.snapshot()(&mut bytes).expect("writing to a vector succeeds");
     bytes
 }
 
-/// A repeated request used to end the process, and a snapshot with such a reply was refused by
-/// every member.
+/// Regression test: a retry used to crash the process, and every member rejected a snapshot with
+/// such a reply.
 #[test]
 fn a_reply_that_cannot_be_read_is_lost_alike_on_all_members() {
     let lost = Err(SessionError::ReplyTooLarge { sequence: 1 });
@@ -83,7 +83,7 @@ fn a_reply_that_cannot_be_read_is_lost_alike_on_all_members() {
     assert_eq!(ask(&mut running, 4, head(1, 1, 0)), lost);
 
     let mut restarted = Sessions::with_limits(Counter::default(), SMALL);
-    restarted.restore(&mut &bytes(&running)[..]).expect("the snapshot is sound");
+    restarted.restore(&mut &bytes(&running)[..]).expect("the snapshot is valid");
     for (at, head) in (5..).zip([head(1, 1, 0), head(2, 1, 0), keyed(3), head(4, 1, 0)]) {
         assert_eq!(restarted.digest(), running.digest());
         assert_eq!(ask(&mut restarted, at, head), ask(&mut running, at, head));

@@ -1,6 +1,4 @@
-//! Exactly once: the rules of sessions one by one, requests that are not over yet, requests with a
-//! key, replies that cannot be read again, random histories against a naive model, and what a
-//! snapshot keeps and refuses.
+//! Integration tests of client sessions.
 
 mod damage;
 mod keys;

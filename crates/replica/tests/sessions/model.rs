@@ -1,4 +1,5 @@
-//! Random histories against a naive model, on two members that batch, wait and restart differently.
+//! Property tests that compare two members with a naive model. The members differ in batching,
+//! waiting clients and restarts.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -10,18 +11,18 @@ use quorate_replica::{Command, StateMachine, Wants};
 
 use crate::rig::{Answer, Ledger, Reply, SMALL, head, keyed, reply};
 
-/// What a client does next.
+/// The next action of a client.
 #[derive(Clone, Debug)]
 enum Deed {
-    /// A new request, some of the earlier ones acknowledged.
+    /// A new request that acknowledges some earlier ones.
     New { client: u128, acknowledge: u64, since_age: Option<u64>, length: usize },
     /// A new request with a key.
     Keyed { length: usize },
-    /// A request that was sent before, word for word, however old.
+    /// An exact retry of any earlier request.
     Again { which: prop::sample::Index },
-    /// The sequence of an earlier request with another body.
+    /// A different request that reuses a sequence number.
     Other { which: prop::sample::Index },
-    /// Without a session, or no command at all.
+    /// A command without a session, or a malformed one.
     Plain { first: u8 },
 }
 
@@ -38,12 +39,12 @@ fn deed() -> impl Strategy<Value = Deed> {
     ]
 }
 
-/// What a naive table knows: everything by lists, with the rules written down once more.
+/// An independent, simple implementation of the session rules.
 #[derive(Default)]
 struct Naive {
     sessions: BTreeMap<u128, Past>,
     evicted_through: u64,
-    /// Key, body and reply of requests, in the order of the log.
+    /// The key, body and reply of each request, in log order.
     keys: Vec<(u128, Bytes, Option<Reply>)>,
     applied: usize,
 }
@@ -52,7 +53,7 @@ struct Past {
     last_used: u64,
     acknowledged: u64,
     floor: u64,
-    /// Body and reply, and what it counts.
+    /// The body, reply and charged bytes, by sequence number.
     replies: BTreeMap<u64, (Bytes, Option<Reply>, u64)>,
 }
 
@@ -70,8 +71,8 @@ impl Naive {
 
     fn evict(&mut self) {
         let oldest = self.sessions.iter().min_by_key(|(_, past)| past.last_used);
-        let client = *oldest.expect("there is one").0;
-        let gone = self.sessions.remove(&client).expect("there is one");
+        let client = *oldest.expect("the session exists").0;
+        let gone = self.sessions.remove(&client).expect("the session exists");
         self.evicted_through = self.evicted_through.max(gone.last_used);
     }
 
@@ -115,7 +116,7 @@ impl Naive {
             let past = Past { last_used: at, acknowledged: 0, floor, replies: BTreeMap::new() };
             self.sessions.insert(client, past);
         }
-        let past = self.sessions.get_mut(&client).expect("there is one");
+        let past = self.sessions.get_mut(&client).expect("the session exists");
         past.last_used = at;
         past.acknowledged = past.acknowledged.max(head.acknowledged);
         let acknowledged = past.acknowledged;
@@ -138,7 +139,7 @@ impl Naive {
         }
         self.applied += 1;
         let answer = reply(self.applied, &body);
-        let length = u64::try_from(answer.len()).expect("it fits");
+        let length = u64::try_from(answer.len()).expect("the number fits");
         let kept = (length <= SMALL.reply_bytes_max).then(|| answer.clone());
         let bytes = Limits::REPLY_OVERHEAD + if kept.is_some() { length } else { 0 };
         past.replies.insert(sequence, (body, kept, bytes));
@@ -149,7 +150,7 @@ impl Naive {
     }
 }
 
-/// The clients: they number their requests and remember what they sent.
+/// The clients, with their sequence numbers and the requests that they have sent.
 #[derive(Default)]
 struct Clients {
     sent: Vec<(Head, Bytes)>,
@@ -157,18 +158,19 @@ struct Clients {
 }
 
 impl Clients {
-    /// The command that a deed leads to, and what it is to be told apart by, if it is a session's.
+    /// Returns the log command for an action. For a session command, also returns its header and
+    /// body.
     fn command(&mut self, deed: &Deed, at: u64) -> (Bytes, Option<(Head, Bytes)>) {
         let of = |head: Head, body: Bytes| (head.encode(&body), Some((head, body)));
         match deed {
             Deed::New { client, acknowledge, since_age, length } => {
                 let last = self.last.entry(*client).or_default();
                 *last += 1;
-                // What it knows of is older than this entry.
+                // The client can only know indexes before this entry.
                 let since = since_age.map(|age| Index::new((at - 1).saturating_sub(age)));
                 let acknowledged = last.saturating_sub(1 + acknowledge);
                 let head = Head { since, ..head(*client, *last, acknowledged) };
-                // Never two of the same body.
+                // The index makes every body unique.
                 let body = Bytes::from(format!("{at}{}", "x".repeat(*length)));
                 self.sent.push((head, body.clone()));
                 of(head, body)
@@ -211,14 +213,14 @@ impl Member {
         replies
     }
 
-    /// Goes on from its own snapshot.
+    /// Restarts the member from its own snapshot.
     fn restart(&mut self) {
         self.flush();
         let mut bytes = Vec::new();
-        self.machine.snapshot()(&mut bytes).expect("a vector takes all");
+        self.machine.snapshot()(&mut bytes).expect("writing to a vector succeeds");
         let digest = self.machine.digest();
         *self = Self::new();
-        self.machine.restore(&mut &bytes[..]).expect("it is whole");
+        self.machine.restore(&mut &bytes[..]).expect("the snapshot is valid");
         assert_eq!(self.machine.digest(), digest);
     }
 }
@@ -244,7 +246,7 @@ proptest! {
             let command = |wants| Command { index: Index::new(at), body: body.clone(), wants };
             one.batch.push(command(Wants::Reply));
             prop_assert_eq!(one.flush(), [expected.clone()]);
-            // The other member has nobody waiting, and larger batches.
+            // The other member builds larger batches and has no waiting clients.
             other.batch.push(command(Wants::Nothing));
             if *wish < 3 {
                 prop_assert_eq!(other.flush(), []);
@@ -254,7 +256,8 @@ proptest! {
                 1 => other.restart(),
                 2.. => {}
             }
-            // The promise itself, without a table: with `since`, one reply for ever.
+            // Check the guarantee directly: a request with `since` never receives two different
+            // replies.
             if let (Some((head, inner)), Ok(reply)) = (session, expected)
                 && head.since.is_some()
             {
@@ -267,7 +270,7 @@ proptest! {
         other.flush();
         let snapshot = |member: &Member| {
             let mut bytes = Vec::new();
-            member.machine.snapshot()(&mut bytes).expect("a vector takes all");
+            member.machine.snapshot()(&mut bytes).expect("writing to a vector succeeds");
             bytes
         };
         prop_assert_eq!(snapshot(&one), snapshot(&other));

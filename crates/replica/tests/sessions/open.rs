@@ -1,4 +1,5 @@
-//! Requests that are not over yet: asked again under their sequence until they have done something.
+//! Tests of pending requests, which are retried with the same sequence number until they have an
+//! effect.
 
 use std::io::{self, Read};
 
@@ -8,14 +9,14 @@ use quorate_replica::{Command, StateMachine, Wants, WriteOut};
 
 use crate::rig::head;
 
-/// A box for one thing: `put` puts it there, anything else takes it or waits for it.
+/// A mailbox for one item. `put` stores the item, and any other command tries to remove it.
 #[derive(Debug, Default)]
 struct Shelf {
     has: bool,
     taken: u8,
 }
 
-/// How many things were taken; none yet.
+/// The total number of removed items, or `None` if the mailbox was empty.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Taken(Option<u8>);
 
@@ -25,7 +26,7 @@ impl SavedReply for Taken {
     }
 
     fn save(&self, out: &mut Vec<u8>) {
-        out.push(self.0.expect("what is not over is not kept"));
+        out.push(self.0.expect("only final replies are cached"));
     }
 
     fn load(bytes: &[u8]) -> Option<Self> {
@@ -87,12 +88,12 @@ impl Rig {
         replies.pop().expect("a reply is wanted")
     }
 
-    /// The same state, in another machine.
+    /// Restores the state into a new state machine.
     fn restart(&mut self) {
         let mut bytes = Vec::new();
-        self.machine.snapshot()(&mut bytes).expect("memory takes it");
+        self.machine.snapshot()(&mut bytes).expect("writing to a vector succeeds");
         let mut other = Sessions::new(Shelf::default());
-        other.restore(&mut &bytes[..]).expect("it is sound");
+        other.restore(&mut &bytes[..]).expect("the snapshot is valid");
         assert_eq!(other.digest(), self.machine.digest());
         self.machine = other;
     }
@@ -104,17 +105,17 @@ fn a_request_that_found_nothing_may_be_asked_again_until_it_finds_something_and_
     let waits = head(1, 1, 0);
     for _ in 0..3 {
         assert_eq!(rig.ask(waits, "take"), Ok(Taken(None)));
-        assert_eq!(rig.machine.reply_bytes(), 0, "nothing is kept of it");
+        assert_eq!(rig.machine.reply_bytes(), 0, "a pending request has no cached reply");
         rig.restart();
     }
     let before = rig.machine.digest();
     assert_eq!(rig.ask(waits, "take"), Ok(Taken(None)));
-    assert_ne!(rig.machine.digest(), before, "that it was asked is part of the state");
+    assert_ne!(rig.machine.digest(), before, "the digest covers every attempt");
     rig.ask(head(2, 1, 0), "put").expect("it is applied");
     assert_eq!(rig.ask(waits, "take"), Ok(Taken(Some(1))));
     rig.ask(head(2, 2, 1), "put").expect("it is applied");
     rig.restart();
-    assert_eq!(rig.ask(waits, "take"), Ok(Taken(Some(1))), "it is over, and answered again");
+    assert_eq!(rig.ask(waits, "take"), Ok(Taken(Some(1))), "a retry receives the cached reply");
     assert_eq!(rig.machine.reply_bytes(), 2 * (1 + Limits::REPLY_OVERHEAD));
     assert_eq!(rig.ask(head(3, 1, 0), "take"), Ok(Taken(Some(2))));
 }
@@ -126,7 +127,7 @@ fn a_late_attempt_of_a_request_that_was_given_up_takes_nothing() {
     rig.ask(head(1, 2, 1), "put").expect("it is applied");
     let error = SessionError::WentBack { sequence: 1, acknowledged: 1 };
     assert_eq!(rig.ask(head(1, 1, 0), "take"), Err(error));
-    // Nor may it be gone on with as something else once that is over.
+    // A completed request's sequence number cannot be reused for a different request.
     assert_eq!(rig.ask(head(2, 1, 0), "take"), Ok(Taken(Some(1))));
     assert_eq!(rig.ask(head(2, 1, 0), "other"), Err(SessionError::Reused { sequence: 1 }));
 }

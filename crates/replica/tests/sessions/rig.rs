@@ -1,4 +1,4 @@
-//! A machine that cannot be applied twice unnoticed, and the ways to ask it.
+//! Test helpers, and a state machine that reveals duplicate commands.
 
 use std::io::{self, Read};
 
@@ -7,10 +7,10 @@ use quorate_raft::Index;
 use quorate_replica::sessions::{ClientId, Head, Limits, SessionError, Sessions};
 use quorate_replica::{Command, StateMachine, Wants, WriteOut};
 
-/// A reply tells where the command stands in all that was applied, and its body.
+/// A reply, which contains the position and the body of its command.
 pub(crate) type Reply = Bytes;
 
-/// Remembers all it was told, in order.
+/// A state machine that records all commands in order.
 #[derive(Debug, Default)]
 pub(crate) struct Ledger {
     pub(crate) entries: Vec<Bytes>,
@@ -48,7 +48,7 @@ impl StateMachine for Ledger {
         while !rest.is_empty() {
             let cut = || io::Error::from(io::ErrorKind::UnexpectedEof);
             let (length, after) = rest.split_first_chunk::<4>().ok_or_else(cut)?;
-            let length = usize::try_from(u32::from_le_bytes(*length)).expect("it fits");
+            let length = usize::try_from(u32::from_le_bytes(*length)).expect("the number fits");
             let (entry, after) = after.split_at_checked(length).ok_or_else(cut)?;
             entries.push(Bytes::copy_from_slice(entry));
             rest = after;
@@ -63,7 +63,7 @@ impl StateMachine for Ledger {
     }
 }
 
-/// The ledger's reply to a command that came as the `place`th. As long as its body, and a bit more.
+/// Returns the ledger's reply to the command at `position`. It is slightly longer than the body.
 pub(crate) fn reply(place: usize, body: &[u8]) -> Reply {
     let mut reply = place.to_string().into_bytes();
     reply.push(b':');
@@ -71,7 +71,7 @@ pub(crate) fn reply(place: usize, body: &[u8]) -> Reply {
     reply.into()
 }
 
-/// A machine, and the index of its last command.
+/// A state machine and the index of its last command.
 pub(crate) struct Rig {
     pub(crate) machine: Sessions<Ledger>,
     pub(crate) at: u64,
@@ -99,7 +99,7 @@ impl Rig {
         self.apply(head.encode(body.as_bytes()))
     }
 
-    /// What the inner machine applied.
+    /// Returns the commands that the inner state machine has applied.
     pub(crate) fn entries(&self) -> Vec<&str> {
         let entries = &self.machine.machine().entries;
         entries.iter().map(|entry| std::str::from_utf8(entry).expect("text")).collect()
@@ -107,27 +107,27 @@ impl Rig {
 
     pub(crate) fn bytes(&self) -> Vec<u8> {
         let mut bytes = Vec::new();
-        self.machine.snapshot()(&mut bytes).expect("a vector takes all");
+        self.machine.snapshot()(&mut bytes).expect("writing to a vector succeeds");
         bytes
     }
 }
 
-/// The head of a request without `since`.
+/// Returns a header without `since`.
 pub(crate) fn head(client: u128, sequence: u64, acknowledged: u64) -> Head {
     Head { client: ClientId::new(client), sequence, acknowledged, since: None }
 }
 
-/// The same with `since`.
+/// Returns a header with `since`.
 pub(crate) fn since(client: u128, sequence: u64, acknowledged: u64, since: u64) -> Head {
     Head { since: Some(Index::new(since)), ..head(client, sequence, acknowledged) }
 }
 
-/// The head of a request that has a key.
+/// Returns a header with an idempotency key.
 pub(crate) fn keyed(key: u128) -> Head {
     Head::of_key(ClientId::new(key))
 }
 
-/// Bounds that are reached quickly.
+/// Limits that tests reach quickly.
 pub(crate) const SMALL: Limits = Limits {
     sessions_max: 3,
     client_replies_max: 3,

@@ -1,4 +1,4 @@
-//! The rules, one by one.
+//! One test for each session rule.
 
 use bytes::Bytes;
 use quorate_raft::Index;
@@ -37,7 +37,8 @@ fn what_is_acknowledged_is_forgotten_and_refused() {
     assert_eq!(rig.machine.reply_bytes(), 2 * (3 + Limits::REPLY_OVERHEAD));
     rig.ask(head(1, 3, 1), "c").unwrap();
     assert_eq!(rig.machine.reply_bytes(), 2 * (3 + Limits::REPLY_OVERHEAD));
-    // Also if it was never seen, and whatever a late attempt says about acknowledged ones.
+    // Acknowledged requests are rejected even if they were never applied. A late attempt cannot
+    // lower `acknowledged`.
     let error = SessionError::WentBack { sequence: 1, acknowledged: 1 };
     assert_eq!(rig.ask(head(1, 1, 0), "a"), Err(error));
     assert_eq!(rig.ask(head(1, 2, 0), "b"), Ok(reply(2, b"b")));
@@ -46,8 +47,8 @@ fn what_is_acknowledged_is_forgotten_and_refused() {
     assert_eq!(rig.ask(head(1, 5, 4), "e"), Err(error));
     assert_eq!(
         error.to_string(),
-        "quorate: session: sequence 5 went back: all up to 8 are acknowledged; give each new \
-         request a higher one"
+        "quorate: session: sequence 5 is too old: all up to 8 are acknowledged; use a higher \
+         sequence for each new request"
     );
     assert_eq!(rig.entries(), ["a", "b", "c", "d"]);
 }
@@ -101,7 +102,7 @@ fn those_without_a_session_go_on_as_they_came() {
         Err(SessionError::Malformed),
     ];
     assert_eq!(replies, expected);
-    // Those in a row were one call.
+    // Consecutive unwrapped commands were applied in one call.
     assert_eq!(machine.machine().calls, 4);
     assert_eq!(machine.sessions(), 1);
 }
@@ -145,7 +146,7 @@ fn the_session_unused_for_longest_is_forgotten() {
     for client in [1, 2, 3] {
         rig.ask(head(client, 1, 0), "a").unwrap();
     }
-    // A repetition is a use, and so is a refusal.
+    // Duplicates and rejected requests also mark a session as used.
     rig.ask(head(1, 1, 0), "a").unwrap();
     rig.ask(head(2, 1, 0), "b").unwrap_err();
     rig.ask(head(4, 1, 0), "d").unwrap();
@@ -183,11 +184,11 @@ fn a_client_that_comes_back_names_a_later_index() {
     let error = rig.ask(since(1, 2, 1, 0), "c").unwrap_err();
     let SessionError::Expired { at } = error else { panic!("{error}") };
     assert_eq!(rig.ask(since(1, 2, 1, at.value()), "c"), Ok(reply(3, b"c")));
-    // And repeats it under that name.
+    // A retry uses the same `since`.
     assert_eq!(rig.ask(since(1, 2, 1, at.value()), "c"), Ok(reply(3, b"c")));
 }
 
-/// The session was begun anew by another request: what is repeated belongs to the one before.
+/// Another request has recreated the session, but the retry belongs to the evicted one.
 #[test]
 fn a_session_begun_anew_does_not_vouch_for_the_one_before() {
     let mut rig = Rig::new(Limits { sessions_max: 1, ..SMALL });
@@ -196,12 +197,12 @@ fn a_session_begun_anew_does_not_vouch_for_the_one_before() {
     rig.ask(since(1, 2, 0, 2), "c").unwrap();
     let at = Index::new(rig.at + 1);
     assert_eq!(rig.ask(since(1, 1, 0, 0), "a"), Err(SessionError::Expired { at }));
-    // One that was first sent after the other session had gone is safe.
+    // A request that was first sent after the eviction is safe.
     rig.ask(since(1, 3, 0, 2), "d").unwrap();
     assert_eq!(rig.entries(), ["a", "b", "c", "d"]);
 }
 
-/// The promise of a mere key ends with the memory of the table.
+/// Without `since`, duplicates are detected only until the session is evicted.
 #[test]
 fn without_since_a_forgotten_request_is_applied_again() {
     let mut rig = Rig::new(Limits { sessions_max: 1, ..SMALL });
@@ -211,7 +212,7 @@ fn without_since_a_forgotten_request_is_applied_again() {
     assert_eq!(rig.entries(), ["a", "b", "a"]);
 }
 
-/// What makes room is forgotten after the newcomer's own past was judged.
+/// The floor of a new session is set before it evicts another session.
 #[test]
 fn a_newcomer_is_not_stopped_by_whom_it_displaces() {
     let mut rig = Rig::new(Limits { sessions_max: 1, ..SMALL });

@@ -17,7 +17,7 @@ fn follow_all(store: &Store, revision: i64) -> Follower {
     store.reader().follow(all.clone(), all, revision)
 }
 
-/// Whether the journal has all from a revision on.
+/// Returns whether the journal contains all changes at and after `revision`.
 fn reaches(follower: &Follower, revision: i64) -> bool {
     let versions = follower.shared.read();
     let end = Point::start_of(versions.status.revision + 1);
@@ -43,10 +43,10 @@ fn nothing_is_kept_while_nobody_follows() {
     drop(one);
     put(&mut store, "d");
     let late = follow_all(&store, 1);
-    assert_eq!(length(&late), 0, "what was kept went with the last who followed");
+    assert_eq!(length(&late), 0, "dropping the last watcher clears the journal");
 }
 
-/// A command may be half-way through the next revision when somebody begins to follow.
+/// A command may have written part of the next revision when a watcher is created.
 #[test]
 fn the_journal_reaches_back_to_the_revision_after_the_next() {
     let mut store = Store::new();
@@ -57,7 +57,7 @@ fn the_journal_reaches_back_to_the_revision_after_the_next() {
     let current = store.status().revision;
     assert!(!reaches(&follower, current - 1));
     assert!(reaches(&follower, current));
-    assert!(reaches(&follower, current + 5), "nothing is missing of what has not come");
+    assert!(reaches(&follower, current + 5), "no future change can be missing");
 }
 
 #[test]
@@ -87,7 +87,7 @@ fn the_bytes_of_the_journal_are_bounded() {
         let put = PutRequest { key, value: value.clone(), ..PutRequest::default() };
         store.apply(&Command::Put(put).encode(), Wants::Nothing);
     }
-    assert_eq!(length(&follower), 7, "eight have a few bytes more");
+    assert_eq!(length(&follower), 7, "eight versions exceed the limit");
     assert!(follower.shared.read().journal.bytes <= JOURNAL_BYTES_MAX);
 }
 
@@ -106,5 +106,5 @@ fn a_restore_begins_a_new_journal() {
     assert_eq!(length(&follower), 0);
     let events = follower.next(10).unwrap().events;
     let Some(Event::Put(first)) = events.first() else { panic!("there are changes") };
-    assert_eq!((first.key.as_ref(), events.len()), (&b"a"[..], 3), "those of the new state");
+    assert_eq!((first.key.as_ref(), events.len()), (&b"a"[..], 3), "the restored history");
 }

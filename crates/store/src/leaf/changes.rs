@@ -4,21 +4,20 @@ use super::{Entry, Leaf};
 use crate::changes::{Earliest, Onward, Point};
 use crate::span::Span;
 
-/// How the search of a leaf ended.
+/// The result of searching a leaf for changes.
 #[derive(Debug)]
 pub(crate) enum Searched {
-    /// The span ends here.
+    /// The span ended.
     Ended,
-    /// The budget does: here it goes on.
+    /// The budget ran out. The search resumes at this cursor.
     Paused(Onward),
-    /// The leaf does.
+    /// The search reached the end of the leaf.
     Through,
 }
 
 impl Leaf {
-    /// Shows the changes of the keys of `span` to `earliest`, as far as it wants them, from `from`
-    /// on. Every key and every change costs one of `budget`; a leaf in which nothing is new enough
-    /// costs one as a whole.
+    /// Collects the changes to `span` in `earliest`, starting at `from`. Each key and each change
+    /// costs one unit of `budget`. Skipping a leaf without recent changes also costs one unit.
     pub(crate) fn changes(
         &self,
         from: &Onward,
@@ -50,7 +49,8 @@ impl Leaf {
 }
 
 impl Entry {
-    /// Shows the changes from `from` on. Where to go on, if the budget runs out.
+    /// Collects the changes at or after `from`. If the budget runs out, returns the position to
+    /// resume at.
     fn changes(&self, from: Point, budget: &mut usize, earliest: &mut Earliest) -> Option<Point> {
         let older = self.older.as_ref();
         let count = older.map_or(0, |older| older.len()) + 1;

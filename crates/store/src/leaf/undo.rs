@@ -3,7 +3,7 @@
 use super::{Entry, Leaf};
 
 impl Leaf {
-    /// Removes the versions after `revision`, and the keys that have no others.
+    /// Removes the versions after `revision`, and any key that is left without versions.
     pub(crate) fn roll_back(&mut self, revision: i64) {
         if self.newest <= revision {
             return;
@@ -22,7 +22,7 @@ impl Leaf {
 }
 
 impl Entry {
-    /// Returns whether a version is left.
+    /// Removes the versions after `revision`. Returns whether a version remains.
     fn roll_back(&mut self, revision: i64) -> bool {
         while revision < self.newest.revision() {
             let older = self.older.as_mut().and_then(|older| older.pop_back());

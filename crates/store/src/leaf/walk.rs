@@ -6,28 +6,28 @@ use super::{Entry, Leaf};
 use crate::record::Version;
 use crate::span::{End, Span};
 
-/// Sees keys in their order, and all versions of each.
+/// A visitor of all versions of each key, in key order.
 pub(crate) trait Historian {
-    /// Is told of the next key, and how many versions of it will come.
+    /// Starts the next key, with the number of versions that will follow.
     fn key(&mut self, key: &[u8], versions: usize);
-    /// Sees the next version of that key. Breaking ends this step, not the walk.
+    /// Visits the next version of the current key. `Break` pauses the walk until its next step.
     fn version(&mut self, version: &Version) -> ControlFlow<()>;
 }
 
-/// Where a walk goes on.
+/// The point at which a walk resumes.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Place {
-    /// At this key, or the next one if it is gone.
+    /// The key to resume at. If it no longer exists, the walk resumes at the next key.
     pub(crate) key: Box<[u8]>,
-    /// After so many of its versions, of those that are shown. Those before them may be removed
-    /// meanwhile, and newer ones come, but these stay.
+    /// The number of versions of that key that were already visited. It stays valid between steps,
+    /// because neither writes nor compactions change the versions that the walk needs.
     pub(crate) shown: usize,
 }
 
 impl Leaf {
-    /// Shows what is needed to read at any of these revisions to `historian`, from `from` on. Each
-    /// version, and each key without one, costs one of `budget`, which is not 0. Where to go on, if
-    /// it runs out.
+    /// Visits the versions that are needed to read at `revisions`, starting at `from`. Each version
+    /// and each skipped key costs one unit of `budget`, which must not be 0. If the budget runs
+    /// out, returns the cursor to resume at.
     pub(crate) fn walk(
         &self,
         from: &Place,
@@ -46,7 +46,8 @@ impl Leaf {
                 *budget -= 1;
                 continue;
             }
-            // With some budget left, so a key that was told of has its first version shown too.
+            // The budget is not 0 here, so a key and its first version are visited in the same
+            // step.
             let shown = if key == &*from.key { from.shown } else { 0 };
             if shown == 0 {
                 historian.key(key, needed.len());
@@ -62,7 +63,8 @@ impl Leaf {
         None
     }
 
-    /// Counts the keys of `span` from `from` on that a compaction at `floor` keeps.
+    /// Returns the number of keys in `span`, starting at `from`, that survive a compaction at
+    /// `floor`.
     pub(crate) fn count_kept(&self, from: &[u8], span: &Span<'_>, floor: i64) -> usize {
         if self.live == 0 && self.newest < floor {
             return 0;
@@ -73,7 +75,7 @@ impl Leaf {
             End::Before(end) => place(end),
             End::Open => self.entries.len(),
         };
-        // An end before the start leaves no keys.
+        // If the end is before the start, the range is empty.
         let entries = self.entries.get(place(from)..end).unwrap_or_default();
         if self.stale == 0 {
             return entries.len();
@@ -85,8 +87,8 @@ impl Leaf {
 }
 
 impl Entry {
-    /// Which versions are needed to read at any of these revisions, counted from the oldest. What a
-    /// compaction to the first of them would remove, or did remove already, is not among them.
+    /// Returns the offsets of the versions that are needed to read at `revisions`. Versions that a
+    /// compaction at the first revision would remove are excluded.
     fn needed(&self, revisions: &RangeInclusive<i64>) -> Range<usize> {
         let happened = |version: &Version| version.revision() <= *revisions.end();
         let older = self.older.as_ref();

@@ -1,17 +1,18 @@
-//! Bytes from a source that may end anywhere and promise anything.
+//! Buffered reading of untrusted input.
 
 use std::io::{ErrorKind, Read};
 
 use super::RestoreError;
 
-/// A buffer before a source. It grows with what the source gives, never with what that announces.
+/// A buffered reader. The buffer grows only as data arrives, so a damaged length cannot exhaust
+/// memory.
 pub(super) struct Input<'r> {
     source: &'r mut dyn Read,
     buffer: Vec<u8>,
-    /// What of the buffer was read but not taken.
+    /// The unconsumed part of the buffer is `start..end`.
     start: usize,
     end: usize,
-    /// How many bytes were taken before the buffer's first.
+    /// The input offset of the buffer's first byte.
     before: u64,
 }
 
@@ -20,20 +21,20 @@ impl<'r> Input<'r> {
         Self { source, buffer: vec![0; BUFFER_BYTES], start: 0, end: 0, before: 0 }
     }
 
-    /// How many bytes were taken.
+    /// Returns the number of bytes consumed.
     pub(super) fn taken(&self) -> u64 {
         self.before + count(self.start)
     }
 
-    /// The error that says what is wrong with the bytes taken last.
+    /// Returns an error that reports damage just before the current offset.
     pub(super) fn damaged(&self, what: &'static str) -> RestoreError {
         RestoreError::Damaged { at: self.taken(), what }
     }
 
-    /// The next `length` bytes.
+    /// Consumes the next `length` bytes.
     ///
     /// # Errors
-    /// If there are fewer.
+    /// Fails if the input ends too early.
     #[inline]
     pub(super) fn take(&mut self, length: usize) -> Result<&[u8], RestoreError> {
         if self.end - self.start < length {
@@ -44,20 +45,20 @@ impl<'r> Input<'r> {
         Ok(&self.buffer[start..self.start])
     }
 
-    /// The next `N` bytes.
+    /// Consumes the next `N` bytes.
     ///
     /// # Errors
-    /// If there are fewer.
+    /// Fails if the input ends too early.
     pub(super) fn array<const N: usize>(&mut self) -> Result<[u8; N], RestoreError> {
         let mut array = [0; N];
         array.copy_from_slice(self.take(N)?);
         Ok(array)
     }
 
-    /// A number in seven-bit groups, low first.
+    /// Consumes a varint.
     ///
     /// # Errors
-    /// If it has more groups than it needs, or more bits than there are.
+    /// Fails if the varint is not canonical or exceeds 64 bits.
     #[inline]
     pub(super) fn number(&mut self) -> Result<u64, RestoreError> {
         let mut number = 0_u64;
@@ -79,13 +80,13 @@ impl<'r> Input<'r> {
         Err(self.damaged("a number has more than 64 bits"))
     }
 
-    /// Sees to it that nothing is left.
+    /// Verifies that the input has ended.
     ///
     /// # Errors
-    /// If something is.
+    /// Fails if more data follows.
     pub(super) fn finish(&mut self) -> Result<(), RestoreError> {
         match self.take(1) {
-            Ok(_) => Err(self.damaged("there is more behind the end mark")),
+            Ok(_) => Err(self.damaged("there is data after the end marker")),
             Err(RestoreError::Cut { .. }) => Ok(()),
             Err(error) => Err(error),
         }
@@ -117,7 +118,7 @@ fn count(bytes: usize) -> u64 {
     u64::try_from(bytes).expect("a length fits")
 }
 
-/// How much is read at a time.
+/// The initial size of the buffer.
 const BUFFER_BYTES: usize = 1 << 16;
 
 #[cfg(test)]

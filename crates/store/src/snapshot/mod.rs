@@ -1,19 +1,18 @@
-//! All of a store that can be read, as bytes.
+//! Snapshots of the store's readable history.
 //!
-//! The bytes are described in `docs/snapshot-format.md`. They depend on what was applied and on
-//! nothing else: not on what a member has removed of its old versions so far, nor on who reads.
+//! `docs/snapshot-format.md` describes the format. The bytes depend only on the applied commands,
+//! not on readers or the progress of physical compaction.
 //!
 //! # Invariants
 //!
-//! - Of a key, exactly the versions are written that stay after a complete removal at the compacted
-//!   revision. A snapshot that has others is refused, as is one whose keys or versions are out of
-//!   order: it would not be what a store wrote.
-//! - No bytes make [`read`] panic, or what it returns: every number that an apply adds to has room
-//!   left for [as many changes](NUMBER_MAX) again.
+//! - A snapshot contains exactly the versions that remain after a complete physical compaction. It
+//!   is rejected if it contains other versions, or if its keys or versions are out of order.
+//! - No input causes a panic in [`read()`] or in later commands. Loaded counters are at most
+//!   [`NUMBER_MAX`], so they cannot overflow.
 //!
-//! # Left out
+//! # Out of scope
 //!
-//! Whose snapshot it is, of which place of the log, and checksums: that is for the file around it.
+//! The enclosing file stores the cluster identity, the log position and checksums.
 
 mod input;
 mod read;
@@ -24,33 +23,33 @@ use std::io;
 pub(crate) use read::{Restored, read};
 pub use write::Snapshot;
 
-/// Why a snapshot was refused. The store is as it was before.
+/// The reason for rejecting a snapshot. The store is left unchanged.
 #[derive(Debug, thiserror::Error)]
 pub enum RestoreError {
-    /// The bytes end too early.
-    #[error("the snapshot is cut off: it ends at byte {at}, before its end mark")]
+    /// The input ends too early.
+    #[error("the snapshot is truncated: it ends at byte {at}, before its end marker")]
     Cut {
-        /// How many bytes there are.
+        /// The length of the input, in bytes.
         at: u64,
     },
-    /// A count, an order or a number in it is wrong, so no store wrote it.
+    /// The snapshot contains an invalid value or is out of order.
     #[error("the snapshot is damaged: before byte {at}, {what}")]
     Damaged {
-        /// How many bytes were read when it was noticed.
+        /// The offset at which the damage was detected.
         at: u64,
-        /// What is wrong.
+        /// A description of the damage.
         what: &'static str,
     },
-    /// A later version of the program wrote it.
-    #[error("the snapshot has format {found}, known is {known}: start a later version of quorate")]
+    /// A newer release wrote the snapshot.
+    #[error("snapshot format {found} is not supported (maximum {known}); upgrade quorate")]
     Newer {
-        /// The version of its format.
+        /// The format version of the snapshot.
         found: u32,
-        /// The latest that this program reads.
+        /// The newest format version that this release supports.
         known: u32,
     },
-    /// The bytes are something else.
-    #[error("these bytes are no snapshot of a store")]
+    /// The input does not start with the magic bytes.
+    #[error("the data is not a store snapshot")]
     NoSnapshot,
     /// The bytes could not be read.
     #[error("cannot read the snapshot: {0}")]
@@ -58,7 +57,7 @@ pub enum RestoreError {
 }
 
 impl From<RestoreError> for io::Error {
-    /// What is wrong with the bytes is [`io::ErrorKind::InvalidData`].
+    /// Maps format errors to [`io::ErrorKind::InvalidData`].
     fn from(error: RestoreError) -> Self {
         match error {
             RestoreError::Read(error) => error,
@@ -70,12 +69,12 @@ impl From<RestoreError> for io::Error {
     }
 }
 
-/// What a snapshot begins with, whatever its version.
+/// The first bytes of a snapshot, in every format version.
 const MAGIC: [u8; 8] = *b"quorst\r\n";
 
-/// The version of the format that is written. Older ones are none so far.
+/// The current format version.
 const VERSION: u32 = 1;
 
-/// The largest revision, and the largest number of changes, that is believed. No store comes near
-/// it, and twice as much still fits wherever such numbers are kept.
+/// The largest accepted revision or counter. It is unreachable in practice, and twice this value
+/// still fits into every counter.
 pub(crate) const NUMBER_MAX: i64 = 1 << 60;

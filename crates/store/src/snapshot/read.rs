@@ -1,7 +1,6 @@
 //! Reading a snapshot.
 //!
-//! Everything is built beside the present state, so a snapshot that turns out wrong at its last
-//! byte has changed nothing.
+//! The new state is built separately from the current one, so an invalid snapshot changes nothing.
 
 use std::io::Read;
 use std::ops::RangeInclusive;
@@ -13,7 +12,7 @@ use crate::record::{Fields, Version};
 use crate::shared::Status;
 use crate::tree::Tree;
 
-/// What a snapshot says.
+/// The state loaded from a snapshot.
 #[derive(Debug)]
 pub(crate) struct Restored {
     pub(crate) tree: Tree,
@@ -21,10 +20,10 @@ pub(crate) struct Restored {
     pub(crate) hash: StateHash,
 }
 
-/// Reads a snapshot, which is all of `source`.
+/// Reads a snapshot. `source` must contain nothing else.
 ///
 /// # Errors
-/// If it is none, or cannot be read.
+/// Fails if `source` fails or does not contain a valid snapshot.
 pub(crate) fn read(source: &mut dyn Read) -> Result<Restored, RestoreError> {
     let mut input = Input::new(source);
     if input.array()? != MAGIC {
@@ -35,7 +34,7 @@ pub(crate) fn read(source: &mut dyn Read) -> Result<Restored, RestoreError> {
         return Err(RestoreError::Newer { found: version, known: VERSION });
     }
     if version != VERSION {
-        return Err(input.damaged("no format has this number"));
+        return Err(input.damaged("the format version is invalid"));
     }
     let revision = fixed(&mut input, 1..=NUMBER_MAX, "the revision is out of range")?;
     let compacted = fixed(&mut input, -1..=revision, "the compacted revision is out of range")?;
@@ -47,29 +46,29 @@ pub(crate) fn read(source: &mut dyn Read) -> Result<Restored, RestoreError> {
     Ok(Restored { tree: loader.tree, status: loader.status, hash })
 }
 
-/// What was read so far.
+/// A partly loaded snapshot.
 struct Loader<'r> {
     input: Input<'r>,
     tree: Tree,
-    /// The revisions, and the numbers of what is in the tree. These are counted and not read: what
-    /// a version takes of memory is no business of the format.
+    /// The status of the loaded tree. Sizes are recomputed, because the memory layout is not part
+    /// of the format.
     status: Status,
-    /// The last key.
+    /// The previous key.
     key: Option<Vec<u8>>,
-    /// How many keys, dead ones included.
+    /// The number of loaded keys, including deleted ones.
     keys: u64,
 }
 
-/// A version, but for its value.
+/// A version without its lease and value.
 #[derive(Clone, Copy)]
 struct Head {
     revision: i64,
     sub: i64,
-    /// None for a tombstone.
+    /// The generation, or `None` for a tombstone.
     life: Option<Life>,
 }
 
-/// Since when a key lives, and how often it was set since.
+/// The creation revision of a key, and the number of puts since then.
 #[derive(Clone, Copy)]
 struct Life {
     create_revision: i64,
@@ -77,7 +76,7 @@ struct Life {
 }
 
 impl Loader<'_> {
-    /// Reads a key with its versions. Whether there was one, not the end mark.
+    /// Reads a key and its versions. Returns false at the end marker.
     fn key(&mut self) -> Result<bool, RestoreError> {
         let versions = self.input.number()?;
         if versions == 0 {
@@ -107,7 +106,7 @@ impl Loader<'_> {
         Ok(true)
     }
 
-    /// Reads a key, in the memory of the last one.
+    /// Reads a key, reusing the buffer of the previous key.
     fn next_key(&mut self) -> Result<Vec<u8>, RestoreError> {
         let length = self.length()?;
         if KEY_BYTES_MAX < length {
@@ -118,17 +117,17 @@ impl Loader<'_> {
         let mut key = self.key.take().unwrap_or_default();
         key.clear();
         key.extend_from_slice(bytes);
-        if is_next { Ok(key) } else { Err(self.input.damaged("a key is not after the last one")) }
+        if is_next { Ok(key) } else { Err(self.input.damaged("keys are out of order")) }
     }
 
-    /// Reads the head of a key's oldest version, which says all.
+    /// Reads the header of a key's oldest version, which stores its generation explicitly.
     fn first(&mut self) -> Result<Head, RestoreError> {
         let Status { revision: current, compacted, .. } = self.status;
         let (since, is_tombstone) = self.stamp()?;
         let head = self.place(0, since)?;
         if is_tombstone {
             if head.revision != compacted {
-                return Err(self.input.damaged("a key begins with a removal"));
+                return Err(self.input.damaged("a key begins with a tombstone"));
             }
             return Ok(head);
         }
@@ -147,7 +146,7 @@ impl Loader<'_> {
         Ok(Head { life: Some(Life { create_revision, version: again + 1 }), ..head })
     }
 
-    /// Reads the head of a version that comes after `last`.
+    /// Reads the header of the version after `last`.
     fn later(&mut self, last: Head) -> Result<Head, RestoreError> {
         let (since, is_tombstone) = self.stamp()?;
         let head = self.place(last.revision, since)?;
@@ -156,7 +155,7 @@ impl Loader<'_> {
         }
         let compacted = self.status.compacted;
         if head.revision < compacted || (head.revision == compacted && last.revision < compacted) {
-            return Err(self.input.damaged("a version can not be read at any revision"));
+            return Err(self.input.damaged("a version cannot be read at any revision"));
         }
         let life = match (last.life, is_tombstone) {
             (Some(_), true) => None,
@@ -170,18 +169,19 @@ impl Loader<'_> {
         Ok(Head { life, ..head })
     }
 
-    /// Reads how much later a version is than the last, and whether it is a tombstone.
+    /// Reads the revision delta and the tombstone flag.
     fn stamp(&mut self) -> Result<(i64, bool), RestoreError> {
         let stamp = self.input.number()?;
         Ok(((stamp >> 1).cast_signed(), stamp & 1 == 1))
     }
 
-    /// The place of a version so much later than `last`, as a tombstone so far.
+    /// Reads the sub-revision. Returns a header at revision `last + since`, still without a
+    /// generation.
     fn place(&mut self, last: i64, since: i64) -> Result<Head, RestoreError> {
         let revisions = FIRST_REVISION..=self.status.revision;
         let revision = last.checked_add(since).filter(|revision| revisions.contains(revision));
         let Some(revision) = revision else {
-            return Err(self.input.damaged("a version has a revision that did not happen"));
+            return Err(self.input.damaged("a version has an invalid revision"));
         };
         let sub = self.number(0..=NUMBER_MAX, "a revision has too many changes")?;
         Ok(Head { revision, sub, life: None })
@@ -200,12 +200,12 @@ impl Loader<'_> {
         Ok(Version::set(revision, sub, key, fields))
     }
 
-    /// Compares what the end mark says with what was there.
+    /// Verifies the totals in the end marker.
     fn end(&mut self) -> Result<(), RestoreError> {
         let live = self.status.keys.cast_unsigned();
         for expected in [self.keys, self.status.versions.cast_unsigned(), live] {
             if self.input.number()? != expected {
-                return Err(self.input.damaged("the end mark counts differently"));
+                return Err(self.input.damaged("the end marker has wrong totals"));
             }
         }
         self.input.finish()
@@ -223,11 +223,11 @@ impl Loader<'_> {
 
     fn length(&mut self) -> Result<usize, RestoreError> {
         let length = self.input.number()?;
-        usize::try_from(length).map_err(|_| self.input.damaged("a length is beyond all memory"))
+        usize::try_from(length).map_err(|_| self.input.damaged("a length is too large"))
     }
 }
 
-/// Reads a number of eight bytes.
+/// Reads an eight-byte integer, which must be within `range`.
 fn fixed(
     input: &mut Input<'_>,
     range: RangeInclusive<i64>,
@@ -237,8 +237,8 @@ fn fixed(
     if range.contains(&number) { Ok(number) } else { Err(input.damaged(what)) }
 }
 
-/// That of the first change to a store.
+/// The revision of the first change to a store.
 const FIRST_REVISION: i64 = 2;
 
-/// No message of protobuf brings a longer one, and leaves count on that.
+/// The longest key that protobuf allows. Leaves rely on this limit.
 const KEY_BYTES_MAX: usize = (1 << 31) - 1;

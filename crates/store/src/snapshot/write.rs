@@ -11,8 +11,8 @@ use crate::hash::StateHash;
 use crate::leaf::{Historian, Place};
 use crate::record::{Facts, Version};
 
-/// A store as it stood at one moment, to be written: a [`View`] with the hash of that moment. Made
-/// by [`Store::snapshot`](crate::Store::snapshot).
+/// A [`View`] and its state hash, ready to be serialized.
+/// [`Store::snapshot`](crate::Store::snapshot) creates it.
 #[derive(Debug)]
 pub struct Snapshot {
     view: View,
@@ -24,7 +24,7 @@ impl Snapshot {
         Self { view, hash }
     }
 
-    /// The store as it stood.
+    /// Returns the underlying view.
     pub fn view(&self) -> &View {
         &self.view
     }
@@ -33,29 +33,30 @@ impl Snapshot {
         self.view
     }
 
-    /// About how many bytes [`write_to`](Self::write_to) writes; how many exactly, only writing
-    /// tells. More than it is where old versions wait for their removal.
+    /// Estimates the number of bytes that [`write_to`](Self::write_to) writes. The estimate is too
+    /// high while physical compaction is incomplete.
     pub fn bytes_estimate(&self) -> u64 {
         let status = self.view.status();
-        // Of a version's numbers in memory about half are written, see `docs/snapshot-format.md`.
+        // Subtract the per-version overhead that exists only in memory; see
+        // `docs/snapshot-format.md`.
         let overhead = i64::try_from(size_of::<Version>()).expect("a size is small");
         status.bytes.saturating_sub(status.versions.saturating_mul(overhead)).cast_unsigned()
     }
 
-    /// The hash of all that had been applied.
+    /// Returns the state hash of the snapshot.
     pub fn state_hash(&self) -> u64 {
         self.hash.value()
     }
 
-    /// Writes everything that can be read of the store as it stood: at any time, as often as
-    /// wanted, always the same bytes. Members that applied the same commands write the same.
+    /// Writes the readable history of the view. Members that applied the same commands write
+    /// identical bytes, on every call.
     ///
-    /// Between two writes to `out`, each of some ten kilobytes or of one value, it holds the lock
-    /// for as long as one step of a read does. What it needs of memory does not depend on how much
-    /// there is to write. `out` is not flushed.
+    /// Each write to `out` contains a few tens of kilobytes, or one large value. Between writes,
+    /// the lock is held for one bounded read step. Memory use does not depend on the size of the
+    /// store. `out` is not flushed.
     ///
     /// # Errors
-    /// Those of `out`. What was written until then is no snapshot.
+    /// Fails if `out` fails. The partial output is not a valid snapshot.
     pub fn write_to(&self, out: &mut dyn Write) -> io::Result<()> {
         let status = self.view.status();
         let mut page = Page::default();
@@ -77,36 +78,36 @@ impl Snapshot {
     }
 }
 
-/// What goes out next, and what came before as far as the rest depends on it.
+/// The output buffer and the state of the encoder.
 #[derive(Debug, Default)]
 struct Page {
     bytes: Vec<u8>,
-    /// A large value behind them, which is shared with the store for as long as it takes to write.
+    /// A large value that follows `bytes`. It is shared with the store until it has been written.
     value: Bytes,
-    /// The newest version so far of the key at hand.
+    /// The previous version of the current key.
     last: Option<Last>,
-    /// How many keys were seen, and how many versions.
+    /// The totals for the end marker.
     keys: u64,
     versions: u64,
 }
 
-/// A version that the next one follows from.
+/// The base for delta-encoding the next version.
 #[derive(Clone, Copy, Debug)]
 struct Last {
     revision: i64,
-    /// When the key was created and its version, if it lives.
+    /// The creation revision and version, or `None` for a tombstone.
     life: Option<(i64, i64)>,
 }
 
 impl Page {
-    /// Writes what is there, and makes room.
+    /// Writes and clears the buffer.
     fn write_to(&mut self, out: &mut dyn Write) -> io::Result<()> {
         out.write_all(&self.bytes)?;
         self.bytes.clear();
         out.write_all(&std::mem::take(&mut self.value))
     }
 
-    /// Adds a version, but for its value.
+    /// Encodes a version without its value.
     fn head(&mut self, version: &Version, facts: &Facts) {
         let last = self.last.take();
         let since = version.revision() - last.map_or(0, |last| last.revision);
@@ -118,14 +119,14 @@ impl Page {
         let Some(life) = life else { return };
         match last.map(|last| last.life) {
             None => self.life(version.revision(), life),
-            // These two follow from the version before, and are not written.
-            Some(None) => assert_eq!(life, (version.revision(), 1), "a new life"),
-            Some(Some((create, count))) => assert_eq!(life, (create, count + 1), "the same life"),
+            // The generation can be derived from the previous version, so it is not written.
+            Some(None) => assert_eq!(life, (version.revision(), 1), "a new generation"),
+            Some(Some((create, count))) => assert_eq!(life, (create, count + 1), "no gap"),
         }
         put_number(&mut self.bytes, facts.lease.cast_unsigned());
     }
 
-    /// Adds when a key was created and how often it was set since.
+    /// Encodes the version number and the creation revision of a key.
     fn life(&mut self, revision: i64, (create_revision, version): (i64, i64)) {
         put_number(&mut self.bytes, (version - 1).cast_unsigned());
         if version != 1 {
@@ -178,9 +179,9 @@ fn count(items: usize) -> u64 {
     u64::try_from(items).expect("a length fits")
 }
 
-/// How much is gathered before the lock is let go, if the keys of a step do not end it earlier.
+/// The buffer size at which a step ends early and releases the lock.
 const PAGE_BYTES: usize = 1 << 16;
 
-/// From this size on a value is not copied under the lock. Sharing costs the store some bytes too,
-/// so small ones are.
+/// The minimum size of a value that is shared instead of copied under the lock. Smaller values are
+/// copied, because sharing allocates a reference counter.
 const SHARED_BYTES_MIN: usize = 1 << 14;

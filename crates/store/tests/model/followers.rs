@@ -1,4 +1,4 @@
-//! What a follower is given, against the model.
+//! Helpers that compare a watcher's events with the model.
 
 use std::collections::BTreeMap;
 
@@ -11,12 +11,12 @@ use quorate_store::{Event, Follower};
 use super::naive::Model;
 use super::requests::{key, range_end};
 
-/// A range as a request names it.
+/// Generates the `key` and `range_end` of a request.
 pub(crate) fn span() -> impl Strategy<Value = (Bytes, Bytes)> {
     (prop_oneof![2 => Just(Bytes::from_static(b"\0")), 5 => key()], range_end())
 }
 
-/// All that a follower has to give, in portions.
+/// Returns all available events of a watcher, read in batches.
 pub(crate) fn drain(
     follower: &mut Follower,
     portion: usize,
@@ -36,7 +36,7 @@ pub(crate) fn drain(
     }
 }
 
-/// The pairs of a range, kept up to date by nothing but the changes.
+/// A copy of a key range that is updated only from events.
 pub(crate) struct Image {
     request: RangeRequest,
     pairs: BTreeMap<Bytes, KeyValue>,
@@ -48,7 +48,7 @@ impl Image {
         Self { request, pairs: BTreeMap::new() }
     }
 
-    /// Takes in what one command changed: it is what the model has then.
+    /// Applies the events of one command, and compares the result with the model.
     pub(crate) fn follow(&mut self, events: &[Event], model: &Model) -> Result<(), TestCaseError> {
         for event in events {
             prop_assert_eq!(event.revision(), model.revision());

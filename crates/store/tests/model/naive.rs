@@ -16,7 +16,7 @@ use quorate_store::{Command, CommandLimits, Error, Reader, Reply};
 
 type Map = BTreeMap<Bytes, KeyValue>;
 
-/// All that ever was.
+/// The complete history of a store.
 #[derive(Clone, Debug)]
 pub(crate) struct Model {
     /// The map at revision 1, at revision 2 and so on.
@@ -91,7 +91,7 @@ impl Model {
         Ok(response)
     }
 
-    /// Answers a transaction that only reads. Its reply has no limit here.
+    /// Executes a read-only transaction, without a limit on the reply size.
     pub(crate) fn read_txn(&self, request: &TxnRequest) -> Result<TxnResponse, Error> {
         let limits = CommandLimits { reply_bytes_max: usize::MAX, ..self.limits };
         Self { limits, ..self.clone() }.txn(request)
@@ -145,7 +145,7 @@ impl Model {
         self.changed.extend(changed.into_iter().map(|key| (key, revision)));
     }
 
-    /// The keys that a transaction examines, whichever way it goes.
+    /// Returns the number of keys that a transaction examines, including both branches.
     fn keys_examined(&self, request: &TxnRequest) -> usize {
         let conditions = request.compare.iter().map(|compare| {
             let mut weight = 1;
@@ -167,8 +167,8 @@ impl Model {
         conditions.chain(operations).sum()
     }
 
-    /// One for the operation itself, and one for each key that is there or was removed since the
-    /// last compaction.
+    /// Returns 1 plus the number of keys in the range that are live or were deleted since the last
+    /// compaction.
     fn keys_in(&self, key: &Bytes, range_end: &Bytes) -> usize {
         let is_kept = |key: &Bytes, changed: i64| {
             self.current().contains_key(key) || self.compacted <= changed
@@ -180,7 +180,7 @@ impl Model {
         1 + within.filter(|(key, changed)| is_kept(key, **changed)).count()
     }
 
-    /// Which way each transaction goes, in the order in which they are met.
+    /// Records the selected branch of each transaction, in depth-first order.
     fn find_path(&self, request: &TxnRequest, path: &mut Vec<bool>) {
         let holds = request.compare.iter().all(|compare| self.holds(compare));
         path.push(holds);
@@ -191,7 +191,7 @@ impl Model {
         }
     }
 
-    /// Checks all operations on the path, inner transactions' too.
+    /// Checks all operations on the path, including nested ones.
     fn check_path<'p>(
         &self,
         request: &TxnRequest,
@@ -248,7 +248,7 @@ impl Work<'_> {
         self.model.revision() + i64::from(!self.changed.is_empty())
     }
 
-    /// Uses the bytes of pairs that are returned.
+    /// Charges the returned pairs to the budget.
     fn pay(&mut self, pairs: &[KeyValue]) -> Result<(), Error> {
         let bytes = pairs.iter().map(|pair| pair.key.len() + pair.value.len() + Reader::PAIR_BYTES);
         let left = self.bytes_left.checked_sub(bytes.sum());

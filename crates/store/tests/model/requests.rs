@@ -1,4 +1,5 @@
-//! Random requests, over few keys so that they meet, with every option and some nonsense.
+//! Generators for random requests with all options, including invalid ones. They use few keys, so
+//! that requests overlap.
 
 use bytes::Bytes;
 use proptest::prelude::*;
@@ -9,18 +10,18 @@ use quorate_proto::etcdserverpb::{
 };
 use quorate_store::Command;
 
-/// What a test does next.
+/// The next action of a test.
 #[derive(Clone, Debug)]
 pub(crate) enum Step {
     /// Applies a command.
     Apply(Command),
-    /// Reads, through all views.
+    /// Runs a range request on all views.
     Range(RangeRequest),
-    /// Reads by a transaction, through all views.
+    /// Runs a transaction as a read on all views.
     Txn(TxnRequest),
-    /// Makes a view.
+    /// Opens a view.
     Hold,
-    /// Drops one.
+    /// Drops a view.
     Drop(usize),
 }
 
@@ -64,7 +65,7 @@ fn rarely() -> impl Strategy<Value = bool> {
     prop::bool::weighted(0.2)
 }
 
-/// A revision, often none.
+/// Generates a revision, which is often 0.
 fn revision() -> impl Strategy<Value = i64> {
     prop_oneof![3 => Just(0), 4 => -2_i64..30]
 }
@@ -77,7 +78,7 @@ fn numbered(number: i32) -> Bytes {
     Bytes::from(format!("k{number:04}"))
 }
 
-/// Many puts at once, in some order, so that leaves of the tree split.
+/// Generates a transaction with enough puts to split leaves.
 fn fill() -> impl Strategy<Value = TxnRequest> {
     let strides = prop_oneof![Just(1), Just(7), Just(-1)];
     (0_i32..200, 1_i32..120, strides).prop_map(|(first, count, stride)| {
@@ -148,7 +149,7 @@ fn compare() -> impl Strategy<Value = Compare> {
         lease().prop_map(|lease| Some(TargetUnion::Lease(lease))),
         Just(None),
     ];
-    // The operand's kind fits the target most of the time: 5 stands for "whichever it is".
+    // `None` selects the target that matches the operand, which is the most common case.
     let target = prop_oneof![6 => Just(None), 2 => (0..6).prop_map(Some)];
     (0..5, target, key(), range_end(), operand).prop_map(
         |(result, target, key, range_end, union)| {
@@ -165,7 +166,7 @@ fn compare() -> impl Strategy<Value = Compare> {
     )
 }
 
-/// A transaction, with others inside down to a depth.
+/// Generates a transaction with nested transactions up to `depth`.
 fn txn(depth: u32) -> BoxedStrategy<TxnRequest> {
     let op = || {
         let inner = if depth == 0 { Just(TxnRequest::default()).boxed() } else { txn(depth - 1) };
@@ -183,7 +184,7 @@ fn txn(depth: u32) -> BoxedStrategy<TxnRequest> {
         .boxed()
 }
 
-/// A transaction that only reads.
+/// Generates a read-only transaction.
 fn read_txn() -> impl Strategy<Value = TxnRequest> {
     let op = |request| RequestOp { request: Some(Request::RequestRange(request)) };
     let ops = || prop::collection::vec(range().prop_map(op), 0..3);
@@ -193,5 +194,5 @@ fn read_txn() -> impl Strategy<Value = TxnRequest> {
 
 const KEYS: &[&[u8]] = &[b"a", b"b", b"bb", b"c", b"k0050", b"\0", b"\xff\xff"];
 
-/// The last one is long enough to cost more when it is compared.
+/// The test values. The last one is long enough to cost extra in a comparison.
 const VALUES: &[&[u8]] = &[b"", b"x", b"y", b"yy", &[b'z'; 600]];

@@ -1,4 +1,4 @@
-//! Short words for the stories.
+//! The test fixture and request builders.
 
 use bytes::Bytes;
 use quorate_proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
@@ -11,7 +11,7 @@ use quorate_proto::etcdserverpb::{
 use quorate_proto::mvccpb::KeyValue;
 use quorate_store::{Command, CommandLimits, Error, Reader, Reply, Store, Wants};
 
-/// A store and a reader of it.
+/// A store and its reader.
 pub(crate) struct Bench {
     pub(crate) store: Store,
     pub(crate) reader: Reader,
@@ -28,7 +28,7 @@ impl Bench {
         Self { store, reader }
     }
 
-    /// A store after these puts, at revisions 2, 3 and so on.
+    /// Creates a store with these puts at revisions 2, 3 and so on.
     pub(crate) fn with(pairs: &[(&str, &str)]) -> Self {
         let mut bench = Self::new();
         for (key, value) in pairs {
@@ -99,7 +99,7 @@ pub(crate) fn op(request: impl Into<Op>) -> RequestOp {
     RequestOp { request: Some(request.into().0) }
 }
 
-/// An operation in the making.
+/// A conversion helper for [`op`].
 pub(crate) struct Op(Request);
 
 impl From<PutRequest> for Op {
@@ -149,12 +149,11 @@ pub(crate) fn keys(response: &RangeResponse) -> Vec<String> {
     response.kvs.iter().map(|pair| String::from_utf8_lossy(&pair.key).into_owned()).collect()
 }
 
-/// The revision in a head.
 pub(crate) fn revision(header: &Option<ResponseHeader>) -> i64 {
     header.as_ref().unwrap().revision
 }
 
-/// The revisions in the heads of the answers to a transaction's operations.
+/// Returns the header revision of each operation's response.
 pub(crate) fn revisions(response: &TxnResponse) -> Vec<i64> {
     let of = |response: &Response| match response {
         Response::ResponseRange(response) => revision(&response.header),

@@ -1,4 +1,4 @@
-//! How large an answer may be.
+//! Tests of the response size limit for reads.
 
 use quorate_proto::etcdserverpb::RangeRequest;
 use quorate_proto::etcdserverpb::range_request::{SortOrder, SortTarget};
@@ -6,10 +6,10 @@ use quorate_store::{Error, Reader};
 
 use super::bench::{Bench, op, put, range, txn};
 
-/// What each pair counts here: a key of one byte, a value of ten.
+/// The charged size of a pair with a one-byte key and a ten-byte value.
 const PAIR: usize = 1 + 10 + Reader::PAIR_BYTES;
 
-/// A hundred pairs of one length, of which a reader gives three.
+/// Returns a store with a hundred pairs, and a reader that is limited to three.
 fn three_of_many() -> Bench {
     let mut bench = Bench::new();
     for key in 0..100_u8 {

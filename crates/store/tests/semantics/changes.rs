@@ -1,4 +1,4 @@
-//! Following: every change once, in order.
+//! Tests that watchers return every change once, in order.
 
 use bytes::Bytes;
 use quorate_store::{Error, Event, Follower};
@@ -10,7 +10,7 @@ fn follow(bench: &Bench, key: &'static str, range_end: &'static str, revision: i
     bench.reader.follow(bytes(key), bytes(range_end), revision)
 }
 
-/// What comes, in portions of `most`, in short: `3 a=1` or `4 a gone`.
+/// Reads all events in batches of `limit`, formatted as `3 a=1` or `4 a gone`.
 fn all(follower: &mut Follower, most: usize) -> Vec<String> {
     let mut lines = Vec::new();
     loop {
@@ -45,7 +45,7 @@ fn changes_come_in_order_once_and_as_they_happen() {
     assert_eq!(all(&mut follower, 10), [""; 0]);
 }
 
-/// Out of the tree, and out of the journal, in whatever portions.
+/// The order is the same from the tree and from the journal, for any batch size.
 #[test]
 fn the_changes_of_one_transaction_keep_their_order() {
     let script = |bench: &mut Bench| {
@@ -99,13 +99,13 @@ fn what_is_compacted_is_missed_and_that_is_said() {
     let mut keen = follow(&bench, "\0", "\0", 5);
     bench.compact(5).unwrap();
     assert_eq!(slow.next(1), Err(Error::Compacted));
-    assert_eq!(all(&mut keen, 10), ["5 b gone"], "what happened at the compacted revision stays");
+    assert_eq!(all(&mut keen, 10), ["5 b gone"], "changes at the compacted revision remain");
     assert_eq!(follow(&bench, "\0", "\0", 4).next(1), Err(Error::Compacted));
     bench.put("a", "3");
     assert_eq!(all(&mut keen, 10), ["6 a=3"]);
 }
 
-/// One search holds the lock for a bounded number of keys and changes, and goes on inside of a key.
+/// A search releases the lock periodically, and must be able to resume within a key's history.
 #[test]
 fn long_histories_are_shown_whole() {
     let mut bench = Bench::new();

@@ -1,4 +1,4 @@
-//! Compaction: which revisions can be read, and what is kept.
+//! Tests of compaction.
 
 use quorate_proto::etcdserverpb::CompactionRequest;
 use quorate_store::{Command, Error, Wants};
@@ -9,7 +9,7 @@ use super::bench::{Bench, range};
 fn a_compaction_goes_forward_and_not_beyond_the_current_revision() {
     let mut bench = Bench::with(&[("a", "1"), ("a", "2")]);
     assert_eq!(bench.compact(-1), Err(Error::Compacted));
-    assert_eq!(bench.compact(0), Ok(3), "before the first, zero is ahead");
+    assert_eq!(bench.compact(0), Ok(3), "0 is valid before the first compaction");
     assert_eq!(bench.compact(0), Err(Error::Compacted));
     assert_eq!(bench.compact(4), Err(Error::FutureRevision));
     assert_eq!(bench.compact(3), Ok(3));
@@ -26,7 +26,8 @@ fn a_living_key_keeps_its_newest_version_up_to_the_compacted_revision() {
     assert_eq!(bench.reader.status().versions, 3, "a at 3 and 5, b at 4");
 }
 
-/// Events were lost here twice in etcd: a watch may start at exactly the compacted revision.
+/// A watch may start at exactly the compacted revision. etcd has had two bugs that lost such
+/// events.
 #[test]
 fn a_removal_at_the_compacted_revision_stays_and_one_before_it_goes() {
     let mut bench = Bench::with(&[("a", "1")]);
@@ -64,11 +65,11 @@ fn without_physical_the_space_comes_free_with_later_commands() {
         bench.put("0000", "3");
     }
     let status = bench.reader.status();
-    assert_eq!(status.versions, 550, "only what came since is history");
+    assert_eq!(status.versions, 550, "only later versions remain as history");
     assert_eq!(bench.range(range("\0", "\0")).count, 500);
 }
 
-/// However much there is to remove, of one key or of many, no command pays for more than a step.
+/// Each command runs only one compaction step, even within the history of a single key.
 #[test]
 fn a_key_with_a_long_history_is_removed_in_steps_too() {
     let mut bench = Bench::new();

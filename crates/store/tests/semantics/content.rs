@@ -1,4 +1,4 @@
-//! The hash of what can be read, which operators compare between members.
+//! Tests of the content hash, which operators compare between members.
 
 use std::collections::BTreeSet;
 
@@ -25,7 +25,7 @@ fn story() -> Bench {
 fn equal_histories_have_equal_hashes_at_every_revision() {
     let (one, mut other) = (story(), story());
     let now = one.reader.revision();
-    // What happened later does not count, only what had happened then.
+    // Later changes do not affect the hash of an earlier revision.
     other.put("later", "1");
     let mut seen = BTreeSet::new();
     for revision in 1..=now {

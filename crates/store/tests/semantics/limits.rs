@@ -1,4 +1,4 @@
-//! The limits on the work and the reply of one command.
+//! Tests of the limits on the work and the reply size of one command.
 
 use bytes::Bytes;
 use quorate_proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
@@ -10,11 +10,11 @@ use quorate_store::{Command, CommandLimits, Error, Reader, Reply, Wants};
 
 use super::bench::{Bench, compare, delete, keys, op, put, range, txn};
 
-/// Small enough for tests: 250 keys, and five pairs with a key of three bytes and a value of ten.
+/// Small limits: 250 keys, and five pairs with a three-byte key and a ten-byte value.
 const LIMITS: CommandLimits =
     CommandLimits { keys_max: 250, reply_bytes_max: 5 * (3 + 10 + Reader::PAIR_BYTES) };
 
-/// A store of a hundred keys, from 000 to 099.
+/// Returns a store with the keys 000 to 099.
 fn hundred() -> Bench {
     let mut bench = Bench::with_limits(LIMITS);
     for number in 0..100 {
@@ -27,12 +27,12 @@ fn all() -> RangeRequest {
     range("\0", "\0")
 }
 
-/// A read of all keys that returns none.
+/// Returns a read that examines all keys but returns no pairs.
 fn count() -> RequestOp {
     op(RangeRequest { count_only: true, ..all() })
 }
 
-/// A condition on all keys.
+/// Returns a comparison on all keys.
 fn all_exist() -> Compare {
     let exists = compare("\0", CompareTarget::Version, CompareResult::Greater, version(0));
     Compare { range_end: "\0".into(), ..exists }
@@ -42,8 +42,7 @@ fn version(version: i64) -> TargetUnion {
     TargetUnion::Version(version)
 }
 
-/// Applies a transaction at two members, of which only one has a client that waits, and expects an
-/// error that leaves no trace at either.
+/// Applies a transaction in both reply modes, and checks that it fails without changing the store.
 fn fails(bench: &mut Bench, request: TxnRequest, error: Error) {
     let before = (bench.store.status(), bench.store.state_hash(), written(bench));
     let command = Command::Txn(request).encode();
@@ -111,7 +110,7 @@ fn one_plain_request_may_examine_all_keys() {
     assert_eq!(bench.delete("\0", "\0").deleted, 100);
 }
 
-/// Members remove compacted keys at different times, and must judge a transaction alike.
+/// Members free compacted keys at different times, but must charge a transaction equally.
 #[test]
 fn removed_keys_are_examined_until_they_are_compacted() {
     let mut bench = hundred();
@@ -202,7 +201,8 @@ fn a_follower_sees_nothing_of_what_was_taken_back() {
     }
 }
 
-/// A member that loaded a snapshot does not replay them, so the others must do what they did then.
+/// Replaying old commands must reproduce their original effect, because other members may have
+/// loaded a later snapshot.
 #[test]
 fn commands_of_version_0_1_0_have_no_limits() {
     let with_tag = |command: Command, tag: u8| {

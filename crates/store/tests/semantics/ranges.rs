@@ -1,4 +1,4 @@
-//! Which keys a read gets, which of them it shows, and in which order.
+//! Tests of key ranges, filters and sorting.
 
 use quorate_proto::etcdserverpb::RangeRequest;
 use quorate_proto::etcdserverpb::range_request::{SortOrder, SortTarget};
@@ -23,7 +23,7 @@ fn the_end_of_a_range_has_three_forms() {
     assert_eq!(keys("\0", "\0"), ["a", "b", "c", "d", "e"], "and so everything");
     assert_eq!(keys("b", "d"), ["b", "c"], "else it is exclusive");
     assert_eq!(keys("bb", "cc"), ["c"], "and neither need exist");
-    assert_eq!(keys("d", "b"), [""; 0], "an end before the key is no error");
+    assert_eq!(keys("d", "b"), [""; 0], "an end before the key is not an error");
     assert_eq!(keys("d", "d"), [""; 0], "nor is the key itself");
 }
 
@@ -54,7 +54,7 @@ fn each_filter_has_both_bounds_inclusive() {
     assert_eq!(filtered(RangeRequest { min_create_revision: 5, ..all() }), ["a", "b"]);
     assert_eq!(filtered(RangeRequest { max_create_revision: 3, ..all() }), ["d", "e"]);
     let limited = bench.range(RangeRequest { min_mod_revision: 4, limit: 2, ..all() });
-    assert_eq!(keys(&limited), ["a", "b"], "the limit counts what passes");
+    assert_eq!(keys(&limited), ["a", "b"], "the limit applies after the filter");
     assert!(limited.more);
 }
 
@@ -71,7 +71,7 @@ fn sorting_is_by_any_part_and_the_limit_comes_after_it() {
     assert_eq!(keys(&bench.range(request)), ["d", "c"]);
 }
 
-/// etcd 3.4 to 3.6 all do this: without an order the limit is taken to hold for keys as they come.
+/// Without a sort order, etcd 3.4 to 3.6 apply the limit before sorting.
 #[test]
 fn a_target_without_an_order_sorts_upwards_what_the_limit_let_through() {
     let bench = letters();
@@ -80,7 +80,7 @@ fn a_target_without_an_order_sorts_upwards_what_the_limit_let_through() {
     let limited = bench.range(RangeRequest { limit: 2, ..request.clone() });
     assert_eq!(keys(&limited), ["c", "b"], "of a, b and c");
     assert!(limited.more);
-    // With a filter all keys are looked at first.
+    // With a filter, all keys are collected before sorting.
     let filtered = RangeRequest { limit: 2, min_mod_revision: 3, ..request };
     assert_eq!(keys(&bench.range(filtered)), ["d", "c"]);
 }

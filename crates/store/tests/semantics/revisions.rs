@@ -1,4 +1,4 @@
-//! When the revision moves and what the numbers of a key say.
+//! Tests of revisions, key metadata and views.
 
 use quorate_proto::mvccpb::KeyValue;
 use quorate_store::{Command, Error, Reply, Wants};
@@ -26,7 +26,7 @@ fn a_key_keeps_its_creation_and_counts_its_changes() {
         lease: 0,
     };
     assert_eq!(bench.get("a"), Some(expected.clone()));
-    // Once removed, it starts anew.
+    // A deleted key starts a new generation.
     bench.delete("a", "");
     assert_eq!(bench.get("a"), None);
     bench.put("a", "2");

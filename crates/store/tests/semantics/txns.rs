@@ -1,4 +1,4 @@
-//! Transactions: conditions, order, what they see, and that they do all or nothing.
+//! Tests of transactions: comparisons, ordering, visibility and atomicity.
 
 use quorate_proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
 use quorate_proto::etcdserverpb::response_op::Response;
@@ -9,7 +9,7 @@ use quorate_store::{Error, is_read_only};
 
 use super::bench::{Bench, compare, delete, op, put, range, revision, revisions, txn};
 
-/// Whether a condition holds.
+/// Returns whether a comparison holds.
 fn holds(bench: &Bench, compare: Compare) -> bool {
     let request = TxnRequest { compare: vec![compare], ..Default::default() };
     bench.reader.txn(&request).unwrap().succeeded
@@ -131,7 +131,7 @@ fn a_transaction_sees_its_own_changes_but_compares_without_them() {
     assert_eq!(values(&response, 5), ["compared before"]);
 }
 
-/// An operation says the revision that it saw; an inner transaction's head is there but empty.
+/// Each operation reports the revision that it saw. A nested transaction has an empty header.
 #[test]
 fn heads_inside_of_a_transaction_tell_the_revision_so_far() {
     let mut bench = Bench::with(&[("a", "1")]);
@@ -153,7 +153,7 @@ fn heads_inside_of_a_transaction_tell_the_revision_so_far() {
     assert_eq!(revisions(inner), [3]);
 }
 
-/// etcd 3.5 members parted over this: a read that fails after a write of its transaction.
+/// In etcd 3.5, members diverged when a read failed after a write in the same transaction.
 #[test]
 fn a_transaction_that_fails_has_changed_nothing() {
     let mut bench = Bench::with(&[("a", "1"), ("a", "2"), ("a", "3")]);
@@ -175,7 +175,7 @@ fn a_transaction_that_fails_has_changed_nothing() {
         assert_eq!(bench.get("b"), None);
     }
     let skipped = TxnRequest { failure: vec![at(2)], ..txn(vec![op(put("b", "1")), at(3)]) };
-    assert!(bench.txn(skipped).is_ok(), "what is not done cannot fail");
+    assert!(bench.txn(skipped).is_ok(), "a skipped branch cannot fail");
 }
 
 #[test]
@@ -195,7 +195,7 @@ fn one_transaction_may_set_and_then_remove_a_key() {
     assert_eq!(bench.get_at("a", 2), Ok(None));
 }
 
-/// The checks before a proposal let this through, as etcd's do; there it ends the process.
+/// This request passes validation, both here and in etcd. It crashes etcd.
 #[test]
 fn a_put_that_keeps_the_value_of_a_key_just_removed_sets_what_it_brings() {
     let mut bench = Bench::with(&[("b", "1")]);

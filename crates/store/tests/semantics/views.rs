@@ -32,7 +32,7 @@ fn a_compaction_takes_nothing_from_a_view() {
     assert_eq!(keys(&view.range(&at(5)).unwrap()), ["a"]);
     assert_eq!(keys(&view.range(&at(4)).unwrap()), ["a", "b"], "its history is there as well");
     assert_eq!(view.range(&at(2)).unwrap().kvs[0].value, "1");
-    // What it held back goes with the next command.
+    // The next command frees the versions that the view retained.
     drop(view);
     bench.put("a", "4");
     assert_eq!(bench.reader.status().versions, 2, "a at 6 and 7");

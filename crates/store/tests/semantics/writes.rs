@@ -1,4 +1,4 @@
-//! Puts and removals.
+//! Tests of puts and deletes.
 
 use quorate_proto::etcdserverpb::{DeleteRangeRequest, PutRequest};
 use quorate_store::{Command, Error, Reply};
@@ -44,7 +44,7 @@ fn a_lease_that_is_not_there_comes_before_a_key_that_is_not_there() {
     let mut bench = Bench::new();
     let request = || PutRequest { lease: 5, ignore_value: true, ..put("a", "") };
     assert_eq!(bench.try_put(request()), Err(Error::LeaseNotFound));
-    // Inside of a transaction it is the other way round.
+    // Inside a transaction, the order of the checks is reversed.
     assert_eq!(bench.txn(txn(vec![op(request())])), Err(Error::KeyNotFound));
     let request = PutRequest { lease: 5, ..put("a", "") };
     assert_eq!(bench.txn(txn(vec![op(request)])), Err(Error::LeaseNotFound));
@@ -94,5 +94,5 @@ fn stores_that_did_different_things_have_different_hashes() {
     ]);
     assert_eq!(hashes.len(), 6);
     let nothing = hash_after(|bench| assert_eq!(bench.delete("c", "").deleted, 0));
-    assert!(hashes.contains(&nothing), "what changes nothing leaves the hash");
+    assert!(hashes.contains(&nothing), "a no-op leaves the hash unchanged");
 }

@@ -1,4 +1,4 @@
-//! A store that goes on from a backup, at a later revision.
+//! Tests of advancing the revision after a backup is restored.
 
 use quorate_store::Error;
 
@@ -51,7 +51,7 @@ fn a_store_that_was_moved_can_be_written_and_restored() {
     bench.store.advance(1_000_000_000).unwrap();
     let copy = restored(&bytes(&bench.store)).unwrap();
     assert_eq!(state(&copy), state(&bench.store));
-    assert_eq!(copy.status().versions, 2, "only what lives");
+    assert_eq!(copy.status().versions, 2, "only live keys remain");
     assert_eq!(copy.status().revision, 1_000_000_006);
 }
 
@@ -63,7 +63,7 @@ fn a_revision_is_not_moved_back_nor_beyond_what_a_snapshot_may_have() {
         let error = bench.store.advance(by).unwrap_err().to_string();
         let most = (1_i64 << 59) - 6;
         let expected =
-            format!("revision 6 cannot be moved forward by {by}; take a number from 1 to {most}");
+            format!("cannot advance revision 6 by {by}; use a number from 1 to {most}");
         assert_eq!(error, expected);
         assert_eq!(state(&bench.store), before);
     }

@@ -1,4 +1,4 @@
-//! A snapshot that is written while the store goes on.
+//! Tests of snapshots that are written while commands are applied.
 
 use std::io::{self, Write};
 use std::thread;
@@ -10,7 +10,7 @@ use quorate_store::{Command, Reply, Store, Wants};
 use super::bytes::{bytes, everything, restored, written};
 use crate::bench::{Bench, delete};
 
-/// A store with many keys, one with a long history, and some large values.
+/// Returns a store with many keys, one long history and some large values.
 fn large() -> Bench {
     let mut bench = Bench::new();
     for number in 0..2_000 {
@@ -32,7 +32,7 @@ fn large() -> Bench {
     bench
 }
 
-/// Where bytes go, and where each time something is applied meanwhile.
+/// A writer that applies commands to the store on every write.
 struct Busy<'s> {
     store: &'s mut Store,
     bytes: Vec<u8>,
@@ -106,7 +106,7 @@ fn another_thread_may_write_it() {
     assert!(writing.join().unwrap() == quiet);
 }
 
-/// Views and snapshots of before stay what they are, though nothing of it is in the store any more.
+/// Existing views and snapshots keep their content after a restore replaces the state.
 #[test]
 fn a_restore_takes_nothing_from_a_snapshot() {
     let mut bench = large();
@@ -129,7 +129,7 @@ fn a_restore_takes_nothing_from_a_snapshot() {
     assert_eq!(bench.store.status().versions, 3, "nothing is held back any more");
 }
 
-/// However large the values are, only so much is gathered under the lock.
+/// The amount of data copied under the lock is bounded, regardless of value size.
 #[test]
 fn it_is_written_in_small_pieces() {
     struct Pieces {

@@ -1,4 +1,4 @@
-//! Short words for snapshots.
+//! Tests of writing and restoring snapshots, and their helpers.
 
 use bytes::Bytes;
 use quorate_proto::etcdserverpb::{RangeRequest, RangeResponse};
@@ -10,24 +10,22 @@ pub(crate) fn written(snapshot: &Snapshot) -> Vec<u8> {
     bytes
 }
 
-/// The bytes of a store as it is now.
+/// Serializes the current state of a store.
 pub(crate) fn bytes(store: &Store) -> Vec<u8> {
     written(&store.snapshot())
 }
 
-/// Restores from bytes.
 pub(crate) fn restore(store: &mut Store, mut bytes: &[u8]) -> Result<(), RestoreError> {
     store.restore(&mut bytes)
 }
 
-/// A store made of bytes.
+/// Returns a new store restored from `bytes`.
 pub(crate) fn restored(bytes: &[u8]) -> Result<Store, RestoreError> {
     let mut store = Store::new();
     restore(&mut store, bytes).map(|()| store)
 }
 
-/// Everything that a store tells of its history: all keys at each revision around those that can be
-/// read, up to `revision`.
+/// Reads all keys at every readable revision, and at the two adjacent revisions.
 pub(crate) fn history(
     status: Status,
     range: impl Fn(&RangeRequest) -> Result<RangeResponse, Error>,
@@ -36,13 +34,13 @@ pub(crate) fn history(
     revisions.map(|revision| range(&everything(revision))).collect()
 }
 
-/// All keys as they were at a revision, the one without a byte too.
+/// Returns a request for all keys at a revision, including the empty key.
 pub(crate) fn everything(revision: i64) -> RangeRequest {
     let range_end = Bytes::from_static(b"\0");
     RangeRequest { range_end, revision, ..Default::default() }
 }
 
-/// What equal stores agree on, whatever they have removed so far.
+/// Returns the state that equal stores share, regardless of the progress of physical compaction.
 pub(crate) fn state(store: &Store) -> (u64, [i64; 4], Vec<Result<RangeResponse, Error>>) {
     let status = store.status();
     let numbers = [status.revision, status.compacted, status.keys, status.bytes_live];

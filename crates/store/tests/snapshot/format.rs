@@ -1,4 +1,4 @@
-//! The bytes, one by one: a later version has to read them.
+//! Byte-exact tests of the snapshot format, which later releases must be able to read.
 
 use quorate_store::RestoreError;
 
@@ -20,11 +20,11 @@ fn every_byte_is_as_described() {
         &hash,
     ];
     let body: &[&[u8]] = &[
-        // Two versions of a: at 3, its second since revision 2; and two revisions later.
+        // Key a was created at revision 2, and has versions at revisions 3 and 5.
         &[2, 1, b'a'],
         &[3 << 1, 0, 1, 1, 0, 1, b'2'],
         &[2 << 1, 0, 0, 1, b'3'],
-        // Three of bb: at 4, its first; removed two revisions later; and set anew.
+        // Key bb was created at revision 4, deleted at 6 and recreated at 7.
         &[3, 2, b'b', b'b'],
         &[4 << 1, 0, 0, 0, 1, b'x'],
         &[2 << 1 | 1, 0],
@@ -35,7 +35,7 @@ fn every_byte_is_as_described() {
     assert_eq!(bytes(&bench.store), [head.concat(), body.concat()].concat());
 }
 
-/// This is version 1, for ever.
+/// These bytes are format version 1. Never change them.
 #[test]
 fn bytes_of_the_first_version_are_read() {
     let bytes = b"quorst\r\n\x01\0\0\0\x03\0\0\0\0\0\0\0\xff\xff\xff\xff\xff\xff\xff\xff\
@@ -57,7 +57,7 @@ fn a_later_version_is_told_whatever_follows() {
     for length in [12, 20, later.len()] {
         let error = restored(&later[..length]).unwrap_err();
         assert!(matches!(error, RestoreError::Newer { found: 7, known: 1 }), "{error:?}");
-        let expected = "the snapshot has format 7, known is 1: start a later version of quorate";
+        let expected = "snapshot format 7 is not supported (maximum 1); upgrade quorate";
         assert_eq!(error.to_string(), expected);
     }
 }

@@ -14,8 +14,8 @@ proptest! {
         ..Default::default()
     })]
 
-    /// A store that is restored from another goes on as that one does, whatever it was before, and
-    /// whatever either has removed of its old versions. Views of what it was stay as they are.
+    /// A restored store behaves like the original, regardless of its earlier state or of physical
+    /// compaction. Views of its earlier state do not change.
     #[test]
     fn a_restored_store_goes_on_as_the_other(
         before in steps(),
@@ -23,7 +23,7 @@ proptest! {
         second in steps(),
     ) {
         let (mut original, mut views) = (Store::new(), Vec::new());
-        // It applies the same commands, but nobody holds back what it removes.
+        // This store applies the same commands, but has no views that delay compaction.
         let mut tidy = Store::new();
         for step in first {
             if let Step::Apply(command) = &step {
@@ -63,11 +63,11 @@ proptest! {
         prop_assert_eq!(&bytes(&copy), &bytes(&original));
         prop_assert_eq!(&bytes(&tidy), &bytes(&original));
 
-        // Without views, and with everything removed that can be, they have the same numbers too.
+        // After physical compaction has finished, the statuses are equal too.
         drop((views, old_views));
         let everywhere = [&mut original, &mut copy, &mut tidy];
         let [first, second, third] = everywhere.map(|store| {
-            // Removes nothing, but gives time to remove what was compacted.
+            // Empty commands change nothing, but each runs a compaction step.
             for _ in 0..1_000 {
                 store.apply(&Bytes::new(), Wants::Nothing);
             }
@@ -79,7 +79,7 @@ proptest! {
     }
 }
 
-/// Does one step, and tells what came of it in words that can be compared.
+/// Runs one step, and returns its result as a comparable string.
 fn do_step(store: &mut Store, views: &mut Vec<View>, step: Step) -> String {
     match step {
         Step::Apply(command) => apply(store, &command),

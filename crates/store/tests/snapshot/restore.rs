@@ -1,4 +1,4 @@
-//! What a store made of a snapshot is.
+//! Tests of the state after a restore.
 
 use std::io::{self, Read};
 
@@ -8,7 +8,7 @@ use quorate_store::{Command, Error, RestoreError, Store, Wants};
 use super::bytes::{bytes, restore, restored, state};
 use crate::bench::{Bench, delete, op, put, txn};
 
-/// A store with its reader, made of another's snapshot.
+/// Returns a copy of the fixture, restored from a snapshot.
 fn copy(bench: &Bench) -> Bench {
     let store = restored(&bytes(&bench.store)).unwrap();
     let reader = store.reader();
@@ -36,7 +36,7 @@ fn history_comes_back_with_lives_and_versions() {
     assert_eq!(state(&copy.store), state(&bench.store));
     assert_eq!(copy.get_at("a", 3), Err(Error::Compacted));
     let kept = copy.get_at("a", 4).unwrap().unwrap();
-    assert_eq!((kept.create_revision, kept.version), (2, 2), "though its creation is forgotten");
+    assert_eq!((kept.create_revision, kept.version), (2, 2), "metadata survives compaction");
     assert_eq!(copy.get_at("a", 6), Ok(None));
     let now = copy.get("a").unwrap();
     assert_eq!((now.create_revision, now.version), (7, 2));
@@ -44,7 +44,8 @@ fn history_comes_back_with_lives_and_versions() {
     assert_eq!(copy.get("a").unwrap().version, 3);
 }
 
-/// The numbers of a member count what it has not removed yet; a copy has nothing to remove.
+/// The original's status includes compacted versions that are not freed yet. The copy has no such
+/// versions.
 #[test]
 fn the_numbers_are_those_of_what_can_be_read() {
     let mut bench = Bench::new();
@@ -63,7 +64,7 @@ fn the_numbers_are_those_of_what_can_be_read() {
     while bench.store.status() != copy {
         let before = bench.store.status().versions;
         bench.delete("nothing", "");
-        assert!(bench.store.status().versions < before, "it comes to the same");
+        assert!(bench.store.status().versions < before, "compaction makes progress");
     }
 }
 
@@ -106,7 +107,7 @@ fn what_was_compacted_before_is_done_with_and_what_is_compacted_later_goes() {
     assert_eq!(state(&copy.store), state(&bench.store));
 }
 
-/// No request brings one, but bytes of a log may.
+/// Validation rejects an empty key, but the log could still contain one.
 #[test]
 fn a_key_without_a_byte_comes_back() {
     let mut bench = Bench::with(&[("", "1"), ("a", "1"), ("", "2")]);
@@ -130,7 +131,7 @@ fn all_changes_of_one_transaction_come_back() {
     }
 }
 
-/// Leases are of the format already.
+/// The format already stores leases.
 #[test]
 fn a_lease_comes_back() {
     let mut snapshot = bytes(&Bench::with(&[("a", "1")]).store);
@@ -145,7 +146,7 @@ fn a_lease_comes_back() {
     assert_eq!(pair.unwrap().kvs[0].lease, 9);
 }
 
-/// A source that gives little at a time and is interrupted, and one that fails.
+/// A restore handles short reads, interrupted reads and I/O errors.
 #[test]
 fn the_source_may_be_slow_and_may_fail() {
     struct Slow<'a> {
@@ -180,5 +181,5 @@ fn the_source_may_be_slow_and_may_fail() {
     let error = store.restore(&mut Slow { rest: cut, turn: 0, fails: true }).unwrap_err();
     assert!(matches!(error, RestoreError::Read(_)));
     assert_eq!(error.to_string(), "cannot read the snapshot: the cable is out");
-    assert_eq!(state(&store), state(&bench.store), "it is as it was");
+    assert_eq!(state(&store), state(&bench.store), "a failed restore changes nothing");
 }
