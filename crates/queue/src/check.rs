@@ -23,7 +23,7 @@ pub const MESSAGES_MAX: usize = 10_000;
 ///
 /// This is just below the largest reply that sessions cache. A larger reply could not be returned
 /// to a retry, so its messages would be lost.
-pub const ANSWER_BYTES_MAX: usize = (1 << 20) - 16;
+pub const REPLY_BYTES_MAX: usize = (1 << 20) - 16;
 
 /// The maximum protobuf overhead of a message in a reply, in bytes. It covers three tags, the
 /// message length, the ID and the body length.
@@ -64,20 +64,20 @@ pub fn append(request: &AppendRequest) -> Result<(), Error> {
 
 /// The remaining capacity of a reply.
 #[derive(Debug)]
-pub(crate) struct Portion {
+pub(crate) struct ReplyBudget {
     messages_left: usize,
     bytes_left: usize,
 }
 
-impl Portion {
+impl ReplyBudget {
     /// Creates a budget for at most `max` messages. A `max` of 0 means 1.
     pub(crate) fn new(max: u32) -> Self {
         let max = usize::try_from(max).unwrap_or(usize::MAX);
-        Self { messages_left: max.clamp(1, MESSAGES_MAX), bytes_left: ANSWER_BYTES_MAX }
+        Self { messages_left: max.clamp(1, MESSAGES_MAX), bytes_left: REPLY_BYTES_MAX }
     }
 
     /// Reserves space for a message. Returns false if the message does not fit.
-    pub(crate) fn admits(&mut self, message: &[u8]) -> bool {
+    pub(crate) fn try_reserve(&mut self, message: &[u8]) -> bool {
         let bytes_left = self.bytes_left.checked_sub(message.len() + MESSAGE_OVERHEAD);
         let (Some(messages_left), Some(bytes_left)) =
             (self.messages_left.checked_sub(1), bytes_left)
@@ -90,7 +90,7 @@ impl Portion {
 }
 
 /// Copies a stored message into its protobuf form.
-pub(crate) fn told(id: u64, body: &[u8]) -> Message {
+pub(crate) fn to_proto(id: u64, body: &[u8]) -> Message {
     Message { id, body: bytes::Bytes::copy_from_slice(body) }
 }
 
@@ -125,12 +125,12 @@ mod tests {
     }
 
     #[test]
-    fn the_largest_message_always_fits_into_an_answer() {
-        assert!(Portion::new(0).admits(&vec![0; MESSAGE_BYTES_MAX]));
-        let mut two = Portion::new(2);
-        assert!(two.admits(b"") && two.admits(b"") && !two.admits(b""));
-        let mut full = Portion::new(u32::MAX);
-        assert!(full.admits(&vec![0; MESSAGE_BYTES_MAX]));
-        assert!(!full.admits(&vec![0; ANSWER_BYTES_MAX - MESSAGE_BYTES_MAX]));
+    fn the_largest_message_fits_into_a_reply() {
+        assert!(ReplyBudget::new(0).try_reserve(&vec![0; MESSAGE_BYTES_MAX]));
+        let mut two = ReplyBudget::new(2);
+        assert!(two.try_reserve(b"") && two.try_reserve(b"") && !two.try_reserve(b""));
+        let mut full = ReplyBudget::new(u32::MAX);
+        assert!(full.try_reserve(&vec![0; MESSAGE_BYTES_MAX]));
+        assert!(!full.try_reserve(&vec![0; REPLY_BYTES_MAX - MESSAGE_BYTES_MAX]));
     }
 }

@@ -105,7 +105,7 @@ mod tests {
     }
 
     #[test]
-    fn a_command_comes_back_as_it_was() {
+    fn commands_round_trip() {
         let commands = [
             Command::CreateTopic(CreateTopicRequest { topic: "t".into() }),
             Command::DeleteTopic(DeleteTopicRequest { topic: "t".into() }),
@@ -137,7 +137,7 @@ mod tests {
     }
 
     #[test]
-    fn other_bytes_are_refused() {
+    fn malformed_bytes_are_rejected() {
         for bytes in
             [&b""[..], b"\x01", b"\x95", b"\x90\xff", b"\x90\x0a\x01\xff", b"\x93\x0a\x09t"]
         {

@@ -105,7 +105,7 @@ mod tests {
     }
 
     #[test]
-    fn every_part_of_a_change_counts() {
+    fn every_field_affects_the_hash() {
         let hashes = [
             after(|_| ()),
             after(|hash| hash.create(1, "t")),
@@ -127,7 +127,7 @@ mod tests {
     }
 
     #[test]
-    fn every_bit_of_a_long_message_and_the_order_count() {
+    fn every_bit_and_the_order_affect_the_hash() {
         let mut hashes = BTreeSet::new();
         let mut message = [0xa5; 50];
         for bit in 0..message.len() * 8 {

@@ -44,4 +44,4 @@ pub use reader::Reader;
 pub use reply::Reply;
 pub use snapshot::{Loaded, MAGIC, RestoreError, Snapshot, load};
 pub use state::Status;
-pub use topics::{Topics, Wants, Watch};
+pub use topics::{Observer, ReplyMode, Topics};

@@ -44,7 +44,7 @@ impl Messages {
         self.bytes += number(message.len());
         // `get_mut` fails if a snapshot shares the chunk.
         let last = self.chunks.back_mut().and_then(Arc::get_mut);
-        match last.filter(|chunk| chunk.has_room(message.len())) {
+        match last.filter(|chunk| chunk.can_fit(message.len())) {
             Some(chunk) => chunk.push(message),
             None => {
                 let mut chunk = Chunk::default();
@@ -78,7 +78,7 @@ impl Messages {
 }
 
 impl Chunk {
-    fn has_room(&self, bytes: usize) -> bool {
+    fn can_fit(&self, bytes: usize) -> bool {
         self.ends.len() < CHUNK_MESSAGES && self.bytes.len() + bytes <= CHUNK_BYTES
     }
 
@@ -87,9 +87,9 @@ impl Chunk {
         self.ends.push(self.bytes.len());
     }
 
-    fn at(&self, place: usize) -> &[u8] {
-        let start = place.checked_sub(1).map_or(0, |before| self.ends[before]);
-        &self.bytes[start..self.ends[place]]
+    fn at(&self, offset: usize) -> &[u8] {
+        let start = offset.checked_sub(1).map_or(0, |before| self.ends[before]);
+        &self.bytes[start..self.ends[offset]]
     }
 }
 
@@ -140,7 +140,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_shared_stays_as_it_was() {
+    fn shared_chunks_are_immutable() {
         let mut messages = Messages::default();
         messages.push(b"1");
         messages.push(b"2");

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use quorate_proto::v1::{Message, Topic};
 
-use crate::check::{Portion, told};
+use crate::check::{ReplyBudget, to_proto};
 use crate::state::{Shared, Status};
 use crate::{Error, Snapshot};
 
@@ -49,10 +49,10 @@ impl Reader {
     pub fn peek(&self, topic: &str, max: u32) -> Result<Vec<Message>, Error> {
         let state = self.shared.read();
         let topic = state.topic(topic)?;
-        let mut portion = Portion::new(max);
+        let mut budget = ReplyBudget::new(max);
         let numbered = (topic.first..).zip(topic.messages.iter());
-        let shown = numbered.take_while(|(_, message)| portion.admits(message));
-        Ok(shown.map(|(id, message)| told(id, message)).collect())
+        let shown = numbered.take_while(|(_, message)| budget.try_reserve(message));
+        Ok(shown.map(|(id, message)| to_proto(id, message)).collect())
     }
 
     /// Returns a snapshot of the current state, without copying messages.

@@ -139,7 +139,7 @@ const TAG_MALFORMED: u8 = 0x9f;
 
 #[cfg(test)]
 mod tests {
-    use crate::check::{ANSWER_BYTES_MAX, MESSAGE_OVERHEAD, told};
+    use crate::check::{MESSAGE_OVERHEAD, REPLY_BYTES_MAX, to_proto};
 
     use super::*;
 
@@ -151,12 +151,12 @@ mod tests {
     }
 
     fn taken(messages: &[&[u8]]) -> TakeResponse {
-        let messages = (1..).zip(messages).map(|(id, message)| told(id, message)).collect();
+        let messages = (1..).zip(messages).map(|(id, message)| to_proto(id, message)).collect();
         TakeResponse { messages }
     }
 
     #[test]
-    fn every_reply_comes_back_as_it_was() {
+    fn replies_round_trip() {
         let mut replies = vec![
             Reply::CreateTopic(Ok(CreateTopicResponse { created: 7 })),
             Reply::DeleteTopic(Ok(DeleteTopicResponse { deleted: 7 })),
@@ -183,22 +183,22 @@ mod tests {
     }
 
     #[test]
-    fn only_a_wait_that_found_nothing_is_not_over() {
+    fn only_an_empty_take_wait_is_pending() {
         assert!(!Reply::TakeWait(Ok(taken(&[]))).is_final());
         assert!(Reply::Take(Ok(taken(&[]))).is_final());
     }
 
     #[test]
-    fn the_overhead_of_a_message_is_what_it_takes_at_most() {
-        let body = vec![7; ANSWER_BYTES_MAX - MESSAGE_OVERHEAD];
-        let reply = Reply::Take(Ok(TakeResponse { messages: vec![told(u64::MAX, &body)] }));
+    fn message_overhead_is_an_upper_bound() {
+        let body = vec![7; REPLY_BYTES_MAX - MESSAGE_OVERHEAD];
+        let reply = Reply::Take(Ok(TakeResponse { messages: vec![to_proto(u64::MAX, &body)] }));
         assert!(reply.encoded_len() <= 1 << 20, "{}", reply.encoded_len());
-        let least = TakeResponse { messages: vec![told(1, b"")] }.encoded_len();
+        let least = TakeResponse { messages: vec![to_proto(1, b"")] }.encoded_len();
         assert!(least <= MESSAGE_OVERHEAD);
     }
 
     #[test]
-    fn other_bytes_are_refused() {
+    fn malformed_bytes_are_rejected() {
         for bytes in [
             &b""[..],
             b"\x90",

@@ -8,23 +8,23 @@ use quorate_proto::v1::{
     DeleteTopicResponse, TakeRequest, TakeResponse,
 };
 
-use crate::check::{self, Portion, TOPICS_MAX, told};
+use crate::check::{self, ReplyBudget, TOPICS_MAX, to_proto};
 use crate::snapshot::Loaded;
 use crate::state::{Shared, Status, Topic};
 use crate::{Command, Error, Reader, Reply, Snapshot};
 
 /// The choice between building a reply and skipping it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Wants {
+pub enum ReplyMode {
     /// The caller needs the reply.
     Reply,
     /// The command has the same effect, but returns no reply.
-    Nothing,
+    NoReply,
 }
 
 /// Callbacks for waking waiting consumers. They run on the thread that applies commands, and must
 /// not block.
-pub trait Watch: std::fmt::Debug + Send + Sync {
+pub trait Observer: std::fmt::Debug + Send + Sync {
     /// Reports the number of messages that were appended to a topic.
     fn appended(&self, topic: &str, messages: usize);
 
@@ -40,7 +40,7 @@ pub trait Watch: std::fmt::Debug + Send + Sync {
 #[derive(Debug, Default)]
 pub struct Topics {
     shared: Arc<Shared>,
-    watch: Option<Arc<dyn Watch>>,
+    observer: Option<Arc<dyn Observer>>,
 }
 
 impl Topics {
@@ -52,25 +52,25 @@ impl Topics {
 
     /// Sets the observer that is notified of changes.
     #[must_use]
-    pub fn watched_by(self, watch: Arc<dyn Watch>) -> Self {
-        Self { watch: Some(watch), ..self }
+    pub fn with_observer(self, observer: Arc<dyn Observer>) -> Self {
+        Self { observer: Some(observer), ..self }
     }
 
     /// Applies one encoded command. Returns the reply if the caller requested it.
     ///
     /// A malformed command changes nothing on any member, so members cannot diverge.
-    pub fn apply(&mut self, command: &Bytes, wants: Wants) -> Option<Reply> {
+    pub fn apply(&mut self, command: &Bytes, reply_mode: ReplyMode) -> Option<Reply> {
         let reply = match Command::decode(command) {
             Ok(Command::CreateTopic(request)) => Reply::CreateTopic(self.create(&request)),
             Ok(Command::DeleteTopic(request)) => Reply::DeleteTopic(self.delete(&request)),
             Ok(Command::Append(request)) => Reply::Append(self.append(&request)),
-            Ok(Command::Take(request)) => Reply::Take(self.take(&request, wants)),
-            Ok(Command::TakeWait(request)) => Reply::TakeWait(self.take(&request, wants)),
+            Ok(Command::Take(request)) => Reply::Take(self.take(&request, reply_mode)),
+            Ok(Command::TakeWait(request)) => Reply::TakeWait(self.take(&request, reply_mode)),
             Err(error) => Reply::Malformed(error),
         };
-        match wants {
-            Wants::Reply => Some(reply),
-            Wants::Nothing => None,
+        match reply_mode {
+            ReplyMode::Reply => Some(reply),
+            ReplyMode::NoReply => None,
         }
     }
 
@@ -105,8 +105,8 @@ impl Topics {
         let old = std::mem::replace(&mut *self.shared.write(), loaded.into_state());
         // Freeing many messages is slow, so do it outside the lock.
         drop(old);
-        if let Some(watch) = &self.watch {
-            watch.replaced();
+        if let Some(observer) = &self.observer {
+            observer.replaced();
         }
     }
 
@@ -132,8 +132,8 @@ impl Topics {
         let deleted = topic.messages.count();
         state.hash.delete(topic.created, deleted);
         drop(state);
-        if let Some(watch) = &self.watch {
-            watch.deleted(&request.topic);
+        if let Some(observer) = &self.observer {
+            observer.deleted(&request.topic);
         }
         Ok(DeleteTopicResponse { deleted })
     }
@@ -148,22 +148,26 @@ impl Topics {
             }
             first_id
         })?;
-        if let Some(watch) = &self.watch {
-            watch.appended(&request.topic, request.messages.len());
+        if let Some(observer) = &self.observer {
+            observer.appended(&request.topic, request.messages.len());
         }
         Ok(AppendResponse { first_id })
     }
 
-    fn take(&mut self, request: &TakeRequest, wants: Wants) -> Result<TakeResponse, Error> {
+    fn take(
+        &mut self,
+        request: &TakeRequest,
+        reply_mode: ReplyMode,
+    ) -> Result<TakeResponse, Error> {
         let mut messages = Vec::new();
-        let mut portion = Portion::new(request.max);
+        let mut budget = ReplyBudget::new(request.max);
         self.shared.write().change(&request.topic, |topic, hash| {
             while let Some(message) = topic.messages.front()
-                && portion.admits(message)
+                && budget.try_reserve(message)
             {
                 hash.take(topic.created, topic.first, message);
-                if wants == Wants::Reply {
-                    messages.push(told(topic.first, message));
+                if reply_mode == ReplyMode::Reply {
+                    messages.push(to_proto(topic.first, message));
                 }
                 topic.messages.drop_front();
                 topic.first += 1;

@@ -8,8 +8,8 @@ use quorate_proto::v1::{
     AppendRequest, AppendResponse, CreateTopicRequest, CreateTopicResponse, DeleteTopicRequest,
     DeleteTopicResponse, Message, TakeRequest, TakeResponse, Topic,
 };
-use quorate_queue::check::{ANSWER_BYTES_MAX, MESSAGE_OVERHEAD, MESSAGES_MAX, TOPICS_MAX};
-use quorate_queue::{Command, Error, MAGIC, Reply, Snapshot, Status, Topics, Wants, load};
+use quorate_queue::check::{MESSAGE_OVERHEAD, MESSAGES_MAX, REPLY_BYTES_MAX, TOPICS_MAX};
+use quorate_queue::{Command, Error, MAGIC, Reply, ReplyMode, Snapshot, Status, Topics, load};
 
 /// The topics in creation order, each with its remaining messages.
 #[derive(Clone, Debug, Default)]
@@ -81,7 +81,7 @@ impl Model {
         let (mut shown, mut bytes) = (Vec::new(), 0);
         for message in messages.iter().take(max) {
             bytes += message.body.len() + MESSAGE_OVERHEAD;
-            if bytes > ANSWER_BYTES_MAX {
+            if bytes > REPLY_BYTES_MAX {
                 break;
             }
             shown.push(message.clone());
@@ -158,7 +158,7 @@ proptest! {
     /// Every reply matches the model, even across restores. A member that builds no replies reaches
     /// the same state.
     #[test]
-    fn every_answer_is_the_models(
+    fn replies_match_the_model(
         commands in prop::collection::vec((command(), 0_u8..8), 1..40),
     ) {
         let (mut topics, mut follower) = (Topics::new(), Topics::new());
@@ -166,12 +166,12 @@ proptest! {
         let mut held: Vec<(Snapshot, Vec<u8>)> = Vec::new();
         for (command, what) in commands {
             let bytes = command.encode();
-            let reply = topics.apply(&bytes, Wants::Reply);
+            let reply = topics.apply(&bytes, ReplyMode::Reply);
             prop_assert_eq!(&reply, &Some(model.apply(&command)), "{:?}", command);
             let mut saved = Vec::new();
             reply.iter().for_each(|reply| reply.encode(&mut saved));
             prop_assert_eq!(Reply::decode(&saved), reply, "a session can repeat it");
-            prop_assert_eq!(follower.apply(&bytes, Wants::Nothing), None);
+            prop_assert_eq!(follower.apply(&bytes, ReplyMode::NoReply), None);
             prop_assert_eq!(topics.state_hash(), follower.state_hash());
             match what {
                 0 => topics = restored(&topics),
@@ -207,24 +207,24 @@ proptest! {
     /// Arbitrary bytes never cause a panic, and have the same effect on every member.
     #[test]
     fn arbitrary_bytes_are_applied_alike(
-        sound in prop::collection::vec(command(), 1..10),
-        place in any::<prop::sample::Index>(),
+        valid in prop::collection::vec(command(), 1..10),
+        offset in any::<prop::sample::Index>(),
         bit in 0_u8..8,
         tag in 0x8e_u8..0xa0,
         body in prop::collection::vec(any::<u8>(), 0..40),
     ) {
         let (mut one, mut other) = (Topics::new(), Topics::new());
-        let mut commands: Vec<_> = sound.iter().map(|command| command.encode().to_vec()).collect();
+        let mut commands: Vec<_> = valid.iter().map(|command| command.encode().to_vec()).collect();
         for bytes in &mut commands {
-            let place = place.index(bytes.len());
-            bytes[place] ^= 1 << bit;
+            let offset = offset.index(bytes.len());
+            bytes[offset] ^= 1 << bit;
         }
         commands.push([&[tag], &body[..]].concat());
         for bytes in commands {
             let bytes = Bytes::from(bytes);
-            let reply = one.apply(&bytes, Wants::Reply);
+            let reply = one.apply(&bytes, ReplyMode::Reply);
             prop_assert!(reply.is_some());
-            prop_assert_eq!(reply, other.apply(&bytes, Wants::Reply));
+            prop_assert_eq!(reply, other.apply(&bytes, ReplyMode::Reply));
             prop_assert_eq!(one.state_hash(), other.state_hash());
         }
     }
@@ -232,14 +232,14 @@ proptest! {
 
 fn create(topics: &mut Topics, name: &str) -> Result<u64, Error> {
     let command = Command::CreateTopic(CreateTopicRequest { topic: name.into() });
-    match topics.apply(&command.encode(), Wants::Reply) {
+    match topics.apply(&command.encode(), ReplyMode::Reply) {
         Some(Reply::CreateTopic(reply)) => reply.map(|reply| reply.created),
         other => panic!("the reply to another command: {other:?}"),
     }
 }
 
 #[test]
-fn there_are_so_many_topics_and_no_more() {
+fn the_number_of_topics_is_limited() {
     let mut topics = Topics::new();
     for number in 0..TOPICS_MAX {
         create(&mut topics, &number.to_string()).unwrap();
@@ -247,14 +247,14 @@ fn there_are_so_many_topics_and_no_more() {
     assert_eq!(create(&mut topics, "more"), Err(Error::TooManyTopics));
     assert_eq!(create(&mut topics, "7"), Err(Error::Exists));
     let delete = Command::DeleteTopic(DeleteTopicRequest { topic: "7".into() });
-    topics.apply(&delete.encode(), Wants::Nothing);
+    topics.apply(&delete.encode(), ReplyMode::NoReply);
     assert_eq!(create(&mut topics, "more").map(usize::try_from), Ok(Ok(TOPICS_MAX + 1)));
     assert_eq!(create(&mut topics, &"x".repeat(256)), Err(Error::LongName));
     assert_eq!(restored(&topics).reader().topics(), topics.reader().topics());
 }
 
 #[test]
-fn what_is_refused_changes_nothing() {
+fn rejected_requests_change_nothing() {
     let mut topics = Topics::new();
     create(&mut topics, "t").unwrap();
     let before = (topics.state_hash(), topics.status());
@@ -262,11 +262,11 @@ fn what_is_refused_changes_nothing() {
     let large = AppendRequest { topic: "t".into(), messages };
     let many = AppendRequest { topic: "t".into(), messages: vec![Bytes::new(); MESSAGES_MAX + 1] };
     for (request, error) in [(large, Error::MessageTooLarge), (many, Error::TooManyMessages)] {
-        let reply = topics.apply(&Command::Append(request).encode(), Wants::Reply);
+        let reply = topics.apply(&Command::Append(request).encode(), ReplyMode::Reply);
         assert_eq!(reply, Some(Reply::Append(Err(error))));
     }
     let take = TakeRequest { topic: "t".into(), max: 1 };
-    topics.apply(&Command::Take(take.clone()).encode(), Wants::Nothing);
-    topics.apply(&Command::TakeWait(take).encode(), Wants::Nothing);
+    topics.apply(&Command::Take(take.clone()).encode(), ReplyMode::NoReply);
+    topics.apply(&Command::TakeWait(take).encode(), ReplyMode::NoReply);
     assert_eq!((topics.state_hash(), topics.status()), before);
 }

@@ -3,7 +3,7 @@
 #![expect(clippy::unwrap_used, reason = "test helpers may panic")]
 
 use quorate_proto::v1::{AppendRequest, CreateTopicRequest, TakeRequest};
-use quorate_queue::{Command, MAGIC, RestoreError, Topics, Wants, load};
+use quorate_queue::{Command, MAGIC, ReplyMode, RestoreError, Topics, load};
 
 fn small() -> Topics {
     let mut topics = Topics::new();
@@ -18,7 +18,7 @@ fn small() -> Topics {
         append("later", &["x"]),
         Command::Take(TakeRequest { topic: "early".into(), max: 1 }),
     ] {
-        topics.apply(&command.encode(), Wants::Nothing);
+        topics.apply(&command.encode(), ReplyMode::NoReply);
     }
     topics
 }
@@ -31,7 +31,7 @@ fn bytes(topics: &Topics) -> Vec<u8> {
 
 fn restored(bytes: &[u8]) -> Result<Topics, RestoreError> {
     let mut topics = Topics::new();
-    let mut rest = bytes.strip_prefix(&MAGIC).ok_or(RestoreError::Cut)?;
+    let mut rest = bytes.strip_prefix(&MAGIC).ok_or(RestoreError::Truncated)?;
     topics.replace(load(&mut rest)?);
     Ok(topics)
 }
@@ -60,7 +60,7 @@ fn the_bytes_are_those_that_are_described() {
 }
 
 #[test]
-fn nothing_ever_done_is_told_from_nothing_left() {
+fn only_an_unused_queue_is_untouched() {
     let topics = Topics::new();
     assert!(topics.snapshot().is_untouched());
     assert_eq!(topics.state_hash(), 0);
@@ -70,44 +70,44 @@ fn nothing_ever_done_is_told_from_nothing_left() {
 
 #[test]
 fn every_damaged_byte_is_an_error_or_makes_other_topics() {
-    let sound = bytes(&small());
-    let (mut refused, mut accepted) = (0, 0);
-    for at in 8..sound.len() {
-        let was = sound[at];
+    let valid = bytes(&small());
+    let (mut rejected, mut accepted) = (0, 0);
+    for at in 8..valid.len() {
+        let was = valid[at];
         let flipped = (0..8).map(|bit| was ^ 1 << bit);
         for byte in flipped.chain([0, 0xff]).filter(|byte| *byte != was) {
-            let mut damaged = sound.clone();
+            let mut damaged = valid.clone();
             damaged[at] = byte;
             match restored(&damaged) {
                 Ok(mut topics) => {
                     // Any accepted state must be usable.
                     let take = TakeRequest { topic: "early".into(), max: 9 };
-                    topics.apply(&Command::Take(take).encode(), Wants::Nothing);
+                    topics.apply(&Command::Take(take).encode(), ReplyMode::NoReply);
                     assert!(bytes(&restored(&bytes(&topics)).unwrap()) == bytes(&topics));
                     accepted += 1;
                 }
                 Err(error) => {
                     assert!(!error.to_string().contains('\n'), "{error}");
-                    refused += 1;
+                    rejected += 1;
                 }
             }
         }
     }
-    assert!(500 < refused && 200 < accepted, "{refused} {accepted}");
+    assert!(500 < rejected && 200 < accepted, "{rejected} {accepted}");
 }
 
 #[test]
-fn every_cut_is_an_error() {
-    let sound = bytes(&small());
-    for length in 8..sound.len() {
-        let error = restored(&sound[..length]).unwrap_err();
-        let is_cut = matches!(error, RestoreError::Cut | RestoreError::Damaged { .. });
-        assert!(is_cut, "{length}: {error}");
+fn truncation_is_an_error() {
+    let valid = bytes(&small());
+    for length in 8..valid.len() {
+        let error = restored(&valid[..length]).unwrap_err();
+        let is_truncated = matches!(error, RestoreError::Truncated | RestoreError::Damaged { .. });
+        assert!(is_truncated, "{length}: {error}");
     }
 }
 
 #[test]
-fn what_is_announced_takes_no_memory_until_it_comes() {
+fn declared_lengths_allocate_no_memory() {
     let mut many = bytes(&small());
     // Inflate the number of messages in the first topic, and the total length.
     many[8 + 4 + 8 + 24 + 16..][..8].copy_from_slice(&(1_u64 << 59).to_le_bytes());
@@ -116,7 +116,7 @@ fn what_is_announced_takes_no_memory_until_it_comes() {
 }
 
 #[test]
-fn a_later_format_is_told_from_damage() {
+fn a_newer_format_is_distinguished_from_damage() {
     let mut later = bytes(&small());
     later[8] = 2;
     let error = restored(&later).unwrap_err();
@@ -127,8 +127,8 @@ fn a_later_format_is_told_from_damage() {
 }
 
 #[test]
-fn what_counts_wrong_is_refused() {
-    let sound = bytes(&small());
+fn inconsistent_fields_are_rejected() {
+    let valid = bytes(&small());
     let (head, topic) = (8 + 4 + 8, 24);
     // Each case has an offset, the value to write there, and part of the expected error.
     for (at, value, part) in [
@@ -141,18 +141,18 @@ fn what_counts_wrong_is_refused() {
         (head + topic + 8, u64::MAX, "a message ID"),
         (head + topic + 24, 2, "do not match their declared size"),
     ] {
-        let mut wrong = sound.clone();
+        let mut wrong = valid.clone();
         wrong[at..at + 8].copy_from_slice(&u64::to_le_bytes(value));
         let error = restored(&wrong).unwrap_err().to_string();
         assert!(error.contains(part), "{at}: {error}");
     }
-    let mut twice = sound.clone();
-    let place = sound.windows(5).position(|name| name == b"early").unwrap();
-    twice[place..place + 5].copy_from_slice(b"later");
+    let mut twice = valid.clone();
+    let offset = valid.windows(5).position(|name| name == b"early").unwrap();
+    twice[offset..offset + 5].copy_from_slice(b"later");
     assert!(restored(&twice).unwrap_err().to_string().contains("duplicated"));
-    twice[place] = 0xff;
+    twice[offset] = 0xff;
     assert!(restored(&twice).unwrap_err().to_string().contains("not UTF-8"));
-    let mut long = sound;
+    let mut long = valid;
     long[8 + 4] += 1;
     long.push(0);
     assert!(restored(&long).unwrap_err().to_string().contains("data after the end marker"));

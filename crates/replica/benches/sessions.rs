@@ -14,7 +14,7 @@ use std::io::{self, Read};
 use bytes::Bytes;
 use quorate_proto::etcdserverpb::PutRequest;
 use quorate_raft::Index;
-use quorate_replica::sessions::{ClientId, Head, SavedReply, Sessions};
+use quorate_replica::sessions::{ClientId, RequestHeader, SavedReply, Sessions};
 use quorate_replica::{Command, StateMachine, Wants, WriteOut};
 use quorate_store::Store;
 
@@ -24,10 +24,10 @@ const BATCH: usize = 64;
 const ROUNDS: usize = 7;
 
 fn main() {
-    let cases: [(&str, Headed); 3] = [
+    let cases: [(&str, HeaderFn); 3] = [
         ("without a session", |_| None),
-        ("of 64 clients", |number| Some(head(number, 64))),
-        ("of 8192 clients", |number| Some(head(number, 8192))),
+        ("of 64 clients", |number| Some(header(number, 64))),
+        ("of 8192 clients", |number| Some(header(number, 8192))),
     ];
     let only = std::env::args().find_map(|argument| argument.parse::<usize>().ok());
     let is_chosen = |case: usize| only.is_none_or(|only| only == case);
@@ -42,9 +42,9 @@ fn main() {
                 let commands = commands(first, wants, |_| None);
                 best_bare = best_bare.min(measure(&mut bare, &commands));
             }
-            for (case, (_, head)) in cases.iter().enumerate() {
+            for (case, (_, header)) in cases.iter().enumerate() {
                 if is_chosen(case + 1) {
-                    let commands = commands(first, wants, head);
+                    let commands = commands(first, wants, header);
                     best[case] = best[case].min(measure(&mut wrapped[case], &commands));
                 }
             }
@@ -60,7 +60,7 @@ fn main() {
 }
 
 /// A function that returns the optional header for a command number.
-type Headed = fn(u64) -> Option<Head>;
+type HeaderFn = fn(u64) -> Option<RequestHeader>;
 
 /// The store, wrapped as a state machine as in the server.
 #[derive(Debug)]
@@ -89,8 +89,8 @@ impl StateMachine for Machine {
     fn apply(&mut self, commands: &[Command], replies: &mut Vec<Reply>) {
         for command in commands {
             let wants = match command.wants {
-                Wants::Reply => quorate_store::Wants::Reply,
-                Wants::Nothing => quorate_store::Wants::Nothing,
+                Wants::Reply => quorate_store::ReplyMode::Reply,
+                Wants::Nothing => quorate_store::ReplyMode::NoReply,
             };
             replies.extend(self.0.apply(&command.body, wants).map(Reply));
         }
@@ -107,21 +107,25 @@ impl StateMachine for Machine {
 }
 
 /// Returns the header for a client that sends one request at a time.
-fn head(number: u64, clients: u64) -> Head {
+fn header(number: u64, clients: u64) -> RequestHeader {
     // Spread the IDs as if they were random.
     let client = u128::from((number % clients + 1).wrapping_mul(0x9e37_79b9_7f4a_7c15)) << 64;
     let sequence = number / clients + 1;
     let since = Some(Index::new(1));
-    Head { client: ClientId::new(client), sequence, acknowledged: sequence - 1, since }
+    RequestHeader { client: ClientId::new(client), sequence, acknowledged: sequence - 1, since }
 }
 
-fn commands(first: u64, wants: Wants, head: impl Fn(u64) -> Option<Head>) -> Vec<Command> {
+fn commands(
+    first: u64,
+    wants: Wants,
+    header: impl Fn(u64) -> Option<RequestHeader>,
+) -> Vec<Command> {
     let value = Bytes::from_static(&[b'v'; 256]);
     let command = |number: u64| {
         let key = format!("/keys/{:010}", number.wrapping_mul(0x9e37_79b9_7f4a_7c15) % KEYS);
         let put = PutRequest { key: key.into(), value: value.clone(), ..Default::default() };
         let body = quorate_store::Command::Put(put).encode();
-        let body = head(number).map_or(body.clone(), |head| head.encode(&body));
+        let body = header(number).map_or(body.clone(), |header| header.encode(&body));
         Command { index: Index::new(number), body, wants }
     };
     (first..first + KEYS).map(command).collect()
@@ -142,7 +146,8 @@ fn measure<M: StateMachine>(machine: &mut M, commands: &[Command]) -> u64 {
 
 /// Returns the CPU time of this thread.
 fn processor_nanos() -> u64 {
-    let schedstat = std::fs::read_to_string("/proc/thread-self/schedstat").expect("procfs is mounted");
+    let schedstat =
+        std::fs::read_to_string("/proc/thread-self/schedstat").expect("procfs is mounted");
     let nanos = schedstat.split(' ').next().expect("its first number is the time");
     nanos.parse().expect("the field is numeric")
 }

@@ -18,7 +18,7 @@ use quorate_proto::etcdserverpb::request_op::Request;
 use quorate_proto::etcdserverpb::{
     CompactionRequest, Compare, DeleteRangeRequest, PutRequest, RangeRequest, RequestOp, TxnRequest,
 };
-use quorate_store::{Command as Change, Store, Wants};
+use quorate_store::{Command as Change, ReplyMode, Store};
 
 fn main() {
     let only = std::env::args().skip(1).find(|argument| !argument.starts_with('-'));
@@ -39,7 +39,8 @@ fn main() {
             None => {
                 println!("{name}");
                 let program = std::env::current_exe().expect("the executable has a path");
-                let status = Command::new(program).arg(name).status().expect("the benchmark starts");
+                let status =
+                    Command::new(program).arg(name).status().expect("the benchmark starts");
                 assert!(status.success(), "{name} failed");
             }
         }
@@ -50,19 +51,19 @@ fn puts() {
     let mut store = Store::new();
     let mut random = Random(1);
     let inserts = commands((0..KEYS).map(put));
-    measure("new key, in order", KEYS, || apply_all(&mut store, &inserts, Wants::Reply));
-    for wants in [Wants::Reply, Wants::Nothing] {
+    measure("new key, in order", KEYS, || apply_all(&mut store, &inserts, ReplyMode::Reply));
+    for reply_mode in [ReplyMode::Reply, ReplyMode::NoReply] {
         let updates = commands((0..KEYS).map(|_| put(random.below(KEYS))));
-        let name = format!("update, {wants:?}");
-        measure(&name, KEYS, || apply_all(&mut store, &updates, wants));
+        let name = format!("update, {reply_mode:?}");
+        measure(&name, KEYS, || apply_all(&mut store, &updates, reply_mode));
     }
     let mut store = Store::new();
     let inserts = commands(shuffled(KEYS).into_iter().map(put));
-    measure("new key, random", KEYS, || apply_all(&mut store, &inserts, Wants::Reply));
+    measure("new key, random", KEYS, || apply_all(&mut store, &inserts, ReplyMode::Reply));
     let everything =
         DeleteRangeRequest { key: "\0".into(), range_end: "\0".into(), ..Default::default() };
     let deletes = commands([Change::DeleteRange(everything)]);
-    measure("removal, each key of all", KEYS, || apply_all(&mut store, &deletes, Wants::Reply));
+    measure("removal, each key of all", KEYS, || apply_all(&mut store, &deletes, ReplyMode::Reply));
 }
 
 fn reads() {
@@ -130,7 +131,7 @@ fn txns() {
         Change::Txn(TxnRequest { compare: vec![compare], success, failure })
     };
     let txns = commands((0..KEYS).map(|_| txn(random.below(KEYS))));
-    measure("compare and put", KEYS, || apply_all(&mut store, &txns, Wants::Reply));
+    measure("compare and put", KEYS, || apply_all(&mut store, &txns, ReplyMode::Reply));
 }
 
 /// Applies commands while another thread repeatedly reads all keys.
@@ -154,7 +155,7 @@ fn contended() {
         measure("update, beside a reader of everything", KEYS, || {
             for command in &updates {
                 let start = Instant::now();
-                black_box(store.apply(command, Wants::Reply));
+                black_box(store.apply(command, ReplyMode::Reply));
                 waits.push(start.elapsed());
             }
         });
@@ -174,24 +175,32 @@ fn contended() {
 
 fn compaction() {
     let (mut store, mut random) = (filled(KEYS), Random(5));
-    apply_all(&mut store, &commands((0..KEYS).map(|_| put(random.below(KEYS)))), Wants::Nothing);
+    apply_all(
+        &mut store,
+        &commands((0..KEYS).map(|_| put(random.below(KEYS)))),
+        ReplyMode::NoReply,
+    );
     let compact =
         |revision, physical| Change::Compact(CompactionRequest { revision, physical }).encode();
     let revision = store.status().revision;
     measure("command", 1, || {
-        black_box(store.apply(&compact(revision, false), Wants::Reply));
+        black_box(store.apply(&compact(revision, false), ReplyMode::Reply));
     });
     let mut updates = commands((0..5_000).map(|_| put(random.below(KEYS))));
     measure("update, with a removal step", 5_000, || {
-        apply_all(&mut store, &updates, Wants::Reply);
+        apply_all(&mut store, &updates, ReplyMode::Reply);
     });
     updates.truncate(1);
     let status = store.status();
     println!("  versions {}, keys {}", status.versions, status.keys);
-    apply_all(&mut store, &commands((0..KEYS).map(|_| put(random.below(KEYS)))), Wants::Nothing);
+    apply_all(
+        &mut store,
+        &commands((0..KEYS).map(|_| put(random.below(KEYS)))),
+        ReplyMode::NoReply,
+    );
     let revision = store.status().revision;
     measure("physical, each version", KEYS, || {
-        black_box(store.apply(&compact(revision, true), Wants::Reply));
+        black_box(store.apply(&compact(revision, true), ReplyMode::Reply));
     });
 }
 
@@ -214,7 +223,7 @@ fn snapshot() {
     drop((store, snapshot));
     let mut updates = Random(8);
     let updates = commands((0..KEYS).map(|_| put(updates.below(MILLION))));
-    measure("update after it", KEYS, || apply_all(&mut copy, &updates, Wants::Reply));
+    measure("update after it", KEYS, || apply_all(&mut copy, &updates, ReplyMode::Reply));
 }
 
 fn memory(random: bool) {
@@ -222,7 +231,7 @@ fn memory(random: bool) {
     let before = resident();
     let mut store = Store::new();
     for &number in &numbers {
-        store.apply(&put(number).encode(), Wants::Nothing);
+        store.apply(&put(number).encode(), ReplyMode::NoReply);
     }
     let show = |what: &str| {
         let bytes = resident().saturating_sub(before);
@@ -258,18 +267,18 @@ fn memory(random: bool) {
         }
     });
     let updates = commands((0..KEYS).map(|_| put(random.below(MILLION))));
-    measure("update among a million", KEYS, || apply_all(&mut store, &updates, Wants::Reply));
+    measure("update among a million", KEYS, || apply_all(&mut store, &updates, ReplyMode::Reply));
 }
 
 fn filled(keys: u64) -> Store {
     let mut store = Store::new();
-    apply_all(&mut store, &commands(shuffled(keys).into_iter().map(put)), Wants::Nothing);
+    apply_all(&mut store, &commands(shuffled(keys).into_iter().map(put)), ReplyMode::NoReply);
     store
 }
 
-fn apply_all(store: &mut Store, commands: &[Bytes], wants: Wants) {
+fn apply_all(store: &mut Store, commands: &[Bytes], reply_mode: ReplyMode) {
     for command in commands {
-        black_box(store.apply(command, wants));
+        black_box(store.apply(command, reply_mode));
     }
 }
 
@@ -281,7 +290,8 @@ fn measure(name: &str, count: u64, work: impl FnOnce()) {
 
 /// Returns the CPU time of this thread.
 fn processor_nanos() -> u64 {
-    let schedstat = std::fs::read_to_string("/proc/thread-self/schedstat").expect("procfs is mounted");
+    let schedstat =
+        std::fs::read_to_string("/proc/thread-self/schedstat").expect("procfs is mounted");
     let nanos = schedstat.split(' ').next().expect("its first number is the time");
     nanos.parse().expect("the field is numeric")
 }

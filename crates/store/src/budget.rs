@@ -53,12 +53,12 @@ impl Budget {
 
     /// Returns the budget of a read-only transaction.
     pub(crate) fn of_read_txn(limits: CommandLimits, bytes_max: usize) -> Self {
-        Self::new(limits.keys_max, bytes_max, Error::AnswerTooLarge { bytes_max })
+        Self::new(limits.keys_max, bytes_max, Error::ReadTooLarge { bytes_max })
     }
 
     /// Returns the budget of a range request, which may examine any number of keys.
     pub(crate) fn of_range(bytes_max: usize) -> Self {
-        Self::new(usize::MAX, bytes_max, Error::AnswerTooLarge { bytes_max })
+        Self::new(usize::MAX, bytes_max, Error::ReadTooLarge { bytes_max })
     }
 
     /// Returns a budget for examining keys without returning them.
@@ -71,14 +71,14 @@ impl Budget {
     }
 
     /// Charges for examining `keys` keys.
-    pub(crate) fn take_keys(&self, keys: usize) -> Result<(), Error> {
+    pub(crate) fn charge_keys(&self, keys: usize) -> Result<(), Error> {
         let left = self.keys_left.get().checked_sub(keys).ok_or(Error::TooManyKeys)?;
         self.keys_left.set(left);
         Ok(())
     }
 
     /// Charges for returning a pair.
-    pub(crate) fn take_pair(&self, pair: &KeyValue) -> Result<(), Error> {
+    pub(crate) fn charge_pair(&self, pair: &KeyValue) -> Result<(), Error> {
         let bytes = pair.key.len() + pair.value.len() + Reader::PAIR_BYTES;
         let left = self.bytes_left.get().checked_sub(bytes).ok_or(self.too_large)?;
         self.bytes_left.set(left);

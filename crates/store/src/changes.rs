@@ -23,7 +23,7 @@ use quorate_proto::mvccpb::KeyValue;
 
 use crate::Error;
 use crate::record::Version;
-use crate::shared::{Moment, Shared};
+use crate::shared::{ReadContext, Shared};
 use crate::span::Span;
 use crate::view::View;
 
@@ -45,7 +45,7 @@ impl Event {
     fn new(version: &Version) -> Self {
         match version.is_tombstone() {
             true => Self::Delete { key: version.key(), revision: version.revision() },
-            false => Self::Put(version.key_value(&version.facts())),
+            false => Self::Put(version.key_value(&version.metadata())),
         }
     }
 
@@ -70,28 +70,28 @@ pub struct Changes {
 
 /// A cursor over the changes to a key range, created by [`Reader::watch`](crate::Reader::watch).
 #[derive(Debug)]
-pub struct Follower {
+pub struct Watcher {
     shared: Arc<Shared>,
     key: Bytes,
     range_end: Bytes,
     /// A lower bound on the position of the next change to return.
-    next: Point,
+    next: Position,
 }
 
-impl Follower {
+impl Watcher {
     pub(crate) fn new(shared: Arc<Shared>, key: Bytes, range_end: Bytes, revision: i64) -> Self {
         let mut versions = shared.write();
         let revision_now = versions.status.revision;
-        versions.journal.begin(revision_now);
+        versions.journal.add_watcher(revision_now);
         drop(versions);
-        Self { shared, key, range_end, next: Point::start_of(revision) }
+        Self { shared, key, range_end, next: Position::start_of(revision) }
     }
 
     /// Returns whether [`next`](Self::next) can use the journal. Otherwise it searches the tree,
     /// which may be slow.
     pub fn is_recent(&self) -> bool {
         let versions = self.shared.read();
-        let end = Point::start_of(versions.status.revision + 1);
+        let end = Position::start_of(versions.status.revision + 1);
         end <= self.next || versions.journal.has_all_from(self.next.revision)
     }
 
@@ -109,7 +109,7 @@ impl Follower {
         let mut status = versions.status;
         let mut found = None;
         if status.compacted <= self.next.revision {
-            let end = Point::start_of(status.revision + 1);
+            let end = Position::start_of(status.revision + 1);
             found = versions.journal.find(&span, self.next..end, events_max);
         }
         drop(versions);
@@ -121,42 +121,47 @@ impl Follower {
                 if self.next.revision < status.compacted {
                     return Err(Error::Compacted);
                 }
-                search(&view.moment(), &span, self.next, events_max)
+                search(&view.context(), &span, self.next, events_max)
             }
         };
         let is_all = found.len() < events_max;
         self.next = match found.last() {
-            Some(last) if !is_all => last.point().after(),
-            Some(_) | None => self.next.max(Point::start_of(status.revision + 1)),
+            Some(last) if !is_all => last.position().after(),
+            Some(_) | None => self.next.max(Position::start_of(status.revision + 1)),
         };
         let events = found.iter().map(Event::new).collect();
         Ok(Changes { events, through: is_all.then_some(status.revision) })
     }
 }
 
-impl Drop for Follower {
+impl Drop for Watcher {
     fn drop(&mut self) {
-        self.shared.write().journal.end();
+        self.shared.write().journal.remove_watcher();
     }
 }
 
 /// Searches the tree for the first `limit` changes at or after `from`.
-fn search(moment: &Moment<'_>, span: &Span<'_>, from: Point, most: usize) -> Vec<Version> {
-    let end = Point::start_of(moment.status.revision + 1);
-    let mut earliest = Earliest { from, end, most, found: BinaryHeap::new() };
-    moment.changes(span, &mut earliest);
-    earliest.found.into_sorted_vec().into_iter().map(|Found(version)| version).collect()
+fn search(
+    context: &ReadContext<'_>,
+    span: &Span<'_>,
+    from: Position,
+    limit: usize,
+) -> Vec<Version> {
+    let end = Position::start_of(context.status.revision + 1);
+    let mut earliest = EarliestChanges { from, end, limit, found: BinaryHeap::new() };
+    context.changes(span, &mut earliest);
+    earliest.found.into_sorted_vec().into_iter().map(|ByPosition(version)| version).collect()
 }
 
 /// The position of a change in the history.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct Point {
+pub(crate) struct Position {
     pub(crate) revision: i64,
     /// The sub-revision, which orders the changes within a revision.
     pub(crate) sub: i64,
 }
 
-impl Point {
+impl Position {
     fn start_of(revision: i64) -> Self {
         Self { revision, sub: 0 }
     }
@@ -168,35 +173,35 @@ impl Point {
 
 /// The point at which a search for changes resumes.
 #[derive(Clone, Debug)]
-pub(crate) struct Onward {
+pub(crate) struct SearchCursor {
     /// The key to resume at. If it no longer exists, the search resumes at the next key.
     pub(crate) key: Box<[u8]>,
     /// A lower bound on the next change to that key.
-    pub(crate) point: Point,
+    pub(crate) position: Position,
 }
 
 /// A collector that receives changes in key order and keeps the earliest `limit` of them.
 #[derive(Debug)]
-pub(crate) struct Earliest {
-    from: Point,
+pub(crate) struct EarliestChanges {
+    from: Position,
     /// The exclusive upper bound of the search.
-    end: Point,
-    most: usize,
+    end: Position,
+    limit: usize,
     /// The collected changes, with the latest on top.
-    found: BinaryHeap<Found>,
+    found: BinaryHeap<ByPosition>,
 }
 
-impl Earliest {
+impl EarliestChanges {
     /// Returns the inclusive lower bound of the search.
-    pub(crate) fn from(&self) -> Point {
+    pub(crate) fn from(&self) -> Position {
         self.from
     }
 
     /// Returns the exclusive upper bound of the search. The bound tightens once the collector is
     /// full.
-    pub(crate) fn end(&self) -> Point {
+    pub(crate) fn end(&self) -> Position {
         match self.found.peek() {
-            Some(Found(latest)) if self.is_full() => latest.point(),
+            Some(ByPosition(latest)) if self.is_full() => latest.position(),
             Some(_) | None => self.end,
         }
     }
@@ -206,42 +211,42 @@ impl Earliest {
         if self.is_full() {
             self.found.pop();
         }
-        self.found.push(Found(version.clone()));
+        self.found.push(ByPosition(version.clone()));
     }
 
     fn is_full(&self) -> bool {
-        self.found.len() == self.most
+        self.found.len() == self.limit
     }
 }
 
 /// A version, ordered by its position.
 #[derive(Debug)]
-struct Found(Version);
+struct ByPosition(Version);
 
-impl Ord for Found {
+impl Ord for ByPosition {
     fn cmp(&self, other: &Self) -> std::cmp::Ordering {
-        self.0.point().cmp(&other.0.point())
+        self.0.position().cmp(&other.0.position())
     }
 }
 
-impl PartialOrd for Found {
+impl PartialOrd for ByPosition {
     fn partial_cmp(&self, other: &Self) -> Option<std::cmp::Ordering> {
         Some(self.cmp(other))
     }
 }
 
-impl PartialEq for Found {
+impl PartialEq for ByPosition {
     fn eq(&self, other: &Self) -> bool {
         self.cmp(other).is_eq()
     }
 }
 
-impl Eq for Found {}
+impl Eq for ByPosition {}
 
 /// The latest changes in order. The journal is maintained only while a watcher exists.
 #[derive(Debug, Default)]
 pub(crate) struct Journal {
-    followers: usize,
+    watchers: usize,
     /// The journal contains all changes after this revision. Earlier changes may be missing.
     after: i64,
     versions: VecDeque<Version>,
@@ -250,24 +255,24 @@ pub(crate) struct Journal {
 
 impl Journal {
     /// Registers a watcher at the current revision.
-    fn begin(&mut self, revision: i64) {
-        if self.followers == 0 {
+    fn add_watcher(&mut self, revision: i64) {
+        if self.watchers == 0 {
             // A command may already have written part of the next revision.
             self.after = revision + 1;
         }
-        self.followers += 1;
+        self.watchers += 1;
     }
 
-    fn end(&mut self) {
-        self.followers -= 1;
-        if self.followers == 0 {
+    fn remove_watcher(&mut self) {
+        self.watchers -= 1;
+        if self.watchers == 0 {
             *self = Self::default();
         }
     }
 
     /// Records a new version if any watcher exists.
-    pub(crate) fn note(&mut self, version: &Version) {
-        if self.followers == 0 {
+    pub(crate) fn record(&mut self, version: &Version) {
+        if self.watchers == 0 {
             return;
         }
         self.bytes += version.bytes();
@@ -280,7 +285,7 @@ impl Journal {
     }
 
     /// Removes the changes after `revision`, for a command that is rolled back.
-    pub(crate) fn roll_back(&mut self, revision: i64) {
+    pub(crate) fn rollback(&mut self, revision: i64) {
         while let Some(last) = self.versions.pop_back_if(|last| revision < last.revision()) {
             self.bytes -= last.bytes();
         }
@@ -288,12 +293,12 @@ impl Journal {
 
     /// Clears the journal after a restore. Changes up to `revision` are then only in the tree.
     pub(crate) fn restart(&mut self, revision: i64) {
-        *self = Self { followers: self.followers, after: revision, ..Self::default() };
+        *self = Self { watchers: self.watchers, after: revision, ..Self::default() };
     }
 
     /// Returns whether the journal contains all changes at and after `revision`.
     fn has_all_from(&self, revision: i64) -> bool {
-        self.followers > 0 && self.after < revision
+        self.watchers > 0 && self.after < revision
     }
 
     /// Returns the first `limit` changes to `span` within `positions`. Returns `None` if the
@@ -301,21 +306,21 @@ impl Journal {
     fn find(
         &self,
         span: &Span<'_>,
-        places: std::ops::Range<Point>,
-        most: usize,
+        positions: std::ops::Range<Position>,
+        limit: usize,
     ) -> Option<Vec<Version>> {
         // The start position is in the future, so no change can be missing.
-        if places.end <= places.start {
+        if positions.end <= positions.start {
             return Some(Vec::new());
         }
-        if !self.has_all_from(places.start.revision) {
+        if !self.has_all_from(positions.start.revision) {
             return None;
         }
-        let first = self.versions.partition_point(|version| version.point() < places.start);
+        let first = self.versions.partition_point(|version| version.position() < positions.start);
         let versions = self.versions.range(first..);
-        let within = versions.take_while(|version| version.point() < places.end);
+        let within = versions.take_while(|version| version.position() < positions.end);
         let wanted = within.filter(|version| span.has(&version.key()));
-        Some(wanted.take(most).cloned().collect())
+        Some(wanted.take(limit).cloned().collect())
     }
 }
 

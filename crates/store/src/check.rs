@@ -282,7 +282,7 @@ mod tests {
     }
 
     #[test]
-    fn a_put_cannot_both_keep_and_bring() {
+    fn a_put_cannot_both_ignore_and_provide_a_field() {
         let key = || PutRequest { key: "a".into(), ..Default::default() };
         let value = PutRequest { ignore_value: true, value: "1".into(), ..key() };
         assert_eq!(put(&value), Err(Error::ValueProvided));
@@ -292,7 +292,7 @@ mod tests {
     }
 
     #[test]
-    fn an_operation_must_be_one() {
+    fn an_empty_operation_is_rejected() {
         assert_eq!(check(vec![RequestOp { request: None }]), Err(Error::KeyNotFound));
     }
 
@@ -348,7 +348,7 @@ mod tests {
     }
 
     #[test]
-    fn what_cannot_both_happen_or_does_no_harm_is_allowed() {
+    fn exclusive_or_harmless_overlaps_are_allowed() {
         let allowed = [
             vec![delete_op("a", "c"), delete_op("b", "d"), put_op("d")],
             vec![txn_op(vec![put_op("k")], vec![put_op("k")])],

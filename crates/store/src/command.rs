@@ -93,11 +93,11 @@ pub enum Reply {
 
 /// The choice between building a reply and skipping it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Wants {
+pub enum ReplyMode {
     /// The caller needs the reply.
     Reply,
     /// The command has the same effect, but returns no reply.
-    Nothing,
+    NoReply,
 }
 
 /// Returns whether [`CommandLimits`](crate::CommandLimits) apply to a command. Commands from
@@ -134,7 +134,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_command_comes_back_as_it_was() {
+    fn commands_round_trip() {
         let commands = [
             Command::Put(PutRequest { key: "k".into(), value: "v".into(), ..Default::default() }),
             Command::DeleteRange(DeleteRangeRequest { key: "k".into(), ..Default::default() }),
@@ -170,7 +170,7 @@ mod tests {
     }
 
     #[test]
-    fn other_bytes_are_refused() {
+    fn malformed_bytes_are_rejected() {
         for bytes in [&b""[..], b"\x00", b"\x07", b"\x01\xff", b"\x01\x0a\x09k"] {
             assert_eq!(Command::decode(&Bytes::from_static(bytes)), Err(Error::Malformed));
         }

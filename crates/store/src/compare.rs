@@ -14,18 +14,18 @@ use quorate_proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetU
 
 use crate::leaf::Visitor;
 use crate::record::Version;
-use crate::shared::Moment;
+use crate::shared::ReadContext;
 use crate::span::Span;
 
 /// Returns whether all comparisons hold at the current revision.
-pub(crate) fn all_hold(moment: &Moment<'_>, compares: &[Compare]) -> bool {
-    compares.iter().all(|compare| holds(moment, compare))
+pub(crate) fn all_hold(context: &ReadContext<'_>, compares: &[Compare]) -> bool {
+    compares.iter().all(|compare| holds(context, compare))
 }
 
-fn holds(moment: &Moment<'_>, compare: &Compare) -> bool {
+fn holds(context: &ReadContext<'_>, compare: &Compare) -> bool {
     let mut comparer = Comparer { compare, holds: true, found: false };
     let span = Span::new(&compare.key, &compare.range_end);
-    moment.scan(&span, moment.status.revision, &mut comparer);
+    context.scan(&span, context.status.revision, &mut comparer);
     if comparer.found { comparer.holds } else { holds_for_none(compare) }
 }
 
@@ -51,13 +51,13 @@ impl Visitor for Comparer<'_> {
 }
 
 fn holds_for(compare: &Compare, version: &Version) -> bool {
-    let facts = version.facts();
+    let metadata = version.metadata();
     let ordering = match CompareTarget::try_from(compare.target) {
-        Ok(CompareTarget::Value) => version.value(&facts).cmp(value(compare)),
-        Ok(CompareTarget::Version) => facts.version.cmp(&number(compare)),
-        Ok(CompareTarget::Create) => facts.create_revision.cmp(&number(compare)),
+        Ok(CompareTarget::Value) => version.value(&metadata).cmp(value(compare)),
+        Ok(CompareTarget::Version) => metadata.version.cmp(&number(compare)),
+        Ok(CompareTarget::Create) => metadata.create_revision.cmp(&number(compare)),
         Ok(CompareTarget::Mod) => version.revision().cmp(&number(compare)),
-        Ok(CompareTarget::Lease) => facts.lease.cmp(&number(compare)),
+        Ok(CompareTarget::Lease) => metadata.lease.cmp(&number(compare)),
         Err(_) => Ordering::Equal,
     };
     relates(compare, ordering)

@@ -12,22 +12,22 @@ use std::ops::ControlFlow;
 
 use crate::Error;
 use crate::hash::StateHash;
-use crate::leaf::{Historian, Place};
+use crate::leaf::{HistoryVisitor, WalkCursor};
 use crate::record::Version;
-use crate::shared::Moment;
+use crate::shared::ReadContext;
 
 /// Returns a hash of the history from the compacted revision to `revision`. A `revision` of 0 or
 /// less means the current revision.
 ///
 /// Operators compare this hash between members that have the same compacted revision. It covers
 /// only readable versions, in key order, so the progress of physical compaction has no effect.
-pub(crate) fn hash(moment: &Moment<'_>, revision: i64) -> Result<u32, Error> {
-    let revision = moment.status.revision_to_read(revision)?;
-    let mut content = Content { hash: StateHash::new(), key: Vec::new() };
-    content.hash.compact(moment.status.compacted);
-    let mut next = Some(Place::default());
-    while let Some(place) = next {
-        next = moment.walk_until(&place, revision, &mut content);
+pub(crate) fn hash(context: &ReadContext<'_>, revision: i64) -> Result<u32, Error> {
+    let revision = context.status.revision_to_read(revision)?;
+    let mut content = ContentHasher { hash: StateHash::new(), key: Vec::new() };
+    content.hash.compact(context.status.compacted);
+    let mut next = Some(WalkCursor::default());
+    while let Some(cursor) = next {
+        next = context.walk_until(&cursor, revision, &mut content);
     }
     let hash = content.hash.value();
     let (high, low) = ((hash >> 32) & LOW, hash & LOW);
@@ -35,26 +35,26 @@ pub(crate) fn hash(moment: &Moment<'_>, revision: i64) -> Result<u32, Error> {
 }
 
 /// A visitor that hashes every version.
-struct Content {
+struct ContentHasher {
     hash: StateHash,
     /// The current key.
     key: Vec<u8>,
 }
 
-impl Historian for Content {
+impl HistoryVisitor for ContentHasher {
     fn key(&mut self, key: &[u8], _versions: usize) {
         self.key.clear();
         self.key.extend_from_slice(key);
     }
 
     fn version(&mut self, version: &Version) -> ControlFlow<()> {
-        let facts = version.facts();
-        let place = (version.revision(), facts.sub);
+        let metadata = version.metadata();
+        let position = (version.revision(), metadata.sub);
         if version.is_tombstone() {
-            self.hash.remove(place, &self.key);
+            self.hash.remove(position, &self.key);
         } else {
-            self.hash.set(place, &self.key, version.value(&facts), facts.lease);
-            self.hash.life(facts.create_revision, facts.version);
+            self.hash.set(position, &self.key, version.value(&metadata), metadata.lease);
+            self.hash.generation(metadata.create_revision, metadata.version);
         }
         ControlFlow::Continue(())
     }

@@ -13,7 +13,7 @@ pub enum Error {
         "quorate: the response has more than {bytes_max} bytes; read in pages by setting a limit \
          and resuming after the last key, or raise --max-range-bytes"
     )]
-    AnswerTooLarge {
+    ReadTooLarge {
         /// The limit, in bytes.
         bytes_max: usize,
     },
@@ -92,7 +92,7 @@ impl Error {
             | Self::TooManyOps
             | Self::ValueProvided => Code::InvalidArgument,
             Self::LeaseNotFound => Code::NotFound,
-            Self::AnswerTooLarge { .. } | Self::ReplyTooLarge | Self::TooManyKeys => {
+            Self::ReadTooLarge { .. } | Self::ReplyTooLarge | Self::TooManyKeys => {
                 Code::ResourceExhausted
             }
             Self::Malformed | Self::WritesInRead => Code::Internal,

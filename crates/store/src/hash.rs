@@ -23,17 +23,17 @@ impl StateHash {
     }
 
     /// Hashes a put.
-    pub(crate) fn set(&mut self, place: (i64, i64), key: &[u8], value: &[u8], lease: i64) {
-        self.number(KIND_SET, place.0);
-        self.number(place.1.cast_unsigned(), lease);
+    pub(crate) fn set(&mut self, position: (i64, i64), key: &[u8], value: &[u8], lease: i64) {
+        self.number(KIND_SET, position.0);
+        self.number(position.1.cast_unsigned(), lease);
         self.bytes(key);
         self.bytes(value);
     }
 
     /// Hashes the deletion of a key.
-    pub(crate) fn remove(&mut self, place: (i64, i64), key: &[u8]) {
-        self.number(KIND_REMOVE, place.0);
-        self.number(place.1.cast_unsigned(), 0);
+    pub(crate) fn remove(&mut self, position: (i64, i64), key: &[u8]) {
+        self.number(KIND_REMOVE, position.0);
+        self.number(position.1.cast_unsigned(), 0);
         self.bytes(key);
     }
 
@@ -48,7 +48,7 @@ impl StateHash {
     }
 
     /// Hashes the fields of a version that [`set`](Self::set) omits.
-    pub(crate) fn life(&mut self, create_revision: i64, version: i64) {
+    pub(crate) fn generation(&mut self, create_revision: i64, version: i64) {
         self.number(create_revision.cast_unsigned(), version);
     }
 
@@ -114,7 +114,7 @@ mod tests {
     }
 
     #[test]
-    fn every_part_of_a_change_counts() {
+    fn every_field_affects_the_hash() {
         let hashes = [
             after(|_| ()),
             after(|hash| hash.set((2, 0), b"key", b"value", 0)),
@@ -136,7 +136,7 @@ mod tests {
     }
 
     #[test]
-    fn every_bit_of_a_long_value_counts() {
+    fn every_bit_of_a_long_value_affects_the_hash() {
         let mut hashes = BTreeSet::new();
         let mut value = [0xa5; 100];
         for bit in 0..value.len() * 8 {
@@ -147,7 +147,7 @@ mod tests {
     }
 
     #[test]
-    fn the_order_of_changes_counts() {
+    fn the_order_of_changes_affects_the_hash() {
         let one = after(|hash| {
             hash.compact(1);
             hash.compact(2);

@@ -21,7 +21,7 @@ use crate::record::Version;
 use crate::span::Span;
 
 pub(crate) use changes::Searched;
-pub(crate) use walk::{Historian, Place};
+pub(crate) use walk::{HistoryVisitor, WalkCursor};
 
 /// A sorted run of keys with their histories.
 #[derive(Debug, Default)]
@@ -73,7 +73,7 @@ pub(crate) enum Scanned {
     /// The budget ran out. The scan resumes at this slot.
     Paused(usize),
     /// The scan reached the end of the leaf.
-    Through,
+    EndOfLeaf,
 }
 
 /// The number and total size of the versions that a compaction removed.
@@ -126,11 +126,11 @@ impl Leaf {
         if counts_all && self.last_key().is_some_and(|last| span.reaches(last)) {
             *budget = budget.saturating_sub(1);
             visitor.count(self.live);
-            return Scanned::Through;
+            return Scanned::EndOfLeaf;
         }
         if self.live == 0 && self.newest <= revision {
             *budget = budget.saturating_sub(1);
-            return Scanned::Through;
+            return Scanned::EndOfLeaf;
         }
         for at in from..self.entries.len() {
             if !span.reaches(self.key(at)) {
@@ -147,13 +147,13 @@ impl Leaf {
                 return Scanned::Ended;
             }
         }
-        Scanned::Through
+        Scanned::EndOfLeaf
     }
 
     /// Removes the versions that are not needed at `floor` or later, starting at slot `from`. Each
     /// key and each removed version costs one unit of `budget`. If the budget runs out, returns the
     /// slot to resume at.
-    pub(crate) fn forget(
+    pub(crate) fn compact(
         &mut self,
         from: usize,
         floor: i64,
@@ -172,12 +172,12 @@ impl Leaf {
             *budget -= 1;
             let entry = &mut self.entries[at];
             let before = removed.versions;
-            let cut = entry.forget(floor, budget, removed);
+            let compacted = entry.compact(floor, budget, removed);
             self.stale -= usize::try_from(removed.versions - before).expect("a count");
-            match cut {
-                Cut::Entry => self.remove(at),
-                Cut::Done => at += 1,
-                Cut::Unfinished => return Some(at),
+            match compacted {
+                Compacted::Empty => self.remove(at),
+                Compacted::Done => at += 1,
+                Compacted::Unfinished => return Some(at),
             }
         }
         None
@@ -300,11 +300,11 @@ fn offset(bytes: usize) -> u32 {
 }
 
 /// The result of [`Entry::compact`].
-enum Cut {
+enum Compacted {
     /// All unneeded versions were removed.
     Done,
     /// No version is needed, so the caller must remove the entry.
-    Entry,
+    Empty,
     /// The budget ran out.
     Unfinished,
 }
@@ -352,7 +352,7 @@ impl Entry {
         }
     }
 
-    fn forget(&mut self, floor: i64, budget: &mut usize, removed: &mut Removed) -> Cut {
+    fn compact(&mut self, floor: i64, budget: &mut usize, removed: &mut Removed) -> Compacted {
         let mut unneeded = self.unneeded(floor);
         while let Some(older) = self.older.as_mut().filter(|_| unneeded > 0) {
             let Some(version) = older.pop_front() else {
@@ -364,7 +364,7 @@ impl Entry {
             removed.bytes += version.bytes();
             *budget = budget.saturating_sub(1);
             if *budget == 0 && unneeded > 0 {
-                return Cut::Unfinished;
+                return Compacted::Unfinished;
             }
         }
         if let Some(older) = &mut self.older {
@@ -375,12 +375,12 @@ impl Entry {
             }
         }
         if unneeded == 0 {
-            return Cut::Done;
+            return Compacted::Done;
         }
         assert!(self.newest.is_tombstone(), "a live key keeps its newest version");
         removed.versions += 1;
         removed.bytes += self.newest.bytes();
-        Cut::Entry
+        Compacted::Empty
     }
 }
 

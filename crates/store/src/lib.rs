@@ -55,8 +55,8 @@ mod view;
 mod write;
 
 pub use budget::CommandLimits;
-pub use changes::{Changes, Event, Follower};
-pub use command::{Command, Reply, Wants, tag_of_0_1};
+pub use changes::{Changes, Event, Watcher};
+pub use command::{Command, Reply, ReplyMode, tag_of_0_1};
 pub use error::{Code, Error};
 pub use shared::Status;
 pub use snapshot::{RestoreError, Snapshot};

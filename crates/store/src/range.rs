@@ -21,17 +21,20 @@ use quorate_proto::mvccpb::KeyValue;
 use crate::Error;
 use crate::budget::{Budget, VALUE_BLOCK};
 use crate::leaf::Visitor;
-use crate::record::{Facts, Version};
-use crate::shared::{Moment, Status};
+use crate::record::{Metadata, Version};
+use crate::shared::{ReadContext, Status};
 use crate::span::{End, Span};
 
 /// Executes a range request.
-pub(crate) fn range(moment: &Moment<'_>, request: &RangeRequest) -> Result<RangeResponse, Error> {
+pub(crate) fn range(
+    context: &ReadContext<'_>,
+    request: &RangeRequest,
+) -> Result<RangeResponse, Error> {
     let sorting = sorting(request)?;
-    let revision = moment.status.revision_to_read(request.revision)?;
-    let mut collector = Collector::new(request, sorting, moment.budget);
-    moment.scan(&Span::new(&request.key, &request.range_end), revision, &mut collector);
-    collector.respond(moment.status.revision)
+    let revision = context.status.revision_to_read(request.revision)?;
+    let mut collector = Collector::new(request, sorting, context.budget);
+    context.scan(&Span::new(&request.key, &request.range_end), revision, &mut collector);
+    collector.respond(context.status.revision)
 }
 
 /// Executes a single-key read, using `at` to look up the version.
@@ -126,7 +129,7 @@ impl<'r> Collector<'r> {
             }
         }
         if let Some(budget) = budget.filter(|_| !is_final) {
-            pairs.iter().try_for_each(|pair| budget.take_pair(pair))?;
+            pairs.iter().try_for_each(|pair| budget.charge_pair(pair))?;
         }
         let count = i64::try_from(count).expect("the number of keys fits");
         Ok(RangeResponse { header: header(revision), kvs: pairs, more, count })
@@ -134,21 +137,21 @@ impl<'r> Collector<'r> {
 
     fn add(&mut self, version: &Version) {
         self.count += 1;
-        let facts = version.facts();
-        if !self.wants(version, &facts) {
+        let metadata = version.metadata();
+        if !self.passes_filters(version, &metadata) {
             return;
         }
         // Values that are needed only for sorting are cleared afterwards.
         let pair = if self.request.keys_only && !sorts_values(self.request) {
-            version.key_only(&facts)
+            version.key_only(&metadata)
         } else {
-            version.key_value(&facts)
+            version.key_value(&metadata)
         };
         if let Some(budget) = self.budget {
             self.error = self.charge(budget, &pair).err();
         }
         self.pairs.push(pair);
-        if !self.is_final && self.pairs.len() >= self.usable.saturating_mul(2).max(PAIRS_KEPT) {
+        if !self.is_final && self.pairs.len() >= self.usable.saturating_mul(2).max(SORT_PAIRS_MIN) {
             self.sort();
             self.pairs.truncate(self.usable);
         }
@@ -157,12 +160,12 @@ impl<'r> Collector<'r> {
     /// Charges the next pair to the budget.
     fn charge(&self, budget: &Budget, pair: &KeyValue) -> Result<(), Error> {
         if self.target == SortTarget::Value {
-            budget.take_keys(pair.value.len() / VALUE_BLOCK)?;
+            budget.charge_keys(pair.value.len() / VALUE_BLOCK)?;
         }
         if !self.is_final || limit(self.request) <= self.pairs.len() {
             return Ok(());
         }
-        budget.take_pair(pair)
+        budget.charge_pair(pair)
     }
 
     /// Sorts the pairs. The sort is stable, so ties stay in key order.
@@ -183,14 +186,14 @@ impl<'r> Collector<'r> {
         self.pairs.sort_by(compare);
     }
 
-    fn wants(&self, version: &Version, facts: &Facts) -> bool {
+    fn passes_filters(&self, version: &Version, metadata: &Metadata) -> bool {
         let request = self.request;
         let within = |value: i64, min: i64, max: i64| {
             (min == 0 || min <= value) && (max == 0 || value <= max)
         };
         within(version.revision(), request.min_mod_revision, request.max_mod_revision)
             && within(
-                facts.create_revision,
+                metadata.create_revision,
                 request.min_create_revision,
                 request.max_create_revision,
             )
@@ -230,4 +233,4 @@ fn has_filter(request: &RangeRequest) -> bool {
 }
 
 /// The minimum number of pairs that triggers an intermediate sort.
-const PAIRS_KEPT: usize = 1024;
+const SORT_PAIRS_MIN: usize = 1024;

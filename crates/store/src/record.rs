@@ -9,7 +9,7 @@
 use bytes::Bytes;
 use quorate_proto::mvccpb::KeyValue;
 
-use crate::changes::Point;
+use crate::changes::Position;
 
 /// The state of a key after a put or a delete.
 #[derive(Clone, Debug)]
@@ -23,7 +23,7 @@ pub(crate) struct Version {
 
 /// The decoded metadata of a version.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Facts {
+pub(crate) struct Metadata {
     /// The revision at which the key was last created.
     pub(crate) create_revision: i64,
     /// The number of puts since the key was created, starting at 1.
@@ -65,8 +65,8 @@ impl Version {
     }
 
     /// Returns the position of this version in the history.
-    pub(crate) fn point(&self) -> Point {
-        Point { revision: self.revision(), sub: self.facts().sub }
+    pub(crate) fn position(&self) -> Position {
+        Position { revision: self.revision(), sub: self.metadata().sub }
     }
 
     pub(crate) fn is_tombstone(&self) -> bool {
@@ -80,13 +80,13 @@ impl Version {
     }
 
     /// Decodes the metadata.
-    pub(crate) fn facts(&self) -> Facts {
+    pub(crate) fn metadata(&self) -> Metadata {
         let mut at = 0;
         let mut next = || take_number(&self.record, &mut at);
         let key_length = next();
         let (sub, age, version, lease) = (next(), next(), next(), next());
         let key_length = usize::try_from(key_length).expect("it was a length");
-        Facts {
+        Metadata {
             create_revision: self.revision() - age,
             version,
             lease,
@@ -98,33 +98,33 @@ impl Version {
 
     /// Returns the key without copying it.
     pub(crate) fn key(&self) -> Bytes {
-        let facts = self.facts();
-        self.record.slice(facts.key_at..facts.value_at)
+        let metadata = self.metadata();
+        self.record.slice(metadata.key_at..metadata.value_at)
     }
 
-    pub(crate) fn value(&self, facts: &Facts) -> &[u8] {
-        &self.record[facts.value_at..]
+    pub(crate) fn value(&self, metadata: &Metadata) -> &[u8] {
+        &self.record[metadata.value_at..]
     }
 
     /// Returns the value without copying it.
-    pub(crate) fn value_shared(&self, facts: &Facts) -> Bytes {
-        self.record.slice(facts.value_at..)
+    pub(crate) fn value_shared(&self, metadata: &Metadata) -> Bytes {
+        self.record.slice(metadata.value_at..)
     }
 
     /// Returns the protobuf pair, which shares the version's memory.
-    pub(crate) fn key_value(&self, facts: &Facts) -> KeyValue {
-        KeyValue { value: self.value_shared(facts), ..self.key_only(facts) }
+    pub(crate) fn key_value(&self, metadata: &Metadata) -> KeyValue {
+        KeyValue { value: self.value_shared(metadata), ..self.key_only(metadata) }
     }
 
     /// Returns the protobuf pair with an empty value.
-    pub(crate) fn key_only(&self, facts: &Facts) -> KeyValue {
+    pub(crate) fn key_only(&self, metadata: &Metadata) -> KeyValue {
         KeyValue {
-            key: self.record.slice(facts.key_at..facts.value_at),
-            create_revision: facts.create_revision,
+            key: self.record.slice(metadata.key_at..metadata.value_at),
+            create_revision: metadata.create_revision,
             mod_revision: self.revision(),
-            version: facts.version,
+            version: metadata.version,
             value: Bytes::new(),
-            lease: facts.lease,
+            lease: metadata.lease,
         }
     }
 }
@@ -181,16 +181,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_version_gives_back_what_it_was_made_of() {
+    fn versions_round_trip() {
         for lease in [0, 1, i64::MAX, i64::MIN, -1] {
             let fields = Fields { create_revision: 300, version: 1 << 40, lease, value: b"value" };
             let version = Version::set(1 << 50, 129, b"key", fields);
-            let facts = version.facts();
+            let metadata = version.metadata();
             assert_eq!(version.revision(), 1 << 50);
             assert!(!version.is_tombstone());
-            assert_eq!(facts.sub, 129);
+            assert_eq!(metadata.sub, 129);
             assert_eq!(version.key(), "key");
-            assert_eq!(version.value(&facts), b"value");
+            assert_eq!(version.value(&metadata), b"value");
             let expected = KeyValue {
                 key: "key".into(),
                 create_revision: 300,
@@ -199,16 +199,16 @@ mod tests {
                 value: "value".into(),
                 lease,
             };
-            assert_eq!(version.key_value(&facts), expected);
-            assert_eq!(version.key_only(&facts), KeyValue { value: Bytes::new(), ..expected });
+            assert_eq!(version.key_value(&metadata), expected);
+            assert_eq!(version.key_only(&metadata), KeyValue { value: Bytes::new(), ..expected });
         }
     }
 
     #[test]
-    fn a_tombstone_has_its_key_and_its_place() {
+    fn a_tombstone_has_its_key_and_position() {
         let version = Version::tombstone(9, 3, b"key");
         assert!(version.is_tombstone());
-        assert_eq!((version.revision(), version.facts().sub), (9, 3));
+        assert_eq!((version.revision(), version.metadata().sub), (9, 3));
         assert_eq!(version.key(), "key");
     }
 
@@ -216,7 +216,7 @@ mod tests {
     fn an_answer_shares_the_memory_of_the_version() {
         let fields = Fields { create_revision: 2, version: 1, lease: 0, value: &[7; 100] };
         let version = Version::set(2, 0, b"key", fields);
-        let pair = version.key_value(&version.facts());
+        let pair = version.key_value(&version.metadata());
         assert!(version.record.as_ptr_range().contains(&pair.value.as_ptr()));
     }
 }

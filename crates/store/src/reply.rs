@@ -71,7 +71,7 @@ fn take<M: Message + Default>(outcome: u8, body: &[u8]) -> Option<Result<M, Erro
 
 fn number(error: Error) -> u8 {
     match error {
-        Error::AnswerTooLarge { .. } => unreachable!("only reads return this error"),
+        Error::ReadTooLarge { .. } => unreachable!("only reads return this error"),
         Error::Compacted => 1,
         Error::DuplicateKey => 2,
         Error::EmptyKey => 3,
@@ -133,7 +133,7 @@ mod tests {
     }
 
     #[test]
-    fn every_reply_comes_back_as_it_was() {
+    fn replies_round_trip() {
         let header = Some(ResponseHeader { revision: 7, ..Default::default() });
         let prev_kv = Some(KeyValue { key: "k".into(), value: "v".into(), ..Default::default() });
         let mut replies = vec![
@@ -160,7 +160,7 @@ mod tests {
     }
 
     #[test]
-    fn other_bytes_are_refused() {
+    fn malformed_bytes_are_rejected() {
         for bytes in [
             &b""[..],
             b"\x01",

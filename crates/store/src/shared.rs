@@ -14,9 +14,9 @@ use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard, RwLock, RwLockReadGuard, RwLockWriteGuard};
 
 use crate::budget::Budget;
-use crate::changes::{Earliest, Journal, Onward};
+use crate::changes::{EarliestChanges, Journal, SearchCursor};
 use crate::hash::StateHash;
-use crate::leaf::{Historian, Place, Removed, Visitor};
+use crate::leaf::{HistoryVisitor, Removed, Visitor, WalkCursor};
 use crate::span::{End, Span};
 use crate::tree::Tree;
 use crate::{CommandLimits, Error};
@@ -145,13 +145,13 @@ impl Shared {
     }
 
     /// Removes all changes that are not published.
-    pub(crate) fn roll_back(&self) {
+    pub(crate) fn rollback(&self) {
         let revision = self.read().status.revision;
-        self.write().journal.roll_back(revision);
+        self.write().journal.rollback(revision);
         let mut next = Some(Box::default());
         while let Some(from) = next {
             let mut versions = self.write();
-            next = versions.tree.roll_back(&from, revision);
+            next = versions.tree.rollback(&from, revision);
         }
     }
 
@@ -196,7 +196,7 @@ impl Status {
 /// The state and the budget that a read uses. The caller must hold a pin or be the writer, so that
 /// no readable version is freed.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Moment<'a> {
+pub(crate) struct ReadContext<'a> {
     pub(crate) shared: &'a Shared,
     pub(crate) status: Status,
     /// The view's pin, or `None` for the writer.
@@ -205,7 +205,7 @@ pub(crate) struct Moment<'a> {
     pub(crate) budget: Option<&'a Budget>,
 }
 
-impl Moment<'_> {
+impl ReadContext<'_> {
     /// Visits the keys of `span` that are live at `revision`.
     pub(crate) fn scan(&self, span: &Span<'_>, revision: i64, visitor: &mut impl Visitor) {
         let mut step =
@@ -219,7 +219,7 @@ impl Moment<'_> {
     /// Charges `weight` to the budget for each key that an operation on this range examines.
     pub(crate) fn charge(&self, key: &[u8], range_end: &[u8], weight: usize) -> Result<(), Error> {
         let Some(budget) = self.budget else { return Ok(()) };
-        budget.take_keys(weight)?;
+        budget.charge_keys(weight)?;
         let span = Span::new(key, range_end);
         if matches!(span.end, End::One) {
             return Ok(());
@@ -230,15 +230,15 @@ impl Moment<'_> {
             let versions = self.shared.read();
             let (keys, rest) = versions.tree_of(self.pin).count_kept(&from, &span, compacted);
             drop(versions);
-            budget.take_keys(keys.saturating_mul(weight))?;
+            budget.charge_keys(keys.saturating_mul(weight))?;
             next = rest;
         }
         Ok(())
     }
 
     /// Collects the earliest changes to `span`.
-    pub(crate) fn changes(&self, span: &Span<'_>, earliest: &mut Earliest) {
-        let mut next = Some(Onward { key: span.start.into(), point: earliest.from() });
+    pub(crate) fn changes(&self, span: &Span<'_>, earliest: &mut EarliestChanges) {
+        let mut next = Some(SearchCursor { key: span.start.into(), position: earliest.from() });
         while let Some(from) = next {
             next = self.shared.read().tree_of(self.pin).changes(&from, span, earliest);
         }
@@ -246,19 +246,23 @@ impl Moment<'_> {
 
     /// Visits a bounded part of the readable history, starting at `from`. Returns the cursor to
     /// resume at, or `None` at the end.
-    pub(crate) fn walk(&self, from: &Place, historian: &mut impl Historian) -> Option<Place> {
-        self.walk_until(from, self.status.revision, historian)
+    pub(crate) fn walk(
+        &self,
+        from: &WalkCursor,
+        visitor: &mut impl HistoryVisitor,
+    ) -> Option<WalkCursor> {
+        self.walk_until(from, self.status.revision, visitor)
     }
 
     /// Works like [`walk`](Self::walk), but ignores versions after `revision`.
     pub(crate) fn walk_until(
         &self,
-        from: &Place,
+        from: &WalkCursor,
         revision: i64,
-        historian: &mut impl Historian,
-    ) -> Option<Place> {
+        visitor: &mut impl HistoryVisitor,
+    ) -> Option<WalkCursor> {
         let readable = self.status.compacted..=revision;
-        self.shared.read().tree_of(self.pin).walk(from, &readable, historian)
+        self.shared.read().tree_of(self.pin).walk(from, &readable, visitor)
     }
 }
 
@@ -270,7 +274,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_was_replaced_stays_as_long_as_views_of_it_and_no_longer() {
+    fn a_replaced_tree_is_freed_with_its_last_view() {
         let shared = Shared::new(CommandLimits::STANDARD);
         let hash = StateHash::new();
         let (status, _, first) = shared.pin();

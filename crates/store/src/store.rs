@@ -11,13 +11,13 @@ use quorate_proto::etcdserverpb::{
 
 use crate::budget::Budget;
 use crate::command::is_limited;
-use crate::compact::Sweep;
+use crate::compact::Compactor;
 use crate::hash::StateHash;
 use crate::range::header;
 use crate::shared::{Shared, Status};
 use crate::snapshot::{self, Restored};
-use crate::write::{Change, check_kept, check_lease, delete_range, put};
-use crate::{Command, CommandLimits, Error, Reader, Reply, RestoreError, Snapshot, Wants, txn};
+use crate::write::{Change, check_ignore_flags, check_lease, delete_range, put};
+use crate::{Command, CommandLimits, Error, Reader, Reply, ReplyMode, RestoreError, Snapshot, txn};
 
 /// The state machine. One thread applies the log to it, and other threads use a
 /// [`reader`](Self::reader).
@@ -25,7 +25,7 @@ use crate::{Command, CommandLimits, Error, Reader, Reply, RestoreError, Snapshot
 pub struct Store {
     shared: Arc<Shared>,
     hash: StateHash,
-    sweep: Sweep,
+    compactor: Compactor,
 }
 
 impl Store {
@@ -38,19 +38,19 @@ impl Store {
     /// lifetime of the log.
     pub fn with_limits(limits: CommandLimits) -> Self {
         let shared = Arc::new(Shared::new(limits));
-        Self { shared, hash: StateHash::new(), sweep: Sweep::new(-1) }
+        Self { shared, hash: StateHash::new(), compactor: Compactor::new(-1) }
     }
 
     /// Applies one encoded command. Returns the reply if the caller requested it.
     ///
     /// A malformed command changes nothing on any member, so members cannot diverge.
-    pub fn apply(&mut self, command: &Bytes, wants: Wants) -> Option<Reply> {
+    pub fn apply(&mut self, command: &Bytes, reply_mode: ReplyMode) -> Option<Reply> {
         let budget = is_limited(command).then(|| Budget::of_command(self.shared.limits));
         // The limits cover the reply size, so every member must build the reply to reach the same
         // result.
-        let built = if budget.is_some() { Wants::Reply } else { wants };
+        let built = if budget.is_some() { ReplyMode::Reply } else { reply_mode };
         let reply = match Command::decode(command) {
-            Ok(Command::Put(request)) => Reply::Put(self.put(&request, wants)),
+            Ok(Command::Put(request)) => Reply::Put(self.put(&request, reply_mode)),
             Ok(Command::DeleteRange(request)) => {
                 Reply::DeleteRange(self.delete_range(&request, budget.as_ref(), built))
             }
@@ -58,10 +58,10 @@ impl Store {
             Ok(Command::Compact(request)) => Reply::Compact(self.compact(request)),
             Err(error) => Reply::Malformed(error),
         };
-        self.sweep.step(&self.shared);
-        match wants {
-            Wants::Reply => Some(reply),
-            Wants::Nothing => None,
+        self.compactor.step(&self.shared);
+        match reply_mode {
+            ReplyMode::Reply => Some(reply),
+            ReplyMode::NoReply => None,
         }
     }
 
@@ -101,7 +101,7 @@ impl Store {
         let Restored { tree, status, hash } = snapshot::read(input)?;
         self.shared.replace(tree, status, hash);
         self.hash = hash;
-        self.sweep = Sweep::new(status.compacted);
+        self.compactor = Compactor::new(status.compacted);
         Ok(())
     }
 
@@ -120,23 +120,23 @@ impl Store {
         let current = self.status().revision;
         let revision = current.checked_add(by).filter(|revision| *revision <= REVISION_MAX);
         let Some(revision) = revision.filter(|revision| current < *revision) else {
-            return Err(AdvanceError { current, by, most: REVISION_MAX - current });
+            return Err(AdvanceError { current, by, max: REVISION_MAX - current });
         };
         self.hash.advance(revision);
         let mut versions = self.shared.write();
         versions.status.revision = revision;
         versions.hash = self.hash;
         drop(versions);
-        self.forget_before(revision);
+        self.compact_to(revision);
         Ok(())
     }
 
-    fn put(&mut self, request: &PutRequest, wants: Wants) -> Result<PutResponse, Error> {
+    fn put(&mut self, request: &PutRequest, reply_mode: ReplyMode) -> Result<PutResponse, Error> {
         check_lease(request)?;
         let mut versions = self.shared.write();
-        check_kept(&versions, versions.status.revision, request)?;
+        check_ignore_flags(&versions, versions.status.revision, request)?;
         let mut change = Change::new(versions.status, &mut self.hash, None);
-        let response = put(&mut versions, &mut change, request, wants);
+        let response = put(&mut versions, &mut change, request, reply_mode);
         change.publish(&mut versions);
         Ok(response)
     }
@@ -145,10 +145,10 @@ impl Store {
         &mut self,
         request: &DeleteRangeRequest,
         budget: Option<&Budget>,
-        wants: Wants,
+        reply_mode: ReplyMode,
     ) -> Result<DeleteRangeResponse, Error> {
         let mut change = Change::new(self.status(), &mut self.hash, budget);
-        let response = delete_range(&self.shared, &mut change, request, wants)?;
+        let response = delete_range(&self.shared, &mut change, request, reply_mode)?;
         change.publish(&mut self.shared.write());
         Ok(response)
     }
@@ -157,16 +157,16 @@ impl Store {
         &mut self,
         request: &TxnRequest,
         budget: Option<&Budget>,
-        wants: Wants,
+        reply_mode: ReplyMode,
     ) -> Result<TxnResponse, Error> {
         let before = self.hash;
         let mut change = Change::new(self.status(), &mut self.hash, budget);
-        let response = txn::apply(&self.shared, &mut change, request, wants);
+        let response = txn::apply(&self.shared, &mut change, request, reply_mode);
         if response.is_ok() {
             change.publish(&mut self.shared.write());
-        } else if change.is_begun() {
+        } else if change.has_writes() {
             self.hash = before;
-            self.shared.roll_back();
+            self.shared.rollback();
         }
         response
     }
@@ -179,31 +179,31 @@ impl Store {
         if status.revision < request.revision {
             return Err(Error::FutureRevision);
         }
-        self.forget_before(request.revision);
+        self.compact_to(request.revision);
         if request.physical {
             // Bound the work so that other commands are not delayed. Later commands finish it.
-            (0..PHYSICAL_STEPS_MAX).all(|_| self.sweep.step(&self.shared));
+            (0..PHYSICAL_STEPS_MAX).all(|_| self.compactor.step(&self.shared));
         }
         Ok(CompactionResponse { header: header(status.revision) })
     }
 
-    fn forget_before(&mut self, revision: i64) {
+    fn compact_to(&mut self, revision: i64) {
         self.hash.compact(revision);
         let mut versions = self.shared.write();
         versions.status.compacted = revision;
         versions.hash = self.hash;
         drop(versions);
-        self.sweep.wanted(revision);
+        self.compactor.schedule(revision);
     }
 }
 
 /// The error for an invalid argument to [`Store::advance`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("cannot advance revision {current} by {by}; use a number from 1 to {most}")]
+#[error("cannot advance revision {current} by {by}; use a number from 1 to {max}")]
 pub struct AdvanceError {
     current: i64,
     by: i64,
-    most: i64,
+    max: i64,
 }
 
 /// The maximum number of steps in a physical compaction command, enough for about a million

@@ -7,8 +7,8 @@ use std::collections::BTreeMap;
 use std::ops::Bound::{Excluded, Included, Unbounded};
 use std::ops::RangeInclusive;
 
-use crate::changes::{Earliest, Onward};
-use crate::leaf::{Historian, Leaf, Place, Removed, Scanned, Searched, Visitor};
+use crate::changes::{EarliestChanges, SearchCursor};
+use crate::leaf::{HistoryVisitor, Leaf, Removed, Scanned, Searched, Visitor, WalkCursor};
 use crate::record::Version;
 use crate::span::Span;
 
@@ -63,11 +63,11 @@ impl Tree {
     ) -> Option<Box<[u8]>> {
         let mut budget = SCAN_STEP;
         let (fence, first) = self.leaf(from);
-        let start = first.find(from).unwrap_or_else(|place| place);
+        let start = first.find(from).unwrap_or_else(|slot| slot);
         match first.scan(start, span, revision, &mut budget, visitor) {
             Scanned::Ended => return None,
             Scanned::Paused(at) => return Some(first.key(at).into()),
-            Scanned::Through => {}
+            Scanned::EndOfLeaf => {}
         }
         for (fence, leaf) in self.leaves.range::<[u8], _>((Excluded(fence), Unbounded)) {
             if !span.reaches(fence) {
@@ -79,7 +79,7 @@ impl Tree {
             match leaf.scan(0, span, revision, &mut budget, visitor) {
                 Scanned::Ended => return None,
                 Scanned::Paused(at) => return Some(leaf.key(at).into()),
-                Scanned::Through => {}
+                Scanned::EndOfLeaf => {}
             }
         }
         None
@@ -89,17 +89,17 @@ impl Tree {
     /// a bounded amount of work, and returns the cursor to resume at.
     pub(crate) fn walk(
         &self,
-        from: &Place,
+        from: &WalkCursor,
         revisions: &RangeInclusive<i64>,
-        historian: &mut impl Historian,
-    ) -> Option<Place> {
+        visitor: &mut impl HistoryVisitor,
+    ) -> Option<WalkCursor> {
         let mut budget = SCAN_STEP;
         let (fence, _) = self.leaf(&from.key);
         for (fence, leaf) in self.leaves.range::<[u8], _>((Included(fence), Unbounded)) {
             if budget == 0 {
-                return Some(Place { key: fence.clone(), shown: 0 });
+                return Some(WalkCursor { key: fence.clone(), visited: 0 });
             }
-            let next = leaf.walk(from, revisions, &mut budget, historian);
+            let next = leaf.walk(from, revisions, &mut budget, visitor);
             if next.is_some() {
                 return next;
             }
@@ -111,10 +111,10 @@ impl Tree {
     /// amount of work, and returns the cursor to resume at.
     pub(crate) fn changes(
         &self,
-        from: &Onward,
+        from: &SearchCursor,
         span: &Span<'_>,
-        earliest: &mut Earliest,
-    ) -> Option<Onward> {
+        earliest: &mut EarliestChanges,
+    ) -> Option<SearchCursor> {
         let mut budget = SCAN_STEP;
         let (fence, _) = self.leaf(&from.key);
         for (fence, leaf) in self.leaves.range::<[u8], _>((Included(fence), Unbounded)) {
@@ -123,12 +123,12 @@ impl Tree {
                 return None;
             }
             if budget == 0 {
-                return Some(Onward { key: fence.clone(), point: earliest.from() });
+                return Some(SearchCursor { key: fence.clone(), position: earliest.from() });
             }
             match leaf.changes(from, span, &mut budget, earliest) {
                 Searched::Ended => return None,
                 Searched::Paused(next) => return Some(next),
-                Searched::Through => {}
+                Searched::EndOfLeaf => {}
             }
         }
         None
@@ -136,13 +136,13 @@ impl Tree {
 
     /// Removes the versions that are not needed at `floor` or later, starting at `from`. Stops
     /// after a bounded amount of work, and returns the key to resume at.
-    pub(crate) fn forget(
+    pub(crate) fn compact(
         &mut self,
         from: &[u8],
         floor: i64,
         removed: &mut Removed,
     ) -> Option<Box<[u8]>> {
-        let mut budget = FORGET_STEP;
+        let mut budget = COMPACT_STEP;
         let mut emptied = Vec::new();
         let mut next = None;
         let (fence, _) = self.leaf(from);
@@ -152,8 +152,8 @@ impl Tree {
                 next = Some(fence.clone());
                 break;
             }
-            let start = leaf.find(from).unwrap_or_else(|place| place);
-            if let Some(at) = leaf.forget(start, floor, &mut budget, removed) {
+            let start = leaf.find(from).unwrap_or_else(|slot| slot);
+            if let Some(at) = leaf.compact(start, floor, &mut budget, removed) {
                 next = Some(leaf.key(at).into());
                 break;
             }
@@ -194,7 +194,7 @@ impl Tree {
 
     /// Removes the versions after `revision`, starting at `from`. Stops after a bounded number of
     /// leaves, and returns the key to resume at.
-    pub(crate) fn roll_back(&mut self, from: &[u8], revision: i64) -> Option<Box<[u8]>> {
+    pub(crate) fn rollback(&mut self, from: &[u8], revision: i64) -> Option<Box<[u8]>> {
         let (fence, _) = self.leaf(from);
         let fence: Box<[u8]> = fence.into();
         let mut emptied = Vec::new();
@@ -205,7 +205,7 @@ impl Tree {
                 next = Some(fence.clone());
                 break;
             }
-            leaf.roll_back(revision);
+            leaf.rollback(revision);
             if leaf.is_empty() && !fence.is_empty() {
                 emptied.push(fence.clone());
             }
@@ -234,7 +234,7 @@ const SCAN_STEP: usize = 128;
 
 /// The number of keys and versions per compaction step. It is lower than [`SCAN_STEP`] because
 /// freeing memory is slower.
-const FORGET_STEP: usize = 64;
+const COMPACT_STEP: usize = 64;
 
 #[cfg(test)]
 mod tests {
@@ -287,7 +287,7 @@ mod tests {
     }
 
     #[test]
-    fn leaves_without_a_key_go() {
+    fn empty_leaves_are_removed() {
         let mut tree = Tree::new();
         let keys: Vec<_> = (0..1_000).map(|number| format!("{number:05}")).collect();
         for (revision, key) in (2..).zip(&keys) {
@@ -297,15 +297,15 @@ mod tests {
             remove(&mut tree, key.as_bytes(), revision);
         }
         let mut removed = Removed::default();
-        let mut next = tree.forget(b"", 3_000, &mut removed);
+        let mut next = tree.compact(b"", 3_000, &mut removed);
         while let Some(from) = next {
-            next = tree.forget(&from, 3_000, &mut removed);
+            next = tree.compact(&from, 3_000, &mut removed);
         }
         assert_eq!((tree.leaves.len(), removed.versions), (1, 2_000));
     }
 
     #[test]
-    fn one_step_of_a_scan_is_bounded_and_the_next_goes_on_where_it_ended() {
+    fn a_scan_resumes_after_each_bounded_step() {
         let mut tree = Tree::new();
         for number in 0..1_000 {
             push(&mut tree, format!("{number:05}").as_bytes(), 2 + number);

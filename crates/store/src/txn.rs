@@ -20,9 +20,9 @@ use quorate_proto::etcdserverpb::{
 
 use crate::budget::VALUE_BLOCK;
 use crate::range::{self, header, range, sorting};
-use crate::shared::{Moment, Shared};
-use crate::write::{Change, check_kept, check_lease, delete_range, put};
-use crate::{Error, Wants, compare};
+use crate::shared::{ReadContext, Shared};
+use crate::write::{Change, check_ignore_flags, check_lease, delete_range, put};
+use crate::{Error, ReplyMode, compare};
 
 /// Returns whether all branches of a transaction, including nested ones, contain only reads. Such a
 /// transaction can bypass the log.
@@ -36,20 +36,20 @@ pub fn is_read_only(request: &TxnRequest) -> bool {
 }
 
 /// Charges the keys that a transaction examines to the budget, including both branches.
-pub(crate) fn charge(moment: &Moment<'_>, request: &TxnRequest) -> Result<(), Error> {
+pub(crate) fn charge(context: &ReadContext<'_>, request: &TxnRequest) -> Result<(), Error> {
     for compare in &request.compare {
-        moment.charge(&compare.key, &compare.range_end, weight(compare))?;
+        context.charge(&compare.key, &compare.range_end, weight(compare))?;
     }
     for op in request.success.iter().chain(&request.failure) {
         match &op.request {
             Some(Request::RequestRange(request)) => {
-                moment.charge(&request.key, &request.range_end, 1)?;
+                context.charge(&request.key, &request.range_end, 1)?;
             }
             Some(Request::RequestDeleteRange(request)) => {
-                moment.charge(&request.key, &request.range_end, 1)?;
+                context.charge(&request.key, &request.range_end, 1)?;
             }
-            Some(Request::RequestPut(request)) => moment.charge(&request.key, &[], 1)?,
-            Some(Request::RequestTxn(request)) => charge(moment, request)?,
+            Some(Request::RequestPut(request)) => context.charge(&request.key, &[], 1)?,
+            Some(Request::RequestTxn(request)) => charge(context, request)?,
             None => {}
         }
     }
@@ -80,14 +80,14 @@ fn weight(compare: &Compare) -> usize {
 }
 
 /// Executes a read-only transaction.
-pub(crate) fn read(moment: &Moment<'_>, request: &TxnRequest) -> Result<TxnResponse, Error> {
+pub(crate) fn read(context: &ReadContext<'_>, request: &TxnRequest) -> Result<TxnResponse, Error> {
     if !is_read_only(request) {
         return Err(Error::WritesInRead);
     }
-    charge(moment, request)?;
-    let plan = Plan::new(moment, request);
-    plan.check(moment)?;
-    Ok(TxnResponse { header: header(moment.status.revision), ..plan.read(moment)? })
+    charge(context, request)?;
+    let plan = Plan::new(context, request);
+    plan.check(context)?;
+    Ok(TxnResponse { header: header(context.status.revision), ..plan.read(context)? })
 }
 
 /// Applies a transaction. After an error it may have made some of its changes: the caller must roll
@@ -96,14 +96,14 @@ pub(crate) fn apply(
     shared: &Shared,
     change: &mut Change<'_>,
     request: &TxnRequest,
-    wants: Wants,
+    reply_mode: ReplyMode,
 ) -> Result<TxnResponse, Error> {
-    let moment = change.moment(shared);
-    charge(&moment, request)?;
-    let plan = Plan::new(&moment, request);
-    plan.check(&moment)?;
-    let response = plan.apply(shared, change, wants)?;
-    Ok(TxnResponse { header: header(change.seen().revision), ..response })
+    let context = change.context(shared);
+    charge(&context, request)?;
+    let plan = Plan::new(&context, request);
+    plan.check(&context)?;
+    let response = plan.apply(shared, change, reply_mode)?;
+    Ok(TxnResponse { header: header(change.visible_status().revision), ..response })
 }
 
 /// The branch that the comparisons of a transaction selected.
@@ -123,14 +123,14 @@ enum Step<'r> {
 }
 
 impl<'r> Plan<'r> {
-    fn new(moment: &Moment<'_>, request: &'r TxnRequest) -> Self {
-        let succeeded = compare::all_hold(moment, &request.compare);
+    fn new(context: &ReadContext<'_>, request: &'r TxnRequest) -> Self {
+        let succeeded = compare::all_hold(context, &request.compare);
         let ops = if succeeded { &request.success } else { &request.failure };
         let step = |op: &'r RequestOp| match &op.request {
             Some(Request::RequestRange(request)) => Step::Range(request),
             Some(Request::RequestPut(request)) => Step::Put(request),
             Some(Request::RequestDeleteRange(request)) => Step::DeleteRange(request),
-            Some(Request::RequestTxn(request)) => Step::Txn(Self::new(moment, request)),
+            Some(Request::RequestTxn(request)) => Step::Txn(Self::new(context, request)),
             None => Step::Nothing,
         };
         Self { succeeded, steps: ops.iter().map(step).collect() }
@@ -138,30 +138,30 @@ impl<'r> Plan<'r> {
 
     /// Returns the first error in the plan. As in etcd, all puts, including nested ones, are
     /// checked before the reads.
-    fn check(&self, moment: &Moment<'_>) -> Result<(), Error> {
-        self.check_puts(moment)?;
-        self.check_ranges(moment)
+    fn check(&self, context: &ReadContext<'_>) -> Result<(), Error> {
+        self.check_puts(context)?;
+        self.check_ranges(context)
     }
 
-    fn check_puts(&self, moment: &Moment<'_>) -> Result<(), Error> {
+    fn check_puts(&self, context: &ReadContext<'_>) -> Result<(), Error> {
         for step in &self.steps {
             match step {
                 Step::Put(request) => {
-                    check_kept(&moment.shared.read(), moment.status.revision, request)?;
+                    check_ignore_flags(&context.shared.read(), context.status.revision, request)?;
                     check_lease(request)?;
                 }
-                Step::Txn(plan) => plan.check_puts(moment)?,
+                Step::Txn(plan) => plan.check_puts(context)?,
                 Step::Range(_) | Step::DeleteRange(_) | Step::Nothing => {}
             }
         }
         Ok(())
     }
 
-    fn check_ranges(&self, moment: &Moment<'_>) -> Result<(), Error> {
+    fn check_ranges(&self, context: &ReadContext<'_>) -> Result<(), Error> {
         for step in &self.steps {
             match step {
-                Step::Range(request) => check_range(moment, request)?,
-                Step::Txn(plan) => plan.check_ranges(moment)?,
+                Step::Range(request) => check_range(context, request)?,
+                Step::Txn(plan) => plan.check_ranges(context)?,
                 Step::Put(_) | Step::DeleteRange(_) | Step::Nothing => {}
             }
         }
@@ -169,10 +169,10 @@ impl<'r> Plan<'r> {
     }
 
     /// Executes a read-only plan.
-    fn read(&self, moment: &Moment<'_>) -> Result<TxnResponse, Error> {
+    fn read(&self, context: &ReadContext<'_>) -> Result<TxnResponse, Error> {
         self.respond(|step| match step {
-            Step::Range(request) => Ok(Some(Response::ResponseRange(range(moment, request)?))),
-            Step::Txn(plan) => Ok(Some(Response::ResponseTxn(plan.read(moment)?))),
+            Step::Range(request) => Ok(Some(Response::ResponseRange(range(context, request)?))),
+            Step::Txn(plan) => Ok(Some(Response::ResponseTxn(plan.read(context)?))),
             Step::Put(_) | Step::DeleteRange(_) => Err(Error::WritesInRead),
             Step::Nothing => Ok(None),
         })
@@ -183,24 +183,26 @@ impl<'r> Plan<'r> {
         &self,
         shared: &Shared,
         change: &mut Change<'_>,
-        wants: Wants,
+        reply_mode: ReplyMode,
     ) -> Result<TxnResponse, Error> {
         self.respond(|step| match step {
-            Step::Range(_) if wants == Wants::Nothing => Ok(None),
+            Step::Range(_) if reply_mode == ReplyMode::NoReply => Ok(None),
             Step::Range(request) => {
-                let response = range(&change.moment(shared), request)?;
+                let response = range(&change.context(shared), request)?;
                 Ok(Some(Response::ResponseRange(response)))
             }
             Step::Put(request) => {
-                let response = put(&mut shared.write(), change, request, wants);
+                let response = put(&mut shared.write(), change, request, reply_mode);
                 change.charge(response.prev_kv.as_slice())?;
                 Ok(Some(Response::ResponsePut(response)))
             }
             Step::DeleteRange(request) => {
-                let response = delete_range(shared, change, request, wants)?;
+                let response = delete_range(shared, change, request, reply_mode)?;
                 Ok(Some(Response::ResponseDeleteRange(response)))
             }
-            Step::Txn(plan) => Ok(Some(Response::ResponseTxn(plan.apply(shared, change, wants)?))),
+            Step::Txn(plan) => {
+                Ok(Some(Response::ResponseTxn(plan.apply(shared, change, reply_mode)?)))
+            }
             Step::Nothing => Ok(None),
         })
     }
@@ -222,10 +224,10 @@ impl<'r> Plan<'r> {
 
 /// Validates a read inside a transaction. Unlike in a plain read, a negative revision is compared
 /// with the compacted revision before it is resolved.
-fn check_range(moment: &Moment<'_>, request: &RangeRequest) -> Result<(), Error> {
+fn check_range(context: &ReadContext<'_>, request: &RangeRequest) -> Result<(), Error> {
     sorting(request)?;
-    if request.revision != 0 && request.revision < moment.status.compacted {
+    if request.revision != 0 && request.revision < context.status.compacted {
         return Err(Error::Compacted);
     }
-    moment.status.revision_to_read(request.revision).map(|_| ())
+    context.status.revision_to_read(request.revision).map(|_| ())
 }

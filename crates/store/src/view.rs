@@ -8,27 +8,27 @@ use quorate_proto::etcdserverpb::{RangeRequest, RangeResponse, TxnRequest, TxnRe
 use crate::budget::Budget;
 use crate::hash::StateHash;
 use crate::range::{get, is_get, range, sorts_values};
-use crate::shared::{Moment, Pin, Shared, Status};
-use crate::{Error, Follower, Snapshot, content, txn};
+use crate::shared::{Pin, ReadContext, Shared, Status};
+use crate::{Error, Snapshot, Watcher, content, txn};
 
 /// A handle that reads a store from any thread while commands are applied.
 #[derive(Clone, Debug)]
 pub struct Reader {
     shared: Arc<Shared>,
-    answer_bytes_max: usize,
+    read_bytes_max: usize,
 }
 
 impl Reader {
     pub(crate) fn new(shared: Arc<Shared>) -> Self {
-        Self { shared, answer_bytes_max: usize::MAX }
+        Self { shared, read_bytes_max: usize::MAX }
     }
 
     /// Limits the size of this reader's responses. The size includes all keys and values, plus
     /// [`PAIR_BYTES`](Self::PAIR_BYTES) for each pair. A read fails as soon as it exceeds the
     /// limit.
     #[must_use]
-    pub fn with_answer_bytes_max(self, answer_bytes_max: usize) -> Self {
-        Self { answer_bytes_max, ..self }
+    pub fn with_read_bytes_max(self, read_bytes_max: usize) -> Self {
+        Self { read_bytes_max, ..self }
     }
 
     /// The bytes charged for each returned pair in addition to its key and value.
@@ -71,8 +71,8 @@ impl Reader {
         !txn::sorts_values(request) && txn::charge(&self.now(&budget), request).is_ok()
     }
 
-    fn now<'a>(&'a self, budget: &'a Budget) -> Moment<'a> {
-        Moment { shared: &self.shared, status: self.status(), pin: None, budget: Some(budget) }
+    fn now<'a>(&'a self, budget: &'a Budget) -> ReadContext<'a> {
+        ReadContext { shared: &self.shared, status: self.status(), pin: None, budget: Some(budget) }
     }
 
     /// Pins the current revision, in constant time.
@@ -82,15 +82,15 @@ impl Reader {
 
     /// Creates a snapshot of the current revision, in constant time.
     pub fn snapshot(&self) -> Snapshot {
-        let (view, hash) = View::new(Arc::clone(&self.shared), self.answer_bytes_max);
+        let (view, hash) = View::new(Arc::clone(&self.shared), self.read_bytes_max);
         Snapshot::new(view, hash)
     }
 
     /// Watches a key range, specified as in a [`RangeRequest`]. The watch starts at `revision`,
     /// which may be in the future. While any watcher exists, the store keeps one shared journal of
     /// recent changes.
-    pub fn follow(&self, key: Bytes, range_end: Bytes, revision: i64) -> Follower {
-        Follower::new(Arc::clone(&self.shared), key, range_end, revision)
+    pub fn watch(&self, key: Bytes, range_end: Bytes, revision: i64) -> Watcher {
+        Watcher::new(Arc::clone(&self.shared), key, range_end, revision)
     }
 
     /// Returns the current revision.
@@ -118,14 +118,14 @@ pub struct View {
     shared: Arc<Shared>,
     status: Status,
     pin: Pin,
-    answer_bytes_max: usize,
+    read_bytes_max: usize,
 }
 
 impl View {
     /// Pins the current revision. Returns the view and its state hash.
-    pub(crate) fn new(shared: Arc<Shared>, answer_bytes_max: usize) -> (Self, StateHash) {
+    pub(crate) fn new(shared: Arc<Shared>, read_bytes_max: usize) -> (Self, StateHash) {
         let (status, hash, pin) = shared.pin();
-        (Self { shared, status, pin, answer_bytes_max }, hash)
+        (Self { shared, status, pin, read_bytes_max }, hash)
     }
 
     /// Executes a range request.
@@ -134,8 +134,8 @@ impl View {
     /// Fails if the revision is outside the view's history, a sort option is invalid, or the
     /// response is too large.
     pub fn range(&self, request: &RangeRequest) -> Result<RangeResponse, Error> {
-        let budget = Budget::of_range(self.answer_bytes_max);
-        range(&Moment { budget: Some(&budget), ..self.moment() }, request)
+        let budget = Budget::of_range(self.read_bytes_max);
+        range(&ReadContext { budget: Some(&budget), ..self.context() }, request)
     }
 
     /// Executes a [read-only](crate::is_read_only) transaction.
@@ -144,8 +144,8 @@ impl View {
     /// Fails like [`range`](Self::range), or with [`Error::WritesInRead`] if the transaction
     /// writes.
     pub fn txn(&self, request: &TxnRequest) -> Result<TxnResponse, Error> {
-        let budget = Budget::of_read_txn(self.shared.limits, self.answer_bytes_max);
-        txn::read(&Moment { budget: Some(&budget), ..self.moment() }, request)
+        let budget = Budget::of_read_txn(self.shared.limits, self.read_bytes_max);
+        txn::read(&ReadContext { budget: Some(&budget), ..self.context() }, request)
     }
 
     /// Returns a hash of the readable history up to `revision`, where 0 or less means the view's
@@ -155,7 +155,7 @@ impl View {
     /// # Errors
     /// Fails if the revision is outside the view's history.
     pub fn content_hash(&self, revision: i64) -> Result<u32, Error> {
-        content::hash(&self.moment(), revision)
+        content::hash(&self.context(), revision)
     }
 
     /// Returns the pinned revision.
@@ -168,8 +168,8 @@ impl View {
         self.status
     }
 
-    pub(crate) fn moment(&self) -> Moment<'_> {
-        Moment { shared: &self.shared, status: self.status, pin: Some(self.pin), budget: None }
+    pub(crate) fn context(&self) -> ReadContext<'_> {
+        ReadContext { shared: &self.shared, status: self.status, pin: Some(self.pin), budget: None }
     }
 }
 

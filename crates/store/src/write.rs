@@ -17,9 +17,9 @@ use crate::hash::StateHash;
 use crate::leaf::Visitor;
 use crate::range::header;
 use crate::record::{Fields, Version};
-use crate::shared::{Moment, Shared, Status, Versions};
+use crate::shared::{ReadContext, Shared, Status, Versions};
 use crate::span::Span;
-use crate::{Error, Wants};
+use crate::{Error, ReplyMode};
 
 /// The unpublished changes of one command.
 #[derive(Debug)]
@@ -40,39 +40,39 @@ impl<'c> Change<'c> {
     }
 
     /// Returns the store as the command itself sees it.
-    pub(crate) fn moment<'a>(&self, shared: &'a Shared) -> Moment<'a>
+    pub(crate) fn context<'a>(&self, shared: &'a Shared) -> ReadContext<'a>
     where
         'c: 'a,
     {
-        Moment { shared, status: self.seen(), pin: None, budget: self.budget }
+        ReadContext { shared, status: self.visible_status(), pin: None, budget: self.budget }
     }
 
     /// Charges the returned pairs to the budget.
     pub(crate) fn charge(&self, pairs: &[KeyValue]) -> Result<(), Error> {
         let Some(budget) = self.budget else { return Ok(()) };
-        pairs.iter().try_for_each(|pair| budget.take_pair(pair))
+        pairs.iter().try_for_each(|pair| budget.charge_pair(pair))
     }
 
     /// Returns the status as the command sees it. After its first change, the command sees the next
     /// revision.
-    pub(crate) fn seen(&self) -> Status {
+    pub(crate) fn visible_status(&self) -> Status {
         let revision = self.status.revision + i64::from(self.made > 0);
         Status { revision, ..self.status }
     }
 
     /// Returns whether there are changes.
-    pub(crate) fn is_begun(&self) -> bool {
+    pub(crate) fn has_writes(&self) -> bool {
         self.made > 0
     }
 
     /// Makes the changes visible to readers.
     pub(crate) fn publish(self, versions: &mut Versions) {
-        versions.status = self.seen();
+        versions.status = self.visible_status();
         versions.hash = *self.hash;
     }
 
     /// Returns the revision and sub-revision of the next change.
-    fn place(&self) -> (i64, i64) {
+    fn position(&self) -> (i64, i64) {
         (self.status.revision + 1, self.made)
     }
 
@@ -98,7 +98,7 @@ pub(crate) fn check_lease(request: &PutRequest) -> Result<(), Error> {
 }
 
 /// Rejects a put that uses `ignore_value` or `ignore_lease` on a missing key.
-pub(crate) fn check_kept(
+pub(crate) fn check_ignore_flags(
     versions: &Versions,
     revision: i64,
     request: &PutRequest,
@@ -117,31 +117,32 @@ pub(crate) fn put(
     versions: &mut Versions,
     change: &mut Change<'_>,
     request: &PutRequest,
-    wants: Wants,
+    reply_mode: ReplyMode,
 ) -> PutResponse {
-    let (revision, sub) = change.place();
+    let (revision, sub) = change.position();
     let mut response = PutResponse { header: header(revision), prev_kv: None };
     versions.tree.push(&request.key, |newest| {
         let old = newest.filter(|version| !version.is_tombstone());
-        let facts = old.map(Version::facts);
-        let old = old.zip(facts.as_ref());
-        if request.prev_kv && wants == Wants::Reply {
-            response.prev_kv = old.map(|(old, facts)| old.key_value(facts));
+        let metadata = old.map(Version::metadata);
+        let old = old.zip(metadata.as_ref());
+        if request.prev_kv && reply_mode == ReplyMode::Reply {
+            response.prev_kv = old.map(|(old, metadata)| old.key_value(metadata));
         }
         let kept = |ignore: bool| old.filter(|_| ignore);
-        let value =
-            kept(request.ignore_value).map_or(&request.value[..], |(old, facts)| old.value(facts));
-        let lease = kept(request.ignore_lease).map_or(request.lease, |(_, facts)| facts.lease);
+        let value = kept(request.ignore_value)
+            .map_or(&request.value[..], |(old, metadata)| old.value(metadata));
+        let lease =
+            kept(request.ignore_lease).map_or(request.lease, |(_, metadata)| metadata.lease);
         let fields = Fields {
-            create_revision: old.map_or(revision, |(_, facts)| facts.create_revision),
-            version: old.map_or(1, |(_, facts)| facts.version + 1),
+            create_revision: old.map_or(revision, |(_, metadata)| metadata.create_revision),
+            version: old.map_or(1, |(_, metadata)| metadata.version + 1),
             lease,
             value,
         };
         let new = Version::set(revision, sub, &request.key, fields);
         change.hash.set((revision, sub), &request.key, value, lease);
         change.count(newest, &new);
-        versions.journal.note(&new);
+        versions.journal.record(&new);
         new
     });
     response
@@ -155,45 +156,45 @@ pub(crate) fn delete_range(
     shared: &Shared,
     change: &mut Change<'_>,
     request: &DeleteRangeRequest,
-    wants: Wants,
+    reply_mode: ReplyMode,
 ) -> Result<DeleteRangeResponse, Error> {
-    let moment = change.moment(shared);
-    let mut doomed = Doomed {
+    let context = change.context(shared);
+    let mut collector = DeleteCollector {
         keys: Vec::new(),
         pairs: Vec::new(),
-        wants_pairs: request.prev_kv && wants == Wants::Reply,
-        budget: moment.budget,
+        wants_pairs: request.prev_kv && reply_mode == ReplyMode::Reply,
+        budget: context.budget,
         error: None,
     };
     let span = Span::new(&request.key, &request.range_end);
-    moment.scan(&span, moment.status.revision, &mut doomed);
-    if let Some(error) = doomed.error {
+    context.scan(&span, context.status.revision, &mut collector);
+    if let Some(error) = collector.error {
         return Err(error);
     }
-    for keys in doomed.keys.chunks(DELETE_STEP) {
+    for keys in collector.keys.chunks(DELETE_STEP) {
         let mut versions = shared.write();
         for key in keys {
             delete(&mut versions, change, key);
         }
     }
-    let deleted = i64::try_from(doomed.keys.len()).expect("the number of keys fits");
-    let header = header(change.seen().revision);
-    Ok(DeleteRangeResponse { header, deleted, prev_kvs: doomed.pairs })
+    let deleted = i64::try_from(collector.keys.len()).expect("the number of keys fits");
+    let header = header(change.visible_status().revision);
+    Ok(DeleteRangeResponse { header, deleted, prev_kvs: collector.pairs })
 }
 
 fn delete(versions: &mut Versions, change: &mut Change<'_>, key: &[u8]) {
-    let (revision, sub) = change.place();
+    let (revision, sub) = change.position();
     versions.tree.push(key, |newest| {
         let new = Version::tombstone(revision, sub, key);
         change.hash.remove((revision, sub), key);
         change.count(newest, &new);
-        versions.journal.note(&new);
+        versions.journal.record(&new);
         new
     });
 }
 
 /// A visitor that collects the keys to delete.
-struct Doomed<'b> {
+struct DeleteCollector<'b> {
     keys: Vec<Bytes>,
     pairs: Vec<KeyValue>,
     wants_pairs: bool,
@@ -202,12 +203,12 @@ struct Doomed<'b> {
     error: Option<Error>,
 }
 
-impl Visitor for Doomed<'_> {
+impl Visitor for DeleteCollector<'_> {
     fn visit(&mut self, version: &Version) -> ControlFlow<()> {
         self.keys.push(version.key());
         if self.wants_pairs {
-            let pair = version.key_value(&version.facts());
-            self.error = self.budget.and_then(|budget| budget.take_pair(&pair).err());
+            let pair = version.key_value(&version.metadata());
+            self.error = self.budget.and_then(|budget| budget.charge_pair(&pair).err());
             self.pairs.push(pair);
         }
         if self.error.is_some() { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }

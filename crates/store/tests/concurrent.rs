@@ -11,7 +11,7 @@ use quorate_proto::etcdserverpb::{
     CompactionRequest, DeleteRangeRequest, PutRequest, RangeRequest, RangeResponse, RequestOp,
     TxnRequest,
 };
-use quorate_store::{Command, Reader, Store, Wants};
+use quorate_store::{Command, Reader, ReplyMode, Store};
 
 /// Each command sets all keys to one value or deletes them all, and compactions follow closely. A
 /// view must show either no keys or all keys with the same value, on every read.
@@ -28,7 +28,7 @@ fn a_view_never_shows_half_a_transaction() {
             .collect();
         for round in 0..ROUNDS {
             for command in commands(round) {
-                store.apply(&command.encode(), Wants::Nothing);
+                store.apply(&command.encode(), ReplyMode::NoReply);
             }
             thread::yield_now();
         }
@@ -40,13 +40,13 @@ fn a_view_never_shows_half_a_transaction() {
     // Nothing is pinned any more.
     let revision = store.status().revision;
     let compact = CompactionRequest { revision, physical: true };
-    store.apply(&Command::Compact(compact).encode(), Wants::Nothing);
+    store.apply(&Command::Compact(compact).encode(), ReplyMode::NoReply);
     assert_eq!(store.status().versions, store.status().keys);
 }
 
 /// A reader's revision never decreases, and the reported revision is always readable.
 #[test]
-fn a_reader_sees_what_it_is_told() {
+fn the_reported_revision_is_readable() {
     let mut store = Store::new();
     let done = AtomicBool::new(false);
     thread::scope(|scope| {
@@ -65,7 +65,7 @@ fn a_reader_sees_what_it_is_told() {
         });
         for _ in 0..3_000 {
             let put = PutRequest { key: "k".into(), ..Default::default() };
-            store.apply(&Command::Put(put).encode(), Wants::Nothing);
+            store.apply(&Command::Put(put).encode(), ReplyMode::NoReply);
         }
         done.store(true, Ordering::Relaxed);
         watching.join().unwrap();

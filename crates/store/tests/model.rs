@@ -6,22 +6,22 @@
 #![expect(clippy::unwrap_used, reason = "test helpers may panic")]
 
 mod model {
-    pub(crate) mod followers;
     pub(crate) mod naive;
     pub(crate) mod requests;
+    pub(crate) mod watchers;
 }
 
 use bytes::Bytes;
-use model::followers::{Image, drain, span};
 use model::naive::Model;
 use model::requests::{Step, steps};
+use model::watchers::{Image, read_all, span};
 use proptest::prelude::*;
 use quorate_proto::etcdserverpb::request_op::Request;
 use quorate_proto::etcdserverpb::{
     CompactionRequest, PutRequest, RangeRequest, RangeResponse, RequestOp, TxnRequest,
 };
 use quorate_store::{
-    Command, CommandLimits, Error, Reply, Store, View, Wants, check, is_read_only,
+    Command, CommandLimits, Error, Reply, ReplyMode, Store, View, check, is_read_only,
 };
 
 /// Generates limits that some transactions exceed.
@@ -39,9 +39,9 @@ proptest! {
 
     /// Every response matches the model, for any sequence of commands, reads and views.
     #[test]
-    fn every_answer_is_the_models(steps in steps(), limits in limits()) {
+    fn replies_match_the_model(steps in steps(), limits in limits()) {
         let mut store = Store::with_limits(limits);
-        let mut follower = Store::with_limits(limits);
+        let mut peer = Store::with_limits(limits);
         let reader = store.reader();
         let mut model = Model::new(limits);
         let mut views: Vec<(View, Model)> = Vec::new();
@@ -49,10 +49,10 @@ proptest! {
             match step {
                 Step::Apply(command) => {
                     let bytes = command.encode();
-                    let reply = store.apply(&bytes, Wants::Reply);
+                    let reply = store.apply(&bytes, ReplyMode::Reply);
                     prop_assert_eq!(reply, Some(model.apply(&command)), "{:?}", command);
-                    prop_assert_eq!(follower.apply(&bytes, Wants::Nothing), None);
-                    prop_assert_eq!(store.state_hash(), follower.state_hash());
+                    prop_assert_eq!(peer.apply(&bytes, ReplyMode::NoReply), None);
+                    prop_assert_eq!(store.state_hash(), peer.state_hash());
                     prop_assert_eq!(store.status().keys, model.keys());
                 }
                 Step::Range(request) => {
@@ -91,36 +91,36 @@ proptest! {
     /// For any range and batch size, a watcher's events reproduce each revision. A later watcher
     /// receives the same events, except for compacted ones.
     #[test]
-    fn followers_are_given_all_that_happened(
+    fn watchers_receive_every_change(
         steps in steps(),
         (key, range_end) in span(),
-        portion in 1_usize..6,
+        batch_size in 1_usize..6,
         limits in limits(),
     ) {
         let mut store = Store::with_limits(limits);
         let mut model = Model::new(limits);
         let mut image = Image::new(key.clone(), range_end.clone());
-        let mut follower = store.reader().follow(key.clone(), range_end.clone(), 1);
+        let mut watcher = store.reader().watch(key.clone(), range_end.clone(), 1);
         let mut given = Vec::new();
         for step in steps {
             let Step::Apply(command) = step else { continue };
-            store.apply(&command.encode(), Wants::Nothing);
+            store.apply(&command.encode(), ReplyMode::NoReply);
             model.apply(&command);
-            let events = drain(&mut follower, portion, model.revision())?;
-            image.follow(&events, &model)?;
+            let events = read_all(&mut watcher, batch_size, model.revision())?;
+            image.apply(&events, &model)?;
             given.extend(events);
         }
-        drop(follower);
+        drop(watcher);
         let from = model.compacted().max(1);
         given.retain(|event| from <= event.revision());
-        let mut late = store.reader().follow(key, range_end, from);
-        prop_assert_eq!(drain(&mut late, portion, model.revision())?, given);
+        let mut late = store.reader().watch(key, range_end, from);
+        prop_assert_eq!(read_all(&mut late, batch_size, model.revision())?, given);
     }
 
     /// Sessions cache replies in encoded form. The reply to any accepted transaction must therefore
     /// be decodable, regardless of its nesting depth.
     #[test]
-    fn the_reply_to_whatever_is_accepted_can_be_read_again(steps in steps(), levels in 0..60) {
+    fn replies_to_accepted_transactions_round_trip(steps in steps(), levels in 0..60) {
         let mut store = Store::new();
         for step in steps {
             let innermost = match step {
@@ -138,7 +138,7 @@ proptest! {
             let is_accepted = Command::decode(&bytes).is_ok()
                 && check::txn(&txn, check::Limits::default()).is_ok();
             if is_accepted {
-                let reply = store.apply(&bytes, Wants::Reply).expect("a reply is wanted");
+                let reply = store.apply(&bytes, ReplyMode::Reply).expect("a reply is wanted");
                 let mut saved = Vec::new();
                 reply.encode(&mut saved);
                 prop_assert_eq!(Reply::decode(&saved), Some(reply));
@@ -155,9 +155,9 @@ proptest! {
         for (tag, mut body) in commands {
             body.insert(0, tag);
             let bytes = Bytes::from(body);
-            let reply = one.apply(&bytes, Wants::Reply);
+            let reply = one.apply(&bytes, ReplyMode::Reply);
             prop_assert!(reply.is_some());
-            prop_assert_eq!(reply, other.apply(&bytes, Wants::Reply));
+            prop_assert_eq!(reply, other.apply(&bytes, ReplyMode::Reply));
             prop_assert_eq!(one.state_hash(), other.state_hash());
             prop_assert_eq!(one.status(), other.status());
         }
@@ -167,17 +167,17 @@ proptest! {
     #[test]
     fn damaged_commands_are_applied_alike(
         steps in steps(),
-        place in any::<prop::sample::Index>(),
+        offset in any::<prop::sample::Index>(),
         bit in 0_u8..8,
     ) {
         let (mut one, mut other) = (Store::new(), Store::new());
         for step in steps {
             let Step::Apply(command) = step else { continue };
             let mut bytes = command.encode().to_vec();
-            let place = place.index(bytes.len());
-            bytes[place] ^= 1 << bit;
+            let offset = offset.index(bytes.len());
+            bytes[offset] ^= 1 << bit;
             let bytes = Bytes::from(bytes);
-            prop_assert_eq!(one.apply(&bytes, Wants::Reply), other.apply(&bytes, Wants::Reply));
+            prop_assert_eq!(one.apply(&bytes, ReplyMode::Reply), other.apply(&bytes, ReplyMode::Reply));
             prop_assert_eq!(one.state_hash(), other.state_hash());
         }
     }
@@ -209,7 +209,7 @@ fn check_removal(store: &mut Store, model: &mut Model) -> Result<(), TestCaseErr
     let revision = model.revision() + 1;
     let compact = Command::Compact(CompactionRequest { revision, physical: true });
     for command in [put, compact] {
-        let reply = store.apply(&command.encode(), Wants::Reply);
+        let reply = store.apply(&command.encode(), ReplyMode::Reply);
         prop_assert_eq!(reply, Some(model.apply(&command)));
     }
     let status = store.status();

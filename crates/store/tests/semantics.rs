@@ -3,7 +3,7 @@
 #![expect(clippy::unwrap_used, reason = "test helpers may panic")]
 
 mod semantics {
-    pub(crate) mod bench;
+    pub(crate) mod fixture;
 
     mod bounds;
     mod changes;

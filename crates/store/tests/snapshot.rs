@@ -3,8 +3,8 @@
 #![expect(clippy::unwrap_used, reason = "test helpers may panic")]
 
 #[expect(dead_code, reason = "other stories need more words")]
-#[path = "semantics/bench.rs"]
-mod bench;
+#[path = "semantics/fixture.rs"]
+mod fixture;
 #[path = "model/requests.rs"]
 mod requests;
 

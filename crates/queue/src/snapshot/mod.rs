@@ -27,7 +27,7 @@ pub use write::Snapshot;
 pub enum RestoreError {
     /// The input ends too early.
     #[error("the topic snapshot is truncated: the end marker is missing")]
-    Cut,
+    Truncated,
     /// The snapshot contains an invalid value or is out of order.
     #[error("the topic snapshot is damaged: {what}")]
     Damaged {
@@ -52,7 +52,7 @@ impl From<RestoreError> for io::Error {
     fn from(error: RestoreError) -> Self {
         match error {
             RestoreError::Read(error) => error,
-            RestoreError::Cut | RestoreError::Damaged { .. } | RestoreError::Newer { .. } => {
+            RestoreError::Truncated | RestoreError::Damaged { .. } | RestoreError::Newer { .. } => {
                 Self::new(io::ErrorKind::InvalidData, error)
             }
         }

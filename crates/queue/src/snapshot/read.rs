@@ -114,8 +114,8 @@ impl Input<'_> {
         match array::<1>(&mut self.source) {
             Ok(_) => Err(damaged("there is data after the end marker")),
             // The snapshot is complete if exactly the declared length has been read.
-            Err(RestoreError::Cut) if self.source.get_ref().limit() == 0 => Ok(()),
-            Err(RestoreError::Cut) => Err(damaged("the length is wrong")),
+            Err(RestoreError::Truncated) if self.source.get_ref().limit() == 0 => Ok(()),
+            Err(RestoreError::Truncated) => Err(damaged("the length is wrong")),
             Err(error) => Err(error),
         }
     }
@@ -134,7 +134,7 @@ impl Input<'_> {
         self.buffer.clear();
         let wanted = u64::try_from(length).unwrap_or(u64::MAX);
         let found = Read::take(&mut self.source, wanted).read_to_end(&mut self.buffer)?;
-        if found == length { Ok(()) } else { Err(RestoreError::Cut) }
+        if found == length { Ok(()) } else { Err(RestoreError::Truncated) }
     }
 }
 
@@ -148,7 +148,7 @@ fn array<const N: usize>(source: &mut (impl Read + ?Sized)) -> Result<[u8; N], R
     source.read_exact(&mut array).map_err(|error| {
         // Preserve an end-of-file error that carries the source's own message.
         let is_end = error.kind() == ErrorKind::UnexpectedEof && error.get_ref().is_none();
-        if is_end { RestoreError::Cut } else { error.into() }
+        if is_end { RestoreError::Truncated } else { error.into() }
     })?;
     Ok(array)
 }

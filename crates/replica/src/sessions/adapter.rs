@@ -3,7 +3,7 @@
 use std::io::{self, Read};
 
 use super::digest;
-use super::envelope::{self, Head, Opened};
+use super::envelope::{self, Envelope, RequestHeader};
 use super::error::SessionError;
 use super::format;
 use super::keys::Keys;
@@ -69,15 +69,15 @@ impl<M: StateMachine<Reply: SavedReply>> Sessions<M> {
     ///
     /// Version 0.1.0 stored each idempotency key as a session with sequence number 1. Both forms
     /// identify the same request.
-    fn remembered_as(&mut self, head: Head) -> Head {
-        let key = Head::of_key(head.client);
-        let session = Head { sequence: 1, ..key };
-        if head == key && self.table.sessions.find(head.client).is_some() {
+    fn stored_header(&mut self, header: RequestHeader) -> RequestHeader {
+        let key = RequestHeader::of_key(header.client);
+        let session = RequestHeader { sequence: 1, ..key };
+        if header == key && self.table.sessions.find(header.client).is_some() {
             session
-        } else if head == session && self.keys.contains(head.client) {
+        } else if header == session && self.keys.contains(header.client) {
             key
         } else {
-            head
+            header
         }
     }
 
@@ -97,10 +97,10 @@ impl<M: StateMachine<Reply: SavedReply>> Sessions<M> {
     fn apply_once(
         &mut self,
         command: &Command,
-        head: &Head,
+        header: &RequestHeader,
         begin: usize,
     ) -> Option<Result<M::Reply, SessionError>> {
-        let head = &self.remembered_as(*head);
+        let header = &self.stored_header(*header);
         let body = command.body.slice(begin..);
         let (at, bytes) = (command.index, &command.body[begin..]);
         let is_wanted = command.wants == Wants::Reply;
@@ -113,10 +113,10 @@ impl<M: StateMachine<Reply: SavedReply>> Sessions<M> {
             assert!(replies.is_empty(), "one reply to one command");
             reply
         };
-        if head.is_key() {
-            self.keys.command(at, head, bytes, is_wanted, apply)
+        if header.is_key() {
+            self.keys.command(at, header, bytes, is_wanted, apply)
         } else {
-            self.table.command(at, head, bytes, is_wanted, apply)
+            self.table.command(at, header, bytes, is_wanted, apply)
         }
     }
 }
@@ -127,23 +127,23 @@ impl<M: StateMachine<Reply: SavedReply>> StateMachine for Sessions<M> {
     fn apply(&mut self, commands: &[Command], replies: &mut Vec<Self::Reply>) {
         // Pass consecutive commands without a session to the state machine as one batch.
         let mut run = 0;
-        for (place, command) in commands.iter().enumerate() {
+        for (position, command) in commands.iter().enumerate() {
             let opened = envelope::open(&command.body);
-            if opened == Opened::Whole {
+            if opened == Envelope::Unwrapped {
                 continue;
             }
-            self.apply_plain(&commands[run..place], replies);
-            run = place + 1;
+            self.apply_plain(&commands[run..position], replies);
+            run = position + 1;
             match opened {
-                Opened::Whole => {}
-                Opened::Plain { begin } => {
+                Envelope::Unwrapped => {}
+                Envelope::Plain { begin } => {
                     let inner = Command { body: command.body.slice(begin..), ..command.clone() };
                     self.apply_plain(std::slice::from_ref(&inner), replies);
                 }
-                Opened::Session { head, begin } => {
-                    replies.extend(self.apply_once(command, &head, begin));
+                Envelope::Session { header, begin } => {
+                    replies.extend(self.apply_once(command, &header, begin));
                 }
-                Opened::Malformed => {
+                Envelope::Malformed => {
                     let is_wanted = command.wants == Wants::Reply;
                     replies.extend(is_wanted.then_some(Err(SessionError::Malformed)));
                 }
@@ -170,6 +170,6 @@ impl<M: StateMachine<Reply: SavedReply>> StateMachine for Sessions<M> {
     }
 
     fn digest(&self) -> u64 {
-        digest::both(self.table.hash ^ self.keys.hash, self.machine.digest())
+        digest::combine(self.table.hash ^ self.keys.hash, self.machine.digest())
     }
 }

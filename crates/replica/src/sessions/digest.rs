@@ -4,7 +4,7 @@
 
 use quorate_raft::Index;
 
-use super::envelope::Head;
+use super::envelope::RequestHeader;
 
 /// The hash of a new table.
 pub(super) const EMPTY: u64 = SEEDS[0];
@@ -15,25 +15,25 @@ pub(super) enum Step {
     /// The command was applied, and `bytes` were charged for its reply.
     Applied { bytes: u64 },
     /// The command was a duplicate and received the cached reply.
-    Repeated,
+    Duplicate,
     /// The command was rejected.
-    Refused,
+    Rejected,
     /// The command changed nothing and may be retried.
-    Open,
+    Pending,
 }
 
 /// Hashes the outcome of a command.
-pub(super) fn step(hash: u64, at: Index, head: &Head, step: Step) -> u64 {
-    let client = halves(head.client.value());
+pub(super) fn step(hash: u64, at: Index, header: &RequestHeader, step: Step) -> u64 {
+    let client = halves(header.client.value());
     let (kind, bytes) = match step {
         Step::Applied { bytes } => (1, bytes),
-        Step::Repeated => (2, 0),
-        Step::Refused => (3, 0),
-        Step::Open => (4, 0),
+        Step::Duplicate => (2, 0),
+        Step::Rejected => (3, 0),
+        Step::Pending => (4, 0),
     };
     let hash = fold(hash ^ client[0] ^ SEEDS[1], client[1] ^ SEEDS[2]);
-    let hash = fold(hash ^ at.value() ^ SEEDS[3], head.sequence ^ SEEDS[4]);
-    fold(hash ^ kind ^ SEEDS[5], bytes ^ head.acknowledged.rotate_left(32) ^ SEEDS[6])
+    let hash = fold(hash ^ at.value() ^ SEEDS[3], header.sequence ^ SEEDS[4]);
+    fold(hash ^ kind ^ SEEDS[5], bytes ^ header.acknowledged.rotate_left(32) ^ SEEDS[6])
 }
 
 /// Hashes the eviction of the session that was last used at index `at`.
@@ -42,7 +42,7 @@ pub(super) fn evicted(hash: u64, at: Index) -> u64 {
 }
 
 /// Combines the hash of the table with the digest of the inner state machine.
-pub(super) fn both(table: u64, machine: u64) -> u64 {
+pub(super) fn combine(table: u64, machine: u64) -> u64 {
     fold(table ^ SEEDS[2], machine ^ SEEDS[3])
 }
 
@@ -102,7 +102,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_bit_and_the_length_count() {
+    fn every_bit_and_the_length_affect_the_fingerprint() {
         let mut seen = std::collections::BTreeSet::new();
         let mut body = [0x5a; 40];
         for length in 0..body.len() {

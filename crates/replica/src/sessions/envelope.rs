@@ -45,7 +45,7 @@ impl ClientId {
 
 /// The session fields that precede the inner command.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Head {
+pub struct RequestHeader {
     /// The client that sends the request.
     pub client: ClientId,
     /// The sequence number, which is equal in all attempts of a request. It must exceed
@@ -60,7 +60,7 @@ pub struct Head {
     pub since: Option<Index>,
 }
 
-impl Head {
+impl RequestHeader {
     /// The maximum size of an encoded header.
     pub const BYTES_MAX: usize = 1 + 16 + 3 * NUMBER_BYTES_MAX;
 
@@ -80,7 +80,7 @@ impl Head {
     /// Returns whether the sequence number exceeds `acknowledged`, or the request has an
     /// idempotency key.
     #[must_use]
-    pub fn is_sound(&self) -> bool {
+    pub fn is_valid(&self) -> bool {
         self.acknowledged < self.sequence || self.is_key()
     }
 
@@ -98,7 +98,7 @@ impl Head {
     /// # Panics
     /// Panics if the header [is invalid](Self::is_valid).
     pub fn put(&self, out: &mut BytesMut) {
-        assert!(self.is_sound(), "the sequence must exceed the acknowledged sequence");
+        assert!(self.is_valid(), "the sequence must exceed the acknowledged sequence");
         out.put_u8(SESSION);
         out.put_u128(self.client.0);
         put_number(out, self.sequence);
@@ -120,8 +120,8 @@ impl Head {
         }
         let acknowledged = sequence.checked_sub(take_number(&mut rest)?)?.checked_sub(1)?;
         let since = take_number(&mut rest)?.checked_sub(1).map(Index::new);
-        let head = Self { client, sequence, acknowledged, since };
-        Some((head, 1 + bytes.len() - rest.len()))
+        let header = Self { client, sequence, acknowledged, since };
+        Some((header, 1 + bytes.len() - rest.len()))
     }
 }
 
@@ -143,37 +143,37 @@ pub fn plain(body: Bytes) -> Bytes {
 /// Splits a log command into its optional header and the inner command, for display. Returns `None`
 /// if the envelope is malformed.
 #[must_use]
-pub fn inner(command: &Bytes) -> Option<(Option<Head>, Bytes)> {
+pub fn inner(command: &Bytes) -> Option<(Option<RequestHeader>, Bytes)> {
     match open(command) {
-        Opened::Whole => Some((None, command.clone())),
-        Opened::Plain { begin } => Some((None, command.slice(begin..))),
-        Opened::Session { head, begin } => Some((Some(head), command.slice(begin..))),
-        Opened::Malformed => None,
+        Envelope::Unwrapped => Some((None, command.clone())),
+        Envelope::Plain { begin } => Some((None, command.slice(begin..))),
+        Envelope::Session { header, begin } => Some((Some(header), command.slice(begin..))),
+        Envelope::Malformed => None,
     }
 }
 
 /// A decoded envelope.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Opened {
+pub(super) enum Envelope {
     /// An unwrapped command without a session.
-    Whole,
+    Unwrapped,
     /// An escaped command without a session. The inner command starts at offset `begin`.
     Plain { begin: usize },
     /// A session command. The inner command starts at offset `begin`.
-    Session { head: Head, begin: usize },
+    Session { header: RequestHeader, begin: usize },
     /// A command with an invalid header.
     Malformed,
 }
 
 /// Decodes the envelope of a command.
-pub(super) fn open(bytes: &[u8]) -> Opened {
+pub(super) fn open(bytes: &[u8]) -> Envelope {
     match bytes.split_first() {
-        Some((&SESSION, rest)) => match Head::take(rest) {
-            Some((head, begin)) => Opened::Session { head, begin },
-            None => Opened::Malformed,
+        Some((&SESSION, rest)) => match RequestHeader::take(rest) {
+            Some((header, begin)) => Envelope::Session { header, begin },
+            None => Envelope::Malformed,
         },
-        Some((&PLAIN, _)) => Opened::Plain { begin: 1 },
-        Some(_) | None => Opened::Whole,
+        Some((&PLAIN, _)) => Envelope::Plain { begin: 1 },
+        Some(_) | None => Envelope::Unwrapped,
     }
 }
 
@@ -218,76 +218,76 @@ mod tests {
 
     use super::*;
 
-    fn head(client: u128, sequence: u64, acknowledged: u64, since: Option<u64>) -> Head {
+    fn header(client: u128, sequence: u64, acknowledged: u64, since: Option<u64>) -> RequestHeader {
         let since = since.map(Index::new);
-        Head { client: ClientId::new(client), sequence, acknowledged, since }
+        RequestHeader { client: ClientId::new(client), sequence, acknowledged, since }
     }
 
     proptest! {
         #[test]
-        fn what_was_written_is_read(
+        fn envelopes_round_trip(
             client: u128,
             sequence in 1..=u64::MAX,
             below: u64,
             since in proptest::option::of(0..u64::MAX - 1),
             body: Vec<u8>,
         ) {
-            let head = head(client, sequence, below % sequence, since);
-            let bytes = head.encode(&body);
-            let Opened::Session { head: read, begin } = open(&bytes) else {
+            let header = header(client, sequence, below % sequence, since);
+            let bytes = header.encode(&body);
+            let Envelope::Session { header: read, begin } = open(&bytes) else {
                 panic!("a session's command: {bytes:?}")
             };
-            prop_assert_eq!(read, head);
+            prop_assert_eq!(read, header);
             prop_assert_eq!(&bytes[begin..], &body[..]);
-            prop_assert!(begin <= Head::BYTES_MAX);
-            prop_assert_eq!(inner(&bytes), Some((Some(head), body.clone().into())));
+            prop_assert!(begin <= RequestHeader::BYTES_MAX);
+            prop_assert_eq!(inner(&bytes), Some((Some(header), body.clone().into())));
             let plain = plain(body.clone().into());
             prop_assert_eq!(inner(&plain), Some((None, body.clone().into())));
             let begin = match open(&plain) {
-                Opened::Whole => 0,
-                Opened::Plain { begin } => begin,
-                Opened::Session { .. } | Opened::Malformed => panic!("it is plain"),
+                Envelope::Unwrapped => 0,
+                Envelope::Plain { begin } => begin,
+                Envelope::Session { .. } | Envelope::Malformed => panic!("it is plain"),
             };
             prop_assert_eq!(&plain[begin..], &body[..]);
         }
 
         #[test]
-        fn any_bytes_are_something(mut bytes: Vec<u8>) {
+        fn arbitrary_bytes_never_panic(mut bytes: Vec<u8>) {
             open(&bytes);
             bytes.insert(0, SESSION);
-            if let Opened::Session { head, begin } = open(&bytes) {
-                prop_assert!(head.is_sound());
+            if let Envelope::Session { header, begin } = open(&bytes) {
+                prop_assert!(header.is_valid());
                 // The encoding is canonical.
-                prop_assert_eq!(&head.encode(&bytes[begin..])[..], &bytes[..]);
+                prop_assert_eq!(&header.encode(&bytes[begin..])[..], &bytes[..]);
             }
         }
     }
 
     #[test]
     fn the_bytes_are_the_format_of_the_log() {
-        let bytes = head(0x0102, 300, 297, Some(4)).encode(b"body");
+        let bytes = header(0x0102, 300, 297, Some(4)).encode(b"body");
         let expected = b"\xff\0\0\0\0\0\0\0\0\0\0\0\0\0\0\x01\x02\xac\x02\x02\x05body";
         assert_eq!(&bytes[..], expected);
-        assert_eq!(&head(0, 1, 0, None).encode(b"")[17..], b"\x01\x00\x00");
-        let key = Head::of_key(ClientId::new(0x0102));
+        assert_eq!(&header(0, 1, 0, None).encode(b"")[17..], b"\x01\x00\x00");
+        let key = RequestHeader::of_key(ClientId::new(0x0102));
         let expected = b"\xff\0\0\0\0\0\0\0\0\0\0\0\0\0\0\x01\x02\x00body";
         assert_eq!(&key.encode(b"body")[..], expected);
-        assert_eq!(open(expected), Opened::Session { head: key, begin: 18 });
+        assert_eq!(open(expected), Envelope::Session { header: key, begin: 18 });
         assert_eq!(&plain(Bytes::from_static(b"body"))[..], b"body");
         assert_eq!(&plain(Bytes::from_static(b"\xffbody"))[..], b"\xfe\xffbody");
         assert_eq!(&plain(Bytes::from_static(b"\xfebody"))[..], b"\xfe\xfebody");
     }
 
     #[test]
-    fn what_is_cut_off_or_unsound_is_malformed() {
-        let whole = head(7, 300, 0, Some(500)).encode(b"");
+    fn truncated_or_invalid_headers_are_malformed() {
+        let whole = header(7, 300, 0, Some(500)).encode(b"");
         for length in 1..whole.len() {
-            assert_eq!(open(&whole[..length]), Opened::Malformed, "{length} bytes");
+            assert_eq!(open(&whole[..length]), Envelope::Malformed, "{length} bytes");
         }
         let of = |numbers: &[u8]| open(&[&[SESSION; 17], numbers].concat());
-        assert_eq!(of(b"\x05\x05\x00"), Opened::Malformed, "acknowledged below 0");
-        assert_eq!(of(b"\x85\x00\x00\x00"), Opened::Malformed, "more bytes than needed");
+        assert_eq!(of(b"\x05\x05\x00"), Envelope::Malformed, "acknowledged below 0");
+        assert_eq!(of(b"\x85\x00\x00\x00"), Envelope::Malformed, "more bytes than needed");
         let large = [&[0xff; 9][..], b"\x02\x00\x00"].concat();
-        assert_eq!(of(&large), Opened::Malformed, "more than 64 bits");
+        assert_eq!(of(&large), Envelope::Malformed, "more than 64 bits");
     }
 }

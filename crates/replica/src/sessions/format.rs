@@ -12,7 +12,7 @@ use super::digest::number;
 use super::envelope::ClientId;
 use super::keys::{FrozenKeys, Keys, Record};
 use super::saved::Saved;
-use super::table::{Kept, Limits, Session, Table};
+use super::table::{CachedReply, Limits, Session, Table};
 
 /// The first bytes, in every format version.
 const MAGIC: [u8; 8] = *b"quorses\n";
@@ -55,16 +55,16 @@ impl Frozen {
     pub(super) fn write_to(&self, keys: &FrozenKeys, out: &mut dyn Write) -> io::Result<()> {
         let has_keys = keys.hash != 0;
         let version = if has_keys { VERSION } else { VERSION_WITHOUT_KEYS };
-        let mut head = Vec::new();
-        head.extend_from_slice(&MAGIC);
-        head.extend_from_slice(&version.to_le_bytes());
+        let mut header = Vec::new();
+        header.extend_from_slice(&MAGIC);
+        header.extend_from_slice(&version.to_le_bytes());
         for bound in bounds(&self.limits) {
-            head.extend_from_slice(&bound.to_le_bytes());
+            header.extend_from_slice(&bound.to_le_bytes());
         }
         for number in [self.evicted_through.value(), self.hash, number(self.sessions.len())] {
-            head.extend_from_slice(&number.to_le_bytes());
+            header.extend_from_slice(&number.to_le_bytes());
         }
-        out.write_all(&head)?;
+        out.write_all(&header)?;
         let mut bytes = Vec::new();
         for (client, session) in &self.sessions {
             bytes.clear();
@@ -80,11 +80,11 @@ impl Frozen {
 
 fn save(bytes: &mut Vec<u8>, client: ClientId, session: &Session) {
     bytes.extend_from_slice(&client.value().to_le_bytes());
-    let Session { last_used, acknowledged, floor, bytes: _, kept } = session;
-    for number in [last_used.value(), *acknowledged, floor.value(), number(kept.len())] {
+    let Session { last_used, acknowledged, floor, bytes: _, cached } = session;
+    for number in [last_used.value(), *acknowledged, floor.value(), number(cached.len())] {
         bytes.extend_from_slice(&number.to_le_bytes());
     }
-    for Kept { sequence, fingerprint, reply } in kept {
+    for CachedReply { sequence, fingerprint, reply } in cached {
         bytes.extend_from_slice(&sequence.to_le_bytes());
         bytes.extend_from_slice(&fingerprint.to_le_bytes());
         save_reply(bytes, reply.as_ref());
@@ -169,8 +169,8 @@ pub(super) fn read(from: &mut dyn Read, limits: Limits) -> io::Result<(Table, Ke
         sessions.push((client, session));
     }
     sessions.sort_unstable_by_key(|(_, session)| session.last_used);
-    let is_apart = sessions.is_sorted_by(|(_, one), (_, next)| one.last_used < next.last_used);
-    ensure(is_apart, "two sessions were last used at the same index")?;
+    let is_distinct = sessions.is_sorted_by(|(_, one), (_, next)| one.last_used < next.last_used);
+    ensure(is_distinct, "two sessions were last used at the same index")?;
     let fits = table.bytes <= limits.bytes_max || count <= 1;
     ensure(fits, "the cached replies exceed the total size limit")?;
     let keys = match version {
@@ -203,8 +203,8 @@ fn load(from: &mut dyn Read, table: &Table) -> io::Result<(ClientId, Session)> {
     let client = ClientId::new(u128::from_le_bytes(array(from)?));
     let (last_used, acknowledged) = (Index::new(take(from)?), take(from)?);
     let floor = Index::new(take(from)?);
-    let is_remembered = table.evicted_through < last_used && floor <= table.evicted_through;
-    ensure(is_remembered, "a session is inconsistent with the eviction index")?;
+    let is_consistent = table.evicted_through < last_used && floor <= table.evicted_through;
+    ensure(is_consistent, "a session is inconsistent with the eviction index")?;
     let count = take(from)?;
     ensure(count <= limits.client_replies_max, "a session has too many replies")?;
     let mut session = Session::new(last_used, acknowledged, floor);
@@ -215,10 +215,10 @@ fn load(from: &mut dyn Read, table: &Table) -> io::Result<(ClientId, Session)> {
         ensure(above < sequence, "the replies of a session are not in order")?;
         above = sequence;
         let reply = load_reply(from, limits)?;
-        let kept = Kept { sequence, fingerprint, reply };
-        largest = kept.counts().max(largest);
-        session.bytes += kept.counts();
-        session.kept.push_back(kept);
+        let cached = CachedReply { sequence, fingerprint, reply };
+        largest = cached.charged_bytes().max(largest);
+        session.bytes += cached.charged_bytes();
+        session.cached.push_back(cached);
         // The last applied reply may exceed the limit, and may have any sequence number.
         let fits = session.bytes - largest < limits.client_bytes_max;
         ensure(fits, "the replies of a session exceed the size limit")?;
@@ -251,8 +251,8 @@ fn take(from: &mut dyn Read) -> io::Result<u64> {
     array(from).map(u64::from_le_bytes)
 }
 
-fn ensure(is_so: bool, otherwise: &'static str) -> io::Result<()> {
-    if is_so { Ok(()) } else { Err(damage(otherwise)) }
+fn ensure(condition: bool, otherwise: &'static str) -> io::Result<()> {
+    if condition { Ok(()) } else { Err(damage(otherwise)) }
 }
 
 fn damage(what: impl Into<Box<dyn std::error::Error + Send + Sync>>) -> io::Error {

@@ -14,9 +14,9 @@ use std::sync::Arc;
 use quorate_raft::Index;
 
 use super::digest::{self, Step, number};
-use super::envelope::{ClientId, Head};
+use super::envelope::{ClientId, RequestHeader};
 use super::error::SessionError;
-use super::saved::{SAVING_BYTES_KEPT, Saved, SavedReply, load};
+use super::saved::{BUFFER_BYTES_RETAINED, Saved, SavedReply, load};
 use super::table::Limits;
 
 /// The outcome of one request.
@@ -46,7 +46,7 @@ pub(super) struct Keys {
     /// The running hash of all requests with a key; 0 before the first.
     pub(super) hash: u64,
     /// A reusable buffer for encoding replies.
-    saving: Vec<u8>,
+    buffer: Vec<u8>,
 }
 
 /// The number of records per block. The first command after a snapshot copies one block.
@@ -64,7 +64,7 @@ impl Keys {
             bytes: 0,
             replies_from: 0,
             hash: 0,
-            saving: Vec::new(),
+            buffer: Vec::new(),
         }
     }
 
@@ -80,33 +80,33 @@ impl Keys {
     pub(super) fn command<R: SavedReply>(
         &mut self,
         at: Index,
-        head: &Head,
+        header: &RequestHeader,
         body: &[u8],
         is_wanted: bool,
         apply: impl FnOnce() -> R,
     ) -> Option<Result<R, SessionError>> {
         let fingerprint = digest::fingerprint(body, R::first_byte);
-        if let Some(&found) = self.numbers.get(&head.client) {
+        if let Some(&found) = self.numbers.get(&header.client) {
             let record = self.record(found);
             if record.fingerprint != fingerprint {
-                self.hash = digest::step(self.hash, at, head, Step::Refused);
+                self.hash = digest::step(self.hash, at, header, Step::Rejected);
                 return is_wanted.then_some(Err(SessionError::Reused { sequence: 1 }));
             }
             let reply = is_wanted.then(|| load(record.reply.as_ref(), 1));
-            self.hash = digest::step(self.hash, at, head, Step::Repeated);
+            self.hash = digest::step(self.hash, at, header, Step::Duplicate);
             return reply;
         }
         let reply = apply();
         let step = if reply.is_final() {
-            let saved = Saved::of(&reply, self.limits.reply_bytes_max, &mut self.saving);
-            self.saving.shrink_to(SAVING_BYTES_KEPT);
+            let saved = Saved::of(&reply, self.limits.reply_bytes_max, &mut self.buffer);
+            self.buffer.shrink_to(BUFFER_BYTES_RETAINED);
             let bytes = length(saved.as_ref());
-            self.insert(Record { key: head.client, fingerprint, reply: saved });
+            self.insert(Record { key: header.client, fingerprint, reply: saved });
             Step::Applied { bytes }
         } else {
-            Step::Open
+            Step::Pending
         };
-        self.hash = digest::step(self.hash, at, head, step);
+        self.hash = digest::step(self.hash, at, header, step);
         is_wanted.then_some(Ok(reply))
     }
 
@@ -116,10 +116,10 @@ impl Keys {
         assert!(before.is_none(), "a key has one record");
         self.push(record);
         while self.limits.keys_max < self.next - self.first {
-            self.forget_oldest();
+            self.evict_oldest();
         }
         while self.limits.key_bytes_max < self.bytes {
-            self.forget_reply();
+            self.evict_reply();
         }
     }
 
@@ -134,7 +134,7 @@ impl Keys {
         self.next += 1;
     }
 
-    fn forget_oldest(&mut self) {
+    fn evict_oldest(&mut self) {
         let record = self.record(self.first);
         let (key, bytes) = (record.key, length(record.reply.as_ref()));
         self.numbers.remove(&key);
@@ -147,7 +147,7 @@ impl Keys {
     }
 
     /// Evicts the oldest remaining reply.
-    fn forget_reply(&mut self) {
+    fn evict_reply(&mut self) {
         let (block, slot) = self.slot(self.replies_from);
         self.replies_from += 1;
         if self.blocks[block][slot].reply.is_some() {
@@ -179,11 +179,11 @@ impl Keys {
     pub(super) fn restore(limits: Limits, hash: u64, records: Vec<Record>) -> Option<Self> {
         let mut keys = Self { hash, ..Self::new(limits) };
         keys.numbers = records.iter().map(|record| record.key).zip(0..).collect();
-        let is_sound = keys.numbers.len() == records.len()
+        let is_valid = keys.numbers.len() == records.len()
             && number(records.len()) <= limits.keys_max
             && (hash != 0 || records.is_empty());
         records.into_iter().for_each(|record| keys.push(record));
-        (is_sound && keys.bytes <= limits.key_bytes_max).then_some(keys)
+        (is_valid && keys.bytes <= limits.key_bytes_max).then_some(keys)
     }
 }
 
@@ -217,9 +217,9 @@ mod tests {
     }
 
     /// Sends a request with this key. If the request is applied, its reply is the index `at`.
-    fn ask(keys: &mut Keys, at: u64, key: u64) -> Result<u64, SessionError> {
-        let head = Head::of_key(ClientId::new(key.into()));
-        keys.command(Index::new(at), &head, b"body", true, || at).expect("it is wanted")
+    fn send(keys: &mut Keys, at: u64, key: u64) -> Result<u64, SessionError> {
+        let header = RequestHeader::of_key(ClientId::new(key.into()));
+        keys.command(Index::new(at), &header, b"body", true, || at).expect("it is wanted")
     }
 
     #[test]
@@ -228,40 +228,40 @@ mod tests {
     }
 
     #[test]
-    fn as_many_keys_are_remembered_as_the_limit_says() {
+    fn keys_are_stored_up_to_the_limit() {
         let max = 2 * BLOCK + 7;
         let mut keys = keys(max, 1 << 20);
         for at in 1..=5 * BLOCK {
-            assert_eq!(ask(&mut keys, at, at), Ok(at));
+            assert_eq!(send(&mut keys, at, at), Ok(at));
         }
         let first = 5 * BLOCK - max + 1;
         for key in first..=5 * BLOCK {
-            assert_eq!(ask(&mut keys, 1 << 20, key), Ok(key), "it was applied once");
+            assert_eq!(send(&mut keys, 1 << 20, key), Ok(key), "it was applied once");
         }
         assert_eq!(keys.blocks.len(), 3);
-        assert_eq!(ask(&mut keys, 1 << 20, first - 1), Ok(1 << 20), "the key was evicted");
+        assert_eq!(send(&mut keys, 1 << 20, first - 1), Ok(1 << 20), "the key was evicted");
     }
 
     #[test]
     fn a_key_outlives_its_reply() {
         let mut keys = keys(100, 3 * 8);
         for at in 1..=5 {
-            ask(&mut keys, at, at).unwrap();
+            send(&mut keys, at, at).unwrap();
         }
-        assert_eq!(ask(&mut keys, 9, 2), Err(SessionError::ReplyTooLarge { sequence: 1 }));
-        assert_eq!(ask(&mut keys, 9, 3), Ok(3));
+        assert_eq!(send(&mut keys, 9, 2), Err(SessionError::ReplyTooLarge { sequence: 1 }));
+        assert_eq!(send(&mut keys, 9, 3), Ok(3));
         assert_eq!(keys.bytes, 3 * 8);
     }
 
     #[test]
-    fn a_snapshot_stands_still() {
+    fn a_snapshot_ignores_later_commands() {
         let mut keys = keys(3, 3 * 8);
         for at in 1..=5 {
-            ask(&mut keys, at, at).unwrap();
+            send(&mut keys, at, at).unwrap();
         }
         let frozen = keys.freeze();
         for at in 6..=9 {
-            ask(&mut keys, at, at).unwrap();
+            send(&mut keys, at, at).unwrap();
         }
         let records: Vec<_> = frozen.records().map(|record| record.key.value()).collect();
         assert_eq!(records, [3, 4, 5]);

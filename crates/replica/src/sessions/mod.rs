@@ -71,12 +71,12 @@ mod envelope;
 mod error;
 mod format;
 mod keys;
-mod roster;
+mod lru;
 mod saved;
 mod table;
 
 pub use adapter::Sessions;
-pub use envelope::{ClientId, Head, inner, plain};
+pub use envelope::{ClientId, RequestHeader, inner, plain};
 pub use error::SessionError;
 pub use saved::SavedReply;
 pub use table::Limits;

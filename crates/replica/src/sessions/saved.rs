@@ -98,7 +98,7 @@ pub(super) enum Saved {
 const SHORT_MAX: usize = 22;
 
 /// The capacity that the encoding buffer retains between replies.
-pub(super) const SAVING_BYTES_KEPT: usize = 64 * 1024;
+pub(super) const BUFFER_BYTES_RETAINED: usize = 64 * 1024;
 
 /// Decodes a cached reply. Returns an error if the reply is missing or cannot be decoded.
 pub(super) fn load<R: SavedReply>(saved: Option<&Saved>, sequence: u64) -> Result<R, SessionError> {

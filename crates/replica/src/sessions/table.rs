@@ -5,10 +5,10 @@ use std::collections::VecDeque;
 use quorate_raft::Index;
 
 use super::digest::{self, Step, number};
-use super::envelope::Head;
+use super::envelope::RequestHeader;
 use super::error::SessionError;
-use super::roster::{Place, Roster};
-use super::saved::{SAVING_BYTES_KEPT, Saved, SavedReply, load};
+use super::lru::{Lru, SlotId};
+use super::saved::{BUFFER_BYTES_RETAINED, Saved, SavedReply, load};
 
 /// The limits of the session table. They determine evictions, so they are part of the state
 /// machine. All members must use the same limits for the lifetime of the log. A snapshot that was
@@ -63,12 +63,12 @@ pub(super) struct Session {
     /// The bytes charged for the cached replies.
     pub(super) bytes: u64,
     /// The replies above `acknowledged`, ordered by sequence number.
-    pub(super) kept: VecDeque<Kept>,
+    pub(super) cached: VecDeque<CachedReply>,
 }
 
 /// The cached outcome of one request.
 #[derive(Clone, Debug)]
-pub(super) struct Kept {
+pub(super) struct CachedReply {
     pub(super) sequence: u64,
     /// The fingerprint of the request body.
     pub(super) fingerprint: u64,
@@ -84,22 +84,22 @@ pub(super) struct Kept {
 pub(super) struct Table {
     pub(super) limits: Limits,
     /// The sessions. Their LRU order equals the order of `last_used`.
-    pub(super) sessions: Roster,
+    pub(super) sessions: Lru,
     pub(super) bytes: u64,
     /// The highest index at which any evicted session was used.
     pub(super) evicted_through: Index,
     /// The running hash of all commands and evictions.
     pub(super) hash: u64,
     /// A reusable buffer for encoding replies.
-    saving: Vec<u8>,
+    buffer: Vec<u8>,
 }
 
 /// The result of looking up a request.
-enum Verdict {
+enum Lookup {
     /// The request is new, and belongs to the session in this slot.
-    New(Place),
+    New(SlotId),
     /// The request was already applied, with this reply.
-    Repeated(Saved),
+    Duplicate(Saved),
 }
 
 impl Table {
@@ -107,11 +107,11 @@ impl Table {
         assert!(limits.sessions_max > 0, "sessions_max must be at least 1");
         Self {
             limits,
-            sessions: Roster::default(),
+            sessions: Lru::default(),
             bytes: 0,
             evicted_through: Index::ZERO,
             hash: digest::EMPTY,
-            saving: Vec::new(),
+            buffer: Vec::new(),
         }
     }
 
@@ -119,73 +119,73 @@ impl Table {
     pub(super) fn command<R: SavedReply>(
         &mut self,
         at: Index,
-        head: &Head,
+        header: &RequestHeader,
         body: &[u8],
         is_wanted: bool,
         apply: impl FnOnce() -> R,
     ) -> Option<Result<R, SessionError>> {
         let fingerprint = digest::fingerprint(body, R::first_byte);
-        let verdict = match self.sessions.find(head.client) {
-            Some(place) => self.examine(at, head, fingerprint, place),
-            None => self.begin(at, head).map(Verdict::New),
+        let lookup = match self.sessions.find(header.client) {
+            Some(slot) => self.look_up(at, header, fingerprint, slot),
+            None => self.create(at, header).map(Lookup::New),
         };
-        match verdict {
-            Ok(Verdict::New(place)) => {
+        match lookup {
+            Ok(Lookup::New(slot)) => {
                 let reply = apply();
                 if reply.is_final() {
-                    self.keep(at, head, fingerprint, place, &reply);
+                    self.cache_reply(at, header, fingerprint, slot, &reply);
                 } else {
-                    self.hash = digest::step(self.hash, at, head, Step::Open);
+                    self.hash = digest::step(self.hash, at, header, Step::Pending);
                 }
                 is_wanted.then_some(Ok(reply))
             }
-            Ok(Verdict::Repeated(saved)) => {
-                self.hash = digest::step(self.hash, at, head, Step::Repeated);
-                is_wanted.then(|| load(Some(&saved), head.sequence))
+            Ok(Lookup::Duplicate(saved)) => {
+                self.hash = digest::step(self.hash, at, header, Step::Duplicate);
+                is_wanted.then(|| load(Some(&saved), header.sequence))
             }
             Err(error) => {
-                self.hash = digest::step(self.hash, at, head, Step::Refused);
+                self.hash = digest::step(self.hash, at, header, Step::Rejected);
                 is_wanted.then_some(Err(error))
             }
         }
     }
 
     /// Records the use of an existing session, and looks up the request in it.
-    fn examine(
+    fn look_up(
         &mut self,
         at: Index,
-        head: &Head,
+        header: &RequestHeader,
         fingerprint: u64,
-        place: Place,
-    ) -> Result<Verdict, SessionError> {
-        self.sessions.touch(place);
-        let session = self.sessions.session(place);
+        slot: SlotId,
+    ) -> Result<Lookup, SessionError> {
+        self.sessions.touch(slot);
+        let session = self.sessions.session(slot);
         session.last_used = at;
-        self.bytes -= session.acknowledge(head.acknowledged);
-        let Head { sequence, .. } = *head;
+        self.bytes -= session.acknowledge(header.acknowledged);
+        let RequestHeader { sequence, .. } = *header;
         if sequence <= session.acknowledged {
             let acknowledged = session.acknowledged;
             return Err(SessionError::WentBack { sequence, acknowledged });
         }
-        if let Ok(at) = session.place_of(sequence) {
-            let kept = &session.kept[at];
-            if kept.fingerprint != fingerprint {
+        if let Ok(at) = session.position_of(sequence) {
+            let cached = &session.cached[at];
+            if cached.fingerprint != fingerprint {
                 return Err(SessionError::Reused { sequence });
             }
-            let reply = kept.reply.clone().ok_or(SessionError::ReplyTooLarge { sequence })?;
-            return Ok(Verdict::Repeated(reply));
+            let reply = cached.reply.clone().ok_or(SessionError::ReplyTooLarge { sequence })?;
+            return Ok(Lookup::Duplicate(reply));
         }
-        if head.since.is_some_and(|since| since < session.floor) {
+        if header.since.is_some_and(|since| since < session.floor) {
             return Err(SessionError::Expired { at });
         }
-        let is_full = self.limits.client_replies_max <= number(session.kept.len())
+        let is_full = self.limits.client_replies_max <= number(session.cached.len())
             || self.limits.client_bytes_max <= session.bytes;
-        if is_full { Err(SessionError::Full) } else { Ok(Verdict::New(place)) }
+        if is_full { Err(SessionError::Full) } else { Ok(Lookup::New(slot)) }
     }
 
     /// Creates a session for an unknown client.
-    fn begin(&mut self, at: Index, head: &Head) -> Result<Place, SessionError> {
-        if head.since.is_some_and(|since| since < self.evicted_through) {
+    fn create(&mut self, at: Index, header: &RequestHeader) -> Result<SlotId, SessionError> {
+        if header.since.is_some_and(|since| since < self.evicted_through) {
             return Err(SessionError::Expired { at });
         }
         // Read the floor first: the evictions below affect only other clients.
@@ -193,28 +193,28 @@ impl Table {
         while self.limits.sessions_max <= number(self.sessions.len()) {
             self.evict();
         }
-        Ok(self.sessions.insert(head.client, Session::new(at, head.acknowledged, floor)))
+        Ok(self.sessions.insert(header.client, Session::new(at, header.acknowledged, floor)))
     }
 
     /// Caches the reply to an applied command.
-    fn keep(
+    fn cache_reply(
         &mut self,
         at: Index,
-        head: &Head,
+        header: &RequestHeader,
         fingerprint: u64,
-        place: Place,
+        slot: SlotId,
         reply: &impl SavedReply,
     ) {
-        let saved = Saved::of(reply, self.limits.reply_bytes_max, &mut self.saving);
-        self.saving.shrink_to(SAVING_BYTES_KEPT);
-        let kept = Kept { sequence: head.sequence, fingerprint, reply: saved };
-        let bytes = kept.counts();
-        let session = self.sessions.session(place);
-        let at_place = session.place_of(head.sequence).expect_err("the request is new");
-        session.kept.insert(at_place, kept);
+        let saved = Saved::of(reply, self.limits.reply_bytes_max, &mut self.buffer);
+        self.buffer.shrink_to(BUFFER_BYTES_RETAINED);
+        let cached = CachedReply { sequence: header.sequence, fingerprint, reply: saved };
+        let bytes = cached.charged_bytes();
+        let session = self.sessions.session(slot);
+        let position = session.position_of(header.sequence).expect_err("the request is new");
+        session.cached.insert(position, cached);
         session.bytes += bytes;
         self.bytes += bytes;
-        self.hash = digest::step(self.hash, at, head, Step::Applied { bytes });
+        self.hash = digest::step(self.hash, at, header, Step::Applied { bytes });
         // Never evict the newest session. The per-client limits bound its size.
         while self.limits.bytes_max < self.bytes && self.sessions.len() > 1 {
             self.evict();
@@ -230,9 +230,9 @@ impl Table {
     }
 }
 
-impl Kept {
+impl CachedReply {
     /// Returns the bytes charged against the limits.
-    pub(super) fn counts(&self) -> u64 {
+    pub(super) fn charged_bytes(&self) -> u64 {
         let length = self.reply.as_ref().map_or(0, |reply| number(reply.bytes().len()));
         length + Limits::REPLY_OVERHEAD
     }
@@ -240,17 +240,17 @@ impl Kept {
 
 impl Session {
     pub(super) fn new(last_used: Index, acknowledged: u64, floor: Index) -> Self {
-        Self { last_used, acknowledged, floor, bytes: 0, kept: VecDeque::new() }
+        Self { last_used, acknowledged, floor, bytes: 0, cached: VecDeque::new() }
     }
 
     /// Returns the position of a sequence number, or its insertion point as the error.
-    fn place_of(&self, sequence: u64) -> Result<usize, usize> {
+    fn position_of(&self, sequence: u64) -> Result<usize, usize> {
         // Most requests arrive in order, and need no search.
-        match self.kept.back() {
+        match self.cached.back() {
             Some(last) if sequence <= last.sequence => {
-                self.kept.binary_search_by_key(&sequence, |kept| kept.sequence)
+                self.cached.binary_search_by_key(&sequence, |cached| cached.sequence)
             }
-            Some(_) | None => Err(self.kept.len()),
+            Some(_) | None => Err(self.cached.len()),
         }
     }
 
@@ -258,8 +258,10 @@ impl Session {
     fn acknowledge(&mut self, through: u64) -> u64 {
         self.acknowledged = self.acknowledged.max(through);
         let before = self.bytes;
-        while let Some(kept) = self.kept.pop_front_if(|kept| kept.sequence <= self.acknowledged) {
-            self.bytes -= kept.counts();
+        while let Some(cached) =
+            self.cached.pop_front_if(|cached| cached.sequence <= self.acknowledged)
+        {
+            self.bytes -= cached.charged_bytes();
         }
         before - self.bytes
     }

@@ -3,15 +3,15 @@
 use quorate_replica::StateMachine;
 use quorate_replica::sessions::{Limits, SessionError};
 
-use crate::rig::{Rig, SMALL, head, keyed, reply, since};
+use crate::rig::{Rig, SMALL, header, keyed, reply, since};
 
 #[test]
 fn a_request_with_a_key_is_applied_once() {
     let mut rig = Rig::new(SMALL);
-    assert_eq!(rig.ask(keyed(7), "a"), Ok(reply(1, b"a")));
-    assert_eq!(rig.ask(keyed(7), "a"), Ok(reply(1, b"a")));
-    assert_eq!(rig.ask(keyed(7), "b"), Err(SessionError::Reused { sequence: 1 }));
-    assert_eq!(rig.ask(keyed(8), "a"), Ok(reply(2, b"a")));
+    assert_eq!(rig.send(keyed(7), "a"), Ok(reply(1, b"a")));
+    assert_eq!(rig.send(keyed(7), "a"), Ok(reply(1, b"a")));
+    assert_eq!(rig.send(keyed(7), "b"), Err(SessionError::Reused { sequence: 1 }));
+    assert_eq!(rig.send(keyed(8), "a"), Ok(reply(2, b"a")));
     assert_eq!(rig.entries(), ["a", "a"]);
     assert_eq!((rig.machine.sessions(), rig.machine.keys()), (0, 2));
 }
@@ -20,23 +20,23 @@ fn a_request_with_a_key_is_applied_once() {
 #[test]
 fn keys_never_push_out_a_session_and_outlive_ten_thousand_others() {
     let mut rig = Rig::new(Limits::STANDARD);
-    rig.ask(since(1, 1, 0, 0), "numbered").unwrap();
-    rig.ask(keyed(1 << 64), "keyed").unwrap();
+    rig.send(since(1, 1, 0, 0), "numbered").unwrap();
+    rig.send(keyed(1 << 64), "keyed").unwrap();
     for key in 2..12_000 {
-        rig.ask(keyed(key << 64), "other").unwrap();
+        rig.send(keyed(key << 64), "other").unwrap();
     }
-    assert_eq!(rig.ask(since(1, 1, 0, 0), "numbered"), Ok(reply(1, b"numbered")));
-    assert_eq!(rig.ask(keyed(1 << 64), "keyed"), Ok(reply(2, b"keyed")));
+    assert_eq!(rig.send(since(1, 1, 0, 0), "numbered"), Ok(reply(1, b"numbered")));
+    assert_eq!(rig.send(keyed(1 << 64), "keyed"), Ok(reply(2, b"keyed")));
 }
 
 #[test]
-fn the_oldest_key_is_forgotten_first() {
+fn the_oldest_key_is_evicted_first() {
     let mut rig = Rig::new(SMALL);
     for key in 1..=5 {
-        rig.ask(keyed(key), "a").unwrap();
+        rig.send(keyed(key), "a").unwrap();
     }
-    assert_eq!(rig.ask(keyed(2), "a"), Ok(reply(2, b"a")));
-    assert_eq!(rig.ask(keyed(1), "a"), Ok(reply(6, b"a")), "the key was evicted");
+    assert_eq!(rig.send(keyed(2), "a"), Ok(reply(2, b"a")));
+    assert_eq!(rig.send(keyed(1), "a"), Ok(reply(6, b"a")), "the key was evicted");
 }
 
 /// Version 0.1.0 stored each key as a session with sequence number 1. During an upgrade, attempts
@@ -44,10 +44,10 @@ fn the_oldest_key_is_forgotten_first() {
 #[test]
 fn both_forms_of_a_key_are_one_request() {
     let mut rig = Rig::new(SMALL);
-    rig.ask(head(7, 1, 0), "old").unwrap();
-    assert_eq!(rig.ask(keyed(7), "old"), Ok(reply(1, b"old")));
-    rig.ask(keyed(8), "new").unwrap();
-    assert_eq!(rig.ask(head(8, 1, 0), "new"), Ok(reply(2, b"new")));
+    rig.send(header(7, 1, 0), "old").unwrap();
+    assert_eq!(rig.send(keyed(7), "old"), Ok(reply(1, b"old")));
+    rig.send(keyed(8), "new").unwrap();
+    assert_eq!(rig.send(header(8, 1, 0), "new"), Ok(reply(2, b"new")));
     assert_eq!(rig.entries(), ["old", "new"]);
 }
 
@@ -55,14 +55,14 @@ fn both_forms_of_a_key_are_one_request() {
 fn a_restored_machine_remembers_the_same_keys() {
     let (mut old, mut new) = (Rig::new(SMALL), Rig::new(SMALL));
     for (key, body) in (1..).zip(["a", "b", &"x".repeat(50), "d", &"e".repeat(35), "f"]) {
-        old.ask(keyed(key), body).unwrap();
+        old.send(keyed(key), body).unwrap();
     }
     let bytes = old.bytes();
     new.machine.restore(&mut &bytes[..]).unwrap();
     new.at = old.at;
     assert_eq!(new.bytes(), bytes);
     for key in 3..=8 {
-        assert_eq!(old.ask(keyed(key), "f"), new.ask(keyed(key), "f"));
+        assert_eq!(old.send(keyed(key), "f"), new.send(keyed(key), "f"));
         assert_eq!(old.machine.digest(), new.machine.digest());
         assert_eq!(old.bytes(), new.bytes());
     }
@@ -72,8 +72,8 @@ fn a_restored_machine_remembers_the_same_keys() {
 fn keys_are_part_of_the_digest() {
     let (mut one, mut other) = (Rig::new(SMALL), Rig::new(SMALL));
     // The inner state machines receive the same command, but the key tables differ.
-    one.ask(keyed(1), "same").unwrap();
-    other.ask(keyed(2), "same").unwrap();
+    one.send(keyed(1), "same").unwrap();
+    other.send(keyed(2), "same").unwrap();
     assert_ne!(one.machine.digest(), other.machine.digest());
 }
 
@@ -81,8 +81,8 @@ fn keys_are_part_of_the_digest() {
 #[test]
 fn a_snapshot_without_keys_is_that_of_version_0_1_0() {
     let mut rig = Rig::new(SMALL);
-    rig.ask(head(1, 1, 0), "a").unwrap();
+    rig.send(header(1, 1, 0), "a").unwrap();
     assert_eq!(rig.bytes()[8..12], [1, 0, 0, 0]);
-    rig.ask(keyed(2), "a").unwrap();
+    rig.send(keyed(2), "a").unwrap();
     assert_eq!(rig.bytes()[8..12], [2, 0, 0, 0]);
 }

@@ -4,10 +4,10 @@
 use std::io::{self, Read};
 
 use quorate_raft::Index;
-use quorate_replica::sessions::{Head, SavedReply, SessionError, Sessions};
+use quorate_replica::sessions::{RequestHeader, SavedReply, SessionError, Sessions};
 use quorate_replica::{Command, StateMachine, Wants, WriteOut};
 
-use crate::rig::{SMALL, head, keyed};
+use crate::rig::{SMALL, header, keyed};
 
 /// A state machine that increments a counter for each command.
 #[derive(Debug, Default)]
@@ -58,8 +58,12 @@ impl StateMachine for Counter {
     }
 }
 
-fn ask(machine: &mut Sessions<Counter>, at: u64, head: Head) -> Result<Fragile, SessionError> {
-    let (index, body) = (Index::new(at), head.encode(b"count"));
+fn send(
+    machine: &mut Sessions<Counter>,
+    at: u64,
+    header: RequestHeader,
+) -> Result<Fragile, SessionError> {
+    let (index, body) = (Index::new(at), header.encode(b"count"));
     let mut replies = Vec::new();
     machine.apply(&[Command { index, body, wants: Wants::Reply }], &mut replies);
     replies.pop().expect("a reply is wanted")
@@ -77,19 +81,19 @@ fn bytes(machine: &Sessions<Counter>) -> Vec<u8> {
 fn a_reply_that_cannot_be_read_is_lost_alike_on_all_members() {
     let lost = Err(SessionError::ReplyTooLarge { sequence: 1 });
     let mut running = Sessions::with_limits(Counter::default(), SMALL);
-    assert_eq!(ask(&mut running, 1, head(1, 1, 0)), Ok(Fragile(1)));
-    assert_eq!(ask(&mut running, 2, head(2, 1, 0)), Ok(Fragile(2)));
-    assert_eq!(ask(&mut running, 3, keyed(3)), Ok(Fragile(3)));
-    assert_eq!(ask(&mut running, 4, head(1, 1, 0)), lost);
+    assert_eq!(send(&mut running, 1, header(1, 1, 0)), Ok(Fragile(1)));
+    assert_eq!(send(&mut running, 2, header(2, 1, 0)), Ok(Fragile(2)));
+    assert_eq!(send(&mut running, 3, keyed(3)), Ok(Fragile(3)));
+    assert_eq!(send(&mut running, 4, header(1, 1, 0)), lost);
 
     let mut restarted = Sessions::with_limits(Counter::default(), SMALL);
     restarted.restore(&mut &bytes(&running)[..]).expect("the snapshot is valid");
-    for (at, head) in (5..).zip([head(1, 1, 0), head(2, 1, 0), keyed(3), head(4, 1, 0)]) {
+    for (at, header) in (5..).zip([header(1, 1, 0), header(2, 1, 0), keyed(3), header(4, 1, 0)]) {
         assert_eq!(restarted.digest(), running.digest());
-        assert_eq!(ask(&mut restarted, at, head), ask(&mut running, at, head));
+        assert_eq!(send(&mut restarted, at, header), send(&mut running, at, header));
     }
-    assert_eq!(ask(&mut restarted, 9, keyed(3)), lost);
-    assert_eq!(ask(&mut running, 9, keyed(3)), lost);
+    assert_eq!(send(&mut restarted, 9, keyed(3)), lost);
+    assert_eq!(send(&mut running, 9, keyed(3)), lost);
     assert_eq!(restarted.digest(), running.digest());
     assert_eq!(bytes(&restarted), bytes(&running));
     assert_eq!(running.machine().0, 4, "nothing was applied twice");

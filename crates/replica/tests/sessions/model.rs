@@ -6,14 +6,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 use proptest::prelude::*;
 use quorate_raft::Index;
-use quorate_replica::sessions::{Head, Limits, SessionError, Sessions, plain};
+use quorate_replica::sessions::{Limits, RequestHeader, SessionError, Sessions, plain};
 use quorate_replica::{Command, StateMachine, Wants};
 
-use crate::rig::{Answer, Ledger, Reply, SMALL, head, keyed, reply};
+use crate::rig::{Answer, Ledger, Reply, SMALL, header, keyed, reply};
 
 /// The next action of a client.
 #[derive(Clone, Debug)]
-enum Deed {
+enum Action {
     /// A new request that acknowledges some earlier ones.
     New { client: u128, acknowledge: u64, since_age: Option<u64>, length: usize },
     /// A new request with a key.
@@ -26,30 +26,30 @@ enum Deed {
     Plain { first: u8 },
 }
 
-fn deed() -> impl Strategy<Value = Deed> {
+fn action() -> impl Strategy<Value = Action> {
     let new = (1..6_u128, 0..3_u64, prop::option::of(0..6_u64), 0..60_usize);
     prop_oneof![
         5 => new.prop_map(|(client, acknowledge, since_age, length)| {
-            Deed::New { client, acknowledge, since_age, length }
+            Action::New { client, acknowledge, since_age, length }
         }),
-        2 => (0..60_usize).prop_map(|length| Deed::Keyed { length }),
-        4 => any::<prop::sample::Index>().prop_map(|which| Deed::Again { which }),
-        1 => any::<prop::sample::Index>().prop_map(|which| Deed::Other { which }),
-        1 => (0xfd_u8..=0xff).prop_map(|first| Deed::Plain { first }),
+        2 => (0..60_usize).prop_map(|length| Action::Keyed { length }),
+        4 => any::<prop::sample::Index>().prop_map(|which| Action::Again { which }),
+        1 => any::<prop::sample::Index>().prop_map(|which| Action::Other { which }),
+        1 => (0xfd_u8..=0xff).prop_map(|first| Action::Plain { first }),
     ]
 }
 
 /// An independent, simple implementation of the session rules.
 #[derive(Default)]
 struct Naive {
-    sessions: BTreeMap<u128, Past>,
+    sessions: BTreeMap<u128, ModelSession>,
     evicted_through: u64,
     /// The key, body and reply of each request, in log order.
     keys: Vec<(u128, Bytes, Option<Reply>)>,
     applied: usize,
 }
 
-struct Past {
+struct ModelSession {
     last_used: u64,
     acknowledged: u64,
     floor: u64,
@@ -57,7 +57,7 @@ struct Past {
     replies: BTreeMap<u64, (Bytes, Option<Reply>, u64)>,
 }
 
-impl Past {
+impl ModelSession {
     fn bytes(&self) -> u64 {
         self.replies.values().map(|(_, _, bytes)| bytes).sum()
     }
@@ -98,12 +98,12 @@ impl Naive {
         Ok(answer)
     }
 
-    fn session(&mut self, at: u64, head: Head, body: Bytes) -> Answer {
-        if head.is_key() {
-            return self.keyed(head.client.value(), body);
+    fn session(&mut self, at: u64, header: RequestHeader, body: Bytes) -> Answer {
+        if header.is_key() {
+            return self.keyed(header.client.value(), body);
         }
-        let (client, sequence) = (head.client.value(), head.sequence);
-        let since = head.since.map(Index::value);
+        let (client, sequence) = (header.client.value(), header.sequence);
+        let since = header.since.map(Index::value);
         let expired = Err(SessionError::Expired { at: Index::new(at) });
         if !self.sessions.contains_key(&client) {
             let floor = self.evicted_through;
@@ -113,12 +113,13 @@ impl Naive {
             while self.sessions.len() >= 3 {
                 self.evict();
             }
-            let past = Past { last_used: at, acknowledged: 0, floor, replies: BTreeMap::new() };
+            let past =
+                ModelSession { last_used: at, acknowledged: 0, floor, replies: BTreeMap::new() };
             self.sessions.insert(client, past);
         }
         let past = self.sessions.get_mut(&client).expect("the session exists");
         past.last_used = at;
-        past.acknowledged = past.acknowledged.max(head.acknowledged);
+        past.acknowledged = past.acknowledged.max(header.acknowledged);
         let acknowledged = past.acknowledged;
         past.replies.retain(|sequence, _| *sequence > acknowledged);
         if sequence <= acknowledged {
@@ -143,7 +144,7 @@ impl Naive {
         let kept = (length <= SMALL.reply_bytes_max).then(|| answer.clone());
         let bytes = Limits::REPLY_OVERHEAD + if kept.is_some() { length } else { 0 };
         past.replies.insert(sequence, (body, kept, bytes));
-        while self.sessions.values().map(Past::bytes).sum::<u64>() > SMALL.bytes_max {
+        while self.sessions.values().map(ModelSession::bytes).sum::<u64>() > SMALL.bytes_max {
             self.evict();
         }
         Ok(answer)
@@ -153,44 +154,44 @@ impl Naive {
 /// The clients, with their sequence numbers and the requests that they have sent.
 #[derive(Default)]
 struct Clients {
-    sent: Vec<(Head, Bytes)>,
+    sent: Vec<(RequestHeader, Bytes)>,
     last: BTreeMap<u128, u64>,
 }
 
 impl Clients {
     /// Returns the log command for an action. For a session command, also returns its header and
     /// body.
-    fn command(&mut self, deed: &Deed, at: u64) -> (Bytes, Option<(Head, Bytes)>) {
-        let of = |head: Head, body: Bytes| (head.encode(&body), Some((head, body)));
-        match deed {
-            Deed::New { client, acknowledge, since_age, length } => {
+    fn command(&mut self, action: &Action, at: u64) -> (Bytes, Option<(RequestHeader, Bytes)>) {
+        let of = |header: RequestHeader, body: Bytes| (header.encode(&body), Some((header, body)));
+        match action {
+            Action::New { client, acknowledge, since_age, length } => {
                 let last = self.last.entry(*client).or_default();
                 *last += 1;
                 // The client can only know indexes before this entry.
                 let since = since_age.map(|age| Index::new((at - 1).saturating_sub(age)));
                 let acknowledged = last.saturating_sub(1 + acknowledge);
-                let head = Head { since, ..head(*client, *last, acknowledged) };
+                let header = RequestHeader { since, ..header(*client, *last, acknowledged) };
                 // The index makes every body unique.
                 let body = Bytes::from(format!("{at}{}", "x".repeat(*length)));
-                self.sent.push((head, body.clone()));
-                of(head, body)
+                self.sent.push((header, body.clone()));
+                of(header, body)
             }
-            Deed::Keyed { length } => {
-                let head = keyed(u128::from(at) << 64);
+            Action::Keyed { length } => {
+                let header = keyed(u128::from(at) << 64);
                 let body = Bytes::from("k".repeat(*length));
-                self.sent.push((head, body.clone()));
-                of(head, body)
+                self.sent.push((header, body.clone()));
+                of(header, body)
             }
-            Deed::Again { which } if !self.sent.is_empty() => {
-                let (head, body) = which.get(&self.sent);
-                of(*head, body.clone())
+            Action::Again { which } if !self.sent.is_empty() => {
+                let (header, body) = which.get(&self.sent);
+                of(*header, body.clone())
             }
-            Deed::Other { which } if !self.sent.is_empty() => {
-                let (head, _) = which.get(&self.sent);
-                of(*head, Bytes::from_static(b"other"))
+            Action::Other { which } if !self.sent.is_empty() => {
+                let (header, _) = which.get(&self.sent);
+                of(*header, Bytes::from_static(b"other"))
             }
-            Deed::Plain { first } => (Bytes::copy_from_slice(&[*first, b'p']), None),
-            Deed::Again { .. } | Deed::Other { .. } => (plain(Bytes::from_static(b"p")), None),
+            Action::Plain { first } => (Bytes::copy_from_slice(&[*first, b'p']), None),
+            Action::Again { .. } | Action::Other { .. } => (plain(Bytes::from_static(b"p")), None),
         }
     }
 }
@@ -230,15 +231,15 @@ proptest! {
 
     #[test]
     fn members_agree_with_the_model_and_each_other(
-        deeds in prop::collection::vec((deed(), 0..10_u8, 0..10_u8), 1..120),
+        actions in prop::collection::vec((action(), 0..10_u8, 0..10_u8), 1..120),
     ) {
         let (mut naive, mut clients) = (Naive::default(), Clients::default());
         let (mut one, mut other) = (Member::new(), Member::new());
-        let mut ever = BTreeMap::<(u128, u64), (Head, BTreeSet<Bytes>)>::new();
-        for ((deed, chance, wish), at) in deeds.iter().zip(1..) {
-            let (body, session) = clients.command(deed, at);
+        let mut ever = BTreeMap::<(u128, u64), (RequestHeader, BTreeSet<Bytes>)>::new();
+        for ((action, chance, flush_draw), at) in actions.iter().zip(1..) {
+            let (body, session) = clients.command(action, at);
             let expected = match &session {
-                Some((head, inner)) => naive.session(at, *head, inner.clone()),
+                Some((header, inner)) => naive.session(at, *header, inner.clone()),
                 None if body[0] == 0xff => Err(SessionError::Malformed),
                 None if body[0] == 0xfe => naive.plain(&body[1..]),
                 None => naive.plain(&body),
@@ -248,7 +249,7 @@ proptest! {
             prop_assert_eq!(one.flush(), [expected.clone()]);
             // The other member builds larger batches and has no waiting clients.
             other.batch.push(command(Wants::Nothing));
-            if *wish < 3 {
+            if *flush_draw < 3 {
                 prop_assert_eq!(other.flush(), []);
             }
             match chance {
@@ -258,11 +259,11 @@ proptest! {
             }
             // Check the guarantee directly: a request with `since` never receives two different
             // replies.
-            if let (Some((head, inner)), Ok(reply)) = (session, expected)
-                && head.since.is_some()
+            if let (Some((header, inner)), Ok(reply)) = (session, expected)
+                && header.since.is_some()
             {
-                let key = (head.client.value(), head.sequence);
-                let (_, replies) = ever.entry(key).or_insert_with(|| (head, BTreeSet::new()));
+                let key = (header.client.value(), header.sequence);
+                let (_, replies) = ever.entry(key).or_insert_with(|| (header, BTreeSet::new()));
                 replies.insert(reply);
                 prop_assert_eq!(replies.len(), 1, "{:?} of {:?} was applied twice", inner, key);
             }

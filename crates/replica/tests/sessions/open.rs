@@ -4,14 +4,14 @@
 use std::io::{self, Read};
 
 use quorate_raft::Index;
-use quorate_replica::sessions::{Head, Limits, SavedReply, SessionError, Sessions};
+use quorate_replica::sessions::{Limits, RequestHeader, SavedReply, SessionError, Sessions};
 use quorate_replica::{Command, StateMachine, Wants, WriteOut};
 
-use crate::rig::head;
+use crate::rig::header;
 
 /// A mailbox for one item. `put` stores the item, and any other command tries to remove it.
 #[derive(Debug, Default)]
-struct Shelf {
+struct Mailbox {
     has: bool,
     taken: u8,
 }
@@ -38,7 +38,7 @@ impl SavedReply for Taken {
     }
 }
 
-impl StateMachine for Shelf {
+impl StateMachine for Mailbox {
     type Reply = Taken;
 
     fn apply(&mut self, commands: &[Command], replies: &mut Vec<Taken>) {
@@ -71,18 +71,18 @@ impl StateMachine for Shelf {
 }
 
 struct Rig {
-    machine: Sessions<Shelf>,
+    machine: Sessions<Mailbox>,
     at: u64,
 }
 
 impl Rig {
     fn new() -> Self {
-        Self { machine: Sessions::new(Shelf::default()), at: 0 }
+        Self { machine: Sessions::new(Mailbox::default()), at: 0 }
     }
 
-    fn ask(&mut self, head: Head, body: &str) -> Result<Taken, SessionError> {
+    fn send(&mut self, header: RequestHeader, body: &str) -> Result<Taken, SessionError> {
         self.at += 1;
-        let (index, body) = (Index::new(self.at), head.encode(body.as_bytes()));
+        let (index, body) = (Index::new(self.at), header.encode(body.as_bytes()));
         let mut replies = Vec::new();
         self.machine.apply(&[Command { index, body, wants: Wants::Reply }], &mut replies);
         replies.pop().expect("a reply is wanted")
@@ -92,7 +92,7 @@ impl Rig {
     fn restart(&mut self) {
         let mut bytes = Vec::new();
         self.machine.snapshot()(&mut bytes).expect("writing to a vector succeeds");
-        let mut other = Sessions::new(Shelf::default());
+        let mut other = Sessions::new(Mailbox::default());
         other.restore(&mut &bytes[..]).expect("the snapshot is valid");
         assert_eq!(other.digest(), self.machine.digest());
         self.machine = other;
@@ -100,34 +100,34 @@ impl Rig {
 }
 
 #[test]
-fn a_request_that_found_nothing_may_be_asked_again_until_it_finds_something_and_then_has_that() {
+fn a_pending_request_is_reapplied_until_its_reply_is_final() {
     let mut rig = Rig::new();
-    let waits = head(1, 1, 0);
+    let waits = header(1, 1, 0);
     for _ in 0..3 {
-        assert_eq!(rig.ask(waits, "take"), Ok(Taken(None)));
+        assert_eq!(rig.send(waits, "take"), Ok(Taken(None)));
         assert_eq!(rig.machine.reply_bytes(), 0, "a pending request has no cached reply");
         rig.restart();
     }
     let before = rig.machine.digest();
-    assert_eq!(rig.ask(waits, "take"), Ok(Taken(None)));
+    assert_eq!(rig.send(waits, "take"), Ok(Taken(None)));
     assert_ne!(rig.machine.digest(), before, "the digest covers every attempt");
-    rig.ask(head(2, 1, 0), "put").expect("it is applied");
-    assert_eq!(rig.ask(waits, "take"), Ok(Taken(Some(1))));
-    rig.ask(head(2, 2, 1), "put").expect("it is applied");
+    rig.send(header(2, 1, 0), "put").expect("it is applied");
+    assert_eq!(rig.send(waits, "take"), Ok(Taken(Some(1))));
+    rig.send(header(2, 2, 1), "put").expect("it is applied");
     rig.restart();
-    assert_eq!(rig.ask(waits, "take"), Ok(Taken(Some(1))), "a retry receives the cached reply");
+    assert_eq!(rig.send(waits, "take"), Ok(Taken(Some(1))), "a retry receives the cached reply");
     assert_eq!(rig.machine.reply_bytes(), 2 * (1 + Limits::REPLY_OVERHEAD));
-    assert_eq!(rig.ask(head(3, 1, 0), "take"), Ok(Taken(Some(2))));
+    assert_eq!(rig.send(header(3, 1, 0), "take"), Ok(Taken(Some(2))));
 }
 
 #[test]
-fn a_late_attempt_of_a_request_that_was_given_up_takes_nothing() {
+fn a_late_attempt_of_an_abandoned_request_is_rejected() {
     let mut rig = Rig::new();
-    assert_eq!(rig.ask(head(1, 1, 0), "take"), Ok(Taken(None)));
-    rig.ask(head(1, 2, 1), "put").expect("it is applied");
+    assert_eq!(rig.send(header(1, 1, 0), "take"), Ok(Taken(None)));
+    rig.send(header(1, 2, 1), "put").expect("it is applied");
     let error = SessionError::WentBack { sequence: 1, acknowledged: 1 };
-    assert_eq!(rig.ask(head(1, 1, 0), "take"), Err(error));
+    assert_eq!(rig.send(header(1, 1, 0), "take"), Err(error));
     // A completed request's sequence number cannot be reused for a different request.
-    assert_eq!(rig.ask(head(2, 1, 0), "take"), Ok(Taken(Some(1))));
-    assert_eq!(rig.ask(head(2, 1, 0), "other"), Err(SessionError::Reused { sequence: 1 }));
+    assert_eq!(rig.send(header(2, 1, 0), "take"), Ok(Taken(Some(1))));
+    assert_eq!(rig.send(header(2, 1, 0), "other"), Err(SessionError::Reused { sequence: 1 }));
 }

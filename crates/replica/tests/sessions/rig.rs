@@ -4,7 +4,7 @@ use std::io::{self, Read};
 
 use bytes::Bytes;
 use quorate_raft::Index;
-use quorate_replica::sessions::{ClientId, Head, Limits, SessionError, Sessions};
+use quorate_replica::sessions::{ClientId, Limits, RequestHeader, SessionError, Sessions};
 use quorate_replica::{Command, StateMachine, Wants, WriteOut};
 
 /// A reply, which contains the position and the body of its command.
@@ -64,8 +64,8 @@ impl StateMachine for Ledger {
 }
 
 /// Returns the ledger's reply to the command at `position`. It is slightly longer than the body.
-pub(crate) fn reply(place: usize, body: &[u8]) -> Reply {
-    let mut reply = place.to_string().into_bytes();
+pub(crate) fn reply(position: usize, body: &[u8]) -> Reply {
+    let mut reply = position.to_string().into_bytes();
     reply.push(b':');
     reply.extend_from_slice(body);
     reply.into()
@@ -95,8 +95,8 @@ impl Rig {
     }
 
     /// Applies a request of a client.
-    pub(crate) fn ask(&mut self, head: Head, body: &str) -> Answer {
-        self.apply(head.encode(body.as_bytes()))
+    pub(crate) fn send(&mut self, header: RequestHeader, body: &str) -> Answer {
+        self.apply(header.encode(body.as_bytes()))
     }
 
     /// Returns the commands that the inner state machine has applied.
@@ -113,18 +113,18 @@ impl Rig {
 }
 
 /// Returns a header without `since`.
-pub(crate) fn head(client: u128, sequence: u64, acknowledged: u64) -> Head {
-    Head { client: ClientId::new(client), sequence, acknowledged, since: None }
+pub(crate) fn header(client: u128, sequence: u64, acknowledged: u64) -> RequestHeader {
+    RequestHeader { client: ClientId::new(client), sequence, acknowledged, since: None }
 }
 
 /// Returns a header with `since`.
-pub(crate) fn since(client: u128, sequence: u64, acknowledged: u64, since: u64) -> Head {
-    Head { since: Some(Index::new(since)), ..head(client, sequence, acknowledged) }
+pub(crate) fn since(client: u128, sequence: u64, acknowledged: u64, since: u64) -> RequestHeader {
+    RequestHeader { since: Some(Index::new(since)), ..header(client, sequence, acknowledged) }
 }
 
 /// Returns a header with an idempotency key.
-pub(crate) fn keyed(key: u128) -> Head {
-    Head::of_key(ClientId::new(key))
+pub(crate) fn keyed(key: u128) -> RequestHeader {
+    RequestHeader::of_key(ClientId::new(key))
 }
 
 /// Limits that tests reach quickly.

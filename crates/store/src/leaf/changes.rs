@@ -1,7 +1,7 @@
 //! Showing what changed, whichever keys it were.
 
 use super::{Entry, Leaf};
-use crate::changes::{Earliest, Onward, Point};
+use crate::changes::{EarliestChanges, Position, SearchCursor};
 use crate::span::Span;
 
 /// The result of searching a leaf for changes.
@@ -10,9 +10,9 @@ pub(crate) enum Searched {
     /// The span ended.
     Ended,
     /// The budget ran out. The search resumes at this cursor.
-    Paused(Onward),
+    Paused(SearchCursor),
     /// The search reached the end of the leaf.
-    Through,
+    EndOfLeaf,
 }
 
 impl Leaf {
@@ -20,50 +20,55 @@ impl Leaf {
     /// costs one unit of `budget`. Skipping a leaf without recent changes also costs one unit.
     pub(crate) fn changes(
         &self,
-        from: &Onward,
+        from: &SearchCursor,
         span: &Span<'_>,
         budget: &mut usize,
-        earliest: &mut Earliest,
+        earliest: &mut EarliestChanges,
     ) -> Searched {
         if self.newest < earliest.from().revision {
             *budget = budget.saturating_sub(1);
-            return Searched::Through;
+            return Searched::EndOfLeaf;
         }
-        let start = self.find(&from.key).unwrap_or_else(|place| place);
+        let start = self.find(&from.key).unwrap_or_else(|slot| slot);
         for at in start..self.entries.len() {
             let key = self.key(at);
             if !span.reaches(key) {
                 return Searched::Ended;
             }
-            let point = if key == &*from.key { from.point } else { earliest.from() };
+            let position = if key == &*from.key { from.position } else { earliest.from() };
             if *budget == 0 {
-                return Searched::Paused(Onward { key: key.into(), point });
+                return Searched::Paused(SearchCursor { key: key.into(), position });
             }
             *budget -= 1;
-            if let Some(point) = self.entries[at].changes(point, budget, earliest) {
-                return Searched::Paused(Onward { key: key.into(), point });
+            if let Some(position) = self.entries[at].changes(position, budget, earliest) {
+                return Searched::Paused(SearchCursor { key: key.into(), position });
             }
         }
-        Searched::Through
+        Searched::EndOfLeaf
     }
 }
 
 impl Entry {
     /// Collects the changes at or after `from`. If the budget runs out, returns the position to
     /// resume at.
-    fn changes(&self, from: Point, budget: &mut usize, earliest: &mut Earliest) -> Option<Point> {
+    fn changes(
+        &self,
+        from: Position,
+        budget: &mut usize,
+        earliest: &mut EarliestChanges,
+    ) -> Option<Position> {
         let older = self.older.as_ref();
         let count = older.map_or(0, |older| older.len()) + 1;
-        let is_before = |version: &crate::record::Version| version.point() < from;
+        let is_before = |version: &crate::record::Version| version.position() < from;
         let first = older.map_or(0, |older| older.partition_point(is_before));
         let versions = (first..count).map(|at| self.version(at));
         for version in versions.skip_while(|version| is_before(version)) {
-            let point = version.point();
-            if earliest.end() <= point {
+            let position = version.position();
+            if earliest.end() <= position {
                 return None;
             }
             if *budget == 0 {
-                return Some(point);
+                return Some(position);
             }
             *budget -= 1;
             earliest.add(version);

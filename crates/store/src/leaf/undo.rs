@@ -4,13 +4,13 @@ use super::{Entry, Leaf};
 
 impl Leaf {
     /// Removes the versions after `revision`, and any key that is left without versions.
-    pub(crate) fn roll_back(&mut self, revision: i64) {
+    pub(crate) fn rollback(&mut self, revision: i64) {
         if self.newest <= revision {
             return;
         }
         let mut at = 0;
         while at < self.entries.len() {
-            if self.entries[at].roll_back(revision) {
+            if self.entries[at].rollback(revision) {
                 at += 1;
             } else {
                 self.remove(at);
@@ -23,7 +23,7 @@ impl Leaf {
 
 impl Entry {
     /// Removes the versions after `revision`. Returns whether a version remains.
-    fn roll_back(&mut self, revision: i64) -> bool {
+    fn rollback(&mut self, revision: i64) -> bool {
         while revision < self.newest.revision() {
             let older = self.older.as_mut().and_then(|older| older.pop_back());
             let Some(older) = older else { return false };

@@ -7,7 +7,7 @@ use crate::record::Version;
 use crate::span::{End, Span};
 
 /// A visitor of all versions of each key, in key order.
-pub(crate) trait Historian {
+pub(crate) trait HistoryVisitor {
     /// Starts the next key, with the number of versions that will follow.
     fn key(&mut self, key: &[u8], versions: usize);
     /// Visits the next version of the current key. `Break` pauses the walk until its next step.
@@ -16,12 +16,12 @@ pub(crate) trait Historian {
 
 /// The point at which a walk resumes.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Place {
+pub(crate) struct WalkCursor {
     /// The key to resume at. If it no longer exists, the walk resumes at the next key.
     pub(crate) key: Box<[u8]>,
     /// The number of versions of that key that were already visited. It stays valid between steps,
     /// because neither writes nor compactions change the versions that the walk needs.
-    pub(crate) shown: usize,
+    pub(crate) visited: usize,
 }
 
 impl Leaf {
@@ -30,16 +30,16 @@ impl Leaf {
     /// out, returns the cursor to resume at.
     pub(crate) fn walk(
         &self,
-        from: &Place,
+        from: &WalkCursor,
         revisions: &RangeInclusive<i64>,
         budget: &mut usize,
-        historian: &mut impl Historian,
-    ) -> Option<Place> {
-        let start = self.find(&from.key).unwrap_or_else(|place| place);
+        visitor: &mut impl HistoryVisitor,
+    ) -> Option<WalkCursor> {
+        let start = self.find(&from.key).unwrap_or_else(|slot| slot);
         for at in start..self.entries.len() {
             let (key, entry) = (self.key(at), &self.entries[at]);
             if *budget == 0 {
-                return Some(Place { key: key.into(), shown: 0 });
+                return Some(WalkCursor { key: key.into(), visited: 0 });
             }
             let needed = entry.needed(revisions);
             if needed.is_empty() {
@@ -48,15 +48,15 @@ impl Leaf {
             }
             // The budget is not 0 here, so a key and its first version are visited in the same
             // step.
-            let shown = if key == &*from.key { from.shown } else { 0 };
-            if shown == 0 {
-                historian.key(key, needed.len());
+            let visited = if key == &*from.key { from.visited } else { 0 };
+            if visited == 0 {
+                visitor.key(key, needed.len());
             }
-            for at in needed.start + shown..needed.end {
+            for at in needed.start + visited..needed.end {
                 if *budget == 0 {
-                    return Some(Place { key: key.into(), shown: at - needed.start });
+                    return Some(WalkCursor { key: key.into(), visited: at - needed.start });
                 }
-                let flow = historian.version(entry.version(at));
+                let flow = visitor.version(entry.version(at));
                 *budget = if flow.is_break() { 0 } else { *budget - 1 };
             }
         }
@@ -69,14 +69,14 @@ impl Leaf {
         if self.live == 0 && self.newest < floor {
             return 0;
         }
-        let place = |key: &[u8]| self.find(key).unwrap_or_else(|place| place);
+        let slot = |key: &[u8]| self.find(key).unwrap_or_else(|slot| slot);
         let end = match span.end {
-            End::One => self.find(span.start).map_or_else(|place| place, |place| place + 1),
-            End::Before(end) => place(end),
+            End::One => self.find(span.start).map_or_else(|slot| slot, |slot| slot + 1),
+            End::Before(end) => slot(end),
             End::Open => self.entries.len(),
         };
         // If the end is before the start, the range is empty.
-        let entries = self.entries.get(place(from)..end).unwrap_or_default();
+        let entries = self.entries.get(slot(from)..end).unwrap_or_default();
         if self.stale == 0 {
             return entries.len();
         }

@@ -22,13 +22,13 @@ impl<'r> Input<'r> {
     }
 
     /// Returns the number of bytes consumed.
-    pub(super) fn taken(&self) -> u64 {
+    pub(super) fn consumed(&self) -> u64 {
         self.before + count(self.start)
     }
 
     /// Returns an error that reports damage just before the current offset.
     pub(super) fn damaged(&self, what: &'static str) -> RestoreError {
-        RestoreError::Damaged { at: self.taken(), what }
+        RestoreError::Damaged { at: self.consumed(), what }
     }
 
     /// Consumes the next `length` bytes.
@@ -87,7 +87,7 @@ impl<'r> Input<'r> {
     pub(super) fn finish(&mut self) -> Result<(), RestoreError> {
         match self.take(1) {
             Ok(_) => Err(self.damaged("there is data after the end marker")),
-            Err(RestoreError::Cut { .. }) => Ok(()),
+            Err(RestoreError::Truncated { .. }) => Ok(()),
             Err(error) => Err(error),
         }
     }
@@ -104,7 +104,7 @@ impl<'r> Input<'r> {
                 self.buffer.resize(self.buffer.len() * 2, 0);
             }
             match self.source.read(&mut self.buffer[self.end..]) {
-                Ok(0) => return Err(RestoreError::Cut { at: self.before + count(self.end) }),
+                Ok(0) => return Err(RestoreError::Truncated { at: self.before + count(self.end) }),
                 Ok(bytes) => self.end += bytes,
                 Err(error) if error.kind() == ErrorKind::Interrupted => {}
                 Err(error) => return Err(error.into()),
@@ -130,7 +130,7 @@ mod tests {
     }
 
     #[test]
-    fn a_number_has_one_form() {
+    fn only_canonical_varints_are_accepted() {
         assert_eq!(number(b"\0"), Ok(0));
         assert_eq!(number(b"\x80\x01"), Ok(128));
         assert_eq!(number(b"\xff\xff\xff\xff\xff\xff\xff\xff\xff\x01"), Ok(u64::MAX));
@@ -142,17 +142,17 @@ mod tests {
     }
 
     #[test]
-    fn the_buffer_grows_with_what_comes_and_not_with_what_is_asked_for() {
+    fn the_buffer_grows_only_as_data_arrives() {
         let bytes = vec![7; 3 * BUFFER_BYTES];
         let mut source = &bytes[..];
         let mut input = Input::new(&mut source);
-        assert!(input.take(10).is_ok_and(|taken| taken == [7; 10]));
+        assert!(input.take(10).is_ok_and(|consumed| consumed == [7; 10]));
         let error = input.take(usize::MAX / 2);
-        assert!(matches!(error, Err(RestoreError::Cut { at: 196_608 })), "{error:?}");
+        assert!(matches!(error, Err(RestoreError::Truncated { at: 196_608 })), "{error:?}");
         assert_eq!(input.buffer.len(), 4 * BUFFER_BYTES);
         let mut source = &bytes[..];
         let mut input = Input::new(&mut source);
-        assert!(input.take(bytes.len()).is_ok_and(|taken| taken == bytes));
+        assert!(input.take(bytes.len()).is_ok_and(|consumed| consumed == bytes));
         assert!(input.finish().is_ok());
     }
 }

@@ -28,7 +28,7 @@ pub use write::Snapshot;
 pub enum RestoreError {
     /// The input ends too early.
     #[error("the snapshot is truncated: it ends at byte {at}, before its end marker")]
-    Cut {
+    Truncated {
         /// The length of the input, in bytes.
         at: u64,
     },
@@ -61,7 +61,7 @@ impl From<RestoreError> for io::Error {
     fn from(error: RestoreError) -> Self {
         match error {
             RestoreError::Read(error) => error,
-            RestoreError::Cut { .. }
+            RestoreError::Truncated { .. }
             | RestoreError::Damaged { .. }
             | RestoreError::Newer { .. }
             | RestoreError::NoSnapshot => Self::new(io::ErrorKind::InvalidData, error),

@@ -61,16 +61,16 @@ struct Loader<'r> {
 
 /// A version without its lease and value.
 #[derive(Clone, Copy)]
-struct Head {
+struct Header {
     revision: i64,
     sub: i64,
     /// The generation, or `None` for a tombstone.
-    life: Option<Life>,
+    generation: Option<Generation>,
 }
 
 /// The creation revision of a key, and the number of puts since then.
 #[derive(Clone, Copy)]
-struct Life {
+struct Generation {
     create_revision: i64,
     version: i64,
 }
@@ -86,16 +86,16 @@ impl Loader<'_> {
         let mut last = None;
         let mut live_bytes = None;
         for _ in 0..versions {
-            let head = match last {
+            let header = match last {
                 None => self.first()?,
                 Some(last) => self.later(last)?,
             };
-            let version = self.version(&key, head)?;
+            let version = self.version(&key, header)?;
             self.status.versions += 1;
             self.status.bytes += version.bytes();
             live_bytes = (!version.is_tombstone()).then(|| version.bytes());
             self.tree.append(&key, version);
-            last = Some(head);
+            last = Some(header);
         }
         if let Some(bytes) = live_bytes {
             self.status.keys += 1;
@@ -121,52 +121,59 @@ impl Loader<'_> {
     }
 
     /// Reads the header of a key's oldest version, which stores its generation explicitly.
-    fn first(&mut self) -> Result<Head, RestoreError> {
+    fn first(&mut self) -> Result<Header, RestoreError> {
         let Status { revision: current, compacted, .. } = self.status;
         let (since, is_tombstone) = self.stamp()?;
-        let head = self.place(0, since)?;
+        let header = self.position(0, since)?;
         if is_tombstone {
-            if head.revision != compacted {
+            if header.revision != compacted {
                 return Err(self.input.damaged("a key begins with a tombstone"));
             }
-            return Ok(head);
+            return Ok(header);
         }
         let again = self.number(0..=NUMBER_MAX - 1, "a key was set too often")?;
         let age = if again == 0 {
             0
-        } else if compacted < head.revision {
+        } else if compacted < header.revision {
             return Err(self.input.damaged("a key begins in the middle of its history"));
         } else {
             self.number(0..=current, "a key was created too early")?
         };
-        let create_revision = head.revision - age;
+        let create_revision = header.revision - age;
         if create_revision < FIRST_REVISION {
             return Err(self.input.damaged("a key was created too early"));
         }
-        Ok(Head { life: Some(Life { create_revision, version: again + 1 }), ..head })
+        Ok(Header {
+            generation: Some(Generation { create_revision, version: again + 1 }),
+            ..header
+        })
     }
 
     /// Reads the header of the version after `last`.
-    fn later(&mut self, last: Head) -> Result<Head, RestoreError> {
+    fn later(&mut self, last: Header) -> Result<Header, RestoreError> {
         let (since, is_tombstone) = self.stamp()?;
-        let head = self.place(last.revision, since)?;
-        if head.revision == last.revision && head.sub <= last.sub {
+        let header = self.position(last.revision, since)?;
+        if header.revision == last.revision && header.sub <= last.sub {
             return Err(self.input.damaged("versions are out of order"));
         }
         let compacted = self.status.compacted;
-        if head.revision < compacted || (head.revision == compacted && last.revision < compacted) {
+        if header.revision < compacted
+            || (header.revision == compacted && last.revision < compacted)
+        {
             return Err(self.input.damaged("a version cannot be read at any revision"));
         }
-        let life = match (last.life, is_tombstone) {
+        let generation = match (last.generation, is_tombstone) {
             (Some(_), true) => None,
             (None, true) => return Err(self.input.damaged("a key is removed twice")),
-            (None, false) => Some(Life { create_revision: head.revision, version: 1 }),
-            (Some(Life { version, .. }), false) if NUMBER_MAX <= version => {
+            (None, false) => Some(Generation { create_revision: header.revision, version: 1 }),
+            (Some(Generation { version, .. }), false) if NUMBER_MAX <= version => {
                 return Err(self.input.damaged("a key was set too often"));
             }
-            (Some(life), false) => Some(Life { version: life.version + 1, ..life }),
+            (Some(generation), false) => {
+                Some(Generation { version: generation.version + 1, ..generation })
+            }
         };
-        Ok(Head { life, ..head })
+        Ok(Header { generation, ..header })
     }
 
     /// Reads the revision delta and the tombstone flag.
@@ -177,20 +184,20 @@ impl Loader<'_> {
 
     /// Reads the sub-revision. Returns a header at revision `last + since`, still without a
     /// generation.
-    fn place(&mut self, last: i64, since: i64) -> Result<Head, RestoreError> {
+    fn position(&mut self, last: i64, since: i64) -> Result<Header, RestoreError> {
         let revisions = FIRST_REVISION..=self.status.revision;
         let revision = last.checked_add(since).filter(|revision| revisions.contains(revision));
         let Some(revision) = revision else {
             return Err(self.input.damaged("a version has an invalid revision"));
         };
         let sub = self.number(0..=NUMBER_MAX, "a revision has too many changes")?;
-        Ok(Head { revision, sub, life: None })
+        Ok(Header { revision, sub, generation: None })
     }
 
     /// Reads the rest of a version.
-    fn version(&mut self, key: &[u8], head: Head) -> Result<Version, RestoreError> {
-        let Head { revision, sub, life } = head;
-        let Some(Life { create_revision, version }) = life else {
+    fn version(&mut self, key: &[u8], header: Header) -> Result<Version, RestoreError> {
+        let Header { revision, sub, generation } = header;
+        let Some(Generation { create_revision, version }) = generation else {
             return Ok(Version::tombstone(revision, sub, key));
         };
         let lease = self.input.number()?.cast_signed();

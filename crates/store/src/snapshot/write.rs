@@ -8,8 +8,8 @@ use bytes::Bytes;
 use super::{MAGIC, VERSION};
 use crate::View;
 use crate::hash::StateHash;
-use crate::leaf::{Historian, Place};
-use crate::record::{Facts, Version};
+use crate::leaf::{HistoryVisitor, WalkCursor};
+use crate::record::{Metadata, Version};
 
 /// A [`View`] and its state hash, ready to be serialized.
 /// [`Store::snapshot`](crate::Store::snapshot) creates it.
@@ -65,9 +65,9 @@ impl Snapshot {
         page.bytes.extend(status.revision.to_le_bytes());
         page.bytes.extend(status.compacted.to_le_bytes());
         page.bytes.extend(self.hash.value().to_le_bytes());
-        let mut next = Some(Place::default());
-        while let Some(place) = next {
-            next = self.view.moment().walk(&place, &mut page);
+        let mut next = Some(WalkCursor::default());
+        while let Some(cursor) = next {
+            next = self.view.context().walk(&cursor, &mut page);
             page.write_to(out)?;
         }
         let live = status.keys.cast_unsigned();
@@ -96,7 +96,7 @@ struct Page {
 struct Last {
     revision: i64,
     /// The creation revision and version, or `None` for a tombstone.
-    life: Option<(i64, i64)>,
+    generation: Option<(i64, i64)>,
 }
 
 impl Page {
@@ -108,26 +108,27 @@ impl Page {
     }
 
     /// Encodes a version without its value.
-    fn head(&mut self, version: &Version, facts: &Facts) {
+    fn header(&mut self, version: &Version, metadata: &Metadata) {
         let last = self.last.take();
         let since = version.revision() - last.map_or(0, |last| last.revision);
         let kind = u64::from(version.is_tombstone());
         put_number(&mut self.bytes, since.cast_unsigned() << 1 | kind);
-        put_number(&mut self.bytes, facts.sub.cast_unsigned());
-        let life = (!version.is_tombstone()).then_some((facts.create_revision, facts.version));
-        self.last = Some(Last { revision: version.revision(), life });
-        let Some(life) = life else { return };
-        match last.map(|last| last.life) {
-            None => self.life(version.revision(), life),
+        put_number(&mut self.bytes, metadata.sub.cast_unsigned());
+        let generation =
+            (!version.is_tombstone()).then_some((metadata.create_revision, metadata.version));
+        self.last = Some(Last { revision: version.revision(), generation });
+        let Some(generation) = generation else { return };
+        match last.map(|last| last.generation) {
+            None => self.generation(version.revision(), generation),
             // The generation can be derived from the previous version, so it is not written.
-            Some(None) => assert_eq!(life, (version.revision(), 1), "a new generation"),
-            Some(Some((create, count))) => assert_eq!(life, (create, count + 1), "no gap"),
+            Some(None) => assert_eq!(generation, (version.revision(), 1), "a new generation"),
+            Some(Some((create, count))) => assert_eq!(generation, (create, count + 1), "no gap"),
         }
-        put_number(&mut self.bytes, facts.lease.cast_unsigned());
+        put_number(&mut self.bytes, metadata.lease.cast_unsigned());
     }
 
     /// Encodes the version number and the creation revision of a key.
-    fn life(&mut self, revision: i64, (create_revision, version): (i64, i64)) {
+    fn generation(&mut self, revision: i64, (create_revision, version): (i64, i64)) {
         put_number(&mut self.bytes, (version - 1).cast_unsigned());
         if version != 1 {
             put_number(&mut self.bytes, (revision - create_revision).cast_unsigned());
@@ -135,7 +136,7 @@ impl Page {
     }
 }
 
-impl Historian for Page {
+impl HistoryVisitor for Page {
     fn key(&mut self, key: &[u8], versions: usize) {
         self.keys += 1;
         self.last = None;
@@ -146,13 +147,13 @@ impl Historian for Page {
 
     fn version(&mut self, version: &Version) -> ControlFlow<()> {
         self.versions += 1;
-        let facts = version.facts();
-        self.head(version, &facts);
+        let metadata = version.metadata();
+        self.header(version, &metadata);
         if !version.is_tombstone() {
-            let value = version.value(&facts);
+            let value = version.value(&metadata);
             put_number(&mut self.bytes, count(value.len()));
             if SHARED_BYTES_MIN <= value.len() {
-                self.value = version.value_shared(&facts);
+                self.value = version.value_shared(&metadata);
                 return ControlFlow::Break(());
             }
             self.bytes.extend_from_slice(value);

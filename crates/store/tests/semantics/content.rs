@@ -5,25 +5,25 @@ use std::collections::BTreeSet;
 use quorate_proto::etcdserverpb::CompactionRequest;
 use quorate_store::{Command, Error};
 
-use super::bench::Bench;
+use super::fixture::Fixture;
 
-fn hash(bench: &Bench, revision: i64) -> Result<u32, Error> {
-    bench.reader.view().content_hash(revision)
+fn hash(fixture: &Fixture, revision: i64) -> Result<u32, Error> {
+    fixture.reader.view().content_hash(revision)
 }
 
-fn story() -> Bench {
-    let mut bench = Bench::new();
+fn populate() -> Fixture {
+    let mut fixture = Fixture::new();
     for number in 0..300 {
-        bench.put(&format!("{:03}", number % 100), &format!("{number}"));
+        fixture.put(&format!("{:03}", number % 100), &format!("{number}"));
     }
-    bench.delete("010", "020");
-    bench.put("015", "again");
-    bench
+    fixture.delete("010", "020");
+    fixture.put("015", "again");
+    fixture
 }
 
 #[test]
 fn equal_histories_have_equal_hashes_at_every_revision() {
-    let (one, mut other) = (story(), story());
+    let (one, mut other) = (populate(), populate());
     let now = one.reader.revision();
     // Later changes do not affect the hash of an earlier revision.
     other.put("later", "1");
@@ -38,8 +38,8 @@ fn equal_histories_have_equal_hashes_at_every_revision() {
 }
 
 #[test]
-fn every_difference_counts() {
-    let expected = hash(&Bench::with(&[("a", "1"), ("b", "1")]), 0).unwrap();
+fn every_difference_affects_the_hash() {
+    let expected = hash(&Fixture::with(&[("a", "1"), ("b", "1")]), 0).unwrap();
     for pairs in [
         &[("a", "1"), ("b", "2")][..],
         &[("a", "1"), ("c", "1")],
@@ -47,20 +47,20 @@ fn every_difference_counts() {
         &[("a", "1")],
         &[("a", "1"), ("b", "1"), ("a", "1")],
     ] {
-        assert_ne!(hash(&Bench::with(pairs), 0), Ok(expected), "{pairs:?}");
+        assert_ne!(hash(&Fixture::with(pairs), 0), Ok(expected), "{pairs:?}");
     }
-    let mut removed = Bench::with(&[("a", "1"), ("b", "1")]);
+    let mut removed = Fixture::with(&[("a", "1"), ("b", "1")]);
     removed.delete("a", "");
     assert_ne!(hash(&removed, 0), Ok(expected));
     assert_eq!(hash(&removed, 3), Ok(expected));
 }
 
 #[test]
-fn what_is_removed_of_the_compacted_does_not_count() {
-    let (mut lazy, mut eager) = (story(), story());
+fn physical_compaction_does_not_affect_the_hash() {
+    let (mut lazy, mut eager) = (populate(), populate());
     let view = lazy.reader.view();
-    for (bench, physical) in [(&mut lazy, false), (&mut eager, true)] {
-        bench.apply(&Command::Compact(CompactionRequest { revision: 250, physical }));
+    for (fixture, physical) in [(&mut lazy, false), (&mut eager, true)] {
+        fixture.apply(&Command::Compact(CompactionRequest { revision: 250, physical }));
     }
     assert_ne!(lazy.store.status().versions, eager.store.status().versions);
     for revision in 250..=eager.reader.revision() {
@@ -71,20 +71,20 @@ fn what_is_removed_of_the_compacted_does_not_count() {
 
 #[test]
 fn a_revision_that_cannot_be_read_has_no_hash() {
-    let mut bench = story();
-    let now = bench.reader.revision();
-    assert_eq!(hash(&bench, now + 1), Err(Error::FutureRevision));
-    bench.compact(100).unwrap();
-    assert_eq!(hash(&bench, 99), Err(Error::Compacted));
-    assert!(hash(&bench, 100).is_ok());
+    let mut fixture = populate();
+    let now = fixture.reader.revision();
+    assert_eq!(hash(&fixture, now + 1), Err(Error::FutureRevision));
+    fixture.compact(100).unwrap();
+    assert_eq!(hash(&fixture, 99), Err(Error::Compacted));
+    assert!(hash(&fixture, 100).is_ok());
 }
 
 #[test]
 fn a_snapshot_by_a_reader_is_that_of_the_writer() {
-    let mut bench = story();
-    bench.compact(50).unwrap();
-    let (of_reader, of_writer) = (bench.reader.snapshot(), bench.store.snapshot());
-    assert_eq!(of_reader.state_hash(), bench.store.state_hash());
+    let mut fixture = populate();
+    fixture.compact(50).unwrap();
+    let (of_reader, of_writer) = (fixture.reader.snapshot(), fixture.store.snapshot());
+    assert_eq!(of_reader.state_hash(), fixture.store.state_hash());
     let mut written = [Vec::new(), Vec::new()];
     of_reader.write_to(&mut written[0]).unwrap();
     of_writer.write_to(&mut written[1]).unwrap();

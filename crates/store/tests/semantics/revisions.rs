@@ -1,22 +1,22 @@
 //! Tests of revisions, key metadata and views.
 
 use quorate_proto::mvccpb::KeyValue;
-use quorate_store::{Command, Error, Reply, Wants};
+use quorate_store::{Command, Error, Reply, ReplyMode};
 
-use super::bench::{Bench, op, put, range, revision, txn};
+use super::fixture::{Fixture, op, put, range, revision, txn};
 
 #[test]
 fn a_fresh_store_is_at_revision_one_and_the_first_write_makes_two() {
-    let mut bench = Bench::new();
-    assert_eq!((bench.reader.revision(), bench.reader.compacted()), (1, -1));
-    assert_eq!(revision(&bench.range(range("a", "")).header), 1);
-    assert_eq!(bench.put("a", "1"), 2);
-    assert_eq!(bench.reader.revision(), 2);
+    let mut fixture = Fixture::new();
+    assert_eq!((fixture.reader.revision(), fixture.reader.compacted()), (1, -1));
+    assert_eq!(revision(&fixture.range(range("a", "")).header), 1);
+    assert_eq!(fixture.put("a", "1"), 2);
+    assert_eq!(fixture.reader.revision(), 2);
 }
 
 #[test]
 fn a_key_keeps_its_creation_and_counts_its_changes() {
-    let mut bench = Bench::with(&[("a", "1"), ("b", "1"), ("a", "2")]);
+    let mut fixture = Fixture::with(&[("a", "1"), ("b", "1"), ("a", "2")]);
     let expected = KeyValue {
         key: "a".into(),
         create_revision: 2,
@@ -25,67 +25,67 @@ fn a_key_keeps_its_creation_and_counts_its_changes() {
         value: "2".into(),
         lease: 0,
     };
-    assert_eq!(bench.get("a"), Some(expected.clone()));
+    assert_eq!(fixture.get("a"), Some(expected.clone()));
     // A deleted key starts a new generation.
-    bench.delete("a", "");
-    assert_eq!(bench.get("a"), None);
-    bench.put("a", "2");
-    let reborn = KeyValue { create_revision: 6, mod_revision: 6, version: 1, ..expected };
-    assert_eq!(bench.get("a"), Some(reborn));
+    fixture.delete("a", "");
+    assert_eq!(fixture.get("a"), None);
+    fixture.put("a", "2");
+    let recreated = KeyValue { create_revision: 6, mod_revision: 6, version: 1, ..expected };
+    assert_eq!(fixture.get("a"), Some(recreated));
 }
 
 #[test]
-fn what_changes_nothing_leaves_the_revision() {
-    let mut bench = Bench::with(&[("a", "1")]);
-    assert_eq!(revision(&bench.delete("b", "").header), 2);
-    assert_eq!(revision(&bench.txn(txn(vec![])).unwrap().header), 2);
-    assert_eq!(revision(&bench.txn(txn(vec![op(range("a", ""))])).unwrap().header), 2);
+fn a_no_op_keeps_the_revision() {
+    let mut fixture = Fixture::with(&[("a", "1")]);
+    assert_eq!(revision(&fixture.delete("b", "").header), 2);
+    assert_eq!(revision(&fixture.txn(txn(vec![])).unwrap().header), 2);
+    assert_eq!(revision(&fixture.txn(txn(vec![op(range("a", ""))])).unwrap().header), 2);
     let failing = put("a", "2");
     let failing = quorate_proto::etcdserverpb::PutRequest { lease: 5, ..failing };
-    assert_eq!(bench.try_put(failing), Err(Error::LeaseNotFound));
-    assert_eq!(bench.compact(2), Ok(2));
-    assert_eq!(bench.reader.revision(), 2);
+    assert_eq!(fixture.try_put(failing), Err(Error::LeaseNotFound));
+    assert_eq!(fixture.compact(2), Ok(2));
+    assert_eq!(fixture.reader.revision(), 2);
 }
 
 #[test]
 fn all_changes_of_a_transaction_share_one_revision() {
-    let mut bench = Bench::with(&[("a", "1")]);
-    let response = bench.txn(txn(vec![op(put("b", "1")), op(put("c", "1"))])).unwrap();
+    let mut fixture = Fixture::with(&[("a", "1")]);
+    let response = fixture.txn(txn(vec![op(put("b", "1")), op(put("c", "1"))])).unwrap();
     assert_eq!(revision(&response.header), 3);
-    assert_eq!(bench.get("b").unwrap().mod_revision, 3);
-    assert_eq!(bench.get("c").unwrap().mod_revision, 3);
-    assert_eq!(bench.put("d", "1"), 4);
+    assert_eq!(fixture.get("b").unwrap().mod_revision, 3);
+    assert_eq!(fixture.get("c").unwrap().mod_revision, 3);
+    assert_eq!(fixture.put("d", "1"), 4);
 }
 
 #[test]
-fn an_answer_from_history_has_the_current_revision_at_its_head() {
-    let bench = Bench::with(&[("a", "1"), ("a", "2")]);
+fn a_historical_read_reports_the_current_revision() {
+    let fixture = Fixture::with(&[("a", "1"), ("a", "2")]);
     let request = quorate_proto::etcdserverpb::RangeRequest { revision: 2, ..range("a", "") };
-    let response = bench.range(request);
+    let response = fixture.range(request);
     assert_eq!(revision(&response.header), 3);
     assert_eq!(response.kvs[0].value, "1");
 }
 
 #[test]
-fn bytes_that_are_no_command_change_nothing() {
-    let mut bench = Bench::with(&[("a", "1")]);
-    let before = (bench.store.status(), bench.store.state_hash());
-    let reply = bench.store.apply(&b"\x63".as_slice().into(), Wants::Reply);
+fn a_malformed_command_changes_nothing() {
+    let mut fixture = Fixture::with(&[("a", "1")]);
+    let before = (fixture.store.status(), fixture.store.state_hash());
+    let reply = fixture.store.apply(&b"\x63".as_slice().into(), ReplyMode::Reply);
     assert_eq!(reply, Some(Reply::Malformed(Error::Malformed)));
-    assert_eq!((bench.store.status(), bench.store.state_hash()), before);
+    assert_eq!((fixture.store.status(), fixture.store.state_hash()), before);
 }
 
 #[test]
 fn a_reply_that_nobody_wants_is_not_built_and_the_change_is_the_same() {
-    let (mut leader, mut follower) = (Bench::new(), Bench::new());
+    let (mut leader, mut peer) = (Fixture::new(), Fixture::new());
     for command in [
         Command::Put(put("a", "1")),
         Command::Txn(txn(vec![op(range("a", "")), op(put("a", "2"))])),
-        Command::DeleteRange(super::bench::delete("a", "")),
+        Command::DeleteRange(super::fixture::delete("a", "")),
     ] {
         leader.apply(&command);
-        assert_eq!(follower.store.apply(&command.encode(), Wants::Nothing), None);
+        assert_eq!(peer.store.apply(&command.encode(), ReplyMode::NoReply), None);
     }
-    assert_eq!(leader.store.state_hash(), follower.store.state_hash());
-    assert_eq!(leader.store.status(), follower.store.status());
+    assert_eq!(leader.store.state_hash(), peer.store.state_hash());
+    assert_eq!(leader.store.status(), peer.store.status());
 }

@@ -7,12 +7,12 @@ use quorate_proto::etcdserverpb::{
 };
 use quorate_store::{Error, is_read_only};
 
-use super::bench::{Bench, compare, delete, op, put, range, revision, revisions, txn};
+use super::fixture::{Fixture, compare, delete, op, put, range, revision, revisions, txn};
 
 /// Returns whether a comparison holds.
-fn holds(bench: &Bench, compare: Compare) -> bool {
+fn holds(fixture: &Fixture, compare: Compare) -> bool {
     let request = TxnRequest { compare: vec![compare], ..Default::default() };
-    bench.reader.txn(&request).unwrap().succeeded
+    fixture.reader.txn(&request).unwrap().succeeded
 }
 
 fn values(response: &TxnResponse, at: usize) -> Vec<String> {
@@ -24,7 +24,7 @@ fn values(response: &TxnResponse, at: usize) -> Vec<String> {
 
 #[test]
 fn every_part_of_a_key_can_be_compared() {
-    let bench = Bench::with(&[("x", ""), ("a", "m"), ("a", "m")]);
+    let fixture = Fixture::with(&[("x", ""), ("a", "m"), ("a", "m")]);
     let parts = [
         (CompareTarget::Version, TargetUnion::Version as fn(i64) -> TargetUnion, 2),
         (CompareTarget::Create, TargetUnion::CreateRevision, 3),
@@ -32,7 +32,7 @@ fn every_part_of_a_key_can_be_compared() {
         (CompareTarget::Lease, TargetUnion::Lease, 0),
     ];
     for (target, union, own) in parts {
-        let is = |result, given| holds(&bench, compare("a", target, result, union(given)));
+        let is = |result, given| holds(&fixture, compare("a", target, result, union(given)));
         assert!(is(CompareResult::Equal, own) && !is(CompareResult::Equal, own + 1));
         assert!(is(CompareResult::NotEqual, own + 1) && !is(CompareResult::NotEqual, own));
         assert!(is(CompareResult::Greater, own - 1) && !is(CompareResult::Greater, own));
@@ -40,7 +40,7 @@ fn every_part_of_a_key_can_be_compared() {
     }
     let value = |result, given: &'static str| {
         let union = TargetUnion::Value(given.into());
-        holds(&bench, compare("a", CompareTarget::Value, result, union))
+        holds(&fixture, compare("a", CompareTarget::Value, result, union))
     };
     assert!(value(CompareResult::Equal, "m") && value(CompareResult::NotEqual, "n"));
     assert!(value(CompareResult::Greater, "l") && value(CompareResult::Less, "mm"));
@@ -48,28 +48,28 @@ fn every_part_of_a_key_can_be_compared() {
 
 #[test]
 fn a_missing_key_compares_as_zero_but_for_its_value() {
-    let bench = Bench::new();
+    let fixture = Fixture::new();
     for (target, zero) in [
         (CompareTarget::Version, TargetUnion::Version(0)),
         (CompareTarget::Create, TargetUnion::CreateRevision(0)),
         (CompareTarget::Mod, TargetUnion::ModRevision(0)),
         (CompareTarget::Lease, TargetUnion::Lease(0)),
     ] {
-        assert!(holds(&bench, compare("a", target, CompareResult::Equal, zero)));
+        assert!(holds(&fixture, compare("a", target, CompareResult::Equal, zero)));
     }
     for result in [CompareResult::Equal, CompareResult::NotEqual, CompareResult::Less] {
         let union = TargetUnion::Value("x".into());
-        assert!(!holds(&bench, compare("a", CompareTarget::Value, result, union)));
+        assert!(!holds(&fixture, compare("a", CompareTarget::Value, result, union)));
     }
 }
 
 #[test]
 fn a_range_holds_if_each_of_its_keys_does_and_an_empty_one_is_a_missing_key() {
-    let bench = Bench::with(&[("a", "1"), ("b", "1"), ("b", "1")]);
+    let fixture = Fixture::with(&[("a", "1"), ("b", "1"), ("b", "1")]);
     let version = |key, range_end: &'static str, version| {
         let union = TargetUnion::Version(version);
         let compare = compare(key, CompareTarget::Version, CompareResult::Equal, union);
-        holds(&bench, Compare { range_end: range_end.into(), ..compare })
+        holds(&fixture, Compare { range_end: range_end.into(), ..compare })
     };
     assert!(version("a", "b", 1) && !version("a", "c", 1) && !version("a", "\0", 2));
     assert!(version("b", "\0", 2));
@@ -77,30 +77,30 @@ fn a_range_holds_if_each_of_its_keys_does_and_an_empty_one_is_a_missing_key() {
 }
 
 #[test]
-fn what_a_comparison_does_not_know_is_as_in_etcd() {
-    let bench = Bench::with(&[("a", "1")]);
+fn unknown_comparison_options_behave_as_in_etcd() {
+    let fixture = Fixture::with(&[("a", "1")]);
     let version = compare("a", CompareTarget::Version, CompareResult::Equal, TargetUnion::Lease(9));
-    let unknown_target = |result| holds(&bench, Compare { target: 9, result, ..version.clone() });
+    let unknown_target = |result| holds(&fixture, Compare { target: 9, result, ..version.clone() });
     assert!(unknown_target(0), "an unknown target is equal");
     assert!(!unknown_target(1) && !unknown_target(2) && !unknown_target(3));
     let unknown_relation = Compare { result: 9, ..version.clone() };
-    assert!(holds(&bench, unknown_relation), "an unknown relation holds");
+    assert!(holds(&fixture, unknown_relation), "an unknown relation holds");
     let mismatched = Compare { result: CompareResult::Greater.into(), ..version };
-    assert!(holds(&bench, mismatched), "an operand of another kind is zero");
+    assert!(holds(&fixture, mismatched), "an operand of another kind is zero");
 }
 
 #[test]
-fn one_of_two_lists_is_done() {
-    let mut bench = Bench::new();
+fn exactly_one_branch_runs() {
+    let mut fixture = Fixture::new();
     let version = TargetUnion::Version(0);
     let create = TxnRequest {
         compare: vec![compare("a", CompareTarget::Version, CompareResult::Equal, version)],
         success: vec![op(put("a", "created"))],
         failure: vec![op(range("a", ""))],
     };
-    let first = bench.txn(create.clone()).unwrap();
+    let first = fixture.txn(create.clone()).unwrap();
     assert!(first.succeeded);
-    let second = bench.txn(create).unwrap();
+    let second = fixture.txn(create).unwrap();
     assert!(!second.succeeded);
     assert_eq!(values(&second, 0), ["created"]);
     assert_eq!(revision(&second.header), 2, "a list that only reads changes nothing");
@@ -108,7 +108,7 @@ fn one_of_two_lists_is_done() {
 
 #[test]
 fn a_transaction_sees_its_own_changes_but_compares_without_them() {
-    let mut bench = Bench::with(&[("a", "old")]);
+    let mut fixture = Fixture::with(&[("a", "old")]);
     let is_new =
         compare("a", CompareTarget::Value, CompareResult::Equal, TargetUnion::Value("new".into()));
     let inner = TxnRequest {
@@ -116,7 +116,7 @@ fn a_transaction_sees_its_own_changes_but_compares_without_them() {
         success: vec![op(put("b", "compared after"))],
         failure: vec![op(put("b", "compared before"))],
     };
-    let response = bench
+    let response = fixture
         .txn(txn(vec![
             op(range("a", "")),
             op(put("a", "new")),
@@ -133,9 +133,9 @@ fn a_transaction_sees_its_own_changes_but_compares_without_them() {
 
 /// Each operation reports the revision that it saw. A nested transaction has an empty header.
 #[test]
-fn heads_inside_of_a_transaction_tell_the_revision_so_far() {
-    let mut bench = Bench::with(&[("a", "1")]);
-    let response = bench
+fn operation_headers_report_the_revision_that_they_saw() {
+    let mut fixture = Fixture::with(&[("a", "1")]);
+    let response = fixture
         .txn(txn(vec![
             op(range("a", "")),
             op(delete("nothing", "")),
@@ -156,9 +156,9 @@ fn heads_inside_of_a_transaction_tell_the_revision_so_far() {
 /// In etcd 3.5, members diverged when a read failed after a write in the same transaction.
 #[test]
 fn a_transaction_that_fails_has_changed_nothing() {
-    let mut bench = Bench::with(&[("a", "1"), ("a", "2"), ("a", "3")]);
-    bench.compact(3).unwrap();
-    let before = (bench.store.status(), bench.store.state_hash());
+    let mut fixture = Fixture::with(&[("a", "1"), ("a", "2"), ("a", "3")]);
+    fixture.compact(3).unwrap();
+    let before = (fixture.store.status(), fixture.store.state_hash());
     let at = |revision| op(RangeRequest { revision, ..range("a", "") });
     let keeps_missing = op(PutRequest { ignore_value: true, ..put("missing", "") });
     for (last, error) in [
@@ -170,18 +170,18 @@ fn a_transaction_that_fails_has_changed_nothing() {
         (op(RangeRequest { sort_order: 9, ..range("a", "") }), Error::InvalidSortOption),
         (op(txn(vec![op(put("c", "")), at(2)])), Error::Compacted),
     ] {
-        assert_eq!(bench.txn(txn(vec![op(put("b", "1")), last])), Err(error));
-        assert_eq!((bench.store.status(), bench.store.state_hash()), before);
-        assert_eq!(bench.get("b"), None);
+        assert_eq!(fixture.txn(txn(vec![op(put("b", "1")), last])), Err(error));
+        assert_eq!((fixture.store.status(), fixture.store.state_hash()), before);
+        assert_eq!(fixture.get("b"), None);
     }
     let skipped = TxnRequest { failure: vec![at(2)], ..txn(vec![op(put("b", "1")), at(3)]) };
-    assert!(bench.txn(skipped).is_ok(), "a skipped branch cannot fail");
+    assert!(fixture.txn(skipped).is_ok(), "a skipped branch cannot fail");
 }
 
 #[test]
 fn one_transaction_may_set_and_then_remove_a_key() {
-    let mut bench = Bench::new();
-    let response = bench
+    let mut fixture = Fixture::new();
+    let response = fixture
         .txn(txn(vec![
             op(txn(vec![op(put("a", "1"))])),
             op(txn(vec![op(delete("a", ""))])),
@@ -189,36 +189,36 @@ fn one_transaction_may_set_and_then_remove_a_key() {
         ]))
         .unwrap();
     assert_eq!(values(&response, 2), [""; 0]);
-    assert_eq!(bench.reader.status().versions, 2, "both are history");
-    assert_eq!((bench.get("a"), bench.put("a", "2")), (None, 3));
-    assert_eq!(bench.get("a").unwrap().version, 1);
-    assert_eq!(bench.get_at("a", 2), Ok(None));
+    assert_eq!(fixture.reader.status().versions, 2, "both are history");
+    assert_eq!((fixture.get("a"), fixture.put("a", "2")), (None, 3));
+    assert_eq!(fixture.get("a").unwrap().version, 1);
+    assert_eq!(fixture.get_at("a", 2), Ok(None));
 }
 
 /// This request passes validation, both here and in etcd. It crashes etcd.
 #[test]
-fn a_put_that_keeps_the_value_of_a_key_just_removed_sets_what_it_brings() {
-    let mut bench = Bench::with(&[("b", "1")]);
+fn ignore_value_has_no_effect_on_a_key_deleted_by_the_same_transaction() {
+    let mut fixture = Fixture::with(&[("b", "1")]);
     let keep = PutRequest { ignore_value: true, ..put("b", "") };
-    bench.txn(txn(vec![op(delete("a", "\0")), op(keep)])).unwrap();
-    let pair = bench.get("b").unwrap();
+    fixture.txn(txn(vec![op(delete("a", "\0")), op(keep)])).unwrap();
+    let pair = fixture.get("b").unwrap();
     assert_eq!((&pair.value[..], pair.version), (&b""[..], 1));
 }
 
 #[test]
-fn an_operation_that_says_nothing_is_answered_by_nothing() {
-    let mut bench = Bench::new();
-    let response = bench.txn(txn(vec![RequestOp { request: None }, op(put("a", "1"))])).unwrap();
+fn an_empty_operation_has_an_empty_response() {
+    let mut fixture = Fixture::new();
+    let response = fixture.txn(txn(vec![RequestOp { request: None }, op(put("a", "1"))])).unwrap();
     assert_eq!(response.responses[0].response, None);
     assert!(response.responses[1].response.is_some());
 }
 
 #[test]
-fn only_a_transaction_that_reads_can_be_asked_of_a_reader() {
-    let bench = Bench::with(&[("a", "1")]);
+fn a_reader_accepts_only_read_only_transactions() {
+    let fixture = Fixture::with(&[("a", "1")]);
     let reads = txn(vec![op(range("a", "")), op(txn(vec![op(range("a", ""))]))]);
     assert!(is_read_only(&reads) && is_read_only(&TxnRequest::default()));
-    let response = bench.reader.txn(&reads).unwrap();
+    let response = fixture.reader.txn(&reads).unwrap();
     assert_eq!(revision(&response.header), 2);
     for writes in [
         txn(vec![op(put("a", "2"))]),
@@ -226,8 +226,8 @@ fn only_a_transaction_that_reads_can_be_asked_of_a_reader() {
         txn(vec![op(txn(vec![op(put("a", "2"))]))]),
     ] {
         assert!(!is_read_only(&writes));
-        assert_eq!(bench.reader.txn(&writes), Err(Error::WritesInRead));
+        assert_eq!(fixture.reader.txn(&writes), Err(Error::WritesInRead));
     }
     let compacted = txn(vec![op(RangeRequest { revision: 3, ..range("a", "") })]);
-    assert_eq!(bench.reader.txn(&compacted), Err(Error::FutureRevision));
+    assert_eq!(fixture.reader.txn(&compacted), Err(Error::FutureRevision));
 }

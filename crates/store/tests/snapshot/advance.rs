@@ -3,38 +3,38 @@
 use quorate_store::Error;
 
 use super::bytes::{bytes, restored, state};
-use crate::bench::Bench;
+use crate::fixture::Fixture;
 
-fn story() -> Bench {
-    let mut bench = Bench::with(&[("a", "1"), ("b", "1"), ("a", "2"), ("c", "1")]);
-    bench.delete("b", "");
-    bench
+fn populate() -> Fixture {
+    let mut fixture = Fixture::with(&[("a", "1"), ("b", "1"), ("a", "2"), ("c", "1")]);
+    fixture.delete("b", "");
+    fixture
 }
 
 #[test]
-fn what_lives_stays_as_it_was_and_what_is_past_is_compacted() {
-    let mut bench = story();
-    bench.store.advance(1_000).unwrap();
-    let status = bench.store.status();
+fn advancing_keeps_live_keys_and_compacts_history() {
+    let mut fixture = populate();
+    fixture.store.advance(1_000).unwrap();
+    let status = fixture.store.status();
     assert_eq!((status.revision, status.compacted, status.keys), (1_006, 1_006, 2));
-    let pair = bench.get("a").unwrap();
+    let pair = fixture.get("a").unwrap();
     assert_eq!((pair.create_revision, pair.mod_revision, pair.version), (2, 4, 2));
-    assert_eq!(bench.get("b"), None);
+    assert_eq!(fixture.get("b"), None);
     for revision in [2, 6, 1_005] {
-        assert_eq!(bench.get_at("a", revision), Err(Error::Compacted));
+        assert_eq!(fixture.get_at("a", revision), Err(Error::Compacted));
     }
-    assert_eq!(bench.get_at("a", 1_006).unwrap(), Some(pair));
-    assert_eq!(bench.get_at("a", 1_007), Err(Error::FutureRevision));
-    assert_eq!(bench.compact(1_006), Err(Error::Compacted));
-    assert_eq!(bench.put("a", "3"), 1_007);
-    assert_eq!(bench.get("a").unwrap().version, 3);
-    assert_eq!(bench.compact(1_007), Ok(1_007));
-    assert_eq!(bench.store.status().versions, 2, "nothing is left behind");
+    assert_eq!(fixture.get_at("a", 1_006).unwrap(), Some(pair));
+    assert_eq!(fixture.get_at("a", 1_007), Err(Error::FutureRevision));
+    assert_eq!(fixture.compact(1_006), Err(Error::Compacted));
+    assert_eq!(fixture.put("a", "3"), 1_007);
+    assert_eq!(fixture.get("a").unwrap().version, 3);
+    assert_eq!(fixture.compact(1_007), Ok(1_007));
+    assert_eq!(fixture.store.status().versions, 2, "nothing is left behind");
 }
 
 #[test]
 fn members_that_are_moved_alike_are_equal() {
-    let (mut one, mut other) = (story(), story());
+    let (mut one, mut other) = (populate(), populate());
     let before = one.store.state_hash();
     one.store.advance(7).unwrap();
     assert_ne!(one.store.state_hash(), before);
@@ -47,26 +47,25 @@ fn members_that_are_moved_alike_are_equal() {
 
 #[test]
 fn a_store_that_was_moved_can_be_written_and_restored() {
-    let mut bench = story();
-    bench.store.advance(1_000_000_000).unwrap();
-    let copy = restored(&bytes(&bench.store)).unwrap();
-    assert_eq!(state(&copy), state(&bench.store));
+    let mut fixture = populate();
+    fixture.store.advance(1_000_000_000).unwrap();
+    let copy = restored(&bytes(&fixture.store)).unwrap();
+    assert_eq!(state(&copy), state(&fixture.store));
     assert_eq!(copy.status().versions, 2, "only live keys remain");
     assert_eq!(copy.status().revision, 1_000_000_006);
 }
 
 #[test]
-fn a_revision_is_not_moved_back_nor_beyond_what_a_snapshot_may_have() {
-    let mut bench = story();
-    let before = state(&bench.store);
+fn an_advance_must_be_positive_and_in_range() {
+    let mut fixture = populate();
+    let before = state(&fixture.store);
     for by in [0, -1, i64::MIN, i64::MAX, 1 << 59] {
-        let error = bench.store.advance(by).unwrap_err().to_string();
-        let most = (1_i64 << 59) - 6;
-        let expected =
-            format!("cannot advance revision 6 by {by}; use a number from 1 to {most}");
+        let error = fixture.store.advance(by).unwrap_err().to_string();
+        let max = (1_i64 << 59) - 6;
+        let expected = format!("cannot advance revision 6 by {by}; use a number from 1 to {max}");
         assert_eq!(error, expected);
-        assert_eq!(state(&bench.store), before);
+        assert_eq!(state(&fixture.store), before);
     }
-    bench.store.advance((1 << 59) - 6).unwrap();
-    assert_eq!(restored(&bytes(&bench.store)).unwrap().status().revision, 1 << 59);
+    fixture.store.advance((1 << 59) - 6).unwrap();
+    assert_eq!(restored(&bytes(&fixture.store)).unwrap().status().revision, 1 << 59);
 }

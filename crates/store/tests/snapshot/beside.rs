@@ -5,31 +5,31 @@ use std::thread;
 
 use bytes::Bytes;
 use quorate_proto::etcdserverpb::{CompactionRequest, PutRequest};
-use quorate_store::{Command, Reply, Store, Wants};
+use quorate_store::{Command, Reply, ReplyMode, Store};
 
 use super::bytes::{bytes, everything, restored, written};
-use crate::bench::{Bench, delete};
+use crate::fixture::{Fixture, delete};
 
 /// Returns a store with many keys, one long history and some large values.
-fn large() -> Bench {
-    let mut bench = Bench::new();
+fn large() -> Fixture {
+    let mut fixture = Fixture::new();
     for number in 0..2_000 {
-        bench.put(&format!("{number:05}"), "first");
+        fixture.put(&format!("{number:05}"), "first");
         if number % 3 == 0 {
-            bench.put(&format!("{number:05}"), "second");
+            fixture.put(&format!("{number:05}"), "second");
         }
         if number % 5 == 0 {
-            bench.put("01000", &format!("at {number}"));
+            fixture.put("01000", &format!("at {number}"));
         }
         if number % 100 == 0 {
-            bench.put(&format!("large {number}"), &"v".repeat(number * 20));
+            fixture.put(&format!("large {number}"), &"v".repeat(number * 20));
         }
     }
-    bench.delete("00500", "00600");
+    fixture.delete("00500", "00600");
     for number in 0..300 {
-        bench.put("01000", &format!("again {number}"));
+        fixture.put("01000", &format!("again {number}"));
     }
-    bench
+    fixture
 }
 
 /// A writer that applies commands to the store on every write.
@@ -46,15 +46,15 @@ impl Write for Busy<'_> {
             let number = (self.writes * 20 + round) * 7 % 2_500;
             let key = Bytes::from(format!("{number:05}"));
             let put = PutRequest { key, value: "later".into(), ..Default::default() };
-            self.store.apply(&Command::Put(put).encode(), Wants::Nothing);
+            self.store.apply(&Command::Put(put).encode(), ReplyMode::NoReply);
         }
         let put = PutRequest { key: "01000".into(), value: "later".into(), ..Default::default() };
-        self.store.apply(&Command::Put(put).encode(), Wants::Nothing);
+        self.store.apply(&Command::Put(put).encode(), ReplyMode::NoReply);
         let some = delete("01500", "01510");
-        self.store.apply(&Command::DeleteRange(some).encode(), Wants::Nothing);
+        self.store.apply(&Command::DeleteRange(some).encode(), ReplyMode::NoReply);
         let revision = self.store.status().revision - 5;
         let compact = CompactionRequest { revision, physical: true };
-        let reply = self.store.apply(&Command::Compact(compact).encode(), Wants::Reply);
+        let reply = self.store.apply(&Command::Compact(compact).encode(), ReplyMode::Reply);
         assert!(matches!(reply, Some(Reply::Compact(Ok(_)))), "{reply:?}");
         self.bytes.extend_from_slice(buffer);
         Ok(buffer.len())
@@ -66,23 +66,23 @@ impl Write for Busy<'_> {
 }
 
 #[test]
-fn what_happens_meanwhile_is_not_in_it() {
+fn a_snapshot_excludes_concurrent_changes() {
     for compacted in [None, Some(1_500), Some(3_000)] {
-        let mut bench = large();
+        let mut fixture = large();
         if let Some(revision) = compacted {
             let compact = CompactionRequest { revision, physical: false };
-            bench.apply(&Command::Compact(compact));
+            fixture.apply(&Command::Compact(compact));
         }
-        let quiet = bytes(&bench.store);
-        let hash = bench.store.state_hash();
-        let snapshot = bench.store.snapshot();
-        let mut busy = Busy { store: &mut bench.store, bytes: Vec::new(), writes: 0 };
+        let quiet = bytes(&fixture.store);
+        let hash = fixture.store.state_hash();
+        let snapshot = fixture.store.snapshot();
+        let mut busy = Busy { store: &mut fixture.store, bytes: Vec::new(), writes: 0 };
         snapshot.write_to(&mut busy).unwrap();
         assert!(20 < busy.writes, "it was written in pieces: {}", busy.writes);
         assert_eq!(busy.bytes.len(), quiet.len());
         assert!(busy.bytes == quiet);
         assert_eq!(snapshot.state_hash(), hash);
-        assert_ne!(bench.store.state_hash(), hash);
+        assert_ne!(fixture.store.state_hash(), hash);
         assert!(written(&snapshot) == quiet, "it can be written again");
         let copy = restored(&quiet).unwrap();
         assert!(bytes(&copy) == quiet);
@@ -93,14 +93,14 @@ fn what_happens_meanwhile_is_not_in_it() {
 
 #[test]
 fn another_thread_may_write_it() {
-    let mut bench = large();
-    let (quiet, snapshot) = (bytes(&bench.store), bench.store.snapshot());
+    let mut fixture = large();
+    let (quiet, snapshot) = (bytes(&fixture.store), fixture.store.snapshot());
     let writing = thread::spawn(move || written(&snapshot));
     for number in 0..2_000 {
-        bench.put(&format!("{number:05}"), "later");
+        fixture.put(&format!("{number:05}"), "later");
         if number % 100 == 50 {
-            let revision = bench.store.status().revision;
-            bench.compact(revision).unwrap();
+            let revision = fixture.store.status().revision;
+            fixture.compact(revision).unwrap();
         }
     }
     assert!(writing.join().unwrap() == quiet);
@@ -108,25 +108,25 @@ fn another_thread_may_write_it() {
 
 /// Existing views and snapshots keep their content after a restore replaces the state.
 #[test]
-fn a_restore_takes_nothing_from_a_snapshot() {
-    let mut bench = large();
-    let (before, snapshot) = (bytes(&bench.store), bench.store.snapshot());
-    let other = bytes(&Bench::with(&[("a", "1"), ("b", "1")]).store);
-    bench.store.restore(&mut &other[..]).unwrap();
-    let between = bench.store.snapshot();
-    assert_eq!(bench.reader.revision(), 3, "the reader sees the new state");
-    bench.put("a", "2");
-    bench.compact(4).unwrap();
+fn a_restore_does_not_affect_open_snapshots() {
+    let mut fixture = large();
+    let (before, snapshot) = (bytes(&fixture.store), fixture.store.snapshot());
+    let other = bytes(&Fixture::with(&[("a", "1"), ("b", "1")]).store);
+    fixture.store.restore(&mut &other[..]).unwrap();
+    let between = fixture.store.snapshot();
+    assert_eq!(fixture.reader.revision(), 3, "the reader sees the new state");
+    fixture.put("a", "2");
+    fixture.compact(4).unwrap();
     assert!(written(&between) == other, "the new state is held back as the old one was");
-    bench.store.restore(&mut &other[..]).unwrap();
+    fixture.store.restore(&mut &other[..]).unwrap();
     assert!(written(&snapshot) == before);
     assert!(written(&between) == other);
     drop(between);
     assert!(written(&snapshot) == before);
     drop(snapshot);
-    bench.put("c", "1");
-    bench.compact(4).unwrap();
-    assert_eq!(bench.store.status().versions, 3, "nothing is held back any more");
+    fixture.put("c", "1");
+    fixture.compact(4).unwrap();
+    assert_eq!(fixture.store.status().versions, 3, "nothing is held back any more");
 }
 
 /// The amount of data copied under the lock is bounded, regardless of value size.
@@ -149,18 +149,18 @@ fn it_is_written_in_small_pieces() {
 
     for (length, longest_max) in [(1, 2_000), (10_000, 80_000), (16_000, 82_000), (90_000, 90_000)]
     {
-        let mut bench = Bench::new();
+        let mut fixture = Fixture::new();
         for number in 0..300 {
-            bench.put(&format!("{:05}", number % 150), &"v".repeat(length));
+            fixture.put(&format!("{:05}", number % 150), &"v".repeat(length));
         }
         let mut pieces = Pieces { longest: 0 };
-        bench.store.snapshot().write_to(&mut pieces).unwrap();
+        fixture.store.snapshot().write_to(&mut pieces).unwrap();
         assert!(pieces.longest <= longest_max, "{} of {length}", pieces.longest);
     }
 }
 
 #[test]
-fn an_error_of_the_output_is_told() {
+fn a_write_error_is_returned() {
     struct Full(usize);
 
     impl Write for Full {

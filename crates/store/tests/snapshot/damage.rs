@@ -1,26 +1,26 @@
 //! Tests that a damaged snapshot yields an error or a valid store, but never a panic.
 
 use quorate_proto::etcdserverpb::{CompactionRequest, TxnRequest};
-use quorate_store::{Command, RestoreError, Store, Wants};
+use quorate_store::{Command, ReplyMode, RestoreError, Store};
 
 use super::bytes::{bytes, everything, restore, restored, state};
-use crate::bench::{Bench, delete, op, put, range, txn};
+use crate::fixture::{Fixture, delete, op, put, range, txn};
 
 /// Returns a small store that contains every kind of version.
-fn small() -> Bench {
-    let mut bench = Bench::with(&[("a", "1"), ("a", "2"), ("bb", "xyz"), ("c", "1")]);
+fn small() -> Fixture {
+    let mut fixture = Fixture::with(&[("a", "1"), ("a", "2"), ("bb", "xyz"), ("c", "1")]);
     let ops = || vec![op(put("d", "1")), op(delete("a", "c")), op(put("bb", "2"))];
-    bench.txn(txn(ops())).unwrap();
-    bench.put("a", &"long".repeat(40));
-    bench.delete("c", "");
-    bench.put("c", "3");
-    bench.compact(6).unwrap();
-    bench
+    fixture.txn(txn(ops())).unwrap();
+    fixture.put("a", &"long".repeat(40));
+    fixture.delete("c", "");
+    fixture.put("c", "3");
+    fixture.compact(6).unwrap();
+    fixture
 }
 
 /// Checks that a restored store is usable.
 fn exercise(mut store: Store) {
-    let mut apply = |command: Command| store.apply(&command.encode(), Wants::Reply).unwrap();
+    let mut apply = |command: Command| store.apply(&command.encode(), ReplyMode::Reply).unwrap();
     for key in ["", "a", "bb", "e"] {
         apply(Command::Put(put(key, "new")));
     }
@@ -37,7 +37,7 @@ fn exercise(mut store: Store) {
     let snapshot = bytes(&store);
     assert!(bytes(&restored(&snapshot).unwrap()) == snapshot);
     let compact = CompactionRequest { revision: status.revision, physical: true };
-    store.apply(&Command::Compact(compact).encode(), Wants::Nothing);
+    store.apply(&Command::Compact(compact).encode(), ReplyMode::NoReply);
     let last = store.status();
     assert_eq!(restored(&bytes(&store)).unwrap().status(), last);
 }
@@ -45,9 +45,9 @@ fn exercise(mut store: Store) {
 #[test]
 fn every_damaged_byte_is_an_error_or_another_store() {
     let snapshot = bytes(&small().store);
-    let mut bench = Bench::with(&[("here", "before")]);
-    let before = state(&bench.store);
-    let (mut refused, mut accepted) = (0, 0);
+    let mut fixture = Fixture::with(&[("here", "before")]);
+    let before = state(&fixture.store);
+    let (mut rejected, mut accepted) = (0, 0);
     for at in 0..snapshot.len() {
         let was = snapshot[at];
         let flipped = (0..8).map(|bit| was ^ 1 << bit);
@@ -57,38 +57,38 @@ fn every_damaged_byte_is_an_error_or_another_store() {
             if byte == was {
                 continue;
             }
-            if let Err(error) = restore(&mut bench.store, &damaged) {
+            if let Err(error) = restore(&mut fixture.store, &damaged) {
                 assert!(!error.to_string().contains('\n'));
-                refused += 1;
+                rejected += 1;
             } else {
                 exercise(restored(&damaged).unwrap());
-                bench = Bench::with(&[("here", "before")]);
+                fixture = Fixture::with(&[("here", "before")]);
                 accepted += 1;
             }
         }
-        assert_eq!(state(&bench.store), before, "a failed restore changes nothing");
+        assert_eq!(state(&fixture.store), before, "a failed restore changes nothing");
     }
-    assert!(500 < refused && 500 < accepted, "{refused} {accepted}");
+    assert!(500 < rejected && 500 < accepted, "{rejected} {accepted}");
 }
 
 #[test]
-fn every_cut_is_an_error_and_so_is_more() {
+fn truncation_and_extra_data_are_errors() {
     let snapshot = bytes(&small().store);
-    let mut bench = Bench::with(&[("here", "before")]);
-    let before = state(&bench.store);
+    let mut fixture = Fixture::with(&[("here", "before")]);
+    let before = state(&fixture.store);
     for length in 0..snapshot.len() {
-        let error = restore(&mut bench.store, &snapshot[..length]).unwrap_err();
-        let RestoreError::Cut { at } = error else { panic!("{length}: {error:?}") };
+        let error = restore(&mut fixture.store, &snapshot[..length]).unwrap_err();
+        let RestoreError::Truncated { at } = error else { panic!("{length}: {error:?}") };
         assert_eq!(usize::try_from(at).unwrap(), length);
     }
     let more = [&snapshot[..], b"\0"].concat();
-    let error = restore(&mut bench.store, &more).unwrap_err();
+    let error = restore(&mut fixture.store, &more).unwrap_err();
     assert!(error.to_string().ends_with("there is data after the end marker"), "{error}");
-    assert_eq!(state(&bench.store), before);
+    assert_eq!(state(&fixture.store), before);
 }
 
 #[test]
-fn something_else_is_no_snapshot() {
+fn wrong_magic_is_rejected() {
     let error = restored(b"quorlg\r\n and so on").unwrap_err();
     assert!(matches!(error, RestoreError::NoSnapshot), "{error:?}");
 }
@@ -100,7 +100,7 @@ fn snapshot(revision: i64, compacted: i64, body: &[&[u8]]) -> Vec<u8> {
 }
 
 #[test]
-fn what_no_store_writes_is_refused() {
+fn inconsistent_snapshots_are_rejected() {
     /// The oldest version of a key: at revision 2, without a value.
     const FIRST: &[u8] = &[4, 0, 0, 0, 0];
     /// The varint for `u64::MAX`.
@@ -146,7 +146,7 @@ fn what_no_store_writes_is_refused() {
 
 /// Counters near the accepted maximum do not overflow in later commands.
 #[test]
-fn the_largest_numbers_can_be_gone_on_from() {
+fn large_counters_do_not_overflow() {
     /// The varint for 2^60 - 101.
     const ALMOST: &[u8] = &[0x9b, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0x0f];
     let revision = (1 << 60) - 100;

@@ -3,15 +3,15 @@
 use quorate_store::RestoreError;
 
 use super::bytes::{bytes, restored, state};
-use crate::bench::Bench;
+use crate::fixture::Fixture;
 
 #[test]
 fn every_byte_is_as_described() {
-    let mut bench = Bench::with(&[("a", "1"), ("a", "2"), ("bb", "x"), ("a", "3")]);
-    bench.delete("bb", "");
-    bench.put("bb", "");
-    bench.compact(3).unwrap();
-    let hash = bench.store.state_hash().to_le_bytes();
+    let mut fixture = Fixture::with(&[("a", "1"), ("a", "2"), ("bb", "x"), ("a", "3")]);
+    fixture.delete("bb", "");
+    fixture.put("bb", "");
+    fixture.compact(3).unwrap();
+    let hash = fixture.store.state_hash().to_le_bytes();
     let head: &[&[u8]] = &[
         b"quorst\r\n",
         &[1, 0, 0, 0],
@@ -32,7 +32,7 @@ fn every_byte_is_as_described() {
         // Two keys, five versions, two live keys.
         &[0, 2, 5, 2],
     ];
-    assert_eq!(bytes(&bench.store), [head.concat(), body.concat()].concat());
+    assert_eq!(bytes(&fixture.store), [head.concat(), body.concat()].concat());
 }
 
 /// These bytes are format version 1. Never change them.
@@ -51,8 +51,8 @@ fn bytes_of_the_first_version_are_read() {
 }
 
 #[test]
-fn a_later_version_is_told_whatever_follows() {
-    let mut later = bytes(&Bench::with(&[("a", "1")]).store);
+fn a_newer_format_is_reported_regardless_of_content() {
+    let mut later = bytes(&Fixture::with(&[("a", "1")]).store);
     later[8..12].copy_from_slice(&7_u32.to_le_bytes());
     for length in [12, 20, later.len()] {
         let error = restored(&later[..length]).unwrap_err();

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use proptest::prelude::*;
-use quorate_store::{Command, Store, View, Wants};
+use quorate_store::{Command, ReplyMode, Store, View};
 
 use super::bytes::{bytes, everything, history, restore, restored, state};
 use crate::requests::{Step, steps};
@@ -17,7 +17,7 @@ proptest! {
     /// A restored store behaves like the original, regardless of its earlier state or of physical
     /// compaction. Views of its earlier state do not change.
     #[test]
-    fn a_restored_store_goes_on_as_the_other(
+    fn a_restored_store_behaves_like_the_original(
         before in steps(),
         first in steps(),
         second in steps(),
@@ -27,7 +27,7 @@ proptest! {
         let mut tidy = Store::new();
         for step in first {
             if let Step::Apply(command) = &step {
-                tidy.apply(&command.encode(), Wants::Nothing);
+                tidy.apply(&command.encode(), ReplyMode::NoReply);
             }
             do_step(&mut original, &mut views, step);
         }
@@ -50,9 +50,9 @@ proptest! {
         for step in second {
             if let Step::Apply(command) = &step {
                 let bytes = command.encode();
-                tidy.apply(&bytes, Wants::Nothing);
-                let reply = copy.apply(&bytes, Wants::Reply);
-                prop_assert_eq!(reply, original.apply(&bytes, Wants::Reply), "{:?}", command);
+                tidy.apply(&bytes, ReplyMode::NoReply);
+                let reply = copy.apply(&bytes, ReplyMode::Reply);
+                prop_assert_eq!(reply, original.apply(&bytes, ReplyMode::Reply), "{:?}", command);
                 prop_assert_eq!(copy.state_hash(), original.state_hash());
             } else {
                 let answer = do_step(&mut original, &mut views, step.clone());
@@ -69,7 +69,7 @@ proptest! {
         let [first, second, third] = everywhere.map(|store| {
             // Empty commands change nothing, but each runs a compaction step.
             for _ in 0..1_000 {
-                store.apply(&Bytes::new(), Wants::Nothing);
+                store.apply(&Bytes::new(), ReplyMode::NoReply);
             }
             store.status()
         });
@@ -99,7 +99,7 @@ fn do_step(store: &mut Store, views: &mut Vec<View>, step: Step) -> String {
 }
 
 fn apply(store: &mut Store, command: &Command) -> String {
-    format!("{:?}", store.apply(&command.encode(), Wants::Reply))
+    format!("{:?}", store.apply(&command.encode(), ReplyMode::Reply))
 }
 
 fn everything_of(view: &View) -> String {

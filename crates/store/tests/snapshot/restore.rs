@@ -3,37 +3,37 @@
 use std::io::{self, Read};
 
 use quorate_proto::etcdserverpb::{CompactionRequest, PutRequest, RangeRequest};
-use quorate_store::{Command, Error, RestoreError, Store, Wants};
+use quorate_store::{Command, Error, ReplyMode, RestoreError, Store};
 
 use super::bytes::{bytes, restore, restored, state};
-use crate::bench::{Bench, delete, op, put, txn};
+use crate::fixture::{Fixture, delete, op, put, txn};
 
 /// Returns a copy of the fixture, restored from a snapshot.
-fn copy(bench: &Bench) -> Bench {
-    let store = restored(&bytes(&bench.store)).unwrap();
+fn copy(fixture: &Fixture) -> Fixture {
+    let store = restored(&bytes(&fixture.store)).unwrap();
     let reader = store.reader();
-    Bench { store, reader }
+    Fixture { store, reader }
 }
 
 #[test]
 fn an_empty_store_comes_back_empty() {
     let empty = Store::new();
-    let mut bench = Bench::with(&[("a", "1"), ("b", "1")]);
-    restore(&mut bench.store, &bytes(&empty)).unwrap();
-    assert_eq!(state(&bench.store), state(&empty));
-    assert_eq!(bench.store.status(), empty.status());
-    assert_eq!(bench.put("a", "1"), 2);
+    let mut fixture = Fixture::with(&[("a", "1"), ("b", "1")]);
+    restore(&mut fixture.store, &bytes(&empty)).unwrap();
+    assert_eq!(state(&fixture.store), state(&empty));
+    assert_eq!(fixture.store.status(), empty.status());
+    assert_eq!(fixture.put("a", "1"), 2);
 }
 
 #[test]
-fn history_comes_back_with_lives_and_versions() {
-    let mut bench = Bench::with(&[("a", "1"), ("b", "1"), ("a", "2"), ("a", "3")]);
-    bench.delete("a", "");
-    bench.put("a", "4");
-    bench.put("a", "5");
-    bench.compact(4).unwrap();
-    let mut copy = copy(&bench);
-    assert_eq!(state(&copy.store), state(&bench.store));
+fn generations_and_versions_are_restored() {
+    let mut fixture = Fixture::with(&[("a", "1"), ("b", "1"), ("a", "2"), ("a", "3")]);
+    fixture.delete("a", "");
+    fixture.put("a", "4");
+    fixture.put("a", "5");
+    fixture.compact(4).unwrap();
+    let mut copy = copy(&fixture);
+    assert_eq!(state(&copy.store), state(&fixture.store));
     assert_eq!(copy.get_at("a", 3), Err(Error::Compacted));
     let kept = copy.get_at("a", 4).unwrap().unwrap();
     assert_eq!((kept.create_revision, kept.version), (2, 2), "metadata survives compaction");
@@ -47,47 +47,47 @@ fn history_comes_back_with_lives_and_versions() {
 /// The original's status includes compacted versions that are not freed yet. The copy has no such
 /// versions.
 #[test]
-fn the_numbers_are_those_of_what_can_be_read() {
-    let mut bench = Bench::new();
+fn the_restored_status_covers_only_readable_versions() {
+    let mut fixture = Fixture::new();
     for number in 0..500 {
-        bench.put(&format!("{number:04}"), "1");
-        bench.put(&format!("{number:04}"), "2");
+        fixture.put(&format!("{number:04}"), "1");
+        fixture.put(&format!("{number:04}"), "2");
     }
-    bench.delete("0400", "0500");
+    fixture.delete("0400", "0500");
     let compact = CompactionRequest { revision: 1_002, physical: false };
-    bench.apply(&Command::Compact(compact));
-    let untidy = bench.store.status();
-    let copy = copy(&bench).store.status();
+    fixture.apply(&Command::Compact(compact));
+    let untidy = fixture.store.status();
+    let copy = copy(&fixture).store.status();
     assert_eq!((copy.keys, copy.bytes_live), (untidy.keys, untidy.bytes_live));
     assert_eq!((copy.keys, copy.versions), (400, 500), "removals at 1002 can be watched");
     assert!(copy.versions < untidy.versions && copy.bytes < untidy.bytes);
-    while bench.store.status() != copy {
-        let before = bench.store.status().versions;
-        bench.delete("nothing", "");
-        assert!(bench.store.status().versions < before, "compaction makes progress");
+    while fixture.store.status() != copy {
+        let before = fixture.store.status().versions;
+        fixture.delete("nothing", "");
+        assert!(fixture.store.status().versions < before, "compaction makes progress");
     }
 }
 
 #[test]
 fn members_write_equal_bytes_whatever_they_have_removed() {
-    let story = |bench: &mut Bench| {
+    let populate = |fixture: &mut Fixture| {
         for number in 0..400 {
-            bench.put(&format!("{number:04}"), "1");
-            bench.put(&format!("{:04}", number / 3), "2");
+            fixture.put(&format!("{number:04}"), "1");
+            fixture.put(&format!("{:04}", number / 3), "2");
         }
-        bench.delete("0100", "0200");
-        bench.put("0150", "3");
+        fixture.delete("0100", "0200");
+        fixture.put("0150", "3");
     };
-    let (mut held, mut swept, mut half) = (Bench::new(), Bench::new(), Bench::new());
-    for bench in [&mut held, &mut swept, &mut half] {
-        story(bench);
+    let (mut held, mut swept, mut half) = (Fixture::new(), Fixture::new(), Fixture::new());
+    for fixture in [&mut held, &mut swept, &mut half] {
+        populate(fixture);
     }
     let view = held.reader.view();
     for revision in [300, 700, 802] {
-        for (bench, physical) in [(&mut held, true), (&mut swept, true), (&mut half, false)] {
-            bench.apply(&Command::Compact(CompactionRequest { revision, physical }));
+        for (fixture, physical) in [(&mut held, true), (&mut swept, true), (&mut half, false)] {
+            fixture.apply(&Command::Compact(CompactionRequest { revision, physical }));
         }
-        let versions = [&held, &half, &swept].map(|bench| bench.store.status().versions);
+        let versions = [&held, &half, &swept].map(|fixture| fixture.store.status().versions);
         assert!(versions[1] < versions[0] && versions[2] < versions[1], "{versions:?}");
         assert!(bytes(&held.store) == bytes(&swept.store));
         assert!(bytes(&half.store) == bytes(&swept.store));
@@ -96,52 +96,52 @@ fn members_write_equal_bytes_whatever_they_have_removed() {
 }
 
 #[test]
-fn what_was_compacted_before_is_done_with_and_what_is_compacted_later_goes() {
-    let mut bench = Bench::with(&[("a", "1"), ("a", "2"), ("a", "3"), ("b", "1"), ("b", "2")]);
-    bench.compact(3).unwrap();
-    let mut copy = copy(&bench);
+fn compaction_continues_after_a_restore() {
+    let mut fixture = Fixture::with(&[("a", "1"), ("a", "2"), ("a", "3"), ("b", "1"), ("b", "2")]);
+    fixture.compact(3).unwrap();
+    let mut copy = copy(&fixture);
     assert_eq!(copy.compact(3), Err(Error::Compacted));
-    assert_eq!(copy.compact(6), bench.compact(6));
+    assert_eq!(copy.compact(6), fixture.compact(6));
     assert_eq!(copy.store.status().versions, 2);
-    assert_eq!(copy.store.status(), bench.store.status());
-    assert_eq!(state(&copy.store), state(&bench.store));
+    assert_eq!(copy.store.status(), fixture.store.status());
+    assert_eq!(state(&copy.store), state(&fixture.store));
 }
 
 /// Validation rejects an empty key, but the log could still contain one.
 #[test]
-fn a_key_without_a_byte_comes_back() {
-    let mut bench = Bench::with(&[("", "1"), ("a", "1"), ("", "2")]);
-    bench.delete("a", "");
-    assert_eq!(state(&copy(&bench).store), state(&bench.store));
+fn the_empty_key_is_restored() {
+    let mut fixture = Fixture::with(&[("", "1"), ("a", "1"), ("", "2")]);
+    fixture.delete("a", "");
+    assert_eq!(state(&copy(&fixture).store), state(&fixture.store));
 }
 
 #[test]
 fn all_changes_of_one_transaction_come_back() {
-    let mut bench = Bench::with(&[("b", "1")]);
+    let mut fixture = Fixture::with(&[("b", "1")]);
     let ops = || vec![op(put("a", "1")), op(delete("a", "c")), op(put("b", "2"))];
-    bench.txn(txn(ops())).unwrap();
-    bench.txn(txn(ops())).unwrap();
+    fixture.txn(txn(ops())).unwrap();
+    fixture.txn(txn(ops())).unwrap();
     for compacted in [-1, 2, 3, 4] {
         if 0 < compacted {
-            bench.compact(compacted).unwrap();
+            fixture.compact(compacted).unwrap();
         }
-        let copy = copy(&bench);
-        assert_eq!(state(&copy.store), state(&bench.store));
-        assert_eq!(copy.store.status(), bench.store.status());
+        let copy = copy(&fixture);
+        assert_eq!(state(&copy.store), state(&fixture.store));
+        assert_eq!(copy.store.status(), fixture.store.status());
     }
 }
 
 /// The format already stores leases.
 #[test]
 fn a_lease_comes_back() {
-    let mut snapshot = bytes(&Bench::with(&[("a", "1")]).store);
+    let mut snapshot = bytes(&Fixture::with(&[("a", "1")]).store);
     let lease = snapshot.len() - 7;
     assert_eq!(snapshot[lease..], [0, 1, b'1', 0, 1, 1, 1]);
     snapshot[lease] = 9;
     let mut store = restored(&snapshot).unwrap();
     assert!(bytes(&store) == snapshot);
     let kept = PutRequest { ignore_lease: true, ..put("a", "2") };
-    store.apply(&Command::Put(kept).encode(), Wants::Nothing);
+    store.apply(&Command::Put(kept).encode(), ReplyMode::NoReply);
     let pair = store.reader().range(&RangeRequest { key: "a".into(), ..Default::default() });
     assert_eq!(pair.unwrap().kvs[0].lease, 9);
 }
@@ -172,14 +172,14 @@ fn the_source_may_be_slow_and_may_fail() {
     }
 
     let large = "v".repeat(200_000);
-    let bench = Bench::with(&[("a", "1"), ("b", &large), ("c", "1"), ("a", "2")]);
-    let snapshot = bytes(&bench.store);
+    let fixture = Fixture::with(&[("a", "1"), ("b", &large), ("c", "1"), ("a", "2")]);
+    let snapshot = bytes(&fixture.store);
     let mut store = Store::new();
     store.restore(&mut Slow { rest: &snapshot, turn: 0, fails: false }).unwrap();
-    assert_eq!(state(&store), state(&bench.store));
+    assert_eq!(state(&store), state(&fixture.store));
     let cut = &snapshot[..100_000];
     let error = store.restore(&mut Slow { rest: cut, turn: 0, fails: true }).unwrap_err();
     assert!(matches!(error, RestoreError::Read(_)));
     assert_eq!(error.to_string(), "cannot read the snapshot: the cable is out");
-    assert_eq!(state(&store), state(&bench.store), "a failed restore changes nothing");
+    assert_eq!(state(&store), state(&fixture.store), "a failed restore changes nothing");
 }

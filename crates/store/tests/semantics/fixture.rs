@@ -9,15 +9,15 @@ use quorate_proto::etcdserverpb::{
     RangeRequest, RangeResponse, RequestOp, ResponseHeader, TxnRequest, TxnResponse,
 };
 use quorate_proto::mvccpb::KeyValue;
-use quorate_store::{Command, CommandLimits, Error, Reader, Reply, Store, Wants};
+use quorate_store::{Command, CommandLimits, Error, Reader, Reply, ReplyMode, Store};
 
 /// A store and its reader.
-pub(crate) struct Bench {
+pub(crate) struct Fixture {
     pub(crate) store: Store,
     pub(crate) reader: Reader,
 }
 
-impl Bench {
+impl Fixture {
     pub(crate) fn new() -> Self {
         Self::with_limits(CommandLimits::STANDARD)
     }
@@ -30,15 +30,15 @@ impl Bench {
 
     /// Creates a store with these puts at revisions 2, 3 and so on.
     pub(crate) fn with(pairs: &[(&str, &str)]) -> Self {
-        let mut bench = Self::new();
+        let mut fixture = Self::new();
         for (key, value) in pairs {
-            bench.put(key, value);
+            fixture.put(key, value);
         }
-        bench
+        fixture
     }
 
     pub(crate) fn apply(&mut self, command: &Command) -> Reply {
-        self.store.apply(&command.encode(), Wants::Reply).unwrap()
+        self.store.apply(&command.encode(), ReplyMode::Reply).unwrap()
     }
 
     pub(crate) fn put(&mut self, key: &str, value: &str) -> i64 {

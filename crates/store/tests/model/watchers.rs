@@ -6,7 +6,7 @@ use bytes::Bytes;
 use proptest::prelude::*;
 use quorate_proto::etcdserverpb::RangeRequest;
 use quorate_proto::mvccpb::KeyValue;
-use quorate_store::{Event, Follower};
+use quorate_store::{Event, Watcher};
 
 use super::naive::Model;
 use super::requests::{key, range_end};
@@ -17,17 +17,17 @@ pub(crate) fn span() -> impl Strategy<Value = (Bytes, Bytes)> {
 }
 
 /// Returns all available events of a watcher, read in batches.
-pub(crate) fn drain(
-    follower: &mut Follower,
-    portion: usize,
+pub(crate) fn read_all(
+    watcher: &mut Watcher,
+    batch_size: usize,
     revision: i64,
 ) -> Result<Vec<Event>, TestCaseError> {
     let mut events = Vec::new();
     loop {
         let changes =
-            follower.next(portion).map_err(|error| TestCaseError::fail(error.to_string()))?;
-        prop_assert!(changes.events.len() <= portion);
-        prop_assert!(changes.through.is_some() || changes.events.len() == portion);
+            watcher.next(batch_size).map_err(|error| TestCaseError::fail(error.to_string()))?;
+        prop_assert!(changes.events.len() <= batch_size);
+        prop_assert!(changes.through.is_some() || changes.events.len() == batch_size);
         events.extend(changes.events);
         if let Some(through) = changes.through {
             prop_assert_eq!(through, revision);
@@ -49,7 +49,7 @@ impl Image {
     }
 
     /// Applies the events of one command, and compares the result with the model.
-    pub(crate) fn follow(&mut self, events: &[Event], model: &Model) -> Result<(), TestCaseError> {
+    pub(crate) fn apply(&mut self, events: &[Event], model: &Model) -> Result<(), TestCaseError> {
         for event in events {
             prop_assert_eq!(event.revision(), model.revision());
             match event {

@@ -19,20 +19,20 @@ use super::table::Session;
 
 /// The slot of a session, valid until the session is evicted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Place(u32);
+pub(super) struct SlotId(u32);
 
 /// The sessions, ordered by last use.
 #[derive(Debug, Default)]
-pub(super) struct Roster {
+pub(super) struct Lru {
     slots: Vec<Slot>,
     /// Slots that are not in use.
-    free: Vec<Place>,
-    by_client: BTreeMap<ClientId, Place>,
+    free: Vec<SlotId>,
+    by_client: BTreeMap<ClientId, SlotId>,
     /// The hint buckets, each with its newest hint first. The number of buckets is a power of two.
     /// There are at least twice as many hints as slots.
-    hints: Vec<[Place; HINTS]>,
-    oldest: Option<Place>,
-    newest: Option<Place>,
+    hints: Vec<[SlotId; HINTS]>,
+    oldest: Option<SlotId>,
+    newest: Option<SlotId>,
 }
 
 /// The number of hints per bucket.
@@ -41,92 +41,92 @@ const HINTS: usize = 4;
 #[derive(Debug)]
 struct Slot {
     client: ClientId,
-    older: Option<Place>,
-    newer: Option<Place>,
+    older: Option<SlotId>,
+    newer: Option<SlotId>,
     /// The session, or `None` if the slot is free. Snapshots in progress share it.
     session: Option<Arc<Session>>,
 }
 
-impl Roster {
+impl Lru {
     pub(super) fn len(&self) -> usize {
         self.by_client.len()
     }
 
     /// Returns the sessions, ordered by client ID.
     pub(super) fn iter(&self) -> impl Iterator<Item = (ClientId, &Arc<Session>)> {
-        let session = |place: Place| self.slots[place.at()].session.as_ref().expect(IN_USE);
-        self.by_client.iter().map(move |(client, place)| (*client, session(*place)))
+        let session = |id: SlotId| self.slots[id.at()].session.as_ref().expect(IN_USE);
+        self.by_client.iter().map(move |(client, id)| (*client, session(*id)))
     }
 
     /// Returns the slot of a client's session.
-    pub(super) fn find(&mut self, client: ClientId) -> Option<Place> {
+    pub(super) fn find(&mut self, client: ClientId) -> Option<SlotId> {
         let hint = self.hint_of(client)?;
-        let is_here = |guess: &&Place| {
+        let is_here = |guess: &&SlotId| {
             let slot = self.slots.get(guess.at());
             slot.is_some_and(|slot| slot.client == client && slot.session.is_some())
         };
-        if let Some(place) = self.hints[hint].iter().find(is_here) {
-            return Some(*place);
+        if let Some(id) = self.hints[hint].iter().find(is_here) {
+            return Some(*id);
         }
-        let place = *self.by_client.get(&client)?;
-        self.remember(hint, place);
-        Some(place)
+        let id = *self.by_client.get(&client)?;
+        self.remember(hint, id);
+        Some(id)
     }
 
     /// Returns a session for modification. If a snapshot shares it, it is copied first.
-    pub(super) fn session(&mut self, place: Place) -> &mut Session {
-        Arc::make_mut(self.slots[place.at()].session.as_mut().expect(IN_USE))
+    pub(super) fn session(&mut self, id: SlotId) -> &mut Session {
+        Arc::make_mut(self.slots[id.at()].session.as_mut().expect(IN_USE))
     }
 
     /// Marks a session as the most recently used.
-    pub(super) fn touch(&mut self, place: Place) {
-        if self.newest != Some(place) {
-            self.unlink(place);
-            self.link_newest(place);
+    pub(super) fn touch(&mut self, id: SlotId) {
+        if self.newest != Some(id) {
+            self.unlink(id);
+            self.link_newest(id);
         }
     }
 
     /// Adds a session as the most recently used. The client must not have a session yet.
-    pub(super) fn insert(&mut self, client: ClientId, session: Session) -> Place {
+    pub(super) fn insert(&mut self, client: ClientId, session: Session) -> SlotId {
         let slot = Slot { client, older: None, newer: None, session: Some(Arc::new(session)) };
-        let place = match self.free.pop() {
-            Some(place) => {
-                self.slots[place.at()] = slot;
-                place
+        let id = match self.free.pop() {
+            Some(id) => {
+                self.slots[id.at()] = slot;
+                id
             }
             None => {
-                let place = u32::try_from(self.slots.len()).expect("slot numbers fit in 32 bits");
+                let id = u32::try_from(self.slots.len()).expect("slot numbers fit in 32 bits");
                 self.slots.push(slot);
-                Place(place)
+                SlotId(id)
             }
         };
-        let before = self.by_client.insert(client, place);
+        let before = self.by_client.insert(client, id);
         assert!(before.is_none(), "a client has one session");
-        self.link_newest(place);
+        self.link_newest(id);
         if HINTS * self.hints.len() < 2 * self.slots.len() {
             // Later lookups repopulate the hints.
-            self.hints = vec![[place; HINTS]; self.slots.len().next_power_of_two()];
+            self.hints = vec![[id; HINTS]; self.slots.len().next_power_of_two()];
         }
         let hint = self.hint_of(client).expect("there are hints");
-        self.remember(hint, place);
-        place
+        self.remember(hint, id);
+        id
     }
 
     /// Removes the least recently used session.
     pub(super) fn pop_oldest(&mut self) -> Option<Arc<Session>> {
-        let place = self.oldest?;
-        self.unlink(place);
-        let slot = &mut self.slots[place.at()];
+        let id = self.oldest?;
+        self.unlink(id);
+        let slot = &mut self.slots[id.at()];
         let removed = self.by_client.remove(&slot.client);
-        assert_eq!(removed, Some(place), "the map and the list agree");
-        self.free.push(place);
+        assert_eq!(removed, Some(id), "the map and the list agree");
+        self.free.push(id);
         slot.session.take()
     }
 
-    fn remember(&mut self, hint: usize, place: Place) {
+    fn remember(&mut self, hint: usize, id: SlotId) {
         let hints = &mut self.hints[hint];
         hints.rotate_right(1);
-        hints[0] = place;
+        hints[0] = id;
     }
 
     fn hint_of(&self, client: ClientId) -> Option<usize> {
@@ -135,8 +135,8 @@ impl Roster {
         Some(usize::try_from(hint).expect("a bucket index fits"))
     }
 
-    fn unlink(&mut self, place: Place) {
-        let Slot { older, newer, .. } = self.slots[place.at()];
+    fn unlink(&mut self, id: SlotId) {
+        let Slot { older, newer, .. } = self.slots[id.at()];
         match older {
             Some(older) => self.slots[older.at()].newer = newer,
             None => self.oldest = newer,
@@ -147,18 +147,18 @@ impl Roster {
         }
     }
 
-    fn link_newest(&mut self, place: Place) {
-        let older = self.newest.replace(place);
+    fn link_newest(&mut self, id: SlotId) {
+        let older = self.newest.replace(id);
         match older {
-            Some(older) => self.slots[older.at()].newer = Some(place),
-            None => self.oldest = Some(place),
+            Some(older) => self.slots[older.at()].newer = Some(id),
+            None => self.oldest = Some(id),
         }
-        let slot = &mut self.slots[place.at()];
+        let slot = &mut self.slots[id.at()];
         (slot.older, slot.newer) = (older, None);
     }
 }
 
-impl Place {
+impl SlotId {
     fn at(self) -> usize {
         usize::try_from(self.0).expect("a slot index fits")
     }
@@ -187,49 +187,49 @@ mod tests {
 
     proptest! {
         #[test]
-        fn it_is_a_map_and_a_queue(deeds in prop::collection::vec(0..60_u8, 0..400)) {
-            let (mut roster, mut uses) = (Roster::default(), VecDeque::new());
-            for (deed, at) in deeds.into_iter().zip(1..) {
-                let known: Option<usize> = uses.iter().position(|(client, _)| *client == deed);
-                match (deed, known, roster.find(client(deed))) {
+        fn the_table_matches_a_simple_lru(actions in prop::collection::vec(0..60_u8, 0..400)) {
+            let (mut lru, mut uses) = (Lru::default(), VecDeque::new());
+            for (action, at) in actions.into_iter().zip(1..) {
+                let known: Option<usize> = uses.iter().position(|(client, _)| *client == action);
+                match (action, known, lru.find(client(action))) {
                     (0..5, _, _) => {
-                        let oldest = roster.pop_oldest().map(|session| session.last_used.value());
+                        let oldest = lru.pop_oldest().map(|session| session.last_used.value());
                         prop_assert_eq!(oldest, uses.pop_front().map(|(_, at)| at));
                     }
-                    (5.., Some(known), Some(place)) => {
-                        roster.touch(place);
-                        roster.session(place).last_used = Index::new(at);
+                    (5.., Some(known), Some(id)) => {
+                        lru.touch(id);
+                        lru.session(id).last_used = Index::new(at);
                         uses.remove(known);
-                        uses.push_back((deed, at));
+                        uses.push_back((action, at));
                     }
                     (5.., None, None) => {
-                        let place = roster.insert(client(deed), session(at));
-                        prop_assert_eq!(roster.find(client(deed)), Some(place));
-                        uses.push_back((deed, at));
+                        let id = lru.insert(client(action), session(at));
+                        prop_assert_eq!(lru.find(client(action)), Some(id));
+                        uses.push_back((action, at));
                     }
-                    (5.., _, found) => panic!("{deed} is known: {known:?}, found: {found:?}"),
+                    (5.., _, found) => panic!("{action} is known: {known:?}, found: {found:?}"),
                 }
                 let expected: BTreeMap<_, _> =
-                    uses.iter().map(|(deed, at)| (client(*deed), *at)).collect();
-                let all = roster.iter();
+                    uses.iter().map(|(action, at)| (client(*action), *at)).collect();
+                let all = lru.iter();
                 let all = all.map(|(client, session)| (client, session.last_used.value()));
                 prop_assert!(all.eq(expected));
-                prop_assert_eq!(roster.len(), uses.len());
+                prop_assert_eq!(lru.len(), uses.len());
             }
         }
     }
 
     #[test]
-    fn clients_that_share_a_hint_are_told_apart() {
-        let mut roster = Roster::default();
-        let places: Vec<_> =
-            (1..=200).map(|number| roster.insert(client(number), session(number.into()))).collect();
+    fn clients_that_share_a_hint_are_distinguished() {
+        let mut lru = Lru::default();
+        let ids: Vec<_> =
+            (1..=200).map(|number| lru.insert(client(number), session(number.into()))).collect();
         // Look up the clients in turn, so that they find each other's hints.
         for _ in 0..2 {
-            for (number, place) in (1..=200).zip(&places) {
-                assert_eq!(roster.find(client(number)), Some(*place));
+            for (number, id) in (1..=200).zip(&ids) {
+                assert_eq!(lru.find(client(number)), Some(*id));
             }
         }
-        assert_eq!(roster.find(client(201)), None);
+        assert_eq!(lru.find(client(201)), None);
     }
 }
