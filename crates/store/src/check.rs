@@ -11,7 +11,7 @@ use quorate_proto::etcdserverpb::{
 };
 
 use crate::Error;
-use crate::range::sorting;
+use crate::ops::range::sorting;
 
 /// The request limits of a member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -12,9 +12,9 @@ use std::ops::ControlFlow;
 
 use crate::Error;
 use crate::hash::StateHash;
-use crate::leaf::{HistoryVisitor, WalkCursor};
-use crate::record::Version;
-use crate::shared::ReadContext;
+use crate::mvcc::ReadContext;
+use crate::mvcc::leaf::{HistoryVisitor, WalkCursor};
+use crate::mvcc::version::Version;
 
 /// Returns a hash of the history from the compacted revision to `revision`. A `revision` of 0 or
 /// less means the current revision.

@@ -10,8 +10,8 @@ use crate::CommandLimits;
 pub enum Error {
     /// The response to a read exceeds the reader's size limit. etcd has no such limit.
     #[error(
-        "quorate: the response has more than {bytes_max} bytes; read in pages by setting a limit \
-         and resuming after the last key, or raise --max-range-bytes"
+        "quorate: the response has more than {bytes_max} bytes; read in pages with a limit, \
+         resuming after the last key, or raise --max-range-bytes"
     )]
     ReadTooLarge {
         /// The limit, in bytes.

@@ -32,34 +32,23 @@
 //! caller polls each [`Watcher`] after applying commands. The store knows nothing about members or
 //! clients.
 
-mod budget;
-mod changes;
 pub mod check;
-mod command;
-mod compact;
-mod compare;
 mod content;
 mod error;
 mod hash;
-mod leaf;
-mod range;
-mod record;
-mod reply;
-mod shared;
+mod mvcc;
+mod ops;
 mod snapshot;
-mod span;
 mod store;
-mod tree;
-mod txn;
 mod view;
-mod write;
+mod watch;
 
-pub use budget::CommandLimits;
-pub use changes::{Changes, Event, Watcher};
-pub use command::{Command, Reply, ReplyMode, tag_of_0_1};
 pub use error::{Code, Error};
-pub use shared::Status;
+pub use mvcc::Status;
+pub use ops::budget::CommandLimits;
+pub use ops::txn::is_read_only;
+pub use ops::{Command, Reply, ReplyMode, tag_of_0_1};
 pub use snapshot::{RestoreError, Snapshot};
 pub use store::{AdvanceError, Store};
-pub use txn::is_read_only;
 pub use view::{Reader, View};
+pub use watch::{Changes, Event, Watcher};

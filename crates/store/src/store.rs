@@ -9,15 +9,16 @@ use quorate_proto::etcdserverpb::{
     PutResponse, TxnRequest, TxnResponse,
 };
 
-use crate::budget::Budget;
-use crate::command::is_limited;
-use crate::compact::Compactor;
 use crate::hash::StateHash;
-use crate::range::header;
-use crate::shared::{Shared, Status};
+use crate::mvcc::compact::Compactor;
+use crate::mvcc::{Shared, Status};
+use crate::ops::budget::Budget;
+use crate::ops::is_limited;
+use crate::ops::range::header;
+use crate::ops::txn;
+use crate::ops::write::{Change, check_ignore_flags, check_lease, delete_range, put};
 use crate::snapshot::{self, Restored};
-use crate::write::{Change, check_ignore_flags, check_lease, delete_range, put};
-use crate::{Command, CommandLimits, Error, Reader, Reply, ReplyMode, RestoreError, Snapshot, txn};
+use crate::{Command, CommandLimits, Error, Reader, Reply, ReplyMode, RestoreError, Snapshot};
 
 /// The state machine. One thread applies the log to it, and other threads use a
 /// [`reader`](Self::reader).

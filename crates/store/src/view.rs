@@ -5,11 +5,12 @@ use std::sync::Arc;
 use bytes::Bytes;
 use quorate_proto::etcdserverpb::{RangeRequest, RangeResponse, TxnRequest, TxnResponse};
 
-use crate::budget::Budget;
 use crate::hash::StateHash;
-use crate::range::{get, is_get, range, sorts_values};
-use crate::shared::{Pin, ReadContext, Shared, Status};
-use crate::{Error, Snapshot, Watcher, content, txn};
+use crate::mvcc::{Pin, ReadContext, Shared, Status};
+use crate::ops::budget::Budget;
+use crate::ops::range::{get, is_get, range, sorts_values};
+use crate::ops::txn;
+use crate::{Error, Snapshot, Watcher, content};
 
 /// A handle that reads a store from any thread while commands are applied.
 #[derive(Clone, Debug)]

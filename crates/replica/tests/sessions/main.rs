@@ -2,8 +2,8 @@
 
 mod damage;
 mod keys;
-mod lost;
 mod model;
-mod open;
+mod pending;
 mod rig;
 mod rules;
+mod undecodable;

@@ -8,9 +8,9 @@ use std::ops::RangeInclusive;
 use super::input::Input;
 use super::{MAGIC, NUMBER_MAX, RestoreError, VERSION};
 use crate::hash::StateHash;
-use crate::record::{Fields, Version};
-use crate::shared::Status;
-use crate::tree::Tree;
+use crate::mvcc::Status;
+use crate::mvcc::tree::Tree;
+use crate::mvcc::version::{Fields, Version};
 
 /// The state loaded from a snapshot.
 #[derive(Debug)]

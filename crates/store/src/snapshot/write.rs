@@ -8,8 +8,8 @@ use bytes::Bytes;
 use super::{MAGIC, VERSION};
 use crate::View;
 use crate::hash::StateHash;
-use crate::leaf::{HistoryVisitor, WalkCursor};
-use crate::record::{Metadata, Version};
+use crate::mvcc::leaf::{HistoryVisitor, WalkCursor};
+use crate::mvcc::version::{Metadata, Version};
 
 /// A [`View`] and its state hash, ready to be serialized.
 /// [`Store::snapshot`](crate::Store::snapshot) creates it.

@@ -1,0 +1,6 @@
+//! Integration tests of the queue.
+
+#![expect(clippy::unwrap_used, reason = "test helpers may panic")]
+
+mod model;
+mod snapshot;

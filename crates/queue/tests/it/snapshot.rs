@@ -1,0 +1,157 @@
+//! Tests of the snapshot format and of damaged snapshots.
+
+use quorate_proto::v1::{AppendRequest, CreateTopicRequest, TakeRequest};
+use quorate_queue::{Command, MAGIC, ReplyMode, RestoreError, Topics, load};
+
+fn small() -> Topics {
+    let mut topics = Topics::new();
+    let append = |topic: &str, messages: &[&'static str]| {
+        let messages = messages.iter().map(|message| (*message).into()).collect();
+        Command::Append(AppendRequest { topic: topic.into(), messages })
+    };
+    for command in [
+        Command::CreateTopic(CreateTopicRequest { topic: "later".into() }),
+        Command::CreateTopic(CreateTopicRequest { topic: "early".into() }),
+        append("early", &["one", "", "three"]),
+        append("later", &["x"]),
+        Command::Take(TakeRequest { topic: "early".into(), max: 1 }),
+    ] {
+        topics.apply(&command.encode(), ReplyMode::NoReply);
+    }
+    topics
+}
+
+fn bytes(topics: &Topics) -> Vec<u8> {
+    let mut bytes = Vec::new();
+    topics.snapshot().write_to(&mut bytes).unwrap();
+    bytes
+}
+
+fn restored(bytes: &[u8]) -> Result<Topics, RestoreError> {
+    let mut topics = Topics::new();
+    let mut rest = bytes.strip_prefix(&MAGIC).ok_or(RestoreError::Truncated)?;
+    topics.replace(load(&mut rest)?);
+    Ok(topics)
+}
+
+#[test]
+fn the_bytes_are_those_that_are_described() {
+    let topics = small();
+    let number = |number: u64| number.to_le_bytes().to_vec();
+    let content = [
+        number(topics.state_hash()),
+        number(3),
+        number(2),
+        // Topics appear in creation order.
+        [number(1), number(1), number(1), number(1)].concat(),
+        b"\x05\0later".to_vec(),
+        b"\x01\0\0\0x".to_vec(),
+        [number(2), number(2), number(2), number(5)].concat(),
+        b"\x05\0early".to_vec(),
+        b"\0\0\0\0\x05\0\0\0three".to_vec(),
+        b"\nquoend\n".to_vec(),
+    ]
+    .concat();
+    let length = u64::try_from(content.len()).unwrap().to_le_bytes();
+    let expected = [&b"quorqu\r\n"[..], &1_u32.to_le_bytes(), &length, &content].concat();
+    assert_eq!(bytes(&topics), expected);
+}
+
+#[test]
+fn only_an_unused_queue_is_untouched() {
+    let topics = Topics::new();
+    assert!(topics.snapshot().is_untouched());
+    assert_eq!(topics.state_hash(), 0);
+    assert!(restored(&bytes(&topics)).unwrap().snapshot().is_untouched());
+    assert!(!small().snapshot().is_untouched());
+}
+
+#[test]
+fn every_damaged_byte_is_an_error_or_makes_other_topics() {
+    let valid = bytes(&small());
+    let (mut rejected, mut accepted) = (0, 0);
+    for at in 8..valid.len() {
+        let was = valid[at];
+        let flipped = (0..8).map(|bit| was ^ 1 << bit);
+        for byte in flipped.chain([0, 0xff]).filter(|byte| *byte != was) {
+            let mut damaged = valid.clone();
+            damaged[at] = byte;
+            match restored(&damaged) {
+                Ok(mut topics) => {
+                    // Any accepted state must be usable.
+                    let take = TakeRequest { topic: "early".into(), max: 9 };
+                    topics.apply(&Command::Take(take).encode(), ReplyMode::NoReply);
+                    assert!(bytes(&restored(&bytes(&topics)).unwrap()) == bytes(&topics));
+                    accepted += 1;
+                }
+                Err(error) => {
+                    assert!(!error.to_string().contains('\n'), "{error}");
+                    rejected += 1;
+                }
+            }
+        }
+    }
+    assert!(500 < rejected && 200 < accepted, "{rejected} {accepted}");
+}
+
+#[test]
+fn truncation_is_an_error() {
+    let valid = bytes(&small());
+    for length in 8..valid.len() {
+        let error = restored(&valid[..length]).unwrap_err();
+        let is_truncated = matches!(error, RestoreError::Truncated | RestoreError::Damaged { .. });
+        assert!(is_truncated, "{length}: {error}");
+    }
+}
+
+#[test]
+fn declared_lengths_allocate_no_memory() {
+    let mut many = bytes(&small());
+    // Inflate the number of messages in the first topic, and the total length.
+    many[8 + 4 + 8 + 24 + 16..][..8].copy_from_slice(&(1_u64 << 59).to_le_bytes());
+    many[8 + 4..][..8].copy_from_slice(&u64::MAX.to_le_bytes());
+    assert!(restored(&many).is_err());
+}
+
+#[test]
+fn a_newer_format_is_distinguished_from_damage() {
+    let mut later = bytes(&small());
+    later[8] = 2;
+    let error = restored(&later).unwrap_err();
+    assert!(matches!(error, RestoreError::Newer { found: 2, known: 1 }), "{error}");
+    later[8] = 0;
+    let error = restored(&later).unwrap_err();
+    assert!(matches!(error, RestoreError::Damaged { .. }), "{error}");
+}
+
+#[test]
+fn inconsistent_fields_are_rejected() {
+    let valid = bytes(&small());
+    let (head, topic) = (8 + 4 + 8, 24);
+    // Each case has an offset, the value to write there, and part of the expected error.
+    for (at, value, part) in [
+        (head + 8, 2, "topics are out of order"),
+        (head + 16, 10_001, "too many topics"),
+        (head + 16, 1, "no end mark"),
+        (head + topic, 0, "topics are out of order"),
+        (head + topic, 2, "topics are out of order"),
+        (head + topic + 8, 0, "a message ID"),
+        (head + topic + 8, u64::MAX, "a message ID"),
+        (head + topic + 24, 2, "do not match their declared size"),
+    ] {
+        let mut wrong = valid.clone();
+        wrong[at..at + 8].copy_from_slice(&u64::to_le_bytes(value));
+        let error = restored(&wrong).unwrap_err().to_string();
+        assert!(error.contains(part), "{at}: {error}");
+    }
+    let mut twice = valid.clone();
+    let offset = valid.windows(5).position(|name| name == b"early").unwrap();
+    twice[offset..offset + 5].copy_from_slice(b"later");
+    assert!(restored(&twice).unwrap_err().to_string().contains("duplicated"));
+    twice[offset] = 0xff;
+    assert!(restored(&twice).unwrap_err().to_string().contains("not UTF-8"));
+    let mut long = valid;
+    long[8 + 4] += 1;
+    long.push(0);
+    assert!(restored(&long).unwrap_err().to_string().contains("data after the end marker"));
+}

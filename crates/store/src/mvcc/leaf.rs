@@ -1,0 +1,394 @@
+//! A leaf of the tree: a few dozen adjacent keys with all their versions.
+//!
+//! The keys share one contiguous buffer, so a search touches few cache lines. The overhead is four
+//! bytes per key.
+//!
+//! # Invariants
+//!
+//! - Keys ascend strictly. The revisions of a key never decrease. Two revisions are equal if one
+//!   transaction changed the key twice.
+//! - The oldest version of a key is not a tombstone, unless a compaction removed the versions
+//!   before it.
+
+mod changes;
+mod undo;
+mod walk;
+
+use std::collections::VecDeque;
+use std::ops::ControlFlow;
+
+use crate::mvcc::span::Span;
+use crate::mvcc::version::Version;
+
+pub(crate) use changes::Searched;
+pub(crate) use walk::{HistoryVisitor, WalkCursor};
+
+/// A sorted run of keys with their histories.
+#[derive(Debug, Default)]
+pub(crate) struct Leaf {
+    /// All keys, concatenated.
+    keys: Vec<u8>,
+    /// The end offset of each key in `keys`. 32 bits suffice, because leaves split early and
+    /// protobuf limits a key to 2 GiB.
+    ends: Vec<u32>,
+    /// The history of each key.
+    entries: Vec<Entry>,
+    /// The number of live keys.
+    live: usize,
+    /// The number of versions that a compaction might remove: all except the newest version of each
+    /// live key.
+    stale: usize,
+    /// An upper bound on the revisions in this leaf.
+    newest: i64,
+}
+
+/// The history of one key.
+#[derive(Debug)]
+struct Entry {
+    newest: Version,
+    /// The earlier versions, oldest first.
+    #[expect(
+        clippy::box_collection,
+        reason = "most keys have no older versions, and then use one word instead of four"
+    )]
+    older: Option<Box<VecDeque<Version>>>,
+}
+
+/// A visitor of the keys that are live at one revision, in key order.
+pub(crate) trait Visitor {
+    /// Visits the version of the next key. `Break` ends the scan.
+    fn visit(&mut self, version: &Version) -> ControlFlow<()>;
+    /// Returns whether the visitor needs only the number of remaining keys.
+    fn counts_only(&self) -> bool;
+    /// Adds `keys` to the total. It replaces `visit` once [`counts_only`](Self::counts_only) is
+    /// true.
+    fn count(&mut self, keys: usize);
+}
+
+/// The result of scanning a leaf.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) enum Scanned {
+    /// The span ended, or the visitor stopped the scan.
+    Ended,
+    /// The budget ran out. The scan resumes at this slot.
+    Paused(usize),
+    /// The scan reached the end of the leaf.
+    EndOfLeaf,
+}
+
+/// The number and total size of the versions that a compaction removed.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Removed {
+    pub(crate) versions: i64,
+    pub(crate) bytes: i64,
+}
+
+impl Leaf {
+    /// Appends a version to a key's history. `make` builds it from the previous version, if any.
+    pub(crate) fn push(&mut self, key: &[u8], make: impl FnOnce(Option<&Version>) -> Version) {
+        match self.find(key) {
+            Ok(at) => {
+                let entry = &mut self.entries[at];
+                let version = make(Some(&entry.newest));
+                let (was_live, is_live) = (!entry.newest.is_tombstone(), !version.is_tombstone());
+                assert!(entry.newest.revision() <= version.revision(), "a revision decreased");
+                self.newest = self.newest.max(version.revision());
+                self.live = self.live + usize::from(is_live) - usize::from(was_live);
+                self.stale = self.stale + usize::from(was_live) + usize::from(!is_live);
+                entry.push(version);
+            }
+            Err(at) => {
+                let version = make(None);
+                self.newest = self.newest.max(version.revision());
+                self.live += usize::from(!version.is_tombstone());
+                self.stale += usize::from(version.is_tombstone());
+                self.insert(at, key, version);
+            }
+        }
+    }
+
+    /// Returns the version of `key` that is live at `revision`.
+    pub(crate) fn at(&self, key: &[u8], revision: i64) -> Option<&Version> {
+        self.entries[self.find(key).ok()?].at(revision)
+    }
+
+    /// Visits the keys of `span` that are live at `revision`, starting at slot `from`. Each key
+    /// costs one unit of `budget`. Counting or skipping a whole leaf also costs one unit.
+    pub(crate) fn scan(
+        &self,
+        from: usize,
+        span: &Span<'_>,
+        revision: i64,
+        budget: &mut usize,
+        visitor: &mut impl Visitor,
+    ) -> Scanned {
+        let counts_all = from == 0 && self.newest <= revision && visitor.counts_only();
+        if counts_all && self.last_key().is_some_and(|last| span.reaches(last)) {
+            *budget = budget.saturating_sub(1);
+            visitor.count(self.live);
+            return Scanned::EndOfLeaf;
+        }
+        if self.live == 0 && self.newest <= revision {
+            *budget = budget.saturating_sub(1);
+            return Scanned::EndOfLeaf;
+        }
+        for at in from..self.entries.len() {
+            if !span.reaches(self.key(at)) {
+                return Scanned::Ended;
+            }
+            if *budget == 0 {
+                return Scanned::Paused(at);
+            }
+            *budget -= 1;
+            let Some(version) = self.entries[at].at(revision) else { continue };
+            if visitor.counts_only() {
+                visitor.count(1);
+            } else if visitor.visit(version).is_break() {
+                return Scanned::Ended;
+            }
+        }
+        Scanned::EndOfLeaf
+    }
+
+    /// Removes the versions that are not needed at `floor` or later, starting at slot `from`. Each
+    /// key and each removed version costs one unit of `budget`. If the budget runs out, returns the
+    /// slot to resume at.
+    pub(crate) fn compact(
+        &mut self,
+        from: usize,
+        floor: i64,
+        budget: &mut usize,
+        removed: &mut Removed,
+    ) -> Option<usize> {
+        if self.stale == 0 {
+            *budget = budget.saturating_sub(1);
+            return None;
+        }
+        let mut at = from;
+        while at < self.entries.len() {
+            if *budget == 0 {
+                return Some(at);
+            }
+            *budget -= 1;
+            let entry = &mut self.entries[at];
+            let before = removed.versions;
+            let compacted = entry.compact(floor, budget, removed);
+            self.stale -= usize::try_from(removed.versions - before).expect("a count");
+            match compacted {
+                Compacted::Empty => self.remove(at),
+                Compacted::Done => at += 1,
+                Compacted::Unfinished => return Some(at),
+            }
+        }
+        None
+    }
+
+    /// Moves the upper half of the keys into a new leaf. If `added` is the last key, only that key
+    /// moves, so sequential inserts produce full leaves.
+    pub(crate) fn split(&mut self, added: &[u8]) -> Self {
+        let middle = match self.last_key() {
+            Some(last) if last == added => self.entries.len() - 1,
+            _ => self.entries.len() / 2,
+        };
+        let keys_end = self.key_start(middle);
+        let mut upper = Self {
+            keys: self.keys.split_off(keys_end),
+            ends: self.ends.split_off(middle),
+            entries: self.entries.split_off(middle),
+            newest: self.newest,
+            live: 0,
+            stale: 0,
+        };
+        for end in &mut upper.ends {
+            *end -= offset(keys_end);
+        }
+        upper.recount();
+        self.live -= upper.live;
+        self.stale -= upper.stale;
+        upper.shrink();
+        self.shrink();
+        upper
+    }
+
+    /// Returns the slot of `key`, or its insertion point as the error.
+    pub(crate) fn find(&self, key: &[u8]) -> Result<usize, usize> {
+        let (mut low, mut high) = (0, self.entries.len());
+        while low < high {
+            let middle = low.midpoint(high);
+            match self.key(middle).cmp(key) {
+                std::cmp::Ordering::Less => low = middle + 1,
+                std::cmp::Ordering::Equal => return Ok(middle),
+                std::cmp::Ordering::Greater => high = middle,
+            }
+        }
+        Err(low)
+    }
+
+    /// Returns the key in slot `at`.
+    pub(crate) fn key(&self, at: usize) -> &[u8] {
+        &self.keys[self.key_start(at)..self.key_end(at)]
+    }
+
+    /// Returns whether the leaf has neither live nor deleted keys.
+    pub(crate) fn is_empty(&self) -> bool {
+        self.entries.is_empty()
+    }
+
+    /// Returns whether the leaf should be split.
+    pub(crate) fn is_too_large(&self) -> bool {
+        KEYS_MAX < self.entries.len() || (1 < self.entries.len() && BYTES_MAX < self.keys.len())
+    }
+
+    fn key_start(&self, at: usize) -> usize {
+        at.checked_sub(1).map_or(0, |before| self.key_end(before))
+    }
+
+    fn key_end(&self, at: usize) -> usize {
+        usize::try_from(self.ends[at]).expect("usize has at least 32 bits")
+    }
+
+    fn last_key(&self) -> Option<&[u8]> {
+        self.entries.len().checked_sub(1).map(|last| self.key(last))
+    }
+
+    fn insert(&mut self, at: usize, key: &[u8], version: Version) {
+        if self.entries.len() == self.entries.capacity() {
+            // Grow in small steps: half-empty leaves could waste a hundred megabytes in a large
+            // store.
+            self.entries.reserve_exact(GROWTH);
+            self.ends.reserve_exact(GROWTH);
+            self.keys.reserve_exact(GROWTH * key.len());
+        }
+        let start = self.key_start(at);
+        self.keys.splice(start..start, key.iter().copied());
+        self.ends.insert(at, offset(start));
+        for end in &mut self.ends[at..] {
+            *end += offset(key.len());
+        }
+        self.entries.insert(at, Entry { newest: version, older: None });
+    }
+
+    /// Removes a key that has no versions left.
+    fn remove(&mut self, at: usize) {
+        let start = self.key_start(at);
+        let length = self.key_end(at) - start;
+        self.keys.drain(start..start + length);
+        self.ends.remove(at);
+        for end in &mut self.ends[at..] {
+            *end -= offset(length);
+        }
+        self.entries.remove(at);
+        if self.entries.len() * 2 < self.entries.capacity() {
+            self.shrink();
+        }
+    }
+
+    fn recount(&mut self) {
+        self.live = self.entries.iter().filter(|entry| !entry.newest.is_tombstone()).count();
+        self.stale = self.entries.iter().map(Entry::stale).sum();
+    }
+
+    fn shrink(&mut self) {
+        self.keys.shrink_to_fit();
+        self.ends.shrink_to_fit();
+        self.entries.shrink_to_fit();
+    }
+}
+
+fn offset(bytes: usize) -> u32 {
+    u32::try_from(bytes).expect("the keys of a leaf take less than four gigabytes")
+}
+
+/// The result of [`Entry::compact`].
+enum Compacted {
+    /// All unneeded versions were removed.
+    Done,
+    /// No version is needed, so the caller must remove the entry.
+    Empty,
+    /// The budget ran out.
+    Unfinished,
+}
+
+impl Entry {
+    fn push(&mut self, version: Version) {
+        let old = std::mem::replace(&mut self.newest, version);
+        self.older.get_or_insert_with(|| Box::new(VecDeque::with_capacity(1))).push_back(old);
+    }
+
+    /// Returns the version that is live at `revision`.
+    fn at(&self, revision: i64) -> Option<&Version> {
+        let version = if self.newest.revision() <= revision {
+            &self.newest
+        } else {
+            let older = self.older.as_ref()?;
+            let after = older.partition_point(|version| version.revision() <= revision);
+            &older[after.checked_sub(1)?]
+        };
+        (!version.is_tombstone()).then_some(version)
+    }
+
+    /// Returns the number of versions that a compaction might remove.
+    fn stale(&self) -> usize {
+        self.older.as_ref().map_or(0, |older| older.len()) + usize::from(self.newest.is_tombstone())
+    }
+
+    /// Returns the number of oldest versions that no read or watch needs at `floor` or later.
+    /// Changes *at* `floor` are kept, including tombstones, because a watch may start there.
+    fn unneeded(&self, floor: i64) -> usize {
+        let older = |at: usize| self.older.as_ref().and_then(|older| older.get(at));
+        let version = |at: usize| older(at).unwrap_or(&self.newest);
+        let count = 1 + self.older.as_ref().map_or(0, |older| older.len());
+        let before_newest = self
+            .older
+            .as_ref()
+            .map_or(0, |older| older.partition_point(|version| version.revision() < floor));
+        let before = if self.newest.revision() < floor { count } else { before_newest };
+        if before < count && version(before).revision() == floor {
+            return before;
+        }
+        match before.checked_sub(1) {
+            Some(last) if !version(last).is_tombstone() => last,
+            _ => before,
+        }
+    }
+
+    fn compact(&mut self, floor: i64, budget: &mut usize, removed: &mut Removed) -> Compacted {
+        let mut unneeded = self.unneeded(floor);
+        while let Some(older) = self.older.as_mut().filter(|_| unneeded > 0) {
+            let Some(version) = older.pop_front() else {
+                self.older = None;
+                break;
+            };
+            unneeded -= 1;
+            removed.versions += 1;
+            removed.bytes += version.bytes();
+            *budget = budget.saturating_sub(1);
+            if *budget == 0 && unneeded > 0 {
+                return Compacted::Unfinished;
+            }
+        }
+        if let Some(older) = &mut self.older {
+            if older.is_empty() {
+                self.older = None;
+            } else if older.len() * 4 < older.capacity() {
+                older.shrink_to_fit();
+            }
+        }
+        if unneeded == 0 {
+            return Compacted::Done;
+        }
+        assert!(self.newest.is_tombstone(), "a live key keeps its newest version");
+        removed.versions += 1;
+        removed.bytes += self.newest.bytes();
+        Compacted::Empty
+    }
+}
+
+/// The maximum number of keys in a leaf.
+const KEYS_MAX: usize = 64;
+
+/// The total key size above which a leaf splits, so that moving keys stays cheap.
+const BYTES_MAX: usize = 1 << 16;
+
+/// The number of slots by which a full leaf grows.
+const GROWTH: usize = 8;

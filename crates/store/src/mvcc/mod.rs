@@ -1,0 +1,303 @@
+//! Multi-version storage, shared by the writer and the readers.
+//!
+//! One lock protects all versions, and is held for a bounded number of keys at a time. A
+//! transaction writes its changes at the next revision, which readers ignore. Advancing the current
+//! revision then publishes all changes atomically.
+//!
+//! A view *pins* the compacted revision at the time of its creation. Physical compaction keeps all
+//! versions that the lowest pin needs. A restore replaces the tree and starts a new *epoch*. The
+//! old tree remains, read-only, until the last pin of its epoch is released.
+//!
+//! Lock order: the versions, then the pins.
+
+pub(crate) mod compact;
+pub(crate) mod leaf;
+pub(crate) mod span;
+pub(crate) mod tree;
+pub(crate) mod version;
+
+use std::collections::BTreeMap;
+use std::sync::{Mutex, MutexGuard, RwLock, RwLockReadGuard, RwLockWriteGuard};
+
+use crate::hash::StateHash;
+use crate::mvcc::leaf::{HistoryVisitor, Removed, Visitor, WalkCursor};
+use crate::mvcc::span::{End, Span};
+use crate::mvcc::tree::Tree;
+use crate::ops::budget::Budget;
+use crate::watch::{EarliestChanges, Journal, SearchCursor};
+use crate::{CommandLimits, Error};
+
+/// The versions and the pins.
+#[derive(Debug)]
+pub(crate) struct Shared {
+    pub(crate) limits: CommandLimits,
+    versions: RwLock<Versions>,
+    pins: Mutex<Pins>,
+}
+
+/// The tree and its published state.
+#[derive(Debug)]
+pub(crate) struct Versions {
+    pub(crate) tree: Tree,
+    /// The status that readers see.
+    pub(crate) status: Status,
+    /// The state hash that corresponds to `status`.
+    pub(crate) hash: StateHash,
+    /// The latest changes, for watchers.
+    pub(crate) journal: Journal,
+    /// The trees of earlier epochs that views still read.
+    replaced: BTreeMap<u64, Tree>,
+}
+
+/// The pins of all open views.
+#[derive(Debug, Default)]
+struct Pins {
+    /// The number of times that the tree was replaced.
+    epoch: u64,
+    /// The number of views that hold each pin.
+    views: BTreeMap<Pin, usize>,
+}
+
+/// The tree and the oldest revision that a view needs.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct Pin {
+    epoch: u64,
+    compacted: i64,
+}
+
+/// The revisions and size of a store at one point in time.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Status {
+    /// The current revision, which is 1 for a new store.
+    pub revision: i64,
+    /// The oldest revision that can be read; -1 before the first compaction.
+    pub compacted: i64,
+    /// The number of live keys.
+    pub keys: i64,
+    /// The number of stored versions, including tombstones.
+    pub versions: i64,
+    /// The size of all versions in bytes, including per-version overhead.
+    pub bytes: i64,
+    /// The size of the newest versions of all live keys, in bytes.
+    pub bytes_live: i64,
+}
+
+impl Shared {
+    pub(crate) fn new(limits: CommandLimits) -> Self {
+        let status =
+            Status { revision: 1, compacted: -1, keys: 0, versions: 0, bytes: 0, bytes_live: 0 };
+        let (tree, hash) = (Tree::new(), StateHash::new());
+        let journal = Journal::default();
+        let versions = Versions { tree, status, hash, journal, replaced: BTreeMap::new() };
+        Self { limits, versions: RwLock::new(versions), pins: Mutex::default() }
+    }
+
+    pub(crate) fn read(&self) -> RwLockReadGuard<'_, Versions> {
+        self.versions.read().expect(NO_PANIC)
+    }
+
+    pub(crate) fn write(&self) -> RwLockWriteGuard<'_, Versions> {
+        self.versions.write().expect(NO_PANIC)
+    }
+
+    /// Retains all currently readable versions until [`unpin`](Self::unpin) is called.
+    pub(crate) fn pin(&self) -> (Status, StateHash, Pin) {
+        let versions = self.read();
+        let mut pins = self.pins();
+        let pin = Pin { epoch: pins.epoch, compacted: versions.status.compacted };
+        *pins.views.entry(pin).or_default() += 1;
+        (versions.status, versions.hash, pin)
+    }
+
+    /// Releases one [`pin`](Self::pin).
+    pub(crate) fn unpin(&self, pin: Pin) {
+        let mut pins = self.pins();
+        let count = pins.views.get_mut(&pin).expect("it was pinned");
+        *count -= 1;
+        if *count == 0 {
+            pins.views.remove(&pin);
+        }
+        if pin.epoch < pins.epoch && pins.lowest(pin.epoch).is_none() {
+            drop(pins);
+            // Freeing a large tree is slow, so do it outside the lock.
+            let unused = self.write().replaced.remove(&pin.epoch);
+            drop(unused);
+        }
+    }
+
+    /// Returns the oldest revision that must stay readable.
+    pub(crate) fn floor(&self, compacted: i64) -> i64 {
+        let pins = self.pins();
+        pins.lowest(pins.epoch).map_or(compacted, |lowest| lowest.min(compacted))
+    }
+
+    /// Replaces the tree. The old tree is retained if any view still uses it.
+    pub(crate) fn replace(&self, tree: Tree, status: Status, hash: StateHash) {
+        let mut versions = self.write();
+        let mut old = Some(std::mem::replace(&mut versions.tree, tree));
+        versions.status = status;
+        versions.hash = hash;
+        versions.journal.restart(status.revision);
+        let mut pins = self.pins();
+        let epoch = pins.epoch;
+        if let Some(old) = old.take_if(|_| pins.lowest(epoch).is_some()) {
+            versions.replaced.insert(epoch, old);
+        }
+        pins.epoch += 1;
+        drop(pins);
+        drop(versions);
+        // Freeing a large tree is slow, so do it outside the lock.
+        drop(old);
+    }
+
+    /// Removes all changes that are not published.
+    pub(crate) fn rollback(&self) {
+        let revision = self.read().status.revision;
+        self.write().journal.rollback(revision);
+        let mut next = Some(Box::default());
+        while let Some(from) = next {
+            let mut versions = self.write();
+            next = versions.tree.rollback(&from, revision);
+        }
+    }
+
+    fn pins(&self) -> MutexGuard<'_, Pins> {
+        self.pins.lock().expect(NO_PANIC)
+    }
+}
+
+impl Versions {
+    /// Returns the tree for a pin, or the current tree if `pin` is `None`.
+    fn tree_of(&self, pin: Option<Pin>) -> &Tree {
+        pin.and_then(|pin| self.replaced.get(&pin.epoch)).unwrap_or(&self.tree)
+    }
+}
+
+impl Pins {
+    /// Returns the lowest revision that a view of this epoch needs.
+    fn lowest(&self, epoch: u64) -> Option<i64> {
+        let from = Pin { epoch, compacted: i64::MIN };
+        let to = Pin { epoch, compacted: i64::MAX };
+        self.views.range(from..=to).next().map(|(pin, _)| pin.compacted)
+    }
+}
+
+impl Status {
+    /// Validates a requested revision. Resolves 0 or less to the current revision.
+    pub(crate) fn revision_to_read(&self, revision: i64) -> Result<i64, Error> {
+        if self.revision < revision {
+            return Err(Error::FutureRevision);
+        }
+        let revision = if revision <= 0 { self.revision } else { revision };
+        if revision < self.compacted { Err(Error::Compacted) } else { Ok(revision) }
+    }
+
+    /// Subtracts the versions that a compaction removed.
+    pub(crate) fn remove(&mut self, removed: Removed) {
+        self.versions -= removed.versions;
+        self.bytes -= removed.bytes;
+    }
+}
+
+/// The state and the budget that a read uses. The caller must hold a pin or be the writer, so that
+/// no readable version is freed.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct ReadContext<'a> {
+    pub(crate) shared: &'a Shared,
+    pub(crate) status: Status,
+    /// The view's pin, or `None` for the writer.
+    pub(crate) pin: Option<Pin>,
+    /// The limits on work and reply size, or `None` for a command from version 0.1.0.
+    pub(crate) budget: Option<&'a Budget>,
+}
+
+impl ReadContext<'_> {
+    /// Visits the keys of `span` that are live at `revision`.
+    pub(crate) fn scan(&self, span: &Span<'_>, revision: i64, visitor: &mut impl Visitor) {
+        let mut step =
+            |from: &[u8]| self.shared.read().tree_of(self.pin).scan(from, span, revision, visitor);
+        let mut next = step(span.start);
+        while let Some(from) = next {
+            next = step(&from);
+        }
+    }
+
+    /// Charges `weight` to the budget for each key that an operation on this range examines.
+    pub(crate) fn charge(&self, key: &[u8], range_end: &[u8], weight: usize) -> Result<(), Error> {
+        let Some(budget) = self.budget else { return Ok(()) };
+        budget.charge_keys(weight)?;
+        let span = Span::new(key, range_end);
+        if matches!(span.end, End::One) {
+            return Ok(());
+        }
+        let mut next: Option<Box<[u8]>> = Some(span.start.into());
+        while let Some(from) = next {
+            let compacted = self.status.compacted;
+            let versions = self.shared.read();
+            let (keys, rest) = versions.tree_of(self.pin).count_kept(&from, &span, compacted);
+            drop(versions);
+            budget.charge_keys(keys.saturating_mul(weight))?;
+            next = rest;
+        }
+        Ok(())
+    }
+
+    /// Collects the earliest changes to `span`.
+    pub(crate) fn changes(&self, span: &Span<'_>, earliest: &mut EarliestChanges) {
+        let mut next = Some(SearchCursor { key: span.start.into(), position: earliest.from() });
+        while let Some(from) = next {
+            next = self.shared.read().tree_of(self.pin).changes(&from, span, earliest);
+        }
+    }
+
+    /// Visits a bounded part of the readable history, starting at `from`. Returns the cursor to
+    /// resume at, or `None` at the end.
+    pub(crate) fn walk(
+        &self,
+        from: &WalkCursor,
+        visitor: &mut impl HistoryVisitor,
+    ) -> Option<WalkCursor> {
+        self.walk_until(from, self.status.revision, visitor)
+    }
+
+    /// Works like [`walk`](Self::walk), but ignores versions after `revision`.
+    pub(crate) fn walk_until(
+        &self,
+        from: &WalkCursor,
+        revision: i64,
+        visitor: &mut impl HistoryVisitor,
+    ) -> Option<WalkCursor> {
+        let readable = self.status.compacted..=revision;
+        self.shared.read().tree_of(self.pin).walk(from, &readable, visitor)
+    }
+}
+
+/// A panic ends the process, so no lock is ever poisoned outside of a test that fails anyway.
+const NO_PANIC: &str = "no thread panicked while it held the lock";
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_replaced_tree_is_freed_with_its_last_view() {
+        let shared = Shared::new(CommandLimits::STANDARD);
+        let hash = StateHash::new();
+        let (status, _, first) = shared.pin();
+        let (_, _, second) = shared.pin();
+        shared.replace(Tree::new(), Status { compacted: 5, ..status }, hash);
+        let (_, _, later) = shared.pin();
+        assert_eq!(shared.floor(7), 5, "old views do not pin the new tree");
+        let replaced = || shared.read().replaced.keys().copied().collect::<Vec<_>>();
+        assert_eq!(replaced(), [0]);
+        shared.unpin(first);
+        shared.replace(Tree::new(), status, hash);
+        assert_eq!((replaced(), shared.floor(7)), (vec![0, 1], 7));
+        shared.replace(Tree::new(), status, hash);
+        assert_eq!(replaced(), [0, 1], "a tree without views is freed");
+        shared.unpin(second);
+        assert_eq!(replaced(), [1]);
+        shared.unpin(later);
+        assert_eq!(replaced(), [0; 0]);
+    }
+}

@@ -1,0 +1,323 @@
+//! The ordered tree of all keys.
+//!
+//! The tree is a map from *fence* keys to leaves. A leaf holds the keys from its own fence up to
+//! the next fence. The first fence is the empty key, so every key belongs to a leaf.
+
+use std::collections::BTreeMap;
+use std::ops::Bound::{Excluded, Included, Unbounded};
+use std::ops::RangeInclusive;
+
+use crate::mvcc::leaf::{HistoryVisitor, Leaf, Removed, Scanned, Searched, Visitor, WalkCursor};
+use crate::mvcc::span::Span;
+use crate::mvcc::version::Version;
+use crate::watch::{EarliestChanges, SearchCursor};
+
+/// All keys with all their versions.
+#[derive(Debug)]
+pub(crate) struct Tree {
+    /// The leaves, by fence. The first leaf always exists, and is the only one that may be empty.
+    leaves: BTreeMap<Box<[u8]>, Leaf>,
+}
+
+impl Tree {
+    pub(crate) fn new() -> Self {
+        Self { leaves: BTreeMap::from([(Box::default(), Leaf::default())]) }
+    }
+
+    /// Appends a version to a key's history. `make` builds it from the previous version, which may
+    /// be a tombstone.
+    pub(crate) fn push(&mut self, key: &[u8], make: impl FnOnce(Option<&Version>) -> Version) {
+        let leaf = self.leaf_mut(key);
+        leaf.push(key, make);
+        if leaf.is_too_large() {
+            let upper = leaf.split(key);
+            self.leaves.insert(upper.key(0).into(), upper);
+        }
+    }
+
+    /// Appends a version to the last leaf, without searching the tree. No stored key may be greater
+    /// than `key`.
+    pub(crate) fn append(&mut self, key: &[u8], version: Version) {
+        let mut last = self.leaves.last_entry().expect("the first leaf always exists");
+        let leaf = last.get_mut();
+        leaf.push(key, |_| version);
+        if leaf.is_too_large() {
+            let upper = leaf.split(key);
+            self.leaves.insert(upper.key(0).into(), upper);
+        }
+    }
+
+    /// Returns the version of `key` that is live at `revision`.
+    pub(crate) fn at(&self, key: &[u8], revision: i64) -> Option<&Version> {
+        self.leaf(key).1.at(key, revision)
+    }
+
+    /// Visits the keys of `span` that are live at `revision`, starting at `from`. Stops after a
+    /// bounded number of keys, and returns the key to resume at.
+    pub(crate) fn scan(
+        &self,
+        from: &[u8],
+        span: &Span<'_>,
+        revision: i64,
+        visitor: &mut impl Visitor,
+    ) -> Option<Box<[u8]>> {
+        let mut budget = SCAN_STEP;
+        let (fence, first) = self.leaf(from);
+        let start = first.find(from).unwrap_or_else(|slot| slot);
+        match first.scan(start, span, revision, &mut budget, visitor) {
+            Scanned::Ended => return None,
+            Scanned::Paused(at) => return Some(first.key(at).into()),
+            Scanned::EndOfLeaf => {}
+        }
+        for (fence, leaf) in self.leaves.range::<[u8], _>((Excluded(fence), Unbounded)) {
+            if !span.reaches(fence) {
+                return None;
+            }
+            if budget == 0 {
+                return Some(fence.clone());
+            }
+            match leaf.scan(0, span, revision, &mut budget, visitor) {
+                Scanned::Ended => return None,
+                Scanned::Paused(at) => return Some(leaf.key(at).into()),
+                Scanned::EndOfLeaf => {}
+            }
+        }
+        None
+    }
+
+    /// Visits the versions that are needed to read at `revisions`, starting at `from`. Stops after
+    /// a bounded amount of work, and returns the cursor to resume at.
+    pub(crate) fn walk(
+        &self,
+        from: &WalkCursor,
+        revisions: &RangeInclusive<i64>,
+        visitor: &mut impl HistoryVisitor,
+    ) -> Option<WalkCursor> {
+        let mut budget = SCAN_STEP;
+        let (fence, _) = self.leaf(&from.key);
+        for (fence, leaf) in self.leaves.range::<[u8], _>((Included(fence), Unbounded)) {
+            if budget == 0 {
+                return Some(WalkCursor { key: fence.clone(), visited: 0 });
+            }
+            let next = leaf.walk(from, revisions, &mut budget, visitor);
+            if next.is_some() {
+                return next;
+            }
+        }
+        None
+    }
+
+    /// Collects the changes to `span` in `earliest`, starting at `from`. Stops after a bounded
+    /// amount of work, and returns the cursor to resume at.
+    pub(crate) fn changes(
+        &self,
+        from: &SearchCursor,
+        span: &Span<'_>,
+        earliest: &mut EarliestChanges,
+    ) -> Option<SearchCursor> {
+        let mut budget = SCAN_STEP;
+        let (fence, _) = self.leaf(&from.key);
+        for (fence, leaf) in self.leaves.range::<[u8], _>((Included(fence), Unbounded)) {
+            // The first leaf may start before the span.
+            if from.key < *fence && !span.reaches(fence) {
+                return None;
+            }
+            if budget == 0 {
+                return Some(SearchCursor { key: fence.clone(), position: earliest.from() });
+            }
+            match leaf.changes(from, span, &mut budget, earliest) {
+                Searched::Ended => return None,
+                Searched::Paused(next) => return Some(next),
+                Searched::EndOfLeaf => {}
+            }
+        }
+        None
+    }
+
+    /// Removes the versions that are not needed at `floor` or later, starting at `from`. Stops
+    /// after a bounded amount of work, and returns the key to resume at.
+    pub(crate) fn compact(
+        &mut self,
+        from: &[u8],
+        floor: i64,
+        removed: &mut Removed,
+    ) -> Option<Box<[u8]>> {
+        let mut budget = COMPACT_STEP;
+        let mut emptied = Vec::new();
+        let mut next = None;
+        let (fence, _) = self.leaf(from);
+        let fence: Box<[u8]> = fence.into();
+        for (fence, leaf) in self.leaves.range_mut::<[u8], _>((Included(&*fence), Unbounded)) {
+            if budget == 0 {
+                next = Some(fence.clone());
+                break;
+            }
+            let start = leaf.find(from).unwrap_or_else(|slot| slot);
+            if let Some(at) = leaf.compact(start, floor, &mut budget, removed) {
+                next = Some(leaf.key(at).into());
+                break;
+            }
+            if leaf.is_empty() && !fence.is_empty() {
+                emptied.push(fence.clone());
+            }
+        }
+        for fence in emptied {
+            self.leaves.remove(&fence);
+        }
+        next
+    }
+
+    /// Returns the number of keys in `span`, starting at `from`, that survive a compaction at
+    /// `floor`. The total does not depend on the progress of physical compaction, so all members
+    /// agree on it. Stops after a bounded number of leaves, and also returns the key to resume at.
+    pub(crate) fn count_kept(
+        &self,
+        from: &[u8],
+        span: &Span<'_>,
+        floor: i64,
+    ) -> (usize, Option<Box<[u8]>>) {
+        let mut keys = 0;
+        let (fence, _) = self.leaf(from);
+        let leaves = self.leaves.range::<[u8], _>((Included(fence), Unbounded));
+        for (step, (fence, leaf)) in leaves.enumerate() {
+            // The first leaf may start before the span.
+            if *from < **fence && !span.reaches(fence) {
+                break;
+            }
+            if step == SCAN_STEP {
+                return (keys, Some(fence.clone()));
+            }
+            keys += leaf.count_kept(from, span, floor);
+        }
+        (keys, None)
+    }
+
+    /// Removes the versions after `revision`, starting at `from`. Stops after a bounded number of
+    /// leaves, and returns the key to resume at.
+    pub(crate) fn rollback(&mut self, from: &[u8], revision: i64) -> Option<Box<[u8]>> {
+        let (fence, _) = self.leaf(from);
+        let fence: Box<[u8]> = fence.into();
+        let mut emptied = Vec::new();
+        let mut next = None;
+        let leaves = self.leaves.range_mut::<[u8], _>((Included(&*fence), Unbounded));
+        for (step, (fence, leaf)) in leaves.enumerate() {
+            if step == SCAN_STEP {
+                next = Some(fence.clone());
+                break;
+            }
+            leaf.rollback(revision);
+            if leaf.is_empty() && !fence.is_empty() {
+                emptied.push(fence.clone());
+            }
+        }
+        for fence in emptied {
+            self.leaves.remove(&fence);
+        }
+        next
+    }
+
+    fn leaf(&self, key: &[u8]) -> (&[u8], &Leaf) {
+        let below = self.leaves.range::<[u8], _>((Unbounded, Included(key))).next_back();
+        let (fence, leaf) = below.expect("the first fence is below every key");
+        (fence, leaf)
+    }
+
+    fn leaf_mut(&mut self, key: &[u8]) -> &mut Leaf {
+        let below = self.leaves.range_mut::<[u8], _>((Unbounded, Included(key))).next_back();
+        below.expect("the first fence is below every key").1
+    }
+}
+
+/// The number of keys that a scan visits before it releases the lock, roughly ten microseconds of
+/// work.
+const SCAN_STEP: usize = 128;
+
+/// The number of keys and versions per compaction step. It is lower than [`SCAN_STEP`] because
+/// freeing memory is slower.
+const COMPACT_STEP: usize = 64;
+
+#[cfg(test)]
+mod tests {
+    use std::ops::ControlFlow;
+
+    use super::*;
+    use crate::mvcc::version::Fields;
+
+    fn push(tree: &mut Tree, key: &[u8], revision: i64) {
+        let fields = Fields { create_revision: revision, version: 1, lease: 0, value: b"" };
+        tree.push(key, |_| Version::set(revision, 0, key, fields));
+    }
+
+    fn remove(tree: &mut Tree, key: &[u8], revision: i64) {
+        tree.push(key, |_| Version::tombstone(revision, 0, key));
+    }
+
+    struct Count(usize);
+
+    impl Visitor for Count {
+        fn visit(&mut self, _version: &Version) -> ControlFlow<()> {
+            self.0 += 1;
+            ControlFlow::Continue(())
+        }
+
+        fn counts_only(&self) -> bool {
+            false
+        }
+
+        fn count(&mut self, _keys: usize) {}
+    }
+
+    #[test]
+    fn keys_in_order_fill_their_leaves() {
+        let mut tree = Tree::new();
+        for number in 0..6_400 {
+            push(&mut tree, format!("{number:05}").as_bytes(), 2 + number);
+        }
+        assert_eq!(tree.leaves.len(), 100);
+    }
+
+    #[test]
+    fn large_keys_get_leaves_of_their_own() {
+        let mut tree = Tree::new();
+        for number in 0..10_u8 {
+            push(&mut tree, &[number; 100_000], 2 + i64::from(number));
+        }
+        assert!(9 <= tree.leaves.len());
+        assert!((0..10_u8).all(|number| tree.at(&[number; 100_000], 20).is_some()));
+    }
+
+    #[test]
+    fn empty_leaves_are_removed() {
+        let mut tree = Tree::new();
+        let keys: Vec<_> = (0..1_000).map(|number| format!("{number:05}")).collect();
+        for (revision, key) in (2..).zip(&keys) {
+            push(&mut tree, key.as_bytes(), revision);
+        }
+        for (revision, key) in (2_000..).zip(&keys) {
+            remove(&mut tree, key.as_bytes(), revision);
+        }
+        let mut removed = Removed::default();
+        let mut next = tree.compact(b"", 3_000, &mut removed);
+        while let Some(from) = next {
+            next = tree.compact(&from, 3_000, &mut removed);
+        }
+        assert_eq!((tree.leaves.len(), removed.versions), (1, 2_000));
+    }
+
+    #[test]
+    fn a_scan_resumes_after_each_bounded_step() {
+        let mut tree = Tree::new();
+        for number in 0..1_000 {
+            push(&mut tree, format!("{number:05}").as_bytes(), 2 + number);
+        }
+        let span = Span::new(b"\0", b"\0");
+        let (mut count, mut steps) = (Count(0), 1);
+        let mut next = tree.scan(b"\0", &span, 1_001, &mut count);
+        while let Some(from) = next {
+            assert!(count.0 <= steps * SCAN_STEP);
+            next = tree.scan(&from, &span, 1_001, &mut count);
+            steps += 1;
+        }
+        assert_eq!((count.0, steps), (1_000, 8));
+    }
+}

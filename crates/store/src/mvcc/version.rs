@@ -1,0 +1,222 @@
+//! One version of a key.
+//!
+//! A version consists of its revision and one buffer with the metadata, the key and the value.
+//! Responses share this buffer by reference counting.
+//!
+//! The buffer starts with five varints: key length, sub-revision, revisions since creation, version
+//! and lease. The key and the value follow. This layout exists only in memory.
+
+use bytes::Bytes;
+use quorate_proto::mvccpb::KeyValue;
+
+use crate::watch::Position;
+
+/// The state of a key after a put or a delete.
+#[derive(Clone, Debug)]
+pub(crate) struct Version {
+    /// Twice the revision, plus one for a tombstone. Scans can check both without decoding the
+    /// record.
+    stamp: i64,
+    /// The encoded metadata, key and value.
+    record: Bytes,
+}
+
+/// The decoded metadata of a version.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Metadata {
+    /// The revision at which the key was last created.
+    pub(crate) create_revision: i64,
+    /// The number of puts since the key was created, starting at 1.
+    pub(crate) version: i64,
+    /// The attached lease, or 0.
+    pub(crate) lease: i64,
+    /// The sub-revision, which numbers the changes within a revision from 0.
+    pub(crate) sub: i64,
+    /// The offset of the key in the record.
+    key_at: usize,
+    /// The offset of the value in the record.
+    value_at: usize,
+}
+
+/// The fields that a put stores, apart from the key and the revision.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Fields<'a> {
+    pub(crate) create_revision: i64,
+    pub(crate) version: i64,
+    pub(crate) lease: i64,
+    pub(crate) value: &'a [u8],
+}
+
+impl Version {
+    /// Creates the version for a put at `revision`.
+    pub(crate) fn set(revision: i64, sub: i64, key: &[u8], fields: Fields<'_>) -> Self {
+        let age = revision - fields.create_revision;
+        let numbers = [sub, age, fields.version, fields.lease];
+        Self { stamp: revision * 2, record: record(key, numbers, fields.value) }
+    }
+
+    /// Creates the version for a delete at `revision`.
+    pub(crate) fn tombstone(revision: i64, sub: i64, key: &[u8]) -> Self {
+        Self { stamp: revision * 2 + 1, record: record(key, [sub, 0, 0, 0], &[]) }
+    }
+
+    pub(crate) fn revision(&self) -> i64 {
+        self.stamp >> 1
+    }
+
+    /// Returns the position of this version in the history.
+    pub(crate) fn position(&self) -> Position {
+        Position { revision: self.revision(), sub: self.metadata().sub }
+    }
+
+    pub(crate) fn is_tombstone(&self) -> bool {
+        self.stamp & 1 == 1
+    }
+
+    /// Returns the memory size of this version.
+    pub(crate) fn bytes(&self) -> i64 {
+        let bytes = self.record.len() + size_of::<Self>();
+        i64::try_from(bytes).expect("a size fits")
+    }
+
+    /// Decodes the metadata.
+    pub(crate) fn metadata(&self) -> Metadata {
+        let mut at = 0;
+        let mut next = || take_number(&self.record, &mut at);
+        let key_length = next();
+        let (sub, age, version, lease) = (next(), next(), next(), next());
+        let key_length = usize::try_from(key_length).expect("it was a length");
+        Metadata {
+            create_revision: self.revision() - age,
+            version,
+            lease,
+            sub,
+            key_at: at,
+            value_at: at + key_length,
+        }
+    }
+
+    /// Returns the key without copying it.
+    pub(crate) fn key(&self) -> Bytes {
+        let metadata = self.metadata();
+        self.record.slice(metadata.key_at..metadata.value_at)
+    }
+
+    pub(crate) fn value(&self, metadata: &Metadata) -> &[u8] {
+        &self.record[metadata.value_at..]
+    }
+
+    /// Returns the value without copying it.
+    pub(crate) fn value_shared(&self, metadata: &Metadata) -> Bytes {
+        self.record.slice(metadata.value_at..)
+    }
+
+    /// Returns the protobuf pair, which shares the version's memory.
+    pub(crate) fn key_value(&self, metadata: &Metadata) -> KeyValue {
+        KeyValue { value: self.value_shared(metadata), ..self.key_only(metadata) }
+    }
+
+    /// Returns the protobuf pair with an empty value.
+    pub(crate) fn key_only(&self, metadata: &Metadata) -> KeyValue {
+        KeyValue {
+            key: self.record.slice(metadata.key_at..metadata.value_at),
+            create_revision: metadata.create_revision,
+            mod_revision: self.revision(),
+            version: metadata.version,
+            value: Bytes::new(),
+            lease: metadata.lease,
+        }
+    }
+}
+
+/// Encodes a record into an allocation of exactly the required size.
+fn record(key: &[u8], numbers: [i64; 4], value: &[u8]) -> Bytes {
+    let mut head = [0; NUMBER_BYTES_MAX * 5];
+    let mut head_length = 0;
+    let key_length = i64::try_from(key.len()).expect("a size fits");
+    put_number(&mut head, &mut head_length, key_length);
+    for number in numbers {
+        put_number(&mut head, &mut head_length, number);
+    }
+    let mut bytes = Vec::with_capacity(head_length + key.len() + value.len());
+    bytes.extend_from_slice(&head[..head_length]);
+    bytes.extend_from_slice(key);
+    bytes.extend_from_slice(value);
+    Bytes::from(bytes)
+}
+
+/// Writes a number at `at` and moves on.
+fn put_number(bytes: &mut [u8], at: &mut usize, number: i64) {
+    let mut rest = number.cast_unsigned();
+    while rest >= 0x80 {
+        bytes[*at] = rest.to_le_bytes()[0] | 0x80;
+        *at += 1;
+        rest >>= 7;
+    }
+    bytes[*at] = rest.to_le_bytes()[0];
+    *at += 1;
+}
+
+/// Reads what [`put_number`] wrote.
+#[inline]
+fn take_number(bytes: &[u8], at: &mut usize) -> i64 {
+    let mut number = 0_u64;
+    let mut shift = 0;
+    loop {
+        let byte = bytes[*at];
+        *at += 1;
+        number |= u64::from(byte & 0x7f) << shift;
+        if byte < 0x80 {
+            return number.cast_signed();
+        }
+        shift += 7;
+    }
+}
+
+/// Sixty-four bits in groups of seven.
+const NUMBER_BYTES_MAX: usize = 10;
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn versions_round_trip() {
+        for lease in [0, 1, i64::MAX, i64::MIN, -1] {
+            let fields = Fields { create_revision: 300, version: 1 << 40, lease, value: b"value" };
+            let version = Version::set(1 << 50, 129, b"key", fields);
+            let metadata = version.metadata();
+            assert_eq!(version.revision(), 1 << 50);
+            assert!(!version.is_tombstone());
+            assert_eq!(metadata.sub, 129);
+            assert_eq!(version.key(), "key");
+            assert_eq!(version.value(&metadata), b"value");
+            let expected = KeyValue {
+                key: "key".into(),
+                create_revision: 300,
+                mod_revision: 1 << 50,
+                version: 1 << 40,
+                value: "value".into(),
+                lease,
+            };
+            assert_eq!(version.key_value(&metadata), expected);
+            assert_eq!(version.key_only(&metadata), KeyValue { value: Bytes::new(), ..expected });
+        }
+    }
+
+    #[test]
+    fn a_tombstone_has_its_key_and_position() {
+        let version = Version::tombstone(9, 3, b"key");
+        assert!(version.is_tombstone());
+        assert_eq!((version.revision(), version.metadata().sub), (9, 3));
+        assert_eq!(version.key(), "key");
+    }
+
+    #[test]
+    fn an_answer_shares_the_memory_of_the_version() {
+        let fields = Fields { create_revision: 2, version: 1, lease: 0, value: &[7; 100] };
+        let version = Version::set(2, 0, b"key", fields);
+        let pair = version.key_value(&version.metadata());
+        assert!(version.record.as_ptr_range().contains(&pair.value.as_ptr()));
+    }
+}

@@ -1,0 +1,113 @@
+//! The comparisons of transactions.
+//!
+//! The numeric fields of a missing key compare as zero, and every comparison of its value fails. A
+//! comparison on a range must hold for every key. An empty range behaves like one missing key.
+//!
+//! As in etcd, an unknown target compares as equal, and an unknown operator always holds. An
+//! operand that does not match the target is treated as zero.
+
+use std::cmp::Ordering;
+use std::ops::ControlFlow;
+
+use quorate_proto::etcdserverpb::Compare;
+use quorate_proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
+
+use crate::mvcc::ReadContext;
+use crate::mvcc::leaf::Visitor;
+use crate::mvcc::span::Span;
+use crate::mvcc::version::Version;
+
+/// Returns whether all comparisons hold at the current revision.
+pub(crate) fn all_hold(context: &ReadContext<'_>, compares: &[Compare]) -> bool {
+    compares.iter().all(|compare| holds(context, compare))
+}
+
+fn holds(context: &ReadContext<'_>, compare: &Compare) -> bool {
+    let mut comparer = Comparer { compare, holds: true, found: false };
+    let span = Span::new(&compare.key, &compare.range_end);
+    context.scan(&span, context.status.revision, &mut comparer);
+    if comparer.found { comparer.holds } else { holds_for_none(compare) }
+}
+
+/// A visitor that stops at the first key that fails the comparison.
+struct Comparer<'r> {
+    compare: &'r Compare,
+    found: bool,
+    holds: bool,
+}
+
+impl Visitor for Comparer<'_> {
+    fn visit(&mut self, version: &Version) -> ControlFlow<()> {
+        self.found = true;
+        self.holds = holds_for(self.compare, version);
+        if self.holds { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
+    }
+
+    fn counts_only(&self) -> bool {
+        false
+    }
+
+    fn count(&mut self, _keys: usize) {}
+}
+
+fn holds_for(compare: &Compare, version: &Version) -> bool {
+    let metadata = version.metadata();
+    let ordering = match CompareTarget::try_from(compare.target) {
+        Ok(CompareTarget::Value) => version.value(&metadata).cmp(value(compare)),
+        Ok(CompareTarget::Version) => metadata.version.cmp(&number(compare)),
+        Ok(CompareTarget::Create) => metadata.create_revision.cmp(&number(compare)),
+        Ok(CompareTarget::Mod) => version.revision().cmp(&number(compare)),
+        Ok(CompareTarget::Lease) => metadata.lease.cmp(&number(compare)),
+        Err(_) => Ordering::Equal,
+    };
+    relates(compare, ordering)
+}
+
+fn holds_for_none(compare: &Compare) -> bool {
+    match CompareTarget::try_from(compare.target) {
+        Ok(CompareTarget::Value) => false,
+        Ok(
+            CompareTarget::Version
+            | CompareTarget::Create
+            | CompareTarget::Mod
+            | CompareTarget::Lease,
+        ) => relates(compare, 0.cmp(&number(compare))),
+        Err(_) => relates(compare, Ordering::Equal),
+    }
+}
+
+fn relates(compare: &Compare, ordering: Ordering) -> bool {
+    match CompareResult::try_from(compare.result) {
+        Ok(CompareResult::Equal) => ordering.is_eq(),
+        Ok(CompareResult::Greater) => ordering.is_gt(),
+        Ok(CompareResult::Less) => ordering.is_lt(),
+        Ok(CompareResult::NotEqual) => ordering.is_ne(),
+        Err(_) => true,
+    }
+}
+
+/// Returns the numeric operand, or 0 if it does not match the target.
+fn number(compare: &Compare) -> i64 {
+    let target = CompareTarget::try_from(compare.target);
+    match (&compare.target_union, target) {
+        (Some(TargetUnion::Version(number)), Ok(CompareTarget::Version))
+        | (Some(TargetUnion::CreateRevision(number)), Ok(CompareTarget::Create))
+        | (Some(TargetUnion::ModRevision(number)), Ok(CompareTarget::Mod))
+        | (Some(TargetUnion::Lease(number)), Ok(CompareTarget::Lease)) => *number,
+        _ => 0,
+    }
+}
+
+/// Returns the value operand, or an empty slice if the operand has another type.
+fn value(compare: &Compare) -> &[u8] {
+    match &compare.target_union {
+        Some(TargetUnion::Value(value)) => value,
+        Some(
+            TargetUnion::Version(_)
+            | TargetUnion::CreateRevision(_)
+            | TargetUnion::ModRevision(_)
+            | TargetUnion::Lease(_),
+        )
+        | None => &[],
+    }
+}

@@ -1,0 +1,193 @@
+//! Commands and their encoding in the log. The submodules execute the individual operations.
+//!
+//! A command is a one-byte tag followed by the protobuf request. Tags are part of the log format
+//! and must never change their meaning.
+
+pub(crate) mod budget;
+mod compare;
+pub(crate) mod range;
+mod reply;
+pub(crate) mod txn;
+pub(crate) mod write;
+
+use bytes::{BufMut, Bytes, BytesMut};
+use prost::Message;
+use quorate_proto::etcdserverpb::{
+    CompactionRequest, CompactionResponse, DeleteRangeRequest, DeleteRangeResponse, PutRequest,
+    PutResponse, TxnRequest, TxnResponse,
+};
+
+use crate::Error;
+
+/// A change to the store. Reads bypass the log, so they are not commands.
+#[derive(Clone, Debug, PartialEq)]
+pub enum Command {
+    /// Sets a key.
+    Put(PutRequest),
+    /// Deletes a range of keys.
+    DeleteRange(DeleteRangeRequest),
+    /// Evaluates comparisons, then runs one of two lists of operations.
+    Txn(TxnRequest),
+    /// Discards old versions.
+    Compact(CompactionRequest),
+}
+
+impl Command {
+    /// Encodes the command for the log.
+    pub fn encode(&self) -> Bytes {
+        let mut bytes = BytesMut::with_capacity(self.encoded_len());
+        self.encode_to(&mut bytes);
+        bytes.freeze()
+    }
+
+    /// Returns the length of the encoded command, in bytes.
+    pub fn encoded_len(&self) -> usize {
+        1 + match self {
+            Self::Put(request) => request.encoded_len(),
+            Self::DeleteRange(request) => request.encoded_len(),
+            Self::Txn(request) => request.encoded_len(),
+            Self::Compact(request) => request.encoded_len(),
+        }
+    }
+
+    /// Appends the encoded command to `bytes`, which may already contain a prefix.
+    pub fn encode_to(&self, bytes: &mut BytesMut) {
+        match self {
+            Self::Put(request) => encode(bytes, TAG_PUT, request),
+            Self::DeleteRange(request) => encode(bytes, TAG_DELETE_RANGE, request),
+            Self::Txn(request) => encode(bytes, TAG_TXN, request),
+            Self::Compact(request) => encode(bytes, TAG_COMPACT, request),
+        }
+    }
+
+    /// Decodes a command. Keys and values are slices of `bytes`, not copies.
+    ///
+    /// # Errors
+    /// Returns [`Error::Malformed`] if the bytes are not a valid command.
+    pub fn decode(bytes: &Bytes) -> Result<Self, Error> {
+        let (&tag, _) = bytes.split_first().ok_or(Error::Malformed)?;
+        let body = bytes.slice(1..);
+        match tag {
+            TAG_PUT => PutRequest::decode(body).map(Self::Put),
+            TAG_DELETE_RANGE | TAG_DELETE_RANGE_0_1 => {
+                DeleteRangeRequest::decode(body).map(Self::DeleteRange)
+            }
+            TAG_TXN | TAG_TXN_0_1 => TxnRequest::decode(body).map(Self::Txn),
+            TAG_COMPACT => CompactionRequest::decode(body).map(Self::Compact),
+            _ => return Err(Error::Malformed),
+        }
+        .map_err(|_| Error::Malformed)
+    }
+}
+
+/// The result of a command. A response header contains only the revision; the server fills in the
+/// other fields.
+///
+/// The encoding methods are in `ops/reply.rs`.
+#[derive(Clone, Debug, PartialEq)]
+pub enum Reply {
+    /// The result of a put.
+    Put(Result<PutResponse, Error>),
+    /// The result of a delete.
+    DeleteRange(Result<DeleteRangeResponse, Error>),
+    /// The result of a transaction.
+    Txn(Result<TxnResponse, Error>),
+    /// The result of a compaction.
+    Compact(Result<CompactionResponse, Error>),
+    /// The command could not be decoded and changed nothing.
+    Malformed(Error),
+}
+
+/// The choice between building a reply and skipping it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ReplyMode {
+    /// The caller needs the reply.
+    Reply,
+    /// The command has the same effect, but returns no reply.
+    NoReply,
+}
+
+/// Returns whether [`CommandLimits`](crate::CommandLimits) apply to a command. Commands from
+/// version 0.1.0 are exempt. Otherwise, members that replay such a command would diverge from
+/// members that load a later snapshot.
+pub(crate) fn is_limited(bytes: &[u8]) -> bool {
+    matches!(bytes.first(), Some(&(TAG_DELETE_RANGE | TAG_TXN)))
+}
+
+/// Returns the tag that version 0.1.0 uses for the same command.
+#[must_use]
+pub const fn tag_of_0_1(tag: u8) -> u8 {
+    match tag {
+        TAG_DELETE_RANGE => TAG_DELETE_RANGE_0_1,
+        TAG_TXN => TAG_TXN_0_1,
+        other => other,
+    }
+}
+
+fn encode(bytes: &mut BytesMut, tag: u8, request: &impl Message) {
+    bytes.put_u8(tag);
+    request.encode(bytes).expect("the buffer grows as needed");
+}
+
+const TAG_PUT: u8 = 1;
+const TAG_DELETE_RANGE_0_1: u8 = 2;
+const TAG_TXN_0_1: u8 = 3;
+const TAG_COMPACT: u8 = 4;
+const TAG_DELETE_RANGE: u8 = 5;
+const TAG_TXN: u8 = 6;
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn commands_round_trip() {
+        let commands = [
+            Command::Put(PutRequest { key: "k".into(), value: "v".into(), ..Default::default() }),
+            Command::DeleteRange(DeleteRangeRequest { key: "k".into(), ..Default::default() }),
+            Command::Txn(TxnRequest::default()),
+            Command::Compact(CompactionRequest { revision: 7, physical: true }),
+        ];
+        for command in commands {
+            assert_eq!(command.encode().len(), command.encoded_len());
+            assert_eq!(Command::decode(&command.encode()), Ok(command));
+        }
+    }
+
+    #[test]
+    fn the_tags_are_the_format_of_the_log() {
+        let put = Command::Put(PutRequest { key: "k".into(), ..Default::default() });
+        assert_eq!(put.encode(), Bytes::from_static(b"\x01\x0a\x01k"));
+        let delete = Command::DeleteRange(DeleteRangeRequest::default());
+        assert_eq!(delete.encode(), Bytes::from_static(b"\x05"));
+        let txn = Command::Txn(TxnRequest::default());
+        assert_eq!(txn.encode(), Bytes::from_static(b"\x06"));
+        let compact = Command::Compact(CompactionRequest { revision: 5, physical: false });
+        assert_eq!(compact.encode(), Bytes::from_static(b"\x04\x08\x05"));
+    }
+
+    #[test]
+    fn commands_of_version_0_1_0_are_known_and_have_no_limits() {
+        let delete = Command::DeleteRange(DeleteRangeRequest::default());
+        let txn = Command::Txn(TxnRequest::default());
+        for (old, command) in [(&b"\x02"[..], delete), (b"\x03", txn)] {
+            assert!(is_limited(&command.encode()) && !is_limited(old));
+            assert_eq!(Command::decode(&Bytes::from_static(old)), Ok(command));
+        }
+    }
+
+    #[test]
+    fn malformed_bytes_are_rejected() {
+        for bytes in [&b""[..], b"\x00", b"\x07", b"\x01\xff", b"\x01\x0a\x09k"] {
+            assert_eq!(Command::decode(&Bytes::from_static(bytes)), Err(Error::Malformed));
+        }
+    }
+
+    #[test]
+    fn keys_and_values_are_not_copied() {
+        let command = Command::Put(PutRequest { value: vec![7; 100].into(), ..Default::default() });
+        let bytes = command.encode();
+        let Ok(Command::Put(put)) = Command::decode(&bytes) else { panic!("a put") };
+        assert!(bytes.as_ptr_range().contains(&put.value.as_ptr()));
+    }
+}

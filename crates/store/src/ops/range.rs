@@ -1,0 +1,236 @@
+//! Range requests.
+//!
+//! `count` includes all keys in the range, regardless of the limit and filters. Clients can observe
+//! two quirks of etcd, so both are preserved:
+//!
+//! - A sort target without a sort order sorts in ascending order, but only the first `limit + 1`
+//!   keys.
+//! - A revision below 1 means the current revision.
+//!
+//! The response size is limited. If every collected pair will be returned, the scan stops as soon
+//! as the size is exceeded. If a sort selects the pairs, the size is checked after sorting.
+//! Intermediate sorts bound the number of pairs in memory.
+
+use std::cmp::Ordering;
+use std::ops::ControlFlow;
+
+use quorate_proto::etcdserverpb::range_request::{SortOrder, SortTarget};
+use quorate_proto::etcdserverpb::{RangeRequest, RangeResponse, ResponseHeader};
+use quorate_proto::mvccpb::KeyValue;
+
+use crate::Error;
+use crate::mvcc::leaf::Visitor;
+use crate::mvcc::span::{End, Span};
+use crate::mvcc::version::{Metadata, Version};
+use crate::mvcc::{ReadContext, Status};
+use crate::ops::budget::{Budget, VALUE_BLOCK};
+
+/// Executes a range request.
+pub(crate) fn range(
+    context: &ReadContext<'_>,
+    request: &RangeRequest,
+) -> Result<RangeResponse, Error> {
+    let sorting = sorting(request)?;
+    let revision = context.status.revision_to_read(request.revision)?;
+    let mut collector = Collector::new(request, sorting, context.budget);
+    context.scan(&Span::new(&request.key, &request.range_end), revision, &mut collector);
+    collector.respond(context.status.revision)
+}
+
+/// Executes a single-key read, using `at` to look up the version.
+pub(crate) fn get<'v>(
+    at: impl FnOnce(&[u8], i64) -> Option<&'v Version>,
+    status: &Status,
+    request: &RangeRequest,
+) -> Result<RangeResponse, Error> {
+    let sorting = sorting(request)?;
+    let revision = status.revision_to_read(request.revision)?;
+    // No budget is needed: one pair is no larger than the request that set it.
+    let mut collector = Collector::new(request, sorting, None);
+    if let Some(version) = at(&request.key, revision) {
+        if collector.counts_only() {
+            collector.count(1);
+        } else {
+            collector.add(version);
+        }
+    }
+    collector.respond(status.revision)
+}
+
+/// Returns whether a request reads a single key.
+pub(crate) fn is_get(request: &RangeRequest) -> bool {
+    matches!(Span::new(&request.key, &request.range_end).end, End::One)
+}
+
+/// Returns whether a request sorts by value, which is slow for large values.
+pub(crate) fn sorts_values(request: &RangeRequest) -> bool {
+    request.sort_target == i32::from(SortTarget::Value)
+}
+
+/// Parses the sort order and sort target of a request.
+pub(crate) fn sorting(request: &RangeRequest) -> Result<(SortOrder, SortTarget), Error> {
+    let order = SortOrder::try_from(request.sort_order).map_err(|_| Error::InvalidSortOption)?;
+    let target = SortTarget::try_from(request.sort_target).map_err(|_| Error::InvalidSortOption)?;
+    Ok((order, target))
+}
+
+/// A visitor that builds a range response.
+struct Collector<'r> {
+    request: &'r RangeRequest,
+    order: SortOrder,
+    target: SortTarget,
+    /// The number of pairs to collect. Further keys are only counted.
+    wanted: usize,
+    /// The maximum number of pairs in the response, plus one to detect that more exist.
+    usable: usize,
+    pairs: Vec<KeyValue>,
+    /// The number of keys visited.
+    count: usize,
+    budget: Option<&'r Budget>,
+    /// True if every collected pair, up to the limit, will be in the response.
+    is_final: bool,
+    /// The error that stopped the scan.
+    error: Option<Error>,
+}
+
+impl<'r> Collector<'r> {
+    fn new(
+        request: &'r RangeRequest,
+        (order, target): (SortOrder, SortTarget),
+        budget: Option<&'r Budget>,
+    ) -> Self {
+        let limit = limit(request);
+        let keeps_order = order != SortOrder::Descend && target == SortTarget::Key;
+        // Without an order and a filter, etcd applies the limit before it sorts.
+        let ends_at_limit = keeps_order || (order == SortOrder::None && !has_filter(request));
+        let wanted = match (request.count_only, ends_at_limit) {
+            (true, _) => 0,
+            (false, true) => limit.saturating_add(1),
+            (false, false) => usize::MAX,
+        };
+        let usable = limit.min(budget.map_or(usize::MAX, Budget::too_many_pairs)).saturating_add(1);
+        // A sort by value must charge all keys to the budget before it charges any bytes.
+        let is_final = keeps_order || (limit == usize::MAX && target != SortTarget::Value);
+        let (pairs, count, error) = (Vec::new(), 0, None);
+        Self { request, order, target, wanted, usable, pairs, count, budget, is_final, error }
+    }
+
+    fn respond(mut self, revision: i64) -> Result<RangeResponse, Error> {
+        if let Some(error) = self.error {
+            return Err(error);
+        }
+        self.sort();
+        let Self { request, target, mut pairs, count, budget, is_final, .. } = self;
+        let more = limit(request) < pairs.len();
+        pairs.truncate(limit(request));
+        if request.keys_only && target == SortTarget::Value {
+            for pair in &mut pairs {
+                pair.value.clear();
+            }
+        }
+        if let Some(budget) = budget.filter(|_| !is_final) {
+            pairs.iter().try_for_each(|pair| budget.charge_pair(pair))?;
+        }
+        let count = i64::try_from(count).expect("the number of keys fits");
+        Ok(RangeResponse { header: header(revision), kvs: pairs, more, count })
+    }
+
+    fn add(&mut self, version: &Version) {
+        self.count += 1;
+        let metadata = version.metadata();
+        if !self.passes_filters(version, &metadata) {
+            return;
+        }
+        // Values that are needed only for sorting are cleared afterwards.
+        let pair = if self.request.keys_only && !sorts_values(self.request) {
+            version.key_only(&metadata)
+        } else {
+            version.key_value(&metadata)
+        };
+        if let Some(budget) = self.budget {
+            self.error = self.charge(budget, &pair).err();
+        }
+        self.pairs.push(pair);
+        if !self.is_final && self.pairs.len() >= self.usable.saturating_mul(2).max(SORT_PAIRS_MIN) {
+            self.sort();
+            self.pairs.truncate(self.usable);
+        }
+    }
+
+    /// Charges the next pair to the budget.
+    fn charge(&self, budget: &Budget, pair: &KeyValue) -> Result<(), Error> {
+        if self.target == SortTarget::Value {
+            budget.charge_keys(pair.value.len() / VALUE_BLOCK)?;
+        }
+        if !self.is_final || limit(self.request) <= self.pairs.len() {
+            return Ok(());
+        }
+        budget.charge_pair(pair)
+    }
+
+    /// Sorts the pairs. The sort is stable, so ties stay in key order.
+    fn sort(&mut self) {
+        let target = self.target;
+        let compare = |left: &KeyValue, right: &KeyValue| match target {
+            SortTarget::Key => left.key.cmp(&right.key),
+            SortTarget::Version => left.version.cmp(&right.version),
+            SortTarget::Create => left.create_revision.cmp(&right.create_revision),
+            SortTarget::Mod => left.mod_revision.cmp(&right.mod_revision),
+            SortTarget::Value => left.value.cmp(&right.value),
+        };
+        let compare: &dyn Fn(&KeyValue, &KeyValue) -> Ordering = match (self.order, target) {
+            (SortOrder::None | SortOrder::Ascend, SortTarget::Key) => return,
+            (SortOrder::None | SortOrder::Ascend, _) => &compare,
+            (SortOrder::Descend, _) => &|left, right| compare(right, left),
+        };
+        self.pairs.sort_by(compare);
+    }
+
+    fn passes_filters(&self, version: &Version, metadata: &Metadata) -> bool {
+        let request = self.request;
+        let within = |value: i64, min: i64, max: i64| {
+            (min == 0 || min <= value) && (max == 0 || value <= max)
+        };
+        within(version.revision(), request.min_mod_revision, request.max_mod_revision)
+            && within(
+                metadata.create_revision,
+                request.min_create_revision,
+                request.max_create_revision,
+            )
+    }
+}
+
+impl Visitor for Collector<'_> {
+    fn visit(&mut self, version: &Version) -> ControlFlow<()> {
+        self.add(version);
+        if self.error.is_some() { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
+    }
+
+    fn counts_only(&self) -> bool {
+        self.pairs.len() >= self.wanted
+    }
+
+    fn count(&mut self, keys: usize) {
+        self.count += keys;
+    }
+}
+
+/// Returns a response header that contains only the revision.
+#[expect(clippy::unnecessary_wraps, reason = "the protobuf field is optional")]
+pub(crate) fn header(revision: i64) -> Option<ResponseHeader> {
+    Some(ResponseHeader { revision, ..ResponseHeader::default() })
+}
+
+fn limit(request: &RangeRequest) -> usize {
+    usize::try_from(request.limit).ok().filter(|&limit| limit > 0).unwrap_or(usize::MAX)
+}
+
+fn has_filter(request: &RangeRequest) -> bool {
+    request.min_mod_revision != 0
+        || request.max_mod_revision != 0
+        || request.min_create_revision != 0
+        || request.max_create_revision != 0
+}
+
+/// The minimum number of pairs that triggers an intermediate sort.
+const SORT_PAIRS_MIN: usize = 1024;

@@ -1,0 +1,225 @@
+//! Puts and deletes, both as commands and inside transactions.
+//!
+//! All changes of a command share the next revision, and have sub-revisions starting at 0. Only the
+//! command itself sees them until [`Change::publish`] publishes them atomically. A long command can
+//! therefore release the lock between steps.
+
+use std::ops::ControlFlow;
+
+use bytes::Bytes;
+use quorate_proto::etcdserverpb::{
+    DeleteRangeRequest, DeleteRangeResponse, PutRequest, PutResponse,
+};
+use quorate_proto::mvccpb::KeyValue;
+
+use crate::hash::StateHash;
+use crate::mvcc::leaf::Visitor;
+use crate::mvcc::span::Span;
+use crate::mvcc::version::{Fields, Version};
+use crate::mvcc::{ReadContext, Shared, Status, Versions};
+use crate::ops::budget::Budget;
+use crate::ops::range::header;
+use crate::{Error, ReplyMode};
+
+/// The unpublished changes of one command.
+#[derive(Debug)]
+pub(crate) struct Change<'c> {
+    /// The status after these changes, except that the revision has not been incremented yet.
+    status: Status,
+    /// The number of changes.
+    made: i64,
+    hash: &'c mut StateHash,
+    /// The limits on the command, if any.
+    budget: Option<&'c Budget>,
+}
+
+impl<'c> Change<'c> {
+    /// Starts an empty change on top of `status`.
+    pub(crate) fn new(status: Status, hash: &'c mut StateHash, budget: Option<&'c Budget>) -> Self {
+        Self { status, made: 0, hash, budget }
+    }
+
+    /// Returns the store as the command itself sees it.
+    pub(crate) fn context<'a>(&self, shared: &'a Shared) -> ReadContext<'a>
+    where
+        'c: 'a,
+    {
+        ReadContext { shared, status: self.visible_status(), pin: None, budget: self.budget }
+    }
+
+    /// Charges the returned pairs to the budget.
+    pub(crate) fn charge(&self, pairs: &[KeyValue]) -> Result<(), Error> {
+        let Some(budget) = self.budget else { return Ok(()) };
+        pairs.iter().try_for_each(|pair| budget.charge_pair(pair))
+    }
+
+    /// Returns the status as the command sees it. After its first change, the command sees the next
+    /// revision.
+    pub(crate) fn visible_status(&self) -> Status {
+        let revision = self.status.revision + i64::from(self.made > 0);
+        Status { revision, ..self.status }
+    }
+
+    /// Returns whether there are changes.
+    pub(crate) fn has_writes(&self) -> bool {
+        self.made > 0
+    }
+
+    /// Makes the changes visible to readers.
+    pub(crate) fn publish(self, versions: &mut Versions) {
+        versions.status = self.visible_status();
+        versions.hash = *self.hash;
+    }
+
+    /// Returns the revision and sub-revision of the next change.
+    fn position(&self) -> (i64, i64) {
+        (self.status.revision + 1, self.made)
+    }
+
+    fn count(&mut self, old: Option<&Version>, new: &Version) {
+        let live = |version: &&Version| !version.is_tombstone();
+        self.made += 1;
+        self.status.versions += 1;
+        self.status.bytes += new.bytes();
+        if let Some(old) = old.filter(live) {
+            self.status.keys -= 1;
+            self.status.bytes_live -= old.bytes();
+        }
+        if let Some(new) = Some(new).filter(live) {
+            self.status.keys += 1;
+            self.status.bytes_live += new.bytes();
+        }
+    }
+}
+
+/// Rejects a put with a lease, because leases are not supported yet.
+pub(crate) fn check_lease(request: &PutRequest) -> Result<(), Error> {
+    if request.lease == 0 { Ok(()) } else { Err(Error::LeaseNotFound) }
+}
+
+/// Rejects a put that uses `ignore_value` or `ignore_lease` on a missing key.
+pub(crate) fn check_ignore_flags(
+    versions: &Versions,
+    revision: i64,
+    request: &PutRequest,
+) -> Result<(), Error> {
+    let keeps = request.ignore_value || request.ignore_lease;
+    if keeps && versions.tree.at(&request.key, revision).is_none() {
+        return Err(Error::KeyNotFound);
+    }
+    Ok(())
+}
+
+/// Sets a key. This cannot fail, because the request was validated before the command's first
+/// change. If the same transaction has since deleted the key, `ignore_value` and `ignore_lease`
+/// have no effect.
+pub(crate) fn put(
+    versions: &mut Versions,
+    change: &mut Change<'_>,
+    request: &PutRequest,
+    reply_mode: ReplyMode,
+) -> PutResponse {
+    let (revision, sub) = change.position();
+    let mut response = PutResponse { header: header(revision), prev_kv: None };
+    versions.tree.push(&request.key, |newest| {
+        let old = newest.filter(|version| !version.is_tombstone());
+        let metadata = old.map(Version::metadata);
+        let old = old.zip(metadata.as_ref());
+        if request.prev_kv && reply_mode == ReplyMode::Reply {
+            response.prev_kv = old.map(|(old, metadata)| old.key_value(metadata));
+        }
+        let kept = |ignore: bool| old.filter(|_| ignore);
+        let value = kept(request.ignore_value)
+            .map_or(&request.value[..], |(old, metadata)| old.value(metadata));
+        let lease =
+            kept(request.ignore_lease).map_or(request.lease, |(_, metadata)| metadata.lease);
+        let fields = Fields {
+            create_revision: old.map_or(revision, |(_, metadata)| metadata.create_revision),
+            version: old.map_or(1, |(_, metadata)| metadata.version + 1),
+            lease,
+            value,
+        };
+        let new = Version::set(revision, sub, &request.key, fields);
+        change.hash.set((revision, sub), &request.key, value, lease);
+        change.count(newest, &new);
+        versions.journal.record(&new);
+        new
+    });
+    response
+}
+
+/// Deletes a range of keys by adding a tombstone to each.
+///
+/// # Errors
+/// Fails if the requested previous pairs exceed the budget. No key is deleted in that case.
+pub(crate) fn delete_range(
+    shared: &Shared,
+    change: &mut Change<'_>,
+    request: &DeleteRangeRequest,
+    reply_mode: ReplyMode,
+) -> Result<DeleteRangeResponse, Error> {
+    let context = change.context(shared);
+    let mut collector = DeleteCollector {
+        keys: Vec::new(),
+        pairs: Vec::new(),
+        wants_pairs: request.prev_kv && reply_mode == ReplyMode::Reply,
+        budget: context.budget,
+        error: None,
+    };
+    let span = Span::new(&request.key, &request.range_end);
+    context.scan(&span, context.status.revision, &mut collector);
+    if let Some(error) = collector.error {
+        return Err(error);
+    }
+    for keys in collector.keys.chunks(DELETE_STEP) {
+        let mut versions = shared.write();
+        for key in keys {
+            delete(&mut versions, change, key);
+        }
+    }
+    let deleted = i64::try_from(collector.keys.len()).expect("the number of keys fits");
+    let header = header(change.visible_status().revision);
+    Ok(DeleteRangeResponse { header, deleted, prev_kvs: collector.pairs })
+}
+
+fn delete(versions: &mut Versions, change: &mut Change<'_>, key: &[u8]) {
+    let (revision, sub) = change.position();
+    versions.tree.push(key, |newest| {
+        let new = Version::tombstone(revision, sub, key);
+        change.hash.remove((revision, sub), key);
+        change.count(newest, &new);
+        versions.journal.record(&new);
+        new
+    });
+}
+
+/// A visitor that collects the keys to delete.
+struct DeleteCollector<'b> {
+    keys: Vec<Bytes>,
+    pairs: Vec<KeyValue>,
+    wants_pairs: bool,
+    budget: Option<&'b Budget>,
+    /// The error that stopped the scan.
+    error: Option<Error>,
+}
+
+impl Visitor for DeleteCollector<'_> {
+    fn visit(&mut self, version: &Version) -> ControlFlow<()> {
+        self.keys.push(version.key());
+        if self.wants_pairs {
+            let pair = version.key_value(&version.metadata());
+            self.error = self.budget.and_then(|budget| budget.charge_pair(&pair).err());
+            self.pairs.push(pair);
+        }
+        if self.error.is_some() { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
+    }
+
+    fn counts_only(&self) -> bool {
+        false
+    }
+
+    fn count(&mut self, _keys: usize) {}
+}
+
+/// The number of keys that are deleted before the lock is briefly released.
+const DELETE_STEP: usize = 64;

@@ -1,0 +1,10 @@
+//! Integration tests of the store.
+
+#![expect(clippy::unwrap_used, reason = "test helpers may panic")]
+
+mod concurrent;
+mod fixture;
+mod model;
+mod requests;
+mod semantics;
+mod snapshot;

@@ -1,0 +1,214 @@
+//! Property tests that compare the store with a simple model: one map per revision.
+//!
+//! The model shares only the message types with the store. It follows the published semantics of
+//! etcd v3, and copies the map on every change.
+
+mod naive;
+mod watchers;
+
+use crate::requests::{Step, steps};
+use bytes::Bytes;
+use naive::Model;
+use proptest::prelude::*;
+use quorate_proto::etcdserverpb::request_op::Request;
+use quorate_proto::etcdserverpb::{
+    CompactionRequest, PutRequest, RangeRequest, RangeResponse, RequestOp, TxnRequest,
+};
+use quorate_store::{
+    Command, CommandLimits, Error, Reply, ReplyMode, Store, View, check, is_read_only,
+};
+use watchers::{Image, read_all, span};
+
+/// Generates limits that some transactions exceed.
+fn limits() -> impl Strategy<Value = CommandLimits> {
+    (1_usize..1_000, 1_usize..5_000)
+        .prop_map(|(keys_max, reply_bytes_max)| CommandLimits { keys_max, reply_bytes_max })
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig {
+        cases: 1_000,
+        failure_persistence: None,
+        ..Default::default()
+    })]
+
+    /// Every response matches the model, for any sequence of commands, reads and views.
+    #[test]
+    fn replies_match_the_model(steps in steps(), limits in limits()) {
+        let mut store = Store::with_limits(limits);
+        let mut peer = Store::with_limits(limits);
+        let reader = store.reader();
+        let mut model = Model::new(limits);
+        let mut views: Vec<(View, Model)> = Vec::new();
+        for step in steps {
+            match step {
+                Step::Apply(command) => {
+                    let bytes = command.encode();
+                    let reply = store.apply(&bytes, ReplyMode::Reply);
+                    prop_assert_eq!(reply, Some(model.apply(&command)), "{:?}", command);
+                    prop_assert_eq!(peer.apply(&bytes, ReplyMode::NoReply), None);
+                    prop_assert_eq!(store.state_hash(), peer.state_hash());
+                    prop_assert_eq!(store.status().keys, model.keys());
+                }
+                Step::Range(request) => {
+                    prop_assert_eq!(reader.range(&request), model.range(&request), "{:?}", request);
+                    for (view, model) in &views {
+                        prop_assert_eq!(view.range(&request), model.range(&request));
+                    }
+                }
+                Step::Txn(request) => {
+                    if is_read_only(&request) {
+                        let expected = model.read_txn(&request);
+                        prop_assert_eq!(reader.txn(&request), expected, "{:?}", request);
+                        for (view, model) in &views {
+                            let answer = view.txn(&request);
+                            // A view is also charged for keys that were created after it.
+                            if answer != Err(Error::TooManyKeys) {
+                                prop_assert_eq!(answer, model.read_txn(&request));
+                            }
+                        }
+                    } else {
+                        prop_assert!(reader.txn(&request).is_err());
+                    }
+                }
+                Step::Hold => views.push((reader.view(), model.clone())),
+                Step::Drop(at) if at < views.len() => drop(views.remove(at)),
+                Step::Drop(_) => {}
+            }
+        }
+        for (view, model) in views {
+            check_all_history(|request| view.range(request), &model)?;
+        }
+        check_all_history(|request| reader.range(request), &model)?;
+        check_removal(&mut store, &mut model)?;
+    }
+
+    /// For any range and batch size, a watcher's events reproduce each revision. A later watcher
+    /// receives the same events, except for compacted ones.
+    #[test]
+    fn watchers_receive_every_change(
+        steps in steps(),
+        (key, range_end) in span(),
+        batch_size in 1_usize..6,
+        limits in limits(),
+    ) {
+        let mut store = Store::with_limits(limits);
+        let mut model = Model::new(limits);
+        let mut image = Image::new(key.clone(), range_end.clone());
+        let mut watcher = store.reader().watch(key.clone(), range_end.clone(), 1);
+        let mut given = Vec::new();
+        for step in steps {
+            let Step::Apply(command) = step else { continue };
+            store.apply(&command.encode(), ReplyMode::NoReply);
+            model.apply(&command);
+            let events = read_all(&mut watcher, batch_size, model.revision())?;
+            image.apply(&events, &model)?;
+            given.extend(events);
+        }
+        drop(watcher);
+        let from = model.compacted().max(1);
+        given.retain(|event| from <= event.revision());
+        let mut late = store.reader().watch(key, range_end, from);
+        prop_assert_eq!(read_all(&mut late, batch_size, model.revision())?, given);
+    }
+
+    /// Sessions cache replies in encoded form. The reply to any accepted transaction must therefore
+    /// be decodable, regardless of its nesting depth.
+    #[test]
+    fn replies_to_accepted_transactions_round_trip(steps in steps(), levels in 0..60) {
+        let mut store = Store::new();
+        for step in steps {
+            let innermost = match step {
+                Step::Apply(Command::Txn(txn)) => txn,
+                Step::Apply(Command::Put(put)) => of_one(Request::RequestPut(put)),
+                Step::Apply(Command::DeleteRange(_) | Command::Compact(_))
+                | Step::Range(_)
+                | Step::Txn(_)
+                | Step::Hold
+                | Step::Drop(_) => continue,
+            };
+            let txn = (0..levels).fold(innermost, |inner, _| of_one(Request::RequestTxn(inner)));
+            let bytes = Command::Txn(txn.clone()).encode();
+            // A member that cannot decode a request does not accept it.
+            let is_accepted = Command::decode(&bytes).is_ok()
+                && check::txn(&txn, check::Limits::default()).is_ok();
+            if is_accepted {
+                let reply = store.apply(&bytes, ReplyMode::Reply).expect("a reply is wanted");
+                let mut saved = Vec::new();
+                reply.encode(&mut saved);
+                prop_assert_eq!(Reply::decode(&saved), Some(reply));
+            }
+        }
+    }
+
+    /// Arbitrary bytes never cause a panic, and have the same effect on every member.
+    #[test]
+    fn arbitrary_bytes_are_applied_alike(commands in prop::collection::vec(
+        (0_u8..6, prop::collection::vec(any::<u8>(), 0..40)), 1..20,
+    )) {
+        let (mut one, mut other) = (Store::new(), Store::new());
+        for (tag, mut body) in commands {
+            body.insert(0, tag);
+            let bytes = Bytes::from(body);
+            let reply = one.apply(&bytes, ReplyMode::Reply);
+            prop_assert!(reply.is_some());
+            prop_assert_eq!(reply, other.apply(&bytes, ReplyMode::Reply));
+            prop_assert_eq!(one.state_hash(), other.state_hash());
+            prop_assert_eq!(one.status(), other.status());
+        }
+    }
+
+    /// Commands with one flipped bit have the same effect on every member.
+    #[test]
+    fn damaged_commands_are_applied_alike(
+        steps in steps(),
+        offset in any::<prop::sample::Index>(),
+        bit in 0_u8..8,
+    ) {
+        let (mut one, mut other) = (Store::new(), Store::new());
+        for step in steps {
+            let Step::Apply(command) = step else { continue };
+            let mut bytes = command.encode().to_vec();
+            let offset = offset.index(bytes.len());
+            bytes[offset] ^= 1 << bit;
+            let bytes = Bytes::from(bytes);
+            prop_assert_eq!(one.apply(&bytes, ReplyMode::Reply), other.apply(&bytes, ReplyMode::Reply));
+            prop_assert_eq!(one.state_hash(), other.state_hash());
+        }
+    }
+}
+
+/// Returns a transaction with one operation.
+fn of_one(request: Request) -> TxnRequest {
+    TxnRequest { success: vec![RequestOp { request: Some(request) }], ..TxnRequest::default() }
+}
+
+/// Compares all keys at every readable revision, and at the two adjacent revisions.
+fn check_all_history(
+    range: impl Fn(&RangeRequest) -> Result<RangeResponse, Error>,
+    model: &Model,
+) -> Result<(), TestCaseError> {
+    for revision in model.compacted() - 1..=model.revision() + 1 {
+        let everything = Bytes::from_static(b"\0");
+        let (key, range_end) = (everything.clone(), everything);
+        let request = RangeRequest { key, range_end, revision, ..Default::default() };
+        prop_assert_eq!(range(&request), model.range(&request));
+    }
+    Ok(())
+}
+
+/// Checks that only live keys remain after a full compaction without open views.
+fn check_removal(store: &mut Store, model: &mut Model) -> Result<(), TestCaseError> {
+    // Tombstones at the compacted revision would stay, so the last change is a put.
+    let put = Command::Put(PutRequest { key: "end".into(), ..Default::default() });
+    let revision = model.revision() + 1;
+    let compact = Command::Compact(CompactionRequest { revision, physical: true });
+    for command in [put, compact] {
+        let reply = store.apply(&command.encode(), ReplyMode::Reply);
+        prop_assert_eq!(reply, Some(model.apply(&command)));
+    }
+    let status = store.status();
+    prop_assert_eq!((status.versions, status.keys), (model.keys(), model.keys()));
+    prop_assert_eq!(status.bytes, status.bytes_live);
+    Ok(())
+}

@@ -1,0 +1,12 @@
+//! Tests of the semantics that etcd clients rely on.
+
+mod compaction;
+mod content;
+mod limits;
+mod ranges;
+mod read_limits;
+mod revisions;
+mod txns;
+mod views;
+mod watch;
+mod writes;

@@ -1,0 +1,84 @@
+//! Tests of the response size limit for reads.
+
+use quorate_proto::etcdserverpb::RangeRequest;
+use quorate_proto::etcdserverpb::range_request::{SortOrder, SortTarget};
+use quorate_store::{Error, Reader};
+
+use crate::fixture::{Fixture, op, put, range, txn};
+
+/// The charged size of a pair with a one-byte key and a ten-byte value.
+const PAIR: usize = 1 + 10 + Reader::PAIR_BYTES;
+
+/// Returns a store with a hundred pairs, and a reader that is limited to three.
+fn three_of_many() -> Fixture {
+    let mut fixture = Fixture::new();
+    for key in 0..100_u8 {
+        fixture.put(&char::from(key).to_string(), "0123456789");
+    }
+    let reader = fixture.reader.with_read_bytes_max(3 * PAIR);
+    Fixture { reader, ..fixture }
+}
+
+fn rejected<T: PartialEq + std::fmt::Debug>(answer: Result<T, Error>) {
+    let error = answer.expect_err("it is too large");
+    assert_eq!(error, Error::ReadTooLarge { bytes_max: 3 * PAIR });
+    assert_eq!(error.code().number(), 8);
+}
+
+fn all() -> RangeRequest {
+    range("\0", "\0")
+}
+
+#[test]
+fn the_response_size_is_limited() {
+    let fixture = three_of_many();
+    rejected(fixture.reader.range(&all()));
+    rejected(fixture.reader.view().range(&all()));
+    rejected(fixture.reader.range(&RangeRequest { limit: 4, ..all() }));
+    let three = fixture.reader.range(&RangeRequest { limit: 3, ..all() }).unwrap();
+    assert_eq!((three.kvs.len(), three.more, three.count), (3, true, 100));
+    assert_eq!(fixture.reader.range(&range("a", "d")).unwrap().kvs.len(), 3);
+    let counted = fixture.reader.range(&RangeRequest { count_only: true, ..all() }).unwrap();
+    assert_eq!(counted.count, 100);
+    rejected(fixture.reader.range(&RangeRequest { keys_only: true, ..all() }));
+    let keys = RangeRequest { keys_only: true, ..range("a", "d") };
+    assert_eq!(fixture.reader.range(&keys).unwrap().kvs.len(), 3);
+}
+
+#[test]
+fn only_returned_pairs_are_charged() {
+    let fixture = three_of_many();
+    let orders = [SortOrder::None, SortOrder::Ascend, SortOrder::Descend];
+    let targets = [SortTarget::Key, SortTarget::Mod, SortTarget::Value];
+    for (order, target) in orders.into_iter().flat_map(|order| targets.map(|to| (order, to))) {
+        let sorted = |limit| RangeRequest {
+            sort_order: order.into(),
+            sort_target: target.into(),
+            limit,
+            ..all()
+        };
+        assert_eq!(fixture.reader.range(&sorted(3)).unwrap().kvs.len(), 3, "{order:?} {target:?}");
+        rejected(fixture.reader.range(&sorted(4)));
+        rejected(fixture.reader.range(&sorted(0)));
+    }
+    let late = RangeRequest { min_mod_revision: 99, ..all() };
+    assert_eq!(fixture.reader.range(&late).unwrap().kvs.len(), 3);
+    rejected(fixture.reader.range(&RangeRequest { min_mod_revision: 98, ..all() }));
+}
+
+#[test]
+fn the_reads_of_a_transaction_share_the_bound() {
+    let fixture = three_of_many();
+    let two = || op(range("a", "c"));
+    let one = || op(range("a", ""));
+    assert!(fixture.reader.txn(&txn(vec![two(), one()])).is_ok());
+    rejected(fixture.reader.txn(&txn(vec![two(), two()])));
+    rejected(fixture.reader.txn(&txn(vec![two(), op(txn(vec![two()]))])));
+}
+
+#[test]
+fn the_read_limit_does_not_apply_to_writes() {
+    let mut fixture = three_of_many();
+    let response = fixture.txn(txn(vec![op(put("a", "1")), op(all())])).unwrap();
+    assert_eq!(response.responses.len(), 2);
+}

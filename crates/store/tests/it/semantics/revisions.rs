@@ -1,0 +1,91 @@
+//! Tests of revisions, key metadata and views.
+
+use quorate_proto::mvccpb::KeyValue;
+use quorate_store::{Command, Error, Reply, ReplyMode};
+
+use crate::fixture::{Fixture, op, put, range, revision, txn};
+
+#[test]
+fn a_fresh_store_is_at_revision_one_and_the_first_write_makes_two() {
+    let mut fixture = Fixture::new();
+    assert_eq!((fixture.reader.revision(), fixture.reader.compacted()), (1, -1));
+    assert_eq!(revision(&fixture.range(range("a", "")).header), 1);
+    assert_eq!(fixture.put("a", "1"), 2);
+    assert_eq!(fixture.reader.revision(), 2);
+}
+
+#[test]
+fn a_key_keeps_its_creation_and_counts_its_changes() {
+    let mut fixture = Fixture::with(&[("a", "1"), ("b", "1"), ("a", "2")]);
+    let expected = KeyValue {
+        key: "a".into(),
+        create_revision: 2,
+        mod_revision: 4,
+        version: 2,
+        value: "2".into(),
+        lease: 0,
+    };
+    assert_eq!(fixture.get("a"), Some(expected.clone()));
+    // A deleted key starts a new generation.
+    fixture.delete("a", "");
+    assert_eq!(fixture.get("a"), None);
+    fixture.put("a", "2");
+    let recreated = KeyValue { create_revision: 6, mod_revision: 6, version: 1, ..expected };
+    assert_eq!(fixture.get("a"), Some(recreated));
+}
+
+#[test]
+fn a_no_op_keeps_the_revision() {
+    let mut fixture = Fixture::with(&[("a", "1")]);
+    assert_eq!(revision(&fixture.delete("b", "").header), 2);
+    assert_eq!(revision(&fixture.txn(txn(vec![])).unwrap().header), 2);
+    assert_eq!(revision(&fixture.txn(txn(vec![op(range("a", ""))])).unwrap().header), 2);
+    let failing = put("a", "2");
+    let failing = quorate_proto::etcdserverpb::PutRequest { lease: 5, ..failing };
+    assert_eq!(fixture.try_put(failing), Err(Error::LeaseNotFound));
+    assert_eq!(fixture.compact(2), Ok(2));
+    assert_eq!(fixture.reader.revision(), 2);
+}
+
+#[test]
+fn all_changes_of_a_transaction_share_one_revision() {
+    let mut fixture = Fixture::with(&[("a", "1")]);
+    let response = fixture.txn(txn(vec![op(put("b", "1")), op(put("c", "1"))])).unwrap();
+    assert_eq!(revision(&response.header), 3);
+    assert_eq!(fixture.get("b").unwrap().mod_revision, 3);
+    assert_eq!(fixture.get("c").unwrap().mod_revision, 3);
+    assert_eq!(fixture.put("d", "1"), 4);
+}
+
+#[test]
+fn a_historical_read_reports_the_current_revision() {
+    let fixture = Fixture::with(&[("a", "1"), ("a", "2")]);
+    let request = quorate_proto::etcdserverpb::RangeRequest { revision: 2, ..range("a", "") };
+    let response = fixture.range(request);
+    assert_eq!(revision(&response.header), 3);
+    assert_eq!(response.kvs[0].value, "1");
+}
+
+#[test]
+fn a_malformed_command_changes_nothing() {
+    let mut fixture = Fixture::with(&[("a", "1")]);
+    let before = (fixture.store.status(), fixture.store.state_hash());
+    let reply = fixture.store.apply(&b"\x63".as_slice().into(), ReplyMode::Reply);
+    assert_eq!(reply, Some(Reply::Malformed(Error::Malformed)));
+    assert_eq!((fixture.store.status(), fixture.store.state_hash()), before);
+}
+
+#[test]
+fn a_reply_that_nobody_wants_is_not_built_and_the_change_is_the_same() {
+    let (mut leader, mut peer) = (Fixture::new(), Fixture::new());
+    for command in [
+        Command::Put(put("a", "1")),
+        Command::Txn(txn(vec![op(range("a", "")), op(put("a", "2"))])),
+        Command::DeleteRange(crate::fixture::delete("a", "")),
+    ] {
+        leader.apply(&command);
+        assert_eq!(peer.store.apply(&command.encode(), ReplyMode::NoReply), None);
+    }
+    assert_eq!(leader.store.state_hash(), peer.store.state_hash());
+    assert_eq!(leader.store.status(), peer.store.status());
+}

@@ -1,0 +1,180 @@
+//! Tests of snapshots that are written while commands are applied.
+
+use std::io::{self, Write};
+use std::thread;
+
+use bytes::Bytes;
+use quorate_proto::etcdserverpb::{CompactionRequest, PutRequest};
+use quorate_store::{Command, Reply, ReplyMode, Store};
+
+use super::{bytes, everything, restored, written};
+use crate::fixture::{Fixture, delete};
+
+/// Returns a store with many keys, one long history and some large values.
+fn large() -> Fixture {
+    let mut fixture = Fixture::new();
+    for number in 0..2_000 {
+        fixture.put(&format!("{number:05}"), "first");
+        if number % 3 == 0 {
+            fixture.put(&format!("{number:05}"), "second");
+        }
+        if number % 5 == 0 {
+            fixture.put("01000", &format!("at {number}"));
+        }
+        if number % 100 == 0 {
+            fixture.put(&format!("large {number}"), &"v".repeat(number * 20));
+        }
+    }
+    fixture.delete("00500", "00600");
+    for number in 0..300 {
+        fixture.put("01000", &format!("again {number}"));
+    }
+    fixture
+}
+
+/// A writer that applies commands to the store on every write.
+struct Busy<'s> {
+    store: &'s mut Store,
+    bytes: Vec<u8>,
+    writes: usize,
+}
+
+impl Write for Busy<'_> {
+    fn write(&mut self, buffer: &[u8]) -> io::Result<usize> {
+        self.writes += 1;
+        for round in 0..20 {
+            let number = (self.writes * 20 + round) * 7 % 2_500;
+            let key = Bytes::from(format!("{number:05}"));
+            let put = PutRequest { key, value: "later".into(), ..Default::default() };
+            self.store.apply(&Command::Put(put).encode(), ReplyMode::NoReply);
+        }
+        let put = PutRequest { key: "01000".into(), value: "later".into(), ..Default::default() };
+        self.store.apply(&Command::Put(put).encode(), ReplyMode::NoReply);
+        let some = delete("01500", "01510");
+        self.store.apply(&Command::DeleteRange(some).encode(), ReplyMode::NoReply);
+        let revision = self.store.status().revision - 5;
+        let compact = CompactionRequest { revision, physical: true };
+        let reply = self.store.apply(&Command::Compact(compact).encode(), ReplyMode::Reply);
+        assert!(matches!(reply, Some(Reply::Compact(Ok(_)))), "{reply:?}");
+        self.bytes.extend_from_slice(buffer);
+        Ok(buffer.len())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}
+
+#[test]
+fn a_snapshot_excludes_concurrent_changes() {
+    for compacted in [None, Some(1_500), Some(3_000)] {
+        let mut fixture = large();
+        if let Some(revision) = compacted {
+            let compact = CompactionRequest { revision, physical: false };
+            fixture.apply(&Command::Compact(compact));
+        }
+        let quiet = bytes(&fixture.store);
+        let hash = fixture.store.state_hash();
+        let snapshot = fixture.store.snapshot();
+        let mut busy = Busy { store: &mut fixture.store, bytes: Vec::new(), writes: 0 };
+        snapshot.write_to(&mut busy).unwrap();
+        assert!(20 < busy.writes, "it was written in pieces: {}", busy.writes);
+        assert_eq!(busy.bytes.len(), quiet.len());
+        assert!(busy.bytes == quiet);
+        assert_eq!(snapshot.state_hash(), hash);
+        assert_ne!(fixture.store.state_hash(), hash);
+        assert!(written(&snapshot) == quiet, "it can be written again");
+        let copy = restored(&quiet).unwrap();
+        assert!(bytes(&copy) == quiet);
+        let now = snapshot.view().range(&everything(0));
+        assert_eq!(copy.reader().range(&everything(0)), now);
+    }
+}
+
+#[test]
+fn another_thread_may_write_it() {
+    let mut fixture = large();
+    let (quiet, snapshot) = (bytes(&fixture.store), fixture.store.snapshot());
+    let writing = thread::spawn(move || written(&snapshot));
+    for number in 0..2_000 {
+        fixture.put(&format!("{number:05}"), "later");
+        if number % 100 == 50 {
+            let revision = fixture.store.status().revision;
+            fixture.compact(revision).unwrap();
+        }
+    }
+    assert!(writing.join().unwrap() == quiet);
+}
+
+/// Existing views and snapshots keep their content after a restore replaces the state.
+#[test]
+fn a_restore_does_not_affect_open_snapshots() {
+    let mut fixture = large();
+    let (before, snapshot) = (bytes(&fixture.store), fixture.store.snapshot());
+    let other = bytes(&Fixture::with(&[("a", "1"), ("b", "1")]).store);
+    fixture.store.restore(&mut &other[..]).unwrap();
+    let between = fixture.store.snapshot();
+    assert_eq!(fixture.reader.revision(), 3, "the reader sees the new state");
+    fixture.put("a", "2");
+    fixture.compact(4).unwrap();
+    assert!(written(&between) == other, "the new state is held back as the old one was");
+    fixture.store.restore(&mut &other[..]).unwrap();
+    assert!(written(&snapshot) == before);
+    assert!(written(&between) == other);
+    drop(between);
+    assert!(written(&snapshot) == before);
+    drop(snapshot);
+    fixture.put("c", "1");
+    fixture.compact(4).unwrap();
+    assert_eq!(fixture.store.status().versions, 3, "nothing is held back any more");
+}
+
+/// The amount of data copied under the lock is bounded, regardless of value size.
+#[test]
+fn it_is_written_in_small_pieces() {
+    struct Pieces {
+        longest: usize,
+    }
+
+    impl Write for Pieces {
+        fn write(&mut self, buffer: &[u8]) -> io::Result<usize> {
+            self.longest = self.longest.max(buffer.len());
+            Ok(buffer.len())
+        }
+
+        fn flush(&mut self) -> io::Result<()> {
+            Ok(())
+        }
+    }
+
+    for (length, longest_max) in [(1, 2_000), (10_000, 80_000), (16_000, 82_000), (90_000, 90_000)]
+    {
+        let mut fixture = Fixture::new();
+        for number in 0..300 {
+            fixture.put(&format!("{:05}", number % 150), &"v".repeat(length));
+        }
+        let mut pieces = Pieces { longest: 0 };
+        fixture.store.snapshot().write_to(&mut pieces).unwrap();
+        assert!(pieces.longest <= longest_max, "{} of {length}", pieces.longest);
+    }
+}
+
+#[test]
+fn a_write_error_is_returned() {
+    struct Full(usize);
+
+    impl Write for Full {
+        fn write(&mut self, buffer: &[u8]) -> io::Result<usize> {
+            self.0 = self.0.checked_sub(buffer.len()).ok_or(io::ErrorKind::StorageFull)?;
+            Ok(buffer.len())
+        }
+
+        fn flush(&mut self) -> io::Result<()> {
+            Ok(())
+        }
+    }
+
+    let snapshot = large().store.snapshot();
+    let error = snapshot.write_to(&mut Full(40_000)).unwrap_err();
+    assert_eq!(error.kind(), io::ErrorKind::StorageFull);
+}

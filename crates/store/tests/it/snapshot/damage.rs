@@ -1,0 +1,155 @@
+//! Tests that a damaged snapshot yields an error or a valid store, but never a panic.
+
+use quorate_proto::etcdserverpb::{CompactionRequest, TxnRequest};
+use quorate_store::{Command, ReplyMode, RestoreError, Store};
+
+use super::{bytes, everything, restore, restored, state};
+use crate::fixture::{Fixture, delete, op, put, range, txn};
+
+/// Returns a small store that contains every kind of version.
+fn small() -> Fixture {
+    let mut fixture = Fixture::with(&[("a", "1"), ("a", "2"), ("bb", "xyz"), ("c", "1")]);
+    let ops = || vec![op(put("d", "1")), op(delete("a", "c")), op(put("bb", "2"))];
+    fixture.txn(txn(ops())).unwrap();
+    fixture.put("a", &"long".repeat(40));
+    fixture.delete("c", "");
+    fixture.put("c", "3");
+    fixture.compact(6).unwrap();
+    fixture
+}
+
+/// Checks that a restored store is usable.
+fn exercise(mut store: Store) {
+    let mut apply = |command: Command| store.apply(&command.encode(), ReplyMode::Reply).unwrap();
+    for key in ["", "a", "bb", "e"] {
+        apply(Command::Put(put(key, "new")));
+    }
+    let ops = vec![op(put("c", "1")), op(delete("a", "b")), op(range("a", "z"))];
+    apply(Command::Txn(TxnRequest { success: ops, ..Default::default() }));
+    apply(Command::DeleteRange(delete("\0", "\0")));
+    let status = store.status();
+    // Read only a few revisions, because the damaged revision may be huge.
+    let reader = store.reader();
+    for revision in [1, status.compacted, 5, 7, status.revision - 3, status.revision] {
+        let range = reader.range(&everything(revision));
+        assert!(range.is_ok() || revision < status.compacted.max(1));
+    }
+    let snapshot = bytes(&store);
+    assert!(bytes(&restored(&snapshot).unwrap()) == snapshot);
+    let compact = CompactionRequest { revision: status.revision, physical: true };
+    store.apply(&Command::Compact(compact).encode(), ReplyMode::NoReply);
+    let last = store.status();
+    assert_eq!(restored(&bytes(&store)).unwrap().status(), last);
+}
+
+#[test]
+fn every_damaged_byte_is_an_error_or_another_store() {
+    let snapshot = bytes(&small().store);
+    let mut fixture = Fixture::with(&[("here", "before")]);
+    let before = state(&fixture.store);
+    let (mut rejected, mut accepted) = (0, 0);
+    for at in 0..snapshot.len() {
+        let was = snapshot[at];
+        let flipped = (0..8).map(|bit| was ^ 1 << bit);
+        for byte in flipped.chain([0, 0xff, was.wrapping_add(1), was.wrapping_sub(1)]) {
+            let mut damaged = snapshot.clone();
+            damaged[at] = byte;
+            if byte == was {
+                continue;
+            }
+            if let Err(error) = restore(&mut fixture.store, &damaged) {
+                assert!(!error.to_string().contains('\n'));
+                rejected += 1;
+            } else {
+                exercise(restored(&damaged).unwrap());
+                fixture = Fixture::with(&[("here", "before")]);
+                accepted += 1;
+            }
+        }
+        assert_eq!(state(&fixture.store), before, "a failed restore changes nothing");
+    }
+    assert!(500 < rejected && 500 < accepted, "{rejected} {accepted}");
+}
+
+#[test]
+fn truncation_and_extra_data_are_errors() {
+    let snapshot = bytes(&small().store);
+    let mut fixture = Fixture::with(&[("here", "before")]);
+    let before = state(&fixture.store);
+    for length in 0..snapshot.len() {
+        let error = restore(&mut fixture.store, &snapshot[..length]).unwrap_err();
+        let RestoreError::Truncated { at } = error else { panic!("{length}: {error:?}") };
+        assert_eq!(usize::try_from(at).unwrap(), length);
+    }
+    let more = [&snapshot[..], b"\0"].concat();
+    let error = restore(&mut fixture.store, &more).unwrap_err();
+    assert!(error.to_string().ends_with("there is data after the end marker"), "{error}");
+    assert_eq!(state(&fixture.store), before);
+}
+
+#[test]
+fn wrong_magic_is_rejected() {
+    let error = restored(b"quorlg\r\n and so on").unwrap_err();
+    assert!(matches!(error, RestoreError::NoSnapshot), "{error:?}");
+}
+
+/// Builds a snapshot from the revisions in its header and a raw body.
+fn snapshot(revision: i64, compacted: i64, body: &[&[u8]]) -> Vec<u8> {
+    let numbers = [revision.to_le_bytes(), compacted.to_le_bytes(), [0; 8]].concat();
+    [b"quorst\r\n\x01\0\0\0", &numbers[..], &body.concat()].concat()
+}
+
+#[test]
+fn inconsistent_snapshots_are_rejected() {
+    /// The oldest version of a key: at revision 2, without a value.
+    const FIRST: &[u8] = &[4, 0, 0, 0, 0];
+    /// The varint for `u64::MAX`.
+    const MAX: &[u8] = &[0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 1];
+    /// The varint for 2^60.
+    const HUGE: &[u8] = &[0x80, 0x80, 0x80, 0x80, 0x80, 0x80, 0x80, 0x80, 0x10];
+    let cases: [(&str, i64, i64, &[&[u8]]); 29] = [
+        ("the revision is out of range", 0, -1, &[]),
+        ("the revision is out of range", -1, -1, &[]),
+        ("the revision is out of range", i64::MAX, -1, &[]),
+        ("the compacted revision is out of range", 9, 10, &[]),
+        ("the compacted revision is out of range", 9, -2, &[]),
+        ("keys are out of order", 9, -1, &[&[1, 1, b'b'], FIRST, &[1, 1, b'a'], FIRST]),
+        ("keys are out of order", 9, -1, &[&[1, 1, b'b'], FIRST, &[1, 1, b'b'], FIRST]),
+        ("keys are out of order", 9, -1, &[&[1, 1, b'b'], FIRST, &[1, 0], FIRST]),
+        ("has an invalid revision", 9, -1, &[&[1, 1, b'a', 20]]),
+        ("has an invalid revision", 9, -1, &[&[1, 1, b'a', 2]]),
+        ("has an invalid revision", 9, -1, &[&[1, 1, b'a'], MAX]),
+        ("has an invalid revision", 9, -1, &[&[2, 1, b'a'], FIRST, MAX]),
+        ("a revision has too many changes", 9, -1, &[&[1, 1, b'a', 4], MAX]),
+        ("versions are out of order", 9, -1, &[&[2, 1, b'a'], FIRST, &[0, 0]]),
+        ("a key begins with a tombstone", 9, -1, &[&[1, 1, b'a', 5, 0]]),
+        ("a key begins with a tombstone", 9, 3, &[&[1, 1, b'a', 5, 0]]),
+        ("a key is removed twice", 9, 2, &[&[2, 1, b'a', 5, 0, 3, 0]]),
+        ("cannot be read at any revision", 9, 5, &[&[2, 1, b'a'], FIRST, &[2, 0]]),
+        ("cannot be read at any revision", 9, 3, &[&[2, 1, b'a'], FIRST, &[2, 0]]),
+        ("a key begins in the middle", 9, 3, &[&[1, 1, b'a', 8, 0, 1]]),
+        ("a key was created too early", 9, 4, &[&[1, 1, b'a', 8, 0, 1, 3]]),
+        ("a key was created too early", 9, 4, &[&[1, 1, b'a', 8, 0, 1], MAX]),
+        ("a key was set too often", 9, 4, &[&[1, 1, b'a', 8, 0], HUGE]),
+        ("a key was set too often", 9, 4, &[&[1, 1, b'a', 8, 0], MAX]),
+        ("a key is longer than any request", 9, 4, &[&[1], HUGE]),
+        ("before its end mark", 9, 4, &[&[1, 1, b'a'], &[4, 0, 0, 0], HUGE]),
+        ("the end marker has wrong totals", 9, 4, &[&[0, 1, 0, 0]]),
+        ("the end marker has wrong totals", 9, 4, &[&[1, 1, b'a'], FIRST, &[0, 1, 2, 1]]),
+        ("the end marker has wrong totals", 9, 4, &[&[1, 1, b'a'], FIRST, &[0, 1, 1, 0]]),
+    ];
+    for (expected, revision, compacted, body) in cases {
+        let text = restored(&snapshot(revision, compacted, body)).unwrap_err().to_string();
+        assert!(text.contains(expected), "{text}, not {expected}");
+    }
+}
+
+/// Counters near the accepted maximum do not overflow in later commands.
+#[test]
+fn large_counters_do_not_overflow() {
+    /// The varint for 2^60 - 101.
+    const ALMOST: &[u8] = &[0x9b, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0x0f];
+    let revision = (1 << 60) - 100;
+    let body: &[&[u8]] = &[&[1, 1, b'a', 4, 0], ALMOST, &[0, 0, 0], &[0, 1, 1, 1]];
+    exercise(restored(&snapshot(revision, 3, body)).unwrap());
+}

@@ -1,0 +1,56 @@
+//! Tests of writing and restoring snapshots, and their helpers.
+
+mod advance;
+mod concurrent;
+mod damage;
+mod format;
+mod random;
+mod restore;
+
+use bytes::Bytes;
+use quorate_proto::etcdserverpb::{RangeRequest, RangeResponse};
+use quorate_store::{Error, RestoreError, Snapshot, Status, Store};
+
+pub(crate) fn written(snapshot: &Snapshot) -> Vec<u8> {
+    let mut bytes = Vec::new();
+    snapshot.write_to(&mut bytes).unwrap();
+    bytes
+}
+
+/// Serializes the current state of a store.
+pub(crate) fn bytes(store: &Store) -> Vec<u8> {
+    written(&store.snapshot())
+}
+
+pub(crate) fn restore(store: &mut Store, mut bytes: &[u8]) -> Result<(), RestoreError> {
+    store.restore(&mut bytes)
+}
+
+/// Returns a new store restored from `bytes`.
+pub(crate) fn restored(bytes: &[u8]) -> Result<Store, RestoreError> {
+    let mut store = Store::new();
+    restore(&mut store, bytes).map(|()| store)
+}
+
+/// Reads all keys at every readable revision, and at the two adjacent revisions.
+pub(crate) fn history(
+    status: Status,
+    range: impl Fn(&RangeRequest) -> Result<RangeResponse, Error>,
+) -> Vec<Result<RangeResponse, Error>> {
+    let revisions = status.compacted.max(1) - 1..=status.revision + 1;
+    revisions.map(|revision| range(&everything(revision))).collect()
+}
+
+/// Returns a request for all keys at a revision, including the empty key.
+pub(crate) fn everything(revision: i64) -> RangeRequest {
+    let range_end = Bytes::from_static(b"\0");
+    RangeRequest { range_end, revision, ..Default::default() }
+}
+
+/// Returns the state that equal stores share, regardless of the progress of physical compaction.
+pub(crate) fn state(store: &Store) -> (u64, [i64; 4], Vec<Result<RangeResponse, Error>>) {
+    let status = store.status();
+    let numbers = [status.revision, status.compacted, status.keys, status.bytes_live];
+    let reader = store.reader();
+    (store.state_hash(), numbers, history(status, |request| reader.range(request)))
+}

@@ -1,0 +1,185 @@
+//! Tests of the state after a restore.
+
+use std::io::{self, Read};
+
+use quorate_proto::etcdserverpb::{CompactionRequest, PutRequest, RangeRequest};
+use quorate_store::{Command, Error, ReplyMode, RestoreError, Store};
+
+use super::{bytes, restore, restored, state};
+use crate::fixture::{Fixture, delete, op, put, txn};
+
+/// Returns a copy of the fixture, restored from a snapshot.
+fn copy(fixture: &Fixture) -> Fixture {
+    let store = restored(&bytes(&fixture.store)).unwrap();
+    let reader = store.reader();
+    Fixture { store, reader }
+}
+
+#[test]
+fn an_empty_store_comes_back_empty() {
+    let empty = Store::new();
+    let mut fixture = Fixture::with(&[("a", "1"), ("b", "1")]);
+    restore(&mut fixture.store, &bytes(&empty)).unwrap();
+    assert_eq!(state(&fixture.store), state(&empty));
+    assert_eq!(fixture.store.status(), empty.status());
+    assert_eq!(fixture.put("a", "1"), 2);
+}
+
+#[test]
+fn generations_and_versions_are_restored() {
+    let mut fixture = Fixture::with(&[("a", "1"), ("b", "1"), ("a", "2"), ("a", "3")]);
+    fixture.delete("a", "");
+    fixture.put("a", "4");
+    fixture.put("a", "5");
+    fixture.compact(4).unwrap();
+    let mut copy = copy(&fixture);
+    assert_eq!(state(&copy.store), state(&fixture.store));
+    assert_eq!(copy.get_at("a", 3), Err(Error::Compacted));
+    let kept = copy.get_at("a", 4).unwrap().unwrap();
+    assert_eq!((kept.create_revision, kept.version), (2, 2), "metadata survives compaction");
+    assert_eq!(copy.get_at("a", 6), Ok(None));
+    let now = copy.get("a").unwrap();
+    assert_eq!((now.create_revision, now.version), (7, 2));
+    assert_eq!(copy.put("a", "6"), 9);
+    assert_eq!(copy.get("a").unwrap().version, 3);
+}
+
+/// The original's status includes compacted versions that are not freed yet. The copy has no such
+/// versions.
+#[test]
+fn the_restored_status_covers_only_readable_versions() {
+    let mut fixture = Fixture::new();
+    for number in 0..500 {
+        fixture.put(&format!("{number:04}"), "1");
+        fixture.put(&format!("{number:04}"), "2");
+    }
+    fixture.delete("0400", "0500");
+    let compact = CompactionRequest { revision: 1_002, physical: false };
+    fixture.apply(&Command::Compact(compact));
+    let untidy = fixture.store.status();
+    let copy = copy(&fixture).store.status();
+    assert_eq!((copy.keys, copy.bytes_live), (untidy.keys, untidy.bytes_live));
+    assert_eq!((copy.keys, copy.versions), (400, 500), "removals at 1002 can be watched");
+    assert!(copy.versions < untidy.versions && copy.bytes < untidy.bytes);
+    while fixture.store.status() != copy {
+        let before = fixture.store.status().versions;
+        fixture.delete("nothing", "");
+        assert!(fixture.store.status().versions < before, "compaction makes progress");
+    }
+}
+
+#[test]
+fn members_write_equal_bytes_whatever_they_have_removed() {
+    let populate = |fixture: &mut Fixture| {
+        for number in 0..400 {
+            fixture.put(&format!("{number:04}"), "1");
+            fixture.put(&format!("{:04}", number / 3), "2");
+        }
+        fixture.delete("0100", "0200");
+        fixture.put("0150", "3");
+    };
+    let (mut held, mut swept, mut half) = (Fixture::new(), Fixture::new(), Fixture::new());
+    for fixture in [&mut held, &mut swept, &mut half] {
+        populate(fixture);
+    }
+    let view = held.reader.view();
+    for revision in [300, 700, 802] {
+        for (fixture, physical) in [(&mut held, true), (&mut swept, true), (&mut half, false)] {
+            fixture.apply(&Command::Compact(CompactionRequest { revision, physical }));
+        }
+        let versions = [&held, &half, &swept].map(|fixture| fixture.store.status().versions);
+        assert!(versions[1] < versions[0] && versions[2] < versions[1], "{versions:?}");
+        assert!(bytes(&held.store) == bytes(&swept.store));
+        assert!(bytes(&half.store) == bytes(&swept.store));
+    }
+    drop(view);
+}
+
+#[test]
+fn compaction_continues_after_a_restore() {
+    let mut fixture = Fixture::with(&[("a", "1"), ("a", "2"), ("a", "3"), ("b", "1"), ("b", "2")]);
+    fixture.compact(3).unwrap();
+    let mut copy = copy(&fixture);
+    assert_eq!(copy.compact(3), Err(Error::Compacted));
+    assert_eq!(copy.compact(6), fixture.compact(6));
+    assert_eq!(copy.store.status().versions, 2);
+    assert_eq!(copy.store.status(), fixture.store.status());
+    assert_eq!(state(&copy.store), state(&fixture.store));
+}
+
+/// Validation rejects an empty key, but the log could still contain one.
+#[test]
+fn the_empty_key_is_restored() {
+    let mut fixture = Fixture::with(&[("", "1"), ("a", "1"), ("", "2")]);
+    fixture.delete("a", "");
+    assert_eq!(state(&copy(&fixture).store), state(&fixture.store));
+}
+
+#[test]
+fn all_changes_of_one_transaction_come_back() {
+    let mut fixture = Fixture::with(&[("b", "1")]);
+    let ops = || vec![op(put("a", "1")), op(delete("a", "c")), op(put("b", "2"))];
+    fixture.txn(txn(ops())).unwrap();
+    fixture.txn(txn(ops())).unwrap();
+    for compacted in [-1, 2, 3, 4] {
+        if 0 < compacted {
+            fixture.compact(compacted).unwrap();
+        }
+        let copy = copy(&fixture);
+        assert_eq!(state(&copy.store), state(&fixture.store));
+        assert_eq!(copy.store.status(), fixture.store.status());
+    }
+}
+
+/// The format already stores leases.
+#[test]
+fn a_lease_comes_back() {
+    let mut snapshot = bytes(&Fixture::with(&[("a", "1")]).store);
+    let lease = snapshot.len() - 7;
+    assert_eq!(snapshot[lease..], [0, 1, b'1', 0, 1, 1, 1]);
+    snapshot[lease] = 9;
+    let mut store = restored(&snapshot).unwrap();
+    assert!(bytes(&store) == snapshot);
+    let kept = PutRequest { ignore_lease: true, ..put("a", "2") };
+    store.apply(&Command::Put(kept).encode(), ReplyMode::NoReply);
+    let pair = store.reader().range(&RangeRequest { key: "a".into(), ..Default::default() });
+    assert_eq!(pair.unwrap().kvs[0].lease, 9);
+}
+
+/// A restore handles short reads, interrupted reads and I/O errors.
+#[test]
+fn the_source_may_be_slow_and_may_fail() {
+    struct Slow<'a> {
+        rest: &'a [u8],
+        turn: usize,
+        fails: bool,
+    }
+
+    impl Read for Slow<'_> {
+        fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+            self.turn += 1;
+            match self.rest {
+                _ if self.turn.is_multiple_of(3) => Err(io::ErrorKind::Interrupted.into()),
+                [] if self.fails => Err(io::Error::other("the cable is out")),
+                rest => {
+                    let length = rest.len().min(buffer.len()).min(self.turn % 500 + 1);
+                    buffer[..length].copy_from_slice(&rest[..length]);
+                    self.rest = &rest[length..];
+                    Ok(length)
+                }
+            }
+        }
+    }
+
+    let large = "v".repeat(200_000);
+    let fixture = Fixture::with(&[("a", "1"), ("b", &large), ("c", "1"), ("a", "2")]);
+    let snapshot = bytes(&fixture.store);
+    let mut store = Store::new();
+    store.restore(&mut Slow { rest: &snapshot, turn: 0, fails: false }).unwrap();
+    assert_eq!(state(&store), state(&fixture.store));
+    let cut = &snapshot[..100_000];
+    let error = store.restore(&mut Slow { rest: cut, turn: 0, fails: true }).unwrap_err();
+    assert!(matches!(error, RestoreError::Read(_)));
+    assert_eq!(error.to_string(), "cannot read the snapshot: the cable is out");
+    assert_eq!(state(&store), state(&fixture.store), "a failed restore changes nothing");
+}
