@@ -32,7 +32,6 @@ mod command;
 mod error;
 mod hash;
 mod messages;
-mod reader;
 mod reply;
 mod snapshot;
 mod state;
@@ -40,8 +39,7 @@ mod topics;
 
 pub use command::{Command, TAGS, is_command};
 pub use error::{Code, Error};
-pub use reader::Reader;
 pub use reply::Reply;
 pub use snapshot::{Loaded, MAGIC, RestoreError, Snapshot, load};
 pub use state::Status;
-pub use topics::{Observer, ReplyMode, Topics};
+pub use topics::{Observer, Reader, ReplyMode, Topics};

@@ -3,6 +3,13 @@
 //! Members compare the running hash at the same log index to detect divergence. It is chained, so
 //! it also covers the order of changes. Neither hash is cryptographic.
 
+use std::ops::ControlFlow;
+
+use crate::Error;
+use crate::mvcc::ReadContext;
+use crate::mvcc::leaf::{HistoryVisitor, WalkCursor};
+use crate::mvcc::version::Version;
+
 /// The hash of all applied changes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct StateHash(u64);
@@ -77,6 +84,52 @@ impl StateHash {
         self.0 = fold(left ^ length, right ^ SEEDS[7]);
     }
 }
+
+/// Returns a hash of the history from the compacted revision to `revision`. A `revision` of 0 or
+/// less means the current revision.
+///
+/// Operators compare this hash between members that have the same compacted revision. It covers
+/// only readable versions, in key order, so the progress of physical compaction has no effect.
+pub(crate) fn content_hash(context: &ReadContext<'_>, revision: i64) -> Result<u32, Error> {
+    let revision = context.status.revision_to_read(revision)?;
+    let mut content = ContentHasher { hash: StateHash::new(), key: Vec::new() };
+    content.hash.compact(context.status.compacted);
+    let mut next = Some(WalkCursor::default());
+    while let Some(cursor) = next {
+        next = context.walk_until(&cursor, revision, &mut content);
+    }
+    let hash = content.hash.value();
+    let (high, low) = ((hash >> 32) & LOW, hash & LOW);
+    Ok(u32::try_from(high ^ low).expect("32 bits are left"))
+}
+
+/// A visitor that hashes every version.
+struct ContentHasher {
+    hash: StateHash,
+    /// The current key.
+    key: Vec<u8>,
+}
+
+impl HistoryVisitor for ContentHasher {
+    fn key(&mut self, key: &[u8], _versions: usize) {
+        self.key.clear();
+        self.key.extend_from_slice(key);
+    }
+
+    fn version(&mut self, version: &Version) -> ControlFlow<()> {
+        let metadata = version.metadata();
+        let position = (version.revision(), metadata.sub);
+        if version.is_tombstone() {
+            self.hash.remove(position, &self.key);
+        } else {
+            self.hash.set(position, &self.key, version.value(&metadata), metadata.lease);
+            self.hash.generation(metadata.create_revision, metadata.version);
+        }
+        ControlFlow::Continue(())
+    }
+}
+
+const LOW: u64 = 0xffff_ffff;
 
 /// Both halves of the product, one over the other: every bit of either factor reaches every bit.
 fn fold(left: u64, right: u64) -> u64 {

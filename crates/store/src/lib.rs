@@ -33,7 +33,6 @@
 //! clients.
 
 pub mod check;
-mod content;
 mod error;
 mod hash;
 mod mvcc;

@@ -5,12 +5,12 @@ use std::sync::Arc;
 use bytes::Bytes;
 use quorate_proto::etcdserverpb::{RangeRequest, RangeResponse, TxnRequest, TxnResponse};
 
-use crate::hash::StateHash;
+use crate::hash::{StateHash, content_hash};
 use crate::mvcc::{Pin, ReadContext, Shared, Status};
 use crate::ops::budget::Budget;
 use crate::ops::range::{get, is_get, range, sorts_values};
 use crate::ops::txn;
-use crate::{Error, Snapshot, Watcher, content};
+use crate::{Error, Snapshot, Watcher};
 
 /// A handle that reads a store from any thread while commands are applied.
 #[derive(Clone, Debug)]
@@ -156,7 +156,7 @@ impl View {
     /// # Errors
     /// Fails if the revision is outside the view's history.
     pub fn content_hash(&self, revision: i64) -> Result<u32, Error> {
-        content::hash(&self.context(), revision)
+        content_hash(&self.context(), revision)
     }
 
     /// Returns the pinned revision.

@@ -10,18 +10,12 @@
 //! - The oldest version of a key is not a tombstone, unless a compaction removed the versions
 //!   before it.
 
-mod changes;
-mod undo;
-mod walk;
-
 use std::collections::VecDeque;
-use std::ops::ControlFlow;
+use std::ops::{ControlFlow, Range, RangeInclusive};
 
-use crate::mvcc::span::Span;
+use crate::mvcc::span::{End, Span};
 use crate::mvcc::version::Version;
-
-pub(crate) use changes::Searched;
-pub(crate) use walk::{HistoryVisitor, WalkCursor};
+use crate::watch::{EarliestChanges, Position, SearchCursor};
 
 /// A sorted run of keys with their histories.
 #[derive(Debug, Default)]
@@ -81,6 +75,35 @@ pub(crate) enum Scanned {
 pub(crate) struct Removed {
     pub(crate) versions: i64,
     pub(crate) bytes: i64,
+}
+
+/// A visitor of all versions of each key, in key order.
+pub(crate) trait HistoryVisitor {
+    /// Starts the next key, with the number of versions that will follow.
+    fn key(&mut self, key: &[u8], versions: usize);
+    /// Visits the next version of the current key. `Break` pauses the walk until its next step.
+    fn version(&mut self, version: &Version) -> ControlFlow<()>;
+}
+
+/// The point at which a walk resumes.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct WalkCursor {
+    /// The key to resume at. If it no longer exists, the walk resumes at the next key.
+    pub(crate) key: Box<[u8]>,
+    /// The number of versions of that key that were already visited. It stays valid between steps,
+    /// because neither writes nor compactions change the versions that the walk needs.
+    pub(crate) visited: usize,
+}
+
+/// The result of searching a leaf for changes.
+#[derive(Debug)]
+pub(crate) enum Searched {
+    /// The span ended.
+    Ended,
+    /// The budget ran out. The search resumes at this cursor.
+    Paused(SearchCursor),
+    /// The search reached the end of the leaf.
+    EndOfLeaf,
 }
 
 impl Leaf {
@@ -181,6 +204,114 @@ impl Leaf {
             }
         }
         None
+    }
+
+    /// Visits the versions that are needed to read at `revisions`, starting at `from`. Each version
+    /// and each skipped key costs one unit of `budget`, which must not be 0. If the budget runs
+    /// out, returns the cursor to resume at.
+    pub(crate) fn walk(
+        &self,
+        from: &WalkCursor,
+        revisions: &RangeInclusive<i64>,
+        budget: &mut usize,
+        visitor: &mut impl HistoryVisitor,
+    ) -> Option<WalkCursor> {
+        let start = self.find(&from.key).unwrap_or_else(|slot| slot);
+        for at in start..self.entries.len() {
+            let (key, entry) = (self.key(at), &self.entries[at]);
+            if *budget == 0 {
+                return Some(WalkCursor { key: key.into(), visited: 0 });
+            }
+            let needed = entry.needed(revisions);
+            if needed.is_empty() {
+                *budget -= 1;
+                continue;
+            }
+            // The budget is not 0 here, so a key and its first version are visited in the same
+            // step.
+            let visited = if key == &*from.key { from.visited } else { 0 };
+            if visited == 0 {
+                visitor.key(key, needed.len());
+            }
+            for at in needed.start + visited..needed.end {
+                if *budget == 0 {
+                    return Some(WalkCursor { key: key.into(), visited: at - needed.start });
+                }
+                let flow = visitor.version(entry.version(at));
+                *budget = if flow.is_break() { 0 } else { *budget - 1 };
+            }
+        }
+        None
+    }
+
+    /// Returns the number of keys in `span`, starting at `from`, that survive a compaction at
+    /// `floor`.
+    pub(crate) fn count_kept(&self, from: &[u8], span: &Span<'_>, floor: i64) -> usize {
+        if self.live == 0 && self.newest < floor {
+            return 0;
+        }
+        let slot = |key: &[u8]| self.find(key).unwrap_or_else(|slot| slot);
+        let end = match span.end {
+            End::One => self.find(span.start).map_or_else(|slot| slot, |slot| slot + 1),
+            End::Before(end) => slot(end),
+            End::Open => self.entries.len(),
+        };
+        // If the end is before the start, the range is empty.
+        let entries = self.entries.get(slot(from)..end).unwrap_or_default();
+        if self.stale == 0 {
+            return entries.len();
+        }
+        let is_kept =
+            |entry: &&Entry| floor <= entry.newest.revision() || !entry.newest.is_tombstone();
+        entries.iter().filter(is_kept).count()
+    }
+
+    /// Collects the changes to `span` in `earliest`, starting at `from`. Each key and each change
+    /// costs one unit of `budget`. Skipping a leaf without recent changes also costs one unit.
+    pub(crate) fn changes(
+        &self,
+        from: &SearchCursor,
+        span: &Span<'_>,
+        budget: &mut usize,
+        earliest: &mut EarliestChanges,
+    ) -> Searched {
+        if self.newest < earliest.from().revision {
+            *budget = budget.saturating_sub(1);
+            return Searched::EndOfLeaf;
+        }
+        let start = self.find(&from.key).unwrap_or_else(|slot| slot);
+        for at in start..self.entries.len() {
+            let key = self.key(at);
+            if !span.reaches(key) {
+                return Searched::Ended;
+            }
+            let position = if key == &*from.key { from.position } else { earliest.from() };
+            if *budget == 0 {
+                return Searched::Paused(SearchCursor { key: key.into(), position });
+            }
+            *budget -= 1;
+            if let Some(position) = self.entries[at].changes(position, budget, earliest) {
+                return Searched::Paused(SearchCursor { key: key.into(), position });
+            }
+        }
+        Searched::EndOfLeaf
+    }
+
+    /// Removes the versions after `revision`, and any key that is left without versions.
+    pub(crate) fn rollback(&mut self, revision: i64) {
+        if self.newest <= revision {
+            return;
+        }
+        let mut at = 0;
+        while at < self.entries.len() {
+            if self.entries[at].rollback(revision) {
+                at += 1;
+            } else {
+                self.remove(at);
+            }
+        }
+        self.newest = revision;
+        self.recount();
     }
 
     /// Moves the upper half of the keys into a new leaf. If `added` is the last key, only that key
@@ -325,6 +456,61 @@ impl Entry {
             &older[after.checked_sub(1)?]
         };
         (!version.is_tombstone()).then_some(version)
+    }
+
+    /// Returns the offsets of the versions that are needed to read at `revisions`. Versions that a
+    /// compaction at the first revision would remove are excluded.
+    fn needed(&self, revisions: &RangeInclusive<i64>) -> Range<usize> {
+        let happened = |version: &Version| version.revision() <= *revisions.end();
+        let older = self.older.as_ref();
+        let end = if happened(&self.newest) {
+            older.map_or(0, |older| older.len()) + 1
+        } else {
+            older.map_or(0, |older| older.partition_point(happened))
+        };
+        self.unneeded(*revisions.start())..end
+    }
+
+    fn version(&self, at: usize) -> &Version {
+        self.older.as_ref().and_then(|older| older.get(at)).unwrap_or(&self.newest)
+    }
+
+    /// Collects the changes at or after `from`. If the budget runs out, returns the position to
+    /// resume at.
+    fn changes(
+        &self,
+        from: Position,
+        budget: &mut usize,
+        earliest: &mut EarliestChanges,
+    ) -> Option<Position> {
+        let older = self.older.as_ref();
+        let count = older.map_or(0, |older| older.len()) + 1;
+        let is_before = |version: &Version| version.position() < from;
+        let first = older.map_or(0, |older| older.partition_point(is_before));
+        let versions = (first..count).map(|at| self.version(at));
+        for version in versions.skip_while(|version| is_before(version)) {
+            let position = version.position();
+            if earliest.end() <= position {
+                return None;
+            }
+            if *budget == 0 {
+                return Some(position);
+            }
+            *budget -= 1;
+            earliest.add(version);
+        }
+        None
+    }
+
+    /// Removes the versions after `revision`. Returns whether a version remains.
+    fn rollback(&mut self, revision: i64) -> bool {
+        while revision < self.newest.revision() {
+            let older = self.older.as_mut().and_then(|older| older.pop_back());
+            let Some(older) = older else { return false };
+            self.newest = older;
+        }
+        self.older.take_if(|older| older.is_empty());
+        true
     }
 
     /// Returns the number of versions that a compaction might remove.

@@ -6,9 +6,7 @@
 mod naive;
 mod watchers;
 
-use crate::requests::{Step, steps};
 use bytes::Bytes;
-use naive::Model;
 use proptest::prelude::*;
 use quorate_proto::etcdserverpb::request_op::Request;
 use quorate_proto::etcdserverpb::{
@@ -17,6 +15,9 @@ use quorate_proto::etcdserverpb::{
 use quorate_store::{
     Command, CommandLimits, Error, Reply, ReplyMode, Store, View, check, is_read_only,
 };
+
+use crate::requests::{Step, steps};
+use naive::Model;
 use watchers::{Image, read_all, span};
 
 /// Generates limits that some transactions exceed.

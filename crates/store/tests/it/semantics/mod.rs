@@ -7,6 +7,5 @@ mod ranges;
 mod read_limits;
 mod revisions;
 mod txns;
-mod views;
 mod watch;
 mod writes;
