@@ -104,6 +104,19 @@ mod tests {
         hash.value()
     }
 
+    /// Snapshots store these hashes, and members of different releases compare them.
+    #[test]
+    fn the_hash_is_stable_across_releases() {
+        let bytes: Vec<u8> = (1..=70).collect();
+        let hash = after(|hash| {
+            hash.create(1, "topic");
+            (0..=70).for_each(|length| hash.append(1, 2, &bytes[..length]));
+            hash.take(1, 2, b"m");
+            hash.delete(1, 3);
+        });
+        assert_eq!(hash, 0xf5d6_0e21_160a_b00f);
+    }
+
     #[test]
     fn every_field_affects_the_hash() {
         let hashes = [

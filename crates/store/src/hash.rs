@@ -166,6 +166,20 @@ mod tests {
         hash.value()
     }
 
+    /// Snapshots store these hashes, and members of different releases compare them.
+    #[test]
+    fn the_hash_is_stable_across_releases() {
+        let bytes: Vec<u8> = (1..=70).collect();
+        let hash = after(|hash| {
+            (0..=70).for_each(|length| hash.set((2, 1), b"key", &bytes[..length], -7));
+            hash.remove((3, 0), b"key");
+            hash.generation(2, 5);
+            hash.compact(3);
+            hash.advance(9);
+        });
+        assert_eq!(hash, 0x2e9c_1b67_b7d3_7217);
+    }
+
     #[test]
     fn every_field_affects_the_hash() {
         let hashes = [

@@ -100,6 +100,18 @@ const SEEDS: [u64; 8] = [
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::sessions::ClientId;
+
+    /// Snapshots store these hashes, and members of different releases compare them.
+    #[test]
+    fn the_hash_is_stable_across_releases() {
+        let bytes: Vec<u8> = (1..=70).collect();
+        let (at, header) = (Index::new(9), RequestHeader::of_key(ClientId::new(u128::MAX / 7)));
+        let start = evicted(step(EMPTY, at, &header, Step::Applied { bytes: 5 }), at);
+        let fingerprints = (0..=70).map(|length| fingerprint(&bytes[..length], |byte| byte + 5));
+        let hash = fingerprints.fold(start ^ spread(header.client.value()), combine);
+        assert_eq!(hash, 0x917a_ef04_75e9_a65d);
+    }
 
     #[test]
     fn every_bit_and_the_length_affect_the_fingerprint() {
