@@ -4,6 +4,8 @@
 //! also covers the order of changes. A take request hashes the bodies that it removes, which
 //! reveals a lost or corrupted message. The hash is not cryptographic.
 
+use quorate_codec::{SEEDS, fold, hash_bytes};
+
 /// The hash of all applied changes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct StateHash(u64);
@@ -54,43 +56,15 @@ impl StateHash {
         self.0 = fold(self.0 ^ first ^ SEEDS[0], second ^ SEEDS[1]);
     }
 
-    /// Hashes the bytes and their length. The length separates adjacent fields.
     fn bytes(&mut self, bytes: &[u8]) {
-        let (blocks, rest) = bytes.as_chunks::<16>();
-        let mut hash = self.0;
-        let mut block = |bytes: &[u8; 16]| {
-            let (words, _) = bytes.as_chunks::<8>();
-            let word = |at: usize| u64::from_le_bytes(words[at]);
-            hash = fold(hash ^ word(0) ^ SEEDS[2], word(1) ^ SEEDS[3]);
-        };
-        blocks.iter().for_each(&mut block);
-        let mut last = [0; 16];
-        last[..rest.len()].copy_from_slice(rest);
-        block(&last);
-        let length = u64::try_from(bytes.len()).expect("a length fits");
-        self.0 = fold(hash ^ length, SEEDS[4]);
+        self.0 = hash_bytes(self.0, bytes, [SEEDS[2], SEEDS[3], SEEDS[4]]);
     }
-}
-
-/// Both halves of the product, one over the other: every bit of either factor reaches every bit.
-fn fold(left: u64, right: u64) -> u64 {
-    let (low, high) = left.carrying_mul(right, 0);
-    low ^ high
 }
 
 const KIND_CREATE: u64 = 1;
 const KIND_DELETE: u64 = 2;
 const KIND_APPEND: u64 = 3;
 const KIND_TAKE: u64 = 4;
-
-/// The first bits of the fractions of the square roots of 23, 29, 31, 37 and 41, made odd.
-const SEEDS: [u64; 5] = [
-    0xcbbb_9d5d_c105_9ed9,
-    0x629a_292a_367c_d507,
-    0x9159_015a_3070_dd17,
-    0x152f_ecd8_f70e_5939,
-    0x6733_2667_ffc0_0b31,
-];
 
 #[cfg(test)]
 mod tests {

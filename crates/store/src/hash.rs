@@ -5,6 +5,8 @@
 
 use std::ops::ControlFlow;
 
+use quorate_codec::fold;
+
 use crate::Error;
 use crate::mvcc::ReadContext;
 use crate::mvcc::leaf::{HistoryVisitor, WalkCursor};
@@ -68,18 +70,16 @@ impl StateHash {
     fn bytes(&mut self, bytes: &[u8]) {
         let (blocks, rest) = bytes.as_chunks::<32>();
         let (mut left, mut right) = (self.0 ^ SEEDS[3], self.0.rotate_left(32) ^ SEEDS[4]);
-        for block in blocks {
+        let mut block = |block: &[u8; 32]| {
             let (words, _) = block.as_chunks::<8>();
             let word = |at: usize| u64::from_le_bytes(words[at]);
             left = fold(left ^ word(0), word(1) ^ SEEDS[5]);
             right = fold(right ^ word(2), word(3) ^ SEEDS[6]);
-        }
+        };
+        blocks.iter().for_each(&mut block);
         let mut last = [0; 32];
         last[..rest.len()].copy_from_slice(rest);
-        let (words, _) = last.as_chunks::<8>();
-        let word = |at: usize| u64::from_le_bytes(words[at]);
-        left = fold(left ^ word(0), word(1) ^ SEEDS[5]);
-        right = fold(right ^ word(2), word(3) ^ SEEDS[6]);
+        block(&last);
         let length = u64::try_from(bytes.len()).expect("a length fits");
         self.0 = fold(left ^ length, right ^ SEEDS[7]);
     }
@@ -131,18 +131,12 @@ impl HistoryVisitor for ContentHasher {
 
 const LOW: u64 = 0xffff_ffff;
 
-/// Both halves of the product, one over the other: every bit of either factor reaches every bit.
-fn fold(left: u64, right: u64) -> u64 {
-    let (low, high) = left.carrying_mul(right, 0);
-    low ^ high
-}
-
 const KIND_SET: u64 = 1;
 const KIND_REMOVE: u64 = 2;
 const KIND_COMPACT: u64 = 3;
 const KIND_ADVANCE: u64 = 4;
 
-/// The first bits of the fractions of the square roots of 2, 3, 5, 7, 11, 13, 17 and 19, made odd.
+/// Hash seeds: the fractional bits of the square roots of the primes from 2 to 19, made odd.
 const SEEDS: [u64; 8] = [
     0x6a09_e667_f3bc_c909,
     0xbb67_ae85_84ca_a73b,

@@ -6,12 +6,13 @@ use super::manifest::{Dependency, Role, dependencies, entries};
 use super::tree::Tree;
 
 /// Which of our crates a crate may depend on, below it; `*` is any. Tests may use more.
-const ARROWS: [(&str, &[&str]); 14] = [
+const ARROWS: [(&str, &[&str]); 15] = [
+    ("codec", &[]),
     ("raft", &[]),
     ("log", &["raft"]),
-    ("replica", &["raft", "log"]),
-    ("store", &["proto"]),
-    ("queue", &["proto"]),
+    ("replica", &["raft", "log", "codec"]),
+    ("store", &["proto", "codec"]),
+    ("queue", &["proto", "codec"]),
     ("proto", &[]),
     ("wire", &["raft", "log", "replica", "proto"]),
     ("node", &["raft", "log", "replica", "wire", "proto"]),

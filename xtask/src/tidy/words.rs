@@ -28,7 +28,7 @@ const IMPURE: [(&str, &str); 5] = [
 ];
 
 /// The crates below the node.
-const PURE: [&str; 6] = ["raft", "log", "replica", "store", "wire", "sim"];
+const PURE: [&str; 7] = ["codec", "raft", "log", "replica", "store", "wire", "sim"];
 
 /// Unfinished work, switched-off tests and paths of somebody's machine.
 pub(super) fn forbidden(tree: &Tree) -> Vec<Finding> {

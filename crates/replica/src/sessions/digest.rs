@@ -2,6 +2,7 @@
 //!
 //! Both detect accidental differences. Neither is cryptographic.
 
+use quorate_codec::{SEEDS, fold, hash_bytes};
 use quorate_raft::Index;
 
 use super::envelope::RequestHeader;
@@ -55,18 +56,9 @@ pub(super) fn spread(number: u128) -> u64 {
 /// Returns a hash that distinguishes different requests with the same sequence number. The first
 /// byte is mapped through `first` before it is hashed.
 pub(super) fn fingerprint(body: &[u8], first: impl Fn(u8) -> u8) -> u64 {
-    let (blocks, rest) = body.as_chunks::<16>();
-    let mut hash = SEEDS[0];
-    let mut change = body.first().map_or(0, |byte| u64::from(byte ^ first(*byte)));
-    let mut block = |bytes: &[u8; 16]| {
-        let [left, right] = halves(u128::from_le_bytes(*bytes));
-        hash = fold(hash ^ left ^ std::mem::take(&mut change), right ^ SEEDS[1]);
-    };
-    blocks.iter().for_each(&mut block);
-    let mut last = [0; 16];
-    last[..rest.len()].copy_from_slice(rest);
-    block(&last);
-    fold(hash ^ number(body.len()), SEEDS[2])
+    // The first byte is combined with the initial hash by XOR, so it can be replaced there.
+    let change = body.first().map_or(0, |byte| u64::from(byte ^ first(*byte)));
+    hash_bytes(SEEDS[0] ^ change, body, [0, SEEDS[1], SEEDS[2]])
 }
 
 pub(super) fn number(length: usize) -> u64 {
@@ -78,24 +70,6 @@ fn halves(number: u128) -> [u64; 2] {
     let (words, _) = bytes.as_chunks::<8>();
     [u64::from_le_bytes(words[0]), u64::from_le_bytes(words[1])]
 }
-
-/// Both halves of the product, one over the other.
-fn fold(left: u64, right: u64) -> u64 {
-    let (low, high) = left.carrying_mul(right, 0);
-    low ^ high
-}
-
-/// The first bits of the fractions of the square roots of the primes from 23 on, made odd.
-const SEEDS: [u64; 8] = [
-    0xcbbb_9d5d_c105_9ed9,
-    0x629a_292a_367c_d507,
-    0x9159_015a_3070_dd17,
-    0x152f_ecd8_f70e_5939,
-    0x6733_2667_ffc0_0b31,
-    0x8eb4_4a87_6858_1511,
-    0xdb0c_2e0d_64f9_8fa7,
-    0x47b5_481d_befa_4fa5,
-];
 
 #[cfg(test)]
 mod tests {

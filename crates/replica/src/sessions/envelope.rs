@@ -20,6 +20,7 @@
 //! are omitted.
 
 use bytes::{BufMut, Bytes, BytesMut};
+use quorate_codec::{VARINT_BYTES_MAX, encode_varint, take_varint};
 use quorate_raft::Index;
 
 const SESSION: u8 = 0xff;
@@ -62,7 +63,7 @@ pub struct RequestHeader {
 
 impl RequestHeader {
     /// The maximum size of an encoded header.
-    pub const BYTES_MAX: usize = 1 + 16 + 3 * NUMBER_BYTES_MAX;
+    pub const BYTES_MAX: usize = 1 + 16 + 3 * VARINT_BYTES_MAX;
 
     /// Returns the header for a request that has an idempotency key instead of a sequence number.
     /// The key should be random, or the hash of a random string. All attempts use the same key.
@@ -101,25 +102,26 @@ impl RequestHeader {
         assert!(self.is_valid(), "the sequence must exceed the acknowledged sequence");
         out.put_u8(SESSION);
         out.put_u128(self.client.0);
-        put_number(out, self.sequence);
+        let mut put_number = |number| encode_varint(number, |byte| out.put_u8(byte));
+        put_number(self.sequence);
         if self.is_key() {
             return;
         }
-        put_number(out, self.sequence - self.acknowledged - 1);
+        put_number(self.sequence - self.acknowledged - 1);
         // Saturation is safe: a lower `since` is more conservative, and no log reaches `u64::MAX`.
-        put_number(out, self.since.map_or(0, |since| since.value().saturating_add(1)));
+        put_number(self.since.map_or(0, |since| since.value().saturating_add(1)));
     }
 
     /// Decodes the bytes after the tag. Returns the header and its length, including the tag.
     fn take(bytes: &[u8]) -> Option<(Self, usize)> {
         let (client, mut rest) = bytes.split_first_chunk::<16>()?;
         let client = ClientId(u128::from_be_bytes(*client));
-        let sequence = take_number(&mut rest)?;
+        let sequence = take_varint(&mut rest)?;
         if sequence == 0 {
             return Some((Self::of_key(client), 1 + bytes.len() - rest.len()));
         }
-        let acknowledged = sequence.checked_sub(take_number(&mut rest)?)?.checked_sub(1)?;
-        let since = take_number(&mut rest)?.checked_sub(1).map(Index::new);
+        let acknowledged = sequence.checked_sub(take_varint(&mut rest)?)?.checked_sub(1)?;
+        let since = take_varint(&mut rest)?.checked_sub(1).map(Index::new);
         let header = Self { client, sequence, acknowledged, since };
         Some((header, 1 + bytes.len() - rest.len()))
     }
@@ -175,41 +177,6 @@ pub(super) fn open(bytes: &[u8]) -> Envelope {
         Some((&PLAIN, _)) => Envelope::Plain { begin: 1 },
         Some(_) | None => Envelope::Unwrapped,
     }
-}
-
-/// The bytes of the largest number.
-const NUMBER_BYTES_MAX: usize = 10;
-
-fn put_number(out: &mut BytesMut, mut number: u64) {
-    loop {
-        let [low, ..] = number.to_le_bytes();
-        number >>= 7;
-        if number == 0 {
-            out.put_u8(low & 0x7f);
-            return;
-        }
-        out.put_u8(low | 0x80);
-    }
-}
-
-fn take_number(from: &mut &[u8]) -> Option<u64> {
-    let mut number = 0;
-    for group in 0..NUMBER_BYTES_MAX {
-        let (&byte, rest) = from.split_first()?;
-        *from = rest;
-        let bits = u64::from(byte & 0x7f);
-        let shift = 7 * u32::try_from(group).ok()?;
-        let is_whole = bits << shift >> shift == bits;
-        // One way only to write a number: no empty last group, no bits beyond 64.
-        if !is_whole || (byte == 0 && group > 0) {
-            return None;
-        }
-        number |= bits << shift;
-        if byte < 0x80 {
-            return Some(number);
-        }
-    }
-    None
 }
 
 #[cfg(test)]

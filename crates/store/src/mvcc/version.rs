@@ -7,6 +7,7 @@
 //! and lease. The key and the value follow. This layout exists only in memory.
 
 use bytes::Bytes;
+use quorate_codec::{VARINT_BYTES_MAX, encode_varint, take_varint};
 use quorate_proto::mvccpb::KeyValue;
 
 use crate::watch::Position;
@@ -81,11 +82,12 @@ impl Version {
 
     /// Decodes the metadata.
     pub(crate) fn metadata(&self) -> Metadata {
-        let mut at = 0;
-        let mut next = || take_number(&self.record, &mut at);
+        let mut rest = &self.record[..];
+        let mut next = || take_varint(&mut rest).expect("the record is valid").cast_signed();
         let key_length = next();
         let (sub, age, version, lease) = (next(), next(), next(), next());
-        let key_length = usize::try_from(key_length).expect("it was a length");
+        let key_length = usize::try_from(key_length).expect("a key length fits");
+        let at = self.record.len() - rest.len();
         Metadata {
             create_revision: self.revision() - age,
             version,
@@ -131,7 +133,7 @@ impl Version {
 
 /// Encodes a record into an allocation of exactly the required size.
 fn record(key: &[u8], numbers: [i64; 4], value: &[u8]) -> Bytes {
-    let mut head = [0; NUMBER_BYTES_MAX * 5];
+    let mut head = [0; VARINT_BYTES_MAX * 5];
     let mut head_length = 0;
     let key_length = i64::try_from(key.len()).expect("a size fits");
     put_number(&mut head, &mut head_length, key_length);
@@ -145,36 +147,13 @@ fn record(key: &[u8], numbers: [i64; 4], value: &[u8]) -> Bytes {
     Bytes::from(bytes)
 }
 
-/// Writes a number at `at` and moves on.
+/// Writes a varint at offset `at`, and advances the offset.
 fn put_number(bytes: &mut [u8], at: &mut usize, number: i64) {
-    let mut rest = number.cast_unsigned();
-    while rest >= 0x80 {
-        bytes[*at] = rest.to_le_bytes()[0] | 0x80;
+    encode_varint(number.cast_unsigned(), |byte| {
+        bytes[*at] = byte;
         *at += 1;
-        rest >>= 7;
-    }
-    bytes[*at] = rest.to_le_bytes()[0];
-    *at += 1;
+    });
 }
-
-/// Reads what [`put_number`] wrote.
-#[inline]
-fn take_number(bytes: &[u8], at: &mut usize) -> i64 {
-    let mut number = 0_u64;
-    let mut shift = 0;
-    loop {
-        let byte = bytes[*at];
-        *at += 1;
-        number |= u64::from(byte & 0x7f) << shift;
-        if byte < 0x80 {
-            return number.cast_signed();
-        }
-        shift += 7;
-    }
-}
-
-/// Sixty-four bits in groups of seven.
-const NUMBER_BYTES_MAX: usize = 10;
 
 #[cfg(test)]
 mod tests {

@@ -2,6 +2,8 @@
 
 use std::io::{ErrorKind, Read};
 
+use quorate_codec::{InvalidVarint, decode_varint};
+
 use super::RestoreError;
 
 /// A buffered reader. The buffer grows only as data arrives, so a damaged length cannot exhaust
@@ -61,23 +63,10 @@ impl<'r> Input<'r> {
     /// Fails if the varint is not canonical or exceeds 64 bits.
     #[inline]
     pub(super) fn number(&mut self) -> Result<u64, RestoreError> {
-        let mut number = 0_u64;
-        for shift in (0..u64::BITS).step_by(7) {
-            let byte = self.take(1)?[0];
-            let group = u64::from(byte & 0x7f);
-            if (group << shift) >> shift != group {
-                return Err(self.damaged("a number has more than 64 bits"));
-            }
-            number |= group << shift;
-            if byte < 0x80 {
-                return if byte == 0 && shift > 0 {
-                    Err(self.damaged("a number is longer than it needs to be"))
-                } else {
-                    Ok(number)
-                };
-            }
-        }
-        Err(self.damaged("a number has more than 64 bits"))
+        decode_varint(|| self.take(1).map(|bytes| bytes[0]))?.map_err(|error| match error {
+            InvalidVarint::Overflow => self.damaged("a number has more than 64 bits"),
+            InvalidVarint::Overlong => self.damaged("a number is longer than it needs to be"),
+        })
     }
 
     /// Verifies that the input has ended.

@@ -166,14 +166,9 @@ impl HistoryVisitor for Page {
     }
 }
 
-/// Adds a number in seven-bit groups, low first.
+/// Appends a varint.
 fn put_number(bytes: &mut Vec<u8>, number: u64) {
-    let mut rest = number;
-    while rest >= 0x80 {
-        bytes.push(rest.to_le_bytes()[0] | 0x80);
-        rest >>= 7;
-    }
-    bytes.push(rest.to_le_bytes()[0]);
+    quorate_codec::encode_varint(number, |byte| bytes.push(byte));
 }
 
 fn count(items: usize) -> u64 {

@@ -173,7 +173,8 @@ proptest! {
             let offset = offset.index(bytes.len());
             bytes[offset] ^= 1 << bit;
             let bytes = Bytes::from(bytes);
-            prop_assert_eq!(one.apply(&bytes, ReplyMode::Reply), other.apply(&bytes, ReplyMode::Reply));
+            let reply = one.apply(&bytes, ReplyMode::Reply);
+            prop_assert_eq!(reply, other.apply(&bytes, ReplyMode::Reply));
             prop_assert_eq!(one.state_hash(), other.state_hash());
         }
     }
