@@ -53,10 +53,12 @@ pub(crate) trait Visitor {
     /// Visits the version of the next key. `Break` ends the scan.
     fn visit(&mut self, version: &Version) -> ControlFlow<()>;
     /// Returns whether the visitor needs only the number of remaining keys.
-    fn counts_only(&self) -> bool;
-    /// Adds `keys` to the total. It replaces `visit` once [`counts_only`](Self::counts_only) is
+    fn counts_only(&self) -> bool {
+        false
+    }
+    /// Adds keys to the total. It replaces `visit` once [`counts_only`](Self::counts_only) is
     /// true.
-    fn count(&mut self, keys: usize);
+    fn count(&mut self, _keys: usize) {}
 }
 
 /// The result of scanning a leaf.

@@ -259,12 +259,6 @@ mod tests {
             self.0 += 1;
             ControlFlow::Continue(())
         }
-
-        fn counts_only(&self) -> bool {
-            false
-        }
-
-        fn count(&mut self, _keys: usize) {}
     }
 
     #[test]

@@ -42,12 +42,6 @@ impl Visitor for Comparer<'_> {
         self.holds = holds_for(self.compare, version);
         if self.holds { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
     }
-
-    fn counts_only(&self) -> bool {
-        false
-    }
-
-    fn count(&mut self, _keys: usize) {}
 }
 
 fn holds_for(compare: &Compare, version: &Version) -> bool {

@@ -213,12 +213,6 @@ impl Visitor for DeleteCollector<'_> {
         }
         if self.error.is_some() { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
     }
-
-    fn counts_only(&self) -> bool {
-        false
-    }
-
-    fn count(&mut self, _keys: usize) {}
 }
 
 /// The number of keys that are deleted before the lock is briefly released.
