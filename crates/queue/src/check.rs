@@ -1,36 +1,38 @@
-//! What is wrong with a request whatever the topics hold, and the bounds of the machine.
+//! Stateless request validation, and the limits of the state machine.
 //!
-//! It is asked before a request is proposed, and again in apply. So these bounds are part of the
-//! state machine: all members have the same.
+//! Requests are validated before they are proposed and again when they are applied. The limits are
+//! therefore part of the state machine, and are equal on all members.
 
 use quorate_proto::v1::{AppendRequest, Message};
 
 use crate::Error;
 
-/// The bytes of a topic's name at most.
+/// The maximum length of a topic name, in bytes.
 pub const NAME_BYTES_MAX: usize = 255;
 
-/// Topics at a time at most.
+/// The maximum number of topics.
 pub const TOPICS_MAX: usize = 10_000;
 
-/// The bytes of a message at most: it must fit into an answer that sessions keep.
+/// The maximum size of a message, in bytes. A message must fit into a reply that sessions cache.
 pub const MESSAGE_BYTES_MAX: usize = 1_000_000;
 
-/// Messages that are appended or taken in one step at most.
+/// The maximum number of messages in one append or take request.
 pub const MESSAGES_MAX: usize = 10_000;
 
-/// The bytes of an answer at most, each message with [`MESSAGE_OVERHEAD`]. Just below what sessions
-/// keep of one reply: a larger one could not be told again, and what was taken would be lost.
-pub const ANSWER_BYTES_MAX: usize = (1 << 20) - 16;
+/// The maximum size of a reply, including [`MESSAGE_OVERHEAD`] for each message.
+///
+/// This is just below the largest reply that sessions cache. A larger reply could not be returned
+/// to a retry, so its messages would be lost.
+pub const REPLY_BYTES_MAX: usize = (1 << 20) - 16;
 
-/// What a message takes in an answer beside its bytes: a tag and a length of its own, a tag and a
-/// number of up to ten bytes, a tag and a length of its body.
+/// The maximum protobuf overhead of a message in a reply, in bytes. It covers three tags, the
+/// message length, the ID and the body length.
 pub const MESSAGE_OVERHEAD: usize = 1 + 4 + 1 + 10 + 1 + 4;
 
 /// Checks the name of a topic.
 ///
 /// # Errors
-/// If it is empty or too long.
+/// Fails if the name is empty or too long.
 pub fn name(name: &str) -> Result<(), Error> {
     if name.is_empty() {
         Err(Error::EmptyName)
@@ -41,10 +43,10 @@ pub fn name(name: &str) -> Result<(), Error> {
     }
 }
 
-/// Checks messages that shall be appended.
+/// Checks an append request.
 ///
 /// # Errors
-/// If the name is none, or there are no messages, or too many, or one is too large.
+/// Fails if the name is invalid, the batch is empty or too long, or a message is too large.
 pub fn append(request: &AppendRequest) -> Result<(), Error> {
     name(&request.topic)?;
     if request.messages.is_empty() {
@@ -60,22 +62,22 @@ pub fn append(request: &AppendRequest) -> Result<(), Error> {
     Ok(())
 }
 
-/// What still fits into an answer.
+/// The remaining capacity of a reply.
 #[derive(Debug)]
-pub(crate) struct Portion {
+pub(crate) struct ReplyBudget {
     messages_left: usize,
     bytes_left: usize,
 }
 
-impl Portion {
-    /// For so many messages; 0 is 1.
+impl ReplyBudget {
+    /// Creates a budget for at most `max` messages. A `max` of 0 means 1.
     pub(crate) fn new(max: u32) -> Self {
         let max = usize::try_from(max).unwrap_or(usize::MAX);
-        Self { messages_left: max.clamp(1, MESSAGES_MAX), bytes_left: ANSWER_BYTES_MAX }
+        Self { messages_left: max.clamp(1, MESSAGES_MAX), bytes_left: REPLY_BYTES_MAX }
     }
 
-    /// Takes the room of a message, if there is room.
-    pub(crate) fn admits(&mut self, message: &[u8]) -> bool {
+    /// Reserves space for a message. Returns false if the message does not fit.
+    pub(crate) fn try_reserve(&mut self, message: &[u8]) -> bool {
         let bytes_left = self.bytes_left.checked_sub(message.len() + MESSAGE_OVERHEAD);
         let (Some(messages_left), Some(bytes_left)) =
             (self.messages_left.checked_sub(1), bytes_left)
@@ -87,8 +89,8 @@ impl Portion {
     }
 }
 
-/// A message as it is told.
-pub(crate) fn told(id: u64, body: &[u8]) -> Message {
+/// Copies a stored message into its protobuf form.
+pub(crate) fn to_proto(id: u64, body: &[u8]) -> Message {
     Message { id, body: bytes::Bytes::copy_from_slice(body) }
 }
 
@@ -123,12 +125,12 @@ mod tests {
     }
 
     #[test]
-    fn the_largest_message_always_fits_into_an_answer() {
-        assert!(Portion::new(0).admits(&vec![0; MESSAGE_BYTES_MAX]));
-        let mut two = Portion::new(2);
-        assert!(two.admits(b"") && two.admits(b"") && !two.admits(b""));
-        let mut full = Portion::new(u32::MAX);
-        assert!(full.admits(&vec![0; MESSAGE_BYTES_MAX]));
-        assert!(!full.admits(&vec![0; ANSWER_BYTES_MAX - MESSAGE_BYTES_MAX]));
+    fn the_largest_message_fits_into_a_reply() {
+        assert!(ReplyBudget::new(0).try_reserve(&vec![0; MESSAGE_BYTES_MAX]));
+        let mut two = ReplyBudget::new(2);
+        assert!(two.try_reserve(b"") && two.try_reserve(b"") && !two.try_reserve(b""));
+        let mut full = ReplyBudget::new(u32::MAX);
+        assert!(full.try_reserve(&vec![0; MESSAGE_BYTES_MAX]));
+        assert!(!full.try_reserve(&vec![0; REPLY_BYTES_MAX - MESSAGE_BYTES_MAX]));
     }
 }

@@ -1,112 +1,112 @@
-//! The writer's side: the state machine.
+//! The state machine and its read handle.
 
 use std::sync::Arc;
 
 use bytes::Bytes;
 use quorate_proto::v1::{
-    AppendRequest, AppendResponse, CreateTopicRequest, CreateTopicResponse, DeleteTopicRequest,
-    DeleteTopicResponse, TakeRequest, TakeResponse,
+    self, AppendRequest, AppendResponse, CreateTopicRequest, CreateTopicResponse,
+    DeleteTopicRequest, DeleteTopicResponse, Message, TakeRequest, TakeResponse,
 };
 
-use crate::check::{self, Portion, TOPICS_MAX, told};
+use crate::check::{self, ReplyBudget, TOPICS_MAX, to_proto};
 use crate::snapshot::Loaded;
 use crate::state::{Shared, Status, Topic};
-use crate::{Command, Error, Reader, Reply, Snapshot};
+use crate::{Command, Error, Reply, Snapshot};
 
-/// Whether somebody waits for the reply to a command.
+/// The choice between building a reply and skipping it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Wants {
-    /// Somebody does.
+pub enum ReplyMode {
+    /// The caller needs the reply.
     Reply,
-    /// Nobody does: the same change, and nothing built for an answer.
-    Nothing,
+    /// The command has the same effect, but returns no reply.
+    NoReply,
 }
 
-/// Is told what those who wait for a message may want to know, by the thread that applies: it must
-/// not hold that up.
-pub trait Watch: std::fmt::Debug + Send + Sync {
-    /// So many messages were appended to a topic.
+/// Callbacks for waking waiting consumers. They run on the thread that applies commands, and must
+/// not block.
+pub trait Observer: std::fmt::Debug + Send + Sync {
+    /// Reports the number of messages that were appended to a topic.
     fn appended(&self, topic: &str, messages: usize);
 
-    /// A topic is gone.
+    /// Reports that a topic was deleted.
     fn deleted(&self, topic: &str);
 
-    /// Everything may be different.
+    /// Reports that a snapshot replaced all topics.
     fn replaced(&self);
 }
 
-/// The state machine. One thread owns it and applies the log to it; others look at it through
-/// [`reader`](Self::reader)s.
+/// The state machine. One thread applies the log to it, and other threads use a
+/// [`reader`](Self::reader).
 #[derive(Debug, Default)]
 pub struct Topics {
     shared: Arc<Shared>,
-    watch: Option<Arc<dyn Watch>>,
+    observer: Option<Arc<dyn Observer>>,
 }
 
 impl Topics {
-    /// No topics.
+    /// Creates a state machine without topics.
     #[must_use]
     pub fn new() -> Self {
         Self::default()
     }
 
-    /// The same, and somebody is told of what happens.
+    /// Sets the observer that is notified of changes.
     #[must_use]
-    pub fn watched_by(self, watch: Arc<dyn Watch>) -> Self {
-        Self { watch: Some(watch), ..self }
+    pub fn with_observer(self, observer: Arc<dyn Observer>) -> Self {
+        Self { observer: Some(observer), ..self }
     }
 
-    /// Applies one command as it stands in the log. The reply, if it is wanted.
+    /// Applies one encoded command. Returns the reply if the caller requested it.
     ///
-    /// Bytes that are no command change nothing. They do so everywhere, so members stay equal.
-    pub fn apply(&mut self, command: &Bytes, wants: Wants) -> Option<Reply> {
+    /// A malformed command changes nothing on any member, so members cannot diverge.
+    pub fn apply(&mut self, command: &Bytes, reply_mode: ReplyMode) -> Option<Reply> {
         let reply = match Command::decode(command) {
             Ok(Command::CreateTopic(request)) => Reply::CreateTopic(self.create(&request)),
             Ok(Command::DeleteTopic(request)) => Reply::DeleteTopic(self.delete(&request)),
             Ok(Command::Append(request)) => Reply::Append(self.append(&request)),
-            Ok(Command::Take(request)) => Reply::Take(self.take(&request, wants)),
-            Ok(Command::TakeWait(request)) => Reply::TakeWait(self.take(&request, wants)),
+            Ok(Command::Take(request)) => Reply::Take(self.take(&request, reply_mode)),
+            Ok(Command::TakeWait(request)) => Reply::TakeWait(self.take(&request, reply_mode)),
             Err(error) => Reply::Malformed(error),
         };
-        match wants {
-            Wants::Reply => Some(reply),
-            Wants::Nothing => None,
+        match reply_mode {
+            ReplyMode::Reply => Some(reply),
+            ReplyMode::NoReply => None,
         }
     }
 
-    /// Somebody who looks at these topics, for another thread.
+    /// Returns a read handle for use on other threads.
     #[must_use]
     pub fn reader(&self) -> Reader {
         Reader::new(Arc::clone(&self.shared))
     }
 
-    /// The hash of all that was applied; 0 if nothing was that changed anything. Members that
-    /// applied the same commands have the same.
+    /// Returns the hash of all applied changes, or 0 before the first change. Members that applied
+    /// the same commands have the same hash.
     #[must_use]
     pub fn state_hash(&self) -> u64 {
         self.shared.read().hash.value()
     }
 
-    /// The numbers of all topics together.
+    /// Returns the totals over all topics.
     #[must_use]
     pub fn status(&self) -> Status {
         self.shared.read().status()
     }
 
-    /// The topics as they are now, to be written by another thread. Copies no message.
+    /// Returns a snapshot that another thread can write. No messages are copied.
     #[must_use]
     pub fn snapshot(&self) -> Snapshot {
         self.reader().snapshot()
     }
 
-    /// Puts what [`load`](crate::load) read in place of everything. From then on these topics are
-    /// as if they had applied what the written ones had.
+    /// Replaces the whole state with the result of [`load`](crate::load). The state machine then
+    /// behaves exactly like the one that wrote the snapshot.
     pub fn replace(&mut self, loaded: Loaded) {
         let old = std::mem::replace(&mut *self.shared.write(), loaded.into_state());
-        // Many messages take a while to free: not under the lock.
+        // Freeing many messages is slow, so do it outside the lock.
         drop(old);
-        if let Some(watch) = &self.watch {
-            watch.replaced();
+        if let Some(observer) = &self.observer {
+            observer.replaced();
         }
     }
 
@@ -132,8 +132,8 @@ impl Topics {
         let deleted = topic.messages.count();
         state.hash.delete(topic.created, deleted);
         drop(state);
-        if let Some(watch) = &self.watch {
-            watch.deleted(&request.topic);
+        if let Some(observer) = &self.observer {
+            observer.deleted(&request.topic);
         }
         Ok(DeleteTopicResponse { deleted })
     }
@@ -148,27 +148,91 @@ impl Topics {
             }
             first_id
         })?;
-        if let Some(watch) = &self.watch {
-            watch.appended(&request.topic, request.messages.len());
+        if let Some(observer) = &self.observer {
+            observer.appended(&request.topic, request.messages.len());
         }
         Ok(AppendResponse { first_id })
     }
 
-    fn take(&mut self, request: &TakeRequest, wants: Wants) -> Result<TakeResponse, Error> {
+    fn take(
+        &mut self,
+        request: &TakeRequest,
+        reply_mode: ReplyMode,
+    ) -> Result<TakeResponse, Error> {
         let mut messages = Vec::new();
-        let mut portion = Portion::new(request.max);
+        let mut budget = ReplyBudget::new(request.max);
         self.shared.write().change(&request.topic, |topic, hash| {
             while let Some(message) = topic.messages.front()
-                && portion.admits(message)
+                && budget.try_reserve(message)
             {
                 hash.take(topic.created, topic.first, message);
-                if wants == Wants::Reply {
-                    messages.push(told(topic.first, message));
+                if reply_mode == ReplyMode::Reply {
+                    messages.push(to_proto(topic.first, message));
                 }
                 topic.messages.drop_front();
                 topic.first += 1;
             }
         })?;
         Ok(TakeResponse { messages })
+    }
+}
+
+/// A handle that reads topics from any thread while commands are applied. Each call sees a
+/// consistent state.
+#[derive(Clone, Debug)]
+pub struct Reader {
+    shared: Arc<Shared>,
+}
+
+impl Reader {
+    fn new(shared: Arc<Shared>) -> Self {
+        Self { shared }
+    }
+
+    /// Returns all topics in creation order.
+    #[must_use]
+    pub fn topics(&self) -> Vec<v1::Topic> {
+        let state = self.shared.read();
+        let topics = state.topics().map(|topic| v1::Topic {
+            name: topic.name.as_ref().to_owned(),
+            created: topic.created,
+            length: topic.messages.count(),
+            bytes: topic.messages.bytes(),
+        });
+        topics.collect()
+    }
+
+    /// Returns the number of messages in a topic.
+    ///
+    /// # Errors
+    /// Fails if the topic does not exist.
+    pub fn length(&self, topic: &str) -> Result<u64, Error> {
+        self.shared.read().topic(topic).map(|topic| topic.messages.count())
+    }
+
+    /// Returns the messages that a take request with the same `max` would return, without removing
+    /// them.
+    ///
+    /// # Errors
+    /// Fails if the topic does not exist.
+    pub fn peek(&self, topic: &str, max: u32) -> Result<Vec<Message>, Error> {
+        let state = self.shared.read();
+        let topic = state.topic(topic)?;
+        let mut budget = ReplyBudget::new(max);
+        let numbered = (topic.first..).zip(topic.messages.iter());
+        let shown = numbered.take_while(|(_, message)| budget.try_reserve(message));
+        Ok(shown.map(|(id, message)| to_proto(id, message)).collect())
+    }
+
+    /// Returns a snapshot of the current state, without copying messages.
+    #[must_use]
+    pub fn snapshot(&self) -> Snapshot {
+        Snapshot::new(self.shared.read().clone())
+    }
+
+    /// Returns the totals over all topics.
+    #[must_use]
+    pub fn status(&self) -> Status {
+        self.shared.read().status()
     }
 }

@@ -1,9 +1,10 @@
-//! What sessions cost an apply: the server's store with and without them.
+//! Measures the overhead of sessions by applying commands to the store with and without them.
 //!
-//! `cargo bench -p quorate-replica --bench sessions`. Times are of the processor, for a machine
-//! with other work; the least of several rounds, taken in turns, is what counts. With the number
-//! of a case behind `--`, from 0 for the store alone to 3, only that one is applied, in two rounds,
-//! for tools that count instructions.
+//! Run `cargo bench -p quorate-replica --bench sessions`. The benchmark reports the lowest CPU time
+//! of several interleaved rounds, so other load has little effect.
+//!
+//! For instruction-level profiling, pass a case number from 0 (no sessions) to 3 after `--`. Only
+//! that case then runs, for two rounds.
 
 #![expect(clippy::print_stdout, reason = "a bench prints what it measured")]
 
@@ -13,20 +14,20 @@ use std::io::{self, Read};
 use bytes::Bytes;
 use quorate_proto::etcdserverpb::PutRequest;
 use quorate_raft::Index;
-use quorate_replica::sessions::{ClientId, Head, SavedReply, Sessions};
+use quorate_replica::sessions::{ClientId, RequestHeader, SavedReply, Sessions};
 use quorate_replica::{Command, StateMachine, Wants, WriteOut};
 use quorate_store::Store;
 
 const KEYS: u64 = 100_000;
-/// Commands in one call, as a busy member has them.
+/// The number of commands per call, typical of a busy member.
 const BATCH: usize = 64;
 const ROUNDS: usize = 7;
 
 fn main() {
-    let cases: [(&str, Headed); 3] = [
+    let cases: [(&str, HeaderFn); 3] = [
         ("without a session", |_| None),
-        ("of 64 clients", |number| Some(head(number, 64))),
-        ("of 8192 clients", |number| Some(head(number, 8192))),
+        ("of 64 clients", |number| Some(header(number, 64))),
+        ("of 8192 clients", |number| Some(header(number, 8192))),
     ];
     let only = std::env::args().find_map(|argument| argument.parse::<usize>().ok());
     let is_chosen = |case: usize| only.is_none_or(|only| only == case);
@@ -36,21 +37,21 @@ fn main() {
         let mut wrapped = cases.map(|_| Sessions::new(Machine(Store::new())));
         let mut best = [u64::MAX; 3];
         for round in 0..if only.is_some() { 2 } else { ROUNDS } {
-            let first = u64::try_from(round).expect("it fits") * KEYS + 1;
+            let first = u64::try_from(round).expect("the number fits") * KEYS + 1;
             if is_chosen(0) {
                 let commands = commands(first, wants, |_| None);
                 best_bare = best_bare.min(measure(&mut bare, &commands));
             }
-            for (case, (_, head)) in cases.iter().enumerate() {
+            for (case, (_, header)) in cases.iter().enumerate() {
                 if is_chosen(case + 1) {
-                    let commands = commands(first, wants, head);
+                    let commands = commands(first, wants, header);
                     best[case] = best[case].min(measure(&mut wrapped[case], &commands));
                 }
             }
         }
         println!("update of 256 bytes, {wants:?}");
         if is_chosen(0) {
-            println!("  the store alone: {best_bare} ns");
+            println!("  bare store: {best_bare} ns");
         }
         for (case, (name, _)) in cases.iter().enumerate().filter(|(case, _)| is_chosen(case + 1)) {
             println!("  with sessions, {name}: {} ns", best[case]);
@@ -58,14 +59,13 @@ fn main() {
     }
 }
 
-/// The head of the command with a number, if it has one.
-type Headed = fn(u64) -> Option<Head>;
+/// A function that returns the optional header for a command number.
+type HeaderFn = fn(u64) -> Option<RequestHeader>;
 
-/// The store as a state machine, as the server has it.
+/// The store, wrapped as a state machine as in the server.
 #[derive(Debug)]
 struct Machine(Store);
 
-/// Its reply.
 #[derive(Clone, Debug)]
 struct Reply(quorate_store::Reply);
 
@@ -89,8 +89,8 @@ impl StateMachine for Machine {
     fn apply(&mut self, commands: &[Command], replies: &mut Vec<Reply>) {
         for command in commands {
             let wants = match command.wants {
-                Wants::Reply => quorate_store::Wants::Reply,
-                Wants::Nothing => quorate_store::Wants::Nothing,
+                Wants::Reply => quorate_store::ReplyMode::Reply,
+                Wants::Nothing => quorate_store::ReplyMode::NoReply,
             };
             replies.extend(self.0.apply(&command.body, wants).map(Reply));
         }
@@ -106,28 +106,32 @@ impl StateMachine for Machine {
     }
 }
 
-/// A request of a client that waits for each answer before the next.
-fn head(number: u64, clients: u64) -> Head {
-    // Ids as they are drawn: far apart.
+/// Returns the header for a client that sends one request at a time.
+fn header(number: u64, clients: u64) -> RequestHeader {
+    // Spread the IDs as if they were random.
     let client = u128::from((number % clients + 1).wrapping_mul(0x9e37_79b9_7f4a_7c15)) << 64;
     let sequence = number / clients + 1;
     let since = Some(Index::new(1));
-    Head { client: ClientId::new(client), sequence, acknowledged: sequence - 1, since }
+    RequestHeader { client: ClientId::new(client), sequence, acknowledged: sequence - 1, since }
 }
 
-fn commands(first: u64, wants: Wants, head: impl Fn(u64) -> Option<Head>) -> Vec<Command> {
+fn commands(
+    first: u64,
+    wants: Wants,
+    header: impl Fn(u64) -> Option<RequestHeader>,
+) -> Vec<Command> {
     let value = Bytes::from_static(&[b'v'; 256]);
     let command = |number: u64| {
         let key = format!("/keys/{:010}", number.wrapping_mul(0x9e37_79b9_7f4a_7c15) % KEYS);
         let put = PutRequest { key: key.into(), value: value.clone(), ..Default::default() };
         let body = quorate_store::Command::Put(put).encode();
-        let body = head(number).map_or(body.clone(), |head| head.encode(&body));
+        let body = header(number).map_or(body.clone(), |header| header.encode(&body));
         Command { index: Index::new(number), body, wants }
     };
     (first..first + KEYS).map(command).collect()
 }
 
-/// The nanoseconds of one command.
+/// Returns the average CPU time per command, in nanoseconds.
 #[inline(never)]
 fn measure<M: StateMachine>(machine: &mut M, commands: &[Command]) -> u64 {
     let mut replies = Vec::with_capacity(BATCH);
@@ -140,9 +144,10 @@ fn measure<M: StateMachine>(machine: &mut M, commands: &[Command]) -> u64 {
     (processor_nanos() - start) / KEYS
 }
 
-/// How long this thread has run so far.
+/// Returns the CPU time of this thread.
 fn processor_nanos() -> u64 {
-    let schedstat = std::fs::read_to_string("/proc/thread-self/schedstat").expect("Linux has it");
+    let schedstat =
+        std::fs::read_to_string("/proc/thread-self/schedstat").expect("procfs is mounted");
     let nanos = schedstat.split(' ').next().expect("its first number is the time");
-    nanos.parse().expect("it is a number")
+    nanos.parse().expect("the field is numeric")
 }

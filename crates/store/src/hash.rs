@@ -1,56 +1,63 @@
-//! A running hash of everything that was applied.
+//! The running hash of all applied changes, and the hash of the readable content.
 //!
-//! Members compare it at equal places of the log: unequal hashes say that their states have parted.
-//! It is a chain, so it covers the order of changes too. It is meant to notice accidents, not to
-//! withstand somebody who looks for collisions.
+//! Members compare the running hash at the same log index to detect divergence. It is chained, so
+//! it also covers the order of changes. Neither hash is cryptographic.
 
-/// The hash of all changes so far.
+use std::ops::ControlFlow;
+
+use quorate_codec::fold;
+
+use crate::Error;
+use crate::mvcc::ReadContext;
+use crate::mvcc::leaf::{HistoryVisitor, WalkCursor};
+use crate::mvcc::version::Version;
+
+/// The hash of all applied changes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct StateHash(u64);
 
 impl StateHash {
-    /// The hash of an empty store.
+    /// Returns the hash of an empty store.
     pub(crate) fn new() -> Self {
         Self(SEEDS[0])
     }
 
-    /// Goes on from a hash that [`value`](Self::value) gave.
+    /// Resumes from a saved [`value`](Self::value).
     pub(crate) fn from_value(value: u64) -> Self {
         Self(value)
     }
 
-    /// The hash as a number.
     pub(crate) fn value(self) -> u64 {
         self.0
     }
 
-    /// Takes in that `key` was set.
-    pub(crate) fn set(&mut self, place: (i64, i64), key: &[u8], value: &[u8], lease: i64) {
-        self.number(KIND_SET, place.0);
-        self.number(place.1.cast_unsigned(), lease);
+    /// Hashes a put.
+    pub(crate) fn set(&mut self, position: (i64, i64), key: &[u8], value: &[u8], lease: i64) {
+        self.number(KIND_SET, position.0);
+        self.number(position.1.cast_unsigned(), lease);
         self.bytes(key);
         self.bytes(value);
     }
 
-    /// Takes in that `key` was removed.
-    pub(crate) fn remove(&mut self, place: (i64, i64), key: &[u8]) {
-        self.number(KIND_REMOVE, place.0);
-        self.number(place.1.cast_unsigned(), 0);
+    /// Hashes the deletion of a key.
+    pub(crate) fn remove(&mut self, position: (i64, i64), key: &[u8]) {
+        self.number(KIND_REMOVE, position.0);
+        self.number(position.1.cast_unsigned(), 0);
         self.bytes(key);
     }
 
-    /// Takes in that history before `revision` was forgotten.
+    /// Hashes a compaction.
     pub(crate) fn compact(&mut self, revision: i64) {
         self.number(KIND_COMPACT, revision);
     }
 
-    /// Takes in that the revision was moved to `revision` without a change.
+    /// Hashes a jump to `revision` that changes no key.
     pub(crate) fn advance(&mut self, revision: i64) {
         self.number(KIND_ADVANCE, revision);
     }
 
-    /// Takes in what a version has besides what [`set`](Self::set) takes.
-    pub(crate) fn life(&mut self, create_revision: i64, version: i64) {
+    /// Hashes the fields of a version that [`set`](Self::set) omits.
+    pub(crate) fn generation(&mut self, create_revision: i64, version: i64) {
         self.number(create_revision.cast_unsigned(), version);
     }
 
@@ -58,40 +65,78 @@ impl StateHash {
         self.0 = fold(self.0 ^ first ^ SEEDS[1], second.cast_unsigned() ^ SEEDS[2]);
     }
 
-    /// Takes in the bytes and their number, so that neighbours cannot trade bytes. Two lanes, since
-    /// one multiplication need not wait for the other.
+    /// Hashes the bytes and their length, which separates adjacent fields. Two lanes let the
+    /// processor run the multiplications in parallel.
     fn bytes(&mut self, bytes: &[u8]) {
         let (blocks, rest) = bytes.as_chunks::<32>();
         let (mut left, mut right) = (self.0 ^ SEEDS[3], self.0.rotate_left(32) ^ SEEDS[4]);
-        for block in blocks {
+        let mut block = |block: &[u8; 32]| {
             let (words, _) = block.as_chunks::<8>();
             let word = |at: usize| u64::from_le_bytes(words[at]);
             left = fold(left ^ word(0), word(1) ^ SEEDS[5]);
             right = fold(right ^ word(2), word(3) ^ SEEDS[6]);
-        }
+        };
+        blocks.iter().for_each(&mut block);
         let mut last = [0; 32];
         last[..rest.len()].copy_from_slice(rest);
-        let (words, _) = last.as_chunks::<8>();
-        let word = |at: usize| u64::from_le_bytes(words[at]);
-        left = fold(left ^ word(0), word(1) ^ SEEDS[5]);
-        right = fold(right ^ word(2), word(3) ^ SEEDS[6]);
+        block(&last);
         let length = u64::try_from(bytes.len()).expect("a length fits");
         self.0 = fold(left ^ length, right ^ SEEDS[7]);
     }
 }
 
-/// Both halves of the product, one over the other: every bit of either factor reaches every bit.
-fn fold(left: u64, right: u64) -> u64 {
-    let (low, high) = left.carrying_mul(right, 0);
-    low ^ high
+/// Returns a hash of the history from the compacted revision to `revision`. A `revision` of 0 or
+/// less means the current revision.
+///
+/// Operators compare this hash between members that have the same compacted revision. It covers
+/// only readable versions, in key order, so the progress of physical compaction has no effect.
+pub(crate) fn content_hash(context: &ReadContext<'_>, revision: i64) -> Result<u32, Error> {
+    let revision = context.status.revision_to_read(revision)?;
+    let mut content = ContentHasher { hash: StateHash::new(), key: Vec::new() };
+    content.hash.compact(context.status.compacted);
+    let mut next = Some(WalkCursor::default());
+    while let Some(cursor) = next {
+        next = context.walk_until(&cursor, revision, &mut content);
+    }
+    let hash = content.hash.value();
+    let (high, low) = ((hash >> 32) & LOW, hash & LOW);
+    Ok(u32::try_from(high ^ low).expect("32 bits are left"))
 }
+
+/// A visitor that hashes every version.
+struct ContentHasher {
+    hash: StateHash,
+    /// The current key.
+    key: Vec<u8>,
+}
+
+impl HistoryVisitor for ContentHasher {
+    fn key(&mut self, key: &[u8], _versions: usize) {
+        self.key.clear();
+        self.key.extend_from_slice(key);
+    }
+
+    fn version(&mut self, version: &Version) -> ControlFlow<()> {
+        let metadata = version.metadata();
+        let position = (version.revision(), metadata.sub);
+        if version.is_tombstone() {
+            self.hash.remove(position, &self.key);
+        } else {
+            self.hash.set(position, &self.key, version.value(&metadata), metadata.lease);
+            self.hash.generation(metadata.create_revision, metadata.version);
+        }
+        ControlFlow::Continue(())
+    }
+}
+
+const LOW: u64 = 0xffff_ffff;
 
 const KIND_SET: u64 = 1;
 const KIND_REMOVE: u64 = 2;
 const KIND_COMPACT: u64 = 3;
 const KIND_ADVANCE: u64 = 4;
 
-/// The first bits of the fractions of the square roots of 2, 3, 5, 7, 11, 13, 17 and 19, made odd.
+/// Hash seeds: the fractional bits of the square roots of the primes from 2 to 19, made odd.
 const SEEDS: [u64; 8] = [
     0x6a09_e667_f3bc_c909,
     0xbb67_ae85_84ca_a73b,
@@ -115,8 +160,22 @@ mod tests {
         hash.value()
     }
 
+    /// Snapshots store these hashes, and members of different releases compare them.
     #[test]
-    fn every_part_of_a_change_counts() {
+    fn the_hash_is_stable_across_releases() {
+        let bytes: Vec<u8> = (1..=70).collect();
+        let hash = after(|hash| {
+            (0..=70).for_each(|length| hash.set((2, 1), b"key", &bytes[..length], -7));
+            hash.remove((3, 0), b"key");
+            hash.generation(2, 5);
+            hash.compact(3);
+            hash.advance(9);
+        });
+        assert_eq!(hash, 0x2e9c_1b67_b7d3_7217);
+    }
+
+    #[test]
+    fn every_field_affects_the_hash() {
         let hashes = [
             after(|_| ()),
             after(|hash| hash.set((2, 0), b"key", b"value", 0)),
@@ -138,7 +197,7 @@ mod tests {
     }
 
     #[test]
-    fn every_bit_of_a_long_value_counts() {
+    fn every_bit_of_a_long_value_affects_the_hash() {
         let mut hashes = BTreeSet::new();
         let mut value = [0xa5; 100];
         for bit in 0..value.len() * 8 {
@@ -149,7 +208,7 @@ mod tests {
     }
 
     #[test]
-    fn the_order_of_changes_counts() {
+    fn the_order_of_changes_affects_the_hash() {
         let one = after(|hash| {
             hash.compact(1);
             hash.compact(2);

@@ -5,12 +5,13 @@ use super::manifest::{Dependency, Role, dependencies, entries};
 use super::tree::Tree;
 
 /// The workspace crates that each crate may depend on; `*` allows all. Tests may use more.
-const ARROWS: [(&str, &[&str]); 14] = [
+const ARROWS: [(&str, &[&str]); 15] = [
+    ("codec", &[]),
     ("raft", &[]),
     ("log", &["raft"]),
-    ("replica", &["raft", "log"]),
-    ("store", &["proto"]),
-    ("queue", &["proto"]),
+    ("replica", &["raft", "log", "codec"]),
+    ("store", &["proto", "codec"]),
+    ("queue", &["proto", "codec"]),
     ("proto", &[]),
     ("wire", &["raft", "log", "replica", "proto"]),
     ("node", &["raft", "log", "replica", "wire", "proto"]),

@@ -72,7 +72,7 @@ fn hint_for_rejection(code: Code, message: &str) -> Option<&'static str> {
         Some("split it into smaller requests")
     } else if has("database space exceeded") {
         Some("free space on the members' disks")
-    } else if has("the topic exists already") {
+    } else if has("the topic already exists") {
         Some("use it, or choose another name")
     } else if has("too many requests") {
         Some("the cluster is overloaded; retry later")

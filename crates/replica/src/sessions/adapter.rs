@@ -1,9 +1,9 @@
-//! The state machine around a state machine.
+//! The wrapper that adds sessions to a state machine.
 
 use std::io::{self, Read};
 
 use super::digest;
-use super::envelope::{self, Head, Opened};
+use super::envelope::{self, Envelope, RequestHeader};
 use super::error::SessionError;
 use super::format;
 use super::keys::Keys;
@@ -11,77 +11,77 @@ use super::saved::SavedReply;
 use super::table::{Limits, Table};
 use crate::machine::{Command, StateMachine, Wants, WriteOut};
 
-/// A state machine that applies each request of a client once. See [the module](super).
+/// A state machine that applies each client request once. See [the module](super).
 ///
-/// Commands for it are made by [`Head::encode`](super::Head::encode), or by
-/// [`plain`](super::plain) for those without a session.
+/// Encode its commands with [`RequestHeader::encode`], or with [`plain`](super::plain) if they have
+/// no session.
 #[derive(Debug)]
 pub struct Sessions<M: StateMachine> {
     machine: M,
     table: Table,
     keys: Keys,
-    /// Reused from call to call.
+    /// A reusable buffer for the replies of the inner state machine.
     replies: Vec<M::Reply>,
 }
 
 impl<M: StateMachine<Reply: SavedReply>> Sessions<M> {
-    /// Around a machine in its initial state.
+    /// Wraps a state machine, which must be in its initial state.
     #[must_use]
     pub fn new(machine: M) -> Self {
         Self::with_limits(machine, Limits::STANDARD)
     }
 
-    /// The same with other bounds; see [`Limits`] for what that takes.
+    /// Wraps a state machine with custom [`Limits`], which must be equal on all members.
     ///
     /// # Panics
-    /// If the limits leave no room for a session, or for a key.
+    /// Panics if `sessions_max` or `keys_max` is 0.
     #[must_use]
     pub fn with_limits(machine: M, limits: Limits) -> Self {
         let (table, keys) = (Table::new(limits), Keys::new(limits));
         Self { machine, table, keys, replies: Vec::new() }
     }
 
-    /// The inner machine.
+    /// Returns the inner state machine.
     #[must_use]
     pub fn machine(&self) -> &M {
         &self.machine
     }
 
-    /// How many sessions are remembered.
+    /// Returns the number of sessions.
     #[must_use]
     pub fn sessions(&self) -> usize {
         self.table.sessions.len()
     }
 
-    /// What the kept replies count, as [`Limits::bytes_max`] bounds it.
+    /// Returns the size of the cached replies, as charged against [`Limits::bytes_max`].
     #[must_use]
     pub fn reply_bytes(&self) -> u64 {
         self.table.bytes
     }
 
-    /// Returns how many requests [with a key](Head::of_key) are remembered.
+    /// Returns the number of stored [idempotency keys](RequestHeader::of_key).
     #[must_use]
     pub fn keys(&self) -> usize {
         self.keys.len()
     }
 
-    /// Returns the head under which the request may be remembered already.
+    /// Returns the header under which an earlier attempt of the request may be stored.
     ///
-    /// Members of version 0.1.0 gave each key a session of its own, with the sequence 1. An attempt
-    /// in the one form is the repetition of an attempt in the other.
-    fn remembered_as(&mut self, head: Head) -> Head {
-        let key = Head::of_key(head.client);
-        let session = Head { sequence: 1, ..key };
-        if head == key && self.table.sessions.find(head.client).is_some() {
+    /// Version 0.1.0 stored each idempotency key as a session with sequence number 1. Both forms
+    /// identify the same request.
+    fn stored_header(&mut self, header: RequestHeader) -> RequestHeader {
+        let key = RequestHeader::of_key(header.client);
+        let session = RequestHeader { sequence: 1, ..key };
+        if header == key && self.table.sessions.find(header.client).is_some() {
             session
-        } else if head == session && self.keys.contains(head.client) {
+        } else if header == session && self.keys.contains(header.client) {
             key
         } else {
-            head
+            header
         }
     }
 
-    /// Has commands without a session applied.
+    /// Applies commands that have no session.
     fn apply_plain(
         &mut self,
         commands: &[Command],
@@ -93,30 +93,30 @@ impl<M: StateMachine<Reply: SavedReply>> Sessions<M> {
         }
     }
 
-    /// Has a session's command applied, unless it was before.
+    /// Applies a session command unless it is a duplicate.
     fn apply_once(
         &mut self,
         command: &Command,
-        head: &Head,
+        header: &RequestHeader,
         begin: usize,
     ) -> Option<Result<M::Reply, SessionError>> {
-        let head = &self.remembered_as(*head);
+        let header = &self.stored_header(*header);
         let body = command.body.slice(begin..);
         let (at, bytes) = (command.index, &command.body[begin..]);
         let is_wanted = command.wants == Wants::Reply;
         let (machine, replies) = (&mut self.machine, &mut self.replies);
         let apply = || {
-            // Also where nobody waits: this member may be asked for the reply later.
+            // Build the reply even if no client waits here: a retry may reach this member later.
             let inner = Command { index: command.index, body, wants: Wants::Reply };
             machine.apply(std::slice::from_ref(&inner), replies);
-            let reply = replies.pop().expect("the machine replies where it is asked to");
+            let reply = replies.pop().expect("the state machine returns every requested reply");
             assert!(replies.is_empty(), "one reply to one command");
             reply
         };
-        if head.is_key() {
-            self.keys.command(at, head, bytes, is_wanted, apply)
+        if header.is_key() {
+            self.keys.command(at, header, bytes, is_wanted, apply)
         } else {
-            self.table.command(at, head, bytes, is_wanted, apply)
+            self.table.command(at, header, bytes, is_wanted, apply)
         }
     }
 }
@@ -125,25 +125,25 @@ impl<M: StateMachine<Reply: SavedReply>> StateMachine for Sessions<M> {
     type Reply = Result<M::Reply, SessionError>;
 
     fn apply(&mut self, commands: &[Command], replies: &mut Vec<Self::Reply>) {
-        // Those without a session go on in runs, as they came.
+        // Pass consecutive commands without a session to the state machine as one batch.
         let mut run = 0;
-        for (place, command) in commands.iter().enumerate() {
+        for (position, command) in commands.iter().enumerate() {
             let opened = envelope::open(&command.body);
-            if opened == Opened::Whole {
+            if opened == Envelope::Unwrapped {
                 continue;
             }
-            self.apply_plain(&commands[run..place], replies);
-            run = place + 1;
+            self.apply_plain(&commands[run..position], replies);
+            run = position + 1;
             match opened {
-                Opened::Whole => {}
-                Opened::Plain { begin } => {
+                Envelope::Unwrapped => {}
+                Envelope::Plain { begin } => {
                     let inner = Command { body: command.body.slice(begin..), ..command.clone() };
                     self.apply_plain(std::slice::from_ref(&inner), replies);
                 }
-                Opened::Session { head, begin } => {
-                    replies.extend(self.apply_once(command, &head, begin));
+                Envelope::Session { header, begin } => {
+                    replies.extend(self.apply_once(command, &header, begin));
                 }
-                Opened::Malformed => {
+                Envelope::Malformed => {
                     let is_wanted = command.wants == Wants::Reply;
                     replies.extend(is_wanted.then_some(Err(SessionError::Malformed)));
                 }
@@ -152,7 +152,7 @@ impl<M: StateMachine<Reply: SavedReply>> StateMachine for Sessions<M> {
         self.apply_plain(&commands[run..], replies);
     }
 
-    /// The sessions, then the inner machine to the end.
+    /// Writes the sessions, followed by the inner state machine.
     fn snapshot(&self) -> WriteOut {
         let (table, keys) = (format::Frozen::of(&self.table), self.keys.freeze());
         let machine = self.machine.snapshot();
@@ -170,6 +170,6 @@ impl<M: StateMachine<Reply: SavedReply>> StateMachine for Sessions<M> {
     }
 
     fn digest(&self) -> u64 {
-        digest::both(self.table.hash ^ self.keys.hash, self.machine.digest())
+        digest::combine(self.table.hash ^ self.keys.hash, self.machine.digest())
     }
 }

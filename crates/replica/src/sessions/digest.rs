@@ -1,74 +1,66 @@
-//! A running hash of what the sessions did, and the fingerprint of a request.
+//! The running hash of the session table, and request fingerprints.
 //!
-//! Both are to notice accidents, not to withstand somebody who looks for collisions.
+//! Both detect accidental differences. Neither is cryptographic.
 
+use quorate_codec::{SEEDS, fold, hash_bytes};
 use quorate_raft::Index;
 
-use super::envelope::Head;
+use super::envelope::RequestHeader;
 
-/// The hash of a table to which nothing has happened.
+/// The hash of a new table.
 pub(super) const EMPTY: u64 = SEEDS[0];
 
-/// What a command of a session came to.
+/// The outcome of a session command.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Step {
-    /// It was applied, and its reply counts so many bytes.
+    /// The command was applied, and `bytes` were charged for its reply.
     Applied { bytes: u64 },
-    /// It got the reply that was kept.
-    Repeated,
-    /// It was refused.
-    Refused,
-    /// It changed nothing, and is to be asked again.
-    Open,
+    /// The command was a duplicate and received the cached reply.
+    Duplicate,
+    /// The command was rejected.
+    Rejected,
+    /// The command changed nothing and may be retried.
+    Pending,
 }
 
-/// Takes in what happened to a command.
-pub(super) fn step(hash: u64, at: Index, head: &Head, step: Step) -> u64 {
-    let client = halves(head.client.value());
+/// Hashes the outcome of a command.
+pub(super) fn step(hash: u64, at: Index, header: &RequestHeader, step: Step) -> u64 {
+    let client = halves(header.client.value());
     let (kind, bytes) = match step {
         Step::Applied { bytes } => (1, bytes),
-        Step::Repeated => (2, 0),
-        Step::Refused => (3, 0),
-        Step::Open => (4, 0),
+        Step::Duplicate => (2, 0),
+        Step::Rejected => (3, 0),
+        Step::Pending => (4, 0),
     };
     let hash = fold(hash ^ client[0] ^ SEEDS[1], client[1] ^ SEEDS[2]);
-    let hash = fold(hash ^ at.value() ^ SEEDS[3], head.sequence ^ SEEDS[4]);
-    fold(hash ^ kind ^ SEEDS[5], bytes ^ head.acknowledged.rotate_left(32) ^ SEEDS[6])
+    let hash = fold(hash ^ at.value() ^ SEEDS[3], header.sequence ^ SEEDS[4]);
+    fold(hash ^ kind ^ SEEDS[5], bytes ^ header.acknowledged.rotate_left(32) ^ SEEDS[6])
 }
 
-/// Takes in that the session last used at `at` was forgotten.
+/// Hashes the eviction of the session that was last used at index `at`.
 pub(super) fn evicted(hash: u64, at: Index) -> u64 {
     fold(hash ^ SEEDS[7], at.value() ^ SEEDS[1])
 }
 
-/// One number for the table and the machine in it.
-pub(super) fn both(table: u64, machine: u64) -> u64 {
+/// Combines the hash of the table with the digest of the inner state machine.
+pub(super) fn combine(table: u64, machine: u64) -> u64 {
     fold(table ^ SEEDS[2], machine ^ SEEDS[3])
 }
 
-/// A number in whose bits all bits of `number` have a say.
+/// Hashes a client ID to 64 bits.
 pub(super) fn spread(number: u128) -> u64 {
     let [low, high] = halves(number);
     fold(low ^ SEEDS[1], high ^ SEEDS[2])
 }
 
-/// Returns a number that tells two requests of one sequence apart. `first` replaces the first byte.
+/// Returns a hash that distinguishes different requests with the same sequence number. The first
+/// byte is mapped through `first` before it is hashed.
 pub(super) fn fingerprint(body: &[u8], first: impl Fn(u8) -> u8) -> u64 {
-    let (blocks, rest) = body.as_chunks::<16>();
-    let mut hash = SEEDS[0];
-    let mut change = body.first().map_or(0, |byte| u64::from(byte ^ first(*byte)));
-    let mut block = |bytes: &[u8; 16]| {
-        let [left, right] = halves(u128::from_le_bytes(*bytes));
-        hash = fold(hash ^ left ^ std::mem::take(&mut change), right ^ SEEDS[1]);
-    };
-    blocks.iter().for_each(&mut block);
-    let mut last = [0; 16];
-    last[..rest.len()].copy_from_slice(rest);
-    block(&last);
-    fold(hash ^ number(body.len()), SEEDS[2])
+    // The first byte is combined with the initial hash by XOR, so it can be replaced there.
+    let change = body.first().map_or(0, |byte| u64::from(byte ^ first(*byte)));
+    hash_bytes(SEEDS[0] ^ change, body, [0, SEEDS[1], SEEDS[2]])
 }
 
-/// A length as a number.
 pub(super) fn number(length: usize) -> u64 {
     u64::try_from(length).expect("a length fits")
 }
@@ -79,30 +71,24 @@ fn halves(number: u128) -> [u64; 2] {
     [u64::from_le_bytes(words[0]), u64::from_le_bytes(words[1])]
 }
 
-/// Both halves of the product, one over the other.
-fn fold(left: u64, right: u64) -> u64 {
-    let (low, high) = left.carrying_mul(right, 0);
-    low ^ high
-}
-
-/// The first bits of the fractions of the square roots of the primes from 23 on, made odd.
-const SEEDS: [u64; 8] = [
-    0xcbbb_9d5d_c105_9ed9,
-    0x629a_292a_367c_d507,
-    0x9159_015a_3070_dd17,
-    0x152f_ecd8_f70e_5939,
-    0x6733_2667_ffc0_0b31,
-    0x8eb4_4a87_6858_1511,
-    0xdb0c_2e0d_64f9_8fa7,
-    0x47b5_481d_befa_4fa5,
-];
-
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::sessions::ClientId;
+
+    /// Snapshots store these hashes, and members of different releases compare them.
+    #[test]
+    fn the_hash_is_stable_across_releases() {
+        let bytes: Vec<u8> = (1..=70).collect();
+        let (at, header) = (Index::new(9), RequestHeader::of_key(ClientId::new(u128::MAX / 7)));
+        let start = evicted(step(EMPTY, at, &header, Step::Applied { bytes: 5 }), at);
+        let fingerprints = (0..=70).map(|length| fingerprint(&bytes[..length], |byte| byte + 5));
+        let hash = fingerprints.fold(start ^ spread(header.client.value()), combine);
+        assert_eq!(hash, 0x917a_ef04_75e9_a65d);
+    }
 
     #[test]
-    fn every_bit_and_the_length_count() {
+    fn every_bit_and_the_length_affect_the_fingerprint() {
         let mut seen = std::collections::BTreeSet::new();
         let mut body = [0x5a; 40];
         for length in 0..body.len() {

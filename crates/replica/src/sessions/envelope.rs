@@ -1,86 +1,91 @@
-//! Commands as the log holds them: what stands before the inner machine's command.
+//! The envelope that wraps an inner command in the log.
 //!
-//! | first byte | then |
+//! | first byte | followed by |
 //! |---|---|
-//! | `0xff` | the head of a session's command, and the inner command |
-//! | `0xfe` | an inner command that has no session |
-//! | any other, or none | nothing stands before it: the whole is an inner command without session |
+//! | `0xff` | a request header and the inner command |
+//! | `0xfe` | an inner command without a session |
+//! | any other, or empty | the rest of an unwrapped inner command without a session |
 //!
-//! So a command without a session costs nothing, unless it begins with one of the two bytes, as
-//! neither UTF-8 nor protobuf does; and a log from before there were sessions keeps its meaning.
-//! Give such commands through [`plain`], which looks.
+//! A command without a session has no overhead unless it starts with `0xfe` or `0xff`. UTF-8 and
+//! protobuf never start with these bytes, so logs that predate sessions keep their meaning. Use
+//! [`plain`] to escape a command if necessary.
 //!
-//! The head is: the client, 16 bytes, big-endian; then three numbers of up to 64 bits in groups of
-//! seven, low first, the upper bit saying that another follows, in no more bytes than needed: the
-//! sequence; how many sequences below it are not acknowledged; *since* + 1, or 0 for none. If the
-//! sequence is 0, the first 16 bytes are a key that names this request alone, and the other two
-//! numbers are missing.
+//! The header starts with the client ID (16 bytes, big-endian). Three canonical varints follow:
+//!
+//! 1. the sequence number;
+//! 2. the number of unacknowledged sequence numbers below it;
+//! 3. `since` + 1, or 0 if `since` is not set.
+//!
+//! If the sequence number is 0, the first 16 bytes are an idempotency key, and the last two varints
+//! are omitted.
 
 use bytes::{BufMut, Bytes, BytesMut};
+use quorate_codec::{VARINT_BYTES_MAX, encode_varint, take_varint};
 use quorate_raft::Index;
 
 const SESSION: u8 = 0xff;
 const PLAIN: u8 = 0xfe;
 
-/// Names a client. Two clients with one id take each other's replies, so draw it at random.
+/// The ID of a client. Choose it at random: clients that share an ID receive each other's replies.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ClientId(u128);
 
 impl ClientId {
-    /// The client with this id.
+    /// Creates a client ID.
     #[must_use]
     pub fn new(id: u128) -> Self {
         Self(id)
     }
 
-    /// The id.
+    /// Returns the ID as an integer.
     #[must_use]
     pub fn value(self) -> u128 {
         self.0
     }
 }
 
-/// What a session's command has before the inner machine's command.
+/// The session fields that precede the inner command.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Head {
-    /// Who sends it.
+pub struct RequestHeader {
+    /// The client that sends the request.
     pub client: ClientId,
-    /// The request's number, which all its attempts share; above `acknowledged`. Only a request
-    /// [with a key](Self::of_key) has 0.
+    /// The sequence number, which is equal in all attempts of a request. It must exceed
+    /// `acknowledged`, except that a request [with an idempotency key](Self::of_key) uses 0.
     pub sequence: u64,
-    /// The client needs no reply to this and any lower sequence, and sends none of them again.
+    /// The highest acknowledged sequence number. The client will not retry any request up to this
+    /// number, and no longer needs their replies.
     pub acknowledged: u64,
-    /// The index of a committed entry that the client knew of before the first attempt; the same in
-    /// all attempts. Without it the promise is as long as the memory of the table: see
-    /// [the module](super).
+    /// A committed index that the client knew before its first attempt. All attempts use the same
+    /// value. Without it, duplicates are detected only until the session is evicted; see [the
+    /// module](super).
     pub since: Option<Index>,
 }
 
-impl Head {
-    /// The most bytes that it takes.
-    pub const BYTES_MAX: usize = 1 + 16 + 3 * NUMBER_BYTES_MAX;
+impl RequestHeader {
+    /// The maximum size of an encoded header.
+    pub const BYTES_MAX: usize = 1 + 16 + 3 * VARINT_BYTES_MAX;
 
-    /// Returns the head of a request that has no number, but a key of its own. The key is drawn at
-    /// random, or is the hash of a random string; all attempts of the request carry it.
+    /// Returns the header for a request that has an idempotency key instead of a sequence number.
+    /// The key should be random, or the hash of a random string. All attempts use the same key.
     #[must_use]
     pub fn of_key(key: ClientId) -> Self {
         Self { client: key, sequence: 0, acknowledged: 0, since: None }
     }
 
-    /// Returns whether a key names the request, see [`Self::of_key`].
+    /// Returns whether the request has an [idempotency key](Self::of_key).
     #[must_use]
     pub fn is_key(&self) -> bool {
         *self == Self::of_key(self.client)
     }
 
-    /// Returns whether a client may send this: its sequence is above what it needs no reply to, or
-    /// it has a key.
+    /// Returns whether the sequence number exceeds `acknowledged`, or the request has an
+    /// idempotency key.
     #[must_use]
-    pub fn is_sound(&self) -> bool {
+    pub fn is_valid(&self) -> bool {
         self.acknowledged < self.sequence || self.is_key()
     }
 
-    /// The command for the log, with `body` for the inner machine.
+    /// Encodes a log command that consists of this header and the inner command `body`.
     #[must_use]
     pub fn encode(&self, body: &[u8]) -> Bytes {
         let mut out = BytesMut::with_capacity(Self::BYTES_MAX + body.len());
@@ -89,40 +94,41 @@ impl Head {
         out.freeze()
     }
 
-    /// Writes it; the inner machine's command is to follow, to the end.
+    /// Appends the encoded header to `out`. The caller then appends the inner command.
     ///
     /// # Panics
-    /// If it [is not sound](Self::is_sound).
+    /// Panics if the header [is invalid](Self::is_valid).
     pub fn put(&self, out: &mut BytesMut) {
-        assert!(self.is_sound(), "a client never repeats what it has acknowledged");
+        assert!(self.is_valid(), "the sequence must exceed the acknowledged sequence");
         out.put_u8(SESSION);
         out.put_u128(self.client.0);
-        put_number(out, self.sequence);
+        let mut put_number = |number| encode_varint(number, |byte| out.put_u8(byte));
+        put_number(self.sequence);
         if self.is_key() {
             return;
         }
-        put_number(out, self.sequence - self.acknowledged - 1);
-        // The last index of all is never reached; the one before it says a little less.
-        put_number(out, self.since.map_or(0, |since| since.value().saturating_add(1)));
+        put_number(self.sequence - self.acknowledged - 1);
+        // Saturation is safe: a lower `since` is more conservative, and no log reaches `u64::MAX`.
+        put_number(self.since.map_or(0, |since| since.value().saturating_add(1)));
     }
 
-    /// Reads what [`Self::put`] wrote after its first byte; the length with that byte.
+    /// Decodes the bytes after the tag. Returns the header and its length, including the tag.
     fn take(bytes: &[u8]) -> Option<(Self, usize)> {
         let (client, mut rest) = bytes.split_first_chunk::<16>()?;
         let client = ClientId(u128::from_be_bytes(*client));
-        let sequence = take_number(&mut rest)?;
+        let sequence = take_varint(&mut rest)?;
         if sequence == 0 {
             return Some((Self::of_key(client), 1 + bytes.len() - rest.len()));
         }
-        let acknowledged = sequence.checked_sub(take_number(&mut rest)?)?.checked_sub(1)?;
-        let since = take_number(&mut rest)?.checked_sub(1).map(Index::new);
-        let head = Self { client, sequence, acknowledged, since };
-        Some((head, 1 + bytes.len() - rest.len()))
+        let acknowledged = sequence.checked_sub(take_varint(&mut rest)?)?.checked_sub(1)?;
+        let since = take_varint(&mut rest)?.checked_sub(1).map(Index::new);
+        let header = Self { client, sequence, acknowledged, since };
+        Some((header, 1 + bytes.len() - rest.len()))
     }
 }
 
-/// The command for the log without a session: `body` itself, but for the rare ones that would be
-/// taken for something else.
+/// Encodes a log command without a session. Returns `body` unchanged, unless its first byte needs
+/// escaping.
 #[must_use]
 pub fn plain(body: Bytes) -> Bytes {
     match body.first() {
@@ -136,76 +142,41 @@ pub fn plain(body: Bytes) -> Bytes {
     }
 }
 
-/// The inner machine's command in one of the log, with the head of its session, if it has one; none
-/// if the bytes are of no form that there is. For displays.
+/// Splits a log command into its optional header and the inner command, for display. Returns `None`
+/// if the envelope is malformed.
 #[must_use]
-pub fn inner(command: &Bytes) -> Option<(Option<Head>, Bytes)> {
+pub fn inner(command: &Bytes) -> Option<(Option<RequestHeader>, Bytes)> {
     match open(command) {
-        Opened::Whole => Some((None, command.clone())),
-        Opened::Plain { begin } => Some((None, command.slice(begin..))),
-        Opened::Session { head, begin } => Some((Some(head), command.slice(begin..))),
-        Opened::Malformed => None,
+        Envelope::Unwrapped => Some((None, command.clone())),
+        Envelope::Plain { begin } => Some((None, command.slice(begin..))),
+        Envelope::Session { header, begin } => Some((Some(header), command.slice(begin..))),
+        Envelope::Malformed => None,
     }
 }
 
-/// What a command turns out to be.
+/// A decoded envelope.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Opened {
-    /// Without a session, as it is.
-    Whole,
-    /// Without a session; the inner command begins so far on.
+pub(super) enum Envelope {
+    /// An unwrapped command without a session.
+    Unwrapped,
+    /// An escaped command without a session. The inner command starts at offset `begin`.
     Plain { begin: usize },
-    /// Of a session; the inner command begins so far on.
-    Session { head: Head, begin: usize },
-    /// Of no form that there is.
+    /// A session command. The inner command starts at offset `begin`.
+    Session { header: RequestHeader, begin: usize },
+    /// A command with an invalid header.
     Malformed,
 }
 
-/// Looks what a command is.
-pub(super) fn open(bytes: &[u8]) -> Opened {
+/// Decodes the envelope of a command.
+pub(super) fn open(bytes: &[u8]) -> Envelope {
     match bytes.split_first() {
-        Some((&SESSION, rest)) => match Head::take(rest) {
-            Some((head, begin)) => Opened::Session { head, begin },
-            None => Opened::Malformed,
+        Some((&SESSION, rest)) => match RequestHeader::take(rest) {
+            Some((header, begin)) => Envelope::Session { header, begin },
+            None => Envelope::Malformed,
         },
-        Some((&PLAIN, _)) => Opened::Plain { begin: 1 },
-        Some(_) | None => Opened::Whole,
+        Some((&PLAIN, _)) => Envelope::Plain { begin: 1 },
+        Some(_) | None => Envelope::Unwrapped,
     }
-}
-
-/// The bytes of the largest number.
-const NUMBER_BYTES_MAX: usize = 10;
-
-fn put_number(out: &mut BytesMut, mut number: u64) {
-    loop {
-        let [low, ..] = number.to_le_bytes();
-        number >>= 7;
-        if number == 0 {
-            out.put_u8(low & 0x7f);
-            return;
-        }
-        out.put_u8(low | 0x80);
-    }
-}
-
-fn take_number(from: &mut &[u8]) -> Option<u64> {
-    let mut number = 0;
-    for group in 0..NUMBER_BYTES_MAX {
-        let (&byte, rest) = from.split_first()?;
-        *from = rest;
-        let bits = u64::from(byte & 0x7f);
-        let shift = 7 * u32::try_from(group).ok()?;
-        let is_whole = bits << shift >> shift == bits;
-        // One way only to write a number: no empty last group, no bits beyond 64.
-        if !is_whole || (byte == 0 && group > 0) {
-            return None;
-        }
-        number |= bits << shift;
-        if byte < 0x80 {
-            return Some(number);
-        }
-    }
-    None
 }
 
 #[cfg(test)]
@@ -214,76 +185,76 @@ mod tests {
 
     use super::*;
 
-    fn head(client: u128, sequence: u64, acknowledged: u64, since: Option<u64>) -> Head {
+    fn header(client: u128, sequence: u64, acknowledged: u64, since: Option<u64>) -> RequestHeader {
         let since = since.map(Index::new);
-        Head { client: ClientId::new(client), sequence, acknowledged, since }
+        RequestHeader { client: ClientId::new(client), sequence, acknowledged, since }
     }
 
     proptest! {
         #[test]
-        fn what_was_written_is_read(
+        fn envelopes_round_trip(
             client: u128,
             sequence in 1..=u64::MAX,
             below: u64,
             since in proptest::option::of(0..u64::MAX - 1),
             body: Vec<u8>,
         ) {
-            let head = head(client, sequence, below % sequence, since);
-            let bytes = head.encode(&body);
-            let Opened::Session { head: read, begin } = open(&bytes) else {
+            let header = header(client, sequence, below % sequence, since);
+            let bytes = header.encode(&body);
+            let Envelope::Session { header: read, begin } = open(&bytes) else {
                 panic!("a session's command: {bytes:?}")
             };
-            prop_assert_eq!(read, head);
+            prop_assert_eq!(read, header);
             prop_assert_eq!(&bytes[begin..], &body[..]);
-            prop_assert!(begin <= Head::BYTES_MAX);
-            prop_assert_eq!(inner(&bytes), Some((Some(head), body.clone().into())));
+            prop_assert!(begin <= RequestHeader::BYTES_MAX);
+            prop_assert_eq!(inner(&bytes), Some((Some(header), body.clone().into())));
             let plain = plain(body.clone().into());
             prop_assert_eq!(inner(&plain), Some((None, body.clone().into())));
             let begin = match open(&plain) {
-                Opened::Whole => 0,
-                Opened::Plain { begin } => begin,
-                Opened::Session { .. } | Opened::Malformed => panic!("it is plain"),
+                Envelope::Unwrapped => 0,
+                Envelope::Plain { begin } => begin,
+                Envelope::Session { .. } | Envelope::Malformed => panic!("it is plain"),
             };
             prop_assert_eq!(&plain[begin..], &body[..]);
         }
 
         #[test]
-        fn any_bytes_are_something(mut bytes: Vec<u8>) {
+        fn arbitrary_bytes_never_panic(mut bytes: Vec<u8>) {
             open(&bytes);
             bytes.insert(0, SESSION);
-            if let Opened::Session { head, begin } = open(&bytes) {
-                prop_assert!(head.is_sound());
-                // One way only to write it.
-                prop_assert_eq!(&head.encode(&bytes[begin..])[..], &bytes[..]);
+            if let Envelope::Session { header, begin } = open(&bytes) {
+                prop_assert!(header.is_valid());
+                // The encoding is canonical.
+                prop_assert_eq!(&header.encode(&bytes[begin..])[..], &bytes[..]);
             }
         }
     }
 
     #[test]
     fn the_bytes_are_the_format_of_the_log() {
-        let bytes = head(0x0102, 300, 297, Some(4)).encode(b"body");
+        let bytes = header(0x0102, 300, 297, Some(4)).encode(b"body");
         let expected = b"\xff\0\0\0\0\0\0\0\0\0\0\0\0\0\0\x01\x02\xac\x02\x02\x05body";
         assert_eq!(&bytes[..], expected);
-        assert_eq!(&head(0, 1, 0, None).encode(b"")[17..], b"\x01\x00\x00");
-        let key = Head::of_key(ClientId::new(0x0102));
+        assert_eq!(&header(0, 1, 0, None).encode(b"")[17..], b"\x01\x00\x00");
+        let key = RequestHeader::of_key(ClientId::new(0x0102));
         let expected = b"\xff\0\0\0\0\0\0\0\0\0\0\0\0\0\0\x01\x02\x00body";
         assert_eq!(&key.encode(b"body")[..], expected);
-        assert_eq!(open(expected), Opened::Session { head: key, begin: 18 });
+        assert_eq!(open(expected), Envelope::Session { header: key, begin: 18 });
         assert_eq!(&plain(Bytes::from_static(b"body"))[..], b"body");
         assert_eq!(&plain(Bytes::from_static(b"\xffbody"))[..], b"\xfe\xffbody");
         assert_eq!(&plain(Bytes::from_static(b"\xfebody"))[..], b"\xfe\xfebody");
     }
 
     #[test]
-    fn what_is_cut_off_or_unsound_is_malformed() {
-        let whole = head(7, 300, 0, Some(500)).encode(b"");
+    fn truncated_or_invalid_headers_are_malformed() {
+        let whole = header(7, 300, 0, Some(500)).encode(b"");
         for length in 1..whole.len() {
-            assert_eq!(open(&whole[..length]), Opened::Malformed, "{length} bytes");
+            assert_eq!(open(&whole[..length]), Envelope::Malformed, "{length} bytes");
         }
         let of = |numbers: &[u8]| open(&[&[SESSION; 17], numbers].concat());
-        assert_eq!(of(b"\x05\x05\x00"), Opened::Malformed, "acknowledged below 0");
-        assert_eq!(of(b"\x85\x00\x00\x00"), Opened::Malformed, "more bytes than needed");
+        assert_eq!(of(b"\x05\x05\x00"), Envelope::Malformed, "acknowledged below 0");
+        assert_eq!(of(b"\x85\x00\x00\x00"), Envelope::Malformed, "more bytes than needed");
         let large = [&[0xff; 9][..], b"\x02\x00\x00"].concat();
-        assert_eq!(of(&large), Opened::Malformed, "more than 64 bits");
+        assert_eq!(of(&large), Envelope::Malformed, "more than 64 bits");
     }
 }

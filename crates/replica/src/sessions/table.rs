@@ -1,43 +1,45 @@
-//! What is remembered of the clients, and when it is forgotten.
+//! The session table: deduplication, reply caching and eviction.
 
 use std::collections::VecDeque;
 
 use quorate_raft::Index;
 
 use super::digest::{self, Step, number};
-use super::envelope::Head;
+use super::envelope::RequestHeader;
 use super::error::SessionError;
-use super::roster::{Place, Roster};
-use super::saved::{SAVING_BYTES_KEPT, Saved, SavedReply, load};
+use super::lru::{Lru, SlotId};
+use super::saved::{BUFFER_BYTES_RETAINED, Saved, SavedReply, load};
 
-/// The bounds of the table. They decide what is forgotten, so they are part of the state machine:
-/// all members have the same, and keep them for as long as their log lives. A snapshot names them,
-/// and is refused by a machine with others.
+/// The limits of the session table. They determine evictions, so they are part of the state
+/// machine. All members must use the same limits for the lifetime of the log. A snapshot that was
+/// written with different limits is rejected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Limits {
-    /// Sessions at most; at least 1.
+    /// The maximum number of sessions; at least 1.
     pub sessions_max: u64,
-    /// Replies kept for one client; further requests are refused until it acknowledges some.
+    /// The maximum number of cached replies per client. At the limit, new requests are rejected
+    /// until the client acknowledges replies.
     pub client_replies_max: u64,
-    /// The same in bytes; the last reply may go beyond.
+    /// The maximum size of one client's cached replies. The last reply may exceed the limit.
     pub client_bytes_max: u64,
-    /// The bytes of all kept replies. Each counts [`Self::REPLY_OVERHEAD`] more than it has.
+    /// The maximum size of all cached replies, including [`Self::REPLY_OVERHEAD`] for each.
     pub bytes_max: u64,
-    /// A larger reply is not kept, only that there was one.
+    /// The maximum size of one cached reply. For a larger reply, the table records only that the
+    /// request was applied.
     pub reply_bytes_max: u64,
-    /// The requests [with a key](Head::of_key) that are remembered; at least 1.
+    /// The maximum number of stored [idempotency keys](RequestHeader::of_key); at least 1.
     pub keys_max: u64,
-    /// The bytes of all replies to them. Beyond that the oldest replies are forgotten, but not
-    /// their requests.
+    /// The maximum size of all replies cached for idempotency keys. Above it, the oldest replies
+    /// are evicted, but their keys remain.
     pub key_bytes_max: u64,
 }
 
 impl Limits {
-    /// What a kept reply counts beside its bytes.
+    /// The bytes charged for each cached reply in addition to its length.
     pub const REPLY_OVERHEAD: u64 = 256;
 
-    /// Ten thousand sessions, 64 MiB of replies, of which 8 MiB and 1024 for one client. Besides a
-    /// million keys, and 64 MiB of replies to them.
+    /// The default limits: 10,000 sessions with 64 MiB of replies, and a million keys with another
+    /// 64 MiB. One client may have 1024 replies or 8 MiB.
     pub const STANDARD: Self = Self {
         sessions_max: 10_000,
         client_replies_max: 1024,
@@ -49,177 +51,177 @@ impl Limits {
     };
 }
 
-/// What is remembered of one client.
+/// The state of one client.
 #[derive(Clone, Debug)]
 pub(super) struct Session {
-    /// The index of its last command.
+    /// The index of the client's last command.
     pub(super) last_used: Index,
-    /// The client needs no reply to this and any lower sequence.
+    /// The highest sequence number that the client has acknowledged.
     pub(super) acknowledged: u64,
-    /// Nothing that the client did at or below this index is remembered.
+    /// The client's commands at or below this index may belong to an evicted session.
     pub(super) floor: Index,
-    /// What its replies count.
+    /// The bytes charged for the cached replies.
     pub(super) bytes: u64,
-    /// Its replies above `acknowledged`, in order of their sequences.
-    pub(super) kept: VecDeque<Kept>,
+    /// The replies above `acknowledged`, ordered by sequence number.
+    pub(super) cached: VecDeque<CachedReply>,
 }
 
-/// What is remembered of one request.
+/// The cached outcome of one request.
 #[derive(Clone, Debug)]
-pub(super) struct Kept {
+pub(super) struct CachedReply {
     pub(super) sequence: u64,
-    /// Of the request's body.
+    /// The fingerprint of the request body.
     pub(super) fingerprint: u64,
-    /// The reply; none if it was too large.
+    /// The reply, or `None` if it was too large.
     pub(super) reply: Option<Saved>,
 }
 
 /// All sessions.
 ///
-/// **Invariants:** `bytes` is the sum of what the sessions count; each session's `kept` ascends
-/// strictly and lies above its `acknowledged`.
+/// **Invariants:** `bytes` is the sum of `bytes` over all sessions. The sequence numbers in each
+/// session's `cached` ascend strictly, and exceed its `acknowledged`.
 #[derive(Debug)]
 pub(super) struct Table {
     pub(super) limits: Limits,
-    /// The chain of their use is that of their last indexes.
-    pub(super) sessions: Roster,
+    /// The sessions. Their LRU order equals the order of `last_used`.
+    pub(super) sessions: Lru,
     pub(super) bytes: u64,
-    /// The highest index at which a session that is forgotten was used.
+    /// The highest index at which any evicted session was used.
     pub(super) evicted_through: Index,
-    /// Of all that happened.
+    /// The running hash of all commands and evictions.
     pub(super) hash: u64,
-    /// Reused from reply to reply.
-    saving: Vec<u8>,
+    /// A reusable buffer for encoding replies.
+    buffer: Vec<u8>,
 }
 
-/// What to do with a command.
-enum Verdict {
-    /// It is to be applied, and is of the session there.
-    New(Place),
-    /// It was, with this reply.
-    Repeated(Saved),
+/// The result of looking up a request.
+enum Lookup {
+    /// The request is new, and belongs to the session in this slot.
+    New(SlotId),
+    /// The request was already applied, with this reply.
+    Duplicate(Saved),
 }
 
 impl Table {
     pub(super) fn new(limits: Limits) -> Self {
-        assert!(limits.sessions_max > 0, "a table without room is none");
+        assert!(limits.sessions_max > 0, "sessions_max must be at least 1");
         Self {
             limits,
-            sessions: Roster::default(),
+            sessions: Lru::default(),
             bytes: 0,
             evicted_through: Index::ZERO,
             hash: digest::EMPTY,
-            saving: Vec::new(),
+            buffer: Vec::new(),
         }
     }
 
-    /// Answers the command at `at`, with `apply` if it was not applied yet.
+    /// Handles the command at index `at`. Calls `apply` only if the request is new.
     pub(super) fn command<R: SavedReply>(
         &mut self,
         at: Index,
-        head: &Head,
+        header: &RequestHeader,
         body: &[u8],
         is_wanted: bool,
         apply: impl FnOnce() -> R,
     ) -> Option<Result<R, SessionError>> {
         let fingerprint = digest::fingerprint(body, R::first_byte);
-        let verdict = match self.sessions.find(head.client) {
-            Some(place) => self.examine(at, head, fingerprint, place),
-            None => self.begin(at, head).map(Verdict::New),
+        let lookup = match self.sessions.find(header.client) {
+            Some(slot) => self.look_up(at, header, fingerprint, slot),
+            None => self.create(at, header).map(Lookup::New),
         };
-        match verdict {
-            Ok(Verdict::New(place)) => {
+        match lookup {
+            Ok(Lookup::New(slot)) => {
                 let reply = apply();
                 if reply.is_final() {
-                    self.keep(at, head, fingerprint, place, &reply);
+                    self.cache_reply(at, header, fingerprint, slot, &reply);
                 } else {
-                    self.hash = digest::step(self.hash, at, head, Step::Open);
+                    self.hash = digest::step(self.hash, at, header, Step::Pending);
                 }
                 is_wanted.then_some(Ok(reply))
             }
-            Ok(Verdict::Repeated(saved)) => {
-                self.hash = digest::step(self.hash, at, head, Step::Repeated);
-                is_wanted.then(|| load(Some(&saved), head.sequence))
+            Ok(Lookup::Duplicate(saved)) => {
+                self.hash = digest::step(self.hash, at, header, Step::Duplicate);
+                is_wanted.then(|| load(Some(&saved), header.sequence))
             }
             Err(error) => {
-                self.hash = digest::step(self.hash, at, head, Step::Refused);
+                self.hash = digest::step(self.hash, at, header, Step::Rejected);
                 is_wanted.then_some(Err(error))
             }
         }
     }
 
-    /// A command of a session that there is.
-    fn examine(
+    /// Records the use of an existing session, and looks up the request in it.
+    fn look_up(
         &mut self,
         at: Index,
-        head: &Head,
+        header: &RequestHeader,
         fingerprint: u64,
-        place: Place,
-    ) -> Result<Verdict, SessionError> {
-        self.sessions.touch(place);
-        let session = self.sessions.session(place);
+        slot: SlotId,
+    ) -> Result<Lookup, SessionError> {
+        self.sessions.touch(slot);
+        let session = self.sessions.session(slot);
         session.last_used = at;
-        self.bytes -= session.acknowledge(head.acknowledged);
-        let Head { sequence, .. } = *head;
+        self.bytes -= session.acknowledge(header.acknowledged);
+        let RequestHeader { sequence, .. } = *header;
         if sequence <= session.acknowledged {
             let acknowledged = session.acknowledged;
             return Err(SessionError::WentBack { sequence, acknowledged });
         }
-        if let Ok(at) = session.place_of(sequence) {
-            let kept = &session.kept[at];
-            if kept.fingerprint != fingerprint {
+        if let Ok(at) = session.position_of(sequence) {
+            let cached = &session.cached[at];
+            if cached.fingerprint != fingerprint {
                 return Err(SessionError::Reused { sequence });
             }
-            let reply = kept.reply.clone().ok_or(SessionError::ReplyTooLarge { sequence })?;
-            return Ok(Verdict::Repeated(reply));
+            let reply = cached.reply.clone().ok_or(SessionError::ReplyTooLarge { sequence })?;
+            return Ok(Lookup::Duplicate(reply));
         }
-        if head.since.is_some_and(|since| since < session.floor) {
+        if header.since.is_some_and(|since| since < session.floor) {
             return Err(SessionError::Expired { at });
         }
-        let is_full = self.limits.client_replies_max <= number(session.kept.len())
+        let is_full = self.limits.client_replies_max <= number(session.cached.len())
             || self.limits.client_bytes_max <= session.bytes;
-        if is_full { Err(SessionError::Full) } else { Ok(Verdict::New(place)) }
+        if is_full { Err(SessionError::Full) } else { Ok(Lookup::New(slot)) }
     }
 
-    /// A command of a client that is not known.
-    fn begin(&mut self, at: Index, head: &Head) -> Result<Place, SessionError> {
-        if head.since.is_some_and(|since| since < self.evicted_through) {
+    /// Creates a session for an unknown client.
+    fn create(&mut self, at: Index, header: &RequestHeader) -> Result<SlotId, SessionError> {
+        if header.since.is_some_and(|since| since < self.evicted_through) {
             return Err(SessionError::Expired { at });
         }
-        // Of this client nothing was forgotten later than that. Who goes now is somebody else.
+        // Read the floor first: the evictions below affect only other clients.
         let floor = self.evicted_through;
         while self.limits.sessions_max <= number(self.sessions.len()) {
             self.evict();
         }
-        Ok(self.sessions.insert(head.client, Session::new(at, head.acknowledged, floor)))
+        Ok(self.sessions.insert(header.client, Session::new(at, header.acknowledged, floor)))
     }
 
-    /// Remembers what a command of a session came to.
-    fn keep(
+    /// Caches the reply to an applied command.
+    fn cache_reply(
         &mut self,
         at: Index,
-        head: &Head,
+        header: &RequestHeader,
         fingerprint: u64,
-        place: Place,
+        slot: SlotId,
         reply: &impl SavedReply,
     ) {
-        let saved = Saved::of(reply, self.limits.reply_bytes_max, &mut self.saving);
-        self.saving.shrink_to(SAVING_BYTES_KEPT);
-        let kept = Kept { sequence: head.sequence, fingerprint, reply: saved };
-        let bytes = kept.counts();
-        let session = self.sessions.session(place);
-        let at_place = session.place_of(head.sequence).expect_err("it was not applied before");
-        session.kept.insert(at_place, kept);
+        let saved = Saved::of(reply, self.limits.reply_bytes_max, &mut self.buffer);
+        self.buffer.shrink_to(BUFFER_BYTES_RETAINED);
+        let cached = CachedReply { sequence: header.sequence, fingerprint, reply: saved };
+        let bytes = cached.charged_bytes();
+        let session = self.sessions.session(slot);
+        let position = session.position_of(header.sequence).expect_err("the request is new");
+        session.cached.insert(position, cached);
         session.bytes += bytes;
         self.bytes += bytes;
-        self.hash = digest::step(self.hash, at, head, Step::Applied { bytes });
-        // The newest stays, whatever it has: it is within the bounds of one client.
+        self.hash = digest::step(self.hash, at, header, Step::Applied { bytes });
+        // Never evict the newest session. The per-client limits bound its size.
         while self.limits.bytes_max < self.bytes && self.sessions.len() > 1 {
             self.evict();
         }
     }
 
-    /// Forgets the session that was unused for longest.
+    /// Evicts the least recently used session.
     fn evict(&mut self) {
         let session = self.sessions.pop_oldest().expect("there are sessions");
         self.bytes -= session.bytes;
@@ -228,37 +230,38 @@ impl Table {
     }
 }
 
-impl Kept {
-    /// What it counts.
-    pub(super) fn counts(&self) -> u64 {
+impl CachedReply {
+    /// Returns the bytes charged against the limits.
+    pub(super) fn charged_bytes(&self) -> u64 {
         let length = self.reply.as_ref().map_or(0, |reply| number(reply.bytes().len()));
         length + Limits::REPLY_OVERHEAD
     }
 }
 
 impl Session {
-    /// One that has no reply yet.
     pub(super) fn new(last_used: Index, acknowledged: u64, floor: Index) -> Self {
-        Self { last_used, acknowledged, floor, bytes: 0, kept: VecDeque::new() }
+        Self { last_used, acknowledged, floor, bytes: 0, cached: VecDeque::new() }
     }
 
-    /// Where a sequence stands, or would.
-    fn place_of(&self, sequence: u64) -> Result<usize, usize> {
-        // Nearly always behind all others.
-        match self.kept.back() {
+    /// Returns the position of a sequence number, or its insertion point as the error.
+    fn position_of(&self, sequence: u64) -> Result<usize, usize> {
+        // Most requests arrive in order, and need no search.
+        match self.cached.back() {
             Some(last) if sequence <= last.sequence => {
-                self.kept.binary_search_by_key(&sequence, |kept| kept.sequence)
+                self.cached.binary_search_by_key(&sequence, |cached| cached.sequence)
             }
-            Some(_) | None => Err(self.kept.len()),
+            Some(_) | None => Err(self.cached.len()),
         }
     }
 
-    /// Forgets the replies that the client needs no more; what they counted.
+    /// Discards the replies up to `through`. Returns the number of bytes released.
     fn acknowledge(&mut self, through: u64) -> u64 {
         self.acknowledged = self.acknowledged.max(through);
         let before = self.bytes;
-        while let Some(kept) = self.kept.pop_front_if(|kept| kept.sequence <= self.acknowledged) {
-            self.bytes -= kept.counts();
+        while let Some(cached) =
+            self.cached.pop_front_if(|cached| cached.sequence <= self.acknowledged)
+        {
+            self.bytes -= cached.charged_bytes();
         }
         before - self.bytes
     }

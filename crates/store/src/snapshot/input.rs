@@ -1,17 +1,20 @@
-//! Bytes from a source that may end anywhere and promise anything.
+//! Buffered reading of untrusted input.
 
 use std::io::{ErrorKind, Read};
 
+use quorate_codec::{InvalidVarint, decode_varint};
+
 use super::RestoreError;
 
-/// A buffer before a source. It grows with what the source gives, never with what that announces.
+/// A buffered reader. The buffer grows only as data arrives, so a damaged length cannot exhaust
+/// memory.
 pub(super) struct Input<'r> {
     source: &'r mut dyn Read,
     buffer: Vec<u8>,
-    /// What of the buffer was read but not taken.
+    /// The unconsumed part of the buffer is `start..end`.
     start: usize,
     end: usize,
-    /// How many bytes were taken before the buffer's first.
+    /// The input offset of the buffer's first byte.
     before: u64,
 }
 
@@ -20,20 +23,20 @@ impl<'r> Input<'r> {
         Self { source, buffer: vec![0; BUFFER_BYTES], start: 0, end: 0, before: 0 }
     }
 
-    /// How many bytes were taken.
-    pub(super) fn taken(&self) -> u64 {
+    /// Returns the number of bytes consumed.
+    pub(super) fn consumed(&self) -> u64 {
         self.before + count(self.start)
     }
 
-    /// The error that says what is wrong with the bytes taken last.
+    /// Returns an error that reports damage just before the current offset.
     pub(super) fn damaged(&self, what: &'static str) -> RestoreError {
-        RestoreError::Damaged { at: self.taken(), what }
+        RestoreError::Damaged { at: self.consumed(), what }
     }
 
-    /// The next `length` bytes.
+    /// Consumes the next `length` bytes.
     ///
     /// # Errors
-    /// If there are fewer.
+    /// Fails if the input ends too early.
     #[inline]
     pub(super) fn take(&mut self, length: usize) -> Result<&[u8], RestoreError> {
         if self.end - self.start < length {
@@ -44,49 +47,36 @@ impl<'r> Input<'r> {
         Ok(&self.buffer[start..self.start])
     }
 
-    /// The next `N` bytes.
+    /// Consumes the next `N` bytes.
     ///
     /// # Errors
-    /// If there are fewer.
+    /// Fails if the input ends too early.
     pub(super) fn array<const N: usize>(&mut self) -> Result<[u8; N], RestoreError> {
         let mut array = [0; N];
         array.copy_from_slice(self.take(N)?);
         Ok(array)
     }
 
-    /// A number in seven-bit groups, low first.
+    /// Consumes a varint.
     ///
     /// # Errors
-    /// If it has more groups than it needs, or more bits than there are.
+    /// Fails if the varint is not canonical or exceeds 64 bits.
     #[inline]
     pub(super) fn number(&mut self) -> Result<u64, RestoreError> {
-        let mut number = 0_u64;
-        for shift in (0..u64::BITS).step_by(7) {
-            let byte = self.take(1)?[0];
-            let group = u64::from(byte & 0x7f);
-            if (group << shift) >> shift != group {
-                return Err(self.damaged("a number has more than 64 bits"));
-            }
-            number |= group << shift;
-            if byte < 0x80 {
-                return if byte == 0 && shift > 0 {
-                    Err(self.damaged("a number is longer than it needs to be"))
-                } else {
-                    Ok(number)
-                };
-            }
-        }
-        Err(self.damaged("a number has more than 64 bits"))
+        decode_varint(|| self.take(1).map(|bytes| bytes[0]))?.map_err(|error| match error {
+            InvalidVarint::Overflow => self.damaged("a number has more than 64 bits"),
+            InvalidVarint::Overlong => self.damaged("a number is longer than it needs to be"),
+        })
     }
 
-    /// Sees to it that nothing is left.
+    /// Verifies that the input has ended.
     ///
     /// # Errors
-    /// If something is.
+    /// Fails if more data follows.
     pub(super) fn finish(&mut self) -> Result<(), RestoreError> {
         match self.take(1) {
-            Ok(_) => Err(self.damaged("there is more behind the end mark")),
-            Err(RestoreError::Cut { .. }) => Ok(()),
+            Ok(_) => Err(self.damaged("there is data after the end marker")),
+            Err(RestoreError::Truncated { .. }) => Ok(()),
             Err(error) => Err(error),
         }
     }
@@ -103,7 +93,7 @@ impl<'r> Input<'r> {
                 self.buffer.resize(self.buffer.len() * 2, 0);
             }
             match self.source.read(&mut self.buffer[self.end..]) {
-                Ok(0) => return Err(RestoreError::Cut { at: self.before + count(self.end) }),
+                Ok(0) => return Err(RestoreError::Truncated { at: self.before + count(self.end) }),
                 Ok(bytes) => self.end += bytes,
                 Err(error) if error.kind() == ErrorKind::Interrupted => {}
                 Err(error) => return Err(error.into()),
@@ -117,7 +107,7 @@ fn count(bytes: usize) -> u64 {
     u64::try_from(bytes).expect("a length fits")
 }
 
-/// How much is read at a time.
+/// The initial size of the buffer.
 const BUFFER_BYTES: usize = 1 << 16;
 
 #[cfg(test)]
@@ -129,7 +119,7 @@ mod tests {
     }
 
     #[test]
-    fn a_number_has_one_form() {
+    fn only_canonical_varints_are_accepted() {
         assert_eq!(number(b"\0"), Ok(0));
         assert_eq!(number(b"\x80\x01"), Ok(128));
         assert_eq!(number(b"\xff\xff\xff\xff\xff\xff\xff\xff\xff\x01"), Ok(u64::MAX));
@@ -141,17 +131,17 @@ mod tests {
     }
 
     #[test]
-    fn the_buffer_grows_with_what_comes_and_not_with_what_is_asked_for() {
+    fn the_buffer_grows_only_as_data_arrives() {
         let bytes = vec![7; 3 * BUFFER_BYTES];
         let mut source = &bytes[..];
         let mut input = Input::new(&mut source);
-        assert!(input.take(10).is_ok_and(|taken| taken == [7; 10]));
+        assert!(input.take(10).is_ok_and(|consumed| consumed == [7; 10]));
         let error = input.take(usize::MAX / 2);
-        assert!(matches!(error, Err(RestoreError::Cut { at: 196_608 })), "{error:?}");
+        assert!(matches!(error, Err(RestoreError::Truncated { at: 196_608 })), "{error:?}");
         assert_eq!(input.buffer.len(), 4 * BUFFER_BYTES);
         let mut source = &bytes[..];
         let mut input = Input::new(&mut source);
-        assert!(input.take(bytes.len()).is_ok_and(|taken| taken == bytes));
+        assert!(input.take(bytes.len()).is_ok_and(|consumed| consumed == bytes));
         assert!(input.finish().is_ok());
     }
 }

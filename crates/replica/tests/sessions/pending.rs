@@ -1,0 +1,133 @@
+//! Tests of pending requests, which are retried with the same sequence number until they have an
+//! effect.
+
+use std::io::{self, Read};
+
+use quorate_raft::Index;
+use quorate_replica::sessions::{Limits, RequestHeader, SavedReply, SessionError, Sessions};
+use quorate_replica::{Command, StateMachine, Wants, WriteOut};
+
+use crate::rig::header;
+
+/// A mailbox for one item. `put` stores the item, and any other command tries to remove it.
+#[derive(Debug, Default)]
+struct Mailbox {
+    has: bool,
+    taken: u8,
+}
+
+/// The total number of removed items, or `None` if the mailbox was empty.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+struct Taken(Option<u8>);
+
+impl SavedReply for Taken {
+    fn saved_len(&self) -> usize {
+        1
+    }
+
+    fn save(&self, out: &mut Vec<u8>) {
+        out.push(self.0.expect("only final replies are cached"));
+    }
+
+    fn load(bytes: &[u8]) -> Option<Self> {
+        bytes.first().map(|taken| Self(Some(*taken)))
+    }
+
+    fn is_final(&self) -> bool {
+        self.0.is_some()
+    }
+}
+
+impl StateMachine for Mailbox {
+    type Reply = Taken;
+
+    fn apply(&mut self, commands: &[Command], replies: &mut Vec<Taken>) {
+        for command in commands {
+            let reply = if command.body == "put" {
+                self.has = true;
+                Taken(Some(0))
+            } else if self.has {
+                self.has = false;
+                self.taken += 1;
+                Taken(Some(self.taken))
+            } else {
+                Taken(None)
+            };
+            replies.extend((command.wants == Wants::Reply).then_some(reply));
+        }
+    }
+
+    fn snapshot(&self) -> WriteOut {
+        let bytes = [u8::from(self.has), self.taken];
+        Box::new(move |out| out.write_all(&bytes))
+    }
+
+    fn restore(&mut self, from: &mut dyn Read) -> io::Result<()> {
+        let mut bytes = [0; 2];
+        from.read_exact(&mut bytes)?;
+        *self = Self { has: bytes[0] == 1, taken: bytes[1] };
+        Ok(())
+    }
+}
+
+struct Rig {
+    machine: Sessions<Mailbox>,
+    at: u64,
+}
+
+impl Rig {
+    fn new() -> Self {
+        Self { machine: Sessions::new(Mailbox::default()), at: 0 }
+    }
+
+    fn send(&mut self, header: RequestHeader, body: &str) -> Result<Taken, SessionError> {
+        self.at += 1;
+        let (index, body) = (Index::new(self.at), header.encode(body.as_bytes()));
+        let mut replies = Vec::new();
+        self.machine.apply(&[Command { index, body, wants: Wants::Reply }], &mut replies);
+        replies.pop().expect("a reply is wanted")
+    }
+
+    /// Restores the state into a new state machine.
+    fn restart(&mut self) {
+        let mut bytes = Vec::new();
+        self.machine.snapshot()(&mut bytes).expect("writing to a vector succeeds");
+        let mut other = Sessions::new(Mailbox::default());
+        other.restore(&mut &bytes[..]).expect("the snapshot is valid");
+        assert_eq!(other.digest(), self.machine.digest());
+        self.machine = other;
+    }
+}
+
+#[test]
+fn a_pending_request_is_reapplied_until_its_reply_is_final() {
+    let mut rig = Rig::new();
+    let waits = header(1, 1, 0);
+    for _ in 0..3 {
+        assert_eq!(rig.send(waits, "take"), Ok(Taken(None)));
+        assert_eq!(rig.machine.reply_bytes(), 0, "a pending request has no cached reply");
+        rig.restart();
+    }
+    let before = rig.machine.digest();
+    assert_eq!(rig.send(waits, "take"), Ok(Taken(None)));
+    assert_ne!(rig.machine.digest(), before, "the digest covers every attempt");
+    rig.send(header(2, 1, 0), "put").expect("it is applied");
+    assert_eq!(rig.send(waits, "take"), Ok(Taken(Some(1))));
+    rig.send(header(2, 2, 1), "put").expect("it is applied");
+    rig.restart();
+    assert_eq!(rig.send(waits, "take"), Ok(Taken(Some(1))), "a retry receives the cached reply");
+    assert_eq!(rig.machine.reply_bytes(), 2 * (1 + Limits::REPLY_OVERHEAD));
+    assert_eq!(rig.send(header(3, 1, 0), "take"), Ok(Taken(Some(2))));
+}
+
+#[test]
+fn a_late_attempt_of_an_abandoned_request_is_rejected() {
+    let mut rig = Rig::new();
+    assert_eq!(rig.send(header(1, 1, 0), "take"), Ok(Taken(None)));
+    rig.send(header(1, 2, 1), "put").expect("it is applied");
+    let error = SessionError::WentBack { sequence: 1, acknowledged: 1 };
+    assert_eq!(rig.send(header(1, 1, 0), "take"), Err(error));
+    // A completed request's sequence number cannot be reused for a different request.
+    assert_eq!(rig.send(header(2, 1, 0), "take"), Ok(Taken(Some(1))));
+    assert_eq!(rig.send(header(2, 1, 0), "other"), Err(SessionError::Reused { sequence: 1 }));
+}

@@ -1,0 +1,100 @@
+//! Tests of cached replies that cannot be decoded. Such a state machine bug must not stop the
+//! cluster.
+
+use std::io::{self, Read};
+
+use quorate_raft::Index;
+use quorate_replica::sessions::{RequestHeader, SavedReply, SessionError, Sessions};
+use quorate_replica::{Command, StateMachine, Wants, WriteOut};
+
+use crate::rig::{SMALL, header, keyed};
+
+/// A state machine that increments a counter for each command.
+#[derive(Debug, Default)]
+struct Counter(u8);
+
+/// A reply that loads only if it is even.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+struct Fragile(u8);
+
+impl SavedReply for Fragile {
+    fn saved_len(&self) -> usize {
+        1
+    }
+
+    fn save(&self, out: &mut Vec<u8>) {
+        out.push(self.0);
+    }
+
+    fn load(bytes: &[u8]) -> Option<Self> {
+        bytes.first().filter(|count| count.is_multiple_of(2)).map(|count| Self(*count))
+    }
+}
+
+impl StateMachine for Counter {
+    type Reply = Fragile;
+
+    fn apply(&mut self, commands: &[Command], replies: &mut Vec<Fragile>) {
+        for command in commands {
+            self.0 += 1;
+            replies.extend((command.wants == Wants::Reply).then_some(Fragile(self.0)));
+        }
+    }
+
+    fn snapshot(&self) -> WriteOut {
+        let count = self.0;
+        Box::new(move |out| out.write_all(&[count]))
+    }
+
+    fn restore(&mut self, from: &mut dyn Read) -> io::Result<()> {
+        let mut count = [0];
+        from.read_exact(&mut count)?;
+        self.0 = count[0];
+        Ok(())
+    }
+
+    fn digest(&self) -> u64 {
+        u64::from(self.0)
+    }
+}
+
+fn send(
+    machine: &mut Sessions<Counter>,
+    at: u64,
+    header: RequestHeader,
+) -> Result<Fragile, SessionError> {
+    let (index, body) = (Index::new(at), header.encode(b"count"));
+    let mut replies = Vec::new();
+    machine.apply(&[Command { index, body, wants: Wants::Reply }], &mut replies);
+    replies.pop().expect("a reply is wanted")
+}
+
+fn bytes(machine: &Sessions<Counter>) -> Vec<u8> {
+    let mut bytes = Vec::new();
+    machine.snapshot()(&mut bytes).expect("writing to a vector succeeds");
+    bytes
+}
+
+/// Regression test: a retry used to crash the process, and every member rejected a snapshot with
+/// such a reply.
+#[test]
+fn a_reply_that_cannot_be_read_is_lost_alike_on_all_members() {
+    let lost = Err(SessionError::ReplyTooLarge { sequence: 1 });
+    let mut running = Sessions::with_limits(Counter::default(), SMALL);
+    assert_eq!(send(&mut running, 1, header(1, 1, 0)), Ok(Fragile(1)));
+    assert_eq!(send(&mut running, 2, header(2, 1, 0)), Ok(Fragile(2)));
+    assert_eq!(send(&mut running, 3, keyed(3)), Ok(Fragile(3)));
+    assert_eq!(send(&mut running, 4, header(1, 1, 0)), lost);
+
+    let mut restarted = Sessions::with_limits(Counter::default(), SMALL);
+    restarted.restore(&mut &bytes(&running)[..]).expect("the snapshot is valid");
+    for (at, header) in (5..).zip([header(1, 1, 0), header(2, 1, 0), keyed(3), header(4, 1, 0)]) {
+        assert_eq!(restarted.digest(), running.digest());
+        assert_eq!(send(&mut restarted, at, header), send(&mut running, at, header));
+    }
+    assert_eq!(send(&mut restarted, 9, keyed(3)), lost);
+    assert_eq!(send(&mut running, 9, keyed(3)), lost);
+    assert_eq!(restarted.digest(), running.digest());
+    assert_eq!(bytes(&restarted), bytes(&running));
+    assert_eq!(running.machine().0, 4, "nothing was applied twice");
+}

@@ -1,0 +1,45 @@
+//! Key ranges.
+
+/// A key range, as defined by etcd's `key` and `range_end` fields.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Span<'a> {
+    /// The first key.
+    pub(crate) start: &'a [u8],
+    pub(crate) end: End<'a>,
+}
+
+/// The end of a [`Span`].
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum End<'a> {
+    /// The span contains only its first key: `range_end` is empty.
+    One,
+    /// The span has no upper bound: `range_end` is one zero byte.
+    Open,
+    /// The span ends before this key. If the key is not after `start`, the span is empty.
+    Before(&'a [u8]),
+}
+
+impl<'a> Span<'a> {
+    pub(crate) fn new(key: &'a [u8], range_end: &'a [u8]) -> Self {
+        let end = match range_end {
+            [] => End::One,
+            [0] => End::Open,
+            _ => End::Before(range_end),
+        };
+        Self { start: key, end }
+    }
+
+    /// Returns whether the span contains `key`.
+    pub(crate) fn has(&self, key: &[u8]) -> bool {
+        self.start <= key && self.reaches(key)
+    }
+
+    /// Returns whether `key` is before the end of the span. `key` must not be before `start`.
+    pub(crate) fn reaches(&self, key: &[u8]) -> bool {
+        match self.end {
+            End::One => key == self.start,
+            End::Open => true,
+            End::Before(end) => key < end,
+        }
+    }
+}

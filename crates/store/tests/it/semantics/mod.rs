@@ -1,0 +1,11 @@
+//! Tests of the semantics that etcd clients rely on.
+
+mod compaction;
+mod content;
+mod limits;
+mod ranges;
+mod read_limits;
+mod revisions;
+mod txns;
+mod watch;
+mod writes;
