@@ -1,19 +1,20 @@
-//! Going on alone: the other members are lost for good, and the operator says that what this one
-//! has is to be the beginning of another cluster.
+//! `--force-new-cluster`: starts a new cluster from this member's data after the other members were
+//! lost permanently.
 //!
-//! The log gets a membership entry that makes this member the only one, as if a leader of a new
-//! term had placed it. Entries before it that were not known to be committed stay, and are
-//! committed along with it: some of them may have been acknowledged, and nobody is left who could
-//! tell which.
+//! A membership entry that makes this member the only one is appended, as if by the leader of a new
+//! term. Earlier entries are kept and committed with it, even those not known to be committed. Some
+//! of them may have been acknowledged, and no remaining member knows which.
 //!
-//! The others may run all the same, and serve. So what begins here is another cluster, with an id
-//! of its own ([`Fork`]), and neither side listens to the other.
+//! The other members may in fact still be serving. The new cluster therefore gets its own id
+//! ([`Fork`]), and the two clusters reject each other's connections.
 //!
-//! **Invariants.** The entry is durable before anything is served, and a crash at any moment leaves
-//! a log that is as before or ends with it. Who was a member is remembered as removed. What was
-//! done once is not done again as long as the setting just stays: a mark in the directory says so,
-//! and the first start without the setting takes it away. Else whoever was added since would be
-//! removed by the next restart.
+//! **Invariants**
+//! - The entry is durable before any request is served. After a crash, the log is either unchanged
+//!   or ends with the entry.
+//! - The former members are recorded as removed.
+//! - A marker file prevents the operation from being repeated while the flag stays set. Otherwise
+//!   each restart would remove the members added since. A start without the flag deletes the
+//!   marker.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -26,15 +27,15 @@ use crate::fork::Fork;
 use crate::membership::Members;
 use crate::open::sync;
 
-/// The file.
+/// The name of the marker file.
 const NAME: &str = "alone";
 
-/// What is in it, for people: that it is there is all that counts.
+/// An explanation for operators. The program checks only that the file exists.
 const TEXT: &str = "This member was started to go on alone, as the only one of its cluster. That \
                     was done, and is not done again until it was started once in the usual way.\n";
 
-/// Makes `alone`, a member of the cluster with this id, the only member of a new one, if the
-/// operator asked for it and it was not done already.
+/// Forces a new cluster if `force` holds the current cluster id and this member's id. Otherwise
+/// removes the marker of an earlier forced start.
 pub(crate) fn settle<D: Disk>(
     disk: &D,
     log: &mut Log<D>,
@@ -77,7 +78,8 @@ fn go_on_alone<D: Disk>(
         cluster = fork.cluster;
         let mut builder = BlockBuilder::new();
         builder.push(EntryKind::Membership, 0, 0, &members.encode());
-        // A term that nobody else has a vote of from here, so that no other entry has its place.
+        // This member has voted for no other candidate in the new term, so no other entry has this
+        // term and index.
         recovered.hard_state = HardState { term, vote: Some(member) };
         log.append(Some(recovered.hard_state), [&builder.finish(index, term)]);
         sync(log)?;
@@ -88,7 +90,7 @@ fn go_on_alone<D: Disk>(
     Ok(Note::Alone { removed, last: log.last(), cluster })
 }
 
-/// A start in the usual way: from now on the setting would mean something again.
+/// Removes the marker, so that the flag takes effect the next time it is set.
 fn forget<D: Disk>(disk: &D) -> Result<(), OpenError> {
     if is_marked(disk)? {
         disk.remove(NAME).and_then(|()| disk.sync_dir()).map_err(failed(disk))?;

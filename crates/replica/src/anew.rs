@@ -1,27 +1,27 @@
-//! A damaged log, and the other members: they have what it held, and bring this one up again.
+//! Replacement of a damaged log by an empty one, which the leader then fills again.
 //!
-//! **Invariants.** A log is set aside only if the cluster goes on without this member, and wants it
-//! back: its votes and acknowledgements are forgotten with it, and if others had lost theirs as
-//! well, the damaged files might be all that is left. What is here cannot tell who the members are
-//! by now, so they are asked (`Replica::open_or_replace`).
+//! **Invariant.** A log is quarantined only if the cluster is serving without this member and still
+//! lists it. The member's votes and acknowledgements are lost with the log. If other members had
+//! lost their logs too, the damaged files might be the last copy. The local data cannot show the
+//! current membership, so the peers are queried (`Replica::open_or_replace`).
 
 use quorate_log::{Disk, FoundSnapshot, Log, OpenError as LogError, Recovered, SnapshotError};
 use quorate_raft::{EntryId, Index};
 
 use crate::effects::{Note, OpenError, Setup};
 
-/// What it takes to open a log, or to begin another in its place.
+/// The context for opening or replacing a log.
 pub(crate) struct Opening<'a, D> {
     pub(crate) disk: &'a D,
     pub(crate) setup: &'a mut Setup,
-    /// Returns the id of the next data directory, if the others want the member back that has lost
-    /// its log for this reason.
+    /// Receives a description of the damage. Returns a new data directory id if the peers allow
+    /// this member to rejoin.
     pub(crate) is_missed: &'a mut dyn FnMut(&str) -> Option<u64>,
     pub(crate) notes: &'a mut Vec<Note>,
 }
 
 impl<D: Disk> Opening<'_, D> {
-    /// Opens the log, or begins another if it is damaged.
+    /// Opens the log, or replaces it if it is damaged.
     pub(crate) fn open(&mut self) -> Result<(Log<D>, Recovered), OpenError> {
         let opened = Log::open(self.disk.clone(), self.setup.identity, self.setup.log);
         if let Err(LogError::Damaged { file, offset, what }) = &opened {
@@ -33,9 +33,8 @@ impl<D: Disk> Opening<'_, D> {
         Ok(opened?)
     }
 
-    /// Begins another log in the place of one whose entries up to `base` are in none of the
-    /// snapshots `found`. Only damage is a reason: what is missing may come back, and what cannot
-    /// be read today may be read tomorrow.
+    /// Replaces a log whose entries up to `base` are in no usable snapshot. Only `damage` justifies
+    /// this, because a missing or unreadable file may become available again.
     pub(crate) fn replace(
         &mut self,
         log: Log<D>,
@@ -46,7 +45,7 @@ impl<D: Disk> Opening<'_, D> {
         let Some(next) = self.next_directory(&reason) else {
             return Err(missing(base, self.notes));
         };
-        // It holds the lock.
+        // The open log holds the directory lock.
         drop(log);
         self.begin_anew(reason, next)
     }
@@ -69,7 +68,7 @@ impl<D: Disk> Opening<'_, D> {
     }
 }
 
-/// Returns the error for a log after `base` without a state, with what the notes say of snapshots.
+/// Returns the error for a log that starts after `base` and has no usable snapshot.
 pub(crate) fn missing(base: EntryId, notes: &[Note]) -> OpenError {
     let damage = notes.iter().find_map(|note| {
         if let Note::SnapshotUnusable { error } = note { Some(error.clone()) } else { None }
@@ -78,7 +77,7 @@ pub(crate) fn missing(base: EntryId, notes: &[Note]) -> OpenError {
     OpenError::Beginning { base, reason }
 }
 
-/// What is wrong with the snapshots that a log after `base` could go on from, if all are damaged.
+/// Describes the damage if every snapshot that reaches `base` is damaged.
 pub(crate) fn damage<D: Disk>(found: &[FoundSnapshot<D>], base: Index) -> Option<String> {
     let mut damage = None;
     for found in found.iter().filter(|found| base <= found.point.index) {

@@ -1,4 +1,4 @@
-//! Committed entries go to the state machine; what waited for them is released.
+//! Applies committed entries to the state machine and releases the requests that wait for them.
 
 use quorate_log::{Block, Disk, EntryKind};
 
@@ -7,15 +7,14 @@ use crate::machine::{Command, StateMachine, Wants};
 use crate::membership::Members;
 use crate::replica::Replica;
 
-/// Payload bytes applied in one call: what a member may be busy with before it looks at its
-/// messages and timers again.
+/// The maximum payload bytes applied in one call. This limits the delay of messages and timers.
 const APPLY_BYTES_MAX: u64 = 1024 * 1024;
 
 impl<D: Disk, M: StateMachine> Replica<D, M> {
-    /// Applies what is committed, up to a bound. Returns whether there is more.
+    /// Applies a bounded amount of committed entries. Returns whether more remain.
     pub(crate) fn apply_committed(&mut self) -> Result<bool, Fatal> {
         let commit = self.raft.commit();
-        assert!(self.applied.index <= commit, "what is applied is committed");
+        assert!(self.applied.index <= commit, "only committed entries are applied");
         if self.applied.index == commit || self.lacks_state() {
             return Ok(false);
         }
@@ -34,7 +33,8 @@ impl<D: Disk, M: StateMachine> Replica<D, M> {
         }
         self.commands.clear();
         self.sequences.clear();
-        // Entries of one origin mostly come in a row.
+        // Entries of one incarnation are usually consecutive, so only the end of each run is
+        // recorded.
         let mut line: Option<(u64, u64)> = None;
         for entry in block.entries() {
             match entry.kind {
@@ -60,7 +60,7 @@ impl<D: Disk, M: StateMachine> Replica<D, M> {
                     self.roster.settle(entry.id.index);
                 }
                 EntryKind::Check => {
-                    // The state must be the one that all before this entry make, and no more.
+                    // The digest must cover exactly the entries before this one.
                     self.apply_commands();
                     self.on_check(entry.id.index, &entry.body)?;
                 }
@@ -76,15 +76,15 @@ impl<D: Disk, M: StateMachine> Replica<D, M> {
         Ok(())
     }
 
-    /// Has the machine apply the commands that were gathered.
+    /// Applies the collected commands to the state machine.
     fn apply_commands(&mut self) {
         self.machine.apply(&self.commands, &mut self.replies);
-        assert_eq!(self.replies.len(), self.sequences.len(), "one reply to each who waits");
+        assert_eq!(self.replies.len(), self.sequences.len(), "one reply per waiting command");
         self.effects.replies.extend(self.sequences.drain(..).zip(self.replies.drain(..)));
         self.commands.clear();
     }
 
-    /// Lets go the reads whose index is applied.
+    /// Releases the reads whose read index has been applied.
     pub(crate) fn release_reads(&mut self) {
         let applied = self.applied.index;
         while let Some(read) = self.reads.pop_front_if(|read| read.index <= applied) {

@@ -14,18 +14,21 @@ const ASKED: u8 = 0;
 const ANSWERED_BY_NUMBER: u8 = 1;
 const ANSWERED: u8 = 2;
 
-/// What a check entry says.
+/// The body of a check entry (see docs/log-format.md).
+///
+/// The encoding starts with a version byte and a kind byte. Kind 0 is a request. Kind 2 is a
+/// report, followed by four little-endian 64-bit fields: member number, data directory id, request
+/// index and digest. Version 0.1.0 wrote reports as kind 1, without the data directory id.
+///
+/// An entry in an unknown format is skipped and changes no state.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum CheckEntry {
-    /// Every member notes the digest of its state as it is before this entry.
+    /// A request that every member record the digest of its state just before this entry.
     Asked,
-    /// What a member noted.
+    /// The digest that `member` recorded for the request at `index`.
     Answered {
-        /// The member.
         member: NodeId,
-        /// Where it was asked.
         index: Index,
-        /// What it noted.
         digest: u64,
     },
 }
@@ -44,7 +47,7 @@ impl CheckEntry {
         }
     }
 
-    /// `None` if the bytes are none that this version knows.
+    /// Returns `None` if the format is unknown.
     pub(crate) fn decode(body: &[u8]) -> Option<Self> {
         let answered = |member: NodeId, index: &[u8; 8], digest: &[u8; 8]| Self::Answered {
             member,

@@ -1,43 +1,39 @@
-//! State digests compared through the log: a member whose state differs from that of a majority
-//! stops, and says why.
+//! Consistency checks: members compare state digests through the log, and a member that differs
+//! from the majority stops.
 //!
-//! *How.* After so much was applied the leader puts an entry into the log that asks for a
-//! comparison. Each member, when it applies that entry, notes the digest of its state at exactly
-//! this place, and each voter answers with it: it tells the leader, who puts the answer into the
-//! log. Answers are applied like anything else, so all members see the same ones in the same order.
-//! Once a majority of the voters (of both halves, while the voters change) has answered with one
-//! digest, that is the right one, and a member that noted another stops: nothing that it applied
-//! in the same step is answered, and a file in its directory keeps it from starting again
-//! ([`crate::diverged`]). A leader stops like any other member, and another takes over.
+//! **Protocol**
+//! 1. After the amount of commands set by [`CheckPolicy`], the leader appends a check request.
+//! 2. Each member records the digest of its state when it applies the request.
+//! 3. Each voter reports its digest to the leader, which appends the report to the log. All members
+//!    therefore see the same reports in the same order.
+//! 4. A digest reported by a majority of the voters is correct. Joint consensus requires a majority
+//!    in both halves.
+//! 5. A member that recorded a different digest stops, even if it is the leader. It sends no
+//!    replies for commands applied in the same step. A marker file prevents it from restarting.
 //!
-//! *What is promised.* A member whose state differs at a comparison, and stays in touch, serves
-//! nothing more once it applies the deciding answer. Between the moment when its state
-//! went wrong and that one it has answered from it; the policy says how much may be applied until
-//! the next comparison.
+//! **Guarantee.** A diverged member stops serving when it applies the deciding report. Until then
+//! it serves from the wrong state. The policy limits how much is applied between two checks.
 //!
 //! **Invariants**
-//! - Answers are told again until they are seen in the log, and may be there twice: the first of a
-//!   member counts. So they need neither a sequence nor an origin, which would leave gaps in those
-//!   of the clients' proposals.
-//! - Nobody answers what was in its log when it started, nor what is decided, nor any but the last
-//!   question. A replay of the log compares the old answers with what it computes itself, and adds
-//!   none.
-//! - Whoever takes in a snapshot forgets what it noted: that was another state.
-//! - Only what clients propose brings the next comparison nearer: an idle cluster's log rests.
-//! - What is kept here follows from the log since the start or the snapshot, so it is no part of
-//!   the next snapshot.
-//! - A client cannot forge an answer: its bytes only ever stand in the bodies of commands, and a
-//!   leader takes nothing but commands as proposals. Nor can a caller speak for a member: an answer
-//!   comes back on the connection that the leader itself opened to the member's address.
+//! - A report is resent until it appears in the log. If it appears twice, the first one is used.
+//!   Reports therefore need no sequence numbers, which would leave gaps among the client proposals.
+//! - A member reports only for the latest request, and only while its outcome is open.
+//! - A member never reports for a request that was in its log at startup. A replay compares the old
+//!   reports with the recomputed digests and appends nothing.
+//! - Installing a snapshot discards the recorded digests, because they describe the previous state.
+//! - Only client commands trigger checks, so the log of an idle cluster does not grow.
+//! - The state of this module is derived from the log and is not stored in snapshots.
+//! - A client cannot forge a report, because a leader accepts only commands as proposals.
+//! - An inbound connection cannot forge a report either. Reports arrive on the connection that the
+//!   leader opened to the member's address.
 //!
-//! **No majority.** If the voters disagree and none of the digests has a majority, safety is lost
-//! and nobody knows who is right. Then all say so, loudly, and nobody stops: stopping everyone
-//! would make an outage, from which no restart leads out, of what may be the difference of
-//! something that nobody reads, and would keep the operator from looking at the states and from
-//! saving them. With two voters every difference is of this kind.
+//! **No majority.** If no digest has a majority, safety is lost and the correct state is unknown.
+//! Every member logs a warning, but keeps running. Stopping all members would cause an outage that
+//! no restart ends, possibly over data that no client reads. It would also prevent the operator
+//! from inspecting and saving the states. With two voters, every difference is of this kind.
 //!
-//! **Left out.** A state that went wrong may have left in a snapshot before the comparison, and who
-//! took that in is wrong as well; if they are a majority then, the others stop.
+//! **Limitation.** A wrong state can spread through a snapshot before the next check. If it reaches
+//! a majority in this way, the correct members stop.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -52,16 +48,16 @@ use crate::machine::StateMachine;
 use crate::message::{Body, PeerMessage};
 use crate::replica::Replica;
 
-/// Questions that are remembered.
+/// The maximum number of checks that are tracked.
 const KEPT_MAX: usize = 8;
 
-/// When the members compare their states: after so much was applied since the last time, whichever
-/// comes first, and at most once in a heartbeat interval. `u64::MAX` in both: never.
+/// The frequency of consistency checks. A check starts when either limit is reached, but at most
+/// once per heartbeat interval. Set both limits to `u64::MAX` to disable checks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct CheckPolicy {
-    /// Commands.
+    /// The number of commands applied between two checks.
     pub entries: u64,
-    /// Their bytes.
+    /// The bytes of commands applied between two checks.
     pub bytes: u64,
 }
 
@@ -71,50 +67,49 @@ impl Default for CheckPolicy {
     }
 }
 
-/// What is known of the comparisons. See the module.
+/// The state of the recent consistency checks.
 #[derive(Debug)]
 pub(crate) struct Checks {
     policy: CheckPolicy,
-    /// The time between two questions at least.
     interval: Duration,
-    /// The end of the log when this life began.
+    /// The last log index when this incarnation started.
     began_with: Index,
-    /// An operator has found the state right that the log condemns: questions up to `began_with`
-    /// are not judged.
+    /// True if an operator has cleared the marker. Checks up to `startup_index` are then not
+    /// enforced.
     is_cleared: bool,
-    /// Commands that were applied since the last question, and their bytes.
+    /// The number and size of the commands applied since the last request.
     entries: u64,
     bytes: u64,
-    /// The last question that this member put into the log as the leader of a term.
+    /// The last request that this member appended as leader.
     asked: Option<(Term, Index)>,
-    /// When the next may be put.
+    /// The minimum interval between two requests.
     ask_after: Instant,
-    /// The last questions that were applied.
+    /// The most recently applied requests, by index.
     kept: BTreeMap<Index, Check>,
-    /// The answer that was told to a leader last, and when it is told again.
+    /// The timer for resending a report, keyed by request index and leader term.
     told: Option<(Index, Term, Instant)>,
 }
 
-/// A question.
+/// One consistency check.
 #[derive(Debug)]
 struct Check {
-    /// What was noted here; 0 if the machine has no digests.
+    /// This member's digest, or 0 if the state machine provides no digests.
     own: u64,
-    /// The answers in the log.
+    /// The reports applied from the log.
     answers: BTreeMap<NodeId, u64>,
-    /// Whose answers this member put into the log as the leader of a term.
+    /// The members whose reports this member appended as leader, with the term.
     placed: BTreeMap<NodeId, Term>,
     outcome: Outcome,
 }
 
-/// What the answers come to.
+/// The result of a consistency check.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Outcome {
-    /// Too few have answered.
+    /// Too few voters have reported.
     Open,
     /// A majority has this digest.
     Agreed(u64),
-    /// All voters have answered, and no digest has a majority.
+    /// All voters have reported, and no digest has a majority.
     Undecided,
 }
 
@@ -139,13 +134,13 @@ impl Checks {
         }
     }
 
-    /// A command was applied.
+    /// Records that a command was applied.
     pub(crate) fn on_command(&mut self, bytes: usize) {
         self.entries += 1;
         self.bytes += u64::try_from(bytes).expect("lengths fit");
     }
 
-    /// A snapshot has taken the place of the state.
+    /// Discards the recorded digests after a snapshot was installed.
     pub(crate) fn on_snapshot(&mut self) {
         self.kept.clear();
         self.told = None;
@@ -155,7 +150,6 @@ impl Checks {
         self.policy.entries <= self.entries || self.policy.bytes <= self.bytes
     }
 
-    /// Counts anew from a question.
     fn begin_anew(&mut self) {
         (self.entries, self.bytes) = (0, 0);
     }
@@ -169,8 +163,8 @@ impl Checks {
         }
     }
 
-    /// Takes an answer from the log. Returns what was noted here and the answers, if these tell
-    /// something new: a majority, or a difference.
+    /// Records a report from the log. Returns the check if its outcome changed or its digests
+    /// differ.
     fn on_answered(
         &mut self,
         (member, index, digest): (NodeId, Index, u64),
@@ -189,12 +183,12 @@ impl Checks {
         is_new.then_some(&*check)
     }
 
-    /// Returns whether a difference at the question `asked_at` stops this member.
+    /// Returns whether a mismatch in the check at `request_index` stops this member.
     fn is_judged(&self, asked_at: Index) -> bool {
         !self.is_cleared || self.began_with < asked_at
     }
 
-    /// The answer that `own` still owes.
+    /// Returns the request index and digest that member `own` has yet to report.
     fn owed(&self, own: NodeId) -> Option<(Index, u64)> {
         let (index, check) = self.kept.last_key_value()?;
         let owes = self.began_with < *index
@@ -204,15 +198,14 @@ impl Checks {
         owes.then_some((*index, check.own))
     }
 
-    /// Whether the answer of `member` is to be put into the log by the leader of `term`, who then
-    /// does so.
+    /// Returns whether the leader of `term` must append the report of `member`, and marks it as
+    /// appended.
     fn place(&mut self, index: Index, member: NodeId, term: Term) -> bool {
         let Some(check) = self.kept.get_mut(&index) else { return false };
         !check.answers.contains_key(&member) && check.placed.insert(member, term) != Some(term)
     }
 }
 
-/// What `answers` come to.
 fn outcome(answers: &BTreeMap<NodeId, u64>, membership: &Membership) -> Outcome {
     let have = |voters: &BTreeSet<NodeId>, digest: u64| {
         let count = voters.iter().filter(|voter| answers.get(voter) == Some(&digest)).count();
@@ -230,7 +223,7 @@ fn outcome(answers: &BTreeMap<NodeId, u64>, membership: &Membership) -> Outcome 
 }
 
 impl<D: Disk, M: StateMachine> Replica<D, M> {
-    /// A check entry is applied; everything before it is, too, and nothing after it.
+    /// Applies a check entry. The state machine must reflect exactly the entries before it.
     pub(crate) fn on_check(&mut self, index: Index, body: &[u8]) -> Result<(), Fatal> {
         let (member, asked_at, digest) = match CheckEntry::decode(body) {
             None => return Ok(()),
@@ -266,8 +259,8 @@ impl<D: Disk, M: StateMachine> Replica<D, M> {
         Ok(())
     }
 
-    /// Asks for a comparison if this member leads and it is time, and gives the answer that it
-    /// owes.
+    /// Requests a check if this member is the leader and a check is due. Also sends any pending
+    /// report.
     pub(crate) fn go_on_comparing(&mut self, now: Instant) {
         if self.checks.is_due() && self.may_place_check(now) {
             self.maybe_ask(now);
@@ -294,7 +287,7 @@ impl<D: Disk, M: StateMachine> Replica<D, M> {
         }
     }
 
-    /// When an answer is told again.
+    /// Returns the time at which the pending report is resent.
     pub(crate) fn check_deadline(&self) -> Option<Instant> {
         let own = self.raft.id();
         let leader = self.raft.leader().filter(|leader| *leader != own);
@@ -304,7 +297,7 @@ impl<D: Disk, M: StateMachine> Replica<D, M> {
         waits.then_some(again)
     }
 
-    /// A member says what it noted.
+    /// Handles a digest reported by a peer.
     pub(crate) fn on_digest(&mut self, now: Instant, from: NodeId, index: Index, digest: u64) {
         if digest != 0 && self.membership.1.membership.is_voter(from) {
             self.place_answer(now, from, index, digest);
@@ -317,7 +310,7 @@ impl<D: Disk, M: StateMachine> Replica<D, M> {
 
     fn maybe_ask(&mut self, now: Instant) {
         let term = self.raft.term();
-        // One that this leader asked for and has not applied yet may still count.
+        // Wait until the previous request of this term has been applied.
         let is_asked = self
             .checks
             .asked
@@ -326,7 +319,7 @@ impl<D: Disk, M: StateMachine> Replica<D, M> {
             return;
         }
         if self.membership.1.membership.members().nth(1).is_none() || self.machine.digest() == 0 {
-            // There is nobody, or nothing, to compare with.
+            // A check requires a second member and a digest.
             self.checks.begin_anew();
             return;
         }
@@ -341,7 +334,7 @@ impl<D: Disk, M: StateMachine> Replica<D, M> {
         }
     }
 
-    /// Puts an entry into the log, as the leader. Returns its index.
+    /// Appends a check entry as leader and returns its index.
     fn append_check(&mut self, now: Instant, entry: CheckEntry) -> Index {
         let mut builder = BlockBuilder::new();
         builder.push(EntryKind::Check, 0, 0, &entry.encode());
@@ -371,7 +364,7 @@ mod tests {
         let four =
             Membership { learners: voters(&[9]), ..Membership::of_voters(voters(&[1, 2, 3, 4])) };
         assert_eq!(come_to(&[], &four), Outcome::Open);
-        assert_eq!(come_to(&[(1, 7), (2, 7)], &four), Outcome::Open, "half is no majority");
+        assert_eq!(come_to(&[(1, 7), (2, 7)], &four), Outcome::Open, "half is not a majority");
         assert_eq!(come_to(&[(1, 7), (2, 7), (9, 7)], &four), Outcome::Open, "9 has no vote");
         assert_eq!(come_to(&[(1, 7), (2, 7), (3, 8), (4, 7)], &four), Outcome::Agreed(7));
         assert_eq!(come_to(&[(1, 7), (2, 7), (3, 8), (4, 8)], &four), Outcome::Undecided);
@@ -405,10 +398,10 @@ mod tests {
         let mut checks = checks(0);
         let at = Index::new(10);
         checks.on_asked(at, 7);
-        assert!(checks.on_answered((node(1), at, 7), &three).is_none(), "nothing to tell yet");
-        assert!(checks.on_answered((node(1), at, 8), &three).is_none(), "it has answered");
-        assert!(checks.on_answered((node(9), at, 7), &three).is_none(), "it has no vote");
-        assert!(checks.on_answered((node(2), Index::new(9), 7), &three).is_none(), "no question");
+        assert!(checks.on_answered((node(1), at, 7), &three).is_none(), "no outcome yet");
+        assert!(checks.on_answered((node(1), at, 8), &three).is_none(), "a duplicate report");
+        assert!(checks.on_answered((node(9), at, 7), &three).is_none(), "not a voter");
+        assert!(checks.on_answered((node(2), Index::new(9), 7), &three).is_none(), "no request");
         let check = checks.on_answered((node(2), at, 7), &three).expect("a majority");
         assert_eq!(check.outcome, Outcome::Agreed(7));
         let check = checks.on_answered((node(3), at, 8), &three).expect("it differs");
@@ -424,14 +417,14 @@ mod tests {
         checks.on_asked(Index::new(20), 8);
         assert_eq!(checks.owed(node(1)), Some((Index::new(20), 8)));
         checks.on_answered((node(1), Index::new(20), 8), &three);
-        assert_eq!(checks.owed(node(1)), None, "it is given");
+        assert_eq!(checks.owed(node(1)), None, "already reported");
         checks.on_answered((node(2), Index::new(20), 8), &three);
-        assert_eq!(checks.owed(node(3)), None, "it is decided");
+        assert_eq!(checks.owed(node(3)), None, "the check is complete");
         checks.on_asked(Index::new(30), 0);
         assert_eq!(checks.owed(node(1)), None, "there is no digest");
         checks.on_asked(Index::new(40), 9);
         checks.on_snapshot();
-        assert_eq!(checks.owed(node(1)), None, "another state is here");
+        assert_eq!(checks.owed(node(1)), None, "the state was replaced");
         for index in 50..100 {
             checks.on_asked(Index::new(index), 1);
         }
@@ -442,7 +435,7 @@ mod tests {
     fn a_leader_puts_an_answer_into_the_log_once_in_its_term() {
         let mut checks = checks(0);
         let at = Index::new(10);
-        assert!(!checks.place(at, node(2), Term::new(1)), "nobody asked there");
+        assert!(!checks.place(at, node(2), Term::new(1)), "no request at this index");
         checks.on_asked(at, 7);
         assert!(checks.place(at, node(2), Term::new(1)));
         assert!(!checks.place(at, node(2), Term::new(1)));

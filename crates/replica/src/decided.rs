@@ -13,40 +13,48 @@ use std::collections::BTreeMap;
 
 use quorate_raft::Index;
 
-/// Lives of members that are remembered.
+/// The maximum number of incarnations in [`AppliedProposals`].
 const ORIGINS_MAX: usize = 1024;
 
-/// See the module.
+/// The last applied proposal of each incarnation.
+///
+/// A member that installs a snapshot does not see its own proposals being applied. Every snapshot
+/// therefore stores this table, which shows the proposals that it contains. Consistency checks do
+/// not cover the table.
+///
+/// The proposals of one incarnation are applied in order and without gaps, so one sequence number
+/// is enough. If the table is full, the least recently active incarnation is evicted.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Decided {
-    /// For each origin: the last sequence applied, and where.
+    /// The last applied sequence number of each incarnation, with its log index.
     pub(crate) origins: BTreeMap<u64, (u64, Index)>,
-    /// Up to where something was forgotten; zero if nothing was.
+    /// The highest log index of an evicted incarnation, or zero if there was no eviction.
     pub(crate) forgotten: Index,
 }
 
-/// What became of an origin's proposals.
+/// The outcome of an incarnation's proposals.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Fate {
-    /// Those up to this sequence are applied, and no others; 0 for none.
+    /// Exactly the proposals up to this sequence number were applied. Zero means no proposal.
     AppliedThrough(u64),
-    /// It was forgotten.
+    /// The incarnation may have been evicted from the table.
     Unknown,
 }
 
 impl Decided {
-    /// The proposal `sequence` of `origin`, and all before it, are applied at `index` or before.
+    /// Records that the proposals of `incarnation` up to `sequence` were applied at or before
+    /// `index`.
     pub(crate) fn note(&mut self, origin: u64, sequence: u64, index: Index) {
         self.origins.insert(origin, (sequence, index));
         if self.origins.len() > ORIGINS_MAX {
             let oldest = self.origins.iter().min_by_key(|(_, (_, index))| *index);
-            let (&origin, &(_, index)) = oldest.expect("there are more than enough");
+            let (&origin, &(_, index)) = oldest.expect("the table is not empty");
             self.origins.remove(&origin);
             self.forgotten = self.forgotten.max(index);
         }
     }
 
-    /// What became of the proposals of `origin`.
+    /// Returns the outcome of the proposals of `incarnation`.
     pub(crate) fn of(&self, origin: u64) -> Fate {
         match self.origins.get(&origin) {
             Some(&(sequence, _)) => Fate::AppliedThrough(sequence),
@@ -68,7 +76,7 @@ mod tests {
             decided.note(origin, 1, Index::new(origin + 1));
         }
         decided.note(0, 2, Index::new(2000));
-        assert_eq!(decided.of(5000), Fate::AppliedThrough(0), "nobody was forgotten yet");
+        assert_eq!(decided.of(5000), Fate::AppliedThrough(0), "nothing was evicted yet");
         decided.note(5000, 1, Index::new(2001));
         assert_eq!(decided.of(0), Fate::AppliedThrough(2));
         assert_eq!(decided.of(1), Fate::Unknown);

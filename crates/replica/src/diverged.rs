@@ -17,13 +17,20 @@ use quorate_log::{Disk, DiskFile};
 
 use crate::effects::OpenError;
 
-/// The file.
+/// The marker file that prevents a diverged member from starting. Its text is only for operators.
+///
+/// Without the marker, a supervisor would restart the member, possibly from a snapshot of the wrong
+/// state. The member would then serve that state until the next check.
 const NAME: &str = "diverged";
 
-/// Its name once an operator has found the state to be right.
+/// The name to which an operator renames the marker after finding the state correct
+/// (docs/operations.md).
+///
+/// The log still contains the reports that stopped the member. With this file present, the member
+/// does not enforce checks that were in its log at startup.
 const CLEARED: &str = "diverged-cleared";
 
-/// Leaves the mark, durably.
+/// Writes the marker durably.
 pub(crate) fn mark<D: Disk>(disk: &D, text: &str) -> io::Result<()> {
     let file = disk.create(NAME)?;
     file.write_at(text.as_bytes(), 0)?;
@@ -31,7 +38,7 @@ pub(crate) fn mark<D: Disk>(disk: &D, text: &str) -> io::Result<()> {
     disk.sync_dir()
 }
 
-/// Refuses a directory with the mark. Returns whether an operator has cleared one.
+/// Fails if the marker exists. Otherwise returns whether an operator has cleared a marker.
 pub(crate) fn check<D: Disk>(disk: &D) -> Result<bool, OpenError> {
     if is_there(disk, NAME)? {
         return Err(OpenError::Diverged { path: disk.path_of(NAME) });

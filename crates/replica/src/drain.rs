@@ -1,4 +1,4 @@
-//! What follows from an input: the core's wishes are carried out and gathered as effects.
+//! The main loop: processes the core's [`Ready`] and collects the resulting [`Effects`].
 
 use quorate_log::{Block, BlockBuilder, Disk, EntryKind, Log};
 use quorate_raft::{
@@ -12,14 +12,14 @@ use crate::membership::Members;
 use crate::message::{Append, Body, PeerMessage};
 use crate::replica::Replica;
 
-/// No log reaches beyond it: what a peer says about such indexes makes no sense.
+/// An index that no real log reaches. Appends above it are invalid.
 const INDEX_MAX: u64 = 1 << 60;
 
 impl<D: Disk, M: StateMachine> Replica<D, M> {
-    /// Carries out what the last inputs led to, and says what the shell has to do.
+    /// Processes the inputs since the last call and returns the work for the driver.
     ///
     /// # Errors
-    /// If the log cannot be read: the member must stop.
+    /// Fails if the log cannot be read or the state has diverged. The member must then stop.
     pub fn effects(&mut self, now: Instant) -> Result<Effects<D, M::Reply>, Fatal> {
         self.drain();
         if let Some(wanted) = self.wanted.take() {
@@ -32,7 +32,7 @@ impl<D: Disk, M: StateMachine> Replica<D, M> {
         self.place_proposals(now);
         let more = self.apply_committed()?;
         self.go_on_comparing(now);
-        // What was applied may have set free what an older term had left undecided.
+        // Applying an entry of a new term may have released proposals sent in an older term.
         self.place_proposals(now);
         self.release_reads();
         self.maybe_take_snapshot(now);
@@ -46,7 +46,7 @@ impl<D: Disk, M: StateMachine> Replica<D, M> {
         Ok(effects)
     }
 
-    /// Takes everything that the core has ready.
+    /// Processes all pending output of the core, then discards any unused staged payloads.
     pub(crate) fn drain(&mut self) {
         while self.raft.has_ready() {
             let Ready { write, messages, reads, wanted, events } = self.raft.ready();
@@ -88,10 +88,11 @@ impl<D: Disk, M: StateMachine> Replica<D, M> {
         self.writes.push_back((sequence, write.receipt));
     }
 
-    /// The blocks of `entries`, from what was staged.
+    /// Returns the blocks for `entries`. Builds the core's own entries and reads all others from
+    /// `staged`.
     ///
     /// # Panics
-    /// If what was staged is not what the core took: a bug of ours.
+    /// Panics if the staged blocks do not match the entries that the core accepted.
     fn payloads(&mut self, entries: &Entries) -> Vec<Block> {
         match &entries.source {
             Source::TermStart => {
@@ -116,7 +117,7 @@ impl<D: Disk, M: StateMachine> Replica<D, M> {
                     }
                 }
                 let mut blocks = std::mem::take(&mut self.staged);
-                // A follower may hold the first of them already.
+                // A follower may already have the first entries.
                 blocks.retain(|block| entries.first <= block.last().index);
                 if let Some(first) = blocks.first_mut()
                     && first.first() < entries.first
@@ -125,18 +126,18 @@ impl<D: Disk, M: StateMachine> Replica<D, M> {
                 }
                 let staged: u64 = blocks.iter().map(|block| u64::from(block.count())).sum();
                 let wanted: u64 = entries.runs.iter().map(|run| run.count).sum();
-                assert_eq!(staged, wanted, "the payloads are those the core took");
+                assert_eq!(staged, wanted, "the staged payloads match the core's entries");
                 assert_eq!(
                     blocks.first().map(Block::first),
                     Some(entries.first),
-                    "the payloads are those the core took"
+                    "the staged payloads match the core's entries"
                 );
                 blocks
             }
         }
     }
 
-    /// Takes an append apart; `None` if it makes no sense.
+    /// Splits an append into metadata for the core and payloads. Returns `None` if it is malformed.
     pub(crate) fn examine_append(&self, append: Append) -> Option<Examined> {
         if append.previous.index.value() > INDEX_MAX {
             return None;
@@ -175,27 +176,26 @@ impl<D: Disk, M: StateMachine> Replica<D, M> {
         };
         let Envelope { from, to, term, message } = envelope;
         let Message::Append(append) = message else {
-            // Word that a snapshot is needed.
+            // The peer needs a snapshot instead of entries.
             return Ok(Some(PeerMessage { from, to, term, body: Body::Raft(message) }));
         };
         let first = append.previous.index.next();
         let end = append.last().next();
         let blocks = if first < end { self.log.read(first, end, u64::MAX)? } else { Vec::new() };
         let count: u64 = blocks.iter().map(|block| u64::from(block.count())).sum();
-        assert_eq!(count, end.since(first), "the log reads what it was asked for");
+        assert_eq!(count, end.since(first), "the log returns the requested range");
         let body =
             Body::Append(Append { previous: append.previous, blocks, commit: append.commit });
         Ok(Some(PeerMessage { from, to, term, body }))
     }
 }
 
-/// An append, taken apart.
+/// An append, split into metadata and payloads.
 pub(crate) struct Examined {
-    /// What the core looks at.
+    /// The metadata for the core.
     pub(crate) core: CoreAppend,
-    /// Its payloads.
     pub(crate) blocks: Vec<Block>,
-    /// What its membership entries say.
+    /// The decoded membership entries.
     pub(crate) members: Vec<(Index, Members)>,
 }
 
@@ -204,7 +204,7 @@ fn without_payload(envelope: Envelope) -> PeerMessage {
     PeerMessage { from, to, term, body: Body::Raft(message) }
 }
 
-/// The log as the core sees it: sizes only.
+/// The core's view of the log, which consists of entry sizes only.
 struct LogSizes<'a, D: Disk>(&'a Log<D>);
 
 impl<D: Disk> Sizes for LogSizes<'_, D> {

@@ -1,4 +1,4 @@
-//! What goes into a replica at its start, and what comes out of it.
+//! The settings of a replica, and its outputs: effects, notices and errors.
 
 use std::fmt;
 use std::io;
@@ -13,64 +13,65 @@ use crate::membership::Members;
 use crate::message::PeerMessage;
 use crate::snapshots::SnapshotPolicy;
 
-/// What a replica needs to start.
+/// The settings for opening a replica.
 #[derive(Clone, Debug)]
 pub struct Setup {
-    /// Whose log it is: the cluster and the member.
+    /// The cluster and member that own the log.
     pub identity: Identity,
-    /// The settings of the core. Its seed must be new for each life.
+    /// The settings of the Raft core. Each incarnation needs a new seed.
     pub raft: Config,
     /// The settings of the log.
     pub log: Options,
-    /// When snapshots are taken.
+    /// The policy for snapshots and log compaction.
     pub snapshots: SnapshotPolicy,
-    /// When the members compare their states.
+    /// The frequency of consistency checks.
     pub checks: CheckPolicy,
-    /// The members that found the cluster together, by their numbers. Of no meaning once there is
-    /// anything in the log. Empty for a member that founds none.
+    /// The founding members, identified by member number. Ignored once the log has entries. Empty
+    /// if this member is not a founder.
     pub founders: Members,
-    /// The members before the first entry of the log, if there are no founders. Of no meaning once
-    /// there is a snapshot.
+    /// The membership before the first log entry, used if `founders` is empty. Ignored once a
+    /// snapshot exists.
     pub bootstrap: Members,
-    /// The other members are lost for good: this one is to go on as the only one, with what it has.
-    /// Done once, however often it starts with this; again after a start without.
+    /// Makes this member the only member of a new cluster, keeping its data. Use it only if the
+    /// other members are lost permanently. It takes effect once, and again only after a start
+    /// without it.
     pub force_new_cluster: bool,
-    /// A number drawn for this life of the member, other than that of any life of any member.
+    /// A random number that identifies this run of the process. It must be unique across all runs
+    /// of all members.
     pub origin: u64,
-    /// Proposals of this member's clients that may wait at most. A leader takes twice as many, its
-    /// own and those of the others together, before the first of them is committed.
+    /// The maximum number of pending proposals from this member's clients. A leader accepts twice
+    /// this number of uncommitted proposals from all members together.
     pub proposals_max: u64,
-    /// Their payload bytes at most, and half of what a leader takes in the same way.
+    /// The maximum payload bytes of pending proposals. A leader again accepts twice this amount.
     pub proposal_bytes_max: u64,
 }
 
-/// What a replica wants done.
+/// The work that a replica requests from its driver.
 #[derive(Debug)]
 pub struct Effects<D: Disk, R> {
-    /// To be sent; may be lost, doubled and reordered.
+    /// The messages to send. They may be lost, duplicated or reordered.
     pub messages: Vec<PeerMessage>,
-    /// To be run beside the replica, then handed back to `Replica::synced`.
+    /// A log write to run in the background. Pass its result to `Replica::synced`.
     pub job: Option<SyncJob<D>>,
-    /// To be run beside the replica, and beside each other, then handed back to
-    /// `Replica::snapshot_done`.
+    /// Jobs to run concurrently in the background. Pass each result to `Replica::snapshot_done`.
     pub snapshot_jobs: Vec<SnapshotJob<D>>,
-    /// Proposals up to this sequence that have had no reply by now, those of these effects
-    /// included, will have none: a snapshot has taken the place of the entries among which they
-    /// were, and whether they were among them is not known.
+    /// The sequence number up to which proposals will get no further replies after those in
+    /// `replies`. Their outcome is unknown: a snapshot replaced the log range that may have
+    /// contained them.
     pub unanswered: Option<u64>,
-    /// The replies to proposals, by their sequence, in ascending order.
+    /// The replies to proposals, in ascending order of sequence number.
     pub replies: Vec<(u64, R)>,
-    /// Every read up to this ticket may be served from the state machine as it is now.
+    /// The ticket up to which reads may be served from the current state.
     pub reads: Option<ReadTicket>,
-    /// What happened, for people and counters.
+    /// The events of the Raft core, for logs and metrics.
     pub events: Vec<Event>,
-    /// What happened to snapshots.
+    /// The notices for the operator.
     pub notes: Vec<Note>,
-    /// There is more to apply than one call does: come back soon, after a look at what else is due.
+    /// True if committed entries remain unapplied. Handle other pending inputs, then poll again.
     pub more: bool,
 }
 
-// By hand, since a derived one would ask `Default` of the disk and the replies.
+// A derived implementation would require `D: Default` and `R: Default`.
 impl<D: Disk, R> Default for Effects<D, R> {
     fn default() -> Self {
         Self {
@@ -87,118 +88,118 @@ impl<D: Disk, R> Default for Effects<D, R> {
     }
 }
 
-/// Something that a person may want to know.
+/// An event that should be logged for the operator.
 #[derive(Debug)]
 pub enum Note {
-    /// What the log found when it was opened.
+    /// A finding of log recovery.
     Log(quorate_log::Note),
-    /// The log was set aside, and another begun.
+    /// A damaged log was quarantined and replaced by an empty one.
     SetAside {
-        /// What was wrong with it.
+        /// A description of the damage.
         reason: String,
-        /// Where its files are.
+        /// The directory that contains the quarantined files.
         directory: String,
     },
-    /// A snapshot is of no use. If there is no other, the state comes from another member.
+    /// A snapshot is unusable. If no other snapshot exists, the state is fetched from a peer.
     SnapshotUnusable {
-        /// Why.
+        /// The cause.
         error: String,
     },
-    /// The log begins after all the state that there is here.
+    /// No usable local snapshot reaches the start of the log.
     StateMissing {
-        /// The entry before the first one.
+        /// The entry before the first entry of the log.
         base: EntryId,
     },
-    /// This member is the only one of its cluster from now on, as its operator wished.
+    /// This member became the only member of a new cluster, at the operator's request.
     Alone {
-        /// Who was a member, too.
+        /// The other members of the old cluster.
         removed: Vec<NodeId>,
-        /// The last entry that it has, and keeps.
+        /// The last entry of the log. All entries are kept.
         last: EntryId,
-        /// The id of the cluster that begins with it.
+        /// The id of the new cluster.
         cluster: u64,
     },
-    /// The wish that this member go on alone was fulfilled at an earlier start.
+    /// [`Setup::force_new_cluster`] was ignored because it took effect at an earlier start.
     AloneBefore,
-    /// A member lost its data directory, and this leader gives its place to the next one.
+    /// A member lost its data directory, and this leader started to replace it with the new one.
     Replaced {
-        /// The member.
+        /// The member, with its new data directory.
         member: NodeId,
     },
     /// A snapshot was taken.
     Taken {
-        /// The last entry that it stands for.
+        /// The last entry included in the snapshot.
         point: EntryId,
-        /// The length of its file.
+        /// The size of the file.
         bytes: u64,
     },
     /// A snapshot could not be written.
     NotTaken {
-        /// Why.
+        /// The cause.
         error: io::Error,
     },
-    /// A snapshot of another member has taken the place of the state here.
+    /// A peer's snapshot was installed.
     Installed {
-        /// The last entry that it stands for.
+        /// The last entry included in the snapshot.
         point: EntryId,
     },
-    /// A snapshot of another member was not received.
+    /// A snapshot transfer from a peer failed.
     NotReceived {
-        /// Why.
+        /// The cause.
         error: SnapshotError,
     },
-    /// What was received of another member's snapshot is of no use any more: the transfer began
-    /// again from the first byte, with a newer one.
+    /// A partly received snapshot was discarded, and the transfer restarted with a newer one.
     StartedOver {
-        /// The last entry that the former one stands for.
+        /// The last entry included in the discarded snapshot.
         point: EntryId,
-        /// The bytes of it that were here.
+        /// The number of bytes that had been received.
         received: u64,
-        /// The length of its file.
+        /// The size of the complete file.
         file_bytes: u64,
     },
-    /// A snapshot of another member is of a version that this one does not know.
+    /// A peer's snapshot has an unsupported format.
     NotUnderstood {
-        /// The last entry that it stands for.
+        /// The last entry included in the snapshot.
         point: EntryId,
     },
-    /// The state machine did not take a snapshot of another member.
+    /// The state machine failed to restore a peer's snapshot.
     NotRestored {
-        /// The last entry that it stands for.
+        /// The last entry included in the snapshot.
         point: EntryId,
-        /// What it said.
+        /// The state machine's error.
         error: io::Error,
     },
     /// A snapshot could not be read for another member.
     NotServed {
-        /// Why.
+        /// The cause.
         error: io::Error,
     },
     /// Snapshots that are no longer needed could not be removed.
     NotPruned {
-        /// Why.
+        /// The cause.
         error: io::Error,
     },
-    /// This leader's disk is much slower than the others', so the leader hands over.
+    /// This leader is transferring leadership because its disk is much slower than its peers'
+    /// disks.
     SlowDisk {
-        /// The time since this disk received an entry that it has not stored.
+        /// The time that an entry has been waiting for the local disk.
         own: Duration,
-        /// The time that a majority took.
+        /// The time that a majority needed to persist the entry.
         others: Duration,
     },
     /// The members' states differ.
     Differ {
-        /// The entry before which they were compared.
+        /// The index of the check request.
         index: Index,
-        /// The digests that are known, by member.
+        /// The reported digests, by member.
         digests: Vec<(NodeId, u64)>,
-        /// What they come to.
+        /// The result of the check.
         outcome: Outcome,
     },
 }
 
 impl Note {
-    /// Whether somebody should look at it.
+    /// Returns whether the notice needs the operator's attention.
     #[must_use]
     pub const fn is_warning(&self) -> bool {
         match self {
@@ -229,78 +230,78 @@ impl fmt::Display for Note {
             Self::Log(note) => note.fmt(f),
             Self::SetAside { reason, directory } => write!(
                 f,
-                "{reason}: the log is set aside in {directory} as *.damaged-*, and the other \
-                 members bring this one up again. Check the disk, and remove those files once the \
+                "{reason}: the log was quarantined in {directory} as *.damaged-*, and this member \
+                 will catch up from its peers. Check the disk, and remove those files once the \
                  member has caught up"
             ),
-            Self::SnapshotUnusable { error } => write!(f, "a snapshot is of no use: {error}"),
+            Self::SnapshotUnusable { error } => write!(f, "a snapshot is unusable: {error}"),
             Self::StateMissing { base } => write!(
                 f,
-                "the log begins after entry {base} and no sound snapshot reaches it: the state is \
-                 fetched from another member, and nothing is served before"
+                "the log begins after entry {base} and no valid snapshot reaches it: this member \
+                 cannot serve requests until it has fetched the state from a peer"
             ),
             Self::Alone { removed, last, cluster } => {
                 write!(
                     f,
-                    "this member is the only one of its cluster now, which has the new id \
-                     {cluster:x}, and keeps all entries up to {last}; removed for good:"
+                    "forced a new cluster with id {cluster:x}: this member is its only member and \
+                     keeps all entries up to {last}; permanently removed:"
                 )?;
                 for member in removed {
                     write!(f, " {:x}", member.value())?;
                 }
-                f.write_str(if removed.is_empty() { " nobody" } else { "" })
+                f.write_str(if removed.is_empty() { " none" } else { "" })
             }
             Self::AloneBefore => f.write_str(
-                "this member was made the only one of its cluster at an earlier start: nothing is \
-                 changed by asking for it again, and members that were added since stay",
+                "a new cluster was already forced at an earlier start: the setting is ignored, and \
+                 members added since then are kept",
             ),
             Self::Replaced { member } => write!(
                 f,
-                "member {:x} lost its data directory and runs with another one: it gets the log \
-                 again",
+                "member {:x} lost its data directory and is running with a new one; replicating \
+                 the log to it again",
                 member.value()
             ),
             Self::Taken { point, bytes } => {
-                write!(f, "took a snapshot of all entries up to {point}, of {bytes} bytes")
+                write!(f, "took a snapshot of all entries up to {point} ({bytes} bytes)")
             }
             Self::NotTaken { error } => {
-                write!(f, "no snapshot was taken, so the log grows until the next one: {error}")
+                write!(f, "cannot write a snapshot, so the log grows until the next attempt: {error}")
             }
             Self::Installed { point } => {
-                write!(f, "took in another member's snapshot of all entries up to {point}")
+                write!(f, "installed a peer's snapshot of all entries up to {point}")
             }
             Self::NotReceived { error } => {
                 write!(
                     f,
-                    "another member's snapshot was not received, and is asked for again: {error}"
+                    "failed to receive a peer's snapshot and will retry: {error}"
                 )
             }
             Self::StartedOver { point, received, file_bytes } => write!(
                 f,
-                "the transfer of a snapshot started over: {received} of {file_bytes} bytes of the \
-                 one up to {point} were here, but the sender or the leader's log no longer has \
-                 what follows. If this repeats, writes arrive faster than this member can receive \
-                 them: give it a faster connection or disk"
+                "snapshot transfer restarted after {received} of {file_bytes} bytes: the snapshot \
+                 up to {point} or the entries after it are no longer available. If this repeats, \
+                 writes arrive faster than this member can receive them; use a faster connection \
+                 or disk"
             ),
             Self::NotUnderstood { point } => write!(
                 f,
-                "another member's snapshot of the entries up to {point} is of a format that this \
-                 version does not know; start the version that the other members run"
+                "a peer's snapshot of the entries up to {point} has an unsupported format; run the \
+                 same version as the other members"
             ),
             Self::NotRestored { point, error } => write!(
                 f,
-                "another member's snapshot of the entries up to {point} was not taken in: {error}"
+                "cannot restore a peer's snapshot of the entries up to {point}: {error}"
             ),
             Self::NotServed { error } => {
-                write!(f, "a snapshot could not be read for another member: {error}")
+                write!(f, "cannot read a snapshot that a peer requested: {error}")
             }
             Self::NotPruned { error } => {
-                write!(f, "older snapshots could not be removed, and take space: {error}")
+                write!(f, "cannot remove old snapshots, which still use disk space: {error}")
             }
             Self::SlowDisk { own, others } => write!(
                 f,
-                "the disk has not stored an entry after {own:?}; the other members stored it \
-                 within {others:?}, so another one is to lead. Check the disk"
+                "the disk has not stored an entry after {own:?}, but the other members stored it \
+                 within {others:?}; transferring leadership. Check the disk"
             ),
             Self::Differ { index, digests, outcome } => {
                 write!(f, "the members' states differ before entry {index}: ")?;
@@ -308,14 +309,14 @@ impl fmt::Display for Note {
                     write!(f, "member {:x} has {digest:016x}, ", member.value())?;
                 }
                 f.write_str(match outcome {
-                    Outcome::Open => "and a majority has not answered yet",
+                    Outcome::Open => "and a majority has not reported yet",
                     Outcome::Agreed(_) => {
-                        "and whoever differs from the majority stops; replace that member"
+                        "and any member that differs from the majority stops; replace that member"
                     }
                     Outcome::Undecided => {
-                        "and no majority has the same: nobody can know which is right, so nobody \
-                         stops; save a copy of each member's data, compare them, and go on from \
-                         the right one or from a backup"
+                        "and no digest has a majority. The correct state is unknown, so no member \
+                         stops. Copy each member's data, compare the copies, and continue from the \
+                         correct one or from a backup"
                     }
                 })
             }
@@ -323,94 +324,95 @@ impl fmt::Display for Note {
     }
 }
 
-/// Why a proposal was not taken. Nothing of it will be applied.
+/// The reason why proposals were rejected. Rejected proposals are never applied.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Refused {
-    /// Too many proposals wait already, here or at the leader.
-    #[error("too many requests wait; try again later")]
+    /// Too many proposals are pending at this member or at the leader.
+    #[error("too many pending requests; try again later")]
     Overloaded,
-    /// The disk of this member or of the leader is full.
+    /// The disk is full on this member, on the leader, or on a majority of the voters.
     #[error("the disk is full; free space on the members' disks")]
     DiskFull,
 }
 
-/// A replica cannot start.
+/// An error that prevents a replica from starting.
 #[derive(Debug, thiserror::Error)]
 pub enum OpenError {
-    /// The log says why.
+    /// The log cannot be opened.
     #[error(transparent)]
     Log(#[from] quorate_log::OpenError),
-    /// What the log holds cannot be a state of Raft, or the settings are contradictory.
+    /// The log does not hold a valid Raft state, or the settings are inconsistent.
     #[error(transparent)]
     Restore(#[from] RestoreError),
-    /// A membership entry does not decode.
+    /// A membership entry cannot be decoded.
     #[error(
-        "the membership entry at index {index} is in no format this version knows; run the version \
-         that wrote it, or a newer one"
+        "the membership entry at index {index} has an unsupported format; run the version that \
+         wrote it, or a newer one"
     )]
     Membership {
-        /// Where it stands.
+        /// The index of the entry.
         index: Index,
     },
-    /// The log begins later than at its first entry. No snapshot holds what was before.
+    /// The first entries of the log are gone, and no usable snapshot covers them.
     #[error(
-        "the log begins after entry {base}, and no sound snapshot holds what was before: {reason}. \
-         Bring the files back from a copy of the data directory. If the cluster has other members, \
-         start this one with an empty data directory; if it has none, restore a backup"
+        "the log begins after entry {base}, and no valid snapshot covers the earlier entries: \
+         {reason}. Restore the files from a copy of the data directory. Alternatively, if the \
+         cluster has other members, start this one with an empty data directory; otherwise restore \
+         a backup"
     )]
     Beginning {
-        /// The entry before the first that is there.
+        /// The entry before the first entry of the log.
         base: EntryId,
-        /// What is wrong with the snapshots.
+        /// The problem with the snapshots.
         reason: String,
     },
-    /// The state here was found to differ from the others'.
+    /// An earlier consistency check found that this member's state had diverged.
     #[error(
-        "{path} says that the state of this member differed from that of a majority. If the others \
-         run, start this member with an empty data directory; keep a copy of this one to look into \
-         it. If so many members have this file that no majority is left, follow 'Members whose \
-         states differ' in docs/operations.md"
+        "{path} records that the state of this member differed from that of a majority. If the \
+         other members are running, start this member with an empty data directory, and keep the \
+         old one for analysis. If too few members without this file remain for a majority, follow \
+         'Members whose states differ' in docs/operations.md"
     )]
     Diverged {
-        /// The file that says more.
+        /// The marker file, which contains the details.
         path: String,
     },
-    /// A mark of an earlier life cannot be looked for, left or removed.
+    /// A marker file cannot be read, written or removed.
     #[error("{path} cannot be used: {error}; check the disk")]
     Mark {
         /// The file.
         path: String,
-        /// What the disk said.
+        /// The cause.
         error: io::Error,
     },
     /// The snapshots cannot be listed or written.
     #[error("the snapshots cannot be used: {0}; check the disk")]
     Snapshots(#[from] io::Error),
-    /// A directory is not empty that is to be made anew.
-    #[error("{path} holds a member's data already; name an empty directory")]
+    /// The directory to bootstrap already contains data.
+    #[error("{path} already contains a member's data; choose an empty directory")]
     NotEmpty {
         /// The directory.
         path: String,
     },
-    /// A member that is to go on alone has nothing to go on with.
+    /// A new cluster cannot be forced because the log is empty.
     #[error(
-        "this member cannot become the only one of a cluster: its log holds nothing; name the data \
-         directory of a member that has data, or begin a new cluster in the usual way"
+        "cannot force a new cluster: the log is empty; use the data directory of a member that has \
+         data, or start a new cluster normally"
     )]
     NothingToKeep,
-    /// A member that is to go on alone was removed before.
+    /// A new cluster cannot be forced because this member was removed.
     #[error(
-        "this member cannot become the only one of a cluster: it was removed from it, and may lack \
-         what was written since; take another member, or restore a backup"
+        "cannot force a new cluster: this member was removed and may lack later writes; use \
+         another member, or restore a backup"
     )]
     WasRemoved,
-    /// A directory that was just made could not be closed in order.
+    /// The log of a bootstrapped directory could not be closed cleanly.
     #[error(transparent)]
     Close(CloseError),
-    /// The log could not be made to go on after a snapshot, or alone.
-    #[error("the log cannot be made to go on after what was found: {error}")]
+    /// A log write failed while resetting the log to a snapshot or forcing a new cluster.
+    #[error("cannot write to the log during startup: {error}")]
     Reset {
-        /// Why.
+        /// The cause.
         error: String,
     },
 }
@@ -421,37 +423,37 @@ impl OpenError {
     }
 }
 
-/// A replica cannot go on: it must stop, and its shell says why.
+/// An error after which the replica must stop. The driver reports it.
 #[derive(Debug, thiserror::Error)]
 pub enum Fatal {
     /// The log cannot be read any more.
     #[error("the log cannot be read: {0}")]
     Read(#[from] quorate_log::ReadError),
-    /// The state here differs from that of a majority, and the member has left a mark that it is
-    /// not to start again.
+    /// This member's state differs from the majority's. A marker file now prevents a restart.
     #[error(
         "the state of this member differs from that of a majority before entry {index}: its digest \
-         is {own:016x}, the majority's is {majority:016x}; nothing more is served here. Start \
-         this member with an empty data directory; keep a copy of the former one to look into it. \
-         If this began with a change of version, go back to the former one first. See also \
-         'Members whose states differ' in docs/operations.md"
+         is {own:016x}, the majority's is {majority:016x}. It has stopped serving. Start this \
+         member with an empty data directory, and keep the old one for analysis. If this began \
+         after a version change, return to the previous version first. See also 'Members whose \
+         states differ' in docs/operations.md"
     )]
     Diverged {
-        /// The entry before which the states were compared.
+        /// The index of the check request.
         index: Index,
-        /// The digest here.
+        /// This member's digest.
         own: u64,
-        /// That of the majority.
+        /// The majority's digest.
         majority: u64,
     },
-    /// As above, but the mark could not be left.
+    /// The state has diverged, and the marker file could not be written.
     #[error(
-        "{diverged}. Do not start it again: that could not be noted in its directory ({error})"
+        "{diverged}. Do not restart it with this data directory: the marker file that prevents a \
+         restart could not be written ({error})"
     )]
     Unmarked {
-        /// What is wrong with the state.
+        /// The [`Self::Diverged`] error.
         diverged: Box<Self>,
-        /// Why the mark is not there.
+        /// The error from writing the marker.
         error: io::Error,
     },
 }

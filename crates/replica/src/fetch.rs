@@ -1,14 +1,16 @@
-//! Getting a snapshot from a peer, part by part, and taking it in.
+//! Fetches a snapshot from a peer in parts, and installs it (§7).
 //!
-//! Whoever needs one asks for its parts, several at once (`parts.rs`), again when no answer comes,
-//! and another member when one stays silent or has none that will do. So the sender keeps nothing
-//! but the file, lost messages cost time only, and what was received before a crash is gone on
-//! with. A transfer is continued as long as the leader's log reaches back to that snapshot, even if
-//! there is a newer one.
+//! The receiver drives the transfer. It requests several parts at once (`window.rs`) and retries
+//! after a timeout. It switches to another peer if the sender stays silent or has no suitable
+//! snapshot. The sender therefore needs only the file, and lost messages only cost time.
 //!
-//! **Invariants.** Nothing of a file reaches the state machine before all of it was checked and is
-//! durable. An older snapshot never replaces a newer state. What a member's clients wait for is
-//! answered, or said to be unknown, once the snapshot tells what became of it.
+//! A transfer resumes after a crash. It continues as long as the leader's log reaches back to the
+//! snapshot, even if a newer snapshot exists.
+//!
+//! **Invariants**
+//! - The state machine reads a file only after the whole file is verified and durable.
+//! - An older snapshot never replaces a newer state.
+//! - Pending proposals that the snapshot may contain are reported as having an unknown outcome.
 
 use std::time::Duration;
 
@@ -24,43 +26,42 @@ use crate::parts::Parts;
 use crate::replica::Replica;
 use crate::roster::Roster;
 
-/// A sender that does not answer is asked so many times, each time with twice the patience, before
-/// another member is asked for its snapshot.
+/// The number of consecutive timeouts after which another peer is tried. The timeout doubles each
+/// time.
 const REQUESTS_MAX: u32 = 4;
 
 /// A snapshot that is being received.
 #[derive(Debug)]
 pub(crate) struct Fetch<D: Disk> {
-    /// Who is asked.
+    /// The sender.
     from: NodeId,
-    /// What it must reach.
+    /// The index that the snapshot must reach.
     needs: Index,
     state: State<D>,
-    /// When it was asked, or answered, last.
     heard_at: Instant,
-    /// How long it may take to answer.
+    /// The response timeout. Each request and each response restarts it.
     patience: Duration,
-    /// How often in a row it did not answer in time.
+    /// The number of consecutive timeouts.
     silences: u32,
 }
 
 #[derive(Debug)]
 enum State<D: Disk> {
-    /// For whatever snapshot the other has.
+    /// Waiting for the first part of any snapshot that the sender has.
     Asking,
-    /// For the parts of this one.
+    /// Receiving the parts of one snapshot.
     Receiving(Transfer<D>),
-    /// A job begins the file, or checks all of it. The length of the parts that the sender makes.
+    /// A job is creating or verifying the file. The value is the sender's part size.
     Busy(u64),
 }
 
-/// A snapshot of which parts are under way.
+/// A transfer in progress.
 #[derive(Debug)]
 struct Transfer<D: Disk> {
     point: EntryId,
     file_bytes: u64,
     parts: Parts,
-    /// What is written; `None` while a job writes to it.
+    /// The partial file, or `None` while a job writes to it.
     file: Option<SnapshotPart<D>>,
 }
 
@@ -69,7 +70,7 @@ impl<D: Disk> Fetch<D> {
         Self { from, needs, state: State::Asking, heard_at: now, patience, silences: 0 }
     }
 
-    /// When an answer is overdue; `None` while the disk is what takes its time.
+    /// Returns the deadline for a response, or `None` while the transfer waits for the disk.
     fn deadline(&self) -> Option<Instant> {
         match &self.state {
             State::Busy(_) | State::Receiving(Transfer { file: None, .. }) => None,
@@ -79,7 +80,7 @@ impl<D: Disk> Fetch<D> {
 }
 
 impl<D: Disk, M: StateMachine> Replica<D, M> {
-    /// When an answer is overdue, or the state is to be asked for.
+    /// Returns the time at which a response is overdue or the next fetch must start.
     pub(crate) fn fetch_deadline(&self) -> Option<Instant> {
         match &self.snapshots.fetch {
             Some(fetch) => fetch.deadline(),
@@ -87,21 +88,21 @@ impl<D: Disk, M: StateMachine> Replica<D, M> {
         }
     }
 
-    /// Whether the state machine is behind the log's beginning: a snapshot was damaged, and only
-    /// another member's helps.
+    /// Returns whether the state machine is behind the start of the log. This happens if the local
+    /// snapshot is damaged, and only a peer's snapshot can repair it.
     pub(crate) fn lacks_state(&self) -> bool {
         self.applied.index < self.log.base().index
     }
 
-    /// The leader said that a snapshot is needed.
+    /// Handles the leader's message that this member needs a snapshot.
     pub(crate) fn on_wanted(&mut self, now: Instant, wanted: WantedSnapshot) {
         self.want_snapshot(now, wanted.from, wanted.last.index);
     }
 
     fn want_snapshot(&mut self, now: Instant, from: NodeId, needs: Index) {
-        // What counts is what the present leader says: an earlier one may have forgotten more, and
-        // nobody else may ever have a snapshot that reaches as far. If what is under way does not
-        // reach, that shows with its next part.
+        // The current leader's index replaces any earlier one. An earlier leader may have compacted
+        // further than any other member's snapshot will ever reach. If the running transfer is too
+        // old, its next part reveals that.
         if let Some(fetch) = &mut self.snapshots.fetch {
             fetch.needs = needs;
         } else if self.snapshots.fetch_after <= now {
@@ -113,17 +114,17 @@ impl<D: Disk, M: StateMachine> Replica<D, M> {
         }
     }
 
-    /// The next member in a circle of all others.
+    /// Returns the peer after `last` in round-robin order.
     fn peer_after(&self, last: NodeId) -> Option<NodeId> {
         self.raft.peers().find(|peer| last < *peer).or_else(|| self.raft.peers().next())
     }
 
-    /// Begins or goes on, where time or the log's state ask for it.
+    /// Starts, retries or cancels a fetch, depending on the time and the state of the log.
     pub(crate) fn go_on_fetching(&mut self, now: Instant) {
         if self.lacks_state() {
             let leader = self.raft.leader().filter(|leader| *leader != self.raft.id());
             let Some(from) = leader.or_else(|| self.raft.peers().next()) else {
-                // Nobody can be asked. Members may be added.
+                // There is no peer yet, but one may be added later.
                 self.snapshots.fetch_after = now.after(self.patience);
                 return;
             };
@@ -132,14 +133,14 @@ impl<D: Disk, M: StateMachine> Replica<D, M> {
         let Some(fetch) = &mut self.snapshots.fetch else { return };
         let Some(deadline) = fetch.deadline() else { return };
         if fetch.needs <= self.raft.commit() && self.log.base().index <= self.applied.index {
-            // The log has caught up without.
+            // The log has caught up without the snapshot.
             self.snapshots.fetch = None;
         } else if deadline <= now {
             self.on_overdue(now);
         }
     }
 
-    /// No answer came in time. The link may have been interrupted or slow, or the sender restarts.
+    /// Handles a response timeout. The link may be slow or broken, or the sender may be restarting.
     fn on_overdue(&mut self, now: Instant) {
         let Some(fetch) = &mut self.snapshots.fetch else { return };
         fetch.silences += 1;
@@ -154,11 +155,11 @@ impl<D: Disk, M: StateMachine> Replica<D, M> {
         }
     }
 
-    /// Asks for a snapshot, or for the next parts of one.
+    /// Requests a snapshot, or the next parts of the current one.
     fn ask(&mut self, now: Instant) {
         let Some(fetch) = &mut self.snapshots.fetch else { return };
         let (point, offsets) = match &mut fetch.state {
-            // If a part of one is here, that one is best.
+            // Prefer a snapshot that is already partly on disk.
             State::Asking => (self.snapshots.begun.unwrap_or(EntryId::ZERO), vec![0]),
             State::Receiving(transfer) => (transfer.point, transfer.parts.request(now)),
             State::Busy(_) => return,
@@ -171,7 +172,7 @@ impl<D: Disk, M: StateMachine> Replica<D, M> {
         }));
     }
 
-    /// Asks the leader, or whoever comes after the one asked last.
+    /// Switches to the leader, or to the next peer if the leader is unknown or was just tried.
     fn ask_another(&mut self, now: Instant) {
         let own = self.raft.id();
         let Some(last) = self.snapshots.fetch.as_ref().map(|fetch| fetch.from) else { return };
@@ -184,7 +185,7 @@ impl<D: Disk, M: StateMachine> Replica<D, M> {
         self.ask(now);
     }
 
-    /// A part of a snapshot came.
+    /// Handles a received part of a snapshot.
     pub(crate) fn on_snapshot_chunk(&mut self, now: Instant, from: NodeId, chunk: SnapshotChunk) {
         let SnapshotChunk { point, file_bytes, offset, bytes } = chunk;
         let Some(fetch) = self.snapshots.fetch.as_mut().filter(|fetch| fetch.from == from) else {
@@ -196,7 +197,7 @@ impl<D: Disk, M: StateMachine> Replica<D, M> {
                 if transfer.point == point && transfer.file_bytes == file_bytes =>
             {
                 if point.index < fetch.needs {
-                    // The leader has forgotten what comes after it.
+                    // The leader has compacted the entries that follow this snapshot.
                     self.start_over(now);
                 } else if transfer.parts.on_part(now, offset, bytes, self.patience) {
                     (fetch.heard_at, fetch.silences) = (now, 0);
@@ -204,8 +205,8 @@ impl<D: Disk, M: StateMachine> Replica<D, M> {
                     self.ask(now);
                 }
             }
-            // This may be a late answer to an earlier request. A sender that no longer has the file
-            // repeats it when it is asked again, with a newer snapshot.
+            // This may be a late response to an earlier request. If the sender really has deleted
+            // the file, it offers the newer snapshot again after the retry.
             State::Receiving(transfer)
                 if fetch.silences == 0 || point.index <= transfer.point.index => {}
             State::Receiving(_) => {
@@ -213,14 +214,14 @@ impl<D: Disk, M: StateMachine> Replica<D, M> {
                 self.begin(point, file_bytes, bytes.len());
             }
             State::Asking if point.index < fetch.needs => {
-                // Another is asked in a while, as if this one had said nothing.
+                // The snapshot is too old. Another peer is tried after the timeout.
                 self.snapshots.begun = None;
             }
             State::Asking => self.begin(point, file_bytes, bytes.len()),
         }
     }
 
-    /// Begins the file of a snapshot, or continues what is here of it.
+    /// Creates the snapshot file, or reopens a partial one.
     fn begin(&mut self, point: EntryId, file_bytes: u64, part_bytes: usize) {
         let Some(fetch) = &mut self.snapshots.fetch else { return };
         fetch.state = State::Busy(u64::try_from(part_bytes).expect("lengths have 64 bits"));
@@ -228,7 +229,7 @@ impl<D: Disk, M: StateMachine> Replica<D, M> {
         self.snapshots.jobs.push_back(SnapshotJob::Begin { disk, point, file_bytes });
     }
 
-    /// Drops the snapshot that is being received: the rest of it cannot be had, or is of no use.
+    /// Abandons the current snapshot because it is no longer available or is too old.
     fn start_over(&mut self, now: Instant) {
         let Some(fetch) = &mut self.snapshots.fetch else { return };
         if let State::Receiving(Transfer { point, file_bytes, parts, .. }) = &fetch.state
@@ -241,7 +242,7 @@ impl<D: Disk, M: StateMachine> Replica<D, M> {
         self.snapshots.begun = None;
     }
 
-    /// Has the next part written, if it is here and the disk is done with the one before.
+    /// Schedules the write of the next part, if it has arrived and the previous write has finished.
     fn write_next(&mut self) {
         let Some(fetch) = &mut self.snapshots.fetch else { return };
         if let State::Receiving(transfer) = &mut fetch.state
@@ -256,7 +257,7 @@ impl<D: Disk, M: StateMachine> Replica<D, M> {
         }
     }
 
-    /// The file of a snapshot is begun, or the disk failed.
+    /// Handles the result of [`SnapshotJob::Begin`].
     pub(crate) fn on_begun(&mut self, now: Instant, begun: Result<SnapshotPart<D>, SnapshotError>) {
         let file = match begun {
             Ok(file) => file,
@@ -272,7 +273,7 @@ impl<D: Disk, M: StateMachine> Replica<D, M> {
         self.on_part_kept(now, Ok(file));
     }
 
-    /// What was received is on the disk, or the disk failed.
+    /// Handles the result of [`SnapshotJob::WritePart`].
     pub(crate) fn on_part_kept(
         &mut self,
         now: Instant,
@@ -295,7 +296,7 @@ impl<D: Disk, M: StateMachine> Replica<D, M> {
                     self.ask(now);
                 }
             }
-            // It was given up meanwhile.
+            // The transfer was abandoned during the write.
             State::Asking | State::Receiving(_) | State::Busy(_) => {}
         }
     }
@@ -303,14 +304,15 @@ impl<D: Disk, M: StateMachine> Replica<D, M> {
     fn give_up_fetch(&mut self, now: Instant, error: SnapshotError) {
         let from = self.snapshots.fetch.take().map(|fetch| fetch.from);
         if !matches!(error, SnapshotError::Io { .. }) {
-            // The sender has a damaged file. If the disk here failed, the same transfer continues.
+            // The sender's file is damaged. After a local I/O error, the same transfer resumes
+            // instead.
             (self.snapshots.failed, self.snapshots.begun) = (from, None);
         }
         self.snapshots.fetch_after = now.after(self.patience);
         self.effects.notes.push(Note::NotReceived { error });
     }
 
-    /// A snapshot is here, checked and durable.
+    /// Handles the result of [`SnapshotJob::Finish`].
     pub(crate) fn on_received(
         &mut self,
         now: Instant,
@@ -322,7 +324,7 @@ impl<D: Disk, M: StateMachine> Replica<D, M> {
         }
     }
 
-    /// Takes in a snapshot, unless it says nothing new.
+    /// Installs a verified snapshot, unless it is obsolete.
     fn install(&mut self, now: Instant, file: SnapshotFile<D>) {
         self.snapshots.fetch = None;
         self.snapshots.begun = None;
@@ -331,8 +333,8 @@ impl<D: Disk, M: StateMachine> Replica<D, M> {
         let mends =
             lacks_state && (self.log.base().index..=self.raft.commit()).contains(&point.index);
         if !mends && !self.raft.would_install(point) {
-            // The log was quicker, or the snapshot's term is not durable here. The file goes when
-            // the next snapshot comes.
+            // The log caught up first, or the snapshot's term is not yet durable here. The file is
+            // pruned after a later snapshot.
             if lacks_state {
                 self.snapshots.fetch_after = now.after(self.patience);
             }
@@ -353,7 +355,7 @@ impl<D: Disk, M: StateMachine> Replica<D, M> {
         let installed = self.raft.install(now, point, (*index, members.membership.clone()));
         match installed {
             Installed::Reset => self.roster = Roster::new([meta.membership.clone()]),
-            // The log knows them.
+            // The log still has the membership entries.
             Installed::Kept | Installed::Nothing => self.roster.settle(point.index),
         }
         self.applied = point;

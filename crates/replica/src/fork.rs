@@ -1,17 +1,15 @@
 //! The id of a cluster that began with `--force-new-cluster`.
 //!
-//! The member that is started in this way (`alone.rs`) begins another cluster: the members that it
-//! removes may still run and serve. So the new cluster gets an id of its own, and the two refuse
-//! each other.
+//! A forced member (`force_new_cluster.rs`) removes the other members, but they may still be
+//! serving. The new cluster therefore gets its own id, and the two clusters reject each other.
 //!
 //! The membership entry that makes the member the only one also holds the new id. Each later
 //! membership repeats it, in the log, in snapshots, and in the reply to a new member. The files
 //! keep the id that the cluster was founded with.
 //!
-//! **Invariants.** The id changes in the same write as the membership. A log that is read from its
-//! beginning has earlier ids first, so the fork with the highest index is the present one. The
-//! directory has a copy in the file `fork`, since a damaged log must not lead the member back to
-//! the old cluster.
+//! **Invariants.** The id changes in the same write as the membership. The fork with the highest
+//! index is the current one. The file `fork` holds a copy, so that a member with a damaged log
+//! cannot rejoin the old cluster.
 
 use std::io;
 
@@ -21,17 +19,17 @@ use quorate_raft::{EntryId, Index, NodeId};
 use crate::effects::OpenError;
 use crate::membership::Members;
 
-/// The file, and its name while it is being written.
+/// The file name, and the temporary name used while writing.
 const NAME: &str = "fork";
 const NAME_NEW: &str = "fork.new";
 
-/// The length of the file: two numbers of 64 bits, little-endian, and the hash of both.
+/// The file size: two little-endian 64-bit numbers and their hash.
 const BYTES: usize = 24;
 
-/// The log has the same, so a sound log is enough to write the file again.
-const DAMAGED: &str = "the file is damaged; if the log is sound, remove the file, and start again";
+/// The file can be rebuilt from an intact log, which holds the same data.
+const DAMAGED: &str = "the file is damaged; if the log is intact, remove the file and restart";
 
-/// The point from which on a cluster has an id of its own. A later fork is greater.
+/// The point at which a cluster received a new id. Later forks compare as greater.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Fork {
     /// The index of the membership entry that began the cluster.
@@ -41,13 +39,13 @@ pub struct Fork {
 }
 
 impl Fork {
-    /// The fork that `member` makes of the cluster `before` with its entry at `entry`.
+    /// Returns the fork that `member` creates from cluster `before` by appending `entry`.
     pub(crate) fn new(before: u64, member: NodeId, entry: EntryId) -> Self {
         let numbers = [before, member.value(), entry.index.value(), entry.term.value()];
         Self { index: entry.index, cluster: hash(&numbers) }
     }
 
-    /// Reads the copy in the directory.
+    /// Reads the copy in the data directory.
     pub(crate) fn load<D: Disk>(disk: &D) -> Result<Option<Self>, OpenError> {
         let file = match disk.open(NAME) {
             Ok(file) => file,
@@ -68,7 +66,7 @@ impl Fork {
         .ok_or_else(|| failed(disk)(io::Error::other(DAMAGED)))
     }
 
-    /// Writes the copy, durably.
+    /// Writes the copy durably.
     pub(crate) fn save<D: Disk>(self, disk: &D) -> Result<(), OpenError> {
         let (index, cluster) = (self.index.value(), self.cluster);
         let bytes = [index, cluster, hash(&[index, cluster])].map(u64::to_le_bytes);
@@ -83,14 +81,14 @@ impl Fork {
     }
 }
 
-/// All that a member knows of the cluster's id before it has read its log.
+/// The sources of the cluster id that are available before the log is read.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Lineage {
     /// The id that the cluster was founded with.
     founded: u64,
-    /// The copy in the directory.
+    /// The copy in the data directory.
     kept: Option<Fork>,
-    /// The fork that the others named when this member joined.
+    /// The fork that the cluster reported when this member joined.
     told: Option<Fork>,
 }
 
@@ -103,18 +101,18 @@ impl Lineage {
         Ok(Self { founded, kept: Fork::load(disk)?, told })
     }
 
-    /// The last fork, by what is known of the log as well.
+    /// Returns the latest fork, including the forks in `history`.
     fn newest(&self, known: &[(Index, Members)]) -> Option<Fork> {
         let known = known.iter().map(|(_, members)| members.fork);
         known.chain([self.kept, self.told]).max().flatten()
     }
 
-    /// The cluster's id.
+    /// Returns the current cluster id.
     pub(crate) fn cluster(&self, known: &[(Index, Members)]) -> u64 {
         self.newest(known).map_or(self.founded, |fork| fork.cluster)
     }
 
-    /// Brings the copy up to date, and returns the cluster's id.
+    /// Updates the copy in the data directory and returns the cluster id.
     pub(crate) fn keep<D: Disk>(
         &self,
         disk: &D,
@@ -130,7 +128,7 @@ impl Lineage {
     }
 }
 
-/// FNV-1a, of 64 bits. The ids of clusters depend on it, so it never changes.
+/// Computes 64-bit FNV-1a. Cluster ids depend on this function, so it must never change.
 fn hash(numbers: &[u64]) -> u64 {
     let bytes = numbers.iter().flat_map(|number| number.to_le_bytes());
     bytes.fold(0xcbf2_9ce4_8422_2325, |hash, byte| {
@@ -154,7 +152,7 @@ mod tests {
     fn a_fork_has_the_same_id_each_time_and_another_than_all_others() {
         let entry = |term, index| EntryId::new(Term::new(term), Index::new(index));
         let fork = Fork::new(7, NodeId::new(1), entry(4, 21));
-        assert_eq!(fork.cluster, 0x8410_22b5_60e5_c2d2, "ids of clusters stay what they are");
+        assert_eq!(fork.cluster, 0x8410_22b5_60e5_c2d2, "cluster ids must not change");
         for (before, member, entry) in
             [(8, 1, entry(4, 21)), (7, 2, entry(4, 21)), (7, 1, entry(5, 21)), (7, 1, entry(4, 22))]
         {
@@ -165,10 +163,10 @@ mod tests {
     #[test]
     fn the_copy_is_read_again_and_damage_is_refused() {
         let disk = MemDisk::new();
-        assert_eq!(Fork::load(&disk).expect("there is none"), None);
+        assert_eq!(Fork::load(&disk).expect("a missing file is valid"), None);
         let fork = Fork { index: Index::new(3), cluster: u64::MAX };
         fork.save(&disk).expect("the disk works");
-        assert_eq!(Fork::load(&disk).expect("it is sound"), Some(fork));
+        assert_eq!(Fork::load(&disk).expect("the data is intact"), Some(fork));
         disk.rot(NAME, 9, 1);
         let error = Fork::load(&disk).expect_err("a byte changed").to_string();
         assert!(error.contains("fork cannot be used: the file is damaged"), "{error}");

@@ -1,4 +1,4 @@
-//! Proposals on their way into the leader's log: this member's own, and those that others forward.
+//! Moves proposals into the leader's log: a leader appends them, and a follower forwards them.
 
 use std::time::Duration;
 
@@ -11,8 +11,8 @@ use crate::origins::Intake;
 use crate::proposals::Batch;
 use crate::replica::Replica;
 
-/// Batches that may be forwarded and undecided: fewer than a stream between members holds. What
-/// comes meanwhile gathers in larger ones.
+/// The maximum number of forwarded batches in flight. It is below the capacity of a peer stream.
+/// Further proposals accumulate in larger batches.
 const FORWARDED_MAX: usize = 8;
 
 /// The longest pause between two repetitions of forwarded proposals, in multiples of the patience.
@@ -30,8 +30,8 @@ pub(crate) struct Resend {
 }
 
 impl<D: Disk, M: StateMachine> Replica<D, M> {
-    /// Places this member's waiting proposals in its own log if it leads, or forwards them if
-    /// another does. Without a leader they go on waiting.
+    /// Appends the queued proposals if this member is the leader, and otherwise forwards them.
+    /// Without a leader they stay queued.
     pub(crate) fn place_proposals(&mut self, now: Instant) {
         let term = self.raft.term();
         let Some(leader) = self.raft.leader() else { return };
@@ -40,7 +40,8 @@ impl<D: Disk, M: StateMachine> Replica<D, M> {
             return;
         }
         if self.raft.can_propose().is_err() {
-            // They wait for the next leader, or for this one if nobody takes over.
+            // The proposals wait for the next leader, or for this one if its leadership transfer
+            // fails.
             return;
         }
         while let Some(batch) = self.own.next_to_send(term) {
@@ -54,7 +55,7 @@ impl<D: Disk, M: StateMachine> Replica<D, M> {
         let proposed = self
             .raft
             .propose(now, u64::from(block.count()))
-            .expect("the caller saw that this member leads, and is to go on");
+            .expect("the caller checked that this member can propose");
         let block = block.at(proposed.first.index, proposed.first.term);
         self.pressure.on_taken(proposed.first.term, &block);
         self.staged.push(block);
@@ -69,7 +70,8 @@ impl<D: Disk, M: StateMachine> Replica<D, M> {
             let body = forwarded(origin, batch);
             self.send_forward(term, leader, body);
         }
-        // As long as the oldest of them makes progress, nothing was lost.
+        // The timer restarts whenever the oldest proposal is applied, because nothing was lost
+        // then.
         self.resend = self.own.oldest_sent().map(|oldest| match self.resend {
             Some(resend) if resend.oldest == oldest => resend,
             Some(_) | None => Resend { at: now.after(self.patience), pause: self.patience, oldest },
@@ -81,8 +83,11 @@ impl<D: Disk, M: StateMachine> Replica<D, M> {
         self.effects.messages.push(PeerMessage { from, to: leader, term, body });
     }
 
-    /// Sends again what was forwarded in this term and is undecided, if it is time: the leader
-    /// takes nothing twice.
+    /// Resends the unapplied batches of this term if the timer has expired. The leader ignores
+    /// duplicates.
+    ///
+    /// The interval doubles each time. On a slow link the batches may still be in flight, and more
+    /// copies would only delay them.
     pub(crate) fn maybe_resend(&mut self, now: Instant) {
         if let Some(resend) = &mut self.resend
             && resend.at <= now
@@ -93,7 +98,7 @@ impl<D: Disk, M: StateMachine> Replica<D, M> {
         }
     }
 
-    /// Sends again what was forwarded in this term and ends after `through`.
+    /// Resends the batches of this term that end after sequence number `through`.
     pub(crate) fn resend_after(&mut self, through: u64) {
         let (term, origin) = (self.raft.term(), self.own.origin());
         let Some(leader) = self.raft.leader().filter(|leader| *leader != self.raft.id()) else {
@@ -105,7 +110,7 @@ impl<D: Disk, M: StateMachine> Replica<D, M> {
         }
     }
 
-    /// Another member forwards proposals.
+    /// Handles proposals forwarded by a peer.
     pub(crate) fn on_proposals(
         &mut self,
         now: Instant,
@@ -113,9 +118,8 @@ impl<D: Disk, M: StateMachine> Replica<D, M> {
         term: Term,
         proposals: Proposals,
     ) {
-        // Meant for the leader of that term: nobody else may take them, or they might be taken
-        // twice. If it hands over, the sender keeps them, and sends them again to whoever leads
-        // then.
+        // Only the leader of the message's term may accept them, or they could be appended twice.
+        // During a leadership transfer they are dropped, and the sender resends them later.
         if self.raft.can_propose().is_err() || self.raft.term() != term {
             return;
         }
@@ -174,7 +178,8 @@ fn forwarded(origin: u64, batch: &Batch) -> Proposals {
     }
 }
 
-/// Whether the entries are commands of `origin` with consecutive sequences up to `last`.
+/// Returns whether all entries are commands of `incarnation` with consecutive sequence numbers that
+/// end at `last`.
 fn is_line_of(block: &Block, origin: u64, last: u64) -> bool {
     let Some(mut sequence) = last.checked_sub(u64::from(block.count())) else { return false };
     block.entries().all(|entry| {
@@ -199,7 +204,7 @@ mod tests {
         };
         assert!(line(EntryKind::Command));
         for other in [EntryKind::NoOp, EntryKind::Membership, EntryKind::Check] {
-            assert!(!line(other), "{other:?} is not a client's to propose");
+            assert!(!line(other), "a client must not propose {other:?}");
         }
     }
 }

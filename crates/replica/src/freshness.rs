@@ -1,73 +1,73 @@
-//! Reads of a bounded age: how fresh the state machine here is known to be, without asking anybody.
+//! Reads with bounded staleness, which are usually served without contacting another member.
 //!
-//! *The rule.* When this member asks for a linearizable read, it notes the moment, by its own
-//! clock. Once that read may be served, the state here is as fresh as that moment, and stays so. A
-//! read that allows a staleness of `s` is served at once, without a message, if that moment is at
-//! most `s` ago. Else it becomes a linearizable read itself, and so the next reads find a newer
-//! moment: whatever the load, a member asks about once in `s`.
+//! **Rule.** A member records the local time at which it requests a linearizable read. Once that
+//! read is released, the state is at least as fresh as the recorded time. A read that allows
+//! staleness `s` is served immediately if that time is at most `s` ago. Otherwise it becomes a
+//! linearizable read, which advances the recorded time. A member thus contacts the leader about
+//! once per `s`, regardless of load.
 //!
-//! *What is promised:* the answer shows everything that was acknowledged, by any member, up to `s`
-//! before the read came here.
+//! **Guarantee.** The result reflects every write that any member acknowledged at least `s` before
+//! the read arrived.
 //!
-//! *Why it holds.* Let a ticket be asked for at the moment `a`. It is confirmed at an index that
-//! covers all that was acknowledged before `a` (thesis 6.4: the leader takes its commit index after
-//! the request was made, hence after `a`, and then shows that it still led). The ticket is released
-//! when that index is applied here; what is applied never goes away. So from then on the state
-//! covers all that was acknowledged before `a`. A read that comes at `t`, with `t - a <= s`, thus
-//! sees all that was acknowledged before `t - s`. Both `a` and `t` are read from one clock, that of
-//! this member, within one life; other clocks do not matter, nor how long messages took.
+//! **Proof.** Suppose that a ticket is requested at time `a`. The leader reads its commit index
+//! after `a` and then confirms its leadership (thesis 6.4). The read index therefore covers every
+//! write acknowledged before `a`. The ticket is released once that index is applied locally, and
+//! applied entries are never undone. A later read at time `t` with `t - a <= s` thus sees every
+//! write acknowledged before `t - s`. One incarnation measures both `a` and `t`, so other clocks
+//! and message delays do not matter.
 //!
-//! What must hold in the shell: `now` is read from the clock once the read is there, as for
-//! [`crate::Replica::read`]. An `a` that is too early does no harm; a `t` that is too early does.
+//! The driver must read `now` from the clock after the read has arrived, as for
+//! [`crate::Replica::read`]. An early `a` is harmless, but an early `t` breaks the guarantee.
 //!
-//! Left out: freshness learned from heartbeats. They do not say that their sender still leads.
+//! Heartbeats are not used as evidence of freshness, because they do not prove that the sender is
+//! still the leader.
 
 use std::collections::VecDeque;
 use std::time::Duration;
 
 use quorate_raft::{Instant, ReadTicket};
 
-/// How many tickets are noted at most. Without a leader they pile up, and only the newest of them
-/// is worth much.
+/// The maximum number of tracked tickets. Tickets accumulate while there is no leader, and the
+/// newest one matters most.
 const NOTED_MAX: usize = 64;
 
-/// How a read of a bounded age goes on.
+/// The way in which a read with bounded staleness is served.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Freshness {
-    /// The state machine is fresh enough as it is.
+    /// The state machine is fresh enough, so the read can be served immediately.
     Fresh,
-    /// It is served with this ticket, as any linearizable read.
+    /// The read must wait for this ticket, like a linearizable read.
     Ticket(ReadTicket),
 }
 
-/// What is known about the age of the state here.
+/// The known age of the local state.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Fresh {
-    /// The tickets that were asked for and not released, with the moment of each; rising in both.
+    /// The unreleased tickets with their request times, in ascending order.
     asked: VecDeque<(ReadTicket, Instant)>,
-    /// The state covers all that was acknowledged before this moment.
+    /// The state includes every write acknowledged before this time.
     since: Option<Instant>,
 }
 
 impl Fresh {
-    /// A ticket was asked for.
+    /// Records the time at which `ticket` was requested.
     pub(crate) fn on_asked(&mut self, ticket: ReadTicket, now: Instant) {
         if self.asked.len() == NOTED_MAX {
-            // Instead of the last one: the newest ticket is the one that a leader is asked for.
+            // Replace the last ticket, because only the newest one is sent to the leader.
             self.asked.pop_back();
         }
         self.asked.push_back((ticket, now));
     }
 
-    /// The reads up to `ticket` may be served.
+    /// Records that the reads up to `ticket` were released.
     pub(crate) fn on_released(&mut self, ticket: ReadTicket) {
         while let Some((_, at)) = self.asked.pop_front_if(|(asked, _)| *asked <= ticket) {
             self.since = self.since.max(Some(at));
         }
     }
 
-    /// Whether the state covers all that was acknowledged up to `staleness` before `now`. A clock
-    /// that went back shows nothing.
+    /// Returns whether the state includes every write acknowledged at least `staleness` before
+    /// `now`. Returns false if the clock went back before the recorded time.
     pub(crate) fn is_within(&self, now: Instant, staleness: Duration) -> bool {
         self.since.is_some_and(|since| since <= now && now.since(since) <= staleness)
     }
@@ -93,7 +93,7 @@ mod tests {
         assert!(!within(&fresh, 100, 1_000_000), "it was not answered");
         fresh.on_asked(ReadTicket(2), at(200));
         fresh.on_released(ReadTicket(1));
-        assert!(within(&fresh, 300, 200), "the first was asked for 200 ms ago");
+        assert!(within(&fresh, 300, 200), "the first was requested 200 ms ago");
         assert!(!within(&fresh, 301, 200));
         fresh.on_released(ReadTicket(2));
         assert!(within(&fresh, 400, 200));
@@ -115,7 +115,7 @@ mod tests {
         }
         assert_eq!(fresh.asked.len(), NOTED_MAX);
         fresh.on_released(ReadTicket(999));
-        assert!(within(&fresh, 63, 0) && !within(&fresh, 64, 0), "older than it is, never fresher");
+        assert!(within(&fresh, 63, 0) && !within(&fresh, 64, 0), "the age is never too low");
         fresh.on_released(ReadTicket(1_000));
         assert!(within(&fresh, 1_000, 0));
     }

@@ -1,4 +1,4 @@
-//! The work on snapshot files, which is done beside the replica: it takes a disk's time.
+//! Blocking I/O on snapshot files, which the driver runs in the background.
 
 use std::fmt;
 use std::io;
@@ -12,100 +12,101 @@ use quorate_raft::{EntryId, NodeId};
 
 use crate::machine::WriteOut;
 
-/// A snapshot file longer than this is not taken from a peer.
+/// The maximum size of a snapshot file accepted from a peer.
 const FILE_BYTES_MAX: u64 = 1 << 42;
 
-/// Work on snapshot files. May be run on any thread, beside the log's jobs; at most one that
-/// [is long](Self::is_long) and one other are out at a time. Its outcome goes to
-/// [`crate::Replica::snapshot_done`]. A job that is dropped instead does no harm but to those who
-/// wait for it.
+/// An I/O operation on snapshot files. Pass its result to [`crate::Replica::snapshot_done`].
+///
+/// A job may run on any thread, concurrently with log writes. At most one [long](Self::is_long) job
+/// and one short job are outstanding. Dropping a job is safe, but stalls the work that waits for
+/// it.
 pub enum SnapshotJob<D: Disk> {
     /// Writes a snapshot of this member.
     Write {
-        /// Where.
+        /// The data directory.
         disk: D,
-        /// Whose.
+        /// The cluster and member that own the snapshot.
         identity: Identity,
-        /// The last entry that it stands for.
+        /// The last entry included in the snapshot.
         point: EntryId,
-        /// What the replica keeps beside it.
+        /// The replica's encoded metadata.
         meta: Vec<u8>,
-        /// The state.
+        /// The function that writes the state.
         body: WriteOut,
     },
-    /// Begins to receive a snapshot, or goes on with what is there of it.
+    /// Creates the file for an incoming snapshot, or reopens a partial one.
     Begin {
-        /// Where.
+        /// The data directory.
         disk: D,
-        /// The last entry that it stands for.
+        /// The last entry included in the snapshot.
         point: EntryId,
-        /// How long the file is.
+        /// The size of the complete file.
         file_bytes: u64,
     },
-    /// Writes what was received.
+    /// Writes a received part.
     Take {
-        /// What is there.
+        /// The partial file.
         part: SnapshotPart<D>,
-        /// Where in the file.
+        /// The offset in the file.
         offset: u64,
-        /// What was received.
+        /// The received bytes.
         bytes: Bytes,
     },
-    /// Checks what was received and puts it in its place.
+    /// Verifies a received snapshot and renames it to its final name.
     Finish {
-        /// All of it.
+        /// The completely received file.
         part: SnapshotPart<D>,
-        /// Whose it must be.
+        /// The identity to verify the file against.
         identity: Identity,
     },
     /// Reads a part for a peer.
     Read {
-        /// From where.
+        /// The snapshot to read.
         file: Arc<SnapshotFile<D>>,
-        /// For whom.
+        /// The requesting peer.
         to: NodeId,
-        /// Where in the file.
+        /// The offset in the file.
         offset: u64,
-        /// The length of the part, unless the file ends before.
+        /// The maximum size of the part.
         bytes_max: usize,
     },
     /// Removes snapshots that are no longer needed.
     Prune {
-        /// Where.
+        /// The data directory.
         disk: D,
-        /// The one that is.
+        /// The oldest snapshot to keep.
         keep: EntryId,
     },
 }
 
-/// What became of a [`SnapshotJob`].
+/// The result of a [`SnapshotJob`].
 #[derive(Debug)]
 pub enum SnapshotDone<D: Disk> {
-    /// A snapshot was written, or not.
+    /// The result of [`SnapshotJob::Write`].
     Written(io::Result<SnapshotFile<D>>),
-    /// A snapshot can be received, or not.
+    /// The result of [`SnapshotJob::Begin`].
     Begun(Result<SnapshotPart<D>, SnapshotError>),
-    /// A part was written, or not.
+    /// The result of [`SnapshotJob::WritePart`].
     Taken(Result<SnapshotPart<D>, SnapshotError>),
-    /// A snapshot was received, or what was received is none.
+    /// The result of [`SnapshotJob::Finish`].
     Finished(Result<SnapshotFile<D>, SnapshotError>),
-    /// A part was read.
+    /// The result of [`SnapshotJob::Read`].
     Read {
-        /// For whom.
+        /// The requesting peer.
         to: NodeId,
-        /// From where.
+        /// The snapshot that was read.
         file: Arc<SnapshotFile<D>>,
-        /// Where in the file.
+        /// The offset in the file.
         offset: u64,
         /// The part.
         bytes: io::Result<Bytes>,
     },
-    /// What is not needed is gone, or not.
+    /// The result of [`SnapshotJob::Prune`].
     Pruned(io::Result<()>),
 }
 
 impl<D: Disk> SnapshotJob<D> {
-    /// Whether it takes as long as the whole state is large.
+    /// Returns whether the job writes the whole state.
     #[must_use]
     pub const fn is_long(&self) -> bool {
         match self {
@@ -118,7 +119,7 @@ impl<D: Disk> SnapshotJob<D> {
         }
     }
 
-    /// Does it. Blocks for as long as the disk takes.
+    /// Runs the job, blocking on the disk.
     #[must_use = "the replica waits for it"]
     pub fn run(self) -> SnapshotDone<D> {
         match self {
@@ -158,7 +159,7 @@ pub(crate) fn write<D: Disk>(
     writer.finish()
 }
 
-// By hand, since a state to be written has no form of its own.
+// `WriteSnapshot` is a closure, so `Debug` cannot be derived.
 impl<D: Disk> fmt::Debug for SnapshotJob<D> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {

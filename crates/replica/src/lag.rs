@@ -1,12 +1,12 @@
-//! A leader whose own disk is much slower than the others' hands its leadership over.
+//! Transfers leadership away from a leader whose disk is much slower than its peers' disks.
 //!
-//! A quorum can commit entries that the leader's disk has not stored. The leader holds these in
-//! memory, within a limit (`pressure.rs`), and at the limit all clients wait for this one disk.
+//! A quorum can commit entries that the leader has not persisted. The leader holds these entries in
+//! memory, up to a limit (`admission.rs`). At the limit, all clients wait for the leader's disk.
 //!
-//! The leader measures one entry at a time: how long a quorum takes to store it, and how long its
-//! own disk takes. It hands over only if its disk takes many times as long. If all disks are slow
-//! alike, the leader stays. The next leader is one of those that were faster, so the leadership
-//! does not return to the slow disk.
+//! The leader samples one entry at a time and compares its own write latency with the quorum's. It
+//! transfers leadership only if its disk is several times slower. If all disks are equally slow,
+//! the leader stays. The target is one of the faster members, so leadership does not return to the
+//! slow disk.
 
 use std::time::Duration;
 
@@ -17,28 +17,27 @@ use crate::effects::Note;
 use crate::machine::StateMachine;
 use crate::replica::Replica;
 
-/// A disk counts as slow if it takes so many times as long as a quorum. A write can have to wait
-/// for the one before it, so equal disks differ by a factor of two.
+/// A disk is slow if its latency reaches this multiple of the quorum's. A write may have to wait
+/// for the previous one, so even equal disks can differ by a factor of two.
 const TIMES_SLOWER: u32 = 4;
 
-/// Election timeouts between two attempts to hand over.
+/// The minimum time between two transfer attempts, in election timeouts.
 const PAUSE: u32 = 8;
 
-/// The comparison of the own disk with the others.
+/// The comparison of the local disk's latency with the quorum's.
 #[derive(Debug, Default)]
 pub(crate) struct Lag {
     measured: Option<Measured>,
-    /// No attempt to hand over begins earlier.
     next_attempt: Instant,
 }
 
-/// An entry that this leader waits for.
+/// The entry whose write latency is being measured.
 #[derive(Clone, Copy, Debug)]
 struct Measured {
     term: Term,
     index: Index,
     since: Instant,
-    /// The time that a quorum took to store it, once it has.
+    /// The time that a quorum needed to persist the entry, once known.
     quorum_took: Option<Duration>,
 }
 
@@ -46,14 +45,14 @@ struct Measured {
 #[derive(Clone, Copy, Debug)]
 struct Missing {
     index: Index,
-    /// How long this disk has taken so far.
+    /// The time that the entry has been waiting for the local disk.
     own: Duration,
-    /// How long a quorum took.
+    /// The time that a quorum needed.
     others: Duration,
 }
 
 impl<D: Disk, M: StateMachine> Replica<D, M> {
-    /// Hands the leadership over if this member's disk is too slow for it.
+    /// Transfers leadership if the local disk is too slow.
     pub(crate) fn maybe_leave_to_faster(&mut self, now: Instant) {
         let Some(missing) = self.find_missing(now).filter(|_| self.lag.next_attempt <= now) else {
             return;
@@ -83,7 +82,7 @@ impl<D: Disk, M: StateMachine> Replica<D, M> {
         let own = now.since(measured.since);
         let others = *measured.quorum_took.get_or_insert(own);
         let index = measured.index;
-        // With half of the limit used up there is less time left.
+        // React sooner once half of the admission limit is used.
         let patience = if self.has_taken(1) { self.patience / 4 } else { self.patience };
         (patience.max(others * TIMES_SLOWER) <= own).then_some(Missing { index, own, others })
     }

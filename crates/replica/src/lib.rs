@@ -1,11 +1,12 @@
-//! Raft, log and state machine in one deterministic piece: one event in, effects out.
+//! A deterministic combination of Raft core, log and state machine: inputs go in, effects come out.
 //!
-//! A [`Replica`] is what a member *is*, without the machine it runs on. It has no thread, no clock,
-//! no socket and no randomness but its seed: the shell (a node, or the simulator) calls a method
-//! for everything that happens, then takes the [`Effects`]: messages to send, a
-//! [`quorate_log::SyncJob`] to run, answers for those who proposed, reads that may be served. The
-//! same calls with the same arguments give the same effects. Programs that want a running member
-//! use `quorate-node`; here is a shell in its smallest form, for a cluster of one:
+//! A [`Replica`] contains the logic of one cluster member. It has no threads, clocks or sockets,
+//! and all randomness comes from its seed. A driver (a node or the simulator) calls one method per
+//! input and then polls for [`Effects`]. These are messages to send, a [`quorate_log::SyncJob`] to
+//! run, replies to proposals, and reads that may be served. The same calls always produce the same
+//! effects.
+//!
+//! To run a real member, use `quorate-node`. This is a minimal driver for a single-member cluster:
 //!
 //! ```
 //! use std::io::{self, Read};
@@ -91,21 +92,21 @@
 //! # Ok::<(), Box<dyn std::error::Error>>(())
 //! ```
 //!
-//! What must hold:
-//! - An entry is applied once, in order of index, and only when committed.
-//! - A proposal is answered once it is applied here, never before; it is applied at most once,
-//!   however often it had to be sent again (see [`Replica::propose`]).
-//! - Nothing that promises durability leaves before the [`quorate_log::SyncJob`] it depends on has
-//!   come back: the core sees to it, the replica only carries receipts.
+//! Guarantees:
+//! - Entries are applied once, in index order, and only after they are committed.
+//! - A proposal gets its reply only after it is applied locally. It is applied at most once, even
+//!   if it was resent (see [`Replica::enqueue`]).
+//! - A message that promises durability is sent only after its [`quorate_log::SyncJob`] has
+//!   completed. The core enforces this rule, and the replica only passes receipts to it.
 //!
-//! Snapshots are taken beside the applies, and what the log no longer needs then is forgotten; a
-//! member that lacks what its leader has forgotten fetches the leader's. Work on files that takes a
-//! disk's time comes out as [`SnapshotJob`]s.
+//! Snapshots are written in the background, and the log is compacted afterwards. A member that
+//! needs compacted entries fetches a snapshot instead. Snapshot I/O is returned to the driver as
+//! [`SnapshotJob`]s.
 //!
-//! Members compare the digests of their states through the log, and one that differs from a
-//! majority stops ([`CheckPolicy`]).
+//! Members compare state digests through the log, and a member that differs from the majority stops
+//! ([`CheckPolicy`]).
 //!
-//! [`sessions`] wraps a state machine so that each request of a client is applied once.
+//! [`sessions`] wraps a state machine so that each client request is applied only once.
 
 mod alone;
 mod anew;

@@ -1,44 +1,54 @@
-//! What a user of Raft brings: the state machine.
+//! The state machine trait, which the application implements.
 
 use std::io::{self, Read, Write};
 
 use bytes::Bytes;
 use quorate_raft::Index;
 
-/// Writes out a state as it was when [`StateMachine::snapshot`] was called. Runs on another thread,
-/// beside further applies, and need not run at all.
+/// A function that writes the state as of the call to [`StateMachine::snapshot`]. It runs on
+/// another thread while further commands are applied. It may be dropped without being called.
 pub type WriteOut = Box<dyn FnOnce(&mut dyn Write) -> io::Result<()> + Send>;
 
-/// A deterministic state machine, of which each member has a copy (§2). The same commands in the
-/// same order must lead to the same state and the same replies on every member: no clock, no
-/// randomness, no order of a hash map, no local setting may have a say in [`StateMachine::apply`].
+/// A deterministic state machine, of which each member has a copy (§2).
+///
+/// The same commands in the same order must produce the same state and replies on every member.
+/// [`StateMachine::apply`] must not depend on clocks, randomness, hash map order or local settings.
 pub trait StateMachine {
-    /// What a command answers to whoever proposed it.
+    /// The result of a command, which is returned to the client that proposed it.
     type Reply;
 
-    /// Applies committed commands in order, and pushes one reply for each command that
-    /// [wants](Wants::Reply) one. They are about a megabyte at most, or one large one; there may be
-    /// none. Their indexes ascend, with gaps where entries are not for the machine. A command that
-    /// makes no sense to the machine is no reason to fail: it has been agreed on, so it must change
-    /// every member in the same way, or none.
+    /// Applies committed commands in order, and pushes one reply for each command with
+    /// [`ReplyMode::Reply`].
+    ///
+    /// `commands` holds at most about one megabyte, or a single larger command. It may be empty.
+    /// Indexes ascend, with gaps for internal entries.
+    ///
+    /// This method must not fail on an invalid command, because the command is already committed.
+    /// Every member must handle it in the same way.
     fn apply(&mut self, commands: &[Command], replies: &mut Vec<Self::Reply>);
 
-    /// The state as it is now, to be written beside further applies. Should cost little, whatever
-    /// the state holds: applies wait for it. Share what does not change, or copy what is small.
+    /// Captures the current state and returns a function that writes it in the background.
+    ///
+    /// This call blocks `apply`, so it should be cheap even for a large state. Share immutable
+    /// data, and copy only small parts.
     fn snapshot(&self) -> WriteOut;
 
-    /// Puts what a [`WriteOut`] wrote in place of the whole state. `from` ends where that ended,
-    /// and is checked against a checksum as it is read: read it to its end, then change the state.
+    /// Replaces the whole state with the output of a [`WriteSnapshot`].
+    ///
+    /// `from` yields exactly the written bytes and verifies checksums while reading. Read it to the
+    /// end before changing the state.
     ///
     /// # Errors
-    /// If `from` fails, or holds no state that this version knows. The state must be as it was.
+    /// Fails if `from` fails or has an unknown format. The state must then be unchanged.
     fn restore(&mut self, from: &mut dyn Read) -> io::Result<()>;
 
-    /// A number that is equal on members with equal states and most likely differs otherwise, such
-    /// as a running hash of all changes; it must be part of a snapshot then. Members compare it
-    /// through the log now and then ([`CheckPolicy`](crate::CheckPolicy)), and one that differs
-    /// from a majority stops for good. Versions that run in one cluster, or replay each other's
-    /// logs, must compute the same number. The default, 0 for every state, has nothing compared.
+    /// Returns a number that is equal for equal states and very likely differs otherwise. A running
+    /// hash of all changes works, provided that snapshots include it.
+    ///
+    /// Members compare digests periodically ([`CheckPolicy`](crate::CheckPolicy)), and a member
+    /// that differs from the majority stops permanently. Versions that share a cluster or replay
+    /// each other's logs must compute the same digest. The default implementation returns 0, which
+    /// disables the checks.
     fn digest(&self) -> u64 {
         0
     }
@@ -47,20 +57,20 @@ pub trait StateMachine {
 /// A committed command.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Command {
-    /// Its place in the log.
+    /// The index of its log entry.
     pub index: Index,
-    /// What was proposed; shares the memory of the log's cache, so keep a copy, not a clone, of
-    /// what is to stay.
+    /// The proposed bytes. They share memory with the log cache, so copy any bytes that you keep
+    /// instead of cloning the handle.
     pub body: Bytes,
-    /// Whether somebody waits for the reply at this member.
+    /// Indicates whether a client of this member is waiting for the reply.
     pub wants: Wants,
 }
 
-/// Whether somebody waits for a reply.
+/// Indicates whether a command needs a reply.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Wants {
-    /// Somebody does.
+    /// A client is waiting for the reply.
     Reply,
-    /// Nobody does: the work of building one can be saved.
+    /// No client is waiting, so the state machine does not build a reply.
     Nothing,
 }

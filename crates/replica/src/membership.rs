@@ -1,15 +1,16 @@
-//! The members with what the shell keeps about each, and the body of a membership entry (see
+//! The members with their metadata, and the encoding of a membership entry (see
 //! docs/log-format.md).
 //!
-//! All numbers are little-endian. A version byte, 4. For each of incoming voters, outgoing voters,
-//! learners and next learners a 32-bit count and that many ids in ascending order. A 32-bit count
-//! of contexts, for each the id of its member, in ascending order, a 32-bit length and as many
-//! bytes. A 32-bit count of members that were removed, and their ids, the newest last. Then the
-//! index and the id of the cluster's [`Fork`], both 0 if there is none. An id is the number of a
-//! member and the id of its data directory, 64 bits each.
+//! All numbers are little-endian. Each list starts with its 32-bit length. An id consists of a
+//! member number and a data directory id, 64 bits each. The fields are:
+//! 1. The version byte, 4.
+//! 2. Four sorted lists of ids: incoming voters, outgoing voters, learners and next learners.
+//! 3. The list of contexts, sorted by id. Each has an id, a 32-bit length and the bytes.
+//! 4. The list of removed ids, oldest first.
+//! 5. The index and cluster id of the [`Fork`], or two zeros without a fork.
 //!
-//! In versions 1 to 3 an id is the number alone. Version 1 ends after the next learners, and only
-//! version 3 has a fork.
+//! In versions 1 to 3, an id is only the member number. Version 1 ends after the next learners, and
+//! version 2 after the removed ids.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -23,23 +24,23 @@ const VERSION_WITHOUT_FORK: u8 = 2;
 const VERSION_WITHOUT_DIRECTORIES: u8 = 3;
 const VERSION: u8 = 4;
 
-/// The bytes of a member's context at most.
+/// The maximum size of a member's context.
 pub const CONTEXT_BYTES_MAX: usize = 4096;
 
-/// How many removed members are remembered; the oldest are forgotten first.
+/// The maximum number of removed ids that are kept. The oldest are dropped first.
 const REMOVED_MAX: usize = 256;
 
-/// Who the members are, with what the shell wants to be known about each.
+/// A membership, together with the driver's metadata for each member.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Members {
-    /// Who votes and who learns.
+    /// The voters and learners.
     pub membership: Membership,
-    /// What the shell keeps about members, such as their addresses: of no meaning here. At most
-    /// [`CONTEXT_BYTES_MAX`] each.
+    /// Opaque metadata for each member, such as its addresses. Each context has at most
+    /// [`CONTEXT_BYTES_MAX`] bytes.
     pub contexts: BTreeMap<NodeId, Bytes>,
-    /// Who was removed, the newest last. Their ids never come back.
+    /// The removed members, oldest first. Their ids cannot be reused.
     pub removed: Vec<NodeId>,
-    /// Since when the cluster has another id than the one that it was founded with.
+    /// The latest change of the cluster id, if any.
     pub fork: Option<Fork>,
 }
 
@@ -50,8 +51,8 @@ impl From<Membership> for Members {
 }
 
 impl Members {
-    /// Those of `membership`, which comes after this one: what is known of those who stay, and
-    /// `news` about some. What is known of a member holds for its next data directory as well.
+    /// Returns the members after a change to `membership`. Members keep their contexts unless
+    /// `new_contexts` overrides them. A new data directory inherits the context of its member.
     pub(crate) fn followed_by(
         &self,
         membership: Membership,
@@ -73,13 +74,13 @@ impl Members {
         Self { membership, contexts, removed, fork: self.fork }
     }
 
-    /// The id of the cluster, which was founded as `founded`.
+    /// Returns the current id of the cluster whose original id is `founded`.
     #[must_use]
     pub fn cluster(&self, founded: u64) -> u64 {
         self.fork.map_or(founded, |fork| fork.cluster)
     }
 
-    /// The members as bytes.
+    /// Encodes the members as the body of a membership entry.
     #[must_use]
     pub fn encode(&self) -> Vec<u8> {
         let mut out = vec![VERSION];
@@ -102,7 +103,7 @@ impl Members {
         out
     }
 
-    /// Decodes members; `None` if the bytes are none.
+    /// Decodes the body of a membership entry. Returns `None` if it is invalid.
     #[must_use]
     pub fn decode(body: &[u8]) -> Option<Self> {
         let (&version, mut rest) = body.split_first()?;

@@ -1,4 +1,4 @@
-//! What replicas say to each other: the core's messages, with payloads where they have some.
+//! Messages between replicas: those of the Raft core with their payloads, and the replica's own.
 
 use bytes::Bytes;
 use quorate_log::Block;
@@ -7,21 +7,21 @@ use quorate_raft::{EntryId, Index, Message, NodeId, Term};
 /// A message with its sender, its receiver and the sender's term.
 #[derive(Clone, Debug)]
 pub struct PeerMessage {
-    /// Who sent it.
+    /// The sender.
     pub from: NodeId,
-    /// Whom it is for.
+    /// The receiver.
     pub to: NodeId,
     /// The sender's term.
     pub term: Term,
-    /// What it says.
+    /// The content.
     pub body: Body,
 }
 
 /// One of the two connections that each member keeps to each other member.
 ///
-/// A slow link delivers a large message seconds after it was sent, and all that follows it on the
-/// same connection waits. Therefore small messages have a connection of their own: heartbeats,
-/// votes and acknowledgements arrive in time however many entries are in flight.
+/// On a slow link, a large message delays all later messages on its connection by seconds. Small
+/// messages therefore have their own connection. Heartbeats, votes and acknowledgements then arrive
+/// in time, even with many entries in flight.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ConnectionClass {
     /// Carries small messages.
@@ -52,9 +52,9 @@ impl PeerMessage {
 pub enum Body {
     /// A message of the core that needs no payload: never [`Message::Append`].
     Raft(Message),
-    /// Entries of a leader.
+    /// Entries from the leader.
     Append(Append),
-    /// Proposals on their way to the leader of the message's term.
+    /// Proposals forwarded to the leader of the message's term.
     Proposals(Proposals),
     /// The leader of the message's term has the sender's proposals up to `through` and misses some
     /// after it: they are to be sent again from there.
@@ -71,35 +71,35 @@ pub enum Body {
     /// The leader of the message's term has as much uncommitted as it may have, and did not take
     /// the receiver's proposals: they are to be sent again later.
     ProposalsOverloaded,
-    /// The sender needs a snapshot. The message's term is of no meaning.
+    /// A request for a part of a snapshot. The message's term is ignored.
     SnapshotRequest {
-        /// The last entry of the one that it has a part of; zero if it has none.
+        /// The last entry of the partly received snapshot, or zero to request any snapshot.
         point: EntryId,
-        /// From where on it lacks the file.
+        /// The offset of the requested part.
         offset: u64,
     },
-    /// A part of a snapshot's file: of the one asked for, or the beginning of another, if that one
-    /// is no longer there. The message's term is of no meaning.
+    /// A part of the requested snapshot. If that snapshot no longer exists, this is the first part
+    /// of the newest one. The message's term is ignored.
     SnapshotChunk(SnapshotChunk),
-    /// What the sender's state is at a place of the log where all compare theirs: the leader puts
-    /// it into the log. It answers an append, on the leader's connection. The message's term is of
-    /// no meaning.
+    /// The sender's digest for a consistency check, which the leader appends to the log. It is sent
+    /// on the leader's connection, like a response to an append. The message's term is ignored.
     Digest {
-        /// The entry that asks for the comparison.
+        /// The index of the check request.
         index: Index,
-        /// The digest of the state that the entries before it make.
+        /// The digest of the state just before that entry.
         digest: u64,
     },
 }
 
-/// A part of a snapshot's file, as it lies on the sender's disk: the receiver checks the whole.
+/// A part of a snapshot file, exactly as stored on the sender's disk. The receiver verifies the
+/// complete file.
 #[derive(Clone, Debug)]
 pub struct SnapshotChunk {
-    /// The last entry that the snapshot stands for.
+    /// The last entry included in the snapshot.
     pub point: EntryId,
-    /// How long the file is.
+    /// The size of the complete file.
     pub file_bytes: u64,
-    /// Where the part begins.
+    /// The offset of this part in the file.
     pub offset: u64,
     /// The part.
     pub bytes: Bytes,
@@ -116,17 +116,17 @@ pub struct Append {
     pub commit: Index,
 }
 
-/// Proposals that a follower forwards. The leader takes those of one origin in order, each once per
-/// term: `previous` chains them, so that a lost or doubled message is noticed.
+/// A batch of proposals that a follower forwards. The leader accepts the batches of one incarnation
+/// in order, each once per term. It uses `previous` to detect lost and duplicate batches.
 #[derive(Clone, Debug)]
 pub struct Proposals {
-    /// The sender's life: the number drawn at its start, which stands in the entries too.
+    /// The sender's incarnation, which each entry also contains.
     pub origin: u64,
-    /// The sequence of the last proposal sent before these in this term; 0 for none.
+    /// The sequence number of the last proposal sent before this batch in this term, or 0.
     pub previous: u64,
-    /// The sequence of the last of these.
+    /// The sequence number of the last proposal in this batch.
     pub last: u64,
-    /// How many there are.
+    /// The number of proposals.
     pub count: u32,
     /// The proposals, encoded as the entries of a [`Block`].
     pub entries: Bytes,

@@ -1,10 +1,12 @@
-//! What the replica keeps beside the body of a snapshot: the membership that counted at its last
-//! entry, and how far each member's proposals are applied. See docs/snapshot-file.md.
+//! The metadata that the replica stores in a snapshot (see docs/snapshot-file.md).
 //!
-//! All numbers are little-endian. A version byte; the index of the membership's entry, 64 bits; the
-//! length of the membership, 32 bits, and as many bytes, as in the log; up to which index origins
-//! are forgotten, 64 bits; how many origins follow, 32 bits; for each its number, its last sequence
-//! and the index of that, 64 bits each.
+//! All numbers are little-endian. The fields are:
+//! 1. The version byte.
+//! 2. The index of the membership entry (64 bits).
+//! 3. The length of the membership (32 bits), then its bytes, encoded as in the log.
+//! 4. The index up to which incarnations were evicted (64 bits).
+//! 5. The number of incarnations (32 bits).
+//! 6. For each incarnation: its id, its last sequence number and the log index (64 bits each).
 
 use quorate_raft::Index;
 
@@ -13,10 +15,10 @@ use crate::membership::Members;
 
 const VERSION: u8 = 1;
 
-/// See the module.
+/// The membership and the applied proposals as of a snapshot's last entry.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Meta {
-    /// The membership, with the index of its entry; 0 for the one that the cluster began with.
+    /// The membership and the index of its entry. The initial membership has index 0.
     pub(crate) membership: (Index, Members),
     pub(crate) decided: Decided,
 }
@@ -24,7 +26,7 @@ pub(crate) struct Meta {
 impl Meta {
     pub(crate) fn encode(&self) -> Vec<u8> {
         let number = |length: usize| {
-            u32::try_from(length).expect("members and origins are few").to_le_bytes()
+            u32::try_from(length).expect("the length fits in 32 bits").to_le_bytes()
         };
         let (index, members) = &self.membership;
         let body = members.encode();
@@ -42,7 +44,7 @@ impl Meta {
         out
     }
 
-    /// `None` if the bytes are none that this version knows.
+    /// Returns `None` if the bytes are invalid or have an unknown version.
     pub(crate) fn decode(bytes: &[u8]) -> Option<Self> {
         let (version, rest) = bytes.split_first()?;
         if *version != VERSION {

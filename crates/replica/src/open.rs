@@ -1,12 +1,13 @@
-//! Opening a replica: the newest snapshot that is sound, then the log behind it.
+//! Opens a replica from the newest valid snapshot and the log that follows it.
 //!
-//! **Invariants.** What the state machine begins with is a snapshot that was read to its end, or
-//! nothing. If the newest is damaged, the older one is restored, since the log reaches back to it.
-//! A snapshot that the log does not reach, or contradicts, is newer than what the log holds, so the
-//! log goes on after it before anything else happens. A log that begins after every snapshot is of
-//! no use, unless one of them is damaged but still says who the members are: then the state comes
-//! from another member, if there is one. What is damaged beyond that is replaced (`anew.rs`) or
-//! refused.
+//! **Invariants**
+//! - The state machine starts either empty or from a snapshot that was read completely.
+//! - If the newest snapshot is damaged, the older one is restored. The log reaches back to it.
+//! - If the log ends before the snapshot or conflicts with it, the snapshot is newer. The log is
+//!   then reset to the snapshot before anything else happens.
+//! - If only a damaged snapshot reaches the log and its membership is readable, the state is
+//!   fetched from a peer.
+//! - With any worse damage, the log is replaced (`replace_log.rs`) or the replica does not start.
 
 use bytes::Bytes;
 use quorate_log::{
@@ -30,35 +31,37 @@ use crate::replica::{Parts, Replica};
 use crate::roster::Roster;
 use crate::snapshots::Snapshots;
 
-/// What a directory holds.
+/// The contents of a data directory.
 struct Found<D: Disk> {
     log: Log<D>,
     recovered: Recovered,
-    /// There is one unless the log has all its entries.
+    /// Always present if the log has been compacted.
     beginning: Option<Beginning<D>>,
-    /// There are more snapshots than the two that are kept.
+    /// True if more than two snapshots exist.
     is_several: bool,
 }
 
-/// The snapshot that a member begins with.
+/// The snapshot that a member starts from.
 struct Beginning<D: Disk> {
     file: SnapshotFile<D>,
     meta: Meta,
-    /// Whether the state machine is what it says. If not, it is damaged behind its beginning.
+    /// True if the state machine was restored from the file. Otherwise only the header is usable.
     is_restored: bool,
-    /// The snapshot before it, if its beginning is sound.
+    /// The previous snapshot, if its header is valid.
     older: Option<SnapshotFile<D>>,
 }
 
 impl<D: Disk, M: StateMachine> Replica<D, M> {
-    /// Opens the log on `disk`, creates it if there is none, and starts as a follower. `machine` is
-    /// in its initial state: it is brought to that of the newest snapshot, and the log behind it is
-    /// applied as it turns out to be committed. The notes say what was found.
+    /// Opens or creates the log on `disk` and starts as a follower. Returns the replica and the
+    /// notices from recovery.
+    ///
+    /// `machine` must be in its initial state. It is restored from the newest snapshot. Later
+    /// entries are applied once they are known to be committed.
     ///
     /// # Errors
-    /// If the log belongs to somebody else or is of a newer format, the settings contradict each
-    /// other, the log is damaged or begins after every snapshot, or the state here was found to
-    /// differ from the others'.
+    /// Fails if the log belongs to another member, has a newer format, is damaged, or starts after
+    /// every snapshot. Also fails if the settings are inconsistent or the state is marked as
+    /// diverged.
     pub fn open(
         setup: Setup,
         disk: D,
@@ -68,15 +71,17 @@ impl<D: Disk, M: StateMachine> Replica<D, M> {
         Self::open_or_replace(setup, disk, machine, now, &mut |_, _| None)
     }
 
-    /// As [`Self::open`], but a log that is damaged, or whose snapshot is, may be set aside.
-    /// `is_missed` gets the id of the cluster and the damage, and returns the id of the next data
-    /// directory. Then the leader brings this member up as if it had lost its disk.
+    /// Opens the replica like [`Self::open`], but may quarantine the log if the log or its snapshot
+    /// is damaged.
     ///
-    /// `is_missed` must be certain that a quorum of the *other* members serves, and that this one
-    /// is still a member. Else it returns `None`.
+    /// `may_rejoin` receives the cluster id and a description of the damage, and returns a new data
+    /// directory id. The member then catches up from the leader as if it had lost its disk.
+    ///
+    /// `may_rejoin` must verify that a quorum of the *other* members is serving and that this node
+    /// is still a member. Otherwise it must return `None`.
     ///
     /// # Errors
-    /// As [`Self::open`].
+    /// See [`Self::open`].
     pub fn open_or_replace(
         mut setup: Setup,
         disk: D,
@@ -159,7 +164,7 @@ impl<D: Disk, M: StateMachine> Replica<D, M> {
 }
 
 impl<D: Disk> Opening<'_, D> {
-    /// Opens the log, or another in its place, and restores the snapshot before it.
+    /// Opens or replaces the log, and restores the snapshot that precedes it.
     fn find<M: StateMachine>(&mut self, machine: &mut M) -> Result<Found<D>, OpenError> {
         let (mut log, mut recovered) = self.open()?;
         self.notes.extend(std::mem::take(&mut recovered.notes).into_iter().map(Note::Log));
@@ -172,7 +177,8 @@ impl<D: Disk> Opening<'_, D> {
         beginning = beginning.filter(|b| b.is_restored || recovered.base != EntryId::ZERO);
         if beginning.is_none() && recovered.base != EntryId::ZERO {
             (log, recovered) = self.replace(log, recovered.base, damage)?;
-            // One that the log went on long after is better than none.
+            // The new log is empty, so even a snapshot that was too old for the previous log is
+            // useful.
             let found = snapshots(self.disk, self.setup.identity)?;
             beginning = begin(found, Index::ZERO, machine, self.notes);
         }
@@ -180,8 +186,8 @@ impl<D: Disk> Opening<'_, D> {
     }
 }
 
-/// Restores the newest snapshot that is sound. If none is that the log reaches back to, the newest
-/// of those that say at least who the members are.
+/// Restores the newest valid snapshot that reaches `base`. If all of them fail, returns the newest
+/// one whose membership is readable.
 fn begin<D: Disk, M: StateMachine>(
     found: Vec<FoundSnapshot<D>>,
     base: Index,
@@ -203,7 +209,7 @@ fn begin<D: Disk, M: StateMachine>(
         };
         let Some(meta) = Meta::decode(file.meta()).filter(|meta| meta.membership.0 <= point.index)
         else {
-            let error = format!("{name} says nothing of the members that this version knows");
+            let error = format!("{name} has metadata in an unsupported format");
             notes.push(Note::SnapshotUnusable { error });
             continue;
         };
@@ -223,15 +229,15 @@ fn begin<D: Disk, M: StateMachine>(
     damaged
 }
 
-/// The log does not have the last entry of a snapshot, or has another in its place. It was stopped
-/// between the two: the snapshot is what counts.
+/// Resets the log so that it continues after the snapshot at `point`. This is needed if the member
+/// stopped between persisting a snapshot and resetting its log.
 fn go_on_after<D: Disk>(
     log: &mut Log<D>,
     recovered: &mut Recovered,
     point: EntryId,
 ) -> Result<(), OpenError> {
     if recovered.hard_state.term < point.term {
-        // No vote of a later term than the durable one was ever told.
+        // Clearing the vote is safe: no vote was ever sent in a term above the durable one.
         recovered.hard_state = HardState { term: point.term, vote: None };
         log.append(Some(recovered.hard_state), []);
     }
@@ -245,7 +251,8 @@ fn go_on_after<D: Disk>(
 }
 
 /// Returns the membership before the first entry of a log without a snapshot. It is empty if a
-/// founding entry follows. Clusters of version 0.1.0 have none, and began with the founders.
+/// founding entry follows. Clusters of version 0.1.0 have no founding entry and start with the
+/// founders.
 fn initial(setup: &Setup, recovered: &Recovered) -> (Index, Members) {
     let Setup { founders, bootstrap, .. } = setup;
     let first = Index::new(1);
@@ -260,7 +267,7 @@ fn initial(setup: &Setup, recovered: &Recovered) -> (Index, Members) {
     (Index::ZERO, members)
 }
 
-/// Makes what was appended durable.
+/// Persists all appended entries.
 pub(crate) fn sync<D: Disk>(log: &mut Log<D>) -> Result<(), OpenError> {
     if let Some(job) = log.begin_sync() {
         let synced = job.run().map_err(|failure| OpenError::of_sync(&failure))?;
@@ -269,8 +276,8 @@ pub(crate) fn sync<D: Disk>(log: &mut Log<D>) -> Result<(), OpenError> {
     Ok(())
 }
 
-/// The memberships that the core begins with: the one of the snapshot, as far back as the log goes,
-/// since nothing before it can be undone, and those of the log.
+/// Returns the membership history for the core: the snapshot's membership, then those in the log.
+/// The first one is dated no later than `base`, which is safe because the snapshot is committed.
 fn memberships(
     base: Index,
     (index, members): &(Index, Members),
@@ -284,11 +291,11 @@ fn memberships(
     Ok(memberships)
 }
 
-/// Makes a member's directory that begins with a snapshot: the first of a new cluster, or one of
-/// several that all begin with the same. `body` writes the state.
+/// Initializes a data directory with a snapshot whose state is written by `body`. All initial
+/// members of the new cluster must use the same snapshot.
 ///
 /// # Errors
-/// If the directory is not empty, or the disk fails.
+/// Fails if the directory is not empty or an I/O error occurs.
 pub fn bootstrap<D: Disk>(
     disk: &D,
     identity: Identity,

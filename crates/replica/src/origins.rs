@@ -1,42 +1,41 @@
-//! What a leader has taken from each origin in its term, so that it takes nothing twice.
-//!
-//! Forwarded proposals may be lost, doubled or late. Within one term a leader keeps, for each
-//! origin, the last sequence it took. A batch is taken only if the one sent right before it was:
-//! then the proposals of an origin stand in the log in order, without gaps and without repetition.
-//! The record begins anew with each term, as the chain of the sender does. An origin belongs to the
-//! member that first used it in the term: nobody else may make proposals in its name.
+//! The two tables that prevent a resent proposal from being applied twice. [`ForwardDedup`] works
+//! within a term, and [`AppliedProposals`] works across a snapshot installation.
 
 use std::collections::BTreeMap;
 
 use quorate_raft::{NodeId, Term};
 
-/// See the module.
+/// The last sequence number that this leader accepted from each incarnation in its term.
+///
+/// Forwarded batches may be lost, duplicated or delayed. A batch is accepted only directly after
+/// its predecessor. The proposals of an incarnation therefore enter the log in order, without gaps
+/// or duplicates. Leader and sender both restart the chain in each term. Only the member that first
+/// used an incarnation in the term may use it again.
 #[derive(Debug, Default)]
 pub(crate) struct Origins {
     term: Term,
     taken: BTreeMap<u64, (NodeId, u64)>,
 }
 
-/// What to do with a batch of proposals.
+/// The classification of a forwarded batch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Intake {
-    /// Take it.
+    /// The batch is the next one in order.
     New,
-    /// It is in the log already.
+    /// The batch is already in the log.
     Double,
-    /// Another member has used this origin before.
+    /// The incarnation belongs to another member.
     Foreign,
-    /// Something before it is missing: all after `through` must be sent again.
+    /// An earlier batch is missing, so all proposals after `through` must be resent.
     Gap {
-        /// The last sequence taken; 0 for none.
+        /// The last accepted sequence number, or 0.
         through: u64,
     },
 }
 
 impl Origins {
-    /// Decides about the batch of `origin` that ends at `last` and was sent by `from` after
-    /// `previous` in `term`, this leader's own. The caller calls [`Self::take`] when it has taken a
-    /// new one.
+    /// Classifies the batch that follows sequence number `previous` and ends at `last`. `term` is
+    /// this leader's term. After appending a new batch, the caller must call [`Self::accept`].
     pub(crate) fn examine(
         &mut self,
         term: Term,
@@ -61,10 +60,10 @@ impl Origins {
         }
     }
 
-    /// The batch that was examined last is in the log.
+    /// Records that the batch was appended to the log.
     pub(crate) fn take(&mut self, from: NodeId, origin: u64, last: u64) {
         let before = self.taken.insert(origin, (from, last));
-        assert!(before.is_none_or(|(_, before)| before < last), "a batch was taken twice");
+        assert!(before.is_none_or(|(_, before)| before < last), "a batch was accepted twice");
     }
 }
 
@@ -84,7 +83,7 @@ mod tests {
         assert_eq!(origins.examine(term, A, 7, 0, 2), Intake::Double);
         assert_eq!(origins.examine(term, A, 7, 5, 9), Intake::Gap { through: 2 });
         assert_eq!(origins.examine(term, A, 7, 2, 5), Intake::New);
-        assert_eq!(origins.examine(term, A, 8, 0, 1), Intake::New, "another origin, another chain");
+        assert_eq!(origins.examine(term, A, 8, 0, 1), Intake::New, "a separate chain");
         assert_eq!(origins.examine(term, B, 7, 5, 6), Intake::Foreign, "it is another member's");
     }
 

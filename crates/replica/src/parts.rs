@@ -1,12 +1,11 @@
-//! The parts of a snapshot file that are under way from a peer: how many, and in which order they
-//! are written.
+//! Flow control and reordering for the parts of an incoming snapshot.
 //!
-//! Several parts are requested at once, so that a link with a long round trip is used. The number
-//! grows while the answers come promptly, and falls when they queue up: on a slow link heartbeats
-//! would wait behind them.
+//! Several parts are requested at once, to fill a link with a long round trip. The window grows
+//! while responses arrive promptly. It shrinks when they queue up, because heartbeats would wait
+//! behind them on a slow link.
 //!
-//! **Invariants.** A part is written only where the bytes before it end. At most [`WINDOW_MAX`]
-//! parts are under way or wait here, and one that nobody requested is dropped.
+//! **Invariants.** Parts are written in order, without gaps. At most [`WINDOW_MAX`] parts are in
+//! flight or buffered. Unrequested parts are dropped.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -14,29 +13,30 @@ use std::time::Duration;
 use bytes::Bytes;
 use quorate_raft::Instant;
 
-/// Parts that are requested at once, at most. The sender's queue for one peer holds twice as many.
+/// The maximum number of parts in flight. The sender's queue for one peer holds twice as many.
 pub(crate) const WINDOW_MAX: u64 = 8;
 
-/// The parts of one file. An offset counts the bytes before a part.
+/// The receive window for one file. Parts are identified by their byte offset.
 #[derive(Debug)]
 pub(crate) struct Parts {
-    /// The end of the bytes that are written, or given out to be written.
+    /// The end of the bytes that have been passed on for writing.
     end: u64,
     file_bytes: u64,
-    /// The length that the sender gives to a part.
+    /// The sender's part size.
     part_bytes: u64,
-    /// The number of parts that may be under way now.
+    /// The current limit on parts in flight.
     window: u64,
-    /// The parts under way, by offset, with the time of the request.
+    /// The request time of each part in flight, by offset.
     asked: BTreeMap<u64, Instant>,
-    /// The parts that wait for those before them.
+    /// The received parts that wait for their predecessors.
     arrived: BTreeMap<u64, Bytes>,
-    /// The shortest time that an answer took.
+    /// The shortest response time observed.
     fastest: Duration,
 }
 
 impl Parts {
-    /// `end` bytes of the file are here. `part_bytes` is a guess that is corrected if it is wrong.
+    /// Creates a window that starts at offset `end`. `part_bytes` is an estimate that is corrected
+    /// later.
     pub(crate) fn new(end: u64, file_bytes: u64, part_bytes: u64) -> Self {
         Self {
             end,
@@ -62,7 +62,8 @@ impl Parts {
         missing
     }
 
-    /// A part came. Returns whether it was requested. `patience` is how long heartbeats may wait.
+    /// Buffers a received part and returns whether it was requested. `election_timeout` determines
+    /// the acceptable queueing delay.
     pub(crate) fn on_part(
         &mut self,
         now: Instant,
@@ -86,14 +87,14 @@ impl Parts {
         true
     }
 
-    /// Returns the part to write next, if it is here.
+    /// Returns the next part to write, if it has arrived.
     pub(crate) fn take(&mut self) -> Option<(u64, Bytes)> {
         let offset = self.end;
         let bytes = self.arrived.remove(&offset)?;
         let length = u64::try_from(bytes.len()).expect("lengths have 64 bits");
         self.end += length;
         if self.end < self.file_bytes {
-            // Parts that the sender cut in another way do not continue this one.
+            // If the part size has changed, drop the parts that are no longer aligned.
             self.part_bytes = length;
             let (end, step) = (self.end, length);
             self.asked.retain(|at, _| end <= *at && (at - end).is_multiple_of(step));
@@ -102,7 +103,7 @@ impl Parts {
         Some((offset, bytes))
     }
 
-    /// No answer came in time: what was requested is lost.
+    /// Treats all requests in flight as lost.
     pub(crate) fn on_silence(&mut self) {
         self.asked.clear();
         self.window = 1;
@@ -135,7 +136,7 @@ mod tests {
                 under_way.push_back((free_at, offset));
             }
             assert!(under_way.len() <= 8, "{}", under_way.len());
-            let (arrives_at, offset) = under_way.pop_front().expect("a part is under way");
+            let (arrives_at, offset) = under_way.pop_front().expect("a part is in flight");
             now = arrives_at;
             assert!(parts.on_part(at(now), offset, part(10), PATIENCE));
             assert_eq!(parts.take().expect("it is the next").0, offset);
@@ -157,7 +158,7 @@ mod tests {
             under_way.extend(parts.request(at(now)));
             most = most.max(under_way.len());
             now += 800;
-            let offset = under_way.pop_front().expect("a part is under way");
+            let offset = under_way.pop_front().expect("a part is in flight");
             assert!(parts.on_part(at(now), offset, part(10), PATIENCE));
             parts.take().expect("it is the next");
         }
@@ -170,7 +171,7 @@ mod tests {
         assert_eq!(parts.request(at(0)), [20]);
         assert!(!parts.on_part(at(1), 30, part(10), PATIENCE), "nobody requested it");
         assert!(parts.on_part(at(1), 20, part(10), PATIENCE));
-        assert!(!parts.on_part(at(1), 20, part(10), PATIENCE), "it came twice");
+        assert!(!parts.on_part(at(1), 20, part(10), PATIENCE), "a duplicate");
         assert_eq!(parts.take(), Some((20, part(10))));
         assert_eq!(parts.request(at(1)), [30, 40]);
         assert!(parts.on_part(at(2), 40, part(10), PATIENCE));
@@ -178,7 +179,7 @@ mod tests {
         assert!(parts.on_part(at(2), 30, part(10), PATIENCE));
         assert_eq!(parts.take(), Some((30, part(10))));
         assert_eq!(parts.take(), Some((40, part(10))));
-        assert_eq!(parts.request(at(2)), [50, 60, 70, 80], "and one more for each that came");
+        assert_eq!(parts.request(at(2)), [50, 60, 70, 80], "each part widens the window");
         parts.on_silence();
         assert_eq!(parts.request(at(3)), [50]);
     }

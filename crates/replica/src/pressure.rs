@@ -27,10 +27,12 @@ use crate::machine::StateMachine;
 use crate::message::Body;
 use crate::replica::Replica;
 
-/// How often what one member's clients may have waiting fits into what may be uncommitted.
+/// The leader's limit on unsettled entries, as a multiple of one member's limit on pending
+/// proposals.
 const SHARES: u64 = 2;
 
-/// Into how many such whiles an election timeout is cut.
+/// After an overload rejection, a follower rejects proposals for the election timeout divided by
+/// this number.
 const WHILES_IN_PATIENCE: u32 = 2;
 
 /// See the module.
@@ -53,7 +55,7 @@ impl Pressure {
         self.overloaded_until = None;
     }
 
-    /// This leader has taken a block in `term`.
+    /// Records a block that this leader appended in `term`.
     pub(crate) fn on_taken(&mut self, term: Term, block: &Block) {
         if self.term != term {
             *self = Self { term, ..Self::default() };
@@ -62,7 +64,7 @@ impl Pressure {
         self.bytes += block.bytes_len();
     }
 
-    /// The bytes that were taken in `term`, after the entry `settled`.
+    /// Returns the bytes appended in `term` after index `settled`.
     fn bytes_after(&mut self, term: Term, settled: Index) -> u64 {
         if self.term != term {
             return 0;
@@ -75,7 +77,7 @@ impl Pressure {
 }
 
 impl<D: Disk, M: StateMachine> Replica<D, M> {
-    /// Whether as much is under way as may be, as far as is known here.
+    /// Returns whether the leader is known to be overloaded.
     pub(crate) fn is_overloaded(&mut self, now: Instant) -> bool {
         if !self.raft.is_leader() {
             return self.pressure.overloaded_until.is_some_and(|until| now < until);
@@ -83,8 +85,8 @@ impl<D: Disk, M: StateMachine> Replica<D, M> {
         self.has_taken(SHARES)
     }
 
-    /// Returns whether this leader holds `shares` of entries that are not committed or not durable
-    /// here. The proposals that one member's clients may have waiting are a share.
+    /// Returns whether this leader's unsettled entries have reached `factor` times one member's
+    /// limit.
     pub(crate) fn has_taken(&mut self, shares: u64) -> bool {
         let settled = self.raft.commit().min(self.raft.durable());
         let bytes = self.pressure.bytes_after(self.raft.term(), settled);
@@ -92,7 +94,7 @@ impl<D: Disk, M: StateMachine> Replica<D, M> {
             || bytes >= shares.saturating_mul(self.proposal_bytes_max)
     }
 
-    /// The leader did not take what was forwarded.
+    /// Pauses new proposals, and resends the forwarded ones no later than the end of the pause.
     pub(crate) fn on_overloaded(&mut self, now: Instant, from: NodeId, term: Term) {
         if self.raft.term() != term || self.raft.leader() != Some(from) || self.raft.is_leader() {
             return;

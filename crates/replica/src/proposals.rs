@@ -1,14 +1,15 @@
-//! The proposals of this member's own clients, from their coming to their being applied.
+//! The proposals of this member's clients, from arrival until they are applied.
 //!
-//! Proposals are numbered in the order they come and encoded once, in batches that are blocks of
-//! the log. A batch is *waiting*, or *sent* in a term: placed in this member's own log while it
-//! leads, or forwarded to whoever leads. What was sent in a term and is not applied when the first
-//! entry of a later term is applied will never be: a later leader's log is what counts, and all of
-//! it before that entry has been applied. Such a batch waits again. That makes retries safe without
-//! a table of what was done: **a proposal is applied at most once**, provided that the leader of
-//! one term takes each batch once ([`crate::origins`]) and batches go out in order, which
-//! [`OwnProposals::next_to_send`] sees to by holding back what comes after an undecided batch of an
-//! earlier term.
+//! Proposals are numbered in order of arrival and encoded once, in batches that are log blocks. A
+//! batch is either *queued* or *sent* in some term. A leader sends a batch by appending it, and a
+//! follower by forwarding it.
+//!
+//! Once an entry of a later term is applied, no entry of an earlier term can follow. Any unapplied
+//! batch that was sent in an earlier term is therefore lost, and is queued again. As a result, **a
+//! proposal is applied at most once**, given two conditions:
+//! - A leader accepts each batch only once in its term ([`dedup`]).
+//! - Batches are sent in order. [`OwnProposals::next_to_send`] sends nothing while a batch of an
+//!   earlier term is in flight.
 
 use std::collections::VecDeque;
 
@@ -18,66 +19,63 @@ use quorate_raft::{Index, Term};
 
 use crate::decided::Fate;
 
-/// Entries of one batch at most, and payload bytes after which a batch is closed.
+/// A batch is closed when it reaches either of these limits.
 const BATCH_ENTRIES_MAX: u32 = 4096;
 const BATCH_BYTES_MAX: u64 = 512 * 1024;
 
-/// See the module.
+/// The queue of this member's unapplied proposals.
 #[derive(Debug)]
 pub(crate) struct OwnProposals {
-    /// This life of the member: stands in each entry, so that entries of earlier lives, which have
-    /// the same sequences, are told apart.
+    /// Each entry contains the incarnation, because sequence numbers repeat after a restart.
     origin: u64,
-    /// The sequence of the next proposal; the first is 1, since 0 means none.
+    /// The sequence number of the next proposal. Numbering starts at 1, since 0 means no proposal.
     next: u64,
-    /// What is not wholly applied, by sequence.
+    /// The closed batches that are not fully applied, in order.
     batches: VecDeque<Batch>,
-    /// The newest proposals, after those in `batches`: a batch is closed when it is to be sent or
-    /// has grown enough, so that what waits long goes out in few large batches.
+    /// The batch that collects new proposals. It is closed when it is sent or full, so a backlog is
+    /// sent in a few large batches.
     open: BlockBuilder,
-    /// How many of `batches` are sent; they come first.
+    /// The number of sent batches, which are at the front of `batches`.
     sent: usize,
-    /// The term of the last sending and the last sequence sent in it.
+    /// The term and sequence number of the last proposal sent.
     line: (Term, u64),
     /// The payload bytes in `batches`.
     bytes: u64,
-    /// Proposals up to this sequence are no longer waited for: a snapshot came in their place.
+    /// The sequence number up to which proposals were abandoned because a snapshot was installed.
     given_up: u64,
 }
 
-/// Proposals with consecutive sequences.
+/// Proposals with consecutive sequence numbers.
 #[derive(Debug)]
 pub(crate) struct Batch {
-    /// The sequence of the first of `block`.
+    /// The sequence number of the first proposal in `block`.
     first: u64,
-    /// How many of `block` are applied; always less than all.
+    /// The number of applied proposals in `block`. At least one is always unapplied.
     applied: u32,
-    /// The proposals; their indexes count from 1 until a leader places them.
+    /// The proposals. The block starts at index 1 until a leader assigns its log position.
     block: Block,
-    /// When it was sent last.
     sent: Sent,
 }
 
 #[derive(Clone, Copy, Debug, Default)]
 struct Sent {
-    /// The term; of no meaning while the batch waits.
+    /// The term in which the batch was last sent. Unused while the batch is queued.
     term: Term,
-    /// The sequence sent before it in that term; 0 if it was the first.
+    /// The sequence number sent just before the batch in that term, or 0.
     previous: u64,
 }
 
 impl Batch {
-    /// The sequence of its last proposal.
+    /// Returns the sequence number of the last proposal.
     pub(crate) fn last(&self) -> u64 {
         self.first + u64::from(self.block.count()) - 1
     }
 
-    /// The sequence sent before it in its term; 0 for none.
+    /// Returns the sequence number sent just before this batch in the same term, or 0.
     pub(crate) fn previous(&self) -> u64 {
         self.sent.previous
     }
 
-    /// The proposals.
     pub(crate) fn block(&self) -> &Block {
         &self.block
     }
@@ -101,17 +99,17 @@ impl OwnProposals {
         self.origin
     }
 
-    /// How many proposals are not applied yet.
+    /// Returns the number of pending proposals.
     pub(crate) fn count(&self) -> u64 {
         self.batches.front().map_or(u64::from(self.open.count()), |front| self.next - front.first)
     }
 
-    /// Their payload bytes, by whole batches.
+    /// Returns the payload bytes of all batches that are not fully applied.
     pub(crate) fn bytes(&self) -> u64 {
         self.bytes + self.open.bytes_len()
     }
 
-    /// Takes proposals in; returns the sequence of the first. They have consecutive ones.
+    /// Queues proposals with consecutive sequence numbers, and returns the first number.
     pub(crate) fn add(&mut self, commands: impl IntoIterator<Item = Bytes>) -> u64 {
         let first = self.next;
         for command in commands {
@@ -135,8 +133,8 @@ impl OwnProposals {
         self.batches.push_back(Batch { first, applied: 0, block, sent: Sent::default() });
     }
 
-    /// Marks the next waiting batch as sent in `term` and returns it; `None` when none waits, or
-    /// when an earlier one is undecided in another term.
+    /// Marks the next queued batch as sent in `term` and returns it. Returns `None` if the queue is
+    /// empty or a batch of another term is in flight.
     pub(crate) fn next_to_send(&mut self, term: Term) -> Option<&Batch> {
         if self.sent > 0 && self.line.0 != term {
             return None;
@@ -152,7 +150,7 @@ impl OwnProposals {
         Some(batch)
     }
 
-    /// The batches sent in `term` that end after `through`, to be sent again as they were.
+    /// Returns the batches sent in `term` that end after sequence number `through`.
     pub(crate) fn sent_after(&self, term: Term, through: u64) -> impl Iterator<Item = &Batch> {
         self.batches
             .iter()
@@ -160,29 +158,29 @@ impl OwnProposals {
             .filter(move |batch| batch.sent.term == term && batch.last() > through)
     }
 
-    /// How many batches are sent and undecided.
+    /// Returns the number of batches in flight.
     pub(crate) fn sent_count(&self) -> usize {
         self.sent
     }
 
-    /// The oldest proposal that is sent and undecided.
+    /// Returns the sequence number of the oldest proposal in flight.
     pub(crate) fn oldest_sent(&self) -> Option<u64> {
         let front = self.batches.front().filter(|_| self.sent > 0)?;
         Some(front.first + u64::from(front.applied))
     }
 
-    /// An entry was applied. Returns whether it is a proposal of this life.
+    /// Records an applied entry. Returns whether it is a pending proposal of this incarnation.
     ///
     /// # Panics
-    /// If a proposal is applied twice or out of order: safety would be lost.
+    /// Panics if a proposal is applied twice or out of order, which is a safety violation.
     pub(crate) fn on_applied(&mut self, origin: u64, sequence: u64) -> bool {
         if origin != self.origin || sequence <= self.given_up {
             return false;
         }
-        let front = self.batches.front_mut().expect("a proposal was applied that nobody made");
+        let front = self.batches.front_mut().expect("an unknown proposal was applied");
         let expected = front.first + u64::from(front.applied);
         assert_eq!(sequence, expected, "a proposal was applied twice or out of order");
-        assert!(self.sent > 0, "a proposal was applied that was not sent");
+        assert!(self.sent > 0, "an unsent proposal was applied");
         front.applied += 1;
         if front.applied == front.block.count() {
             self.bytes -= front.block.bytes_len();
@@ -192,19 +190,18 @@ impl OwnProposals {
         true
     }
 
-    /// A snapshot whose last entry is of `term` takes the place of entries that were not applied
-    /// here one by one; `fate` is what it knows of these proposals. Returns up to which sequence
-    /// they are no longer waited for, if there are such.
+    /// Abandons the proposals that an installed snapshot may contain. `term` is the term of its
+    /// last entry. Returns the highest abandoned sequence number, if any.
     pub(crate) fn on_snapshot(&mut self, fate: Fate, term: Term) -> Option<u64> {
         let oldest = self.oldest_sent()?;
         let through = match fate {
             Fate::AppliedThrough(sequence) => sequence,
-            // Whether they were applied nobody can tell, so they must not be sent again.
+            // The sent proposals may have been applied, so they must not be resent.
             Fate::Unknown => self.batches.get(self.sent - 1).map_or(0, Batch::last),
         };
         self.given_up = self.given_up.max(through);
         while let Some(front) = self.batches.pop_front_if(|front| front.last() <= through) {
-            assert!(self.sent > 0, "a proposal was applied that was not sent");
+            assert!(self.sent > 0, "an unsent proposal was applied");
             self.bytes -= front.block.bytes_len();
             self.sent -= 1;
         }
@@ -218,13 +215,13 @@ impl OwnProposals {
         (oldest <= through).then_some(through)
     }
 
-    /// The first entry of `term` was applied: what was sent in an earlier term and is not applied
-    /// never will be, and waits again.
+    /// Requeues the proposals sent before `term`. Once an entry of `term` is applied, their earlier
+    /// copies can never be applied.
     pub(crate) fn on_term_applied(&mut self, term: Term) {
         let decided = self.batches.iter().take(self.sent).position(|batch| batch.sent.term < term);
         let Some(decided) = decided else { return };
         assert_eq!(decided, 0, "batches are sent in order of terms");
-        assert!(self.line.0 < term, "nothing is sent while an earlier batch is undecided");
+        assert!(self.line.0 < term, "nothing is sent while a batch of an earlier term is in flight");
         self.sent = 0;
         if let Some(front) = self.batches.front_mut()
             && front.applied > 0
@@ -324,7 +321,7 @@ mod tests {
         own.add(commands(1));
         assert_eq!(own.on_snapshot(Fate::Unknown, Term::new(2)), Some(3));
         assert_eq!(own.next_to_send(Term::new(2)).map(Batch::last), Some(4));
-        assert!(!own.on_applied(9, 3), "perhaps it comes behind the snapshot");
+        assert!(!own.on_applied(9, 3), "an abandoned proposal may follow the snapshot");
         assert!(own.on_applied(9, 4));
         assert_eq!((own.count(), own.bytes()), (0, 0));
     }

@@ -1,12 +1,13 @@
-//! The next data directory of a member takes the place of the one that was lost.
+//! Replaces a member's lost data directory with its new one.
 //!
-//! Each data directory is a member of its own for Raft ([`NodeId`]). When a process answers for a
-//! member and has another data directory, the leader adds that one as a learner. When the learner
-//! has caught up, it gets the vote of the former one. Both are ordinary changes of membership.
+//! Raft treats each data directory as a separate member ([`NodeId`]). If a member connects with a
+//! new data directory, the leader adds it as a learner. Once the learner has caught up, it replaces
+//! the former directory as a voter. Both steps are ordinary membership changes.
 //!
-//! **Invariants.** The leader did not hear the former data directory for an election timeout, if
-//! that one has a vote. The other voters are a quorum without it, or the change is refused. One
-//! member is replaced at a time. If the replacement of one has to wait, it holds up no other.
+//! **Invariants**
+//! - A voter is replaced only after it has been silent for an election timeout.
+//! - The change is rejected unless the other voters form a quorum.
+//! - One member is replaced at a time, but a stalled replacement does not block the others.
 
 use std::collections::BTreeMap;
 
@@ -17,22 +18,23 @@ use crate::effects::Note;
 use crate::machine::StateMachine;
 use crate::replica::Replica;
 
-/// The data directories that answered last.
+/// The data directory with which each peer last connected.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Present {
-    /// By the number of the member.
+    /// The directories by member number.
     directories: BTreeMap<u64, NodeId>,
-    /// The time of the next look at them.
+    /// The interval between two replacement attempts.
     look_at: Instant,
 }
 
 impl Present {
-    /// A connection to a member was made, which has this data directory.
+    /// Records the data directory of a newly connected peer.
     pub(crate) fn on_connected(&mut self, member: NodeId) {
         self.directories.insert(member.value(), member);
     }
 
-    /// Returns those that are to take the place of others, the ones that get the log already first.
+    /// Returns the directories that should replace another one. Replacements in progress come
+    /// first.
     fn replacements(&self, membership: &Membership) -> Vec<NodeId> {
         let all = self.directories.values().copied();
         let is_next = |next: &NodeId| formers(membership, *next).next().is_some();
@@ -42,19 +44,19 @@ impl Present {
     }
 }
 
-/// Returns the other data directories of a member among these members.
+/// Returns the other data directories in `membership` that have the member number of `next`.
 fn formers(membership: &Membership, next: NodeId) -> impl Iterator<Item = NodeId> {
     membership.members().filter(move |id| id.value() == next.value() && *id != next)
 }
 
-/// Returns the change that brings `next` closer to the place of the former data directories.
+/// Returns the next membership change towards replacing the former directories with `next`.
 fn step(
     membership: &Membership,
     next: NodeId,
     is_silent: impl Fn(NodeId) -> bool,
 ) -> Option<Target> {
     let Membership { incoming: mut voters, mut learners, .. } = membership.clone();
-    // Former learners are of no use, whatever becomes of `next`.
+    // Former directories that are only learners can always be removed.
     learners.retain(|id| id.value() != next.value() || *id == next);
     if !voters.contains(&next) {
         let former = voters.iter().find(|id| id.value() == next.value()).copied();
@@ -71,7 +73,7 @@ fn step(
 }
 
 impl<D: Disk, M: StateMachine> Replica<D, M> {
-    /// Begins or ends the replacement of a lost data directory, if this member leads.
+    /// Starts or completes the replacement of a lost data directory, if this member is the leader.
     pub(crate) fn maybe_replace(&mut self, now: Instant) {
         if now < self.present.look_at || !self.raft.is_leader() || self.raft.is_change_pending() {
             return;
@@ -86,7 +88,8 @@ impl<D: Disk, M: StateMachine> Replica<D, M> {
         for next in self.present.replacements(&membership) {
             let target = step(&membership, next, is_silent);
             let Some(target) = target else { continue };
-            // If `next` has not caught up, or too few others are heard, a later look tries again.
+            // If `next` has not caught up or too few voters are reachable, the change is retried
+            // later.
             if self.change_membership(now, &target, BTreeMap::new()).is_ok() {
                 // A member that was just added had no data directory before.
                 let had_data = |id| membership.is_voter(id) || id.directory() != 0;
@@ -112,7 +115,8 @@ mod tests {
         Membership { learners, ..Membership::of_voters(voters.iter().copied()) }
     }
 
-    /// The membership after the next step for `next`, if all others of its number are silent.
+    /// Returns the membership after one step for `next`, assuming that its former directories are
+    /// silent.
     fn then(before: &Membership, next: NodeId) -> Membership {
         let Target { voters, learners, .. } = step(before, next, |_| true).expect("a step");
         Membership { incoming: voters, learners, ..Membership::default() }
@@ -122,7 +126,7 @@ mod tests {
     fn the_next_data_directory_learns_before_it_gets_the_vote() {
         let (one, former, next) = (id(1, 1), id(2, 1), id(2, 2));
         let before = members(&[one, former], &[]);
-        assert_eq!(step(&before, next, |_| false), None, "the former one is heard");
+        assert_eq!(step(&before, next, |_| false), None, "the former one still responds");
         let begun = then(&before, next);
         assert_eq!(begun, members(&[one, former], &[next]));
         assert_eq!(then(&begun, next), members(&[one, next], &[]));
@@ -136,7 +140,7 @@ mod tests {
         assert_eq!(learners, [id(6, 3)].into());
     }
 
-    /// The one that was begun never answers again. It must not stand in the way of the present one.
+    /// The first replacement never responds again. It must not block the second one.
     #[test]
     fn a_data_directory_that_is_lost_before_it_has_the_vote_is_replaced() {
         let (one, former, lost, next) = (id(1, 1), id(2, 1), id(2, 2), id(2, 3));
@@ -151,7 +155,7 @@ mod tests {
         assert_eq!(then(&begun, next), members(&[one, next], &[]));
     }
 
-    /// One that was begun and does not answer must not hold up the others.
+    /// A stalled replacement must not block the others.
     #[test]
     fn all_that_wait_get_their_turn() {
         let before = members(&[id(1, 1), id(2, 1), id(3, 1)], &[id(3, 2)]);

@@ -1,4 +1,4 @@
-//! The replica: its parts, and a method for everything that happens to it.
+//! The [`Replica`] type, its inputs and its accessors.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -27,68 +27,79 @@ use crate::room::Rooms;
 use crate::roster::Roster;
 use crate::snapshots::Snapshots;
 
-/// A member of a cluster, but for its threads, sockets and clocks. See the crate.
+/// A cluster member without threads, sockets or clocks. See the crate documentation.
 ///
-/// After any call of a `&mut self` method but [`Self::pull`], take the [`Self::effects`].
+/// Call [`Self::poll`] after every `&mut self` method except [`Self::pull`].
+///
+/// The methods are grouped by topic:
+/// - `replica/`: inputs, the main loop (`ready.rs`) and applying entries (`apply.rs`).
+/// - `startup/`: opening and recovery.
+/// - `proposals/`: forwarding, admission control and slow disk detection.
+/// - `membership/`: membership changes and replacement of lost data directories.
+/// - `snapshot/`: writing, serving, fetching and installing snapshots.
+/// - `consistency.rs`: comparison of state digests.
 #[derive(Debug)]
 pub struct Replica<D: Disk, M: StateMachine> {
-    /// The cluster's id, which stays the same in one life.
+    /// The cluster id, which is constant within an incarnation.
     pub(crate) cluster: u64,
     pub(crate) raft: Raft,
     pub(crate) log: Log<D>,
     pub(crate) machine: M,
-    /// The payloads of the entries that the core is about to have written, in order.
+    /// The payloads of the entries in the current call to the core, which itself sees only indexes
+    /// and terms.
+    ///
+    /// The contract has three steps, and no other input may reach the core between them:
+    /// 1. `receive` or `append_as_leader` passes entries to the core and stages their blocks. The
+    ///    blocks are consecutive and have their final indexes and terms.
+    /// 2. The same method calls `process_ready`. The core requests at most one write of these
+    ///    entries, for all of them or a suffix. `payloads` removes the blocks and asserts that they
+    ///    match.
+    /// 3. `process_ready` discards any remaining blocks, such as those of a rejected append.
+    ///
+    /// The field is therefore empty whenever a public method returns.
     pub(crate) staged: Vec<Block>,
-    /// What was handed to the log and is not durable yet.
+    /// The log writes that are not yet durable.
     pub(crate) writes: VecDeque<(Sequence, Receipt)>,
-    /// The log is to go on after a snapshot once this is durable; what was before may go then.
+    /// A log reset that is not yet durable, with the snapshot index. The old entries are compacted
+    /// afterwards.
     pub(crate) reset: Option<(Sequence, Index)>,
-    /// The core needs a snapshot.
+    /// The core's pending request for a snapshot.
     pub(crate) wanted: Option<WantedSnapshot>,
     pub(crate) snapshots: Snapshots<D>,
     /// The last entry applied.
     pub(crate) applied: EntryId,
-    /// The membership that counts there, with the index of its entry.
+    /// The last applied membership, with the index of its entry.
     pub(crate) membership: (Index, Members),
-    /// The members after each membership entry of the log.
     pub(crate) roster: Roster,
-    /// The data directories of the other members.
     pub(crate) present: Present,
-    /// Those of the entries that the core is about to have written.
+    /// The decoded membership entries in `staged`. They follow the same contract.
     pub(crate) staged_members: Vec<(Index, Members)>,
-    /// How far each member's proposals are applied.
     pub(crate) decided: Decided,
-    /// What the members say of their states.
     pub(crate) checks: Checks,
     /// Confirmed reads whose index is not applied yet, by index.
     pub(crate) reads: VecDeque<ReadReady>,
-    /// How fresh the state machine is known to be.
     pub(crate) fresh: Fresh,
     pub(crate) own: OwnProposals,
     pub(crate) origins: Origins,
-    /// When what was forwarded and is undecided is sent again.
+    /// The timer for resending forwarded batches, keyed by the oldest sequence number in flight.
     pub(crate) resend: Option<Resend>,
-    /// The last refusal that was answered by sending again, and until when.
     pub(crate) answered: Option<(u64, Instant)>,
-    /// What the others said about their disks.
     pub(crate) rooms: Rooms,
-    /// What may not be taken because too much is under way.
     pub(crate) pressure: Pressure,
-    /// The comparison of this leader's disk with the others'.
     pub(crate) lag: Lag,
-    /// Somebody asked for more than the disk had space for.
+    /// True if the next poll should try to allocate disk space.
     pub(crate) wants_space: bool,
     pub(crate) patience: Duration,
     pub(crate) proposals_max: u64,
     pub(crate) proposal_bytes_max: u64,
     pub(crate) effects: Effects<D, M::Reply>,
-    /// Reused from batch to batch.
+    /// Buffers that are reused for each applied block.
     pub(crate) commands: Vec<Command>,
     pub(crate) sequences: Vec<u64>,
     pub(crate) replies: Vec<M::Reply>,
 }
 
-/// What a replica is made of.
+/// The recovered state and the settings from which a replica is constructed.
 pub(crate) struct Parts<D: Disk, M> {
     pub(crate) cluster: u64,
     pub(crate) raft: Raft,
@@ -145,14 +156,14 @@ impl<D: Disk, M: StateMachine> Replica<D, M> {
         }
     }
 
-    /// The id of the cluster that this member belongs to. It is that of [`crate::Setup::identity`]
-    /// unless a member went on alone since.
+    /// Returns the cluster id. It equals the id in [`crate::Setup::identity`] unless a new cluster
+    /// was forced.
     #[must_use]
     pub fn cluster(&self) -> u64 {
         self.cluster
     }
 
-    /// When [`Self::timeout`] is due.
+    /// Returns the time at which [`Self::timeout`] must be called.
     #[must_use]
     pub fn deadline(&self) -> Instant {
         let resend = self.resend.map_or(Instant::NEVER, |resend| resend.at);
@@ -162,14 +173,14 @@ impl<D: Disk, M: StateMachine> Replica<D, M> {
         self.raft.deadline().min(resend).min(fetch).min(check).min(room)
     }
 
-    /// The deadline has passed. Too early is harmless.
+    /// Handles expired timers. Calling it before the deadline is harmless.
     pub fn timeout(&mut self, now: Instant) {
         self.raft.step(now, Input::Timeout);
         self.drain();
         self.maybe_resend(now);
     }
 
-    /// A message came in.
+    /// Handles a message from a peer.
     pub fn receive(&mut self, now: Instant, message: PeerMessage) {
         let PeerMessage { from, to, term, body } = message;
         match body {
@@ -201,7 +212,7 @@ impl<D: Disk, M: StateMachine> Replica<D, M> {
         self.drain();
     }
 
-    /// A connection to `peer` was made.
+    /// Handles a new connection to `peer`.
     pub fn connected(&mut self, now: Instant, peer: NodeId) {
         self.present.on_connected(peer);
         self.raft.step(now, Input::Connected(peer));
@@ -211,23 +222,23 @@ impl<D: Disk, M: StateMachine> Replica<D, M> {
         }
     }
 
-    /// The connection to `peer` broke.
+    /// Handles the loss of the connection to `peer`.
     pub fn disconnected(&mut self, now: Instant, peer: NodeId) {
         self.raft.step(now, Input::Disconnected(peer));
         self.drain();
     }
 
-    /// The job that [`Effects`] gave out is done.
+    /// Handles the completion of [`Effects::job`].
     pub fn synced(&mut self, now: Instant, synced: Synced<D>) {
         let durable = self.log.finish_sync(synced);
-        // Said before the write is acknowledged: whoever proposes next is to know it.
+        // Report a full disk before acknowledging the write, so that the next proposal is rejected.
         self.maybe_tell_room(now);
         let mut receipt = None;
         while let Some((_, done)) = self.writes.pop_front_if(|(sequence, _)| *sequence <= durable) {
             receipt = Some(done);
         }
         if let Some((_, point)) = self.reset.take_if(|(reset, _)| *reset <= durable) {
-            // The space of what was replaced.
+            // Free the entries that the snapshot replaced.
             self.compact(point);
         }
         if let Some(receipt) = receipt {
@@ -236,15 +247,17 @@ impl<D: Disk, M: StateMachine> Replica<D, M> {
         }
     }
 
-    /// Takes commands from this member's clients, to be applied in this order. Returns the sequence
-    /// of the first; they have consecutive ones, and [`Effects::replies`] names them by it.
+    /// Queues client commands, which [`Self::poll`] then proposes in order. The commands get
+    /// consecutive sequence numbers, which identify them in [`Effects::replies`]. Returns the first
+    /// number.
     ///
-    /// They wait while there is no leader, and are sent again when a leader is lost: each is
-    /// applied at most once, and is answered unless this member stops first.
+    /// Commands wait while there is no leader, and are resent after a leader change. Each is
+    /// applied at most once. Unless this member stops, each gets a reply or is covered by
+    /// [`Effects::unanswered`].
     ///
     /// # Errors
-    /// If too many wait already, here or at the leader, or the disk is full, or those of a majority
-    /// are. Then none is taken.
+    /// Fails if this member or the leader is overloaded, or if disk space is lacking. No command is
+    /// queued in that case.
     pub fn propose(
         &mut self,
         now: Instant,
@@ -257,17 +270,17 @@ impl<D: Disk, M: StateMachine> Replica<D, M> {
             return Err(Refused::Overloaded);
         }
         if !self.has_room(now) {
-            // Whoever asks is a reason to look for space again.
+            // Each rejected request triggers another attempt to allocate space.
             self.wants_space = true;
             return Err(Refused::DiskFull);
         }
         Ok(self.own.add(commands))
     }
 
-    /// Asks for a linearizable read (thesis 6.4). The ticket stands for every read that waits now;
-    /// [`Effects::reads`] says when they may be served.
+    /// Requests a linearizable read (thesis 6.4). One ticket covers all reads that are waiting now.
+    /// They may be served once [`Effects::reads`] reaches the ticket.
     ///
-    /// `now` is to be read from the clock once all of these reads are there (docs/raft.md,
+    /// `now` must be read from the clock after all these reads have arrived (docs/raft.md,
     /// *Leases*).
     pub fn read(&mut self, now: Instant) -> ReadTicket {
         let ticket = self.raft.read(now);
@@ -276,9 +289,9 @@ impl<D: Disk, M: StateMachine> Replica<D, M> {
         ticket
     }
 
-    /// Asks for a read that shows everything acknowledged up to `staleness` before `now`: served
-    /// at once if the state here is known to be so fresh, else with a ticket, as by
-    /// [`Self::read`], which see for `now`.
+    /// Requests a read that reflects every write acknowledged at least `staleness` before `now`.
+    /// Falls back to [`Self::read`] unless the state is known to be fresh enough. The same rule for
+    /// `now` applies.
     pub fn read_within(&mut self, now: Instant, staleness: Duration) -> Freshness {
         if self.is_fresh(now, staleness) {
             Freshness::Fresh
@@ -287,82 +300,81 @@ impl<D: Disk, M: StateMachine> Replica<D, M> {
         }
     }
 
-    /// Whether the state machine as it is now shows everything acknowledged up to `staleness`
-    /// before `now`, as far as is known here: what [`Self::read_within`] looks at, for a shell that
-    /// gathers its reads.
+    /// Returns whether the state is known to reflect every write acknowledged at least `staleness`
+    /// before `now`. A driver that batches reads can use this instead of [`Self::read_within`].
     #[must_use]
     pub fn is_fresh(&self, now: Instant, staleness: Duration) -> bool {
         self.fresh.is_within(now, staleness)
     }
 
-    /// Hands the leadership over to a voter, or to the one that can take over soonest. Proposals
-    /// wait meanwhile, none fails. Returns whom.
+    /// Starts a leadership transfer to `to`, or by default to the voter that can take over soonest.
+    /// Returns the target. Proposals wait during the transfer and do not fail.
     ///
     /// # Errors
-    /// If this member does not lead, or nobody can take over.
+    /// Fails if this member is not the leader or there is no eligible target.
     pub fn transfer(&mut self, now: Instant, to: Option<NodeId>) -> Result<NodeId, TransferError> {
         let to = self.raft.transfer(now, to);
         self.drain();
         to
     }
 
-    /// The next entries for a peer that has room for them; `None` when there are none, or enough
-    /// are under way.
+    /// Returns the next append for `peer`. Call it when the connection can accept a message.
+    /// Returns `None` if there is nothing to send or the in-flight limit is reached.
     ///
     /// # Errors
-    /// If the log cannot be read: the member must stop.
+    /// Fails if the log cannot be read. The member must then stop.
     pub fn pull(&mut self, now: Instant, peer: NodeId) -> Result<Option<PeerMessage>, Fatal> {
         self.pull_append(now, peer)
     }
 
-    /// The last entry applied.
+    /// Returns the last applied entry.
     #[must_use]
     pub fn applied(&self) -> EntryId {
         self.applied
     }
 
-    /// The last entry of the newest snapshot here; zero if there is none.
+    /// Returns the last entry of the newest local snapshot, or zero without a snapshot.
     #[must_use]
     pub fn snapshot_point(&self) -> EntryId {
         self.snapshots.point()
     }
 
-    /// What can be seen of the core.
+    /// Returns the status of the Raft core.
     #[must_use]
     pub fn status(&self) -> Status {
         self.raft.status()
     }
 
-    /// How many proposals of this member's own clients are not applied yet.
+    /// Returns the number of pending proposals from this member's clients.
     #[must_use]
     pub fn proposals_left(&self) -> u64 {
         self.own.count()
     }
 
-    /// The other members, and at a leader those it removed a moment ago, which are to learn of it.
+    /// Returns the other members. A leader includes removed members that it still has to notify.
     pub fn peers(&self) -> impl Iterator<Item = NodeId> {
         self.raft.peers()
     }
 
-    /// The state machine.
+    /// Returns the state machine.
     #[must_use]
     pub fn machine(&self) -> &M {
         &self.machine
     }
 
-    /// The core, for checkers and displays.
+    /// Returns the Raft core for inspection.
     #[must_use]
     pub fn raft(&self) -> &Raft {
         &self.raft
     }
 
-    /// The log, for checkers, displays and its orderly close.
+    /// Returns the log for inspection.
     #[must_use]
     pub fn log(&self) -> &Log<D> {
         &self.log
     }
 
-    /// The log, to be closed.
+    /// Consumes the replica and returns its log, so that the caller can close it.
     #[must_use]
     pub fn into_log(self) -> Log<D> {
         self.log

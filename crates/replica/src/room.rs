@@ -1,20 +1,41 @@
-//! Space on the disks: who has none says so, and nobody takes what no majority could store.
+//! Admission control: decides whether proposals are accepted, and handles each [`RejectReason`].
 //!
-//! A proposal that was taken cannot be refused any more: if the disks of a majority are full it
-//! waits for space, and its client never learns what became of it. So a leader has to know before
-//! its own disk is full that those of others are. A member whose disk is full reports it to all
-//! others before it acknowledges the write that filled the disk. A leader reports that no majority
-//! has space, and its followers then refuse their clients at once. Both repeat the report while it
-//! is true, and look for space each time. The others forget a report that is not repeated.
+//! # Full disks
 //!
-//! A leader that alone has no space is in the way of all others: it hands its leadership over to
-//! one that has some, if a majority could store what that one takes.
+//! An accepted proposal cannot be rejected later. If a majority of the disks is full, it waits for
+//! space, and its client never learns the outcome. The leader must therefore learn early about full
+//! disks.
 //!
-//! A follower without space drops the entries that would use up the space for its vote: else nobody
-//! could be elected once the leader is lost. It still answers heartbeats. The leader sends the
-//! entries again, a few at a time, so the follower catches up once it has space.
+//! - A member reports its full disk to all peers before it acknowledges the write that filled it.
+//! - A leader reports when no majority has space. Its followers then reject proposals immediately.
+//! - Reports expire unless they are repeated. A full member tries to allocate space with each
+//!   report.
+//! - A full leader transfers leadership, provided that the voters with space form a quorum.
+//! - A full follower drops new entries, to keep the space that it needs to vote in an election. It
+//!   still responds to heartbeats. The leader resends the entries, so the follower catches up once
+//!   it has space.
 //!
-//! Left out: what was taken before the news came. It waits, bounded by what may be under way.
+//! Proposals accepted before a report arrives wait for space, within the limits described next.
+//!
+//! # Overload
+//!
+//! An entry is *unsettled* until it is both committed and durable on the leader. Unsettled entries
+//! stay in memory, so the leader limits their number and size. The limit is [`UNSETTLED_FACTOR`]
+//! times one member's limit on pending proposals, so that a single member cannot exhaust it.
+//!
+//! At the limit, the leader rejects both local and forwarded proposals. The forwarding member then
+//! rejects new proposals for a short time, and afterwards resends its batches. Overload thus ends
+//! without intervention. If only the leader's disk is slow, leadership is transferred
+//! (`slow_disk.rs`).
+//!
+//! The limit is checked before a proposal is added, so an idle leader accepts a proposal of any
+//! size. Entries from earlier terms are limited only by number. An earlier leader accepted them
+//! under the same limits.
+//!
+//! # Gaps
+//!
+//! If a forwarded batch is lost, the leader rejects the later ones (`dedup.rs`). The follower then
+//! resends all batches from the gap onwards.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -51,8 +72,8 @@ impl Rooms {
 }
 
 impl<D: Disk, M: StateMachine> Replica<D, M> {
-    /// Whether proposals can be taken here: by this disk, and as far as is known by those that it
-    /// takes to commit them.
+    /// Returns whether there is disk space for proposals, both locally and, as far as is known, on
+    /// a quorum.
     #[must_use]
     pub fn has_room(&self, now: Instant) -> bool {
         if self.log.room() == Room::Full {
@@ -65,7 +86,7 @@ impl<D: Disk, M: StateMachine> Replica<D, M> {
         self.suffice(|voter| !self.rooms.is_full(now, voter))
     }
 
-    /// The members whose disks are full, as far as this one knows.
+    /// Returns the members whose disks are known to be full.
     pub fn members_without_room(&self, now: Instant) -> impl Iterator<Item = NodeId> {
         let own = (self.log.room() == Room::Full).then_some(self.raft.id());
         let is_member = |id: &NodeId| self.raft.membership().is_member(*id);
@@ -73,7 +94,7 @@ impl<D: Disk, M: StateMachine> Replica<D, M> {
         own.into_iter().chain(others.filter(move |id| self.rooms.is_full(now, *id)))
     }
 
-    /// Whether the voters for which something holds can commit.
+    /// Returns whether the voters that satisfy `holds` form a quorum.
     fn suffice(&self, holds: impl Fn(NodeId) -> bool) -> bool {
         let suffice = |voters: &BTreeSet<NodeId>| {
             voters.is_empty() || voters.len() < 2 * voters.iter().filter(|id| holds(**id)).count()
@@ -82,12 +103,12 @@ impl<D: Disk, M: StateMachine> Replica<D, M> {
         suffice(&membership.incoming) && suffice(&membership.outgoing)
     }
 
-    /// Returns the time when a member without space looks for space again.
+    /// Returns the time at which a member with a full disk next tries to allocate space.
     pub(crate) fn room_deadline(&self) -> Option<Instant> {
         self.rooms.told.filter(|_| self.log.room() == Room::Full)
     }
 
-    /// Says that there is no space, to those who can do something about it.
+    /// Reports a lack of disk space to all peers, if a report is due.
     pub(crate) fn maybe_tell_room(&mut self, now: Instant) {
         let is_full = self.log.room() == Room::Full;
         let leads = self.raft.is_leader();
@@ -98,7 +119,8 @@ impl<D: Disk, M: StateMachine> Replica<D, M> {
         if self.rooms.told.is_some_and(|again_at| now < again_at) {
             return;
         }
-        // Not at once: where all disks are alike, the others say the same in a moment.
+        // Wait until the second report. If all disks have the same size, the peers are about to
+        // fill up too.
         if is_full && leads && self.rooms.told.is_some() {
             self.hand_over(now, |_| true);
         }
@@ -118,8 +140,9 @@ impl<D: Disk, M: StateMachine> Replica<D, M> {
         self.answer(to, Body::ProposalsUnwelcome { is_full });
     }
 
-    /// Hands the leadership over to a voter that has space and for which `is_able` holds, if there
-    /// are enough of them to commit without this member. Returns whether it began to.
+    /// Starts a leadership transfer to a reachable voter that has disk space and satisfies
+    /// `is_eligible`. Such voters must form a quorum without this member. Returns whether a
+    /// transfer started.
     pub(crate) fn hand_over(&mut self, now: Instant, is_able: impl Fn(&PeerView) -> bool) -> bool {
         let is_able = |peer: &PeerView| {
             let is_heard = now.since(peer.heard_at) < self.patience;
@@ -132,11 +155,11 @@ impl<D: Disk, M: StateMachine> Replica<D, M> {
         let voters = &self.raft.membership().incoming;
         let successors = able.iter().filter(|peer| voters.contains(&peer.id));
         let successor = successors.max_by_key(|peer| peer.matched).map(|peer| peer.id);
-        // Refused only while another is already to take over.
+        // This fails only if another transfer is in progress.
         successor.is_some_and(|successor| self.transfer(now, Some(successor)).is_ok())
     }
 
-    /// Another member's disk is full, or the leader takes no proposals for want of space.
+    /// Records that a peer's disk is full, or that the leader rejects proposals for lack of space.
     pub(crate) fn on_unwelcome(&mut self, now: Instant, from: NodeId, term: Term, is_full: bool) {
         if self.raft.term() != term {
             return;
@@ -167,8 +190,8 @@ impl<D: Disk, M: StateMachine> Replica<D, M> {
     }
 }
 
-/// How often it is said in an election timeout that there is no space: some of it may be lost.
+/// The number of disk-full reports per election timeout. Some reports may be lost.
 const TOLD_IN_PATIENCE: u32 = 8;
 
-/// Election timeouts after which it is forgotten, unless it is said again.
+/// The lifetime of a disk-full report, in election timeouts.
 const FORGOTTEN_AFTER: u32 = 2;

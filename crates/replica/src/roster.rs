@@ -1,12 +1,12 @@
-//! Who the members are, and changes of that while serving.
+//! Membership changes, and the history of memberships in the log.
 //!
-//! The core knows ids; what the shell keeps about members (their *contexts*) stands in the same
-//! entries and follows the same rules: it counts from the append on, and no more when the entry is
-//! truncated. The entry with which the core ends a change by itself takes over what was known
-//! before.
+//! The core knows only member ids. The driver's metadata for each member (its *context*) is stored
+//! in the same entries and follows the same rules. A context takes effect when its entry is
+//! appended, and is reverted if the entry is truncated. The entry that leaves joint consensus
+//! inherits the contexts.
 //!
-//! **Invariants.** The roster has the members of every membership that the core may go back to. An
-//! id that was removed is never a member again, as far back as removals are remembered.
+//! **Invariants.** The history contains every membership to which the core may revert. An id cannot
+//! rejoin while it is in the list of removed members.
 
 use std::collections::BTreeMap;
 
@@ -21,9 +21,9 @@ use crate::replica::Replica;
 /// The members after each membership entry of the log.
 #[derive(Clone, Debug)]
 pub(crate) struct Roster {
-    /// By the index of the entry; never empty.
+    /// The members by entry index. The map is never empty.
     known: BTreeMap<Index, Members>,
-    /// What the change that is being proposed says of members.
+    /// The contexts supplied with the change that is being proposed.
     news: BTreeMap<NodeId, Bytes>,
 }
 
@@ -32,13 +32,13 @@ impl Roster {
         Self { known: known.into_iter().collect(), news: BTreeMap::new() }
     }
 
-    /// The members that count.
+    /// Returns the members currently in effect.
     pub(crate) fn current(&self) -> &Members {
         let (_, members) = self.known.last_key_value().expect("there is always a membership");
         members
     }
 
-    /// Entries from `first` on take the place of what was there.
+    /// Removes the memberships at index `first` and above.
     pub(crate) fn truncate(&mut self, first: Index) {
         if self.known.last_key_value().is_some_and(|(last, _)| first <= *last) {
             self.known.retain(|index, _| *index < first);
@@ -49,13 +49,13 @@ impl Roster {
         self.known.insert(index, members);
     }
 
-    /// The members after a membership that the core appends.
+    /// Returns the members for a membership entry that the core is appending.
     pub(crate) fn next(&mut self, membership: &Membership) -> Members {
         let news = std::mem::take(&mut self.news);
         self.current().followed_by(membership.clone(), &news)
     }
 
-    /// The entries up to `applied` cannot be undone.
+    /// Drops the memberships that were superseded at or before `applied`.
     pub(crate) fn settle(&mut self, applied: Index) {
         if let Some((&counts, _)) = self.known.range(..=applied).next_back() {
             self.known = self.known.split_off(&counts);
@@ -63,66 +63,67 @@ impl Roster {
     }
 }
 
-/// Why a change of membership was not begun. Nothing has changed then.
+/// The reason why a membership change was rejected. The membership is unchanged.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ChangeRefused {
-    /// The core says why.
+    /// The Raft core rejected the change.
     #[error(transparent)]
     Core(#[from] ChangeError),
-    /// A removed member's id would be used again.
+    /// The change would reuse the id of a removed member.
     #[error(
-        "member {:x} was removed before, and ids are not used again; add it with another id and \
-         an empty data directory",
+        "member {:x} was removed before, and ids cannot be reused; add it with a new id and an \
+         empty data directory",
         member.value()
     )]
     WasRemoved {
-        /// Whose.
+        /// The removed member.
         member: NodeId,
     },
-    /// What is to be kept about a member is too long.
+    /// A context exceeds [`CONTEXT_BYTES_MAX`].
     #[error(
-        "what is to be known about member {:x} has {bytes} bytes; give at most \
-         {CONTEXT_BYTES_MAX}, such as fewer or shorter addresses",
+        "the metadata of member {:x} has {bytes} bytes, but the limit is {CONTEXT_BYTES_MAX}; use \
+         fewer or shorter addresses",
         member.value()
     )]
     ContextTooLarge {
-        /// Whose.
+        /// The member that the context describes.
         member: NodeId,
-        /// How long it is.
+        /// The size of the context.
         bytes: usize,
     },
-    /// Something is said about who would be no member.
-    #[error("member {:x} is none, before or after the change", member.value())]
+    /// A context was supplied for a node that is not in the requested membership.
+    #[error("{:x} is not a member of the requested membership", member.value())]
     NotAMember {
-        /// Who.
+        /// The node that the context describes.
         member: NodeId,
     },
-    /// The disk of this member or those of a majority are full.
+    /// The disk is full on this member or on a majority of the voters.
     #[error("the disk is full; free space on the members' disks")]
     DiskFull,
 }
 
-/// What became of a change of membership.
+/// The outcome of a membership change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ChangeOutcome {
-    /// It is not decided.
+    /// The change is still in progress.
     Pending,
-    /// It is committed, and so is the entry that ends it.
+    /// The change is committed, including its final entry.
     Done,
-    /// Another leader's entries took its place: nothing has changed.
+    /// Another leader overwrote the entry, so the change had no effect.
     Lost,
-    /// It was decided long ago, and nothing here tells how.
+    /// The entry has been compacted, so the outcome is unknown.
     Unknown,
 }
 
 impl<D: Disk, M: StateMachine> Replica<D, M> {
-    /// Begins a change of membership, if this member leads. `contexts` are of new members and of
-    /// those of whom something else is to be known. The new membership counts from now on;
-    /// [`Self::change_outcome`] tells when the change has ended, which it does by itself. See
-    /// [`quorate_raft::Raft::change_membership`].
+    /// Starts a membership change on the leader. `contexts` holds the metadata of new members and
+    /// of members whose metadata changes.
+    ///
+    /// The new membership takes effect immediately, and the change completes automatically. Use
+    /// [`Self::change_outcome`] to track it. See [`quorate_raft::Raft::change_membership`].
     ///
     /// # Errors
-    /// What speaks against the change.
+    /// See [`ChangeRejected`].
     pub fn change_membership(
         &mut self,
         now: Instant,
@@ -153,7 +154,7 @@ impl<D: Disk, M: StateMachine> Replica<D, M> {
         Ok(proposed.first)
     }
 
-    /// What became of the change that began with `entry` at this member.
+    /// Returns the outcome of the change that this member started with `entry`.
     #[must_use]
     pub fn change_outcome(&self, entry: EntryId) -> ChangeOutcome {
         match self.raft.term_at(entry.index) {
@@ -161,19 +162,19 @@ impl<D: Disk, M: StateMachine> Replica<D, M> {
             Some(_) if self.raft.commit() < entry.index => ChangeOutcome::Pending,
             Some(_) if self.raft.is_change_pending() => ChangeOutcome::Pending,
             Some(_) => ChangeOutcome::Done,
-            // Truncated, and nothing has come in its place yet.
+            // The entry was truncated, and its index has not been reused yet.
             None if self.raft.last().index < entry.index => ChangeOutcome::Pending,
             None => ChangeOutcome::Unknown,
         }
     }
 
-    /// The members that count, committed or not.
+    /// Returns the members currently in effect, which may be uncommitted.
     #[must_use]
     pub fn members(&self) -> &Members {
         self.roster.current()
     }
 
-    /// The members by all that is applied here: this is not undone.
+    /// Returns the members as of the last applied entry. This membership is never rolled back.
     #[must_use]
     pub fn members_applied(&self) -> &Members {
         &self.membership.1

@@ -1,8 +1,9 @@
-//! When a member takes a snapshot, and what goes then: log and older snapshots.
+//! Schedules and serves snapshots, compacts the log, and prunes old snapshots (§7).
 //!
-//! **Invariants.** The last two snapshots stay, and the log reaches back to the older one: if the
-//! newer one is damaged, a start replays the log from there. While a peer fetches the older one or
-//! needs the entries behind it, the next snapshot is postponed, up to a bound on the log's length.
+//! **Invariants.** The last two snapshots are kept, and the log reaches back to the older one. If
+//! the newer one is damaged, recovery replays the log from the older one. The next snapshot is
+//! postponed while a peer needs the older snapshot or the entries after it. A limit on the log size
+//! bounds this delay.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -20,27 +21,28 @@ use crate::meta::Meta;
 use crate::parts::WINDOW_MAX;
 use crate::replica::Replica;
 
-/// The number of election timeouts after which a silent peer no longer holds up a snapshot. A peer
-/// that restores a large state is silent for long.
+/// The number of election timeouts after which a silent peer no longer delays a snapshot. A peer is
+/// silent for a long time while it restores a large state.
 const SILENCE_MAX: u32 = 30;
 
-/// The bound of the log while a peer needs it, in intervals between two snapshots. At other times
-/// the log holds up to two intervals.
+/// The maximum log size while a peer needs the log, in snapshot intervals. At other times the log
+/// holds up to two intervals.
 const HELD_INTERVALS: u64 = 6;
 
-/// When a snapshot is taken, and how much of the log stays behind it.
+/// The policy for snapshots and log compaction.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct SnapshotPolicy {
-    /// A snapshot is due when so many bytes of entries are applied since the last one, or half as
-    /// many as that one is long, whichever is more: so most of what is written is not snapshots.
-    /// 64 MiB by default. The log reaches back to the snapshot before the last, so it holds up to
-    /// twice as much, and up to six times while another member is brought up.
+    /// The bytes of applied entries between two snapshots. The default is 64 MiB.
+    ///
+    /// If half the size of the last snapshot is larger, that is used instead, to limit the I/O
+    /// spent on snapshots. The log holds up to two such intervals, or up to six while a peer
+    /// catches up.
     pub log_bytes: u64,
-    /// The bytes of entries before a snapshot that stay in the log at least, so that a member that
-    /// is a little behind needs no snapshot. 16 MiB by default. The log is cut between its
-    /// segments, of 32 MiB, so up to one of these stays besides.
+    /// The minimum bytes of entries kept before a snapshot, so that a slightly lagging member needs
+    /// no snapshot. The default is 16 MiB. Compaction removes whole segments (32 MiB), so up to one
+    /// more segment is kept.
     pub trailing_bytes: u64,
-    /// The bytes of a snapshot file in one message to another member. 512 KiB by default.
+    /// The bytes of a snapshot file sent in one message. The default is 512 KiB.
     pub part_bytes: usize,
 }
 
@@ -54,9 +56,9 @@ impl Default for SnapshotPolicy {
 #[derive(Debug)]
 struct Kept<D: Disk> {
     file: Arc<SnapshotFile<D>>,
-    /// [`Snapshots::applied_bytes`] when it was taken.
+    /// The value of [`Snapshots::applied_bytes`] when the snapshot was taken.
     taken_bytes: u64,
-    /// The time of the last request of a peer for a part of it.
+    /// The time at which a peer last requested a part.
     asked_at: Option<Instant>,
 }
 
@@ -72,30 +74,30 @@ pub(crate) struct Snapshots<D: Disk> {
     pub(crate) disk: D,
     pub(crate) identity: Identity,
     policy: SnapshotPolicy,
-    /// The newest that is complete.
+    /// The newest complete snapshot.
     newest: Option<Kept<D>>,
-    /// The one before it, to which the log reaches back.
+    /// The previous snapshot. The log reaches back to it.
     older: Option<Kept<D>>,
-    /// The bytes of entries that were applied in this life.
+    /// The bytes of entries applied by this incarnation.
     applied_bytes: u64,
-    /// Those when the newest snapshot, or the one that is being written, was taken.
+    /// The value of `applied_bytes` when the latest snapshot was started.
     taken_bytes: u64,
-    /// Some indexes that were applied, with the bytes up to there; the last are the newest.
+    /// Samples of the applied index and `applied_bytes`, oldest first.
     marks: VecDeque<(Index, u64)>,
-    /// A snapshot is being written; the log may forget so much once it is.
+    /// Set while a snapshot is being written. The log may be compacted up to this index afterwards.
     pub(crate) writing: Option<Index>,
-    /// Older snapshots are to go once the log does not need them.
+    /// Snapshots before this entry are removed once the log no longer needs them.
     prune_before: Option<EntryId>,
-    /// Short jobs that wait, and whether one is out.
+    /// The queue of short jobs, which run one at a time.
     pub(crate) jobs: VecDeque<SnapshotJob<D>>,
     is_job_out: bool,
     /// The snapshot that is being received.
     pub(crate) fetch: Option<Fetch<D>>,
-    /// After a failure, none is asked for before this.
+    /// The delay between a failed fetch and the next one.
     pub(crate) fetch_after: Instant,
-    /// The snapshot of which a part lies on the disk, to be continued.
+    /// The partly received snapshot on disk, whose transfer can be resumed.
     pub(crate) begun: Option<EntryId>,
-    /// The peer whose snapshot was of no use: the next one is requested from another.
+    /// The peer that sent an unusable snapshot. The next fetch tries another peer.
     pub(crate) failed: Option<NodeId>,
 }
 
@@ -126,12 +128,12 @@ impl<D: Disk> Snapshots<D> {
         }
     }
 
-    /// The last entry of the newest snapshot.
+    /// Returns the last entry of the newest snapshot.
     pub(crate) fn point(&self) -> EntryId {
         self.newest.as_ref().map_or(EntryId::ZERO, |kept| kept.file.point())
     }
 
-    /// Entries up to `index` were applied.
+    /// Records that `bytes` of entries were applied, up to `index`.
     pub(crate) fn on_applied(&mut self, index: Index, bytes: u64) {
         self.applied_bytes += bytes;
         let step = (self.policy.trailing_bytes / 8).max(1);
@@ -141,7 +143,7 @@ impl<D: Disk> Snapshots<D> {
         }
     }
 
-    /// The bytes of entries between two snapshots.
+    /// Returns the bytes of entries between two snapshots.
     fn interval(&self) -> u64 {
         let last = self.newest.as_ref().map_or(0, |kept| kept.file.file_bytes());
         self.policy.log_bytes.max(last / 2)
@@ -163,7 +165,8 @@ impl<D: Disk> Snapshots<D> {
         asked_at.is_some_and(|asked_at| now < asked_at.after(silence_max))
     }
 
-    /// How much the log may forget after a snapshot of `applied`. Older marks are of no use then.
+    /// Returns the index up to which the log may be compacted after a snapshot at `applied`. Drops
+    /// older samples.
     fn cut(&mut self, applied: Index) -> Index {
         let enough = self.applied_bytes.saturating_sub(self.policy.trailing_bytes);
         if self.policy.trailing_bytes == 0 {
@@ -174,18 +177,18 @@ impl<D: Disk> Snapshots<D> {
         self.marks.drain(..old).next_back().map_or(Index::ZERO, |(index, _)| index)
     }
 
-    /// A complete snapshot is here that is newer than all others.
+    /// Makes `file` the newest snapshot.
     pub(crate) fn take_in(&mut self, file: SnapshotFile<D>) {
         self.older = self.newest.replace(Kept::new(file, self.taken_bytes));
         self.prune();
     }
 
-    /// Has all snapshots but the last two removed.
+    /// Schedules the removal of all snapshots except the last two.
     pub(crate) fn prune(&mut self) {
         self.prune_before = self.older.as_ref().map(|kept| kept.file.point());
     }
 
-    /// All that was applied is in a snapshot that was received.
+    /// Restarts the snapshot interval after a received snapshot was installed.
     pub(crate) fn begin_anew(&mut self) {
         self.taken_bytes = self.applied_bytes;
         self.marks.clear();
@@ -193,7 +196,7 @@ impl<D: Disk> Snapshots<D> {
 }
 
 impl<D: Disk, M: StateMachine> Replica<D, M> {
-    /// Takes a snapshot now, unless one is being written or there is nothing new.
+    /// Starts a snapshot, unless one is being written or no entry was applied since the last one.
     pub fn take_snapshot(&mut self) {
         let applied = self.applied;
         let snapshots = &mut self.snapshots;
@@ -201,7 +204,7 @@ impl<D: Disk, M: StateMachine> Replica<D, M> {
             return;
         }
         if applied.index < self.log.base().index {
-            // The state is not here yet.
+            // The state has yet to be fetched from a peer.
             return;
         }
         snapshots.writing = Some(snapshots.cut(applied.index));
@@ -223,9 +226,9 @@ impl<D: Disk, M: StateMachine> Replica<D, M> {
         }
     }
 
-    /// Returns whether a peer needs what the next snapshot would remove: the older snapshot, or the
-    /// entries between it and the newest one. A peer with a full disk takes neither, and a full
-    /// disk here needs the space.
+    /// Returns whether a peer needs the older snapshot or the entries between the two snapshots.
+    /// The next snapshot would remove both. A peer with a full disk cannot store them. If the local
+    /// disk is full, freeing space has priority.
     fn is_log_needed(&self, now: Instant) -> bool {
         let full: Vec<_> = self.members_without_room(now).collect();
         if full.contains(&self.raft.id()) {
@@ -244,7 +247,7 @@ impl<D: Disk, M: StateMachine> Replica<D, M> {
             || self.raft.peer_views().iter().any(catches_up)
     }
 
-    /// Gives out the short jobs, one at a time.
+    /// Passes the short jobs to the driver, one at a time.
     pub(crate) fn give_snapshot_jobs(&mut self) {
         let snapshots = &mut self.snapshots;
         if snapshots.jobs.is_empty()
@@ -261,7 +264,7 @@ impl<D: Disk, M: StateMachine> Replica<D, M> {
         }
     }
 
-    /// A job of [`crate::Effects::snapshot_jobs`] is done.
+    /// Handles the result of a job from [`crate::Effects::snapshot_jobs`].
     pub fn snapshot_done(&mut self, now: Instant, done: SnapshotDone<D>) {
         match done {
             SnapshotDone::Written(written) => return self.on_written(written),
@@ -289,7 +292,7 @@ impl<D: Disk, M: StateMachine> Replica<D, M> {
         let file = match written {
             Ok(file) => file,
             Err(error) => {
-                // The next try comes when as much again is applied.
+                // The snapshot is retried after another interval.
                 self.effects.notes.push(Note::NotTaken { error });
                 return;
             }
@@ -297,20 +300,20 @@ impl<D: Disk, M: StateMachine> Replica<D, M> {
         let (point, bytes) = (file.point(), file.file_bytes());
         self.effects.notes.push(Note::Taken { point, bytes });
         if point.index <= self.snapshots.point().index {
-            // One that was received is newer.
+            // A newer snapshot was installed in the meantime.
             return;
         }
-        // If this one is damaged, the log is replayed from the one before it.
+        // Keep the log back to the previous snapshot, in case the new one gets damaged.
         let cut = cut.min(self.snapshots.point().index);
         self.snapshots.take_in(file);
-        // A leader may have applied what its own disk does not have yet.
+        // A leader may have applied entries that it has not persisted yet.
         let cut = cut.min(self.raft.status().durable);
         self.compact(cut);
     }
 
-    /// The log forgets what it may of the entries up to `through`.
+    /// Compacts the log up to at most `through`.
     pub(crate) fn compact(&mut self, through: Index) {
-        // Until the log's new beginning is durable it still needs the old one.
+        // The old entries are needed until a pending log reset is durable.
         let is_begun = self.reset.is_none();
         if is_begun && self.log.base().index <= through && Index::ZERO < through {
             self.log.compact(through);
@@ -318,8 +321,8 @@ impl<D: Disk, M: StateMachine> Replica<D, M> {
         }
     }
 
-    /// A peer wants a part of a snapshot. If that one is no longer here, it gets the beginning of
-    /// the newest.
+    /// Handles a peer's request for a snapshot part. If that snapshot no longer exists, sends the
+    /// first part of the newest one.
     pub(crate) fn on_snapshot_request(
         &mut self,
         now: Instant,
@@ -361,7 +364,7 @@ mod tests {
 
     use super::*;
 
-    /// A hundred entries of ten bytes are applied.
+    /// Returns the state after 100 entries of 10 bytes were applied.
     fn applied(trailing_bytes: u64) -> Snapshots<MemDisk> {
         let identity = Identity { cluster: 7, member: 1, directory: 0 };
         let policy = SnapshotPolicy { log_bytes: 1000, trailing_bytes, ..Default::default() };
@@ -378,8 +381,8 @@ mod tests {
         let cut = |trailing_bytes| applied(trailing_bytes).cut(Index::new(100)).value();
         assert_eq!(cut(0), 100);
         assert_eq!(cut(80), 92);
-        assert_eq!(cut(500), 49, "about as much, and not less");
-        assert_eq!(cut(2000), 0, "nothing is forgotten");
+        assert_eq!(cut(500), 49, "at least the trailing bytes are kept");
+        assert_eq!(cut(2000), 0, "nothing is compacted");
     }
 
     #[test]

@@ -1,4 +1,4 @@
-//! A member whose others are lost for good goes on alone.
+//! Tests of `--force-new-cluster`.
 
 mod member;
 
@@ -14,7 +14,7 @@ use quorate_replica::{
 
 use member::{IDENTITY, options, setup};
 
-/// Counts what was applied.
+/// A state machine that tracks the number of applied commands.
 #[derive(Debug, Default)]
 struct Count(usize);
 
@@ -49,7 +49,7 @@ fn open(disk: &MemDisk, force_new_cluster: bool) -> Opened {
     Replica::open(setup, disk.clone(), Count::default(), Instant::default())
 }
 
-/// Adds `entries` to the log on a disk, the last of them a membership if there is one.
+/// Appends `entries` entries to the log. If `members` is set, the last one is a membership entry.
 fn append(disk: &MemDisk, term: u64, entries: u64, members: Option<&Members>) {
     let (mut log, _) = Log::open(disk.clone(), IDENTITY, options()).expect("a log");
     for number in 1..=entries {
@@ -67,20 +67,20 @@ fn append(disk: &MemDisk, term: u64, entries: u64, members: Option<&Members>) {
     log.close().expect("the disk works");
 }
 
-/// The disk of one of three members, with entries that need not be committed.
+/// Returns the disk of one of three members, with entries that may be uncommitted.
 fn one_of_three() -> MemDisk {
     let disk = MemDisk::new();
     append(&disk, 3, 20, None);
     disk
 }
 
-/// Lets a member that needs nobody run until it has applied what it has.
+/// Runs a single-member cluster until it has applied its whole log.
 fn run(replica: &mut Replica<MemDisk, Count>) {
     let now = Instant::default().after(Duration::from_secs(1));
     replica.timeout(now);
     for _ in 0..20 {
         let effects = replica.effects(now).expect("the log can be read");
-        assert!(effects.messages.is_empty(), "nobody is asked: {:?}", effects.messages);
+        assert!(effects.messages.is_empty(), "unexpected messages: {:?}", effects.messages);
         if let Some(job) = effects.job {
             replica.synced(now, job.run().expect("the disk works"));
         }
@@ -93,8 +93,8 @@ fn alone() -> Membership {
     Membership::of_voters([id(1)])
 }
 
-/// All that was in the log is kept and applied, whether it was known to be committed or not. The
-/// others are remembered as removed, and a start in the usual way changes none of that.
+/// All entries are applied, even those not known to be committed. The other members are recorded as
+/// removed. Both survive a normal restart.
 #[test]
 fn who_goes_on_alone_keeps_all_it_has() {
     let disk = one_of_three();
@@ -107,21 +107,21 @@ fn who_goes_on_alone_keeps_all_it_has() {
     // Term 3 may have other entries elsewhere.
     assert_eq!(replica.status().vote, Some(id(1)));
     let cluster = replica.cluster();
-    assert_ne!(cluster, IDENTITY.cluster, "the others may go on as that cluster");
+    assert_ne!(cluster, IDENTITY.cluster, "the old cluster may still be running");
     run(&mut replica);
     drop(replica);
     for _ in 0..2 {
-        let (mut replica, _) = open(&disk, false).expect("the log is sound");
+        let (mut replica, _) = open(&disk, false).expect("the log is intact");
         assert_eq!(replica.raft().membership(), &alone());
         assert_eq!(replica.members().removed, [2, 3].map(id));
         assert_eq!(replica.cluster(), cluster);
-        assert_eq!(replica.members().cluster(IDENTITY.cluster), cluster, "who joins is told");
+        assert_eq!(replica.members().cluster(IDENTITY.cluster), cluster, "new members get this id");
         run(&mut replica);
         assert_eq!(replica.machine().0, 20);
     }
 }
 
-/// The members of the old cluster would say that they miss this one, and bring it up as theirs.
+/// The old cluster would let this member rejoin and would replicate its own data to it.
 #[test]
 fn a_damaged_log_does_not_lead_back_to_the_old_cluster() {
     let disk = one_of_three();
@@ -139,8 +139,8 @@ fn a_damaged_log_does_not_lead_back_to_the_old_cluster() {
     assert_eq!(asked, [cluster]);
 }
 
-/// A new member reads the log from its beginning, when the cluster had its old id. What it was told
-/// when it joined counts.
+/// A new member replays entries from the time of the old cluster id. It must keep the id that it
+/// received when joining.
 #[test]
 fn who_joins_a_cluster_that_began_alone_belongs_to_it_at_once() {
     let (mut replica, _) = open(&one_of_three(), true).expect("there is data");
@@ -157,8 +157,8 @@ fn who_joins_a_cluster_that_began_alone_belongs_to_it_at_once() {
     }
 }
 
-/// Whoever was added since is not removed because the setting was left where it was; one start in
-/// the usual way, and it means something again.
+/// Leaving the flag set does not remove members that were added later. After one normal start, the
+/// flag takes effect again.
 #[test]
 fn what_was_done_is_not_done_again() {
     let disk = one_of_three();
@@ -172,13 +172,13 @@ fn what_was_done_is_not_done_again() {
     assert!(notes.iter().any(|note| matches!(note, Note::AloneBefore)), "{notes:?}");
     assert_eq!(replica.raft().membership(), &with_four);
     drop(replica);
-    drop(open(&disk, false).expect("the log is sound"));
+    drop(open(&disk, false).expect("the log is intact"));
     let (replica, _) = open(&disk, true).expect("there is data");
     assert_eq!(replica.raft().membership(), &alone());
     assert_eq!(replica.members().removed, [id(4)]);
 }
 
-/// A change of membership that was under way ends with it, too; learners go as well.
+/// Both halves of the joint membership and the learners are removed.
 #[test]
 fn a_joint_membership_ends() {
     let disk = MemDisk::new();
@@ -197,7 +197,6 @@ fn a_joint_membership_ends() {
     assert_eq!(removed, [2, 3, 4, 5, 6].map(id));
 }
 
-/// A member that begins with a snapshot goes on from it.
 #[test]
 fn a_snapshot_is_enough_to_go_on_with() {
     let disk = MemDisk::new();
@@ -210,8 +209,8 @@ fn a_snapshot_is_enough_to_go_on_with() {
     assert_eq!(replica.members_applied().removed, [2, 3].map(id));
 }
 
-/// The power fails at any moment: the member is one of three as before, or alone, and asking again
-/// makes it so.
+/// After a power failure at any point, the membership is either the old or the new one. A second
+/// attempt succeeds.
 #[test]
 fn a_crash_on_the_way_is_harmless() {
     let mut seen = [false; 2];
@@ -222,14 +221,14 @@ fn a_crash_on_the_way_is_harmless() {
         for seed in 0..6 {
             let crashed = disk.crash(&mut Choices::seeded(seed));
             let again = crashed.fork();
-            let (replica, _) = open(&crashed, false).expect("the log is sound");
+            let (replica, _) = open(&crashed, false).expect("the log is intact");
             let is_alone = *replica.raft().membership() == alone();
             assert!(is_alone || *replica.raft().membership() == three(), "cut {cut}, seed {seed}");
-            assert!(is_alone || !is_done, "what was said to be done is done");
+            assert!(is_alone || !is_done, "a completed change is durable");
             let is_other = replica.cluster() != IDENTITY.cluster;
             assert_eq!(is_alone, is_other, "cut {cut}, seed {seed}: the id goes with the members");
             seen[usize::from(is_alone)] = true;
-            let (mut replica, _) = open(&again, true).expect("the log is sound");
+            let (mut replica, _) = open(&again, true).expect("the log is intact");
             assert_eq!(replica.raft().membership(), &alone());
             run(&mut replica);
             assert_eq!(replica.machine().0, 20, "cut {cut}, seed {seed}");
@@ -241,7 +240,6 @@ fn a_crash_on_the_way_is_harmless() {
     assert_eq!(seen, [true, true], "it crashed before and after");
 }
 
-/// Nothing is made of nothing, nor of a member that was removed.
 #[test]
 fn who_has_nothing_to_go_on_with_is_refused() {
     let error = open(&MemDisk::new(), true).expect_err("there is nothing");

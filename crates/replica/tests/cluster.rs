@@ -1,9 +1,7 @@
-//! Three replicas in one thread, in a world that loses, doubles and reorders messages and crashes
-//! members with their unsynced writes.
+//! Tests of full disks, consistency checks, bounded reads and snapshots in a small cluster.
 //!
-//! Whatever happens: a command is applied at most once, all members apply the same commands in the
-//! same order, who was answered is right, a read sees every write that was answered before it, and
-//! once the world is kind again every waiting proposal is answered.
+//! General testing under random faults belongs in `quorate-sim`. The few randomized tests here
+//! target specific rules of this crate.
 
 #[path = "cluster/membership.rs"]
 mod membership;
@@ -16,11 +14,11 @@ mod world;
 use quorate_replica::{CheckPolicy, SnapshotPolicy};
 use world::{Kindness, World, Written};
 
-/// A snapshot now and then, and hardly any log behind it.
+/// A policy with frequent snapshots and a short trailing log.
 const OFTEN: SnapshotPolicy =
     SnapshotPolicy { log_bytes: 3000, trailing_bytes: 200, part_bytes: 500 };
 
-/// Runs one seed: turmoil, then peace, then the final checks.
+/// Runs random requests under `faults`, then heals the cluster and checks the result.
 fn run(seed: u64, kindness: Kindness) -> World {
     run_with(seed, kindness, SnapshotPolicy::default())
 }
@@ -69,8 +67,8 @@ fn what_waits_while_a_member_is_cut_off_is_answered_when_it_is_back() {
     }
 }
 
-/// A member that is cut off, or that asked long ago, does not pass for fresh; the others need not
-/// ask for each read.
+/// A partitioned member must not consider its state fresh. Connected members serve many reads
+/// without a message.
 #[test]
 fn reads_of_a_bounded_age_are_no_older() {
     let mut fresh = 0;
@@ -86,7 +84,7 @@ fn members_that_were_away_for_long_come_back_through_a_snapshot() {
     let (mut taken, mut installed) = (0, 0);
     for seed in 0..40 {
         let kindness = Kindness { loss: 5, doubling: 5, crashes: 4, cuts: 6 };
-        // Every other world keeps nothing behind its snapshots.
+        // Every second seed keeps no trailing log.
         let policy = SnapshotPolicy { trailing_bytes: 200 * (seed % 2), ..OFTEN };
         let world = run_with(seed, kindness, policy);
         taken += world.taken;
@@ -103,23 +101,23 @@ fn the_same_seed_gives_the_same_run() {
     assert_ne!(trace(7), trace(8));
 }
 
-/// Some disks fill up, in a world that is kind otherwise. A client that waits for each of its
-/// writes is left without an answer `unknown_max` times at most. Then there is space again. Nothing
-/// else is in the log, since whatever is under way may take the space that a write was promised.
+/// Fills the selected disks with sequential writes, then frees the space. At most `unknown_max`
+/// writes may get no reply. Consistency checks are disabled, because their entries could use the
+/// space that an accepted write needs.
 fn fill_up(is_full: impl Fn(usize) -> bool, writer: impl Fn(usize) -> usize, unknown_max: usize) {
     for seed in 0..25 {
         let never = CheckPolicy { entries: u64::MAX, bytes: u64::MAX };
         let policy = SnapshotPolicy::default();
         let mut world = World::with_checks(3, seed, Kindness::KIND, policy, never);
         let leader = world.leader();
-        // A new member notes that it has caught up: that, too, is over.
+        // Wait until all writes from startup have finished.
         for _ in 0..50 {
             world.pass_time();
         }
         let places = [leader, (leader + 1) % 3, (leader + 2) % 3];
         for (role, &at) in places.iter().enumerate() {
             if is_full(role) {
-                // Not equally much.
+                // Each disk gets a different limit.
                 world.limit_space(at, Some((seed * 997 + role as u64 * 1211) % 5000));
             }
         }
@@ -148,7 +146,7 @@ fn fill_up(is_full: impl Fn(usize) -> bool, writer: impl Fn(usize) -> usize, unk
     }
 }
 
-/// A disk fills up, that of the leader or of a follower: whoever asks the others is served.
+/// Fills the disk of the leader or of one follower. The other members must keep serving.
 fn fill_one(does_lead: bool) {
     for seed in 0..25 {
         let mut world = World::new(3, seed, Kindness::KIND, SnapshotPolicy::default());
@@ -167,7 +165,7 @@ fn fill_one(does_lead: bool) {
                 Written::Unknown => panic!("seed {seed}: a write hangs"),
             }
         }
-        assert!(refused < 50, "seed {seed}: {refused} were refused");
+        assert!(refused < 50, "seed {seed}: {refused} were rejected");
         assert_eq!(world.write(full), Written::Refused, "seed {seed}: its own disk is full");
         world.limit_space(full, None);
         world.heal();
@@ -181,7 +179,7 @@ fn a_leader_without_space_hands_over_to_one_that_has_some() {
     fill_one(true);
 }
 
-/// Who would take over could commit nothing.
+/// A new leader would be unable to commit as well.
 #[test]
 fn a_leader_without_space_stays_while_no_others_could_commit() {
     for seed in 0..25 {
@@ -200,11 +198,11 @@ fn a_leader_without_space_stays_while_no_others_could_commit() {
                     refused += 1;
                     world.pass_time();
                 }
-                // It may have been on its way when the disk was found full.
+                // The write may have been in flight when the disk filled up.
                 Written::Unknown => assert_eq!(refused, 0, "seed {seed}: a write hangs"),
             }
         }
-        assert!(refused > 100, "seed {seed}: {refused} were refused");
+        assert!(refused > 100, "seed {seed}: {refused} were rejected");
         world.limit_space(leader, None);
         world.heal();
     }
@@ -215,7 +213,7 @@ fn a_follower_without_space_is_in_nobodys_way() {
     fill_one(false);
 }
 
-/// The full one needs space for its vote, however much the others wrote before.
+/// The full member must keep space for its vote, no matter how much the others write.
 #[test]
 fn a_follower_without_space_can_vote() {
     for seed in 0..25 {
@@ -239,13 +237,13 @@ fn a_leader_refuses_what_no_majority_has_space_for() {
     fill_up(|role| role != 0, |_| 0, 0);
 }
 
-/// One that is on its way to the leader while the disks fill up waits for space.
+/// A write that is being forwarded when the disks fill up waits for space.
 #[test]
 fn followers_refuse_what_nobody_has_space_for() {
     fill_up(|_| true, |round| round % 3, 2);
 }
 
-/// A member goes wrong, one that follows or the one that leads.
+/// Corrupts the state of the leader or of one follower.
 fn go_wrong(seed: u64, does_lead: bool) {
     let kindness = Kindness { loss: 5, doubling: 5, ..Kindness::KIND };
     let mut world = World::new(3, seed, kindness, SnapshotPolicy::default());
@@ -266,7 +264,7 @@ fn go_wrong(seed: u64, does_lead: bool) {
     let reason = world.stopped(wrong).expect("it has stopped");
     assert!(reason.contains("differs from that of a majority"), "{reason}");
     assert!(reason.contains("with an empty data directory"), "{reason}");
-    assert!(world.answered() > before + 50, "seed {seed}: the others go on");
+    assert!(world.answered() > before + 50, "seed {seed}: the others keep serving");
     assert_eq!(world.undecided, 0);
 }
 
@@ -284,8 +282,8 @@ fn a_leader_whose_state_differs_stops_and_another_takes_over() {
     }
 }
 
-/// Nobody else stops, which is checked throughout. No snapshots: a wrong one that another takes in
-/// would make a majority of what is wrong.
+/// The cluster checks continuously that no correct member stops. Snapshots are not used, because
+/// they could spread the wrong state to a majority.
 #[test]
 fn in_a_hostile_world_only_who_is_wrong_stops() {
     let (mut stopped, mut asked) = (0, 0);
@@ -306,7 +304,7 @@ fn in_a_hostile_world_only_who_is_wrong_stops() {
     assert!(stopped * 2 > asked, "only {stopped} of {asked} were found");
 }
 
-/// Two against two: safety is lost, and nobody can know who is right.
+/// The digests are split two against two, so the correct state is unknown.
 #[test]
 fn without_a_majority_all_say_so_and_nobody_stops() {
     let mut world = World::new(4, 3, Kindness::KIND, SnapshotPolicy::default());
@@ -317,7 +315,7 @@ fn without_a_majority_all_say_so_and_nobody_stops() {
     }
     world.heal();
     assert!((0..4).all(|at| world.stopped(at).is_none()));
-    assert!(world.undecided >= 4, "{} members said so", world.undecided);
+    assert!(world.undecided >= 4, "{} warnings", world.undecided);
 }
 
 #[test]
@@ -327,20 +325,20 @@ fn an_idle_cluster_compares_nothing_and_a_replay_answers_nothing() {
     let commands = entries - u64::try_from(checks).expect("few");
     assert!(u64::try_from(checks / 5).expect("few") > commands / 40, "{checks} of {entries}");
     world.heal();
-    assert_eq!(world.check_entries(0), (checks, entries), "an idle log rests");
+    assert_eq!(world.check_entries(0), (checks, entries), "an idle log does not grow");
     let terms = world.terms();
     world.restart_all();
     let (checks_after, entries_after) = world.check_entries(0);
-    assert_eq!(checks_after, checks, "what was in the log is not answered again");
-    assert!(entries_after <= entries + (world.terms() - terms), "only terms began");
+    assert_eq!(checks_after, checks, "old requests get no new reports");
+    assert!(entries_after <= entries + (world.terms() - terms), "only no-op entries were added");
 }
 
-/// The answers of its former life are compared with what it computes now.
+/// The reports from before the restart are compared with the recomputed digests.
 #[test]
 fn a_replay_that_comes_to_another_state_is_noticed() {
     let mut world = run(6, Kindness::KIND);
     world.stop_for_a_while(0);
     world.make_wrong(0, Some(10));
     world.heal();
-    assert!(world.stopped(0).is_some(), "the old answers say that it is wrong");
+    assert!(world.stopped(0).is_some(), "the old reports reveal the divergence");
 }

@@ -1,4 +1,4 @@
-//! What a follower says of its state, wherever in a block it is asked.
+//! Tests of consistency checks on a single follower.
 
 mod member;
 
@@ -10,7 +10,7 @@ use quorate_replica::{Append, Body, Command, PeerMessage, Replica, StateMachine,
 
 use member::{IDENTITY, options, setup};
 
-/// Counts commands.
+/// A state machine whose digest is the number of applied commands.
 #[derive(Debug)]
 struct Count(u64);
 
@@ -34,7 +34,7 @@ impl StateMachine for Count {
     }
 }
 
-/// A block of entries of these kinds, the first with index 1. A check asks for a comparison.
+/// Sends a follower one block with entries of these kinds, and returns the digests that it reports.
 fn told(kinds: &[EntryKind]) -> Vec<(Index, u64)> {
     let now = Instant::default();
     let (mut replica, _) =
@@ -49,7 +49,7 @@ fn told(kinds: &[EntryKind]) -> Vec<(Index, u64)> {
     let commit = block.last().index;
     let append = Append { previous: EntryId::ZERO, blocks: vec![block], commit };
     let (from, to) = (NodeId::new(2), NodeId::new(1));
-    // It votes for whom it then follows: a new member acknowledges nobody else at once.
+    // A new member immediately acknowledges only a leader that it voted for.
     let vote = Body::Raft(Message::Vote { last: EntryId::ZERO, by_transfer: false });
     for body in [vote, Body::Append(append)] {
         replica.receive(now, PeerMessage { from, to, term, body });
@@ -59,7 +59,7 @@ fn told(kinds: &[EntryKind]) -> Vec<(Index, u64)> {
         let effects = replica.effects(now).expect("the log can be read");
         for message in effects.messages {
             if let Body::Digest { index, digest } = message.body {
-                assert_eq!(message.to, from, "the leader is told");
+                assert_eq!(message.to, from, "reports go to the leader");
                 told.push((index, digest));
             }
         }
@@ -76,11 +76,12 @@ fn the_digest_is_that_of_the_state_right_before_the_question() {
     assert_eq!(told(&[Command, Command, Check, Command]), [(Index::new(3), 2)]);
     assert_eq!(told(&[Command, Check]), [(Index::new(2), 1)]);
     let last = told(&[Command, Check, Command, Command, Check, Command]);
-    assert_eq!(last, [(Index::new(5), 3)], "only the last question is answered");
+    assert_eq!(last, [(Index::new(5), 3)], "only the last request gets a report");
     assert_eq!(told(&[Check, Command]), [], "a state without a digest is not compared");
 }
 
-/// A disk whose log condemns the state that it makes: two of three voters noted another digest.
+/// Returns a disk whose log shows that two of three voters have a different digest than this
+/// member.
 fn condemned() -> MemDisk {
     let disk = MemDisk::new();
     let (mut log, _) = Log::open(disk.clone(), IDENTITY, options()).expect("a log");
@@ -99,7 +100,7 @@ fn condemned() -> MemDisk {
     disk
 }
 
-/// Opens the log on a disk and applies all of it, as far as the member goes.
+/// Opens the log and applies all entries. Returns the applied index or the error message.
 fn replay(disk: &MemDisk) -> Result<Index, String> {
     let now = Instant::default();
     let opened = Replica::open(setup([1, 2, 3]), disk.clone(), Count(0), now);
@@ -112,7 +113,7 @@ fn replay(disk: &MemDisk) -> Result<Index, String> {
     Ok(replica.applied().index)
 }
 
-/// Where a majority was condemned, nobody is left who could bring the others up.
+/// If a majority is marked as diverged, no quorum remains to restore those members.
 #[test]
 fn a_state_that_an_operator_found_right_is_not_condemned_by_the_same_answers() {
     let disk = condemned();

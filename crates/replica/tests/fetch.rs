@@ -1,4 +1,4 @@
-//! Whom a member asks for a snapshot, and what it takes.
+//! Tests of how a follower chooses the sender of a snapshot.
 
 mod member;
 
@@ -19,7 +19,7 @@ fn entry(index: u64) -> EntryId {
     EntryId::new(Term::new(1), Index::new(index))
 }
 
-/// The first of three members, and what it says.
+/// Member 1 of a three-member cluster.
 struct Follower {
     replica: Replica<MemDisk, Nothing>,
     now: Instant,
@@ -31,14 +31,14 @@ impl Follower {
         let opened = Replica::open(setup([1, 2, 3]), MemDisk::new(), Nothing, now);
         let (replica, _) = opened.expect("an empty disk opens");
         let mut follower = Self { replica, now };
-        // It votes for whom it follows first: a new member acknowledges nobody else at once.
+        // A new member immediately acknowledges only a leader that it voted for.
         let vote = Message::Vote { last: EntryId::ZERO, by_transfer: false };
         follower.hear(2, 1, Body::Raft(vote));
         follower
     }
 
-    /// Time passes and a message comes. Returns whom a snapshot is asked of, and whether one is
-    /// begun.
+    /// Delivers a message. Returns the recipients of snapshot requests, and whether a transfer
+    /// started.
     fn hear(&mut self, from: u64, term: u64, body: Body) -> (Vec<NodeId>, bool) {
         let (from, to, term) = (node(from), node(1), Term::new(term));
         self.replica.receive(self.now, PeerMessage { from, to, term, body });
@@ -75,21 +75,20 @@ fn part_of(index: u64) -> Body {
     Body::SnapshotChunk(SnapshotChunk { point, file_bytes: 4000, offset: 0, bytes })
 }
 
-/// The leader of term 1 had forgotten more of its log than that of term 2, and is gone: what it
-/// said would be asked for in vain for ever.
+/// The leader of term 1 had compacted further than its successor, and is gone. No remaining member
+/// has a snapshot at the index that it required.
 #[test]
 fn what_an_earlier_leader_said_is_needed_is_forgotten() {
     let mut follower = Follower::new();
     assert_eq!(follower.hear(2, 1, needs(50)), (vec![node(2)], false));
-    // Its term must be durable before a snapshot of it can be taken in.
+    // A term must be durable before a snapshot of that term can be installed.
     follower.hear(3, 2, needs(40));
-    assert_eq!(follower.hear(3, 2, needs(40)), (vec![], false), "the other is asked already");
+    assert_eq!(follower.hear(3, 2, needs(40)), (vec![], false), "a fetch is running");
     assert_eq!(follower.wait(ELECTION_TIMEOUT), (vec![node(3)], false), "no answer came");
     assert_eq!(follower.hear(3, 2, part_of(45)), (vec![], true));
 }
 
-/// Somebody whose snapshot does not reach as far as is needed is not asked again and again at the
-/// speed of the network.
+/// An immediate retry would repeat the request as fast as the network allows.
 #[test]
 fn whoever_has_an_older_snapshot_is_not_asked_at_once_again() {
     let mut follower = Follower::new();

@@ -1,4 +1,4 @@
-//! What a replica must not start from.
+//! Tests of startup and recovery.
 
 mod member;
 
@@ -24,7 +24,7 @@ fn setup() -> Setup {
     member::setup([1])
 }
 
-/// A disk with a log of several segments.
+/// Returns a disk with a log of several segments.
 fn written() -> MemDisk {
     let disk = MemDisk::new();
     let (mut log, _) = Log::open(disk.clone(), IDENTITY, options()).expect("a new log");
@@ -59,7 +59,7 @@ fn a_log_without_its_beginning_is_refused() {
     assert!(text.contains("files are missing"), "{text}");
 }
 
-/// What is missing may come back; what is damaged does not.
+/// A missing file may be restored, unlike a damaged one.
 #[test]
 fn a_log_whose_beginning_is_missing_is_not_replaced() {
     let disk = written();
@@ -69,7 +69,7 @@ fn a_log_whose_beginning_is_missing_is_not_replaced() {
     assert!(matches!(opened, Err(OpenError::Beginning { .. })), "{opened:?}");
 }
 
-/// The others decide; a snapshot outlives the log behind it, and what is set aside stays.
+/// The peers decide whether the log is replaced. The snapshot and the quarantined files are kept.
 #[test]
 fn a_damaged_log_is_replaced_by_one_behind_the_snapshot_if_the_member_is_missed() {
     let point = EntryId::new(Term::new(3), Index::new(40));
@@ -83,40 +83,40 @@ fn a_damaged_log_is_replaced_by_one_behind_the_snapshot_if_the_member_is_missed(
             next.replace(7)
         };
         let (mut setup, now) = (setup(), Instant::default());
-        setup.identity = identity(&disk).expect("it is sound").expect("there is one");
+        setup.identity = identity(&disk).expect("the data is intact").expect("there is one");
         setup.raft.id = setup.identity.node();
         Replica::open_or_replace(setup, disk.clone(), Nothing, now, &mut ask)
     };
     let refused = open();
     assert!(matches!(refused, Err(OpenError::Log(_))), "{refused:?}");
-    let (replica, notes) = open().expect("the others bring it up");
+    let (replica, notes) = open().expect("the member may rejoin");
     assert!(matches!(notes[..], [Note::SetAside { .. }]), "{notes:?}");
     assert_eq!((replica.raft().last(), replica.raft().id()), (point, NEXT));
     drop(replica);
-    let (replica, notes) = open().expect("it is sound");
+    let (replica, notes) = open().expect("the data is intact");
     assert_eq!((replica.raft().last(), replica.raft().id()), (point, NEXT));
     assert!(notes.is_empty(), "{notes:?}");
     assert!(disk.list().expect("a list").iter().any(|name| name.contains(".damaged-")));
 }
 
-/// A log that was compacted needs its snapshot: if that is damaged as a whole, both are replaced.
+/// A compacted log needs its snapshot. If the snapshot's header is damaged, both are replaced.
 #[test]
 fn a_log_behind_a_damaged_snapshot_is_replaced() {
     let point = EntryId::new(Term::new(3), Index::new(40));
     let disk = snapshotted(point, Membership::of_voters([1, 2, 3].map(NodeId::new)));
     let opened = Replica::open(setup(), disk.clone(), Nothing, Instant::default());
-    drop(opened.expect("it is sound"));
+    drop(opened.expect("the data is intact"));
     let snapshot = disk.list().expect("a list").into_iter().find(|name| name.contains("snap"));
     assert!(disk.rot(&snapshot.expect("there is one"), 20, 1));
     let refused = Replica::open(setup(), disk.clone(), Nothing, Instant::default());
     assert!(matches!(refused, Err(OpenError::Beginning { .. })), "{refused:?}");
     let mut ask = |_: u64, _: &str| Some(7);
     let opened = Replica::open_or_replace(setup(), disk, Nothing, Instant::default(), &mut ask);
-    let (replica, _) = opened.expect("the others bring it up");
+    let (replica, _) = opened.expect("the member may rejoin");
     assert_eq!((replica.raft().last(), replica.raft().id()), (EntryId::ZERO, NEXT));
 }
 
-/// The disk of a member that begins with a snapshot.
+/// Returns a disk that was bootstrapped from a snapshot.
 fn snapshotted(point: EntryId, membership: Membership) -> MemDisk {
     let disk = MemDisk::new();
     let body: WriteOut = Box::new(|_| Ok(()));
@@ -128,8 +128,8 @@ fn alone() -> Membership {
     Membership::of_voters([NodeId::new(1)])
 }
 
-/// A member was stopped after a snapshot was received, and before the log said so: the snapshot
-/// counts. Its log ends before the snapshot does, or has another entry in the place of its last.
+/// The member stopped after receiving a snapshot but before resetting its log. The log either ends
+/// before the snapshot or conflicts with it.
 #[test]
 fn a_log_that_does_not_lead_to_the_snapshot_goes_on_after_it() {
     for (term, index) in [(1, 30), (2, 30), (2, 20), (2, 10)] {
@@ -140,7 +140,7 @@ fn a_log_that_does_not_lead_to_the_snapshot_goes_on_after_it() {
         disk.set_content(&name, from.content(&name).expect("it is there"));
         for round in 0..2 {
             let opened = Replica::open(setup(), disk.clone(), Nothing, Instant::default());
-            let (replica, _) = opened.expect("the snapshot is sound");
+            let (replica, _) = opened.expect("the snapshot is intact");
             let status = replica.status();
             let expected = (point, point, point.index, point.term);
             let found = (status.base, status.last, status.commit, status.term);
@@ -152,7 +152,7 @@ fn a_log_that_does_not_lead_to_the_snapshot_goes_on_after_it() {
     }
 }
 
-/// A log that has the last entry of the snapshot keeps what follows.
+/// A log that contains the snapshot's last entry keeps the later entries.
 #[test]
 fn a_log_that_leads_beyond_the_snapshot_stays() {
     let point = EntryId::new(Term::new(1), Index::new(10));
@@ -161,13 +161,13 @@ fn a_log_that_leads_beyond_the_snapshot_stays() {
     let (name, _) = from.files().into_iter().find(|(name, _)| name.ends_with(".snap")).unwrap();
     disk.set_content(&name, from.content(&name).expect("it is there"));
     let opened = Replica::open(setup(), disk, Nothing, Instant::default());
-    let (replica, _) = opened.expect("the snapshot is sound");
+    let (replica, _) = opened.expect("the snapshot is intact");
     let status = replica.status();
     assert_eq!((status.last.index, status.commit), (Index::new(20), point.index));
     assert_eq!(replica.applied(), point);
 }
 
-/// Who the members are is for the snapshot to say, not for the settings of the first start.
+/// The snapshot's membership overrides the initial settings.
 #[test]
 fn the_members_are_those_of_the_snapshot() {
     let point = EntryId::new(Term::new(1), Index::new(10));
@@ -175,12 +175,12 @@ fn the_members_are_those_of_the_snapshot() {
     others.incoming.insert(NodeId::new(2));
     let opened =
         Replica::open(setup(), snapshotted(point, others.clone()), Nothing, Instant::default());
-    let (replica, _) = opened.expect("the snapshot is sound");
+    let (replica, _) = opened.expect("the snapshot is intact");
     assert_eq!(replica.raft().membership(), &others);
     assert_eq!(replica.status().standing, Standing::Voter);
 }
 
-/// A machine that no snapshot brings back, and that would notice what it is told without it.
+/// A state machine that fails to restore, and panics if it is used anyway.
 #[derive(Debug)]
 struct Lost;
 
@@ -200,8 +200,8 @@ impl StateMachine for Lost {
     }
 }
 
-/// The state is damaged and what it was made of is forgotten: the member votes, leads and commits,
-/// but neither applies to the state that it lacks, nor takes that for one to keep.
+/// The snapshot is damaged and the log is compacted. The member still votes, leads and commits, but
+/// it neither applies entries nor writes snapshots.
 #[test]
 fn nothing_is_done_with_a_state_that_is_not_there() {
     let point = EntryId::new(Term::new(1), Index::new(10));
@@ -212,7 +212,7 @@ fn nothing_is_done_with_a_state_that_is_not_there() {
     let snapshots = SnapshotPolicy { log_bytes: 0, trailing_bytes: 0, ..Default::default() };
     let setup = Setup { snapshots, ..setup() };
     let opened = Replica::open(setup, disk, Lost, Instant::default());
-    let (mut replica, notes) = opened.expect("the log is sound");
+    let (mut replica, notes) = opened.expect("the log is intact");
     let is_missing = |note: &Note| matches!(note, Note::StateMissing { base } if *base == point);
     assert!(notes.iter().any(is_missing), "{notes:?}");
     let now = Instant::default().after(Duration::from_secs(1));
@@ -231,7 +231,7 @@ fn nothing_is_done_with_a_state_that_is_not_there() {
     assert_eq!(replica.applied(), EntryId::ZERO);
 }
 
-/// A machine whose first snapshot is damaged.
+/// A state machine whose first restore fails.
 struct Damaged {
     is_damaged: bool,
 }
@@ -253,8 +253,8 @@ impl StateMachine for Damaged {
     }
 }
 
-/// The state comes from another member, which is further, and in a term that is not known here yet:
-/// what it sends is taken in once its term is durable.
+/// A peer sends a snapshot from a term that this member does not know yet. It is installed only
+/// after that term is durable.
 #[test]
 fn a_snapshot_of_an_unknown_term_mends_no_state() {
     let three = Membership::of_voters([1, 2, 3].map(NodeId::new));
@@ -266,11 +266,11 @@ fn a_snapshot_of_an_unknown_term_mends_no_state() {
     let setup = Setup { bootstrap: three.clone().into(), ..setup() };
     let machine = Damaged { is_damaged: true };
     let opened = Replica::open(setup, snapshotted(old, three), machine, Instant::default());
-    let (mut replica, _) = opened.expect("the log is sound");
+    let (mut replica, _) = opened.expect("the log is intact");
     let mut now = Instant::default();
     let mut taken_in = [false; 2];
     for taken_in in &mut taken_in {
-        // Long enough to ask again, too short for an election.
+        // This is long enough for a retry, but no election starts.
         for _ in 0..30 {
             now = now.after(Duration::from_millis(10));
             let effects = replica.effects(now).expect("the log can be read");
@@ -299,7 +299,7 @@ fn a_snapshot_of_an_unknown_term_mends_no_state() {
     assert_eq!(taken_in, [false, true]);
 }
 
-/// Carries out what a replica wishes, for a while.
+/// Polls the replica several times and runs its log writes.
 fn settle(replica: &mut Replica<MemDisk, Nothing>, now: Instant) {
     for _ in 0..10 {
         let effects = replica.effects(now).expect("the log can be read");
@@ -309,7 +309,7 @@ fn settle(replica: &mut Replica<MemDisk, Nothing>, now: Instant) {
     }
 }
 
-/// The only founder of a cluster, by its number.
+/// Opens the only founder of a cluster.
 fn founder(disk: &MemDisk, context: &'static str) -> Replica<MemDisk, Nothing> {
     let number = NodeId::new(1);
     let contexts = [(number, Bytes::from(context))].into();
@@ -318,10 +318,10 @@ fn founder(disk: &MemDisk, context: &'static str) -> Replica<MemDisk, Nothing> {
     let mut setup = Setup { founders, bootstrap: Members::default(), identity, ..setup() };
     setup.raft.id = identity.node();
     let opened = Replica::open(setup, disk.clone(), Nothing, Instant::default());
-    opened.expect("the directory is sound").0
+    opened.expect("the directory is intact").0
 }
 
-/// The log says who founded the cluster. What the settings say later has no effect.
+/// The log records the founders, so later changes to the settings have no effect.
 #[test]
 fn a_founding_entry_names_the_data_directory_and_keeps_what_is_known() {
     let disk = MemDisk::new();
@@ -337,14 +337,14 @@ fn a_founding_entry_names_the_data_directory_and_keeps_what_is_known() {
     }
 }
 
-/// Clusters of version 0.1.0 have no founding entry: their settings say who the members are.
+/// Clusters of version 0.1.0 have no founding entry, so the settings define their members.
 #[test]
 fn a_log_without_a_founding_entry_begins_with_the_founders() {
     let three = Membership::of_voters([1, 2, 3].map(NodeId::new));
     let (founders, bootstrap) = (three.clone().into(), Members::default());
     let setup = Setup { founders, bootstrap, ..setup() };
     let opened = Replica::open(setup, written(), Nothing, Instant::default());
-    let (replica, _) = opened.expect("it is sound");
+    let (replica, _) = opened.expect("the data is intact");
     assert_eq!(replica.raft().membership(), &three);
     assert!(!replica.raft().is_blank());
 }

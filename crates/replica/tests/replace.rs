@@ -1,4 +1,4 @@
-//! The next data directory of a member takes the place of the one that was lost.
+//! Tests of membership changes, including the replacement of lost data directories.
 
 mod member;
 
@@ -14,7 +14,7 @@ use member::{ELECTION_TIMEOUT, IDENTITY, Nothing};
 
 const STEP: Duration = Duration::from_millis(5);
 
-/// Members whose messages all arrive in order, and whose disks need no time.
+/// A scripted cluster with in-order delivery and instant disks.
 struct Cluster {
     members: BTreeMap<NodeId, Replica<MemDisk, Nothing>>,
     disks: BTreeMap<NodeId, MemDisk>,
@@ -22,18 +22,16 @@ struct Cluster {
     now: Instant,
 }
 
-/// A member with its first data directory, or a later one.
 const fn member(number: u64, directory: u64) -> NodeId {
     NodeId::new(number).in_directory(directory)
 }
 
-/// What is known of a member.
 fn context(number: u64) -> Bytes {
     Bytes::from(format!("member {number}"))
 }
 
 impl Cluster {
-    /// A cluster that its members have founded with their first data directories.
+    /// Returns a newly founded cluster in which every member uses data directory 1.
     fn founded(count: u64) -> Self {
         let numbers = 1..=count;
         let contexts = numbers.clone().map(|number| (NodeId::new(number), context(number)));
@@ -62,7 +60,7 @@ impl Cluster {
         let setup = Setup { identity, raft, founders, bootstrap, ..like };
         let disk = self.disks.entry(id).or_default().clone();
         let opened = Replica::open(setup, disk, Nothing, self.now);
-        let (mut replica, _) = opened.expect("the disk is sound");
+        let (mut replica, _) = opened.expect("the disk is intact");
         for (other, peer) in &mut self.members {
             replica.connected(self.now, *other);
             peer.connected(self.now, id);
@@ -77,7 +75,7 @@ impl Cluster {
         }
     }
 
-    /// Time passes, and everything that is due is done.
+    /// Advances the clock and processes all pending work.
     fn step(&mut self) {
         self.now = self.now.after(STEP);
         let now = self.now;
@@ -112,12 +110,12 @@ impl Cluster {
         self.members.values().find(|replica| replica.raft().is_leader())
     }
 
-    /// The members by the log of the leader, committed or not.
+    /// Returns the leader's current membership, which may be uncommitted.
     fn membership(&self) -> Membership {
         self.leader().map_or_else(Membership::default, |leader| leader.raft().membership().clone())
     }
 
-    /// Lets time pass until `is_reached`, or for 50 election timeouts.
+    /// Runs until `is_reached` holds. Panics after 50 election timeouts.
     fn await_membership(&mut self, is_reached: impl Fn(&Membership) -> bool) {
         let end = self.now.after(50 * ELECTION_TIMEOUT);
         while !is_reached(&self.membership()) {
@@ -126,7 +124,7 @@ impl Cluster {
         }
     }
 
-    /// Lets time pass until these are all members.
+    /// Runs until the membership consists of exactly these voters.
     fn await_voters(&mut self, voters: impl IntoIterator<Item = NodeId>) {
         let expected = Membership::of_voters(voters);
         self.await_membership(|membership| *membership == expected);
@@ -143,7 +141,7 @@ fn the_next_directory_gets_the_vote_and_what_is_known_of_the_member() {
     assert_eq!(members.contexts.get(&member(3, 2)), Some(&context(3)));
 }
 
-/// Somebody starts a second process with the number of a member that is up.
+/// A second process is started with the number of a running member.
 #[test]
 fn a_directory_that_is_heard_stays() {
     let mut cluster = Cluster::founded(3);
@@ -155,7 +153,7 @@ fn a_directory_that_is_heard_stays() {
     }
 }
 
-/// The next data directory of one member is lost, too, before it has the vote.
+/// One member also loses its new data directory before that becomes a voter.
 #[test]
 fn a_replacement_that_waits_holds_up_no_other() {
     let mut cluster = Cluster::founded(5);
@@ -168,7 +166,7 @@ fn a_replacement_that_waits_holds_up_no_other() {
     cluster.await_membership(|membership| membership.incoming.contains(&member(4, 2)));
 }
 
-/// The former data directory was not lost: somebody had started the member with another one.
+/// The member was started with the wrong data directory, and the original one still exists.
 #[test]
 fn a_directory_that_returns_keeps_its_vote() {
     let mut cluster = Cluster::founded(3);

@@ -1,4 +1,4 @@
-//! The snapshots that a member keeps, and the log behind them.
+//! Tests of snapshot retention and log compaction.
 
 mod member;
 
@@ -16,13 +16,13 @@ use quorate_replica::{
 
 use member::{ELECTION_TIMEOUT, setup};
 
-/// The bytes of entries between two snapshots, at least.
+/// The minimum bytes of entries between two snapshots.
 const LOG_BYTES: u64 = 10_000;
 
-/// The length of a snapshot's body: several chunks of the file.
+/// The size of a snapshot's body, which spans several chunks of the file.
 const BODY_BYTES: usize = 100_000;
 
-/// A machine that adds up the lengths of all commands.
+/// A state machine that adds up the lengths of all commands.
 #[derive(Debug, Default)]
 struct Sum(u64);
 
@@ -57,7 +57,7 @@ struct Member {
     notes: Vec<Note>,
 }
 
-/// Each life of a member has an origin of its own.
+/// The source of unique incarnation ids.
 static LIVES: AtomicU64 = AtomicU64::new(1);
 
 fn only_member() -> Setup {
@@ -82,7 +82,7 @@ impl Member {
         self.settle();
     }
 
-    /// Does everything that is to be done. Returns the parts of snapshots that were sent.
+    /// Runs all pending work. Returns the snapshot of each part that was sent.
     fn settle(&mut self) -> Vec<EntryId> {
         let mut parts = Vec::new();
         loop {
@@ -110,12 +110,12 @@ impl Member {
     fn write(&mut self, count: u64) {
         for _ in 0..count {
             let command = Bytes::from(vec![7; 1000]);
-            self.replica.propose(self.now, [command]).expect("there is room");
+            self.replica.propose(self.now, [command]).expect("the proposal is accepted");
             self.settle();
         }
     }
 
-    /// Another member requests a part of a snapshot. Returns which snapshot it gets a part of.
+    /// Requests a snapshot part as a peer. Returns the snapshot that the response belongs to.
     fn request(&mut self, point: EntryId) -> EntryId {
         let (from, to, term) = (NodeId::new(2), NodeId::new(1), self.replica.raft().term());
         let body = Body::SnapshotRequest { point, offset: 0 };
@@ -134,7 +134,7 @@ impl Member {
     }
 }
 
-/// The names of the snapshots, the newest last.
+/// Returns the names of the snapshot files, oldest first.
 fn snapshots(disk: &MemDisk) -> Vec<String> {
     let mut names = disk.list().expect("a list");
     names.retain(|name| name.ends_with(".snap"));
@@ -142,7 +142,7 @@ fn snapshots(disk: &MemDisk) -> Vec<String> {
     names
 }
 
-/// The middle of the state in a file decays.
+/// Corrupts a byte in the middle of a snapshot's body.
 fn damage(disk: &MemDisk, name: &str) {
     assert!(disk.rot(name, BODY_BYTES as u64 / 2, 1));
 }
@@ -171,12 +171,12 @@ fn a_damaged_snapshot_costs_a_replay_and_no_data() {
     member.stop();
     let kept = snapshots(&disk);
     assert_eq!(kept.len(), 2, "{kept:?}");
-    let member = Member::open(&disk).expect("both are sound");
+    let member = Member::open(&disk).expect("both snapshots are intact");
     assert!(!member.notes.iter().any(Note::is_warning), "{:?}", member.notes);
     assert_eq!(member.sum(), sum);
 }
 
-/// The log alone is as good as a snapshot while it has its first entry.
+/// An uncompacted log can replace a damaged snapshot.
 #[test]
 fn the_whole_log_stays_until_there_are_two_snapshots() {
     let disk = MemDisk::new();
@@ -190,7 +190,7 @@ fn the_whole_log_stays_until_there_are_two_snapshots() {
     assert_eq!(Member::open(&disk).expect("the log is whole").sum(), sum);
 }
 
-/// It would take writes and never answer them.
+/// Otherwise the member would accept writes and never reply.
 #[test]
 fn the_only_member_does_not_start_without_its_state() {
     let disk = MemDisk::new();
@@ -218,7 +218,7 @@ fn a_snapshot_that_is_fetched_stays_with_the_log_behind_it() {
     assert!(point < member.replica.snapshot_point(), "a newer one was taken");
     assert!(member.replica.log().base().index <= point.index);
 
-    // Nobody requests it any more.
+    // The requests have stopped.
     member.wait(40 * ELECTION_TIMEOUT);
     member.write(60);
     assert_eq!(member.request(point), member.replica.snapshot_point());

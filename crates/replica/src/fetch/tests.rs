@@ -1,4 +1,4 @@
-//! Parts that come in any order, and what a snapshot brings beside the state.
+//! Tests of snapshot transfer and installation.
 
 use std::io::{self, Read};
 use std::time::Duration;
@@ -17,10 +17,9 @@ use crate::{CheckPolicy, Members};
 
 const IDENTITY: Identity = Identity { cluster: 7, member: 1, directory: 0 };
 
-/// The length of the parts that come.
 const PART_BYTES: usize = 1 << 18;
 
-/// A machine that nothing is asked of.
+/// A state machine without state.
 #[derive(Debug)]
 struct Nothing;
 
@@ -72,15 +71,15 @@ fn setup(bootstrap: Members) -> Setup {
     }
 }
 
-/// What the disk has to do is done.
+/// Runs all pending log writes.
 fn settle(replica: &mut Replica<MemDisk, Nothing>, now: Instant) {
     while let Some(job) = replica.effects(now).expect("the log can be read").job {
         replica.synced(now, job.run().expect("the disk works"));
     }
 }
 
-/// The next snapshot of this member says what that one did: the members, and how far everybody's
-/// proposals are applied. Who takes it in would send again what is in it otherwise.
+/// This member's next snapshot must carry the metadata forward. Otherwise a member that installs it
+/// would resend applied proposals.
 #[test]
 fn a_snapshot_taken_in_brings_all_that_stands_beside_the_state() {
     let now = Instant::default();
@@ -108,7 +107,7 @@ fn a_snapshot_taken_in_brings_all_that_stands_beside_the_state() {
     assert_eq!(replica.raft.last(), point);
 }
 
-/// A follower in term 5 that was told to get a snapshot.
+/// Returns a follower in term 5 that needs a snapshot.
 fn wanting(now: Instant) -> Replica<MemDisk, Nothing> {
     one_wanting(&[1, 2], now)
 }
@@ -120,18 +119,18 @@ fn one_wanting(all: &[u64], now: Instant) -> Replica<MemDisk, Nothing> {
     let (from, to, term) = (NodeId::new(2), NodeId::new(1), Term::new(5));
     let vote = Message::Vote { last: EntryId::ZERO, by_transfer: false };
     let install = Message::InstallSnapshot { last };
-    // It votes for whom it follows: a new member acknowledges nobody else at once. What it then
-    // became must be durable before it asks.
+    // A new member immediately acknowledges only a leader that it voted for. The new term must be
+    // durable before the fetch starts.
     for message in [vote, install.clone(), install] {
         let body = Body::Raft(message);
         replica.receive(now, PeerMessage { from, to, term, body });
         settle(&mut replica, now);
     }
-    assert!(replica.snapshots.fetch.is_some(), "it asks");
+    assert!(replica.snapshots.fetch.is_some(), "a fetch has started");
     replica
 }
 
-/// A snapshot of three parts and a bit.
+/// Returns a snapshot that is slightly larger than three parts.
 fn large(index: u64) -> SnapshotFile<MemDisk> {
     let meta = Meta { membership: (Index::ZERO, members(&[1, 2])), decided: Decided::default() };
     let point = EntryId::new(Term::new(5), Index::new(index));
@@ -139,7 +138,7 @@ fn large(index: u64) -> SnapshotFile<MemDisk> {
     write(&MemDisk::new(), IDENTITY, point, &meta.encode(), body).expect("the disk works")
 }
 
-/// A part arrives, and what is to be done about it is done. What went wrong.
+/// Delivers a part, runs the resulting jobs, and returns any warnings.
 fn bring(
     replica: &mut Replica<MemDisk, Nothing>,
     now: Instant,
@@ -172,7 +171,7 @@ fn received(replica: &Replica<MemDisk, Nothing>) -> Option<u64> {
     }
 }
 
-/// Parts that come twice, too early or too late are not put where they do not belong.
+/// Duplicate, early and late parts are never written at the wrong offset.
 #[test]
 fn parts_are_put_together_in_order_whatever_comes() {
     let now = Instant::default();
@@ -190,15 +189,15 @@ fn parts_are_put_together_in_order_whatever_comes() {
     assert_eq!(replica.applied, file.point());
 }
 
-/// The sender has another snapshot by now, as long as the one before: it is received from its
-/// beginning, after the sender has repeated its answer.
+/// The sender now has a newer snapshot of the same size. The transfer restarts once the sender has
+/// offered it twice.
 #[test]
 fn parts_of_two_snapshots_are_not_put_together() {
     let mut now = Instant::default();
     let (mut replica, before, file) = (wanting(now), large(10), large(11));
     let mut wrong = bring(&mut replica, now, &before, 0);
     wrong.extend(bring(&mut replica, now, &before, 0));
-    let mut next = received(&replica).expect("more is to come");
+    let mut next = received(&replica).expect("the transfer is incomplete");
     assert!(0 < next, "some of it is here");
     wrong.extend(bring(&mut replica, now, &file, next));
     assert_eq!(received(&replica), Some(next), "it may be a late answer to an earlier request");
@@ -216,7 +215,7 @@ fn parts_of_two_snapshots_are_not_put_together() {
     assert_eq!(replica.applied, file.point());
 }
 
-/// Returns what the replica requests now: snapshots, and offsets in their files.
+/// Returns the snapshot and offset of each request that the replica sends now.
 fn requested(replica: &mut Replica<MemDisk, Nothing>, now: Instant) -> Vec<(EntryId, u64)> {
     let messages = replica.effects(now).expect("the log can be read").messages;
     let requests = messages.into_iter().filter_map(|message| {
@@ -238,22 +237,22 @@ fn after_a_restart_the_snapshot_is_requested_of_which_a_part_is_here() {
     let disk = replica.snapshots.disk.clone();
     drop(replica);
     let opened = Replica::open(setup(members(&[1, 2])), disk, Nothing, now);
-    let (mut replica, _) = opened.expect("it is sound");
+    let (mut replica, _) = opened.expect("the data is intact");
     replica.want_snapshot(now, NodeId::new(2), Index::new(10));
     assert_eq!(requested(&mut replica, now), [(file.point(), 0)]);
     let wrong = bring(&mut replica, now, &file, 0);
     assert!(wrong.is_empty(), "{wrong:?}");
-    assert!(received(&replica) > Some(1 << 17), "but for what was no whole chunk");
+    assert!(received(&replica) > Some(1 << 17), "all complete chunks are kept");
 }
 
-/// A sender that restarts, or a link that breaks, costs no more than time.
+/// A restart of the sender or a broken link only delays the transfer.
 #[test]
 fn a_silent_sender_is_asked_again_before_the_transfer_is_given_up() {
     let mut now = Instant::default();
     let (mut replica, file) = (wanting(now), large(10));
     bring(&mut replica, now, &file, 0);
     bring(&mut replica, now, &file, 0);
-    let next = received(&replica).expect("more is to come");
+    let next = received(&replica).expect("the transfer is incomplete");
     let mut patience = replica.patience;
     for _ in 1..REQUESTS_MAX {
         now = now.after(patience);
@@ -261,10 +260,10 @@ fn a_silent_sender_is_asked_again_before_the_transfer_is_given_up() {
         patience *= 2;
     }
     now = now.after(patience);
-    assert_eq!(requested(&mut replica, now), [(file.point(), 0)], "whoever has it may answer");
+    assert_eq!(requested(&mut replica, now), [(file.point(), 0)], "the fetch restarts");
 }
 
-/// A leader may have a snapshot that is damaged, and not know it.
+/// A leader may be unaware that its snapshot is damaged.
 #[test]
 fn after_a_damaged_snapshot_another_member_is_asked() {
     let now = Instant::default();
@@ -274,12 +273,12 @@ fn after_a_damaged_snapshot_another_member_is_asked() {
     replica.give_up_fetch(now, error);
     let now = now.after(replica.patience);
     replica.want_snapshot(now, NodeId::new(2), Index::new(10));
-    let fetch = replica.snapshots.fetch.as_ref().expect("it asks");
+    let fetch = replica.snapshots.fetch.as_ref().expect("a fetch has started");
     assert_eq!(fetch.from, third);
 }
 
-/// A membership counts for snapshots once it is applied, and for the core as soon as it is in the
-/// log, over a restart too.
+/// Snapshots use the applied membership. The core uses the latest one in the log, also after a
+/// restart.
 #[test]
 fn a_membership_outlives_a_restart_and_is_in_the_next_snapshot() {
     let disk = MemDisk::new();
@@ -301,12 +300,12 @@ fn a_membership_outlives_a_restart_and_is_in_the_next_snapshot() {
     assert_eq!(replica.membership, (proposed.first.index, expected.clone().into()));
     replica.into_log().close().expect("the disk works");
     let opened = Replica::open(setup(members(&[1])), disk, Nothing, now);
-    let (replica, _) = opened.expect("what is there opens");
+    let (replica, _) = opened.expect("the log reopens");
     assert_eq!(replica.raft.commit(), Index::ZERO, "it does not know that it is committed");
     assert_eq!(replica.raft.membership(), &expected);
 }
 
-/// The log was quicker than a snapshot that was on its way: the state goes on from where it is.
+/// The log caught up while the snapshot was in transit.
 #[test]
 fn an_older_snapshot_that_arrives_late_changes_nothing() {
     let opened = Replica::open(setup(members(&[1])), MemDisk::new(), Nothing, Instant::default());
@@ -314,7 +313,7 @@ fn an_older_snapshot_that_arrives_late_changes_nothing() {
     let now = Instant::default().after(Duration::from_secs(1));
     replica.timeout(now);
     settle(&mut replica, now);
-    replica.propose(now, [Bytes::from("a"), Bytes::from("b"), Bytes::from("c")]).expect("room");
+    replica.propose(now, [Bytes::from("a"), Bytes::from("b"), Bytes::from("c")]).expect("accepted");
     settle(&mut replica, now);
     let applied = replica.applied;
     assert_eq!(applied.index, Index::new(4));
@@ -326,10 +325,9 @@ fn an_older_snapshot_that_arrives_late_changes_nothing() {
     replica.on_received(now, Ok(file.expect("the disk works")));
     assert_eq!(replica.applied, applied);
     assert_eq!(replica.membership, (Index::ZERO, members(&[1])));
-    assert_eq!(replica.snapshots.point(), EntryId::ZERO, "nor is it the newest here");
+    assert_eq!(replica.snapshots.point(), EntryId::ZERO, "the snapshot is not kept");
 }
 
-/// The log still needs what it replaces, until that it begins anew is on the disk.
 #[test]
 fn nothing_is_forgotten_before_the_new_beginning_is_durable() {
     let now = Instant::default();
@@ -337,16 +335,16 @@ fn nothing_is_forgotten_before_the_new_beginning_is_durable() {
     let point = file.point();
     replica.on_received(now, Ok(file));
     assert_eq!(replica.raft.last(), point);
-    // As when a snapshot of this member's own is written at that moment.
+    // Simulate a local snapshot that completes at this moment.
     replica.compact(point.index);
     settle(&mut replica, now);
     assert!(replica.reset.is_none(), "it is durable now");
     assert_eq!(replica.log.base(), point);
     settle(&mut replica, now);
-    assert!(!replica.log.has_leftovers(), "what it replaced is gone");
+    assert!(!replica.log.has_leftovers(), "the old segments are removed");
 }
 
-/// A snapshot of this member's own was being written when a newer one came: it is not the newest.
+/// A newer snapshot is installed while a local one is being written.
 #[test]
 fn an_own_snapshot_that_is_done_late_takes_no_place() {
     let now = Instant::default();

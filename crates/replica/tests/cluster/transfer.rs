@@ -1,4 +1,4 @@
-//! A member is brought up by a snapshot while writes arrive.
+//! Tests in which a member catches up while writes continue.
 
 use std::time::Duration;
 
@@ -9,13 +9,13 @@ use crate::world::{Kindness, World};
 const POLICY: SnapshotPolicy =
     SnapshotPolicy { log_bytes: 2000, trailing_bytes: 0, part_bytes: 256 };
 
-/// Time passes, and `rate` writes arrive, unless too many wait already.
+/// Sends `rate` writes, unless the member is overloaded, and advances the clock.
 fn write(world: &mut World, at: usize, rate: u64) {
     assert_ne!(world.send(at, rate), Err(Refused::DiskFull));
     world.pass_time();
 }
 
-/// The snapshots of the others come faster than one can be transferred.
+/// The other members write new snapshots faster than one can be transferred.
 #[test]
 fn a_transfer_ends_while_writes_arrive_faster_than_half_its_speed() {
     for seed in 0..8 {
@@ -42,7 +42,7 @@ fn a_transfer_ends_while_writes_arrive_faster_than_half_its_speed() {
     }
 }
 
-/// Else it would need a snapshot, and be as far behind again once that has arrived.
+/// Otherwise the member would need a snapshot, and would be just as far behind after the transfer.
 #[test]
 fn the_log_is_not_cut_before_a_member_that_catches_up() {
     for seed in 0..8 {

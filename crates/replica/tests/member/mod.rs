@@ -1,4 +1,4 @@
-//! The first member of a cluster in tests, with what matters to few of them.
+//! Integration tests of the replica, and their shared settings.
 #![allow(
     clippy::allow_attributes,
     reason = "the next line cannot expect: each test binary uses another part"
@@ -14,18 +14,17 @@ use quorate_replica::{
     CheckPolicy, Command, Members, Setup, SnapshotPolicy, StateMachine, WriteOut,
 };
 
-/// Who it is.
 pub(crate) const IDENTITY: Identity = Identity { cluster: 7, member: 1, directory: 0 };
 
-/// Its election timeout, at least; a fifth of it is the heartbeat interval.
+/// The minimum election timeout.
 pub(crate) const ELECTION_TIMEOUT: Duration = Duration::from_millis(100);
 
-/// The settings of its log: small segments.
+/// Returns log settings with small segments.
 pub(crate) fn options() -> Options {
     Options { segment_bytes: 4096, ..Options::default() }
 }
 
-/// The settings of member 1 in a cluster of these voters.
+/// Returns the settings of member 1 in a cluster of these voters.
 pub(crate) fn setup(voters: impl IntoIterator<Item = u64>) -> Setup {
     Setup {
         identity: IDENTITY,
@@ -53,7 +52,7 @@ pub(crate) fn setup(voters: impl IntoIterator<Item = u64>) -> Setup {
     }
 }
 
-/// A machine that nothing is asked of.
+/// A state machine without state.
 #[derive(Debug)]
 pub(crate) struct Nothing;
 

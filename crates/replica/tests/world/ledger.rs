@@ -1,4 +1,4 @@
-//! The state machine of the world: it remembers all it was told, in order.
+//! The state machine of the test cluster.
 
 use std::cell::Cell;
 use std::io::{self, Read};
@@ -6,16 +6,16 @@ use std::rc::Rc;
 
 use quorate_replica::{Command, StateMachine, Wants, WriteOut};
 
-/// A state machine that remembers all it was told, in order.
+/// A state machine that records all commands in order.
 #[derive(Debug)]
 pub(crate) struct Ledger {
     pub(super) values: Vec<u64>,
     hash: u64,
-    /// It goes wrong when it becomes so long.
+    /// The length at which the digest is corrupted.
     wrong_at: Rc<Cell<usize>>,
 }
 
-/// No ledger becomes so long.
+/// A length that no ledger reaches.
 pub(super) const NEVER: usize = usize::MAX;
 
 impl Ledger {

@@ -1,4 +1,7 @@
-//! A small hostile world for replicas: one seed, no clock, no thread.
+//! A deterministic, single-threaded cluster whose disks and links are controlled by the test.
+//!
+//! It checks that all members apply the same commands in the same order, each at most once. It also
+//! checks every reply and read, and that all requests complete after [`Cluster::heal`].
 
 use std::cell::Cell;
 use std::collections::{BTreeMap, BTreeSet};
@@ -20,29 +23,29 @@ use ledger::{Ledger, NEVER};
 
 const STEP: Duration = Duration::from_millis(2);
 
-/// Forwarded batches that a stream between members would still hold.
+/// The number of forwarded batches that fit into a peer stream.
 const FORWARDS_MAX: usize = 8;
 
-/// Proposals that may wait at a member, and their bytes, if a test says nothing else.
+/// The default limits on the number and bytes of pending proposals.
 const PROPOSALS_MAX: (u64, u64) = (100, 100_000);
 
-/// What became of a write.
+/// The outcome of a write.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Written {
     Answered,
-    /// For want of space; nothing was taken.
+    /// The write was rejected for lack of disk space.
     Refused,
-    /// It was taken, and there is no answer.
+    /// The write was accepted but got no reply.
     Unknown,
 }
 
-/// How the world treats its members, in percent of messages, and in thousandths of steps.
+/// Fault rates: per 100 messages for loss and duplication, and otherwise per 1000 steps.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Kindness {
     pub(crate) loss: u64,
     pub(crate) doubling: u64,
     pub(crate) crashes: u64,
-    /// How often a member is cut off from all others, for up to a second.
+    /// A partition isolates one member for up to a second.
     pub(crate) cuts: u64,
 }
 
@@ -50,7 +53,6 @@ impl Kindness {
     pub(crate) const KIND: Self = Self { loss: 0, doubling: 0, crashes: 0, cuts: 0 };
 }
 
-/// What is to be known about a member.
 pub(crate) fn context(id: NodeId) -> Bytes {
     Bytes::from(format!("member {}", id.value()))
 }
@@ -58,22 +60,20 @@ pub(crate) fn context(id: NodeId) -> Bytes {
 struct Member {
     replica: Option<Replica<MemDisk, Ledger>>,
     disk: MemDisk,
-    /// When its ledger goes wrong.
+    /// The ledger length at which the digest is corrupted.
     wrong_at: Rc<Cell<usize>>,
-    /// It has stopped since its ledger is wrong, and said so.
+    /// The error message, if the member stopped because its state diverged.
     stopped: Option<String>,
     job: Option<SyncJob<MemDisk>>,
-    /// The job ends no earlier.
+    /// The earliest completion time of `job`.
     job_due: Instant,
-    /// What is done about its snapshots, beside.
     snapshot_jobs: Vec<SnapshotJob<MemDisk>>,
-    /// What its clients wait for, by sequence.
+    /// The pending commands by sequence number.
     waiting: BTreeMap<u64, u64>,
-    /// How many commands had been answered when a read was asked for.
+    /// The pending reads, each with the ledger length that it must observe.
     reads: Vec<(ReadTicket, usize)>,
-    /// How long its ledger was in this life.
+    /// The last ledger length seen in this incarnation.
     length: usize,
-    /// It was removed, and does not come back.
     is_gone: bool,
 }
 
@@ -97,42 +97,40 @@ impl Member {
 
 pub(crate) struct World {
     members: Vec<Member>,
-    /// So many of them made the cluster.
     founders: u64,
     messages: Vec<PeerMessage>,
     now: Instant,
     kindness: Kindness,
-    /// Who is cut off, and until when.
+    /// The isolated member and the end of its isolation.
     cut: Option<(NodeId, Instant)>,
-    /// Whose disks do not come back with what they were given.
+    /// The members whose disks complete no jobs.
     stalled: BTreeSet<usize>,
-    /// The steps that each disk takes for a job at least; it may take twice as long.
+    /// The minimum duration of a disk job, in steps. The maximum is twice as long.
     sync_steps: u64,
-    /// How many proposals may wait, and their bytes.
+    /// The limits on the number and bytes of pending proposals.
     proposals_max: (u64, u64),
     random: u64,
     next_value: u64,
     lives: u64,
-    /// The order that the members have applied, as far as any has come.
+    /// The longest sequence of commands that any member has applied.
     order: Vec<u64>,
     answered: BTreeSet<u64>,
     pub(crate) taken: u64,
     pub(crate) installed: u64,
-    /// How often a transfer of a snapshot began again.
+    /// The number of restarted snapshot transfers.
     pub(crate) started_over: u64,
-    /// The time that each part of a snapshot takes on its way, after the one before it.
+    /// The minimum time between two deliveries of snapshot parts.
     part_time: Duration,
-    /// When the next part arrives at the earliest.
+    /// The earliest delivery time of the next part.
     part_at: Instant,
-    /// When the members compare.
     checks: CheckPolicy,
-    /// How often members saw a difference, by what it came to.
+    /// The number of digest mismatches reported without a majority.
     pub(crate) undecided: u64,
     pub(crate) differences: u64,
     policy: SnapshotPolicy,
-    /// When a ledger had to be how long to hold all that was answered; rising in both.
+    /// The ledger length that covered all acknowledged writes at each time, in ascending order.
     prefixes: Vec<(Instant, usize)>,
-    /// How many reads of a bounded age were served without a message.
+    /// The number of bounded reads served without a message.
     fresh: u64,
     trace: u64,
 }
@@ -236,11 +234,11 @@ impl World {
         let ledger = Ledger::new(member.wrong_at.clone());
         let opened = Replica::open(setup, member.disk.clone(), ledger, self.now);
         if member.stopped.is_some() {
-            let refused = opened.expect_err("what is wrong does not start again");
+            let refused = opened.expect_err("a diverged member must not restart");
             assert!(matches!(refused, OpenError::Diverged { .. }), "{refused}");
             return;
         }
-        let (replica, _) = opened.expect("what a crash leaves opens");
+        let (replica, _) = opened.expect("the member recovers from a crash");
         member.replica = Some(replica);
         self.settle(at);
     }
@@ -264,7 +262,7 @@ impl World {
         }
     }
 
-    /// One thing happens, or time passes.
+    /// Injects random faults and requests, then advances the clock.
     pub(crate) fn step(&mut self) {
         if self.draw(1000) < self.kindness.crashes {
             let at = self.pick_member();
@@ -313,7 +311,7 @@ impl World {
         self.settle(at);
     }
 
-    /// A client of the member has a command applied, and waits for it.
+    /// Proposes one command at a member and waits for the reply.
     pub(crate) fn write(&mut self, at: usize) -> Written {
         let now = self.now;
         let member = &mut self.members[at];
@@ -339,7 +337,7 @@ impl World {
         Written::Unknown
     }
 
-    /// [`Self::write`], tried again while it is refused, for 20 election timeouts at most.
+    /// Retries [`Self::write`] while it is rejected, for at most 20 election timeouts.
     pub(crate) fn write_again(&mut self, at: usize) -> Written {
         for _ in 0..2000 {
             match self.write(at) {
@@ -350,7 +348,7 @@ impl World {
         Written::Refused
     }
 
-    /// Clients of the member send commands at the same time, and wait for nothing.
+    /// Proposes `count` commands at a member without waiting for replies.
     pub(crate) fn send(&mut self, at: usize, count: u64) -> Result<(), Refused> {
         let (now, values) = (self.now, self.next_value..self.next_value + count);
         let member = &mut self.members[at];
@@ -365,8 +363,7 @@ impl World {
         proposed.map(drop)
     }
 
-    /// How many proposals wait at a member, and the entries in its log that it does not know to be
-    /// committed, with their bytes.
+    /// Returns a member's pending proposals, uncommitted entries and uncommitted bytes.
     pub(crate) fn load(&self, at: usize) -> (u64, u64, u64) {
         let replica = self.members[at].replica.as_ref().expect("it is up");
         let commit = replica.status().commit;
@@ -374,14 +371,14 @@ impl World {
         (replica.proposals_left(), entries, bytes)
     }
 
-    /// The entries in a member's log that its own disk has not stored, with their bytes.
+    /// Returns the number and bytes of the entries that a member has not persisted.
     pub(crate) fn not_durable(&self, at: usize) -> (u64, u64) {
         let replica = self.members[at].replica.as_ref().expect("it is up");
         let durable = replica.status().durable;
         replica.log().fit(durable.next(), u64::MAX, u64::MAX)
     }
 
-    /// All members start again with other bounds.
+    /// Restarts all members with new proposal limits.
     pub(crate) fn bound_proposals(&mut self, count: u64, bytes: u64) {
         self.proposals_max = (count, bytes);
         for at in 0..self.members.len() {
@@ -390,27 +387,26 @@ impl World {
         }
     }
 
-    /// The disk of a member does not come back with what it was given, until [`Self::heal`].
+    /// Stalls a member's disk until [`Self::heal`].
     pub(crate) fn stall(&mut self, at: usize) {
         self.stalled.insert(at);
     }
 
-    /// Each disk takes `steps` steps or up to twice as many for each job.
+    /// Makes each disk job last between `steps` and twice as many steps.
     pub(crate) fn slow_down(&mut self, steps: u64) {
         self.sync_steps = steps;
     }
 
-    /// A member is cut off from the others, until [`Self::heal`].
+    /// Isolates a member until [`Self::heal`].
     pub(crate) fn cut_off(&mut self, at: usize) {
         self.cut = Some((Self::id(at), Instant::NEVER));
     }
 
-    /// Time passes until a member leads that all others follow; where it is.
+    /// Runs until all members agree on a leader, and returns its slot.
     pub(crate) fn leader(&mut self) -> usize {
         self.leader_among(self.members.len())
     }
 
-    /// The same of the first `count` members.
     pub(crate) fn leader_among(&mut self, count: usize) -> usize {
         for _ in 0..1000 {
             let leader = |member: &Member| member.replica.as_ref().and_then(|r| r.raft().leader());
@@ -426,8 +422,8 @@ impl World {
         panic!("nobody leads");
     }
 
-    /// Time passes until one of these members leads and the others of them follow it. Returns the
-    /// leader, or `None` after 100 election timeouts.
+    /// Runs until these members agree on a leader among them. Returns its slot, or `None` after 100
+    /// election timeouts.
     pub(crate) fn elect_among(&mut self, places: &[usize]) -> Option<usize> {
         for _ in 0..10_000 {
             let raft = |at: usize| self.members[at].replica.as_ref().map(|replica| replica.raft());
@@ -444,7 +440,7 @@ impl World {
         None
     }
 
-    /// The disk of a member has so much space left; without a limit with `None`.
+    /// Sets the free space on a member's disk. `None` removes the limit.
     pub(crate) fn limit_space(&self, at: usize, bytes: Option<u64>) {
         self.members[at].disk.limit_space(bytes);
     }
@@ -459,7 +455,7 @@ impl World {
         self.settle(at);
     }
 
-    /// A read that may be of some age: it shows what was answered before that.
+    /// Issues a read with a random staleness bound and checks the result.
     fn read_within(&mut self) {
         let (at, staleness) = (self.pick_member(), self.draw(400));
         let (now, staleness) = (self.now, Duration::from_millis(staleness));
@@ -478,13 +474,13 @@ impl World {
         self.settle(at);
     }
 
-    /// How long a ledger must be to hold all that was answered.
+    /// Returns the ledger length that covers all acknowledged writes.
     fn answered_prefix(&self) -> usize {
         let last = self.order.iter().rposition(|value| self.answered.contains(value));
         last.map_or(0, |last| last + 1)
     }
 
-    /// Time passes: jobs end, messages arrive, timers fire.
+    /// Advances the clock by one step: completes jobs, fires timers and delivers messages.
     pub(crate) fn pass_time(&mut self) {
         self.now = self.now.after(STEP);
         let now = self.now;
@@ -549,7 +545,7 @@ impl World {
         }
     }
 
-    /// Takes a member's effects until there are none, and checks them.
+    /// Polls a member until it is idle, and checks its effects.
     fn settle(&mut self, at: usize) {
         loop {
             let now = self.now;
@@ -584,7 +580,7 @@ impl World {
                     continue;
                 }
                 let is_slow = matches!(note, Note::SlowDisk { .. }) && self.stalled.contains(&at);
-                assert!(!note.is_warning() || is_slow, "these disks are sound: {note}");
+                assert!(!note.is_warning() || is_slow, "unexpected warning: {note}");
                 self.taken += u64::from(matches!(note, Note::Taken { .. }));
                 self.installed += u64::from(matches!(note, Note::Installed { .. }));
             }
@@ -602,7 +598,7 @@ impl World {
             assert!(member.length <= ledger.len(), "a state never goes back");
             member.length = ledger.len();
             let known = self.order.len().min(ledger.len());
-            assert_eq!(ledger[..known], self.order[..known], "all apply the same, in one order");
+            assert_eq!(ledger[..known], self.order[..known], "all members apply the same sequence");
             self.order.extend_from_slice(&ledger[known..]);
             let is_answer = !effects.replies.is_empty();
             for (sequence, place) in effects.replies {
@@ -611,7 +607,7 @@ impl World {
                 self.answered.insert(value);
             }
             if let Some(through) = effects.unanswered {
-                // Applied or not, nobody can say: it only must not happen twice.
+                // These commands may or may not be applied, but never twice.
                 member.waiting = member.waiting.split_off(&(through + 1));
             }
             if let Some(ticket) = effects.reads {
@@ -633,7 +629,7 @@ impl World {
         }
     }
 
-    /// A disk has got a job: decides how long that takes.
+    /// Chooses the duration of a new disk job.
     fn begin_job(&mut self, at: usize) {
         if 0 < self.sync_steps {
             let steps = self.sync_steps + self.draw(self.sync_steps);
@@ -642,7 +638,7 @@ impl World {
         }
     }
 
-    /// The world turns kind; everything must come right.
+    /// Removes all faults and checks that the cluster recovers.
     pub(crate) fn heal(&mut self) {
         self.kindness = Kindness::KIND;
         self.cut = None;
@@ -661,37 +657,36 @@ impl World {
         let here = |member: &&Member| member.stopped.is_none() && !member.is_gone;
         for member in self.members.iter().filter(here) {
             let replica = member.replica.as_ref().expect("all are up");
-            assert_eq!(replica.machine().values, self.order, "all have come equally far");
+            assert_eq!(replica.machine().values, self.order, "all members have caught up");
             assert_eq!(member.waiting, BTreeMap::new(), "every proposal is answered in the end");
             assert_eq!(member.reads, [], "every read is served in the end");
         }
         let missing = self.answered.iter().find(|value| !distinct.contains(value));
-        assert_eq!(missing, None, "what was answered is there");
+        assert_eq!(missing, None, "every acknowledged write is applied");
         let is_right = self.members.iter().all(|member| member.wrong_at.get() == NEVER);
         assert!(!is_right || self.differences == 0, "a false alarm");
     }
 
-    /// A member's ledger goes wrong with the next command, or with an earlier one when the member
-    /// starts again.
+    /// Corrupts a member's digest when its ledger reaches `length`, by default with the next
+    /// command.
     pub(crate) fn make_wrong(&mut self, at: usize, length: Option<usize>) {
         let next = || self.members[at].replica.as_ref().map_or(1, |r| r.machine().values.len() + 1);
         let length = length.unwrap_or_else(next);
         self.members[at].wrong_at.set(length);
     }
 
-    /// What a member said when it stopped.
+    /// Returns the error with which a member stopped.
     pub(crate) fn stopped(&self, at: usize) -> Option<&str> {
         self.members[at].stopped.as_deref()
     }
 
-    /// A member has found that its ledger is wrong.
+    /// Stops a member that found its state diverged.
     fn stop(&mut self, at: usize, reason: String) {
         assert_ne!(self.members[at].wrong_at.get(), NEVER, "a false alarm: {reason}");
         self.members[at].stopped = Some(reason);
         self.crash(at);
     }
 
-    /// All members stop and start again.
     pub(crate) fn restart_all(&mut self) {
         for at in 0..self.members.len() {
             self.crash(at);
@@ -702,27 +697,25 @@ impl World {
         self.heal();
     }
 
-    /// A member stops; [`Self::heal`] starts it again.
     pub(crate) fn stop_for_a_while(&mut self, at: usize) {
         self.crash(at);
     }
 
-    /// It starts again.
     pub(crate) fn start_again(&mut self, at: usize) {
         self.start(at);
     }
 
-    /// Each part of a snapshot takes so long on its way, one after the other.
+    /// Sets the minimum time between two deliveries of snapshot parts.
     pub(crate) fn slow_parts(&mut self, time: Duration) {
         self.part_time = time;
     }
 
-    /// How many commands a member has applied.
+    /// Returns the number of commands that a member has applied.
     pub(crate) fn applied(&self, at: usize) -> usize {
         self.members[at].replica.as_ref().map_or(0, |replica| replica.machine().values.len())
     }
 
-    /// How many entries of a member's log are about comparisons, and how many there are.
+    /// Returns the number of check entries and of all entries in a member's log.
     pub(crate) fn check_entries(&self, at: usize) -> (usize, u64) {
         let replica = self.members[at].replica.as_ref().expect("it is up");
         let (first, end) = (Index::new(1), replica.log().last().index.next());
@@ -745,7 +738,6 @@ impl World {
         replica.status().term.value()
     }
 
-    /// A number that two different runs hardly share.
     pub(crate) fn trace(&self) -> u64 {
         self.trace
     }

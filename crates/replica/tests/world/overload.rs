@@ -1,5 +1,5 @@
-//! A flood of proposals that nobody can commit: what is under way stays within its bounds, the rest
-//! is refused at once, and when the trouble is over all of it works again by itself.
+//! Tests of overload: pending work stays within its limits, excess proposals are rejected
+//! immediately, and the cluster recovers without intervention.
 
 use quorate_replica::{Refused, SnapshotPolicy};
 
@@ -8,20 +8,21 @@ use crate::world::{Kindness, World, Written};
 const PROPOSALS_MAX: u64 = 50;
 const BYTES_MAX: u64 = 2_000;
 
-/// What comes at once: large enough that what is forwarded is not bounded by the number of batches.
+/// The number of commands sent at once. It is large enough that the limit on forwarded batches is
+/// not reached first.
 const BURST: u64 = 10;
 
-/// What a flood met.
+/// The measurements from a flood.
 #[derive(Debug, Default)]
 struct Flood {
-    /// How many bursts each member refused.
+    /// The number of bursts that each member rejected.
     refused: [u64; 3],
-    /// The most that the leader had uncommitted: entries, and bytes.
+    /// The peak number and bytes of uncommitted entries at the leader.
     entries: u64,
     bytes: u64,
 }
 
-/// All clients send far more than there is room for, to the leader, then to the others in turn.
+/// Sends each member in `slots` far more commands than the limits allow. The leader must be first.
 fn flood(world: &mut World, places: &[usize]) -> Flood {
     let mut flood = Flood::default();
     for _ in 0..300 {
@@ -42,7 +43,7 @@ fn flood(world: &mut World, places: &[usize]) -> Flood {
     flood
 }
 
-/// A world with these bounds, and its leader first.
+/// Returns a cluster with these limits, and its slots with the leader first.
 fn world(seed: u64, proposals_max: u64, bytes_max: u64) -> (World, [usize; 3]) {
     let mut world = World::new(3, seed, Kindness::KIND, SnapshotPolicy::default());
     world.bound_proposals(proposals_max, bytes_max);
@@ -50,14 +51,14 @@ fn world(seed: u64, proposals_max: u64, bytes_max: u64) -> (World, [usize; 3]) {
     (world, [leader, (leader + 1) % 3, (leader + 2) % 3])
 }
 
-/// Everything that was taken is answered, and there is room again, for everybody.
+/// Checks that all accepted proposals complete and that every member accepts new ones.
 fn is_well_again(mut world: World) {
     world.heal();
     for at in 0..3 {
         assert_eq!(world.load(at), (0, 0, 0), "nothing is left over");
     }
     for at in 0..3 {
-        assert_eq!(world.write(at), Written::Answered, "and all goes on");
+        assert_eq!(world.write(at), Written::Answered, "new writes succeed");
     }
     world.heal();
 }
@@ -66,11 +67,11 @@ fn is_well_again(mut world: World) {
 fn what_no_majority_stores_is_bounded_in_number_and_refused_at_once() {
     for seed in 0..8 {
         let (mut world, places) = world(seed, PROPOSALS_MAX, 1 << 20);
-        // They hear the leader, and answer it, but store nothing.
+        // The followers respond to heartbeats but persist nothing.
         world.stall(places[1]);
         world.stall(places[2]);
         let flood = flood(&mut world, &places);
-        // The bound, and the batch that went over it.
+        // One batch may exceed the limit.
         let bounds = 2 * PROPOSALS_MAX..=3 * PROPOSALS_MAX + BURST;
         assert!(bounds.contains(&flood.entries), "seed {seed}: {flood:?}");
         assert!(flood.refused.iter().all(|refused| *refused > 100), "seed {seed}: {flood:?}");
@@ -93,8 +94,8 @@ fn a_member_refuses_what_its_leader_does_not_take() {
             refused += u64::from(world.send(idle, 1) == Err(Refused::Overloaded));
             most = most.max(world.load(idle).0);
         }
-        assert!(refused > 200, "seed {seed}: it took all but {refused}");
-        assert!(most < PROPOSALS_MAX, "seed {seed}: for want of room there, not here: {most}");
+        assert!(refused > 200, "seed {seed}: only {refused} were rejected");
+        assert!(most < PROPOSALS_MAX, "seed {seed}: the local limit was reached: {most}");
         is_well_again(world);
     }
 }
@@ -142,7 +143,7 @@ fn a_leader_whose_disk_stalls_holds_little_and_hands_over() {
                 let (entries, bytes) = world.not_durable(slow);
                 held = (held.0.max(entries), held.1.max(bytes));
             }
-            // The bounds, and what may go over them.
+            // The last batches may exceed the limits.
             let is_within = held.0 <= 4 * entries_max && held.1 <= 4 * bytes_max;
             assert!(is_within, "seed {seed}: {held:?} are held in memory");
             assert_ne!(world.leader(), slow, "seed {seed}: the slow one still leads");
@@ -153,13 +154,12 @@ fn a_leader_whose_disk_stalls_holds_little_and_hands_over() {
     }
 }
 
-/// Another leader would be no better, and each change of the leader costs a few writes to the
-/// disks.
+/// Another leader would be no faster, and each leader change costs several disk writes.
 #[test]
 fn a_leader_stays_while_all_disks_are_slow_alike() {
     for seed in 0..8 {
         let (mut world, places) = world(seed, PROPOSALS_MAX, 1 << 20);
-        // Two to four election timeouts.
+        // Each write lasts two to four election timeouts.
         world.slow_down(100);
         let term = world.terms();
         for _ in 0..3000 {
