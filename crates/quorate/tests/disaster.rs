@@ -246,7 +246,7 @@ fn a_member_whose_log_is_damaged_is_brought_up_by_the_others() {
     runtime.block_on(put(&client, "late", "1"));
 
     cluster.members[damaged].start();
-    cluster.members[damaged].process().stderr.wait_for("the log is set aside");
+    cluster.members[damaged].process().stderr.wait_for("the log was quarantined");
     cluster.members[damaged].wait_until_ready();
     // It is a quorum with the other, and has all.
     runtime.block_on(cluster.members[damaged].votes());

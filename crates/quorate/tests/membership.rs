@@ -269,7 +269,7 @@ fn the_last_member_goes_on_alone() {
     members[0].wait_until_ready();
     let said = members[0].process().stderr.text();
     assert!(said.contains("remove this flag before the next start"), "{said}");
-    assert!(said.contains("this member is the only one of its cluster now"), "{said}");
+    assert!(said.contains("forced a new cluster with id"), "{said}");
     assert_eq!(says(members, &["get", "key/", "--prefix"]), keys);
     assert_eq!(says(members, &["member", "list"]).lines().count(), 1);
     says(members, &["put", "alone", "1"]);

@@ -81,7 +81,7 @@ fn who_was_away_for_long_comes_back_by_itself() {
     assert!(held < 100 << 20, "120 MiB were written, and {held} bytes are still there");
     cluster.members[away].start();
     let said = &cluster.members[away].process().stderr;
-    said.wait_for("took in another member's snapshot");
+    said.wait_for("installed a peer's snapshot");
     cluster.members[away].wait_until_ready();
     runtime.block_on(holds(&cluster.members[away], 119));
     // It takes part again, and starts again from what it was sent.

@@ -14,7 +14,7 @@ use bytes::Bytes;
 use quorate_proto::etcdserverpb::PutRequest;
 use quorate_raft::Index;
 use quorate_replica::sessions::{ClientId, Head, SavedReply, Sessions};
-use quorate_replica::{Command, StateMachine, Wants, WriteOut};
+use quorate_replica::{Command, StateMachine, ReplyMode, WriteSnapshot};
 use quorate_store::Store;
 
 const KEYS: u64 = 100_000;
@@ -30,7 +30,7 @@ fn main() {
     ];
     let only = std::env::args().find_map(|argument| argument.parse::<usize>().ok());
     let is_chosen = |case: usize| only.is_none_or(|only| only == case);
-    for wants in [Wants::Reply, Wants::Nothing] {
+    for reply_mode in [ReplyMode::Reply, ReplyMode::NoReply] {
         let mut bare = Machine(Store::new());
         let mut best_bare = u64::MAX;
         let mut wrapped = cases.map(|_| Sessions::new(Machine(Store::new())));
@@ -38,17 +38,17 @@ fn main() {
         for round in 0..if only.is_some() { 2 } else { ROUNDS } {
             let first = u64::try_from(round).expect("it fits") * KEYS + 1;
             if is_chosen(0) {
-                let commands = commands(first, wants, |_| None);
+                let commands = commands(first, reply_mode, |_| None);
                 best_bare = best_bare.min(measure(&mut bare, &commands));
             }
             for (case, (_, head)) in cases.iter().enumerate() {
                 if is_chosen(case + 1) {
-                    let commands = commands(first, wants, head);
+                    let commands = commands(first, reply_mode, head);
                     best[case] = best[case].min(measure(&mut wrapped[case], &commands));
                 }
             }
         }
-        println!("update of 256 bytes, {wants:?}");
+        println!("update of 256 bytes, {reply_mode:?}");
         if is_chosen(0) {
             println!("  the store alone: {best_bare} ns");
         }
@@ -88,15 +88,15 @@ impl StateMachine for Machine {
 
     fn apply(&mut self, commands: &[Command], replies: &mut Vec<Reply>) {
         for command in commands {
-            let wants = match command.wants {
-                Wants::Reply => quorate_store::Wants::Reply,
-                Wants::Nothing => quorate_store::Wants::Nothing,
+            let reply_mode = match command.reply_mode {
+                ReplyMode::Reply => quorate_store::Wants::Reply,
+                ReplyMode::NoReply => quorate_store::Wants::Nothing,
             };
-            replies.extend(self.0.apply(&command.body, wants).map(Reply));
+            replies.extend(self.0.apply(&command.body, reply_mode).map(Reply));
         }
     }
 
-    fn snapshot(&self) -> WriteOut {
+    fn snapshot(&self) -> WriteSnapshot {
         let store = self.0.snapshot();
         Box::new(move |out| store.write_to(out))
     }
@@ -115,14 +115,14 @@ fn head(number: u64, clients: u64) -> Head {
     Head { client: ClientId::new(client), sequence, acknowledged: sequence - 1, since }
 }
 
-fn commands(first: u64, wants: Wants, head: impl Fn(u64) -> Option<Head>) -> Vec<Command> {
+fn commands(first: u64, reply_mode: ReplyMode, head: impl Fn(u64) -> Option<Head>) -> Vec<Command> {
     let value = Bytes::from_static(&[b'v'; 256]);
     let command = |number: u64| {
         let key = format!("/keys/{:010}", number.wrapping_mul(0x9e37_79b9_7f4a_7c15) % KEYS);
         let put = PutRequest { key: key.into(), value: value.clone(), ..Default::default() };
         let body = quorate_store::Command::Put(put).encode();
         let body = head(number).map_or(body.clone(), |head| head.encode(&body));
-        Command { index: Index::new(number), body, wants }
+        Command { index: Index::new(number), body, reply_mode }
     };
     (first..first + KEYS).map(command).collect()
 }

@@ -22,7 +22,7 @@ use std::io;
 use quorate_log::{BlockBuilder, Disk, DiskFile, EntryKind, Log, Recovered};
 use quorate_raft::{EntryId, HardState, Index, Membership, NodeId, Run};
 
-use crate::effects::{Note, OpenError};
+use crate::effects::{Notice, OpenError};
 use crate::fork::Fork;
 use crate::membership::Members;
 use crate::open::sync;
@@ -36,44 +36,44 @@ const TEXT: &str = "This member was started to go on alone, as the only one of i
 
 /// Forces a new cluster if `force` holds the current cluster id and this member's id. Otherwise
 /// removes the marker of an earlier forced start.
-pub(crate) fn settle<D: Disk>(
+pub(crate) fn apply_flag<D: Disk>(
     disk: &D,
     log: &mut Log<D>,
     recovered: &mut Recovered,
-    known: &mut Vec<(Index, Members)>,
-    alone: Option<(u64, NodeId)>,
-) -> Result<Option<Note>, OpenError> {
-    match alone {
-        Some(alone) => go_on_alone(disk, log, recovered, known, alone).map(Some),
-        None => forget(disk).map(|()| None),
+    history: &mut Vec<(Index, Members)>,
+    force: Option<(u64, NodeId)>,
+) -> Result<Option<Notice>, OpenError> {
+    match force {
+        Some(force) => force_new_cluster(disk, log, recovered, history, force).map(Some),
+        None => remove_marker(disk).map(|()| None),
     }
 }
 
-fn go_on_alone<D: Disk>(
+fn force_new_cluster<D: Disk>(
     disk: &D,
     log: &mut Log<D>,
     recovered: &mut Recovered,
-    known: &mut Vec<(Index, Members)>,
+    history: &mut Vec<(Index, Members)>,
     (mut cluster, member): (u64, NodeId),
-) -> Result<Note, OpenError> {
+) -> Result<Notice, OpenError> {
     if is_marked(disk)? {
-        return Ok(Note::AloneBefore);
+        return Ok(Notice::NewClusterAlreadyForced);
     }
-    let (_, current) = known.last().expect("there is always a membership");
+    let (_, current) = history.last().expect("there is always a membership");
     if log.last().index == Index::ZERO {
-        return Err(OpenError::NothingToKeep);
+        return Err(OpenError::EmptyLog);
     }
     if current.removed.contains(&member) {
         return Err(OpenError::WasRemoved);
     }
-    let alone = Membership::of_voters([member]);
+    let sole_voter = Membership::of_voters([member]);
     let mut removed = Vec::new();
-    if current.membership != alone {
+    if current.membership != sole_voter {
         removed.extend(current.membership.members().filter(|id| *id != member));
         let term = recovered.hard_state.term.next();
         let index = log.last().index.next();
         let fork = Fork::new(cluster, member, EntryId::new(term, index));
-        let members = current.followed_by(alone, &BTreeMap::new());
+        let members = current.followed_by(sole_voter, &BTreeMap::new());
         let members = Members { fork: Some(fork), ..members };
         cluster = fork.cluster;
         let mut builder = BlockBuilder::new();
@@ -84,14 +84,14 @@ fn go_on_alone<D: Disk>(
         log.append(Some(recovered.hard_state), [&builder.finish(index, term)]);
         sync(log)?;
         recovered.runs.push(Run { term, count: 1 });
-        known.push((index, members));
+        history.push((index, members));
     }
     mark(disk).map_err(failed(disk))?;
-    Ok(Note::Alone { removed, last: log.last(), cluster })
+    Ok(Notice::NewClusterForced { removed, last: log.last(), cluster })
 }
 
 /// Removes the marker, so that the flag takes effect the next time it is set.
-fn forget<D: Disk>(disk: &D) -> Result<(), OpenError> {
+fn remove_marker<D: Disk>(disk: &D) -> Result<(), OpenError> {
     if is_marked(disk)? {
         disk.remove(NAME).and_then(|()| disk.sync_dir()).map_err(failed(disk))?;
     }

@@ -8,26 +8,26 @@
 use quorate_log::{Disk, FoundSnapshot, Log, OpenError as LogError, Recovered, SnapshotError};
 use quorate_raft::{EntryId, Index};
 
-use crate::effects::{Note, OpenError, Setup};
+use crate::effects::{Notice, OpenError, Setup};
 
 /// The context for opening or replacing a log.
-pub(crate) struct Opening<'a, D> {
+pub(crate) struct LogOpener<'a, D> {
     pub(crate) disk: &'a D,
     pub(crate) setup: &'a mut Setup,
     /// Receives a description of the damage. Returns a new data directory id if the peers allow
     /// this member to rejoin.
-    pub(crate) is_missed: &'a mut dyn FnMut(&str) -> Option<u64>,
-    pub(crate) notes: &'a mut Vec<Note>,
+    pub(crate) may_rejoin: &'a mut dyn FnMut(&str) -> Option<u64>,
+    pub(crate) notices: &'a mut Vec<Notice>,
 }
 
-impl<D: Disk> Opening<'_, D> {
+impl<D: Disk> LogOpener<'_, D> {
     /// Opens the log, or replaces it if it is damaged.
     pub(crate) fn open(&mut self) -> Result<(Log<D>, Recovered), OpenError> {
         let opened = Log::open(self.disk.clone(), self.setup.identity, self.setup.log);
         if let Err(LogError::Damaged { file, offset, what }) = &opened {
             let reason = format!("{file} is damaged at offset {offset} ({what})");
             if let Some(next) = self.next_directory(&reason) {
-                return self.begin_anew(reason, next);
+                return self.quarantine(reason, next);
             }
         }
         Ok(opened?)
@@ -41,20 +41,20 @@ impl<D: Disk> Opening<'_, D> {
         base: EntryId,
         damage: Option<String>,
     ) -> Result<(Log<D>, Recovered), OpenError> {
-        let Some(reason) = damage else { return Err(missing(base, self.notes)) };
+        let Some(reason) = damage else { return Err(missing(base, self.notices)) };
         let Some(next) = self.next_directory(&reason) else {
-            return Err(missing(base, self.notes));
+            return Err(missing(base, self.notices));
         };
         // The open log holds the directory lock.
         drop(log);
-        self.begin_anew(reason, next)
+        self.quarantine(reason, next)
     }
 
     fn next_directory(&mut self, reason: &str) -> Option<u64> {
-        if self.setup.force_new_cluster { None } else { (self.is_missed)(reason) }
+        if self.setup.force_new_cluster { None } else { (self.may_rejoin)(reason) }
     }
 
-    fn begin_anew(
+    fn quarantine(
         &mut self,
         reason: String,
         directory: u64,
@@ -63,18 +63,18 @@ impl<D: Disk> Opening<'_, D> {
         let begun = Log::begin_anew(self.disk.clone(), identity, directory, log)?;
         self.setup.identity.directory = directory;
         self.setup.raft.id = self.setup.identity.node();
-        self.notes.push(Note::SetAside { reason, directory: self.disk.path_of("") });
+        self.notices.push(Notice::Quarantined { reason, directory: self.disk.path_of("") });
         Ok(begun)
     }
 }
 
 /// Returns the error for a log that starts after `base` and has no usable snapshot.
-pub(crate) fn missing(base: EntryId, notes: &[Note]) -> OpenError {
-    let damage = notes.iter().find_map(|note| {
-        if let Note::SnapshotUnusable { error } = note { Some(error.clone()) } else { None }
+pub(crate) fn missing(base: EntryId, notices: &[Notice]) -> OpenError {
+    let damage = notices.iter().find_map(|notice| {
+        if let Notice::SnapshotUnusable { error } = notice { Some(error.clone()) } else { None }
     });
     let reason = damage.unwrap_or_else(|| "files are missing".to_owned());
-    OpenError::Beginning { base, reason }
+    OpenError::MissingSnapshot { base, reason }
 }
 
 /// Describes the damage if every snapshot that reaches `base` is damaged.

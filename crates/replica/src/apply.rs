@@ -3,7 +3,7 @@
 use quorate_log::{Block, Disk, EntryKind};
 
 use crate::effects::Fatal;
-use crate::machine::{Command, StateMachine, Wants};
+use crate::machine::{Command, StateMachine, ReplyMode};
 use crate::membership::Members;
 use crate::replica::Replica;
 
@@ -13,17 +13,17 @@ const APPLY_BYTES_MAX: u64 = 1024 * 1024;
 impl<D: Disk, M: StateMachine> Replica<D, M> {
     /// Applies a bounded amount of committed entries. Returns whether more remain.
     pub(crate) fn apply_committed(&mut self) -> Result<bool, Fatal> {
-        let commit = self.raft.commit();
-        assert!(self.applied.index <= commit, "only committed entries are applied");
-        if self.applied.index == commit || self.lacks_state() {
+        let commit_index = self.raft.commit();
+        assert!(self.applied.index <= commit_index, "only committed entries are applied");
+        if self.applied.index == commit_index || self.lacks_state() {
             return Ok(false);
         }
-        let blocks = self.log.read(self.applied.index.next(), commit.next(), APPLY_BYTES_MAX)?;
+        let blocks = self.log.read(self.applied.index.next(), commit_index.next(), APPLY_BYTES_MAX)?;
         assert!(!blocks.is_empty(), "committed entries are in the log");
         for block in &blocks {
             self.apply_block(block)?;
         }
-        Ok(self.applied.index < commit)
+        Ok(self.applied.index < commit_index)
     }
 
     fn apply_block(&mut self, block: &Block) -> Result<(), Fatal> {
@@ -35,29 +35,29 @@ impl<D: Disk, M: StateMachine> Replica<D, M> {
         self.sequences.clear();
         // Entries of one incarnation are usually consecutive, so only the end of each run is
         // recorded.
-        let mut line: Option<(u64, u64)> = None;
+        let mut run: Option<(u64, u64)> = None;
         for entry in block.entries() {
             match entry.kind {
                 EntryKind::Command => {
-                    if let Some((origin, sequence)) = line
-                        && origin != entry.origin
+                    if let Some((incarnation, sequence)) = run
+                        && incarnation != entry.origin
                     {
-                        self.decided.note(origin, sequence, block.last().index);
+                        self.applied_proposals.record(incarnation, sequence, block.last().index);
                     }
-                    line = Some((entry.origin, entry.sequence));
+                    run = Some((entry.origin, entry.sequence));
                     let own = self.own.on_applied(entry.origin, entry.sequence);
                     if own {
                         self.sequences.push(entry.sequence);
                     }
-                    let wants = if own { Wants::Reply } else { Wants::Nothing };
+                    let reply_mode = if own { ReplyMode::Reply } else { ReplyMode::NoReply };
                     self.checks.on_command(entry.body.len());
-                    self.commands.push(Command { index: entry.id.index, body: entry.body, wants });
+                    self.commands.push(Command { index: entry.id.index, body: entry.body, reply_mode });
                 }
                 EntryKind::Membership => {
                     let members = Members::decode(&entry.body);
                     let members = members.expect("memberships were decoded when appended");
                     self.membership = (entry.id.index, members);
-                    self.roster.settle(entry.id.index);
+                    self.membership_history.compact(entry.id.index);
                 }
                 EntryKind::Check => {
                     // The digest must cover exactly the entries before this one.
@@ -67,8 +67,8 @@ impl<D: Disk, M: StateMachine> Replica<D, M> {
                 EntryKind::NoOp => {}
             }
         }
-        if let Some((origin, sequence)) = line {
-            self.decided.note(origin, sequence, block.last().index);
+        if let Some((incarnation, sequence)) = run {
+            self.applied_proposals.record(incarnation, sequence, block.last().index);
         }
         self.apply_commands();
         self.applied = block.last();

@@ -10,9 +10,9 @@
 use quorate_raft::{Index, NodeId};
 
 const VERSION: u8 = 1;
-const ASKED: u8 = 0;
-const ANSWERED_BY_NUMBER: u8 = 1;
-const ANSWERED: u8 = 2;
+const REQUEST: u8 = 0;
+const REPORT_WITHOUT_DIRECTORY: u8 = 1;
+const REPORT: u8 = 2;
 
 /// The body of a check entry (see docs/log-format.md).
 ///
@@ -24,9 +24,9 @@ const ANSWERED: u8 = 2;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum CheckEntry {
     /// A request that every member record the digest of its state just before this entry.
-    Asked,
+    Request,
     /// The digest that `member` recorded for the request at `index`.
-    Answered {
+    Report {
         member: NodeId,
         index: Index,
         digest: u64,
@@ -36,9 +36,9 @@ pub(crate) enum CheckEntry {
 impl CheckEntry {
     pub(crate) fn encode(self) -> Vec<u8> {
         match self {
-            Self::Asked => vec![VERSION, ASKED],
-            Self::Answered { member, index, digest } => {
-                let mut out = vec![VERSION, ANSWERED];
+            Self::Request => vec![VERSION, REQUEST],
+            Self::Report { member, index, digest } => {
+                let mut out = vec![VERSION, REPORT];
                 for number in [member.value(), member.directory(), index.value(), digest] {
                     out.extend_from_slice(&number.to_le_bytes());
                 }
@@ -49,22 +49,22 @@ impl CheckEntry {
 
     /// Returns `None` if the format is unknown.
     pub(crate) fn decode(body: &[u8]) -> Option<Self> {
-        let answered = |member: NodeId, index: &[u8; 8], digest: &[u8; 8]| Self::Answered {
+        let report = |member: NodeId, index: &[u8; 8], digest: &[u8; 8]| Self::Report {
             member,
             index: Index::new(u64::from_le_bytes(*index)),
             digest: u64::from_le_bytes(*digest),
         };
         let number = |bytes: &[u8; 8]| NodeId::new(u64::from_le_bytes(*bytes));
         match body {
-            [VERSION, ASKED] => Some(Self::Asked),
-            [VERSION, kind @ (ANSWERED_BY_NUMBER | ANSWERED), rest @ ..] => {
+            [VERSION, REQUEST] => Some(Self::Request),
+            [VERSION, kind @ (REPORT_WITHOUT_DIRECTORY | REPORT), rest @ ..] => {
                 match (*kind, rest.as_chunks::<8>()) {
-                    (ANSWERED_BY_NUMBER, ([member, index, digest], [])) => {
-                        Some(answered(number(member), index, digest))
+                    (REPORT_WITHOUT_DIRECTORY, ([member, index, digest], [])) => {
+                        Some(report(number(member), index, digest))
                     }
-                    (ANSWERED, ([member, directory, index, digest], [])) => {
+                    (REPORT, ([member, directory, index, digest], [])) => {
                         let member = number(member).in_directory(u64::from_le_bytes(*directory));
-                        Some(answered(member, index, digest))
+                        Some(report(member, index, digest))
                     }
                     _ => None,
                 }
@@ -79,8 +79,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_check_entry_is_as_documented_and_nothing_shorter_or_longer_is_taken_for_one() {
-        let answered = CheckEntry::Answered {
+    fn check_entries_have_the_documented_encoding() {
+        let report = CheckEntry::Report {
             member: NodeId::new(0x0102).in_directory(3),
             index: Index::new(7),
             digest: u64::MAX - 1,
@@ -92,9 +92,9 @@ mod tests {
             &[7, 0, 0, 0, 0, 0, 0, 0],
             &[0xfe, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff],
         ];
-        assert_eq!(answered.encode(), documented.concat());
-        assert_eq!(CheckEntry::Asked.encode(), [1, 0]);
-        for entry in [CheckEntry::Asked, answered] {
+        assert_eq!(report.encode(), documented.concat());
+        assert_eq!(CheckEntry::Request.encode(), [1, 0]);
+        for entry in [CheckEntry::Request, report] {
             let bytes = entry.encode();
             assert_eq!(CheckEntry::decode(&bytes), Some(entry));
             for end in 0..bytes.len() {
@@ -107,7 +107,7 @@ mod tests {
         let earlier = [&[1, 1], documented[1], documented[3], documented[4]].concat();
         let member = NodeId::new(0x0102);
         let (index, digest) = (Index::new(7), u64::MAX - 1);
-        let expected = Some(CheckEntry::Answered { member, index, digest });
+        let expected = Some(CheckEntry::Report { member, index, digest });
         assert_eq!(CheckEntry::decode(&earlier), expected);
     }
 }

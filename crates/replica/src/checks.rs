@@ -43,13 +43,13 @@ use quorate_raft::{Index, Instant, Membership, NodeId, Term};
 
 use crate::check::CheckEntry;
 use crate::diverged;
-use crate::effects::{Fatal, Note};
+use crate::effects::{Fatal, Notice};
 use crate::machine::StateMachine;
 use crate::message::{Body, PeerMessage};
 use crate::replica::Replica;
 
 /// The maximum number of checks that are tracked.
-const KEPT_MAX: usize = 8;
+const RECENT_MAX: usize = 8;
 
 /// The frequency of consistency checks. A check starts when either limit is reached, but at most
 /// once per heartbeat interval. Set both limits to `u64::MAX` to disable checks.
@@ -73,7 +73,7 @@ pub(crate) struct Checks {
     policy: CheckPolicy,
     interval: Duration,
     /// The last log index when this incarnation started.
-    began_with: Index,
+    startup_index: Index,
     /// True if an operator has cleared the marker. Checks up to `startup_index` are then not
     /// enforced.
     is_cleared: bool,
@@ -81,13 +81,13 @@ pub(crate) struct Checks {
     entries: u64,
     bytes: u64,
     /// The last request that this member appended as leader.
-    asked: Option<(Term, Index)>,
+    last_request: Option<(Term, Index)>,
     /// The minimum interval between two requests.
-    ask_after: Instant,
+    request_timer: Instant,
     /// The most recently applied requests, by index.
-    kept: BTreeMap<Index, Check>,
+    recent: BTreeMap<Index, Check>,
     /// The timer for resending a report, keyed by request index and leader term.
-    told: Option<(Index, Term, Instant)>,
+    report_retry: Option<(Index, Term, Instant)>,
 }
 
 /// One consistency check.
@@ -96,41 +96,41 @@ struct Check {
     /// This member's digest, or 0 if the state machine provides no digests.
     own: u64,
     /// The reports applied from the log.
-    answers: BTreeMap<NodeId, u64>,
+    reports: BTreeMap<NodeId, u64>,
     /// The members whose reports this member appended as leader, with the term.
-    placed: BTreeMap<NodeId, Term>,
-    outcome: Outcome,
+    appended: BTreeMap<NodeId, Term>,
+    outcome: CheckOutcome,
 }
 
 /// The result of a consistency check.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Outcome {
+pub enum CheckOutcome {
     /// Too few voters have reported.
     Open,
     /// A majority has this digest.
     Agreed(u64),
     /// All voters have reported, and no digest has a majority.
-    Undecided,
+    NoMajority,
 }
 
 impl Checks {
     pub(crate) fn new(
         policy: CheckPolicy,
         interval: Duration,
-        began_with: Index,
+        startup_index: Index,
         is_cleared: bool,
     ) -> Self {
         Self {
             policy,
             interval,
-            began_with,
+            startup_index,
             is_cleared,
             entries: 0,
             bytes: 0,
-            asked: None,
-            ask_after: Instant::default(),
-            kept: BTreeMap::new(),
-            told: None,
+            last_request: None,
+            request_timer: Instant::default(),
+            recent: BTreeMap::new(),
+            report_retry: None,
         }
     }
 
@@ -142,146 +142,146 @@ impl Checks {
 
     /// Discards the recorded digests after a snapshot was installed.
     pub(crate) fn on_snapshot(&mut self) {
-        self.kept.clear();
-        self.told = None;
+        self.recent.clear();
+        self.report_retry = None;
     }
 
     fn is_due(&self) -> bool {
         self.policy.entries <= self.entries || self.policy.bytes <= self.bytes
     }
 
-    fn begin_anew(&mut self) {
+    fn reset_counters(&mut self) {
         (self.entries, self.bytes) = (0, 0);
     }
 
-    fn on_asked(&mut self, index: Index, own: u64) {
-        self.begin_anew();
-        let (answers, placed) = (BTreeMap::new(), BTreeMap::new());
-        self.kept.insert(index, Check { own, answers, placed, outcome: Outcome::Open });
-        if self.kept.len() > KEPT_MAX {
-            self.kept.pop_first();
+    fn on_request(&mut self, index: Index, own: u64) {
+        self.reset_counters();
+        let (reports, appended) = (BTreeMap::new(), BTreeMap::new());
+        self.recent.insert(index, Check { own, reports, appended, outcome: CheckOutcome::Open });
+        if self.recent.len() > RECENT_MAX {
+            self.recent.pop_first();
         }
     }
 
     /// Records a report from the log. Returns the check if its outcome changed or its digests
     /// differ.
-    fn on_answered(
+    fn on_report(
         &mut self,
         (member, index, digest): (NodeId, Index, u64),
         membership: &Membership,
     ) -> Option<&Check> {
-        let check = self.kept.get_mut(&index)?;
-        if !membership.is_voter(member) || check.answers.contains_key(&member) {
+        let check = self.recent.get_mut(&index)?;
+        if !membership.is_voter(member) || check.reports.contains_key(&member) {
             return None;
         }
-        check.answers.insert(member, digest);
+        check.reports.insert(member, digest);
         let before = check.outcome;
-        if !matches!(before, Outcome::Agreed(_)) {
-            check.outcome = outcome(&check.answers, membership);
+        if !matches!(before, CheckOutcome::Agreed(_)) {
+            check.outcome = outcome(&check.reports, membership);
         }
-        let is_new = before != check.outcome || check.answers.values().any(|one| *one != digest);
+        let is_new = before != check.outcome || check.reports.values().any(|one| *one != digest);
         is_new.then_some(&*check)
     }
 
     /// Returns whether a mismatch in the check at `request_index` stops this member.
-    fn is_judged(&self, asked_at: Index) -> bool {
-        !self.is_cleared || self.began_with < asked_at
+    fn is_enforced(&self, request_index: Index) -> bool {
+        !self.is_cleared || self.startup_index < request_index
     }
 
     /// Returns the request index and digest that member `own` has yet to report.
-    fn owed(&self, own: NodeId) -> Option<(Index, u64)> {
-        let (index, check) = self.kept.last_key_value()?;
-        let owes = self.began_with < *index
+    fn pending_report(&self, own: NodeId) -> Option<(Index, u64)> {
+        let (index, check) = self.recent.last_key_value()?;
+        let is_pending = self.startup_index < *index
             && check.own != 0
-            && check.outcome == Outcome::Open
-            && !check.answers.contains_key(&own);
-        owes.then_some((*index, check.own))
+            && check.outcome == CheckOutcome::Open
+            && !check.reports.contains_key(&own);
+        is_pending.then_some((*index, check.own))
     }
 
     /// Returns whether the leader of `term` must append the report of `member`, and marks it as
     /// appended.
-    fn place(&mut self, index: Index, member: NodeId, term: Term) -> bool {
-        let Some(check) = self.kept.get_mut(&index) else { return false };
-        !check.answers.contains_key(&member) && check.placed.insert(member, term) != Some(term)
+    fn mark_appended(&mut self, index: Index, member: NodeId, term: Term) -> bool {
+        let Some(check) = self.recent.get_mut(&index) else { return false };
+        !check.reports.contains_key(&member) && check.appended.insert(member, term) != Some(term)
     }
 }
 
-fn outcome(answers: &BTreeMap<NodeId, u64>, membership: &Membership) -> Outcome {
-    let have = |voters: &BTreeSet<NodeId>, digest: u64| {
-        let count = voters.iter().filter(|voter| answers.get(voter) == Some(&digest)).count();
+fn outcome(reports: &BTreeMap<NodeId, u64>, membership: &Membership) -> CheckOutcome {
+    let has_majority = |voters: &BTreeSet<NodeId>, digest: u64| {
+        let count = voters.iter().filter(|voter| reports.get(voter) == Some(&digest)).count();
         voters.is_empty() || voters.len() < 2 * count
     };
-    let agreed = answers.values().find(|digest| {
-        have(&membership.incoming, **digest) && have(&membership.outgoing, **digest)
+    let agreed = reports.values().find(|digest| {
+        has_majority(&membership.incoming, **digest) && has_majority(&membership.outgoing, **digest)
     });
     let mut voters = membership.incoming.union(&membership.outgoing);
     match agreed {
-        Some(digest) => Outcome::Agreed(*digest),
-        None if voters.all(|voter| answers.contains_key(voter)) => Outcome::Undecided,
-        None => Outcome::Open,
+        Some(digest) => CheckOutcome::Agreed(*digest),
+        None if voters.all(|voter| reports.contains_key(voter)) => CheckOutcome::NoMajority,
+        None => CheckOutcome::Open,
     }
 }
 
 impl<D: Disk, M: StateMachine> Replica<D, M> {
     /// Applies a check entry. The state machine must reflect exactly the entries before it.
     pub(crate) fn on_check(&mut self, index: Index, body: &[u8]) -> Result<(), Fatal> {
-        let (member, asked_at, digest) = match CheckEntry::decode(body) {
+        let (member, request_index, digest) = match CheckEntry::decode(body) {
             None => return Ok(()),
-            Some(CheckEntry::Asked) => {
-                self.checks.on_asked(index, self.machine.digest());
+            Some(CheckEntry::Request) => {
+                self.checks.on_request(index, self.machine.digest());
                 return Ok(());
             }
-            Some(CheckEntry::Answered { member, index, digest }) => (member, index, digest),
+            Some(CheckEntry::Report { member, index, digest }) => (member, index, digest),
         };
-        let answer = (member, asked_at, digest);
-        let is_judged = self.checks.is_judged(asked_at);
-        let Some(check) = self.checks.on_answered(answer, &self.membership.1.membership) else {
+        let report = (member, request_index, digest);
+        let is_enforced = self.checks.is_enforced(request_index);
+        let Some(check) = self.checks.on_report(report, &self.membership.1.membership) else {
             return Ok(());
         };
-        if let Outcome::Agreed(majority) = check.outcome
+        if let CheckOutcome::Agreed(majority) = check.outcome
             && check.own != 0
             && check.own != majority
-            && is_judged
+            && is_enforced
         {
-            let fatal = Fatal::Diverged { index: asked_at, own: check.own, majority };
-            if let Err(error) = diverged::mark(&self.snapshots.disk, &fatal.to_string()) {
+            let fatal = Fatal::Diverged { index: request_index, own: check.own, majority };
+            if let Err(error) = diverged::write_marker(&self.snapshots.disk, &fatal.to_string()) {
                 return Err(Fatal::Unmarked { diverged: Box::new(fatal), error });
             }
             return Err(fatal);
         }
-        let mut digests = check.answers.values();
+        let mut digests = check.reports.values();
         let first = digests.next();
         if digests.any(|digest| Some(digest) != first) {
-            let digests = check.answers.iter().map(|(member, digest)| (*member, *digest)).collect();
-            let (index, outcome) = (asked_at, check.outcome);
-            self.effects.notes.push(Note::Differ { index, digests, outcome });
+            let digests = check.reports.iter().map(|(member, digest)| (*member, *digest)).collect();
+            let (index, outcome) = (request_index, check.outcome);
+            self.effects.notices.push(Notice::StatesDiffer { index, digests, outcome });
         }
         Ok(())
     }
 
     /// Requests a check if this member is the leader and a check is due. Also sends any pending
     /// report.
-    pub(crate) fn go_on_comparing(&mut self, now: Instant) {
-        if self.checks.is_due() && self.may_place_check(now) {
-            self.maybe_ask(now);
+    pub(crate) fn poll_checks(&mut self, now: Instant) {
+        if self.checks.is_due() && self.may_append_check(now) {
+            self.maybe_request_check(now);
         }
         let own = self.raft.id();
         if !self.membership.1.membership.is_voter(own) {
             return;
         }
-        let Some((index, digest)) = self.checks.owed(own) else { return };
+        let Some((index, digest)) = self.checks.pending_report(own) else { return };
         let Some(leader) = self.raft.leader() else { return };
         if leader == own {
-            self.place_answer(now, own, index, digest);
+            self.append_report(now, own, index, digest);
             return;
         }
         let term = self.raft.term();
         let is_told = self
             .checks
-            .told
-            .is_some_and(|(told, at, again)| (told, at) == (index, term) && now < again);
+            .report_retry
+            .is_some_and(|(report_retry, at, again)| (report_retry, at) == (index, term) && now < again);
         if !is_told {
-            self.checks.told = Some((index, term, now.after(self.patience)));
+            self.checks.report_retry = Some((index, term, now.after(self.election_timeout)));
             let body = Body::Digest { index, digest };
             self.effects.messages.push(PeerMessage { from: own, to: leader, term, body });
         }
@@ -291,46 +291,46 @@ impl<D: Disk, M: StateMachine> Replica<D, M> {
     pub(crate) fn check_deadline(&self) -> Option<Instant> {
         let own = self.raft.id();
         let leader = self.raft.leader().filter(|leader| *leader != own);
-        let (told, term, again) = self.checks.told?;
-        let owed = self.checks.owed(own).filter(|_| self.membership.1.membership.is_voter(own));
-        let waits = (owed?.0, self.raft.term()) == (told, term) && leader.is_some();
+        let (report_retry, term, again) = self.checks.report_retry?;
+        let pending_report = self.checks.pending_report(own).filter(|_| self.membership.1.membership.is_voter(own));
+        let waits = (pending_report?.0, self.raft.term()) == (report_retry, term) && leader.is_some();
         waits.then_some(again)
     }
 
     /// Handles a digest reported by a peer.
     pub(crate) fn on_digest(&mut self, now: Instant, from: NodeId, index: Index, digest: u64) {
         if digest != 0 && self.membership.1.membership.is_voter(from) {
-            self.place_answer(now, from, index, digest);
+            self.append_report(now, from, index, digest);
         }
     }
 
-    fn may_place_check(&self, now: Instant) -> bool {
-        self.raft.can_propose().is_ok() && self.has_room(now)
+    fn may_append_check(&self, now: Instant) -> bool {
+        self.raft.can_propose().is_ok() && self.has_disk_space(now)
     }
 
-    fn maybe_ask(&mut self, now: Instant) {
+    fn maybe_request_check(&mut self, now: Instant) {
         let term = self.raft.term();
         // Wait until the previous request of this term has been applied.
-        let is_asked = self
+        let is_in_flight = self
             .checks
-            .asked
-            .is_some_and(|(asked_in, index)| asked_in == term && self.applied.index < index);
-        if is_asked || now < self.checks.ask_after {
+            .last_request
+            .is_some_and(|(request_term, index)| request_term == term && self.applied.index < index);
+        if is_in_flight || now < self.checks.request_timer {
             return;
         }
         if self.membership.1.membership.members().nth(1).is_none() || self.machine.digest() == 0 {
             // A check requires a second member and a digest.
-            self.checks.begin_anew();
+            self.checks.reset_counters();
             return;
         }
-        self.checks.ask_after = now.after(self.checks.interval);
-        let index = self.append_check(now, CheckEntry::Asked);
-        self.checks.asked = Some((term, index));
+        self.checks.request_timer = now.after(self.checks.interval);
+        let index = self.append_check(now, CheckEntry::Request);
+        self.checks.last_request = Some((term, index));
     }
 
-    fn place_answer(&mut self, now: Instant, member: NodeId, index: Index, digest: u64) {
-        if self.may_place_check(now) && self.checks.place(index, member, self.raft.term()) {
-            self.append_check(now, CheckEntry::Answered { member, index, digest });
+    fn append_report(&mut self, now: Instant, member: NodeId, index: Index, digest: u64) {
+        if self.may_append_check(now) && self.checks.mark_appended(index, member, self.raft.term()) {
+            self.append_check(now, CheckEntry::Report { member, index, digest });
         }
     }
 
@@ -355,19 +355,19 @@ mod tests {
         ids.iter().copied().map(NodeId::new).collect()
     }
 
-    fn come_to(answers: &[(u64, u64)], membership: &Membership) -> Outcome {
-        outcome(&answers.iter().map(|(id, digest)| (node(*id), *digest)).collect(), membership)
+    fn outcome_of(reports: &[(u64, u64)], membership: &Membership) -> CheckOutcome {
+        outcome(&reports.iter().map(|(id, digest)| (node(*id), *digest)).collect(), membership)
     }
 
     #[test]
-    fn a_majority_of_the_voters_is_right_and_nothing_less() {
+    fn agreement_requires_a_majority_of_the_voters() {
         let four =
             Membership { learners: voters(&[9]), ..Membership::of_voters(voters(&[1, 2, 3, 4])) };
-        assert_eq!(come_to(&[], &four), Outcome::Open);
-        assert_eq!(come_to(&[(1, 7), (2, 7)], &four), Outcome::Open, "half is not a majority");
-        assert_eq!(come_to(&[(1, 7), (2, 7), (9, 7)], &four), Outcome::Open, "9 has no vote");
-        assert_eq!(come_to(&[(1, 7), (2, 7), (3, 8), (4, 7)], &four), Outcome::Agreed(7));
-        assert_eq!(come_to(&[(1, 7), (2, 7), (3, 8), (4, 8)], &four), Outcome::Undecided);
+        assert_eq!(outcome_of(&[], &four), CheckOutcome::Open);
+        assert_eq!(outcome_of(&[(1, 7), (2, 7)], &four), CheckOutcome::Open, "half is not a majority");
+        assert_eq!(outcome_of(&[(1, 7), (2, 7), (9, 7)], &four), CheckOutcome::Open, "9 has no vote");
+        assert_eq!(outcome_of(&[(1, 7), (2, 7), (3, 8), (4, 7)], &four), CheckOutcome::Agreed(7));
+        assert_eq!(outcome_of(&[(1, 7), (2, 7), (3, 8), (4, 8)], &four), CheckOutcome::NoMajority);
     }
 
     #[test]
@@ -377,71 +377,71 @@ mod tests {
             outgoing: voters(&[3, 4, 5]),
             ..Membership::default()
         };
-        assert_eq!(come_to(&[(1, 7), (2, 7), (3, 7)], &joint), Outcome::Open);
-        assert_eq!(come_to(&[(1, 7), (2, 7), (3, 7), (4, 7)], &joint), Outcome::Agreed(7));
+        assert_eq!(outcome_of(&[(1, 7), (2, 7), (3, 7)], &joint), CheckOutcome::Open);
+        assert_eq!(outcome_of(&[(1, 7), (2, 7), (3, 7), (4, 7)], &joint), CheckOutcome::Agreed(7));
         let split = [(1, 7), (2, 7), (3, 7), (4, 8), (5, 8)];
-        assert_eq!(come_to(&split, &joint), Outcome::Undecided, "each half has its own majority");
+        assert_eq!(outcome_of(&split, &joint), CheckOutcome::NoMajority, "each half has its own majority");
     }
 
-    fn checks(began_with: u64) -> Checks {
+    fn checks(startup_index: u64) -> Checks {
         Checks::new(
             CheckPolicy::default(),
             Duration::from_millis(20),
-            Index::new(began_with),
+            Index::new(startup_index),
             false,
         )
     }
 
     #[test]
-    fn the_first_answer_of_a_member_counts() {
+    fn only_the_first_report_of_a_member_is_used() {
         let three = Membership::of_voters(voters(&[1, 2, 3]));
         let mut checks = checks(0);
         let at = Index::new(10);
-        checks.on_asked(at, 7);
-        assert!(checks.on_answered((node(1), at, 7), &three).is_none(), "no outcome yet");
-        assert!(checks.on_answered((node(1), at, 8), &three).is_none(), "a duplicate report");
-        assert!(checks.on_answered((node(9), at, 7), &three).is_none(), "not a voter");
-        assert!(checks.on_answered((node(2), Index::new(9), 7), &three).is_none(), "no request");
-        let check = checks.on_answered((node(2), at, 7), &three).expect("a majority");
-        assert_eq!(check.outcome, Outcome::Agreed(7));
-        let check = checks.on_answered((node(3), at, 8), &three).expect("it differs");
-        assert_eq!(check.outcome, Outcome::Agreed(7));
+        checks.on_request(at, 7);
+        assert!(checks.on_report((node(1), at, 7), &three).is_none(), "no outcome yet");
+        assert!(checks.on_report((node(1), at, 8), &three).is_none(), "a duplicate report");
+        assert!(checks.on_report((node(9), at, 7), &three).is_none(), "not a voter");
+        assert!(checks.on_report((node(2), Index::new(9), 7), &three).is_none(), "no request");
+        let check = checks.on_report((node(2), at, 7), &three).expect("a majority");
+        assert_eq!(check.outcome, CheckOutcome::Agreed(7));
+        let check = checks.on_report((node(3), at, 8), &three).expect("it differs");
+        assert_eq!(check.outcome, CheckOutcome::Agreed(7));
     }
 
     #[test]
-    fn only_the_last_open_question_of_this_life_is_owed_an_answer() {
+    fn only_the_last_open_request_since_startup_gets_a_report() {
         let three = Membership::of_voters(voters(&[1, 2, 3]));
         let mut checks = checks(10);
-        checks.on_asked(Index::new(10), 7);
-        assert_eq!(checks.owed(node(1)), None, "it was in the log");
-        checks.on_asked(Index::new(20), 8);
-        assert_eq!(checks.owed(node(1)), Some((Index::new(20), 8)));
-        checks.on_answered((node(1), Index::new(20), 8), &three);
-        assert_eq!(checks.owed(node(1)), None, "already reported");
-        checks.on_answered((node(2), Index::new(20), 8), &three);
-        assert_eq!(checks.owed(node(3)), None, "the check is complete");
-        checks.on_asked(Index::new(30), 0);
-        assert_eq!(checks.owed(node(1)), None, "there is no digest");
-        checks.on_asked(Index::new(40), 9);
+        checks.on_request(Index::new(10), 7);
+        assert_eq!(checks.pending_report(node(1)), None, "it was in the log");
+        checks.on_request(Index::new(20), 8);
+        assert_eq!(checks.pending_report(node(1)), Some((Index::new(20), 8)));
+        checks.on_report((node(1), Index::new(20), 8), &three);
+        assert_eq!(checks.pending_report(node(1)), None, "already reported");
+        checks.on_report((node(2), Index::new(20), 8), &three);
+        assert_eq!(checks.pending_report(node(3)), None, "the check is complete");
+        checks.on_request(Index::new(30), 0);
+        assert_eq!(checks.pending_report(node(1)), None, "there is no digest");
+        checks.on_request(Index::new(40), 9);
         checks.on_snapshot();
-        assert_eq!(checks.owed(node(1)), None, "the state was replaced");
+        assert_eq!(checks.pending_report(node(1)), None, "the state was replaced");
         for index in 50..100 {
-            checks.on_asked(Index::new(index), 1);
+            checks.on_request(Index::new(index), 1);
         }
-        assert_eq!(checks.kept.len(), KEPT_MAX);
+        assert_eq!(checks.recent.len(), RECENT_MAX);
     }
 
     #[test]
-    fn a_leader_puts_an_answer_into_the_log_once_in_its_term() {
+    fn a_leader_appends_a_report_once_per_term() {
         let mut checks = checks(0);
         let at = Index::new(10);
-        assert!(!checks.place(at, node(2), Term::new(1)), "no request at this index");
-        checks.on_asked(at, 7);
-        assert!(checks.place(at, node(2), Term::new(1)));
-        assert!(!checks.place(at, node(2), Term::new(1)));
-        assert!(checks.place(at, node(3), Term::new(1)));
-        assert!(checks.place(at, node(2), Term::new(3)), "the entry may be lost");
-        checks.on_answered((node(2), at, 7), &Membership::of_voters(voters(&[1, 2, 3])));
-        assert!(!checks.place(at, node(2), Term::new(4)), "it is in the log");
+        assert!(!checks.mark_appended(at, node(2), Term::new(1)), "no request at this index");
+        checks.on_request(at, 7);
+        assert!(checks.mark_appended(at, node(2), Term::new(1)));
+        assert!(!checks.mark_appended(at, node(2), Term::new(1)));
+        assert!(checks.mark_appended(at, node(3), Term::new(1)));
+        assert!(checks.mark_appended(at, node(2), Term::new(3)), "the entry may be lost");
+        checks.on_report((node(2), at, 7), &Membership::of_voters(voters(&[1, 2, 3])));
+        assert!(!checks.mark_appended(at, node(2), Term::new(4)), "it is in the log");
     }
 }

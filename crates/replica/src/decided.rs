@@ -14,7 +14,7 @@ use std::collections::BTreeMap;
 use quorate_raft::Index;
 
 /// The maximum number of incarnations in [`AppliedProposals`].
-const ORIGINS_MAX: usize = 1024;
+const INCARNATIONS_MAX: usize = 1024;
 
 /// The last applied proposal of each incarnation.
 ///
@@ -25,41 +25,41 @@ const ORIGINS_MAX: usize = 1024;
 /// The proposals of one incarnation are applied in order and without gaps, so one sequence number
 /// is enough. If the table is full, the least recently active incarnation is evicted.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Decided {
+pub(crate) struct AppliedProposals {
     /// The last applied sequence number of each incarnation, with its log index.
-    pub(crate) origins: BTreeMap<u64, (u64, Index)>,
+    pub(crate) incarnations: BTreeMap<u64, (u64, Index)>,
     /// The highest log index of an evicted incarnation, or zero if there was no eviction.
-    pub(crate) forgotten: Index,
+    pub(crate) evicted_through: Index,
 }
 
 /// The outcome of an incarnation's proposals.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Fate {
+pub(crate) enum ProposalOutcome {
     /// Exactly the proposals up to this sequence number were applied. Zero means no proposal.
     AppliedThrough(u64),
     /// The incarnation may have been evicted from the table.
     Unknown,
 }
 
-impl Decided {
+impl AppliedProposals {
     /// Records that the proposals of `incarnation` up to `sequence` were applied at or before
     /// `index`.
-    pub(crate) fn note(&mut self, origin: u64, sequence: u64, index: Index) {
-        self.origins.insert(origin, (sequence, index));
-        if self.origins.len() > ORIGINS_MAX {
-            let oldest = self.origins.iter().min_by_key(|(_, (_, index))| *index);
-            let (&origin, &(_, index)) = oldest.expect("the table is not empty");
-            self.origins.remove(&origin);
-            self.forgotten = self.forgotten.max(index);
+    pub(crate) fn record(&mut self, incarnation: u64, sequence: u64, index: Index) {
+        self.incarnations.insert(incarnation, (sequence, index));
+        if self.incarnations.len() > INCARNATIONS_MAX {
+            let oldest = self.incarnations.iter().min_by_key(|(_, (_, index))| *index);
+            let (&incarnation, &(_, index)) = oldest.expect("the table is not empty");
+            self.incarnations.remove(&incarnation);
+            self.evicted_through = self.evicted_through.max(index);
         }
     }
 
     /// Returns the outcome of the proposals of `incarnation`.
-    pub(crate) fn of(&self, origin: u64) -> Fate {
-        match self.origins.get(&origin) {
-            Some(&(sequence, _)) => Fate::AppliedThrough(sequence),
-            None if self.forgotten == Index::ZERO => Fate::AppliedThrough(0),
-            None => Fate::Unknown,
+    pub(crate) fn of(&self, incarnation: u64) -> ProposalOutcome {
+        match self.incarnations.get(&incarnation) {
+            Some(&(sequence, _)) => ProposalOutcome::AppliedThrough(sequence),
+            None if self.evicted_through == Index::ZERO => ProposalOutcome::AppliedThrough(0),
+            None => ProposalOutcome::Unknown,
         }
     }
 }
@@ -69,17 +69,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn who_was_quiet_for_longest_is_forgotten_and_that_is_known() {
-        let mut decided = Decided::default();
-        assert_eq!(decided.of(7), Fate::AppliedThrough(0));
-        for origin in 0..1024 {
-            decided.note(origin, 1, Index::new(origin + 1));
+    fn the_least_recently_active_incarnation_is_evicted() {
+        let mut applied_proposals = AppliedProposals::default();
+        assert_eq!(applied_proposals.of(7), ProposalOutcome::AppliedThrough(0));
+        for incarnation in 0..1024 {
+            applied_proposals.record(incarnation, 1, Index::new(incarnation + 1));
         }
-        decided.note(0, 2, Index::new(2000));
-        assert_eq!(decided.of(5000), Fate::AppliedThrough(0), "nothing was evicted yet");
-        decided.note(5000, 1, Index::new(2001));
-        assert_eq!(decided.of(0), Fate::AppliedThrough(2));
-        assert_eq!(decided.of(1), Fate::Unknown);
-        assert_eq!(decided.forgotten, Index::new(2));
+        applied_proposals.record(0, 2, Index::new(2000));
+        assert_eq!(applied_proposals.of(5000), ProposalOutcome::AppliedThrough(0), "nothing was evicted yet");
+        applied_proposals.record(5000, 1, Index::new(2001));
+        assert_eq!(applied_proposals.of(0), ProposalOutcome::AppliedThrough(2));
+        assert_eq!(applied_proposals.of(1), ProposalOutcome::Unknown);
+        assert_eq!(applied_proposals.evicted_through, Index::new(2));
     }
 }

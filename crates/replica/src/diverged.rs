@@ -21,32 +21,32 @@ use crate::effects::OpenError;
 ///
 /// Without the marker, a supervisor would restart the member, possibly from a snapshot of the wrong
 /// state. The member would then serve that state until the next check.
-const NAME: &str = "diverged";
+const MARKER: &str = "diverged";
 
 /// The name to which an operator renames the marker after finding the state correct
 /// (docs/operations.md).
 ///
 /// The log still contains the reports that stopped the member. With this file present, the member
 /// does not enforce checks that were in its log at startup.
-const CLEARED: &str = "diverged-cleared";
+const MARKER_CLEARED: &str = "diverged-cleared";
 
 /// Writes the marker durably.
-pub(crate) fn mark<D: Disk>(disk: &D, text: &str) -> io::Result<()> {
-    let file = disk.create(NAME)?;
+pub(crate) fn write_marker<D: Disk>(disk: &D, text: &str) -> io::Result<()> {
+    let file = disk.create(MARKER)?;
     file.write_at(text.as_bytes(), 0)?;
     file.sync_data()?;
     disk.sync_dir()
 }
 
 /// Fails if the marker exists. Otherwise returns whether an operator has cleared a marker.
-pub(crate) fn check<D: Disk>(disk: &D) -> Result<bool, OpenError> {
-    if is_there(disk, NAME)? {
-        return Err(OpenError::Diverged { path: disk.path_of(NAME) });
+pub(crate) fn check_marker<D: Disk>(disk: &D) -> Result<bool, OpenError> {
+    if exists(disk, MARKER)? {
+        return Err(OpenError::Diverged { path: disk.path_of(MARKER) });
     }
-    is_there(disk, CLEARED)
+    exists(disk, MARKER_CLEARED)
 }
 
-fn is_there<D: Disk>(disk: &D, name: &str) -> Result<bool, OpenError> {
+fn exists<D: Disk>(disk: &D, name: &str) -> Result<bool, OpenError> {
     match disk.open(name) {
         Ok(_) => Ok(true),
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(false),

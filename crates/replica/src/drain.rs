@@ -20,23 +20,23 @@ impl<D: Disk, M: StateMachine> Replica<D, M> {
     ///
     /// # Errors
     /// Fails if the log cannot be read or the state has diverged. The member must then stop.
-    pub fn effects(&mut self, now: Instant) -> Result<Effects<D, M::Reply>, Fatal> {
-        self.drain();
+    pub fn poll(&mut self, now: Instant) -> Result<Effects<D, M::Reply>, Fatal> {
+        self.process_ready();
         if let Some(wanted) = self.wanted.take() {
-            self.on_wanted(now, wanted);
+            self.on_snapshot_needed(now, wanted);
         }
-        self.go_on_fetching(now);
-        self.maybe_tell_room(now);
-        self.maybe_leave_to_faster(now);
+        self.poll_fetch(now);
+        self.maybe_report_disk_full(now);
+        self.maybe_transfer_from_slow_disk(now);
         self.maybe_replace(now);
-        self.place_proposals(now);
+        self.send_proposals(now);
         let more = self.apply_committed()?;
-        self.go_on_comparing(now);
+        self.poll_checks(now);
         // Applying an entry of a new term may have released proposals sent in an older term.
-        self.place_proposals(now);
+        self.send_proposals(now);
         self.release_reads();
         self.maybe_take_snapshot(now);
-        self.give_snapshot_jobs();
+        self.dispatch_snapshot_jobs();
         let mut effects = std::mem::take(&mut self.effects);
         effects.job = self.log.begin_sync();
         if effects.job.is_none() && std::mem::take(&mut self.wants_space) {
@@ -47,7 +47,7 @@ impl<D: Disk, M: StateMachine> Replica<D, M> {
     }
 
     /// Processes all pending output of the core, then discards any unused staged payloads.
-    pub(crate) fn drain(&mut self) {
+    pub(crate) fn process_ready(&mut self) {
         while self.raft.has_ready() {
             let Ready { write, messages, reads, wanted, events } = self.raft.ready();
             if let Some(write) = write {
@@ -69,7 +69,7 @@ impl<D: Disk, M: StateMachine> Replica<D, M> {
     fn write(&mut self, write: Write) {
         let blocks = match write.entries {
             Some(entries) => {
-                self.roster.truncate(entries.first);
+                self.membership_history.truncate(entries.first);
                 self.payloads(&entries)
             }
             None => Vec::new(),
@@ -104,16 +104,16 @@ impl<D: Disk, M: StateMachine> Replica<D, M> {
             }
             Source::Membership(membership) => {
                 let run = entries.runs.first().expect("a membership is one entry");
-                let members = self.roster.next(membership);
+                let members = self.membership_history.next(membership);
                 let mut builder = BlockBuilder::new();
                 builder.push(EntryKind::Membership, 0, 0, &members.encode());
-                self.roster.append(entries.first, members);
+                self.membership_history.append(entries.first, members);
                 vec![builder.finish(entries.first, run.term)]
             }
             Source::Proposal | Source::Received => {
                 for (index, members) in self.staged_members.drain(..) {
                     if entries.first <= index {
-                        self.roster.append(index, members);
+                        self.membership_history.append(index, members);
                     }
                 }
                 let mut blocks = std::mem::take(&mut self.staged);
@@ -138,7 +138,7 @@ impl<D: Disk, M: StateMachine> Replica<D, M> {
     }
 
     /// Splits an append into metadata for the core and payloads. Returns `None` if it is malformed.
-    pub(crate) fn examine_append(&self, append: Append) -> Option<Examined> {
+    pub(crate) fn split_append(&self, append: Append) -> Option<SplitAppend> {
         if append.previous.index.value() > INDEX_MAX {
             return None;
         }
@@ -159,11 +159,11 @@ impl<D: Disk, M: StateMachine> Replica<D, M> {
                 staged.push((entry.id.index, Members::decode(&entry.body)?));
             }
         }
-        let Append { previous, blocks, commit } = append;
+        let Append { previous, blocks, commit_index } = append;
         let memberships = staged.iter().map(|(at, members)| (*at, members.membership.clone()));
         let memberships = memberships.collect();
-        let core = CoreAppend { previous, runs, memberships, commit };
-        Some(Examined { core, blocks, members: staged })
+        let core = CoreAppend { previous, runs, memberships, commit: commit_index };
+        Some(SplitAppend { core, blocks, members: staged })
     }
 
     pub(crate) fn pull_append(
@@ -185,13 +185,13 @@ impl<D: Disk, M: StateMachine> Replica<D, M> {
         let count: u64 = blocks.iter().map(|block| u64::from(block.count())).sum();
         assert_eq!(count, end.since(first), "the log returns the requested range");
         let body =
-            Body::Append(Append { previous: append.previous, blocks, commit: append.commit });
+            Body::Append(Append { previous: append.previous, blocks, commit_index: append.commit });
         Ok(Some(PeerMessage { from, to, term, body }))
     }
 }
 
 /// An append, split into metadata and payloads.
-pub(crate) struct Examined {
+pub(crate) struct SplitAppend {
     /// The metadata for the core.
     pub(crate) core: CoreAppend,
     pub(crate) blocks: Vec<Block>,

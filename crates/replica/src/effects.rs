@@ -7,7 +7,7 @@ use std::time::Duration;
 use quorate_log::{CloseError, Disk, Identity, Options, SnapshotError, SyncFailure, SyncJob};
 use quorate_raft::{Config, EntryId, Event, Index, NodeId, ReadTicket, RestoreError};
 
-use crate::checks::{CheckPolicy, Outcome};
+use crate::checks::{CheckPolicy, CheckOutcome};
 use crate::job::SnapshotJob;
 use crate::membership::Members;
 use crate::message::PeerMessage;
@@ -38,7 +38,7 @@ pub struct Setup {
     pub force_new_cluster: bool,
     /// A random number that identifies this run of the process. It must be unique across all runs
     /// of all members.
-    pub origin: u64,
+    pub incarnation: u64,
     /// The maximum number of pending proposals from this member's clients. A leader accepts twice
     /// this number of uncommitted proposals from all members together.
     pub proposals_max: u64,
@@ -66,7 +66,7 @@ pub struct Effects<D: Disk, R> {
     /// The events of the Raft core, for logs and metrics.
     pub events: Vec<Event>,
     /// The notices for the operator.
-    pub notes: Vec<Note>,
+    pub notices: Vec<Notice>,
     /// True if committed entries remain unapplied. Handle other pending inputs, then poll again.
     pub more: bool,
 }
@@ -82,7 +82,7 @@ impl<D: Disk, R> Default for Effects<D, R> {
             replies: Vec::new(),
             reads: None,
             events: Vec::new(),
-            notes: Vec::new(),
+            notices: Vec::new(),
             more: false,
         }
     }
@@ -90,11 +90,11 @@ impl<D: Disk, R> Default for Effects<D, R> {
 
 /// An event that should be logged for the operator.
 #[derive(Debug)]
-pub enum Note {
+pub enum Notice {
     /// A finding of log recovery.
     Log(quorate_log::Note),
     /// A damaged log was quarantined and replaced by an empty one.
-    SetAside {
+    Quarantined {
         /// A description of the damage.
         reason: String,
         /// The directory that contains the quarantined files.
@@ -111,7 +111,7 @@ pub enum Note {
         base: EntryId,
     },
     /// This member became the only member of a new cluster, at the operator's request.
-    Alone {
+    NewClusterForced {
         /// The other members of the old cluster.
         removed: Vec<NodeId>,
         /// The last entry of the log. All entries are kept.
@@ -120,7 +120,7 @@ pub enum Note {
         cluster: u64,
     },
     /// [`Setup::force_new_cluster`] was ignored because it took effect at an earlier start.
-    AloneBefore,
+    NewClusterAlreadyForced,
     /// A member lost its data directory, and this leader started to replace it with the new one.
     Replaced {
         /// The member, with its new data directory.
@@ -188,28 +188,28 @@ pub enum Note {
         others: Duration,
     },
     /// The members' states differ.
-    Differ {
+    StatesDiffer {
         /// The index of the check request.
         index: Index,
         /// The reported digests, by member.
         digests: Vec<(NodeId, u64)>,
         /// The result of the check.
-        outcome: Outcome,
+        outcome: CheckOutcome,
     },
 }
 
-impl Note {
+impl Notice {
     /// Returns whether the notice needs the operator's attention.
     #[must_use]
     pub const fn is_warning(&self) -> bool {
         match self {
             Self::Taken { .. } | Self::Installed { .. } => false,
             Self::Log(_)
-            | Self::SetAside { .. }
+            | Self::Quarantined { .. }
             | Self::SnapshotUnusable { .. }
             | Self::StateMissing { .. }
-            | Self::Alone { .. }
-            | Self::AloneBefore
+            | Self::NewClusterForced { .. }
+            | Self::NewClusterAlreadyForced
             | Self::Replaced { .. }
             | Self::NotTaken { .. }
             | Self::NotReceived { .. }
@@ -219,16 +219,16 @@ impl Note {
             | Self::NotServed { .. }
             | Self::NotPruned { .. }
             | Self::SlowDisk { .. }
-            | Self::Differ { .. } => true,
+            | Self::StatesDiffer { .. } => true,
         }
     }
 }
 
-impl fmt::Display for Note {
+impl fmt::Display for Notice {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Log(note) => note.fmt(f),
-            Self::SetAside { reason, directory } => write!(
+            Self::Log(notice) => notice.fmt(f),
+            Self::Quarantined { reason, directory } => write!(
                 f,
                 "{reason}: the log was quarantined in {directory} as *.damaged-*, and this member \
                  will catch up from its peers. Check the disk, and remove those files once the \
@@ -240,7 +240,7 @@ impl fmt::Display for Note {
                 "the log begins after entry {base} and no valid snapshot reaches it: this member \
                  cannot serve requests until it has fetched the state from a peer"
             ),
-            Self::Alone { removed, last, cluster } => {
+            Self::NewClusterForced { removed, last, cluster } => {
                 write!(
                     f,
                     "forced a new cluster with id {cluster:x}: this member is its only member and \
@@ -251,7 +251,7 @@ impl fmt::Display for Note {
                 }
                 f.write_str(if removed.is_empty() { " none" } else { "" })
             }
-            Self::AloneBefore => f.write_str(
+            Self::NewClusterAlreadyForced => f.write_str(
                 "a new cluster was already forced at an earlier start: the setting is ignored, and \
                  members added since then are kept",
             ),
@@ -303,17 +303,17 @@ impl fmt::Display for Note {
                 "the disk has not stored an entry after {own:?}, but the other members stored it \
                  within {others:?}; transferring leadership. Check the disk"
             ),
-            Self::Differ { index, digests, outcome } => {
+            Self::StatesDiffer { index, digests, outcome } => {
                 write!(f, "the members' states differ before entry {index}: ")?;
                 for (member, digest) in digests {
                     write!(f, "member {:x} has {digest:016x}, ", member.value())?;
                 }
                 f.write_str(match outcome {
-                    Outcome::Open => "and a majority has not reported yet",
-                    Outcome::Agreed(_) => {
+                    CheckOutcome::Open => "and a majority has not reported yet",
+                    CheckOutcome::Agreed(_) => {
                         "and any member that differs from the majority stops; replace that member"
                     }
-                    Outcome::Undecided => {
+                    CheckOutcome::NoMajority => {
                         "and no digest has a majority. The correct state is unknown, so no member \
                          stops. Copy each member's data, compare the copies, and continue from the \
                          correct one or from a backup"
@@ -326,9 +326,9 @@ impl fmt::Display for Note {
 
 /// The reason why proposals were rejected. Rejected proposals are never applied.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum Refused {
+pub enum EnqueueError {
     /// Too many proposals are pending at this member or at the leader.
-    #[error("too many pending requests; try again later")]
+    #[error("too many requests are pending; try again later")]
     Overloaded,
     /// The disk is full on this member, on the leader, or on a majority of the voters.
     #[error("the disk is full; free space on the members' disks")]
@@ -360,7 +360,7 @@ pub enum OpenError {
          cluster has other members, start this one with an empty data directory; otherwise restore \
          a backup"
     )]
-    Beginning {
+    MissingSnapshot {
         /// The entry before the first entry of the log.
         base: EntryId,
         /// The problem with the snapshots.
@@ -399,7 +399,7 @@ pub enum OpenError {
         "cannot force a new cluster: the log is empty; use the data directory of a member that has \
          data, or start a new cluster normally"
     )]
-    NothingToKeep,
+    EmptyLog,
     /// A new cluster cannot be forced because this member was removed.
     #[error(
         "cannot force a new cluster: this member was removed and may lack later writes; use \

@@ -58,8 +58,8 @@ impl Fork {
         match numbers {
             [index, cluster, sum] => {
                 let [index, cluster, sum] = [index, cluster, sum].map(|n| u64::from_le_bytes(*n));
-                let is_sound = sum == hash(&[index, cluster]);
-                is_sound.then_some(Some(Self { index: Index::new(index), cluster }))
+                let is_valid = sum == hash(&[index, cluster]);
+                is_valid.then_some(Some(Self { index: Index::new(index), cluster }))
             }
             _ => None,
         }
@@ -83,48 +83,48 @@ impl Fork {
 
 /// The sources of the cluster id that are available before the log is read.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Lineage {
+pub(crate) struct ClusterIds {
     /// The id that the cluster was founded with.
     founded: u64,
     /// The copy in the data directory.
-    kept: Option<Fork>,
+    saved: Option<Fork>,
     /// The fork that the cluster reported when this member joined.
-    told: Option<Fork>,
+    joined: Option<Fork>,
 }
 
-impl Lineage {
+impl ClusterIds {
     pub(crate) fn load<D: Disk>(
         disk: &D,
         founded: u64,
-        told: Option<Fork>,
+        joined: Option<Fork>,
     ) -> Result<Self, OpenError> {
-        Ok(Self { founded, kept: Fork::load(disk)?, told })
+        Ok(Self { founded, saved: Fork::load(disk)?, joined })
     }
 
     /// Returns the latest fork, including the forks in `history`.
-    fn newest(&self, known: &[(Index, Members)]) -> Option<Fork> {
-        let known = known.iter().map(|(_, members)| members.fork);
-        known.chain([self.kept, self.told]).max().flatten()
+    fn newest(&self, history: &[(Index, Members)]) -> Option<Fork> {
+        let history = history.iter().map(|(_, members)| members.fork);
+        history.chain([self.saved, self.joined]).max().flatten()
     }
 
     /// Returns the current cluster id.
-    pub(crate) fn cluster(&self, known: &[(Index, Members)]) -> u64 {
-        self.newest(known).map_or(self.founded, |fork| fork.cluster)
+    pub(crate) fn cluster(&self, history: &[(Index, Members)]) -> u64 {
+        self.newest(history).map_or(self.founded, |fork| fork.cluster)
     }
 
     /// Updates the copy in the data directory and returns the cluster id.
-    pub(crate) fn keep<D: Disk>(
+    pub(crate) fn persist<D: Disk>(
         &self,
         disk: &D,
-        known: &[(Index, Members)],
+        history: &[(Index, Members)],
     ) -> Result<u64, OpenError> {
-        let newest = self.newest(known);
-        if newest != self.kept
+        let newest = self.newest(history);
+        if newest != self.saved
             && let Some(fork) = newest
         {
             fork.save(disk)?;
         }
-        Ok(self.cluster(known))
+        Ok(self.cluster(history))
     }
 }
 
@@ -149,7 +149,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_fork_has_the_same_id_each_time_and_another_than_all_others() {
+    fn fork_ids_are_stable_and_distinct() {
         let entry = |term, index| EntryId::new(Term::new(term), Index::new(index));
         let fork = Fork::new(7, NodeId::new(1), entry(4, 21));
         assert_eq!(fork.cluster, 0x8410_22b5_60e5_c2d2, "cluster ids must not change");
@@ -161,7 +161,7 @@ mod tests {
     }
 
     #[test]
-    fn the_copy_is_read_again_and_damage_is_refused() {
+    fn the_file_round_trips_and_damage_is_detected() {
         let disk = MemDisk::new();
         assert_eq!(Fork::load(&disk).expect("a missing file is valid"), None);
         let fork = Fork { index: Index::new(3), cluster: u64::MAX };

@@ -7,7 +7,7 @@ use quorate_raft::{Index, Instant, NodeId, Term};
 
 use crate::machine::StateMachine;
 use crate::message::{Body, PeerMessage, Proposals};
-use crate::origins::Intake;
+use crate::dedup::BatchOrder;
 use crate::proposals::Batch;
 use crate::replica::Replica;
 
@@ -32,7 +32,7 @@ pub(crate) struct Resend {
 impl<D: Disk, M: StateMachine> Replica<D, M> {
     /// Appends the queued proposals if this member is the leader, and otherwise forwards them.
     /// Without a leader they stay queued.
-    pub(crate) fn place_proposals(&mut self, now: Instant) {
+    pub(crate) fn send_proposals(&mut self, now: Instant) {
         let term = self.raft.term();
         let Some(leader) = self.raft.leader() else { return };
         if leader != self.raft.id() {
@@ -57,24 +57,24 @@ impl<D: Disk, M: StateMachine> Replica<D, M> {
             .propose(now, u64::from(block.count()))
             .expect("the caller checked that this member can propose");
         let block = block.at(proposed.first.index, proposed.first.term);
-        self.pressure.on_taken(proposed.first.term, &block);
+        self.pressure.on_appended(proposed.first.term, &block);
         self.staged.push(block);
-        self.drain();
+        self.process_ready();
     }
 
     fn forward(&mut self, now: Instant, term: Term, leader: NodeId) {
-        let origin = self.own.origin();
+        let incarnation = self.own.incarnation();
         while self.own.sent_count() < FORWARDED_MAX
             && let Some(batch) = self.own.next_to_send(term)
         {
-            let body = forwarded(origin, batch);
+            let body = forwarded(incarnation, batch);
             self.send_forward(term, leader, body);
         }
         // The timer restarts whenever the oldest proposal is applied, because nothing was lost
         // then.
         self.resend = self.own.oldest_sent().map(|oldest| match self.resend {
             Some(resend) if resend.oldest == oldest => resend,
-            Some(_) | None => Resend { at: now.after(self.patience), pause: self.patience, oldest },
+            Some(_) | None => Resend { at: now.after(self.election_timeout), pause: self.election_timeout, oldest },
         });
     }
 
@@ -92,7 +92,7 @@ impl<D: Disk, M: StateMachine> Replica<D, M> {
         if let Some(resend) = &mut self.resend
             && resend.at <= now
         {
-            resend.pause = (resend.pause * 2).min(self.patience * PAUSE_GROWTH_MAX);
+            resend.pause = (resend.pause * 2).min(self.election_timeout * PAUSE_GROWTH_MAX);
             resend.at = now.after(resend.pause);
             self.resend_after(0);
         }
@@ -100,11 +100,11 @@ impl<D: Disk, M: StateMachine> Replica<D, M> {
 
     /// Resends the batches of this term that end after sequence number `through`.
     pub(crate) fn resend_after(&mut self, through: u64) {
-        let (term, origin) = (self.raft.term(), self.own.origin());
+        let (term, incarnation) = (self.raft.term(), self.own.incarnation());
         let Some(leader) = self.raft.leader().filter(|leader| *leader != self.raft.id()) else {
             return;
         };
-        let again = self.own.sent_after(term, through).map(|batch| forwarded(origin, batch));
+        let again = self.own.sent_after(term, through).map(|batch| forwarded(incarnation, batch));
         for body in again.collect::<Vec<_>>() {
             self.send_forward(term, leader, body);
         }
@@ -123,15 +123,15 @@ impl<D: Disk, M: StateMachine> Replica<D, M> {
         if self.raft.can_propose().is_err() || self.raft.term() != term {
             return;
         }
-        let Proposals { origin, previous, last, count, entries } = proposals;
-        if origin == self.own.origin() {
+        let Proposals { incarnation, previous, last, count, entries } = proposals;
+        if incarnation == self.own.incarnation() {
             return;
         }
-        let intake = self.origins.examine(term, from, origin, previous, last);
-        if matches!(intake, Intake::Double | Intake::Foreign) {
+        let order = self.dedup.classify(term, from, incarnation, previous, last);
+        if matches!(order, BatchOrder::Duplicate | BatchOrder::WrongSender) {
             return;
         }
-        if !self.has_room(now) {
+        if !self.has_disk_space(now) {
             self.wants_space = true;
             self.refuse_for_space(from);
             return;
@@ -140,37 +140,37 @@ impl<D: Disk, M: StateMachine> Replica<D, M> {
             self.refuse_overloaded(from);
             return;
         }
-        if let Intake::Gap { through } = intake {
-            self.answer(from, Body::ProposalsRefused { through });
+        if let BatchOrder::Gap { through } = order {
+            self.send(from, Body::ProposalsRefused { through });
             return;
         }
         let Ok(block) = Block::parse(Index::new(1), Term::ZERO, count, entries) else { return };
-        if is_line_of(&block, origin, last) {
+        if is_valid_batch(&block, incarnation, last) {
             self.append_as_leader(now, block);
-            self.origins.take(from, origin, last);
+            self.dedup.accept(from, incarnation, last);
         }
     }
 
-    pub(crate) fn answer(&mut self, to: NodeId, body: Body) {
+    pub(crate) fn send(&mut self, to: NodeId, body: Body) {
         let message = PeerMessage { from: self.raft.id(), to, term: self.raft.term(), body };
         self.effects.messages.push(message);
     }
 
     /// The leader misses some of what was forwarded.
-    pub(crate) fn on_refused(&mut self, now: Instant, from: NodeId, term: Term, through: u64) {
+    pub(crate) fn on_gap(&mut self, now: Instant, from: NodeId, term: Term, through: u64) {
         // All that is behind a lost batch is refused for the same reason: one answer will do.
         let is_answered =
             self.answered.is_some_and(|(answered, again_at)| answered == through && now < again_at);
         if self.raft.term() == term && self.raft.leader() == Some(from) && !is_answered {
-            self.answered = Some((through, now.after(self.patience / 8)));
+            self.answered = Some((through, now.after(self.election_timeout / 8)));
             self.resend_after(through);
         }
     }
 }
 
-fn forwarded(origin: u64, batch: &Batch) -> Proposals {
+fn forwarded(incarnation: u64, batch: &Batch) -> Proposals {
     Proposals {
-        origin,
+        incarnation,
         previous: batch.previous(),
         last: batch.last(),
         count: batch.block().count(),
@@ -180,11 +180,11 @@ fn forwarded(origin: u64, batch: &Batch) -> Proposals {
 
 /// Returns whether all entries are commands of `incarnation` with consecutive sequence numbers that
 /// end at `last`.
-fn is_line_of(block: &Block, origin: u64, last: u64) -> bool {
+fn is_valid_batch(block: &Block, incarnation: u64, last: u64) -> bool {
     let Some(mut sequence) = last.checked_sub(u64::from(block.count())) else { return false };
     block.entries().all(|entry| {
         sequence += 1;
-        (entry.kind, entry.origin, entry.sequence) == (EntryKind::Command, origin, sequence)
+        (entry.kind, entry.origin, entry.sequence) == (EntryKind::Command, incarnation, sequence)
     })
 }
 
@@ -195,16 +195,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn nothing_but_commands_is_taken_as_proposals() {
-        let line = |kind| {
+    fn only_commands_are_accepted_as_proposals() {
+        let is_valid = |kind| {
             let mut builder = BlockBuilder::new();
             builder.push(EntryKind::Command, 7, 1, b"a");
             builder.push(kind, 7, 2, b"b");
-            is_line_of(&builder.finish(Index::new(1), Term::ZERO), 7, 2)
+            is_valid_batch(&builder.finish(Index::new(1), Term::ZERO), 7, 2)
         };
-        assert!(line(EntryKind::Command));
+        assert!(is_valid(EntryKind::Command));
         for other in [EntryKind::NoOp, EntryKind::Membership, EntryKind::Check] {
-            assert!(!line(other), "a client must not propose {other:?}");
+            assert!(!is_valid(other), "a client must not propose {other:?}");
         }
     }
 }

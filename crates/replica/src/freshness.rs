@@ -29,11 +29,11 @@ use quorate_raft::{Instant, ReadTicket};
 
 /// The maximum number of tracked tickets. Tickets accumulate while there is no leader, and the
 /// newest one matters most.
-const NOTED_MAX: usize = 64;
+const PENDING_MAX: usize = 64;
 
 /// The way in which a read with bounded staleness is served.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Freshness {
+pub enum BoundedRead {
     /// The state machine is fresh enough, so the read can be served immediately.
     Fresh,
     /// The read must wait for this ticket, like a linearizable read.
@@ -42,26 +42,26 @@ pub enum Freshness {
 
 /// The known age of the local state.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Fresh {
+pub(crate) struct StateAge {
     /// The unreleased tickets with their request times, in ascending order.
-    asked: VecDeque<(ReadTicket, Instant)>,
+    pending: VecDeque<(ReadTicket, Instant)>,
     /// The state includes every write acknowledged before this time.
     since: Option<Instant>,
 }
 
-impl Fresh {
+impl StateAge {
     /// Records the time at which `ticket` was requested.
-    pub(crate) fn on_asked(&mut self, ticket: ReadTicket, now: Instant) {
-        if self.asked.len() == NOTED_MAX {
+    pub(crate) fn on_requested(&mut self, ticket: ReadTicket, now: Instant) {
+        if self.pending.len() == PENDING_MAX {
             // Replace the last ticket, because only the newest one is sent to the leader.
-            self.asked.pop_back();
+            self.pending.pop_back();
         }
-        self.asked.push_back((ticket, now));
+        self.pending.push_back((ticket, now));
     }
 
     /// Records that the reads up to `ticket` were released.
     pub(crate) fn on_released(&mut self, ticket: ReadTicket) {
-        while let Some((_, at)) = self.asked.pop_front_if(|(asked, _)| *asked <= ticket) {
+        while let Some((_, at)) = self.pending.pop_front_if(|(pending, _)| *pending <= ticket) {
             self.since = self.since.max(Some(at));
         }
     }
@@ -81,17 +81,17 @@ mod tests {
         Instant::new(Duration::from_millis(milliseconds))
     }
 
-    fn within(fresh: &Fresh, now: u64, staleness: u64) -> bool {
+    fn within(fresh: &StateAge, now: u64, staleness: u64) -> bool {
         fresh.is_within(at(now), Duration::from_millis(staleness))
     }
 
     #[test]
-    fn the_age_counts_from_the_asking_and_not_from_the_answer() {
-        let mut fresh = Fresh::default();
+    fn the_age_is_measured_from_the_request() {
+        let mut fresh = StateAge::default();
         assert!(!within(&fresh, 0, 1_000_000), "nothing is known yet");
-        fresh.on_asked(ReadTicket(1), at(100));
+        fresh.on_requested(ReadTicket(1), at(100));
         assert!(!within(&fresh, 100, 1_000_000), "it was not answered");
-        fresh.on_asked(ReadTicket(2), at(200));
+        fresh.on_requested(ReadTicket(2), at(200));
         fresh.on_released(ReadTicket(1));
         assert!(within(&fresh, 300, 200), "the first was requested 200 ms ago");
         assert!(!within(&fresh, 301, 200));
@@ -100,20 +100,20 @@ mod tests {
     }
 
     #[test]
-    fn a_clock_that_went_back_shows_nothing() {
-        let mut fresh = Fresh::default();
-        fresh.on_asked(ReadTicket(1), at(100));
+    fn the_state_is_not_fresh_if_the_clock_went_back() {
+        let mut fresh = StateAge::default();
+        fresh.on_requested(ReadTicket(1), at(100));
         fresh.on_released(ReadTicket(1));
         assert!(!within(&fresh, 99, 1_000));
     }
 
     #[test]
-    fn tickets_that_pile_up_take_bounded_room_and_lose_no_moment_that_counts() {
-        let mut fresh = Fresh::default();
+    fn pending_tickets_are_bounded_and_include_the_newest() {
+        let mut fresh = StateAge::default();
         for ticket in 1..=1_000 {
-            fresh.on_asked(ReadTicket(ticket), at(ticket));
+            fresh.on_requested(ReadTicket(ticket), at(ticket));
         }
-        assert_eq!(fresh.asked.len(), NOTED_MAX);
+        assert_eq!(fresh.pending.len(), PENDING_MAX);
         fresh.on_released(ReadTicket(999));
         assert!(within(&fresh, 63, 0) && !within(&fresh, 64, 0), "the age is never too low");
         fresh.on_released(ReadTicket(1_000));

@@ -10,7 +10,7 @@ use quorate_log::{
 };
 use quorate_raft::{EntryId, NodeId};
 
-use crate::machine::WriteOut;
+use crate::machine::WriteSnapshot;
 
 /// The maximum size of a snapshot file accepted from a peer.
 const FILE_BYTES_MAX: u64 = 1 << 42;
@@ -32,7 +32,7 @@ pub enum SnapshotJob<D: Disk> {
         /// The replica's encoded metadata.
         meta: Vec<u8>,
         /// The function that writes the state.
-        body: WriteOut,
+        body: WriteSnapshot,
     },
     /// Creates the file for an incoming snapshot, or reopens a partial one.
     Begin {
@@ -44,7 +44,7 @@ pub enum SnapshotJob<D: Disk> {
         file_bytes: u64,
     },
     /// Writes a received part.
-    Take {
+    WritePart {
         /// The partial file.
         part: SnapshotPart<D>,
         /// The offset in the file.
@@ -87,7 +87,7 @@ pub enum SnapshotDone<D: Disk> {
     /// The result of [`SnapshotJob::Begin`].
     Begun(Result<SnapshotPart<D>, SnapshotError>),
     /// The result of [`SnapshotJob::WritePart`].
-    Taken(Result<SnapshotPart<D>, SnapshotError>),
+    PartWritten(Result<SnapshotPart<D>, SnapshotError>),
     /// The result of [`SnapshotJob::Finish`].
     Finished(Result<SnapshotFile<D>, SnapshotError>),
     /// The result of [`SnapshotJob::Read`].
@@ -112,7 +112,7 @@ impl<D: Disk> SnapshotJob<D> {
         match self {
             Self::Write { .. } => true,
             Self::Begin { .. }
-            | Self::Take { .. }
+            | Self::WritePart { .. }
             | Self::Finish { .. }
             | Self::Read { .. }
             | Self::Prune { .. } => false,
@@ -129,9 +129,9 @@ impl<D: Disk> SnapshotJob<D> {
             Self::Begin { disk, point, file_bytes } => {
                 SnapshotDone::Begun(SnapshotPart::begin(&disk, point, file_bytes, FILE_BYTES_MAX))
             }
-            Self::Take { mut part, offset, bytes } => {
-                let taken = part.write_at(offset, &bytes);
-                SnapshotDone::Taken(taken.map(|_| part))
+            Self::WritePart { mut part, offset, bytes } => {
+                let written = part.write_at(offset, &bytes);
+                SnapshotDone::PartWritten(written.map(|_| part))
             }
             Self::Finish { part, identity } => SnapshotDone::Finished(part.finish(identity)),
             Self::Read { file, to, offset, bytes_max } => {
@@ -152,7 +152,7 @@ pub(crate) fn write<D: Disk>(
     identity: Identity,
     point: EntryId,
     meta: &[u8],
-    body: WriteOut,
+    body: WriteSnapshot,
 ) -> io::Result<SnapshotFile<D>> {
     let mut writer = SnapshotWriter::create(disk, identity, point, meta)?;
     body(&mut writer)?;
@@ -165,8 +165,8 @@ impl<D: Disk> fmt::Debug for SnapshotJob<D> {
         match self {
             Self::Write { point, .. } => write!(f, "Write({point})"),
             Self::Begin { point, file_bytes, .. } => write!(f, "Begin({point}, {file_bytes})"),
-            Self::Take { part, offset, bytes } => {
-                write!(f, "Take({}, {offset}, {})", part.point(), bytes.len())
+            Self::WritePart { part, offset, bytes } => {
+                write!(f, "WritePart({}, {offset}, {})", part.point(), bytes.len())
             }
             Self::Finish { part, .. } => write!(f, "Finish({})", part.point()),
             Self::Read { file, to, offset, .. } => {

@@ -13,7 +13,7 @@ use std::time::Duration;
 use quorate_log::Disk;
 use quorate_raft::{Index, Instant, PeerView, Term};
 
-use crate::effects::Note;
+use crate::effects::Notice;
 use crate::machine::StateMachine;
 use crate::replica::Replica;
 
@@ -22,28 +22,28 @@ use crate::replica::Replica;
 const TIMES_SLOWER: u32 = 4;
 
 /// The minimum time between two transfer attempts, in election timeouts.
-const PAUSE: u32 = 8;
+const RETRY_TIMEOUTS: u32 = 8;
 
 /// The comparison of the local disk's latency with the quorum's.
 #[derive(Debug, Default)]
-pub(crate) struct Lag {
-    measured: Option<Measured>,
+pub(crate) struct SlowDiskDetector {
+    sample: Option<Sample>,
     next_attempt: Instant,
 }
 
 /// The entry whose write latency is being measured.
 #[derive(Clone, Copy, Debug)]
-struct Measured {
+struct Sample {
     term: Term,
     index: Index,
     since: Instant,
     /// The time that a quorum needed to persist the entry, once known.
-    quorum_took: Option<Duration>,
+    quorum_latency: Option<Duration>,
 }
 
 /// An entry that this leader's disk should have stored by now.
 #[derive(Clone, Copy, Debug)]
-struct Missing {
+struct SlowWrite {
     index: Index,
     /// The time that the entry has been waiting for the local disk.
     own: Duration,
@@ -53,37 +53,37 @@ struct Missing {
 
 impl<D: Disk, M: StateMachine> Replica<D, M> {
     /// Transfers leadership if the local disk is too slow.
-    pub(crate) fn maybe_leave_to_faster(&mut self, now: Instant) {
-        let Some(missing) = self.find_missing(now).filter(|_| self.lag.next_attempt <= now) else {
+    pub(crate) fn maybe_transfer_from_slow_disk(&mut self, now: Instant) {
+        let Some(slow) = self.find_slow_write(now).filter(|_| self.slow_disk.next_attempt <= now) else {
             return;
         };
-        let Missing { index, own, others } = missing;
-        self.lag.next_attempt = now.after(self.patience * PAUSE);
-        if self.hand_over(now, |peer: &PeerView| index <= peer.matched) {
-            self.effects.notes.push(Note::SlowDisk { own, others });
+        let SlowWrite { index, own, others } = slow;
+        self.slow_disk.next_attempt = now.after(self.election_timeout * RETRY_TIMEOUTS);
+        if self.transfer_to_eligible(now, |peer: &PeerView| index <= peer.matched) {
+            self.effects.notices.push(Notice::SlowDisk { own, others });
         }
     }
 
     /// Returns an entry that a quorum stored long ago and this leader has not.
-    fn find_missing(&mut self, now: Instant) -> Option<Missing> {
+    fn find_slow_write(&mut self, now: Instant) -> Option<SlowWrite> {
         let (term, last, durable) = (self.raft.term(), self.raft.last().index, self.raft.durable());
         if !self.raft.is_leader() || durable == last {
-            self.lag.measured = None;
+            self.slow_disk.sample = None;
             return None;
         }
-        let is_open = |measured: &Measured| measured.term == term && durable < measured.index;
-        let Some(measured) = self.lag.measured.as_mut().filter(|measured| is_open(measured)) else {
-            self.lag.measured = Some(Measured { term, index: last, since: now, quorum_took: None });
+        let is_open = |sample: &Sample| sample.term == term && durable < sample.index;
+        let Some(sample) = self.slow_disk.sample.as_mut().filter(|sample| is_open(sample)) else {
+            self.slow_disk.sample = Some(Sample { term, index: last, since: now, quorum_latency: None });
             return None;
         };
-        if self.raft.commit() < measured.index {
+        if self.raft.commit() < sample.index {
             return None;
         }
-        let own = now.since(measured.since);
-        let others = *measured.quorum_took.get_or_insert(own);
-        let index = measured.index;
+        let own = now.since(sample.since);
+        let others = *sample.quorum_latency.get_or_insert(own);
+        let index = sample.index;
         // React sooner once half of the admission limit is used.
-        let patience = if self.has_taken(1) { self.patience / 4 } else { self.patience };
-        (patience.max(others * TIMES_SLOWER) <= own).then_some(Missing { index, own, others })
+        let threshold = if self.unsettled_reaches(1) { self.election_timeout / 4 } else { self.election_timeout };
+        (threshold.max(others * TIMES_SLOWER) <= own).then_some(SlowWrite { index, own, others })
     }
 }

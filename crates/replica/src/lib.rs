@@ -16,8 +16,8 @@
 //! use quorate_log::{Identity, MemDisk, Options};
 //! use quorate_raft::{Config, Instant, Membership, NodeId};
 //! use quorate_replica::{
-//!     CheckPolicy, Command, Members, Replica, Setup, SnapshotPolicy, StateMachine, Wants,
-//!     WriteOut,
+//!     CheckPolicy, Command, Members, Replica, Setup, SnapshotPolicy, StateMachine, ReplyMode,
+//!     WriteSnapshot,
 //! };
 //!
 //! /// Counts the bytes of all commands.
@@ -29,13 +29,13 @@
 //!     fn apply(&mut self, commands: &[Command], replies: &mut Vec<usize>) {
 //!         for command in commands {
 //!             self.0 += command.body.len();
-//!             if command.wants == Wants::Reply {
+//!             if command.reply_mode == ReplyMode::Reply {
 //!                 replies.push(self.0);
 //!             }
 //!         }
 //!     }
 //!
-//!     fn snapshot(&self) -> WriteOut {
+//!     fn snapshot(&self) -> WriteSnapshot {
 //!         let count = self.0 as u64;
 //!         Box::new(move |out| out.write_all(&count.to_be_bytes()))
 //!     }
@@ -69,18 +69,18 @@
 //!     founders: Members::default(),
 //!     bootstrap: Membership::of_voters([me]).into(),
 //!     force_new_cluster: false,
-//!     origin: 7,
+//!     incarnation: 7,
 //!     proposals_max: 1024,
 //!     proposal_bytes_max: 64 << 20,
 //! };
 //! let now = Instant::new(Duration::ZERO);
-//! let (mut replica, _notes) = Replica::open(setup, MemDisk::new(), Bytecount(0), now)?;
+//! let (mut replica, _notices) = Replica::open(setup, MemDisk::new(), Bytecount(0), now)?;
 //! replica.timeout(now); // the only voter elects itself
-//! let sequence = replica.propose(now, [Bytes::from("hello")])?;
+//! let sequence = replica.enqueue(now, [Bytes::from("hello")])?;
 //! let mut replies = Vec::new();
 //! while replies.is_empty() {
-//!     let effects = replica.effects(now)?;
-//!     assert!(effects.messages.is_empty(), "there is nobody else");
+//!     let effects = replica.poll(now)?;
+//!     assert!(effects.messages.is_empty(), "there are no peers");
 //!     replies.extend(effects.replies);
 //!     if let Some(job) = effects.job {
 //!         // A node does this on another thread.
@@ -113,7 +113,7 @@ mod anew;
 mod apply;
 mod check;
 mod checks;
-mod decided;
+mod applied_proposals;
 mod diverged;
 mod drain;
 mod effects;
@@ -122,32 +122,32 @@ mod fork;
 mod forward;
 mod freshness;
 mod job;
-mod lag;
+mod slow_disk;
 mod machine;
 mod membership;
 mod message;
 mod meta;
 mod open;
-mod origins;
+mod dedup;
 mod parts;
 mod pressure;
 mod proposals;
 mod replace;
 mod replica;
 mod room;
-mod roster;
+mod membership_history;
 pub mod sessions;
 mod snapshots;
 
-pub use checks::{CheckPolicy, Outcome};
-pub use effects::{Effects, Fatal, Note, OpenError, Refused, Setup};
+pub use checks::{CheckPolicy, CheckOutcome};
+pub use effects::{Effects, Fatal, Notice, OpenError, EnqueueError, Setup};
 pub use fork::Fork;
-pub use freshness::Freshness;
+pub use freshness::BoundedRead;
 pub use job::{SnapshotDone, SnapshotJob};
-pub use machine::{Command, StateMachine, Wants, WriteOut};
+pub use machine::{Command, StateMachine, ReplyMode, WriteSnapshot};
 pub use membership::{CONTEXT_BYTES_MAX, Members};
 pub use message::{Append, Body, ConnectionClass, PeerMessage, Proposals, SnapshotChunk};
 pub use open::bootstrap;
 pub use replica::Replica;
-pub use roster::{ChangeOutcome, ChangeRefused};
+pub use membership_history::{ChangeOutcome, ChangeRejected};
 pub use snapshots::SnapshotPolicy;

@@ -7,7 +7,7 @@ use quorate_raft::Index;
 
 /// A function that writes the state as of the call to [`StateMachine::snapshot`]. It runs on
 /// another thread while further commands are applied. It may be dropped without being called.
-pub type WriteOut = Box<dyn FnOnce(&mut dyn Write) -> io::Result<()> + Send>;
+pub type WriteSnapshot = Box<dyn FnOnce(&mut dyn Write) -> io::Result<()> + Send>;
 
 /// A deterministic state machine, of which each member has a copy (§2).
 ///
@@ -31,7 +31,7 @@ pub trait StateMachine {
     ///
     /// This call blocks `apply`, so it should be cheap even for a large state. Share immutable
     /// data, and copy only small parts.
-    fn snapshot(&self) -> WriteOut;
+    fn snapshot(&self) -> WriteSnapshot;
 
     /// Replaces the whole state with the output of a [`WriteSnapshot`].
     ///
@@ -63,14 +63,14 @@ pub struct Command {
     /// instead of cloning the handle.
     pub body: Bytes,
     /// Indicates whether a client of this member is waiting for the reply.
-    pub wants: Wants,
+    pub reply_mode: ReplyMode,
 }
 
 /// Indicates whether a command needs a reply.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Wants {
+pub enum ReplyMode {
     /// A client is waiting for the reply.
     Reply,
     /// No client is waiting, so the state machine does not build a reply.
-    Nothing,
+    Stateless,
 }

@@ -56,14 +56,14 @@ impl Members {
     pub(crate) fn followed_by(
         &self,
         membership: Membership,
-        news: &BTreeMap<NodeId, Bytes>,
+        new_contexts: &BTreeMap<NodeId, Bytes>,
     ) -> Self {
         let of_number = |id: NodeId| {
             let mut known = self.contexts.iter();
             known.find(|(known, _)| known.value() == id.value()).map(|(_, context)| context)
         };
         let context = |id: NodeId| {
-            let known = news.get(&id).or_else(|| self.contexts.get(&id)).or_else(|| of_number(id));
+            let known = new_contexts.get(&id).or_else(|| self.contexts.get(&id)).or_else(|| of_number(id));
             known.map(|context| (id, context.clone()))
         };
         let contexts = membership.members().filter_map(context).collect();
@@ -107,7 +107,7 @@ impl Members {
     #[must_use]
     pub fn decode(body: &[u8]) -> Option<Self> {
         let (&version, mut rest) = body.split_first()?;
-        let take_id = if version < VERSION { take_number_alone } else { take_id };
+        let take_id = if version < VERSION { take_legacy_id } else { take_id };
         let take_ids = |rest: &mut &[u8]| -> Option<Vec<NodeId>> {
             (0..take_count(rest)?).map(|_| take_id(rest)).collect()
         };
@@ -163,7 +163,7 @@ fn put_id(out: &mut Vec<u8>, id: NodeId) {
     out.extend_from_slice(&id.directory().to_le_bytes());
 }
 
-fn take_number_alone(rest: &mut &[u8]) -> Option<NodeId> {
+fn take_legacy_id(rest: &mut &[u8]) -> Option<NodeId> {
     take_number(rest).map(NodeId::new)
 }
 
@@ -206,7 +206,7 @@ mod tests {
     }
 
     #[test]
-    fn what_earlier_versions_wrote_is_read() {
+    fn earlier_versions_are_decoded() {
         let numbers = |numbers: &[u64]| {
             let mut bytes = u32::try_from(numbers.len()).unwrap().to_le_bytes().to_vec();
             numbers.iter().for_each(|number| bytes.extend_from_slice(&number.to_le_bytes()));
@@ -231,14 +231,14 @@ mod tests {
     }
 
     #[test]
-    fn what_is_known_of_members_goes_with_them() {
+    fn contexts_follow_their_members() {
         let [one, next, five] = [(1, 1), (1, 7), (5, 2)]
             .map(|(number, directory)| NodeId::new(number).in_directory(directory));
         let membership = Membership::of_voters([next, five]);
-        let news = [(five, Bytes::from("b")), (NodeId::new(6), Bytes::new())].into();
+        let new_contexts = [(five, Bytes::from("b")), (NodeId::new(6), Bytes::new())].into();
         let fork = Some(Fork { index: Index::new(8), cluster: 0xabc });
         let before = Members { fork, ..members() };
-        let after = before.followed_by(membership.clone(), &news);
+        let after = before.followed_by(membership.clone(), &new_contexts);
         assert_eq!((&after.membership, after.fork), (&membership, fork));
         let contexts = [(next, Bytes::from("a")), (five, Bytes::from("b"))];
         assert_eq!(after.contexts, contexts.into(), "the next data directory has the same context");

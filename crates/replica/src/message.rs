@@ -113,7 +113,7 @@ pub struct Append {
     /// The entries, in order and without gaps.
     pub blocks: Vec<Block>,
     /// The leader's commit index.
-    pub commit: Index,
+    pub commit_index: Index,
 }
 
 /// A batch of proposals that a follower forwards. The leader accepts the batches of one incarnation
@@ -121,7 +121,7 @@ pub struct Append {
 #[derive(Clone, Debug)]
 pub struct Proposals {
     /// The sender's incarnation, which each entry also contains.
-    pub origin: u64,
+    pub incarnation: u64,
     /// The sequence number of the last proposal sent before this batch in this term, or 0.
     pub previous: u64,
     /// The sequence number of the last proposal in this batch.

@@ -10,7 +10,7 @@
 
 use quorate_raft::Index;
 
-use crate::decided::Decided;
+use crate::applied_proposals::AppliedProposals;
 use crate::membership::Members;
 
 const VERSION: u8 = 1;
@@ -20,7 +20,7 @@ const VERSION: u8 = 1;
 pub(crate) struct Meta {
     /// The membership and the index of its entry. The initial membership has index 0.
     pub(crate) membership: (Index, Members),
-    pub(crate) decided: Decided,
+    pub(crate) applied_proposals: AppliedProposals,
 }
 
 impl Meta {
@@ -34,10 +34,10 @@ impl Meta {
         out.extend_from_slice(&index.value().to_le_bytes());
         out.extend_from_slice(&number(body.len()));
         out.extend_from_slice(&body);
-        out.extend_from_slice(&self.decided.forgotten.value().to_le_bytes());
-        out.extend_from_slice(&number(self.decided.origins.len()));
-        for (&origin, &(sequence, index)) in &self.decided.origins {
-            for number in [origin, sequence, index.value()] {
+        out.extend_from_slice(&self.applied_proposals.evicted_through.value().to_le_bytes());
+        out.extend_from_slice(&number(self.applied_proposals.incarnations.len()));
+        for (&incarnation, &(sequence, index)) in &self.applied_proposals.incarnations {
+            for number in [incarnation, sequence, index.value()] {
                 out.extend_from_slice(&number.to_le_bytes());
             }
         }
@@ -55,20 +55,20 @@ impl Meta {
         let length = usize::try_from(u32::from_le_bytes(*length)).ok()?;
         let (body, rest) = rest.split_at_checked(length)?;
         let members = Members::decode(body).filter(|members| members.membership.is_valid())?;
-        let (forgotten, rest) = number(rest)?;
+        let (evicted_through, rest) = number(rest)?;
         let (count, rest) = rest.split_first_chunk::<4>()?;
-        let mut decided = Decided { forgotten: Index::new(forgotten), ..Decided::default() };
-        let (origins, rest) = rest.as_chunks::<24>();
-        if origins.len() != usize::try_from(u32::from_le_bytes(*count)).ok()? || !rest.is_empty() {
+        let mut applied_proposals = AppliedProposals { evicted_through: Index::new(evicted_through), ..AppliedProposals::default() };
+        let (incarnations, rest) = rest.as_chunks::<24>();
+        if incarnations.len() != usize::try_from(u32::from_le_bytes(*count)).ok()? || !rest.is_empty() {
             return None;
         }
-        for origin in origins {
-            let (origin, rest) = number(origin)?;
+        for incarnation in incarnations {
+            let (incarnation, rest) = number(incarnation)?;
             let (sequence, rest) = number(rest)?;
             let (index, _) = number(rest)?;
-            decided.origins.insert(origin, (sequence, Index::new(index)));
+            applied_proposals.incarnations.insert(incarnation, (sequence, Index::new(index)));
         }
-        Some(Self { membership: (Index::new(index), members), decided })
+        Some(Self { membership: (Index::new(index), members), applied_proposals })
     }
 }
 
@@ -84,12 +84,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn meta_survives_its_encoding_and_nothing_shorter_is_taken_for_it() {
-        let mut decided = Decided { forgotten: Index::new(3), ..Decided::default() };
-        decided.note(9, 4, Index::new(7));
-        decided.note(u64::MAX, 1, Index::new(8));
+    fn meta_round_trips_and_truncation_is_detected() {
+        let mut applied_proposals = AppliedProposals { evicted_through: Index::new(3), ..AppliedProposals::default() };
+        applied_proposals.record(9, 4, Index::new(7));
+        applied_proposals.record(u64::MAX, 1, Index::new(8));
         let membership = Membership::of_voters([NodeId::new(1), NodeId::new(2)]);
-        let meta = Meta { membership: (Index::new(5), membership.into()), decided };
+        let meta = Meta { membership: (Index::new(5), membership.into()), applied_proposals };
         let bytes = meta.encode();
         assert_eq!(Meta::decode(&bytes), Some(meta));
         for end in 0..bytes.len() {

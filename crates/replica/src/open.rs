@@ -17,18 +17,18 @@ use quorate_log::{
 use quorate_raft::{EntryId, HardState, Index, Instant, Membership, Raft, Restored};
 
 use crate::alone;
-use crate::anew::{self, Opening};
+use crate::anew::{self, LogOpener};
 use crate::checks::Checks;
-use crate::decided::Decided;
+use crate::applied_proposals::AppliedProposals;
 use crate::diverged;
-use crate::effects::{Note, OpenError, Setup};
-use crate::fork::Lineage;
+use crate::effects::{Notice, OpenError, Setup};
+use crate::fork::ClusterIds;
 use crate::job::write;
-use crate::machine::{StateMachine, WriteOut};
+use crate::machine::{StateMachine, WriteSnapshot};
 use crate::membership::Members;
 use crate::meta::Meta;
 use crate::replica::{Parts, Replica};
-use crate::roster::Roster;
+use crate::membership_history::MembershipHistory;
 use crate::snapshots::Snapshots;
 
 /// The contents of a data directory.
@@ -36,13 +36,13 @@ struct Found<D: Disk> {
     log: Log<D>,
     recovered: Recovered,
     /// Always present if the log has been compacted.
-    beginning: Option<Beginning<D>>,
+    start: Option<StartSnapshot<D>>,
     /// True if more than two snapshots exist.
-    is_several: bool,
+    needs_pruning: bool,
 }
 
 /// The snapshot that a member starts from.
-struct Beginning<D: Disk> {
+struct StartSnapshot<D: Disk> {
     file: SnapshotFile<D>,
     meta: Meta,
     /// True if the state machine was restored from the file. Otherwise only the header is usable.
@@ -67,7 +67,7 @@ impl<D: Disk, M: StateMachine> Replica<D, M> {
         disk: D,
         machine: M,
         now: Instant,
-    ) -> Result<(Self, Vec<Note>), OpenError> {
+    ) -> Result<(Self, Vec<Notice>), OpenError> {
         Self::open_or_replace(setup, disk, machine, now, &mut |_, _| None)
     }
 
@@ -87,60 +87,60 @@ impl<D: Disk, M: StateMachine> Replica<D, M> {
         disk: D,
         mut machine: M,
         now: Instant,
-        is_missed: &mut dyn FnMut(u64, &str) -> Option<u64>,
-    ) -> Result<(Self, Vec<Note>), OpenError> {
-        let is_cleared = diverged::check(&disk)?;
-        let mut notes = Vec::new();
-        let lineage = Lineage::load(&disk, setup.identity.cluster, setup.bootstrap.fork)?;
-        let is_missed = &mut |reason: &str| is_missed(lineage.cluster(&[]), reason);
-        let Found { mut log, mut recovered, beginning, is_several } =
-            Opening { disk: &disk, setup: &mut setup, is_missed, notes: &mut notes }
+        may_rejoin: &mut dyn FnMut(u64, &str) -> Option<u64>,
+    ) -> Result<(Self, Vec<Notice>), OpenError> {
+        let is_cleared = diverged::check_marker(&disk)?;
+        let mut notices = Vec::new();
+        let cluster_ids = ClusterIds::load(&disk, setup.identity.cluster, setup.bootstrap.fork)?;
+        let may_rejoin = &mut |reason: &str| may_rejoin(cluster_ids.cluster(&[]), reason);
+        let Found { mut log, mut recovered, start, needs_pruning } =
+            LogOpener { disk: &disk, setup: &mut setup, may_rejoin, notices: &mut notices }
                 .find(&mut machine)?;
-        let point = beginning.as_ref().map_or(EntryId::ZERO, |beginning| beginning.file.point());
+        let point = start.as_ref().map_or(EntryId::ZERO, |start| start.file.point());
         if log.term_at(point.index) != Some(point.term) {
-            go_on_after(&mut log, &mut recovered, point)?;
+            reset_log(&mut log, &mut recovered, point)?;
         }
-        let (applied, meta) = match &beginning {
-            Some(beginning) if beginning.is_restored => (point, Some(&beginning.meta)),
-            Some(beginning) => (EntryId::ZERO, Some(&beginning.meta)),
+        let (applied, meta) = match &start {
+            Some(start) if start.is_restored => (point, Some(&start.meta)),
+            Some(start) => (EntryId::ZERO, Some(&start.meta)),
             None => (EntryId::ZERO, None),
         };
         let membership =
-            meta.map_or_else(|| initial(&setup, &recovered), |meta| meta.membership.clone());
-        let decided = meta.map(|meta| meta.decided.clone()).unwrap_or_default();
-        let mut known = memberships(recovered.base.index, &membership, &recovered.memberships)?;
+            meta.map_or_else(|| initial_membership(&setup, &recovered), |meta| meta.membership.clone());
+        let applied_proposals = meta.map(|meta| meta.applied_proposals.clone()).unwrap_or_default();
+        let mut history = memberships(recovered.base.index, &membership, &recovered.memberships)?;
         if applied.index < recovered.base.index {
-            let others = known.last().map(|(_, known)| known.membership.members());
+            let others = history.last().map(|(_, members)| members.membership.members());
             let has_others = others.is_some_and(|mut all| all.any(|id| id != setup.raft.id));
             if setup.force_new_cluster || !has_others {
-                return Err(anew::missing(recovered.base, &notes));
+                return Err(anew::missing(recovered.base, &notices));
             }
-            notes.push(Note::StateMissing { base: recovered.base });
+            notices.push(Notice::StateMissing { base: recovered.base });
         }
-        let alone = setup.force_new_cluster.then(|| (lineage.cluster(&known), setup.raft.id));
-        notes.extend(alone::settle(&disk, &mut log, &mut recovered, &mut known, alone)?);
-        let cluster = lineage.keep(&disk, &known)?;
+        let force = setup.force_new_cluster.then(|| (cluster_ids.cluster(&history), setup.raft.id));
+        notices.extend(alone::apply_flag(&disk, &mut log, &mut recovered, &mut history, force)?);
+        let cluster = cluster_ids.persist(&disk, &history)?;
         let restored = Restored {
             hard_state: recovered.hard_state,
             base: recovered.base,
             runs: recovered.runs,
-            memberships: known.iter().map(|(at, known)| (*at, known.membership.clone())).collect(),
+            memberships: history.iter().map(|(at, entry)| (*at, entry.membership.clone())).collect(),
             founders: setup.founders.membership,
             commit: point.index,
         };
-        let patience = setup.raft.election_timeout_min;
+        let election_timeout = setup.raft.election_timeout_min;
         let interval = setup.raft.heartbeat_interval;
         let checks = Checks::new(setup.checks, interval, log.last().index, is_cleared);
         let raft = Raft::new(setup.raft, restored, now)?;
         let begun = begun_snapshot(&disk)?;
-        let (newest, older) = match beginning {
-            Some(Beginning { file, older, is_restored: true, .. }) => (Some(file), older),
+        let (newest, older) = match start {
+            Some(StartSnapshot { file, older, is_restored: true, .. }) => (Some(file), older),
             Some(_) | None => (None, None),
         };
         let kept = [newest, older];
         let mut snapshots = Snapshots::new(disk, setup.identity, setup.snapshots, kept);
         snapshots.begun = begun;
-        if is_several {
+        if needs_pruning {
             snapshots.prune();
         }
         let parts = Parts {
@@ -151,49 +151,49 @@ impl<D: Disk, M: StateMachine> Replica<D, M> {
             snapshots,
             applied,
             membership,
-            roster: Roster::new(known),
-            decided,
+            membership_history: MembershipHistory::new(history),
+            applied_proposals,
             checks,
-            origin: setup.origin,
-            patience,
+            incarnation: setup.incarnation,
+            election_timeout,
             proposals_max: setup.proposals_max,
             proposal_bytes_max: setup.proposal_bytes_max,
         };
-        Ok((Self::new(parts), notes))
+        Ok((Self::new(parts), notices))
     }
 }
 
-impl<D: Disk> Opening<'_, D> {
+impl<D: Disk> LogOpener<'_, D> {
     /// Opens or replaces the log, and restores the snapshot that precedes it.
     fn find<M: StateMachine>(&mut self, machine: &mut M) -> Result<Found<D>, OpenError> {
         let (mut log, mut recovered) = self.open()?;
-        self.notes.extend(std::mem::take(&mut recovered.notes).into_iter().map(Note::Log));
+        self.notices.extend(std::mem::take(&mut recovered.notes).into_iter().map(Notice::Log));
         sweep_snapshots(self.disk)?;
         let found = snapshots(self.disk, self.setup.identity)?;
-        let is_several = found.len() > 2;
+        let needs_pruning = found.len() > 2;
         let damage = anew::damage(&found, recovered.base.index);
-        let mut beginning = begin(found, recovered.base.index, machine, self.notes);
+        let mut start = restore_newest(found, recovered.base.index, machine, self.notices);
         // A log that has all its entries needs no snapshot.
-        beginning = beginning.filter(|b| b.is_restored || recovered.base != EntryId::ZERO);
-        if beginning.is_none() && recovered.base != EntryId::ZERO {
+        start = start.filter(|b| b.is_restored || recovered.base != EntryId::ZERO);
+        if start.is_none() && recovered.base != EntryId::ZERO {
             (log, recovered) = self.replace(log, recovered.base, damage)?;
             // The new log is empty, so even a snapshot that was too old for the previous log is
             // useful.
             let found = snapshots(self.disk, self.setup.identity)?;
-            beginning = begin(found, Index::ZERO, machine, self.notes);
+            start = restore_newest(found, Index::ZERO, machine, self.notices);
         }
-        Ok(Found { log, recovered, beginning, is_several })
+        Ok(Found { log, recovered, start, needs_pruning })
     }
 }
 
 /// Restores the newest valid snapshot that reaches `base`. If all of them fail, returns the newest
 /// one whose membership is readable.
-fn begin<D: Disk, M: StateMachine>(
+fn restore_newest<D: Disk, M: StateMachine>(
     found: Vec<FoundSnapshot<D>>,
     base: Index,
     machine: &mut M,
-    notes: &mut Vec<Note>,
-) -> Option<Beginning<D>> {
+    notices: &mut Vec<Notice>,
+) -> Option<StartSnapshot<D>> {
     let mut damaged = None;
     let mut found = found.into_iter();
     while let Some(FoundSnapshot { name, point, file }) = found.next() {
@@ -203,26 +203,26 @@ fn begin<D: Disk, M: StateMachine>(
         let file = match file {
             Ok(file) => file,
             Err(error) => {
-                notes.push(Note::SnapshotUnusable { error: error.to_string() });
+                notices.push(Notice::SnapshotUnusable { error: error.to_string() });
                 continue;
             }
         };
         let Some(meta) = Meta::decode(file.meta()).filter(|meta| meta.membership.0 <= point.index)
         else {
             let error = format!("{name} has metadata in an unsupported format");
-            notes.push(Note::SnapshotUnusable { error });
+            notices.push(Notice::SnapshotUnusable { error });
             continue;
         };
         let restored = machine.restore(&mut file.reader());
         match restored {
             Ok(()) => {
                 let older = found.find_map(|found| found.file.ok());
-                return Some(Beginning { file, meta, is_restored: true, older });
+                return Some(StartSnapshot { file, meta, is_restored: true, older });
             }
             Err(error) => {
-                notes.push(Note::SnapshotUnusable { error: error.to_string() });
-                let beginning = Beginning { file, meta, is_restored: false, older: None };
-                damaged = damaged.or(Some(beginning));
+                notices.push(Notice::SnapshotUnusable { error: error.to_string() });
+                let start = StartSnapshot { file, meta, is_restored: false, older: None };
+                damaged = damaged.or(Some(start));
             }
         }
     }
@@ -231,7 +231,7 @@ fn begin<D: Disk, M: StateMachine>(
 
 /// Resets the log so that it continues after the snapshot at `point`. This is needed if the member
 /// stopped between persisting a snapshot and resetting its log.
-fn go_on_after<D: Disk>(
+fn reset_log<D: Disk>(
     log: &mut Log<D>,
     recovered: &mut Recovered,
     point: EntryId,
@@ -253,7 +253,7 @@ fn go_on_after<D: Disk>(
 /// Returns the membership before the first entry of a log without a snapshot. It is empty if a
 /// founding entry follows. Clusters of version 0.1.0 have no founding entry and start with the
 /// founders.
-fn initial(setup: &Setup, recovered: &Recovered) -> (Index, Members) {
+fn initial_membership(setup: &Setup, recovered: &Recovered) -> (Index, Members) {
     let Setup { founders, bootstrap, .. } = setup;
     let first = Index::new(1);
     let is_founded = recovered.memberships.first().is_some_and(|(index, _)| *index == first);
@@ -302,15 +302,15 @@ pub fn bootstrap<D: Disk>(
     options: Options,
     members: Members,
     point: EntryId,
-    body: WriteOut,
+    body: WriteSnapshot,
 ) -> Result<(), OpenError> {
     let (mut log, recovered) = Log::open(disk.clone(), identity, options)?;
     if !recovered.created {
         return Err(OpenError::NotEmpty { path: disk.path_of("") });
     }
-    let meta = Meta { membership: (Index::ZERO, members), decided: Decided::default() };
+    let meta = Meta { membership: (Index::ZERO, members), applied_proposals: AppliedProposals::default() };
     write(disk, identity, point, &meta.encode(), body)?;
     let mut recovered = recovered;
-    go_on_after(&mut log, &mut recovered, point)?;
+    reset_log(&mut log, &mut recovered, point)?;
     log.close().map_err(OpenError::Close)
 }

@@ -12,20 +12,20 @@ use quorate_raft::{NodeId, Term};
 /// or duplicates. Leader and sender both restart the chain in each term. Only the member that first
 /// used an incarnation in the term may use it again.
 #[derive(Debug, Default)]
-pub(crate) struct Origins {
+pub(crate) struct ForwardDedup {
     term: Term,
-    taken: BTreeMap<u64, (NodeId, u64)>,
+    accepted: BTreeMap<u64, (NodeId, u64)>,
 }
 
 /// The classification of a forwarded batch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Intake {
+pub(crate) enum BatchOrder {
     /// The batch is the next one in order.
     New,
     /// The batch is already in the log.
-    Double,
+    Duplicate,
     /// The incarnation belongs to another member.
-    Foreign,
+    WrongSender,
     /// An earlier batch is missing, so all proposals after `through` must be resent.
     Gap {
         /// The last accepted sequence number, or 0.
@@ -33,36 +33,36 @@ pub(crate) enum Intake {
     },
 }
 
-impl Origins {
+impl ForwardDedup {
     /// Classifies the batch that follows sequence number `previous` and ends at `last`. `term` is
     /// this leader's term. After appending a new batch, the caller must call [`Self::accept`].
-    pub(crate) fn examine(
+    pub(crate) fn classify(
         &mut self,
         term: Term,
         from: NodeId,
-        origin: u64,
+        incarnation: u64,
         previous: u64,
         last: u64,
-    ) -> Intake {
+    ) -> BatchOrder {
         if self.term != term {
             self.term = term;
-            self.taken.clear();
+            self.accepted.clear();
         }
-        let (owner, through) = self.taken.get(&origin).copied().unwrap_or((from, 0));
+        let (owner, through) = self.accepted.get(&incarnation).copied().unwrap_or((from, 0));
         if owner != from {
-            Intake::Foreign
+            BatchOrder::WrongSender
         } else if last <= through {
-            Intake::Double
+            BatchOrder::Duplicate
         } else if previous == through {
-            Intake::New
+            BatchOrder::New
         } else {
-            Intake::Gap { through }
+            BatchOrder::Gap { through }
         }
     }
 
     /// Records that the batch was appended to the log.
-    pub(crate) fn take(&mut self, from: NodeId, origin: u64, last: u64) {
-        let before = self.taken.insert(origin, (from, last));
+    pub(crate) fn accept(&mut self, from: NodeId, incarnation: u64, last: u64) {
+        let before = self.accepted.insert(incarnation, (from, last));
         assert!(before.is_none_or(|(_, before)| before < last), "a batch was accepted twice");
     }
 }
@@ -75,24 +75,24 @@ mod tests {
     const B: NodeId = NodeId::new(2);
 
     #[test]
-    fn a_batch_is_taken_once_and_in_order() {
-        let mut origins = Origins::default();
+    fn a_batch_is_accepted_once_and_in_order() {
+        let mut dedup = ForwardDedup::default();
         let term = Term::new(4);
-        assert_eq!(origins.examine(term, A, 7, 0, 2), Intake::New);
-        origins.take(A, 7, 2);
-        assert_eq!(origins.examine(term, A, 7, 0, 2), Intake::Double);
-        assert_eq!(origins.examine(term, A, 7, 5, 9), Intake::Gap { through: 2 });
-        assert_eq!(origins.examine(term, A, 7, 2, 5), Intake::New);
-        assert_eq!(origins.examine(term, A, 8, 0, 1), Intake::New, "a separate chain");
-        assert_eq!(origins.examine(term, B, 7, 5, 6), Intake::Foreign, "it is another member's");
+        assert_eq!(dedup.classify(term, A, 7, 0, 2), BatchOrder::New);
+        dedup.accept(A, 7, 2);
+        assert_eq!(dedup.classify(term, A, 7, 0, 2), BatchOrder::Duplicate);
+        assert_eq!(dedup.classify(term, A, 7, 5, 9), BatchOrder::Gap { through: 2 });
+        assert_eq!(dedup.classify(term, A, 7, 2, 5), BatchOrder::New);
+        assert_eq!(dedup.classify(term, A, 8, 0, 1), BatchOrder::New, "a separate chain");
+        assert_eq!(dedup.classify(term, B, 7, 5, 6), BatchOrder::WrongSender, "it is another member's");
     }
 
     #[test]
     fn a_new_term_begins_a_new_chain() {
-        let mut origins = Origins::default();
-        assert_eq!(origins.examine(Term::new(4), A, 7, 0, 2), Intake::New);
-        origins.take(A, 7, 2);
-        assert_eq!(origins.examine(Term::new(5), A, 7, 0, 1), Intake::New);
-        assert_eq!(origins.examine(Term::new(5), A, 7, 2, 3), Intake::Gap { through: 0 });
+        let mut dedup = ForwardDedup::default();
+        assert_eq!(dedup.classify(Term::new(4), A, 7, 0, 2), BatchOrder::New);
+        dedup.accept(A, 7, 2);
+        assert_eq!(dedup.classify(Term::new(5), A, 7, 0, 1), BatchOrder::New);
+        assert_eq!(dedup.classify(Term::new(5), A, 7, 2, 3), BatchOrder::Gap { through: 0 });
     }
 }

@@ -18,7 +18,7 @@ pub(crate) const WINDOW_MAX: u64 = 8;
 
 /// The receive window for one file. Parts are identified by their byte offset.
 #[derive(Debug)]
-pub(crate) struct Parts {
+pub(crate) struct ReceiveWindow {
     /// The end of the bytes that have been passed on for writing.
     end: u64,
     file_bytes: u64,
@@ -27,14 +27,14 @@ pub(crate) struct Parts {
     /// The current limit on parts in flight.
     window: u64,
     /// The request time of each part in flight, by offset.
-    asked: BTreeMap<u64, Instant>,
+    in_flight: BTreeMap<u64, Instant>,
     /// The received parts that wait for their predecessors.
     arrived: BTreeMap<u64, Bytes>,
     /// The shortest response time observed.
     fastest: Duration,
 }
 
-impl Parts {
+impl ReceiveWindow {
     /// Creates a window that starts at offset `end`. `part_bytes` is an estimate that is corrected
     /// later.
     pub(crate) fn new(end: u64, file_bytes: u64, part_bytes: u64) -> Self {
@@ -43,7 +43,7 @@ impl Parts {
             file_bytes,
             part_bytes: part_bytes.max(1),
             window: 1,
-            asked: BTreeMap::new(),
+            in_flight: BTreeMap::new(),
             arrived: BTreeMap::new(),
             fastest: Duration::MAX,
         }
@@ -55,10 +55,10 @@ impl Parts {
 
     /// Returns the offsets of the parts to request now.
     pub(crate) fn request(&mut self, now: Instant) -> Vec<u64> {
-        let offsets = (0..self.window).map(|place| self.end + place * self.part_bytes);
+        let offsets = (0..self.window).map(|slot| self.end + slot * self.part_bytes);
         let mut missing: Vec<u64> = offsets.take_while(|at| *at < self.file_bytes).collect();
-        missing.retain(|at| !self.asked.contains_key(at) && !self.arrived.contains_key(at));
-        self.asked.extend(missing.iter().map(|at| (*at, now)));
+        missing.retain(|at| !self.in_flight.contains_key(at) && !self.arrived.contains_key(at));
+        self.in_flight.extend(missing.iter().map(|at| (*at, now)));
         missing
     }
 
@@ -69,18 +69,18 @@ impl Parts {
         now: Instant,
         offset: u64,
         bytes: Bytes,
-        patience: Duration,
+        election_timeout: Duration,
     ) -> bool {
-        let Some(asked_at) = self.asked.remove(&offset) else { return false };
+        let Some(requested_at) = self.in_flight.remove(&offset) else { return false };
         if offset < self.end || bytes.is_empty() {
             return false;
         }
-        let took = now.since(asked_at);
+        let took = now.since(requested_at);
         self.fastest = self.fastest.min(took);
         let queued = took - self.fastest;
-        if queued <= patience / 4 {
+        if queued <= election_timeout / 4 {
             self.window = (self.window + 1).min(WINDOW_MAX);
-        } else if patience / 2 < queued {
+        } else if election_timeout / 2 < queued {
             self.window = (self.window - 1).max(1);
         }
         self.arrived.insert(offset, bytes);
@@ -97,15 +97,15 @@ impl Parts {
             // If the part size has changed, drop the parts that are no longer aligned.
             self.part_bytes = length;
             let (end, step) = (self.end, length);
-            self.asked.retain(|at, _| end <= *at && (at - end).is_multiple_of(step));
+            self.in_flight.retain(|at, _| end <= *at && (at - end).is_multiple_of(step));
             self.arrived.retain(|at, _| end <= *at && (at - end).is_multiple_of(step));
         }
         Some((offset, bytes))
     }
 
     /// Treats all requests in flight as lost.
-    pub(crate) fn on_silence(&mut self) {
-        self.asked.clear();
+    pub(crate) fn on_timeout(&mut self) {
+        self.in_flight.clear();
         self.window = 1;
     }
 }
@@ -114,7 +114,7 @@ impl Parts {
 mod tests {
     use super::*;
 
-    const PATIENCE: Duration = Duration::from_millis(1000);
+    const TIMEOUT: Duration = Duration::from_millis(1000);
 
     fn at(milliseconds: u64) -> Instant {
         Instant::default().after(Duration::from_millis(milliseconds))
@@ -127,18 +127,18 @@ mod tests {
     /// A link that brings a part after `latency` milliseconds, and then one each `each`. Returns
     /// how long a file of a hundred parts takes.
     fn transfer(latency: u64, each: u64) -> u64 {
-        let mut parts = Parts::new(0, 1000, 10);
+        let mut parts = ReceiveWindow::new(0, 1000, 10);
         let (mut now, mut free_at) = (0, 0);
-        let mut under_way = std::collections::VecDeque::new();
+        let mut in_flight = std::collections::VecDeque::new();
         while parts.end() < 1000 {
             for offset in parts.request(at(now)) {
                 free_at = (now + latency).max(free_at) + each;
-                under_way.push_back((free_at, offset));
+                in_flight.push_back((free_at, offset));
             }
-            assert!(under_way.len() <= 8, "{}", under_way.len());
-            let (arrives_at, offset) = under_way.pop_front().expect("a part is in flight");
+            assert!(in_flight.len() <= 8, "{}", in_flight.len());
+            let (arrives_at, offset) = in_flight.pop_front().expect("a part is in flight");
             now = arrives_at;
-            assert!(parts.on_part(at(now), offset, part(10), PATIENCE));
+            assert!(parts.on_part(at(now), offset, part(10), TIMEOUT));
             assert_eq!(parts.take().expect("it is the next").0, offset);
         }
         now
@@ -151,15 +151,15 @@ mod tests {
 
     #[test]
     fn on_a_slow_link_few_parts_queue_up() {
-        let mut parts = Parts::new(0, 1000, 10);
+        let mut parts = ReceiveWindow::new(0, 1000, 10);
         let (mut now, mut most) = (0, 0);
-        let mut under_way = std::collections::VecDeque::new();
+        let mut in_flight = std::collections::VecDeque::new();
         while parts.end() < 1000 {
-            under_way.extend(parts.request(at(now)));
-            most = most.max(under_way.len());
+            in_flight.extend(parts.request(at(now)));
+            most = most.max(in_flight.len());
             now += 800;
-            let offset = under_way.pop_front().expect("a part is in flight");
-            assert!(parts.on_part(at(now), offset, part(10), PATIENCE));
+            let offset = in_flight.pop_front().expect("a part is in flight");
+            assert!(parts.on_part(at(now), offset, part(10), TIMEOUT));
             parts.take().expect("it is the next");
         }
         assert_eq!(most, 3);
@@ -167,30 +167,30 @@ mod tests {
 
     #[test]
     fn parts_are_written_in_order_whatever_the_order_of_their_arrival() {
-        let mut parts = Parts::new(20, 95, 10);
+        let mut parts = ReceiveWindow::new(20, 95, 10);
         assert_eq!(parts.request(at(0)), [20]);
-        assert!(!parts.on_part(at(1), 30, part(10), PATIENCE), "nobody requested it");
-        assert!(parts.on_part(at(1), 20, part(10), PATIENCE));
-        assert!(!parts.on_part(at(1), 20, part(10), PATIENCE), "a duplicate");
+        assert!(!parts.on_part(at(1), 30, part(10), TIMEOUT), "nobody requested it");
+        assert!(parts.on_part(at(1), 20, part(10), TIMEOUT));
+        assert!(!parts.on_part(at(1), 20, part(10), TIMEOUT), "a duplicate");
         assert_eq!(parts.take(), Some((20, part(10))));
         assert_eq!(parts.request(at(1)), [30, 40]);
-        assert!(parts.on_part(at(2), 40, part(10), PATIENCE));
+        assert!(parts.on_part(at(2), 40, part(10), TIMEOUT));
         assert_eq!(parts.take(), None);
-        assert!(parts.on_part(at(2), 30, part(10), PATIENCE));
+        assert!(parts.on_part(at(2), 30, part(10), TIMEOUT));
         assert_eq!(parts.take(), Some((30, part(10))));
         assert_eq!(parts.take(), Some((40, part(10))));
         assert_eq!(parts.request(at(2)), [50, 60, 70, 80], "each part widens the window");
-        parts.on_silence();
+        parts.on_timeout();
         assert_eq!(parts.request(at(3)), [50]);
     }
 
     #[test]
-    fn a_sender_may_cut_the_file_in_another_way() {
-        let mut parts = Parts::new(0, 100, 10);
+    fn a_sender_may_change_the_part_size() {
+        let mut parts = ReceiveWindow::new(0, 100, 10);
         parts.window = 3;
         assert_eq!(parts.request(at(0)), [0, 10, 20]);
         for offset in [0, 10, 20] {
-            parts.on_part(at(1), offset, part(15), PATIENCE);
+            parts.on_part(at(1), offset, part(15), TIMEOUT);
         }
         assert_eq!(parts.take(), Some((0, part(15))));
         assert_eq!(parts.take(), None);

@@ -3,14 +3,14 @@
 //! What a leader has taken and cannot commit, because a majority is slow or cut off, stays in its
 //! memory, and its clients wait. Entries that its own disk has not stored stay there too, though
 //! the others may have committed them. So there is a bound, on entries and on bytes, for its own
-//! clients' proposals and those that others forward together: [`SHARES`] times what one member's
+//! clients' proposals and those that others forward together: [`UNSETTLED_FACTOR`] times what one member's
 //! clients may have waiting. What one member has waiting can not fill it, so that the others have a
 //! share too. At the bound the leader refuses its clients, and answers what is forwarded with
 //! [`Body::ProposalsOverloaded`]; the forwarding member then refuses its clients for a while,
 //! instead of letting them wait for what is not taken. What it has forwarded it keeps, within its
 //! own bounds, and sends again after that while. So all of it ends by itself once entries are
 //! committed and durable. If only the leader's own disk is slow, another member takes over
-//! (`lag.rs`).
+//! (`slow_disk.rs`).
 //!
 //! The bound is looked at before something is taken: a proposal of any size passes if nothing else
 //! is under way.
@@ -29,20 +29,20 @@ use crate::replica::Replica;
 
 /// The leader's limit on unsettled entries, as a multiple of one member's limit on pending
 /// proposals.
-const SHARES: u64 = 2;
+const UNSETTLED_FACTOR: u64 = 2;
 
 /// After an overload rejection, a follower rejects proposals for the election timeout divided by
 /// this number.
-const WHILES_IN_PATIENCE: u32 = 2;
+const OVERLOAD_RETRY_DIVISOR: u32 = 2;
 
 /// See the module.
 #[derive(Debug, Default)]
 pub(crate) struct Pressure {
-    /// The term in which `taken` were.
+    /// The term in which `unsettled` were.
     term: Term,
     /// The last index and the bytes of each block that this leader has taken and that is not
     /// settled: committed, and durable here.
-    taken: VecDeque<(Index, u64)>,
+    unsettled: VecDeque<(Index, u64)>,
     /// Their sum.
     bytes: u64,
     /// Until when the leader counts as overloaded, since it said so.
@@ -56,11 +56,11 @@ impl Pressure {
     }
 
     /// Records a block that this leader appended in `term`.
-    pub(crate) fn on_taken(&mut self, term: Term, block: &Block) {
+    pub(crate) fn on_appended(&mut self, term: Term, block: &Block) {
         if self.term != term {
             *self = Self { term, ..Self::default() };
         }
-        self.taken.push_back((block.last().index, block.bytes_len()));
+        self.unsettled.push_back((block.last().index, block.bytes_len()));
         self.bytes += block.bytes_len();
     }
 
@@ -69,7 +69,7 @@ impl Pressure {
         if self.term != term {
             return 0;
         }
-        while let Some((_, bytes)) = self.taken.pop_front_if(|(last, _)| *last <= settled) {
+        while let Some((_, bytes)) = self.unsettled.pop_front_if(|(last, _)| *last <= settled) {
             self.bytes -= bytes;
         }
         self.bytes
@@ -82,16 +82,16 @@ impl<D: Disk, M: StateMachine> Replica<D, M> {
         if !self.raft.is_leader() {
             return self.pressure.overloaded_until.is_some_and(|until| now < until);
         }
-        self.has_taken(SHARES)
+        self.unsettled_reaches(UNSETTLED_FACTOR)
     }
 
     /// Returns whether this leader's unsettled entries have reached `factor` times one member's
     /// limit.
-    pub(crate) fn has_taken(&mut self, shares: u64) -> bool {
+    pub(crate) fn unsettled_reaches(&mut self, factor: u64) -> bool {
         let settled = self.raft.commit().min(self.raft.durable());
         let bytes = self.pressure.bytes_after(self.raft.term(), settled);
-        self.raft.last().index.since(settled) >= shares.saturating_mul(self.proposals_max)
-            || bytes >= shares.saturating_mul(self.proposal_bytes_max)
+        self.raft.last().index.since(settled) >= factor.saturating_mul(self.proposals_max)
+            || bytes >= factor.saturating_mul(self.proposal_bytes_max)
     }
 
     /// Pauses new proposals, and resends the forwarded ones no later than the end of the pause.
@@ -99,7 +99,7 @@ impl<D: Disk, M: StateMachine> Replica<D, M> {
         if self.raft.term() != term || self.raft.leader() != Some(from) || self.raft.is_leader() {
             return;
         }
-        let until = now.after(self.patience / WHILES_IN_PATIENCE);
+        let until = now.after(self.election_timeout / OVERLOAD_RETRY_DIVISOR);
         self.pressure.overloaded_until = Some(until);
         if let Some(resend) = &mut self.resend {
             resend.at = resend.at.min(until);
@@ -108,6 +108,6 @@ impl<D: Disk, M: StateMachine> Replica<D, M> {
 
     /// Says so to the member whose proposals are not taken.
     pub(crate) fn refuse_overloaded(&mut self, from: NodeId) {
-        self.answer(from, Body::ProposalsOverloaded);
+        self.send(from, Body::ProposalsOverloaded);
     }
 }

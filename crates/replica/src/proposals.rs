@@ -17,7 +17,7 @@ use bytes::Bytes;
 use quorate_log::{Block, BlockBuilder, EntryKind};
 use quorate_raft::{Index, Term};
 
-use crate::decided::Fate;
+use crate::first_lost::ProposalOutcome;
 
 /// A batch is closed when it reaches either of these limits.
 const BATCH_ENTRIES_MAX: u32 = 4096;
@@ -27,7 +27,7 @@ const BATCH_BYTES_MAX: u64 = 512 * 1024;
 #[derive(Debug)]
 pub(crate) struct OwnProposals {
     /// Each entry contains the incarnation, because sequence numbers repeat after a restart.
-    origin: u64,
+    incarnation: u64,
     /// The sequence number of the next proposal. Numbering starts at 1, since 0 means no proposal.
     next: u64,
     /// The closed batches that are not fully applied, in order.
@@ -38,11 +38,11 @@ pub(crate) struct OwnProposals {
     /// The number of sent batches, which are at the front of `batches`.
     sent: usize,
     /// The term and sequence number of the last proposal sent.
-    line: (Term, u64),
+    last_sent: (Term, u64),
     /// The payload bytes in `batches`.
     bytes: u64,
     /// The sequence number up to which proposals were abandoned because a snapshot was installed.
-    given_up: u64,
+    abandoned_through: u64,
 }
 
 /// Proposals with consecutive sequence numbers.
@@ -82,21 +82,21 @@ impl Batch {
 }
 
 impl OwnProposals {
-    pub(crate) fn new(origin: u64) -> Self {
+    pub(crate) fn new(incarnation: u64) -> Self {
         Self {
-            origin,
+            incarnation,
             next: 1,
             batches: VecDeque::new(),
             open: BlockBuilder::new(),
             sent: 0,
-            line: (Term::ZERO, 0),
+            last_sent: (Term::ZERO, 0),
             bytes: 0,
-            given_up: 0,
+            abandoned_through: 0,
         }
     }
 
-    pub(crate) fn origin(&self) -> u64 {
-        self.origin
+    pub(crate) fn incarnation(&self) -> u64 {
+        self.incarnation
     }
 
     /// Returns the number of pending proposals.
@@ -113,7 +113,7 @@ impl OwnProposals {
     pub(crate) fn add(&mut self, commands: impl IntoIterator<Item = Bytes>) -> u64 {
         let first = self.next;
         for command in commands {
-            self.open.push(EntryKind::Command, self.origin, self.next, &command);
+            self.open.push(EntryKind::Command, self.incarnation, self.next, &command);
             self.next += 1;
             if self.open.count() >= BATCH_ENTRIES_MAX || self.open.bytes_len() >= BATCH_BYTES_MAX {
                 self.close();
@@ -136,16 +136,16 @@ impl OwnProposals {
     /// Marks the next queued batch as sent in `term` and returns it. Returns `None` if the queue is
     /// empty or a batch of another term is in flight.
     pub(crate) fn next_to_send(&mut self, term: Term) -> Option<&Batch> {
-        if self.sent > 0 && self.line.0 != term {
+        if self.sent > 0 && self.last_sent.0 != term {
             return None;
         }
         if self.sent == self.batches.len() {
             self.close();
         }
-        let previous = if self.line.0 == term { self.line.1 } else { 0 };
+        let previous = if self.last_sent.0 == term { self.last_sent.1 } else { 0 };
         let batch = self.batches.get_mut(self.sent)?;
         batch.sent = Sent { term, previous };
-        self.line = (term, batch.last());
+        self.last_sent = (term, batch.last());
         self.sent += 1;
         Some(batch)
     }
@@ -173,8 +173,8 @@ impl OwnProposals {
     ///
     /// # Panics
     /// Panics if a proposal is applied twice or out of order, which is a safety violation.
-    pub(crate) fn on_applied(&mut self, origin: u64, sequence: u64) -> bool {
-        if origin != self.origin || sequence <= self.given_up {
+    pub(crate) fn on_applied(&mut self, incarnation: u64, sequence: u64) -> bool {
+        if incarnation != self.incarnation || sequence <= self.abandoned_through {
             return false;
         }
         let front = self.batches.front_mut().expect("an unknown proposal was applied");
@@ -192,14 +192,14 @@ impl OwnProposals {
 
     /// Abandons the proposals that an installed snapshot may contain. `term` is the term of its
     /// last entry. Returns the highest abandoned sequence number, if any.
-    pub(crate) fn on_snapshot(&mut self, fate: Fate, term: Term) -> Option<u64> {
+    pub(crate) fn on_snapshot(&mut self, outcome: ProposalOutcome, term: Term) -> Option<u64> {
         let oldest = self.oldest_sent()?;
-        let through = match fate {
-            Fate::AppliedThrough(sequence) => sequence,
+        let through = match outcome {
+            ProposalOutcome::AppliedThrough(sequence) => sequence,
             // The sent proposals may have been applied, so they must not be resent.
-            Fate::Unknown => self.batches.get(self.sent - 1).map_or(0, Batch::last),
+            ProposalOutcome::Unknown => self.batches.get(self.sent - 1).map_or(0, Batch::last),
         };
-        self.given_up = self.given_up.max(through);
+        self.abandoned_through = self.abandoned_through.max(through);
         while let Some(front) = self.batches.pop_front_if(|front| front.last() <= through) {
             assert!(self.sent > 0, "an unsent proposal was applied");
             self.bytes -= front.block.bytes_len();
@@ -218,10 +218,10 @@ impl OwnProposals {
     /// Requeues the proposals sent before `term`. Once an entry of `term` is applied, their earlier
     /// copies can never be applied.
     pub(crate) fn on_term_applied(&mut self, term: Term) {
-        let decided = self.batches.iter().take(self.sent).position(|batch| batch.sent.term < term);
-        let Some(decided) = decided else { return };
-        assert_eq!(decided, 0, "batches are sent in order of terms");
-        assert!(self.line.0 < term, "nothing is sent while a batch of an earlier term is in flight");
+        let first_lost = self.batches.iter().take(self.sent).position(|batch| batch.sent.term < term);
+        let Some(first_lost) = first_lost else { return };
+        assert_eq!(first_lost, 0, "batches are sent in order of terms");
+        assert!(self.last_sent.0 < term, "nothing is sent while a batch of an earlier term is in flight");
         self.sent = 0;
         if let Some(front) = self.batches.front_mut()
             && front.applied > 0
@@ -264,7 +264,7 @@ mod tests {
     }
 
     #[test]
-    fn entries_of_an_earlier_life_are_not_ours() {
+    fn entries_of_an_earlier_incarnation_are_ignored() {
         let mut own = proposals();
         own.add(commands(1));
         own.next_to_send(Term::new(1));
@@ -273,7 +273,7 @@ mod tests {
     }
 
     #[test]
-    fn what_an_older_term_left_undecided_holds_back_what_comes_after_it() {
+    fn a_batch_in_flight_from_an_older_term_blocks_later_batches() {
         let mut own = proposals();
         own.add(commands(1));
         own.next_to_send(Term::new(1));
@@ -286,7 +286,7 @@ mod tests {
     }
 
     #[test]
-    fn what_waits_goes_out_in_one_batch() {
+    fn queued_proposals_are_sent_in_one_batch() {
         let mut own = proposals();
         for _ in 0..5 {
             own.add(commands(1));
@@ -298,14 +298,14 @@ mod tests {
     }
 
     #[test]
-    fn what_a_snapshot_holds_is_not_sent_again_and_the_rest_is() {
+    fn only_proposals_missing_from_a_snapshot_are_resent() {
         let mut own = proposals();
         own.add(commands(3));
         own.next_to_send(Term::new(1));
         own.add(commands(2));
         own.next_to_send(Term::new(1));
-        assert_eq!(own.on_snapshot(Fate::AppliedThrough(0), Term::new(1)), None);
-        assert_eq!(own.on_snapshot(Fate::AppliedThrough(2), Term::new(2)), Some(2));
+        assert_eq!(own.on_snapshot(ProposalOutcome::AppliedThrough(0), Term::new(1)), None);
+        assert_eq!(own.on_snapshot(ProposalOutcome::AppliedThrough(2), Term::new(2)), Some(2));
         assert!(!own.on_applied(9, 2), "nobody waits for it");
         let batch = own.next_to_send(Term::new(2)).expect("the rest waits");
         assert_eq!((batch.previous(), batch.last(), batch.block().count()), (0, 3, 1));
@@ -314,12 +314,12 @@ mod tests {
     }
 
     #[test]
-    fn of_what_a_snapshot_says_nothing_about_nothing_is_sent_again() {
+    fn proposals_with_an_unknown_outcome_are_not_resent() {
         let mut own = proposals();
         own.add(commands(3));
         own.next_to_send(Term::new(1));
         own.add(commands(1));
-        assert_eq!(own.on_snapshot(Fate::Unknown, Term::new(2)), Some(3));
+        assert_eq!(own.on_snapshot(ProposalOutcome::Unknown, Term::new(2)), Some(3));
         assert_eq!(own.next_to_send(Term::new(2)).map(Batch::last), Some(4));
         assert!(!own.on_applied(9, 3), "an abandoned proposal may follow the snapshot");
         assert!(own.on_applied(9, 4));

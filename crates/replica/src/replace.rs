@@ -14,20 +14,20 @@ use std::collections::BTreeMap;
 use quorate_log::Disk;
 use quorate_raft::{Instant, Membership, NodeId, Target};
 
-use crate::effects::Note;
+use crate::effects::Notice;
 use crate::machine::StateMachine;
 use crate::replica::Replica;
 
 /// The data directory with which each peer last connected.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Present {
+pub(crate) struct PeerDirectories {
     /// The directories by member number.
     directories: BTreeMap<u64, NodeId>,
     /// The interval between two replacement attempts.
-    look_at: Instant,
+    retry: Instant,
 }
 
-impl Present {
+impl PeerDirectories {
     /// Records the data directory of a newly connected peer.
     pub(crate) fn on_connected(&mut self, member: NodeId) {
         self.directories.insert(member.value(), member);
@@ -37,7 +37,7 @@ impl Present {
     /// first.
     fn replacements(&self, membership: &Membership) -> Vec<NodeId> {
         let all = self.directories.values().copied();
-        let is_next = |next: &NodeId| formers(membership, *next).next().is_some();
+        let is_next = |next: &NodeId| former_directories(membership, *next).next().is_some();
         let (begun, new): (Vec<_>, Vec<_>) =
             all.filter(is_next).partition(|next| membership.is_member(*next));
         [begun, new].concat()
@@ -45,7 +45,7 @@ impl Present {
 }
 
 /// Returns the other data directories in `membership` that have the member number of `next`.
-fn formers(membership: &Membership, next: NodeId) -> impl Iterator<Item = NodeId> {
+fn former_directories(membership: &Membership, next: NodeId) -> impl Iterator<Item = NodeId> {
     membership.members().filter(move |id| id.value() == next.value() && *id != next)
 }
 
@@ -75,17 +75,17 @@ fn step(
 impl<D: Disk, M: StateMachine> Replica<D, M> {
     /// Starts or completes the replacement of a lost data directory, if this member is the leader.
     pub(crate) fn maybe_replace(&mut self, now: Instant) {
-        if now < self.present.look_at || !self.raft.is_leader() || self.raft.is_change_pending() {
+        if now < self.peer_directories.retry || !self.raft.is_leader() || self.raft.is_change_pending() {
             return;
         }
-        self.present.look_at = now.after(self.patience / 8);
-        let membership = self.roster.current().membership.clone();
+        self.peer_directories.retry = now.after(self.election_timeout / 8);
+        let membership = self.membership_history.current().membership.clone();
         let peers = self.raft.peer_views();
-        let patience = self.patience;
+        let election_timeout = self.election_timeout;
         let is_silent = |id: NodeId| {
-            peers.iter().any(|peer| peer.id == id && patience <= now.since(peer.heard_at))
+            peers.iter().any(|peer| peer.id == id && election_timeout <= now.since(peer.heard_at))
         };
-        for next in self.present.replacements(&membership) {
+        for next in self.peer_directories.replacements(&membership) {
             let target = step(&membership, next, is_silent);
             let Some(target) = target else { continue };
             // If `next` has not caught up or too few voters are reachable, the change is retried
@@ -93,8 +93,8 @@ impl<D: Disk, M: StateMachine> Replica<D, M> {
             if self.change_membership(now, &target, BTreeMap::new()).is_ok() {
                 // A member that was just added had no data directory before.
                 let had_data = |id| membership.is_voter(id) || id.directory() != 0;
-                if !membership.is_member(next) && formers(&membership, next).any(had_data) {
-                    self.effects.notes.push(Note::Replaced { member: next });
+                if !membership.is_member(next) && former_directories(&membership, next).any(had_data) {
+                    self.effects.notices.push(Notice::Replaced { member: next });
                 }
                 return;
             }
@@ -117,7 +117,7 @@ mod tests {
 
     /// Returns the membership after one step for `next`, assuming that its former directories are
     /// silent.
-    fn then(before: &Membership, next: NodeId) -> Membership {
+    fn after_step(before: &Membership, next: NodeId) -> Membership {
         let Target { voters, learners, .. } = step(before, next, |_| true).expect("a step");
         Membership { incoming: voters, learners, ..Membership::default() }
     }
@@ -127,10 +127,10 @@ mod tests {
         let (one, former, next) = (id(1, 1), id(2, 1), id(2, 2));
         let before = members(&[one, former], &[]);
         assert_eq!(step(&before, next, |_| false), None, "the former one still responds");
-        let begun = then(&before, next);
+        let begun = after_step(&before, next);
         assert_eq!(begun, members(&[one, former], &[next]));
-        assert_eq!(then(&begun, next), members(&[one, next], &[]));
-        assert_eq!(then(&begun, former), before, "the former one is back");
+        assert_eq!(after_step(&begun, next), members(&[one, next], &[]));
+        assert_eq!(after_step(&begun, former), before, "the former one is back");
     }
 
     #[test]
@@ -145,25 +145,25 @@ mod tests {
     fn a_data_directory_that_is_lost_before_it_has_the_vote_is_replaced() {
         let (one, former, lost, next) = (id(1, 1), id(2, 1), id(2, 2), id(2, 3));
         let before = members(&[one, former], &[lost]);
-        let mut present = Present::default();
+        let mut peer_directories = PeerDirectories::default();
         for member in [one, lost, next] {
-            present.on_connected(member);
+            peer_directories.on_connected(member);
         }
-        assert_eq!(present.replacements(&before), [next]);
-        let begun = then(&before, next);
+        assert_eq!(peer_directories.replacements(&before), [next]);
+        let begun = after_step(&before, next);
         assert_eq!(begun, members(&[one, former], &[next]));
-        assert_eq!(then(&begun, next), members(&[one, next], &[]));
+        assert_eq!(after_step(&begun, next), members(&[one, next], &[]));
     }
 
     /// A stalled replacement must not block the others.
     #[test]
-    fn all_that_wait_get_their_turn() {
+    fn every_pending_replacement_is_attempted() {
         let before = members(&[id(1, 1), id(2, 1), id(3, 1)], &[id(3, 2)]);
-        let mut present = Present::default();
+        let mut peer_directories = PeerDirectories::default();
         for member in [id(1, 1), id(2, 2), id(3, 2)] {
-            present.on_connected(member);
+            peer_directories.on_connected(member);
         }
-        assert_eq!(present.replacements(&before), [id(3, 2), id(2, 2)]);
-        assert_eq!(present.replacements(&members(&[id(1, 1), id(2, 2)], &[])), []);
+        assert_eq!(peer_directories.replacements(&before), [id(3, 2), id(2, 2)]);
+        assert_eq!(peer_directories.replacements(&members(&[id(1, 1), id(2, 2)], &[])), []);
     }
 }

@@ -11,20 +11,20 @@ use quorate_raft::{
 };
 
 use crate::checks::Checks;
-use crate::decided::Decided;
-use crate::effects::{Effects, Fatal, Refused};
+use crate::applied_proposals::AppliedProposals;
+use crate::effects::{Effects, Fatal, EnqueueError};
 use crate::forward::Resend;
-use crate::freshness::{Fresh, Freshness};
-use crate::lag::Lag;
+use crate::freshness::{StateAge, BoundedRead};
+use crate::slow_disk::SlowDiskDetector;
 use crate::machine::{Command, StateMachine};
 use crate::membership::Members;
 use crate::message::{Body, PeerMessage};
-use crate::origins::Origins;
+use crate::dedup::ForwardDedup;
 use crate::pressure::Pressure;
 use crate::proposals::OwnProposals;
-use crate::replace::Present;
+use crate::replace::PeerDirectories;
 use crate::room::Rooms;
-use crate::roster::Roster;
+use crate::membership_history::MembershipHistory;
 use crate::snapshots::Snapshots;
 
 /// A cluster member without threads, sockets or clocks. See the crate documentation.
@@ -70,26 +70,26 @@ pub struct Replica<D: Disk, M: StateMachine> {
     pub(crate) applied: EntryId,
     /// The last applied membership, with the index of its entry.
     pub(crate) membership: (Index, Members),
-    pub(crate) roster: Roster,
-    pub(crate) present: Present,
+    pub(crate) membership_history: MembershipHistory,
+    pub(crate) peer_directories: PeerDirectories,
     /// The decoded membership entries in `staged`. They follow the same contract.
     pub(crate) staged_members: Vec<(Index, Members)>,
-    pub(crate) decided: Decided,
+    pub(crate) applied_proposals: AppliedProposals,
     pub(crate) checks: Checks,
     /// Confirmed reads whose index is not applied yet, by index.
     pub(crate) reads: VecDeque<ReadReady>,
-    pub(crate) fresh: Fresh,
+    pub(crate) fresh: StateAge,
     pub(crate) own: OwnProposals,
-    pub(crate) origins: Origins,
+    pub(crate) dedup: ForwardDedup,
     /// The timer for resending forwarded batches, keyed by the oldest sequence number in flight.
     pub(crate) resend: Option<Resend>,
     pub(crate) answered: Option<(u64, Instant)>,
     pub(crate) rooms: Rooms,
     pub(crate) pressure: Pressure,
-    pub(crate) lag: Lag,
+    pub(crate) slow_disk: SlowDiskDetector,
     /// True if the next poll should try to allocate disk space.
     pub(crate) wants_space: bool,
-    pub(crate) patience: Duration,
+    pub(crate) election_timeout: Duration,
     pub(crate) proposals_max: u64,
     pub(crate) proposal_bytes_max: u64,
     pub(crate) effects: Effects<D, M::Reply>,
@@ -108,11 +108,11 @@ pub(crate) struct Parts<D: Disk, M> {
     pub(crate) snapshots: Snapshots<D>,
     pub(crate) applied: EntryId,
     pub(crate) membership: (Index, Members),
-    pub(crate) roster: Roster,
-    pub(crate) decided: Decided,
+    pub(crate) membership_history: MembershipHistory,
+    pub(crate) applied_proposals: AppliedProposals,
     pub(crate) checks: Checks,
-    pub(crate) origin: u64,
-    pub(crate) patience: Duration,
+    pub(crate) incarnation: u64,
+    pub(crate) election_timeout: Duration,
     pub(crate) proposals_max: u64,
     pub(crate) proposal_bytes_max: u64,
 }
@@ -131,22 +131,22 @@ impl<D: Disk, M: StateMachine> Replica<D, M> {
             wanted: None,
             applied: parts.applied,
             membership: parts.membership,
-            roster: parts.roster,
-            present: Present::default(),
+            membership_history: parts.membership_history,
+            peer_directories: PeerDirectories::default(),
             staged_members: Vec::new(),
-            decided: parts.decided,
+            applied_proposals: parts.applied_proposals,
             checks: parts.checks,
             reads: VecDeque::new(),
-            fresh: Fresh::default(),
-            own: OwnProposals::new(parts.origin),
-            origins: Origins::default(),
+            fresh: StateAge::default(),
+            own: OwnProposals::new(parts.incarnation),
+            dedup: ForwardDedup::default(),
             resend: None,
             answered: None,
             rooms: Rooms::default(),
             pressure: Pressure::default(),
-            lag: Lag::default(),
+            slow_disk: SlowDiskDetector::default(),
             wants_space: false,
-            patience: parts.patience,
+            election_timeout: parts.election_timeout,
             proposals_max: parts.proposals_max,
             proposal_bytes_max: parts.proposal_bytes_max,
             effects: Effects::default(),
@@ -169,14 +169,14 @@ impl<D: Disk, M: StateMachine> Replica<D, M> {
         let resend = self.resend.map_or(Instant::NEVER, |resend| resend.at);
         let fetch = self.fetch_deadline().unwrap_or(Instant::NEVER);
         let check = self.check_deadline().unwrap_or(Instant::NEVER);
-        let room = self.room_deadline().unwrap_or(Instant::NEVER);
+        let room = self.disk_full_deadline().unwrap_or(Instant::NEVER);
         self.raft.deadline().min(resend).min(fetch).min(check).min(room)
     }
 
     /// Handles expired timers. Calling it before the deadline is harmless.
     pub fn timeout(&mut self, now: Instant) {
         self.raft.step(now, Input::Timeout);
-        self.drain();
+        self.process_ready();
         self.maybe_resend(now);
     }
 
@@ -189,15 +189,15 @@ impl<D: Disk, M: StateMachine> Replica<D, M> {
                 if !self.can_store(&append) {
                     return;
                 }
-                let Some(examined) = self.examine_append(append) else { return };
-                self.staged = examined.blocks;
-                self.staged_members = examined.members;
-                let message = Message::Append(examined.core);
+                let Some(split) = self.split_append(append) else { return };
+                self.staged = split.blocks;
+                self.staged_members = split.members;
+                let message = Message::Append(split.core);
                 self.step(now, Envelope { from, to, term, message });
             }
             Body::Proposals(proposals) => self.on_proposals(now, from, term, proposals),
-            Body::ProposalsRefused { through } => self.on_refused(now, from, term, through),
-            Body::ProposalsUnwelcome { is_full } => self.on_unwelcome(now, from, term, is_full),
+            Body::ProposalsRefused { through } => self.on_gap(now, from, term, through),
+            Body::ProposalsUnwelcome { is_full } => self.on_disk_full(now, from, term, is_full),
             Body::ProposalsOverloaded => self.on_overloaded(now, from, term),
             Body::SnapshotRequest { point, offset } => {
                 self.on_snapshot_request(now, from, point, offset);
@@ -209,14 +209,14 @@ impl<D: Disk, M: StateMachine> Replica<D, M> {
 
     fn step(&mut self, now: Instant, envelope: Envelope) {
         self.raft.step(now, Input::Receive(envelope));
-        self.drain();
+        self.process_ready();
     }
 
     /// Handles a new connection to `peer`.
     pub fn connected(&mut self, now: Instant, peer: NodeId) {
-        self.present.on_connected(peer);
+        self.peer_directories.on_connected(peer);
         self.raft.step(now, Input::Connected(peer));
-        self.drain();
+        self.process_ready();
         if self.raft.leader() == Some(peer) {
             self.resend_after(0);
         }
@@ -225,14 +225,14 @@ impl<D: Disk, M: StateMachine> Replica<D, M> {
     /// Handles the loss of the connection to `peer`.
     pub fn disconnected(&mut self, now: Instant, peer: NodeId) {
         self.raft.step(now, Input::Disconnected(peer));
-        self.drain();
+        self.process_ready();
     }
 
     /// Handles the completion of [`Effects::job`].
     pub fn synced(&mut self, now: Instant, synced: Synced<D>) {
         let durable = self.log.finish_sync(synced);
         // Report a full disk before acknowledging the write, so that the next proposal is rejected.
-        self.maybe_tell_room(now);
+        self.maybe_report_disk_full(now);
         let mut receipt = None;
         while let Some((_, done)) = self.writes.pop_front_if(|(sequence, _)| *sequence <= durable) {
             receipt = Some(done);
@@ -243,7 +243,7 @@ impl<D: Disk, M: StateMachine> Replica<D, M> {
         }
         if let Some(receipt) = receipt {
             self.raft.step(now, Input::Persisted(receipt));
-            self.drain();
+            self.process_ready();
         }
     }
 
@@ -258,21 +258,21 @@ impl<D: Disk, M: StateMachine> Replica<D, M> {
     /// # Errors
     /// Fails if this member or the leader is overloaded, or if disk space is lacking. No command is
     /// queued in that case.
-    pub fn propose(
+    pub fn enqueue(
         &mut self,
         now: Instant,
         commands: impl IntoIterator<Item = Bytes>,
-    ) -> Result<u64, Refused> {
+    ) -> Result<u64, EnqueueError> {
         if self.own.count() >= self.proposals_max || self.own.bytes() >= self.proposal_bytes_max {
-            return Err(Refused::Overloaded);
+            return Err(EnqueueError::Overloaded);
         }
         if self.is_overloaded(now) {
-            return Err(Refused::Overloaded);
+            return Err(EnqueueError::Overloaded);
         }
-        if !self.has_room(now) {
+        if !self.has_disk_space(now) {
             // Each rejected request triggers another attempt to allocate space.
             self.wants_space = true;
-            return Err(Refused::DiskFull);
+            return Err(EnqueueError::DiskFull);
         }
         Ok(self.own.add(commands))
     }
@@ -284,19 +284,19 @@ impl<D: Disk, M: StateMachine> Replica<D, M> {
     /// *Leases*).
     pub fn read(&mut self, now: Instant) -> ReadTicket {
         let ticket = self.raft.read(now);
-        self.fresh.on_asked(ticket, now);
-        self.drain();
+        self.fresh.on_requested(ticket, now);
+        self.process_ready();
         ticket
     }
 
     /// Requests a read that reflects every write acknowledged at least `staleness` before `now`.
     /// Falls back to [`Self::read`] unless the state is known to be fresh enough. The same rule for
     /// `now` applies.
-    pub fn read_within(&mut self, now: Instant, staleness: Duration) -> Freshness {
+    pub fn read_within(&mut self, now: Instant, staleness: Duration) -> BoundedRead {
         if self.is_fresh(now, staleness) {
-            Freshness::Fresh
+            BoundedRead::Fresh
         } else {
-            Freshness::Ticket(self.read(now))
+            BoundedRead::Ticket(self.read(now))
         }
     }
 
@@ -314,7 +314,7 @@ impl<D: Disk, M: StateMachine> Replica<D, M> {
     /// Fails if this member is not the leader or there is no eligible target.
     pub fn transfer(&mut self, now: Instant, to: Option<NodeId>) -> Result<NodeId, TransferError> {
         let to = self.raft.transfer(now, to);
-        self.drain();
+        self.process_ready();
         to
     }
 
@@ -347,7 +347,7 @@ impl<D: Disk, M: StateMachine> Replica<D, M> {
 
     /// Returns the number of pending proposals from this member's clients.
     #[must_use]
-    pub fn proposals_left(&self) -> u64 {
+    pub fn pending_proposals(&self) -> u64 {
         self.own.count()
     }
 

@@ -75,7 +75,7 @@ impl<D: Disk, M: StateMachine> Replica<D, M> {
     /// Returns whether there is disk space for proposals, both locally and, as far as is known, on
     /// a quorum.
     #[must_use]
-    pub fn has_room(&self, now: Instant) -> bool {
+    pub fn has_disk_space(&self, now: Instant) -> bool {
         if self.log.room() == Room::Full {
             return false;
         }
@@ -83,11 +83,11 @@ impl<D: Disk, M: StateMachine> Replica<D, M> {
             let is_unwelcome = |(term, until)| term == self.raft.term() && now < until;
             return !self.rooms.unwelcome.is_some_and(is_unwelcome);
         }
-        self.suffice(|voter| !self.rooms.is_full(now, voter))
+        self.is_quorum(|voter| !self.rooms.is_full(now, voter))
     }
 
     /// Returns the members whose disks are known to be full.
-    pub fn members_without_room(&self, now: Instant) -> impl Iterator<Item = NodeId> {
+    pub fn members_with_full_disk(&self, now: Instant) -> impl Iterator<Item = NodeId> {
         let own = (self.log.room() == Room::Full).then_some(self.raft.id());
         let is_member = |id: &NodeId| self.raft.membership().is_member(*id);
         let others = self.rooms.full.keys().copied().filter(is_member);
@@ -95,24 +95,24 @@ impl<D: Disk, M: StateMachine> Replica<D, M> {
     }
 
     /// Returns whether the voters that satisfy `holds` form a quorum.
-    fn suffice(&self, holds: impl Fn(NodeId) -> bool) -> bool {
-        let suffice = |voters: &BTreeSet<NodeId>| {
+    fn is_quorum(&self, holds: impl Fn(NodeId) -> bool) -> bool {
+        let is_quorum = |voters: &BTreeSet<NodeId>| {
             voters.is_empty() || voters.len() < 2 * voters.iter().filter(|id| holds(**id)).count()
         };
         let membership = self.raft.membership();
-        suffice(&membership.incoming) && suffice(&membership.outgoing)
+        is_quorum(&membership.incoming) && is_quorum(&membership.outgoing)
     }
 
     /// Returns the time at which a member with a full disk next tries to allocate space.
-    pub(crate) fn room_deadline(&self) -> Option<Instant> {
+    pub(crate) fn disk_full_deadline(&self) -> Option<Instant> {
         self.rooms.told.filter(|_| self.log.room() == Room::Full)
     }
 
     /// Reports a lack of disk space to all peers, if a report is due.
-    pub(crate) fn maybe_tell_room(&mut self, now: Instant) {
+    pub(crate) fn maybe_report_disk_full(&mut self, now: Instant) {
         let is_full = self.log.room() == Room::Full;
         let leads = self.raft.is_leader();
-        if !is_full && (!leads || self.has_room(now)) {
+        if !is_full && (!leads || self.has_disk_space(now)) {
             self.rooms.told = None;
             return;
         }
@@ -122,9 +122,9 @@ impl<D: Disk, M: StateMachine> Replica<D, M> {
         // Wait until the second report. If all disks have the same size, the peers are about to
         // fill up too.
         if is_full && leads && self.rooms.told.is_some() {
-            self.hand_over(now, |_| true);
+            self.transfer_to_eligible(now, |_| true);
         }
-        self.rooms.told = Some(now.after(self.patience / TOLD_IN_PATIENCE));
+        self.rooms.told = Some(now.after(self.election_timeout / REPORTS_PER_TIMEOUT));
         self.wants_space |= is_full;
         let (from, term) = (self.raft.id(), self.raft.term());
         let messages = self.raft.peers().map(|to| {
@@ -137,34 +137,34 @@ impl<D: Disk, M: StateMachine> Replica<D, M> {
     /// Replies to a member whose proposals find no space.
     pub(crate) fn refuse_for_space(&mut self, to: NodeId) {
         let is_full = self.log.room() == Room::Full;
-        self.answer(to, Body::ProposalsUnwelcome { is_full });
+        self.send(to, Body::ProposalsUnwelcome { is_full });
     }
 
     /// Starts a leadership transfer to a reachable voter that has disk space and satisfies
     /// `is_eligible`. Such voters must form a quorum without this member. Returns whether a
     /// transfer started.
-    pub(crate) fn hand_over(&mut self, now: Instant, is_able: impl Fn(&PeerView) -> bool) -> bool {
-        let is_able = |peer: &PeerView| {
-            let is_heard = now.since(peer.heard_at) < self.patience;
-            is_heard && !self.rooms.is_full(now, peer.id) && is_able(peer)
+    pub(crate) fn transfer_to_eligible(&mut self, now: Instant, is_eligible: impl Fn(&PeerView) -> bool) -> bool {
+        let is_eligible = |peer: &PeerView| {
+            let is_heard = now.since(peer.heard_at) < self.election_timeout;
+            is_heard && !self.rooms.is_full(now, peer.id) && is_eligible(peer)
         };
-        let able: Vec<_> = self.raft.peer_views().into_iter().filter(is_able).collect();
-        if !self.suffice(|voter| able.iter().any(|peer| peer.id == voter)) {
+        let eligible: Vec<_> = self.raft.peer_views().into_iter().filter(is_eligible).collect();
+        if !self.is_quorum(|voter| eligible.iter().any(|peer| peer.id == voter)) {
             return false;
         }
         let voters = &self.raft.membership().incoming;
-        let successors = able.iter().filter(|peer| voters.contains(&peer.id));
+        let successors = eligible.iter().filter(|peer| voters.contains(&peer.id));
         let successor = successors.max_by_key(|peer| peer.matched).map(|peer| peer.id);
         // This fails only if another transfer is in progress.
         successor.is_some_and(|successor| self.transfer(now, Some(successor)).is_ok())
     }
 
     /// Records that a peer's disk is full, or that the leader rejects proposals for lack of space.
-    pub(crate) fn on_unwelcome(&mut self, now: Instant, from: NodeId, term: Term, is_full: bool) {
+    pub(crate) fn on_disk_full(&mut self, now: Instant, from: NodeId, term: Term, is_full: bool) {
         if self.raft.term() != term {
             return;
         }
-        let until = now.after(self.patience * FORGOTTEN_AFTER);
+        let until = now.after(self.election_timeout * REPORT_EXPIRY_TIMEOUTS);
         if is_full && self.raft.peers().any(|peer| peer == from) {
             self.rooms.full.insert(from, until);
         }
@@ -191,7 +191,7 @@ impl<D: Disk, M: StateMachine> Replica<D, M> {
 }
 
 /// The number of disk-full reports per election timeout. Some reports may be lost.
-const TOLD_IN_PATIENCE: u32 = 8;
+const REPORTS_PER_TIMEOUT: u32 = 8;
 
 /// The lifetime of a disk-full report, in election timeouts.
-const FORGOTTEN_AFTER: u32 = 2;
+const REPORT_EXPIRY_TIMEOUTS: u32 = 2;

@@ -20,52 +20,52 @@ use crate::replica::Replica;
 
 /// The members after each membership entry of the log.
 #[derive(Clone, Debug)]
-pub(crate) struct Roster {
+pub(crate) struct MembershipHistory {
     /// The members by entry index. The map is never empty.
-    known: BTreeMap<Index, Members>,
+    by_index: BTreeMap<Index, Members>,
     /// The contexts supplied with the change that is being proposed.
-    news: BTreeMap<NodeId, Bytes>,
+    new_contexts: BTreeMap<NodeId, Bytes>,
 }
 
-impl Roster {
-    pub(crate) fn new(known: impl IntoIterator<Item = (Index, Members)>) -> Self {
-        Self { known: known.into_iter().collect(), news: BTreeMap::new() }
+impl MembershipHistory {
+    pub(crate) fn new(by_index: impl IntoIterator<Item = (Index, Members)>) -> Self {
+        Self { by_index: by_index.into_iter().collect(), new_contexts: BTreeMap::new() }
     }
 
     /// Returns the members currently in effect.
     pub(crate) fn current(&self) -> &Members {
-        let (_, members) = self.known.last_key_value().expect("there is always a membership");
+        let (_, members) = self.by_index.last_key_value().expect("there is always a membership");
         members
     }
 
     /// Removes the memberships at index `first` and above.
     pub(crate) fn truncate(&mut self, first: Index) {
-        if self.known.last_key_value().is_some_and(|(last, _)| first <= *last) {
-            self.known.retain(|index, _| *index < first);
+        if self.by_index.last_key_value().is_some_and(|(last, _)| first <= *last) {
+            self.by_index.retain(|index, _| *index < first);
         }
     }
 
     pub(crate) fn append(&mut self, index: Index, members: Members) {
-        self.known.insert(index, members);
+        self.by_index.insert(index, members);
     }
 
     /// Returns the members for a membership entry that the core is appending.
     pub(crate) fn next(&mut self, membership: &Membership) -> Members {
-        let news = std::mem::take(&mut self.news);
-        self.current().followed_by(membership.clone(), &news)
+        let new_contexts = std::mem::take(&mut self.new_contexts);
+        self.current().followed_by(membership.clone(), &new_contexts)
     }
 
     /// Drops the memberships that were superseded at or before `applied`.
-    pub(crate) fn settle(&mut self, applied: Index) {
-        if let Some((&counts, _)) = self.known.range(..=applied).next_back() {
-            self.known = self.known.split_off(&counts);
+    pub(crate) fn compact(&mut self, applied: Index) {
+        if let Some((&in_effect, _)) = self.by_index.range(..=applied).next_back() {
+            self.by_index = self.by_index.split_off(&in_effect);
         }
     }
 }
 
 /// The reason why a membership change was rejected. The membership is unchanged.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum ChangeRefused {
+pub enum ChangeRejected {
     /// The Raft core rejected the change.
     #[error(transparent)]
     Core(#[from] ChangeError),
@@ -129,28 +129,28 @@ impl<D: Disk, M: StateMachine> Replica<D, M> {
         now: Instant,
         target: &Target,
         contexts: BTreeMap<NodeId, Bytes>,
-    ) -> Result<EntryId, ChangeRefused> {
-        let current = self.roster.current();
-        let wished = || target.voters.iter().chain(&target.learners).copied();
+    ) -> Result<EntryId, ChangeRejected> {
+        let current = self.membership_history.current();
+        let requested = || target.voters.iter().chain(&target.learners).copied();
         let is_new = |id: &NodeId| !current.membership.is_member(*id);
-        if let Some(member) = wished().find(|id| is_new(id) && current.removed.contains(id)) {
-            return Err(ChangeRefused::WasRemoved { member });
+        if let Some(member) = requested().find(|id| is_new(id) && current.removed.contains(id)) {
+            return Err(ChangeRejected::WasRemoved { member });
         }
         for (&member, context) in &contexts {
             if CONTEXT_BYTES_MAX < context.len() {
-                return Err(ChangeRefused::ContextTooLarge { member, bytes: context.len() });
+                return Err(ChangeRejected::ContextTooLarge { member, bytes: context.len() });
             }
-            if !wished().any(|id| id == member) {
-                return Err(ChangeRefused::NotAMember { member });
+            if !requested().any(|id| id == member) {
+                return Err(ChangeRejected::NotAMember { member });
             }
         }
-        if self.raft.is_leader() && !self.has_room(now) {
+        if self.raft.is_leader() && !self.has_disk_space(now) {
             self.wants_space = true;
-            return Err(ChangeRefused::DiskFull);
+            return Err(ChangeRejected::DiskFull);
         }
         let proposed = self.raft.change_membership(now, target)?;
-        self.roster.news = contexts;
-        self.drain();
+        self.membership_history.new_contexts = contexts;
+        self.process_ready();
         Ok(proposed.first)
     }
 
@@ -171,7 +171,7 @@ impl<D: Disk, M: StateMachine> Replica<D, M> {
     /// Returns the members currently in effect, which may be uncommitted.
     #[must_use]
     pub fn members(&self) -> &Members {
-        self.roster.current()
+        self.membership_history.current()
     }
 
     /// Returns the members as of the last applied entry. This membership is never rolled back.
@@ -191,17 +191,17 @@ mod tests {
     }
 
     #[test]
-    fn what_is_truncated_is_forgotten_and_what_is_applied_is_not() {
+    fn truncation_reverts_and_compaction_keeps_the_current_members() {
         let at = Index::new;
-        let mut roster = Roster::new([(at(0), named(1, "a")), (at(4), named(1, "b"))]);
-        roster.append(at(6), named(1, "c"));
-        assert_eq!(roster.current(), &named(1, "c"));
-        roster.truncate(at(7));
-        assert_eq!(roster.current(), &named(1, "c"));
-        roster.truncate(at(5));
-        assert_eq!(roster.current(), &named(1, "b"));
-        roster.settle(at(5));
-        assert_eq!(roster.known.len(), 1);
-        assert_eq!(roster.current(), &named(1, "b"));
+        let mut membership_history = MembershipHistory::new([(at(0), named(1, "a")), (at(4), named(1, "b"))]);
+        membership_history.append(at(6), named(1, "c"));
+        assert_eq!(membership_history.current(), &named(1, "c"));
+        membership_history.truncate(at(7));
+        assert_eq!(membership_history.current(), &named(1, "c"));
+        membership_history.truncate(at(5));
+        assert_eq!(membership_history.current(), &named(1, "b"));
+        membership_history.compact(at(5));
+        assert_eq!(membership_history.by_index.len(), 1);
+        assert_eq!(membership_history.current(), &named(1, "b"));
     }
 }

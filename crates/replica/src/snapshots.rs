@@ -12,7 +12,7 @@ use std::time::Duration;
 use quorate_log::{Disk, Identity, SnapshotFile};
 use quorate_raft::{EntryId, FlowName, Index, Instant, NodeId, PeerView};
 
-use crate::effects::Note;
+use crate::effects::Notice;
 use crate::fetch::Fetch;
 use crate::job::{SnapshotDone, SnapshotJob};
 use crate::machine::StateMachine;
@@ -54,17 +54,17 @@ impl Default for SnapshotPolicy {
 
 /// A complete snapshot of this member.
 #[derive(Debug)]
-struct Kept<D: Disk> {
+struct Retained<D: Disk> {
     file: Arc<SnapshotFile<D>>,
     /// The value of [`Snapshots::applied_bytes`] when the snapshot was taken.
     taken_bytes: u64,
     /// The time at which a peer last requested a part.
-    asked_at: Option<Instant>,
+    requested_at: Option<Instant>,
 }
 
-impl<D: Disk> Kept<D> {
+impl<D: Disk> Retained<D> {
     fn new(file: SnapshotFile<D>, taken_bytes: u64) -> Self {
-        Self { file: Arc::new(file), taken_bytes, asked_at: None }
+        Self { file: Arc::new(file), taken_bytes, requested_at: None }
     }
 }
 
@@ -75,26 +75,26 @@ pub(crate) struct Snapshots<D: Disk> {
     pub(crate) identity: Identity,
     policy: SnapshotPolicy,
     /// The newest complete snapshot.
-    newest: Option<Kept<D>>,
+    newest: Option<Retained<D>>,
     /// The previous snapshot. The log reaches back to it.
-    older: Option<Kept<D>>,
+    older: Option<Retained<D>>,
     /// The bytes of entries applied by this incarnation.
     applied_bytes: u64,
     /// The value of `applied_bytes` when the latest snapshot was started.
     taken_bytes: u64,
     /// Samples of the applied index and `applied_bytes`, oldest first.
-    marks: VecDeque<(Index, u64)>,
+    samples: VecDeque<(Index, u64)>,
     /// Set while a snapshot is being written. The log may be compacted up to this index afterwards.
     pub(crate) writing: Option<Index>,
     /// Snapshots before this entry are removed once the log no longer needs them.
     prune_before: Option<EntryId>,
     /// The queue of short jobs, which run one at a time.
     pub(crate) jobs: VecDeque<SnapshotJob<D>>,
-    is_job_out: bool,
+    is_job_running: bool,
     /// The snapshot that is being received.
     pub(crate) fetch: Option<Fetch<D>>,
     /// The delay between a failed fetch and the next one.
-    pub(crate) fetch_after: Instant,
+    pub(crate) fetch_retry: Instant,
     /// The partly received snapshot on disk, whose transfer can be resumed.
     pub(crate) begun: Option<EntryId>,
     /// The peer that sent an unusable snapshot. The next fetch tries another peer.
@@ -112,17 +112,17 @@ impl<D: Disk> Snapshots<D> {
             disk,
             identity,
             policy,
-            newest: newest.map(|file| Kept::new(file, 0)),
-            older: older.map(|file| Kept::new(file, 0)),
+            newest: newest.map(|file| Retained::new(file, 0)),
+            older: older.map(|file| Retained::new(file, 0)),
             applied_bytes: 0,
             taken_bytes: 0,
-            marks: VecDeque::new(),
+            samples: VecDeque::new(),
             writing: None,
             prune_before: None,
             jobs: VecDeque::new(),
-            is_job_out: false,
+            is_job_running: false,
             fetch: None,
-            fetch_after: Instant::default(),
+            fetch_retry: Instant::default(),
             begun: None,
             failed: None,
         }
@@ -137,9 +137,9 @@ impl<D: Disk> Snapshots<D> {
     pub(crate) fn on_applied(&mut self, index: Index, bytes: u64) {
         self.applied_bytes += bytes;
         let step = (self.policy.trailing_bytes / 8).max(1);
-        let last = self.marks.back().map_or(0, |(_, bytes)| *bytes);
+        let last = self.samples.back().map_or(0, |(_, bytes)| *bytes);
         if last + step <= self.applied_bytes {
-            self.marks.push_back((index, self.applied_bytes));
+            self.samples.push_back((index, self.applied_bytes));
         }
     }
 
@@ -154,15 +154,15 @@ impl<D: Disk> Snapshots<D> {
     }
 
     /// Returns whether the log may grow further for a peer that needs it.
-    fn has_room_for_peers(&self) -> bool {
+    fn may_grow_for_peers(&self) -> bool {
         let oldest = self.older.as_ref().map_or(0, |kept| kept.taken_bytes);
         self.applied_bytes - oldest < self.interval().saturating_mul(HELD_INTERVALS)
     }
 
     /// Returns whether a peer fetches the snapshot that the next one would replace.
     fn is_older_fetched(&self, now: Instant, silence_max: Duration) -> bool {
-        let asked_at = self.older.as_ref().and_then(|kept| kept.asked_at);
-        asked_at.is_some_and(|asked_at| now < asked_at.after(silence_max))
+        let requested_at = self.older.as_ref().and_then(|kept| kept.requested_at);
+        requested_at.is_some_and(|requested_at| now < requested_at.after(silence_max))
     }
 
     /// Returns the index up to which the log may be compacted after a snapshot at `applied`. Drops
@@ -170,16 +170,16 @@ impl<D: Disk> Snapshots<D> {
     fn cut(&mut self, applied: Index) -> Index {
         let enough = self.applied_bytes.saturating_sub(self.policy.trailing_bytes);
         if self.policy.trailing_bytes == 0 {
-            self.marks.clear();
+            self.samples.clear();
             return applied;
         }
-        let old = self.marks.partition_point(|(_, bytes)| *bytes <= enough);
-        self.marks.drain(..old).next_back().map_or(Index::ZERO, |(index, _)| index)
+        let old = self.samples.partition_point(|(_, bytes)| *bytes <= enough);
+        self.samples.drain(..old).next_back().map_or(Index::ZERO, |(index, _)| index)
     }
 
     /// Makes `file` the newest snapshot.
-    pub(crate) fn take_in(&mut self, file: SnapshotFile<D>) {
-        self.older = self.newest.replace(Kept::new(file, self.taken_bytes));
+    pub(crate) fn set_newest(&mut self, file: SnapshotFile<D>) {
+        self.older = self.newest.replace(Retained::new(file, self.taken_bytes));
         self.prune();
     }
 
@@ -189,9 +189,9 @@ impl<D: Disk> Snapshots<D> {
     }
 
     /// Restarts the snapshot interval after a received snapshot was installed.
-    pub(crate) fn begin_anew(&mut self) {
+    pub(crate) fn restart_interval(&mut self) {
         self.taken_bytes = self.applied_bytes;
-        self.marks.clear();
+        self.samples.clear();
     }
 }
 
@@ -209,7 +209,7 @@ impl<D: Disk, M: StateMachine> Replica<D, M> {
         }
         snapshots.writing = Some(snapshots.cut(applied.index));
         snapshots.taken_bytes = snapshots.applied_bytes;
-        let meta = Meta { membership: self.membership.clone(), decided: self.decided.clone() };
+        let meta = Meta { membership: self.membership.clone(), applied_proposals: self.applied_proposals.clone() };
         self.effects.snapshot_jobs.push(SnapshotJob::Write {
             disk: snapshots.disk.clone(),
             identity: snapshots.identity,
@@ -221,7 +221,7 @@ impl<D: Disk, M: StateMachine> Replica<D, M> {
 
     pub(crate) fn maybe_take_snapshot(&mut self, now: Instant) {
         let snapshots = &self.snapshots;
-        if snapshots.is_due() && !(snapshots.has_room_for_peers() && self.is_log_needed(now)) {
+        if snapshots.is_due() && !(snapshots.may_grow_for_peers() && self.is_log_needed(now)) {
             self.take_snapshot();
         }
     }
@@ -230,17 +230,17 @@ impl<D: Disk, M: StateMachine> Replica<D, M> {
     /// The next snapshot would remove both. A peer with a full disk cannot store them. If the local
     /// disk is full, freeing space has priority.
     fn is_log_needed(&self, now: Instant) -> bool {
-        let full: Vec<_> = self.members_without_room(now).collect();
+        let full: Vec<_> = self.members_with_full_disk(now).collect();
         if full.contains(&self.raft.id()) {
             return false;
         }
-        let silence_max = self.patience * SILENCE_MAX;
+        let silence_max = self.election_timeout * SILENCE_MAX;
         let cut = self.snapshots.point().index;
         let catches_up = |peer: &PeerView| {
             peer.flow != FlowName::Snapshot
                 && !full.contains(&peer.id)
                 && peer.matched < cut
-                && now < peer.heard_at.after(self.patience)
+                && now < peer.heard_at.after(self.election_timeout)
                 && now < peer.advanced_at.after(silence_max)
         };
         self.snapshots.is_older_fetched(now, silence_max)
@@ -248,7 +248,7 @@ impl<D: Disk, M: StateMachine> Replica<D, M> {
     }
 
     /// Passes the short jobs to the driver, one at a time.
-    pub(crate) fn give_snapshot_jobs(&mut self) {
+    pub(crate) fn dispatch_snapshot_jobs(&mut self) {
         let snapshots = &mut self.snapshots;
         if snapshots.jobs.is_empty()
             && !self.log.has_leftovers()
@@ -256,10 +256,10 @@ impl<D: Disk, M: StateMachine> Replica<D, M> {
         {
             snapshots.jobs.push_back(SnapshotJob::Prune { disk: snapshots.disk.clone(), keep });
         }
-        if !snapshots.is_job_out
+        if !snapshots.is_job_running
             && let Some(job) = snapshots.jobs.pop_front()
         {
-            snapshots.is_job_out = true;
+            snapshots.is_job_running = true;
             self.effects.snapshot_jobs.push(job);
         }
     }
@@ -269,7 +269,7 @@ impl<D: Disk, M: StateMachine> Replica<D, M> {
         match done {
             SnapshotDone::Written(written) => return self.on_written(written),
             SnapshotDone::Begun(part) => self.on_begun(now, part),
-            SnapshotDone::Taken(part) => self.on_part_kept(now, part),
+            SnapshotDone::PartWritten(part) => self.on_part_written(now, part),
             SnapshotDone::Finished(file) => self.on_received(now, file),
             SnapshotDone::Read { to, file, offset, bytes } => match bytes {
                 Ok(bytes) => {
@@ -279,12 +279,12 @@ impl<D: Disk, M: StateMachine> Replica<D, M> {
                     let body = Body::SnapshotChunk(chunk);
                     self.effects.messages.push(PeerMessage { from, to, term, body });
                 }
-                Err(error) => self.effects.notes.push(Note::NotServed { error }),
+                Err(error) => self.effects.notices.push(Notice::NotServed { error }),
             },
             SnapshotDone::Pruned(Ok(())) => {}
-            SnapshotDone::Pruned(Err(error)) => self.effects.notes.push(Note::NotPruned { error }),
+            SnapshotDone::Pruned(Err(error)) => self.effects.notices.push(Notice::NotPruned { error }),
         }
-        self.snapshots.is_job_out = false;
+        self.snapshots.is_job_running = false;
     }
 
     fn on_written(&mut self, written: std::io::Result<SnapshotFile<D>>) {
@@ -293,19 +293,19 @@ impl<D: Disk, M: StateMachine> Replica<D, M> {
             Ok(file) => file,
             Err(error) => {
                 // The snapshot is retried after another interval.
-                self.effects.notes.push(Note::NotTaken { error });
+                self.effects.notices.push(Notice::NotTaken { error });
                 return;
             }
         };
         let (point, bytes) = (file.point(), file.file_bytes());
-        self.effects.notes.push(Note::Taken { point, bytes });
+        self.effects.notices.push(Notice::Taken { point, bytes });
         if point.index <= self.snapshots.point().index {
             // A newer snapshot was installed in the meantime.
             return;
         }
         // Keep the log back to the previous snapshot, in case the new one gets damaged.
         let cut = cut.min(self.snapshots.point().index);
-        self.snapshots.take_in(file);
+        self.snapshots.set_newest(file);
         // A leader may have applied entries that it has not persisted yet.
         let cut = cut.min(self.raft.status().durable);
         self.compact(cut);
@@ -339,7 +339,7 @@ impl<D: Disk, M: StateMachine> Replica<D, M> {
                 (newest, if is_same { offset } else { 0 })
             }
         };
-        kept.asked_at = Some(now);
+        kept.requested_at = Some(now);
         let mut waiting = 0;
         for job in &snapshots.jobs {
             if let SnapshotJob::Read { to, file, offset: other, .. } = job
@@ -377,7 +377,7 @@ mod tests {
     }
 
     #[test]
-    fn so_much_stays_behind_a_snapshot_as_the_policy_says() {
+    fn compaction_keeps_the_trailing_bytes() {
         let cut = |trailing_bytes| applied(trailing_bytes).cut(Index::new(100)).value();
         assert_eq!(cut(0), 100);
         assert_eq!(cut(80), 92);

@@ -9,7 +9,7 @@ use bytes::Bytes;
 use quorate_log::{BlockBuilder, Choices, Disk, EntryKind, Log, MemDisk};
 use quorate_raft::{EntryId, HardState, Index, Instant, Membership, NodeId, Term};
 use quorate_replica::{
-    Command, Members, Note, OpenError, Replica, Setup, StateMachine, WriteOut, bootstrap,
+    Command, Members, Notice, OpenError, Replica, Setup, StateMachine, WriteSnapshot, bootstrap,
 };
 
 use member::{IDENTITY, options, setup};
@@ -25,7 +25,7 @@ impl StateMachine for Count {
         self.0 += commands.len();
     }
 
-    fn snapshot(&self) -> WriteOut {
+    fn snapshot(&self) -> WriteSnapshot {
         Box::new(|_| Ok(()))
     }
 
@@ -34,7 +34,7 @@ impl StateMachine for Count {
     }
 }
 
-type Opened = Result<(Replica<MemDisk, Count>, Vec<Note>), OpenError>;
+type Opened = Result<(Replica<MemDisk, Count>, Vec<Notice>), OpenError>;
 
 fn id(number: u64) -> NodeId {
     NodeId::new(number)
@@ -45,7 +45,7 @@ fn three() -> Membership {
 }
 
 fn open(disk: &MemDisk, force_new_cluster: bool) -> Opened {
-    let setup = Setup { force_new_cluster, origin: 1000, ..setup([1, 2, 3]) };
+    let setup = Setup { force_new_cluster, incarnation: 1000, ..setup([1, 2, 3]) };
     Replica::open(setup, disk.clone(), Count::default(), Instant::default())
 }
 
@@ -79,7 +79,7 @@ fn run(replica: &mut Replica<MemDisk, Count>) {
     let now = Instant::default().after(Duration::from_secs(1));
     replica.timeout(now);
     for _ in 0..20 {
-        let effects = replica.effects(now).expect("the log can be read");
+        let effects = replica.poll(now).expect("the log can be read");
         assert!(effects.messages.is_empty(), "unexpected messages: {:?}", effects.messages);
         if let Some(job) = effects.job {
             replica.synced(now, job.run().expect("the disk works"));
@@ -89,21 +89,21 @@ fn run(replica: &mut Replica<MemDisk, Count>) {
     assert_eq!(replica.applied(), replica.status().last);
 }
 
-fn alone() -> Membership {
+fn sole_voter() -> Membership {
     Membership::of_voters([id(1)])
 }
 
 /// All entries are applied, even those not known to be committed. The other members are recorded as
 /// removed. Both survive a normal restart.
 #[test]
-fn who_goes_on_alone_keeps_all_it_has() {
+fn a_forced_cluster_keeps_all_entries() {
     let disk = one_of_three();
-    let (mut replica, notes) = open(&disk, true).expect("there is data");
-    let is_told = |note: &Note| {
-        matches!(note, Note::Alone { removed, last, .. }
+    let (mut replica, notices) = open(&disk, true).expect("there is data");
+    let is_reported = |notice: &Notice| {
+        matches!(notice, Notice::NewClusterForced { removed, last, .. }
         if *removed == [2, 3].map(id) && *last == EntryId::new(Term::new(4), Index::new(21)))
     };
-    assert!(notes.iter().any(is_told), "{notes:?}");
+    assert!(notices.iter().any(is_reported), "{notices:?}");
     // Term 3 may have other entries elsewhere.
     assert_eq!(replica.status().vote, Some(id(1)));
     let cluster = replica.cluster();
@@ -112,7 +112,7 @@ fn who_goes_on_alone_keeps_all_it_has() {
     drop(replica);
     for _ in 0..2 {
         let (mut replica, _) = open(&disk, false).expect("the log is intact");
-        assert_eq!(replica.raft().membership(), &alone());
+        assert_eq!(replica.raft().membership(), &sole_voter());
         assert_eq!(replica.members().removed, [2, 3].map(id));
         assert_eq!(replica.cluster(), cluster);
         assert_eq!(replica.members().cluster(IDENTITY.cluster), cluster, "new members get this id");
@@ -128,21 +128,21 @@ fn a_damaged_log_does_not_lead_back_to_the_old_cluster() {
     let cluster = open(&disk, true).expect("there is data").0.cluster();
     let log = disk.list().expect("a list").into_iter().find(|name| name.ends_with(".seg"));
     assert!(disk.rot(&log.expect("there is one"), 300, 1));
-    let mut asked = Vec::new();
-    let mut is_missed = |cluster: u64, _: &str| {
-        asked.push(cluster);
+    let mut queried = Vec::new();
+    let mut may_rejoin = |cluster: u64, _: &str| {
+        queried.push(cluster);
         Some(7)
     };
     let (machine, now) = (Count::default(), Instant::default());
-    let opened = Replica::open_or_replace(setup([1, 2, 3]), disk, machine, now, &mut is_missed);
+    let opened = Replica::open_or_replace(setup([1, 2, 3]), disk, machine, now, &mut may_rejoin);
     assert_eq!(opened.expect("another log is begun").0.cluster(), cluster);
-    assert_eq!(asked, [cluster]);
+    assert_eq!(queried, [cluster]);
 }
 
 /// A new member replays entries from the time of the old cluster id. It must keep the id that it
 /// received when joining.
 #[test]
-fn who_joins_a_cluster_that_began_alone_belongs_to_it_at_once() {
+fn a_joining_member_uses_the_new_cluster_id_immediately() {
     let (mut replica, _) = open(&one_of_three(), true).expect("there is data");
     run(&mut replica);
     let bootstrap = replica.members_applied().clone();
@@ -160,7 +160,7 @@ fn who_joins_a_cluster_that_began_alone_belongs_to_it_at_once() {
 /// Leaving the flag set does not remove members that were added later. After one normal start, the
 /// flag takes effect again.
 #[test]
-fn what_was_done_is_not_done_again() {
+fn the_flag_takes_effect_only_once() {
     let disk = one_of_three();
     drop(open(&disk, true).expect("there is data"));
     let (replica, _) = open(&disk, true).expect("there is data");
@@ -168,13 +168,13 @@ fn what_was_done_is_not_done_again() {
     drop(replica);
     let with_four = Membership::of_voters([1, 4].map(id));
     append(&disk, 5, 1, Some(&with_four.clone().into()));
-    let (replica, notes) = open(&disk, true).expect("there is data");
-    assert!(notes.iter().any(|note| matches!(note, Note::AloneBefore)), "{notes:?}");
+    let (replica, notices) = open(&disk, true).expect("there is data");
+    assert!(notices.iter().any(|notice| matches!(notice, Notice::NewClusterAlreadyForced)), "{notices:?}");
     assert_eq!(replica.raft().membership(), &with_four);
     drop(replica);
     drop(open(&disk, false).expect("the log is intact"));
     let (replica, _) = open(&disk, true).expect("there is data");
-    assert_eq!(replica.raft().membership(), &alone());
+    assert_eq!(replica.raft().membership(), &sole_voter());
     assert_eq!(replica.members().removed, [id(4)]);
 }
 
@@ -190,7 +190,7 @@ fn a_joint_membership_ends() {
     };
     append(&disk, 1, 3, Some(&joint.into()));
     let (mut replica, _) = open(&disk, true).expect("there is data");
-    assert_eq!(replica.raft().membership(), &alone());
+    assert_eq!(replica.raft().membership(), &sole_voter());
     run(&mut replica);
     let mut removed = replica.members_applied().removed.clone();
     removed.sort_unstable();
@@ -198,10 +198,10 @@ fn a_joint_membership_ends() {
 }
 
 #[test]
-fn a_snapshot_is_enough_to_go_on_with() {
+fn a_snapshot_without_log_entries_is_enough() {
     let disk = MemDisk::new();
     let point = EntryId::new(Term::new(2), Index::new(9));
-    let body: WriteOut = Box::new(|_| Ok(()));
+    let body: WriteSnapshot = Box::new(|_| Ok(()));
     bootstrap(&disk, IDENTITY, options(), three().into(), point, body).expect("it works");
     let (mut replica, _) = open(&disk, true).expect("there is data");
     assert_eq!(replica.status().last, EntryId::new(Term::new(3), Index::new(10)));
@@ -222,14 +222,14 @@ fn a_crash_on_the_way_is_harmless() {
             let crashed = disk.crash(&mut Choices::seeded(seed));
             let again = crashed.fork();
             let (replica, _) = open(&crashed, false).expect("the log is intact");
-            let is_alone = *replica.raft().membership() == alone();
-            assert!(is_alone || *replica.raft().membership() == three(), "cut {cut}, seed {seed}");
-            assert!(is_alone || !is_done, "a completed change is durable");
+            let is_forced = *replica.raft().membership() == sole_voter();
+            assert!(is_forced || *replica.raft().membership() == three(), "cut {cut}, seed {seed}");
+            assert!(is_forced || !is_done, "a completed change is durable");
             let is_other = replica.cluster() != IDENTITY.cluster;
-            assert_eq!(is_alone, is_other, "cut {cut}, seed {seed}: the id goes with the members");
-            seen[usize::from(is_alone)] = true;
+            assert_eq!(is_forced, is_other, "cut {cut}, seed {seed}: the id goes with the members");
+            seen[usize::from(is_forced)] = true;
             let (mut replica, _) = open(&again, true).expect("the log is intact");
-            assert_eq!(replica.raft().membership(), &alone());
+            assert_eq!(replica.raft().membership(), &sole_voter());
             run(&mut replica);
             assert_eq!(replica.machine().0, 20, "cut {cut}, seed {seed}");
         }
@@ -241,9 +241,9 @@ fn a_crash_on_the_way_is_harmless() {
 }
 
 #[test]
-fn who_has_nothing_to_go_on_with_is_refused() {
+fn an_empty_or_removed_member_is_rejected() {
     let error = open(&MemDisk::new(), true).expect_err("there is nothing");
-    assert!(matches!(error, OpenError::NothingToKeep), "{error}");
+    assert!(matches!(error, OpenError::EmptyLog), "{error}");
     let disk = MemDisk::new();
     let members =
         Members { removed: vec![id(1)], ..Members::from(Membership::of_voters([2, 3].map(id))) };

@@ -9,7 +9,7 @@ use quorate_log::MemDisk;
 use quorate_raft::{EntryId, Index, Instant, Message, NodeId, Term};
 use quorate_replica::{Body, PeerMessage, Replica, SnapshotChunk, SnapshotJob};
 
-use member::{ELECTION_TIMEOUT, Nothing, setup};
+use member::{ELECTION_TIMEOUT, Stateless, setup};
 
 fn node(id: u64) -> NodeId {
     NodeId::new(id)
@@ -21,25 +21,25 @@ fn entry(index: u64) -> EntryId {
 
 /// Member 1 of a three-member cluster.
 struct Follower {
-    replica: Replica<MemDisk, Nothing>,
+    replica: Replica<MemDisk, Stateless>,
     now: Instant,
 }
 
 impl Follower {
     fn new() -> Self {
         let now = Instant::default();
-        let opened = Replica::open(setup([1, 2, 3]), MemDisk::new(), Nothing, now);
+        let opened = Replica::open(setup([1, 2, 3]), MemDisk::new(), Stateless, now);
         let (replica, _) = opened.expect("an empty disk opens");
         let mut follower = Self { replica, now };
         // A new member immediately acknowledges only a leader that it voted for.
         let vote = Message::Vote { last: EntryId::ZERO, by_transfer: false };
-        follower.hear(2, 1, Body::Raft(vote));
+        follower.receive(2, 1, Body::Raft(vote));
         follower
     }
 
     /// Delivers a message. Returns the recipients of snapshot requests, and whether a transfer
     /// started.
-    fn hear(&mut self, from: u64, term: u64, body: Body) -> (Vec<NodeId>, bool) {
+    fn receive(&mut self, from: u64, term: u64, body: Body) -> (Vec<NodeId>, bool) {
         let (from, to, term) = (node(from), node(1), Term::new(term));
         self.replica.receive(self.now, PeerMessage { from, to, term, body });
         self.settle()
@@ -51,15 +51,15 @@ impl Follower {
     }
 
     fn settle(&mut self) -> (Vec<NodeId>, bool) {
-        let (mut asked, mut begun) = (Vec::new(), false);
+        let (mut recipients, mut begun) = (Vec::new(), false);
         loop {
-            let effects = self.replica.effects(self.now).expect("the log can be read");
+            let effects = self.replica.poll(self.now).expect("the log can be read");
             let requests = effects.messages.iter();
             let requests = requests.filter(|m| matches!(m.body, Body::SnapshotRequest { .. }));
-            asked.extend(requests.map(|message| message.to));
+            recipients.extend(requests.map(|message| message.to));
             let mut jobs = effects.snapshot_jobs.iter();
             begun |= jobs.any(|job| matches!(job, SnapshotJob::Begin { .. }));
-            let Some(job) = effects.job else { return (asked, begun) };
+            let Some(job) = effects.job else { return (recipients, begun) };
             self.replica.synced(self.now, job.run().expect("this disk works"));
         }
     }
@@ -78,21 +78,21 @@ fn part_of(index: u64) -> Body {
 /// The leader of term 1 had compacted further than its successor, and is gone. No remaining member
 /// has a snapshot at the index that it required.
 #[test]
-fn what_an_earlier_leader_said_is_needed_is_forgotten() {
+fn a_new_leader_overrides_the_required_snapshot_index() {
     let mut follower = Follower::new();
-    assert_eq!(follower.hear(2, 1, needs(50)), (vec![node(2)], false));
+    assert_eq!(follower.receive(2, 1, needs(50)), (vec![node(2)], false));
     // A term must be durable before a snapshot of that term can be installed.
-    follower.hear(3, 2, needs(40));
-    assert_eq!(follower.hear(3, 2, needs(40)), (vec![], false), "a fetch is running");
+    follower.receive(3, 2, needs(40));
+    assert_eq!(follower.receive(3, 2, needs(40)), (vec![], false), "a fetch is running");
     assert_eq!(follower.wait(ELECTION_TIMEOUT), (vec![node(3)], false), "no answer came");
-    assert_eq!(follower.hear(3, 2, part_of(45)), (vec![], true));
+    assert_eq!(follower.receive(3, 2, part_of(45)), (vec![], true));
 }
 
 /// An immediate retry would repeat the request as fast as the network allows.
 #[test]
-fn whoever_has_an_older_snapshot_is_not_asked_at_once_again() {
+fn an_outdated_snapshot_causes_no_immediate_retry() {
     let mut follower = Follower::new();
-    assert_eq!(follower.hear(2, 1, needs(50)).0, [node(2)]);
-    assert_eq!(follower.hear(2, 1, part_of(30)), (vec![], false));
+    assert_eq!(follower.receive(2, 1, needs(50)).0, [node(2)]);
+    assert_eq!(follower.receive(2, 1, part_of(30)), (vec![], false));
     assert_eq!(follower.wait(ELECTION_TIMEOUT).0, [node(3)], "the next one, after a while");
 }

@@ -11,11 +11,11 @@ use quorate_raft::{
     EntryId, HardState, Index, Instant, Membership, Message, NodeId, Standing, Term,
 };
 use quorate_replica::{
-    Body, Command, Members, Note, OpenError, PeerMessage, Replica, Setup, SnapshotChunk,
-    SnapshotPolicy, StateMachine, WriteOut, bootstrap,
+    Body, Command, Members, Notice, OpenError, PeerMessage, Replica, Setup, SnapshotChunk,
+    SnapshotPolicy, StateMachine, WriteSnapshot, bootstrap,
 };
 
-use member::{IDENTITY, Nothing, options};
+use member::{IDENTITY, Stateless, options};
 
 /// The member after it has lost its first data directory.
 const NEXT: NodeId = NodeId::new(1).in_directory(7);
@@ -43,18 +43,18 @@ fn written() -> MemDisk {
 
 /// A member that lost the beginning of its log would apply the rest to an empty state.
 #[test]
-fn a_log_without_its_beginning_is_refused() {
+fn a_log_without_its_first_segment_is_rejected() {
     let disk = written();
     let segments: Vec<String> =
         disk.list().expect("a list").into_iter().filter(|name| name.ends_with(".seg")).collect();
     assert!(3 <= segments.len(), "{segments:?}");
-    let whole = Replica::open(setup(), disk.clone(), Nothing, Instant::default());
+    let whole = Replica::open(setup(), disk.clone(), Stateless, Instant::default());
     drop(whole.expect("the log is whole"));
     let first = segments.iter().min().expect("there are some");
     disk.remove(first).expect("the disk works");
-    let refused = Replica::open(setup(), disk, Nothing, Instant::default());
-    let error = refused.expect_err("entries are missing");
-    assert!(matches!(error, OpenError::Beginning { .. }), "{error}");
+    let rejected = Replica::open(setup(), disk, Stateless, Instant::default());
+    let error = rejected.expect_err("entries are missing");
+    assert!(matches!(error, OpenError::MissingSnapshot { .. }), "{error}");
     let text = error.to_string();
     assert!(text.contains("files are missing"), "{text}");
 }
@@ -64,38 +64,38 @@ fn a_log_without_its_beginning_is_refused() {
 fn a_log_whose_beginning_is_missing_is_not_replaced() {
     let disk = written();
     disk.remove("log-0000000000000001.seg").expect("the disk works");
-    let mut ask = |_: u64, reason: &str| panic!("nothing is damaged: {reason}");
-    let opened = Replica::open_or_replace(setup(), disk, Nothing, Instant::default(), &mut ask);
-    assert!(matches!(opened, Err(OpenError::Beginning { .. })), "{opened:?}");
+    let mut may_rejoin = |_: u64, reason: &str| panic!("nothing is damaged: {reason}");
+    let opened = Replica::open_or_replace(setup(), disk, Stateless, Instant::default(), &mut may_rejoin);
+    assert!(matches!(opened, Err(OpenError::MissingSnapshot { .. })), "{opened:?}");
 }
 
 /// The peers decide whether the log is replaced. The snapshot and the quarantined files are kept.
 #[test]
-fn a_damaged_log_is_replaced_by_one_behind_the_snapshot_if_the_member_is_missed() {
+fn a_damaged_log_is_replaced_if_the_member_may_rejoin() {
     let point = EntryId::new(Term::new(3), Index::new(40));
     let disk = snapshotted(point, Membership::of_voters([1, 2, 3].map(NodeId::new)));
     let log = disk.list().expect("a list").into_iter().find(|name| name.ends_with(".seg"));
     assert!(disk.rot(&log.expect("there is one"), 300, 1));
     let mut next = None;
     let mut open = || {
-        let mut ask = |_: u64, reason: &str| {
+        let mut may_rejoin = |_: u64, reason: &str| {
             assert!(reason.contains(" is damaged at offset "), "{reason}");
             next.replace(7)
         };
         let (mut setup, now) = (setup(), Instant::default());
         setup.identity = identity(&disk).expect("the data is intact").expect("there is one");
         setup.raft.id = setup.identity.node();
-        Replica::open_or_replace(setup, disk.clone(), Nothing, now, &mut ask)
+        Replica::open_or_replace(setup, disk.clone(), Stateless, now, &mut may_rejoin)
     };
-    let refused = open();
-    assert!(matches!(refused, Err(OpenError::Log(_))), "{refused:?}");
-    let (replica, notes) = open().expect("the member may rejoin");
-    assert!(matches!(notes[..], [Note::SetAside { .. }]), "{notes:?}");
+    let rejected = open();
+    assert!(matches!(rejected, Err(OpenError::Log(_))), "{rejected:?}");
+    let (replica, notices) = open().expect("the member may rejoin");
+    assert!(matches!(notices[..], [Notice::Quarantined { .. }]), "{notices:?}");
     assert_eq!((replica.raft().last(), replica.raft().id()), (point, NEXT));
     drop(replica);
-    let (replica, notes) = open().expect("the data is intact");
+    let (replica, notices) = open().expect("the data is intact");
     assert_eq!((replica.raft().last(), replica.raft().id()), (point, NEXT));
-    assert!(notes.is_empty(), "{notes:?}");
+    assert!(notices.is_empty(), "{notices:?}");
     assert!(disk.list().expect("a list").iter().any(|name| name.contains(".damaged-")));
 }
 
@@ -104,14 +104,14 @@ fn a_damaged_log_is_replaced_by_one_behind_the_snapshot_if_the_member_is_missed(
 fn a_log_behind_a_damaged_snapshot_is_replaced() {
     let point = EntryId::new(Term::new(3), Index::new(40));
     let disk = snapshotted(point, Membership::of_voters([1, 2, 3].map(NodeId::new)));
-    let opened = Replica::open(setup(), disk.clone(), Nothing, Instant::default());
+    let opened = Replica::open(setup(), disk.clone(), Stateless, Instant::default());
     drop(opened.expect("the data is intact"));
     let snapshot = disk.list().expect("a list").into_iter().find(|name| name.contains("snap"));
     assert!(disk.rot(&snapshot.expect("there is one"), 20, 1));
-    let refused = Replica::open(setup(), disk.clone(), Nothing, Instant::default());
-    assert!(matches!(refused, Err(OpenError::Beginning { .. })), "{refused:?}");
-    let mut ask = |_: u64, _: &str| Some(7);
-    let opened = Replica::open_or_replace(setup(), disk, Nothing, Instant::default(), &mut ask);
+    let rejected = Replica::open(setup(), disk.clone(), Stateless, Instant::default());
+    assert!(matches!(rejected, Err(OpenError::MissingSnapshot { .. })), "{rejected:?}");
+    let mut may_rejoin = |_: u64, _: &str| Some(7);
+    let opened = Replica::open_or_replace(setup(), disk, Stateless, Instant::default(), &mut may_rejoin);
     let (replica, _) = opened.expect("the member may rejoin");
     assert_eq!((replica.raft().last(), replica.raft().id()), (EntryId::ZERO, NEXT));
 }
@@ -119,27 +119,27 @@ fn a_log_behind_a_damaged_snapshot_is_replaced() {
 /// Returns a disk that was bootstrapped from a snapshot.
 fn snapshotted(point: EntryId, membership: Membership) -> MemDisk {
     let disk = MemDisk::new();
-    let body: WriteOut = Box::new(|_| Ok(()));
+    let body: WriteSnapshot = Box::new(|_| Ok(()));
     bootstrap(&disk, IDENTITY, options(), membership.into(), point, body).expect("the disk works");
     disk
 }
 
-fn alone() -> Membership {
+fn sole_voter() -> Membership {
     Membership::of_voters([NodeId::new(1)])
 }
 
 /// The member stopped after receiving a snapshot but before resetting its log. The log either ends
 /// before the snapshot or conflicts with it.
 #[test]
-fn a_log_that_does_not_lead_to_the_snapshot_goes_on_after_it() {
+fn a_log_that_does_not_match_the_snapshot_is_reset() {
     for (term, index) in [(1, 30), (2, 30), (2, 20), (2, 10)] {
         let point = EntryId::new(Term::new(term), Index::new(index));
         let disk = written();
-        let from = snapshotted(point, alone());
+        let from = snapshotted(point, sole_voter());
         let (name, _) = from.files().into_iter().find(|(name, _)| name.ends_with(".snap")).unwrap();
         disk.set_content(&name, from.content(&name).expect("it is there"));
         for round in 0..2 {
-            let opened = Replica::open(setup(), disk.clone(), Nothing, Instant::default());
+            let opened = Replica::open(setup(), disk.clone(), Stateless, Instant::default());
             let (replica, _) = opened.expect("the snapshot is intact");
             let status = replica.status();
             let expected = (point, point, point.index, point.term);
@@ -154,13 +154,13 @@ fn a_log_that_does_not_lead_to_the_snapshot_goes_on_after_it() {
 
 /// A log that contains the snapshot's last entry keeps the later entries.
 #[test]
-fn a_log_that_leads_beyond_the_snapshot_stays() {
+fn a_log_that_extends_past_the_snapshot_is_kept() {
     let point = EntryId::new(Term::new(1), Index::new(10));
     let disk = written();
-    let from = snapshotted(point, alone());
+    let from = snapshotted(point, sole_voter());
     let (name, _) = from.files().into_iter().find(|(name, _)| name.ends_with(".snap")).unwrap();
     disk.set_content(&name, from.content(&name).expect("it is there"));
-    let opened = Replica::open(setup(), disk, Nothing, Instant::default());
+    let opened = Replica::open(setup(), disk, Stateless, Instant::default());
     let (replica, _) = opened.expect("the snapshot is intact");
     let status = replica.status();
     assert_eq!((status.last.index, status.commit), (Index::new(20), point.index));
@@ -171,10 +171,10 @@ fn a_log_that_leads_beyond_the_snapshot_stays() {
 #[test]
 fn the_members_are_those_of_the_snapshot() {
     let point = EntryId::new(Term::new(1), Index::new(10));
-    let mut others = alone();
+    let mut others = sole_voter();
     others.incoming.insert(NodeId::new(2));
     let opened =
-        Replica::open(setup(), snapshotted(point, others.clone()), Nothing, Instant::default());
+        Replica::open(setup(), snapshotted(point, others.clone()), Stateless, Instant::default());
     let (replica, _) = opened.expect("the snapshot is intact");
     assert_eq!(replica.raft().membership(), &others);
     assert_eq!(replica.status().standing, Standing::Voter);
@@ -191,7 +191,7 @@ impl StateMachine for Lost {
         panic!("{} commands for a state that is not there", commands.len());
     }
 
-    fn snapshot(&self) -> WriteOut {
+    fn snapshot(&self) -> WriteSnapshot {
         panic!("a snapshot of a state that is not there")
     }
 
@@ -203,22 +203,22 @@ impl StateMachine for Lost {
 /// The snapshot is damaged and the log is compacted. The member still votes, leads and commits, but
 /// it neither applies entries nor writes snapshots.
 #[test]
-fn nothing_is_done_with_a_state_that_is_not_there() {
+fn a_missing_state_is_never_used() {
     let point = EntryId::new(Term::new(1), Index::new(10));
     // Another member may have the state.
-    let mut members = alone();
+    let mut members = sole_voter();
     members.learners.insert(NodeId::new(2));
     let disk = snapshotted(point, members);
     let snapshots = SnapshotPolicy { log_bytes: 0, trailing_bytes: 0, ..Default::default() };
     let setup = Setup { snapshots, ..setup() };
     let opened = Replica::open(setup, disk, Lost, Instant::default());
-    let (mut replica, notes) = opened.expect("the log is intact");
-    let is_missing = |note: &Note| matches!(note, Note::StateMissing { base } if *base == point);
-    assert!(notes.iter().any(is_missing), "{notes:?}");
+    let (mut replica, notices) = opened.expect("the log is intact");
+    let is_missing = |notice: &Notice| matches!(notice, Notice::StateMissing { base } if *base == point);
+    assert!(notices.iter().any(is_missing), "{notices:?}");
     let now = Instant::default().after(Duration::from_secs(1));
     replica.timeout(now);
     for _ in 0..10 {
-        let effects = replica.effects(now).expect("the log can be read");
+        let effects = replica.poll(now).expect("the log can be read");
         assert!(effects.snapshot_jobs.is_empty(), "{:?}", effects.snapshot_jobs);
         replica.take_snapshot();
         if let Some(job) = effects.job {
@@ -241,7 +241,7 @@ impl StateMachine for Damaged {
 
     fn apply(&mut self, _: &[Command], _: &mut Vec<()>) {}
 
-    fn snapshot(&self) -> WriteOut {
+    fn snapshot(&self) -> WriteSnapshot {
         Box::new(|_| Ok(()))
     }
 
@@ -256,7 +256,7 @@ impl StateMachine for Damaged {
 /// A peer sends a snapshot from a term that this member does not know yet. It is installed only
 /// after that term is durable.
 #[test]
-fn a_snapshot_of_an_unknown_term_mends_no_state() {
+fn a_snapshot_of_an_unknown_term_is_not_installed() {
     let three = Membership::of_voters([1, 2, 3].map(NodeId::new));
     let old = EntryId::new(Term::new(1), Index::new(10));
     let new = EntryId::new(Term::new(7), Index::new(200));
@@ -268,12 +268,12 @@ fn a_snapshot_of_an_unknown_term_mends_no_state() {
     let opened = Replica::open(setup, snapshotted(old, three), machine, Instant::default());
     let (mut replica, _) = opened.expect("the log is intact");
     let mut now = Instant::default();
-    let mut taken_in = [false; 2];
-    for taken_in in &mut taken_in {
+    let mut installed = [false; 2];
+    for installed in &mut installed {
         // This is long enough for a retry, but no election starts.
         for _ in 0..30 {
             now = now.after(Duration::from_millis(10));
-            let effects = replica.effects(now).expect("the log can be read");
+            let effects = replica.poll(now).expect("the log can be read");
             for message in effects.messages {
                 let Body::SnapshotRequest { offset, .. } = message.body else { continue };
                 let rest = bytes.slice(usize::try_from(offset).expect("small")..);
@@ -290,19 +290,19 @@ fn a_snapshot_of_an_unknown_term_mends_no_state() {
                 replica.synced(now, job.run().expect("the disk works"));
             }
         }
-        *taken_in = replica.applied() == new;
+        *installed = replica.applied() == new;
         let (commit, sent_at) = (Index::ZERO, Instant::default());
         let body = Body::Raft(Message::Heartbeat { commit, round: 0, sent_at });
         let (from, to) = (NodeId::new(2), NodeId::new(1));
         replica.receive(now, PeerMessage { from, to, term: Term::new(7), body });
     }
-    assert_eq!(taken_in, [false, true]);
+    assert_eq!(installed, [false, true]);
 }
 
 /// Polls the replica several times and runs its log writes.
-fn settle(replica: &mut Replica<MemDisk, Nothing>, now: Instant) {
+fn settle(replica: &mut Replica<MemDisk, Stateless>, now: Instant) {
     for _ in 0..10 {
-        let effects = replica.effects(now).expect("the log can be read");
+        let effects = replica.poll(now).expect("the log can be read");
         if let Some(job) = effects.job {
             replica.synced(now, job.run().expect("the disk works"));
         }
@@ -310,20 +310,20 @@ fn settle(replica: &mut Replica<MemDisk, Nothing>, now: Instant) {
 }
 
 /// Opens the only founder of a cluster.
-fn founder(disk: &MemDisk, context: &'static str) -> Replica<MemDisk, Nothing> {
+fn founder(disk: &MemDisk, context: &'static str) -> Replica<MemDisk, Stateless> {
     let number = NodeId::new(1);
     let contexts = [(number, Bytes::from(context))].into();
-    let founders = Members { contexts, ..alone().into() };
+    let founders = Members { contexts, ..sole_voter().into() };
     let identity = Identity { directory: 7, ..IDENTITY };
     let mut setup = Setup { founders, bootstrap: Members::default(), identity, ..setup() };
     setup.raft.id = identity.node();
-    let opened = Replica::open(setup, disk.clone(), Nothing, Instant::default());
+    let opened = Replica::open(setup, disk.clone(), Stateless, Instant::default());
     opened.expect("the directory is intact").0
 }
 
 /// The log records the founders, so later changes to the settings have no effect.
 #[test]
-fn a_founding_entry_names_the_data_directory_and_keeps_what_is_known() {
+fn a_founding_entry_records_the_data_directory_and_context() {
     let disk = MemDisk::new();
     for context in ["first", "later"] {
         let mut replica = founder(&disk, context);
@@ -343,7 +343,7 @@ fn a_log_without_a_founding_entry_begins_with_the_founders() {
     let three = Membership::of_voters([1, 2, 3].map(NodeId::new));
     let (founders, bootstrap) = (three.clone().into(), Members::default());
     let setup = Setup { founders, bootstrap, ..setup() };
-    let opened = Replica::open(setup, written(), Nothing, Instant::default());
+    let opened = Replica::open(setup, written(), Stateless, Instant::default());
     let (replica, _) = opened.expect("the data is intact");
     assert_eq!(replica.raft().membership(), &three);
     assert!(!replica.raft().is_blank());

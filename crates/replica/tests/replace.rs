@@ -10,13 +10,13 @@ use quorate_log::{Identity, MemDisk};
 use quorate_raft::{Config, Index, Instant, Membership, NodeId};
 use quorate_replica::{Members, Replica, Setup};
 
-use member::{ELECTION_TIMEOUT, IDENTITY, Nothing};
+use member::{ELECTION_TIMEOUT, IDENTITY, Stateless};
 
 const STEP: Duration = Duration::from_millis(5);
 
 /// A scripted cluster with in-order delivery and instant disks.
 struct Cluster {
-    members: BTreeMap<NodeId, Replica<MemDisk, Nothing>>,
+    members: BTreeMap<NodeId, Replica<MemDisk, Stateless>>,
     disks: BTreeMap<NodeId, MemDisk>,
     founders: Members,
     now: Instant,
@@ -59,7 +59,7 @@ impl Cluster {
         let (founders, bootstrap) = (self.founders.clone(), Members::default());
         let setup = Setup { identity, raft, founders, bootstrap, ..like };
         let disk = self.disks.entry(id).or_default().clone();
-        let opened = Replica::open(setup, disk, Nothing, self.now);
+        let opened = Replica::open(setup, disk, Stateless, self.now);
         let (mut replica, _) = opened.expect("the disk is intact");
         for (other, peer) in &mut self.members {
             replica.connected(self.now, *other);
@@ -84,7 +84,7 @@ impl Cluster {
             if replica.deadline() <= now {
                 replica.timeout(now);
             }
-            let effects = replica.effects(now).expect("the log can be read");
+            let effects = replica.poll(now).expect("the log can be read");
             messages.extend(effects.messages);
             if let Some(job) = effects.job {
                 replica.synced(now, job.run().expect("the disk works"));
@@ -106,7 +106,7 @@ impl Cluster {
         }
     }
 
-    fn leader(&self) -> Option<&Replica<MemDisk, Nothing>> {
+    fn leader(&self) -> Option<&Replica<MemDisk, Stateless>> {
         self.members.values().find(|replica| replica.raft().is_leader())
     }
 
@@ -132,7 +132,7 @@ impl Cluster {
 }
 
 #[test]
-fn the_next_directory_gets_the_vote_and_what_is_known_of_the_member() {
+fn the_new_directory_inherits_the_vote_and_context() {
     let mut cluster = Cluster::founded(3);
     cluster.stop(member(3, 1));
     cluster.start(member(3, 2));
@@ -143,7 +143,7 @@ fn the_next_directory_gets_the_vote_and_what_is_known_of_the_member() {
 
 /// A second process is started with the number of a running member.
 #[test]
-fn a_directory_that_is_heard_stays() {
+fn a_responsive_directory_is_not_replaced() {
     let mut cluster = Cluster::founded(3);
     let founders = cluster.membership();
     cluster.start(member(3, 2));

@@ -10,8 +10,8 @@ use bytes::Bytes;
 use quorate_log::{Disk, MemDisk};
 use quorate_raft::{EntryId, Index, Instant, NodeId};
 use quorate_replica::{
-    Body, Command, Note, OpenError, PeerMessage, Replica, Setup, SnapshotPolicy, StateMachine,
-    Wants, WriteOut,
+    Body, Command, Notice, OpenError, PeerMessage, Replica, Setup, SnapshotPolicy, StateMachine,
+    ReplyMode, WriteSnapshot,
 };
 
 use member::{ELECTION_TIMEOUT, setup};
@@ -31,11 +31,11 @@ impl StateMachine for Sum {
 
     fn apply(&mut self, commands: &[Command], replies: &mut Vec<()>) {
         self.0 += commands.iter().map(|command| command.body.len() as u64).sum::<u64>();
-        let waiting = commands.iter().filter(|command| command.wants == Wants::Reply);
+        let waiting = commands.iter().filter(|command| command.reply_mode == ReplyMode::Reply);
         replies.extend(waiting.map(|_| ()));
     }
 
-    fn snapshot(&self) -> WriteOut {
+    fn snapshot(&self) -> WriteSnapshot {
         let mut body = vec![0; BODY_BYTES];
         body[..8].copy_from_slice(&self.0.to_le_bytes());
         Box::new(move |out| out.write_all(&body))
@@ -54,23 +54,23 @@ impl StateMachine for Sum {
 struct Member {
     replica: Replica<MemDisk, Sum>,
     now: Instant,
-    notes: Vec<Note>,
+    notices: Vec<Notice>,
 }
 
 /// The source of unique incarnation ids.
-static LIVES: AtomicU64 = AtomicU64::new(1);
+static INCARNATIONS: AtomicU64 = AtomicU64::new(1);
 
 fn only_member() -> Setup {
     let snapshots = SnapshotPolicy { log_bytes: LOG_BYTES, trailing_bytes: 0, part_bytes: 1000 };
-    Setup { snapshots, origin: LIVES.fetch_add(1, Ordering::Relaxed), ..setup([1]) }
+    Setup { snapshots, incarnation: INCARNATIONS.fetch_add(1, Ordering::Relaxed), ..setup([1]) }
 }
 
 impl Member {
     /// Starts the member, and waits until it leads.
     fn open(disk: &MemDisk) -> Result<Self, OpenError> {
         let now = Instant::default();
-        let (replica, notes) = Replica::open(only_member(), disk.clone(), Sum::default(), now)?;
-        let mut member = Self { replica, now, notes };
+        let (replica, notices) = Replica::open(only_member(), disk.clone(), Sum::default(), now)?;
+        let mut member = Self { replica, now, notices };
         member.wait(3 * ELECTION_TIMEOUT);
         assert!(member.replica.raft().is_leader());
         Ok(member)
@@ -86,8 +86,8 @@ impl Member {
     fn settle(&mut self) -> Vec<EntryId> {
         let mut parts = Vec::new();
         loop {
-            let effects = self.replica.effects(self.now).expect("the log can be read");
-            self.notes.extend(effects.notes);
+            let effects = self.replica.poll(self.now).expect("the log can be read");
+            self.notices.extend(effects.notices);
             for message in effects.messages {
                 if let Body::SnapshotChunk(chunk) = message.body {
                     parts.push(chunk.point);
@@ -110,7 +110,7 @@ impl Member {
     fn write(&mut self, count: u64) {
         for _ in 0..count {
             let command = Bytes::from(vec![7; 1000]);
-            self.replica.propose(self.now, [command]).expect("the proposal is accepted");
+            self.replica.enqueue(self.now, [command]).expect("the proposal is accepted");
             self.settle();
         }
     }
@@ -160,8 +160,8 @@ fn a_damaged_snapshot_costs_a_replay_and_no_data() {
 
     damage(&disk, &kept[1]);
     let member = Member::open(&disk).expect("the log reaches back to the older snapshot");
-    let is_named = |note: &Note| note.to_string().contains(&kept[1]);
-    assert!(member.notes.iter().any(is_named), "{:?}", member.notes);
+    let is_named = |notice: &Notice| notice.to_string().contains(&kept[1]);
+    assert!(member.notices.iter().any(is_named), "{:?}", member.notices);
     assert_eq!(member.sum(), sum);
     member.stop();
     // The next snapshots replace the damaged one.
@@ -172,7 +172,7 @@ fn a_damaged_snapshot_costs_a_replay_and_no_data() {
     let kept = snapshots(&disk);
     assert_eq!(kept.len(), 2, "{kept:?}");
     let member = Member::open(&disk).expect("both snapshots are intact");
-    assert!(!member.notes.iter().any(Note::is_warning), "{:?}", member.notes);
+    assert!(!member.notices.iter().any(Notice::is_warning), "{:?}", member.notices);
     assert_eq!(member.sum(), sum);
 }
 

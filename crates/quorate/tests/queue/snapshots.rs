@@ -34,7 +34,7 @@ fn topics_come_with_snapshots() {
         }
     });
     cluster.members[away].start();
-    cluster.members[away].process().stderr.wait_for("took in another member's snapshot");
+    cluster.members[away].process().stderr.wait_for("installed a peer's snapshot");
     cluster.members[away].wait_until_ready();
     let holds = |cluster: &Cluster| {
         runtime.block_on(async {

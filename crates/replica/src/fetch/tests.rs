@@ -8,10 +8,10 @@ use quorate_log::{Identity, MemDisk, Options};
 use quorate_raft::{Config, Membership, Message, Term};
 
 use super::*;
-use crate::decided::Decided;
+use crate::applied_proposals::AppliedProposals;
 use crate::effects::Setup;
 use crate::job::{SnapshotDone, write};
-use crate::machine::{Command, Wants, WriteOut};
+use crate::machine::{Command, ReplyMode, WriteSnapshot};
 use crate::snapshots::SnapshotPolicy;
 use crate::{CheckPolicy, Members};
 
@@ -21,17 +21,17 @@ const PART_BYTES: usize = 1 << 18;
 
 /// A state machine without state.
 #[derive(Debug)]
-struct Nothing;
+struct Stateless;
 
-impl StateMachine for Nothing {
+impl StateMachine for Stateless {
     type Reply = ();
 
     fn apply(&mut self, commands: &[Command], replies: &mut Vec<()>) {
-        let waiting = commands.iter().filter(|command| command.wants == Wants::Reply);
+        let waiting = commands.iter().filter(|command| command.reply_mode == ReplyMode::Reply);
         replies.extend(waiting.map(|_| ()));
     }
 
-    fn snapshot(&self) -> WriteOut {
+    fn snapshot(&self) -> WriteSnapshot {
         Box::new(|_| Ok(()))
     }
 
@@ -65,15 +65,15 @@ fn setup(bootstrap: Members) -> Setup {
         founders: Members::default(),
         bootstrap,
         force_new_cluster: false,
-        origin: 1,
+        incarnation: 1,
         proposals_max: 10,
         proposal_bytes_max: 1 << 20,
     }
 }
 
 /// Runs all pending log writes.
-fn settle(replica: &mut Replica<MemDisk, Nothing>, now: Instant) {
-    while let Some(job) = replica.effects(now).expect("the log can be read").job {
+fn settle(replica: &mut Replica<MemDisk, Stateless>, now: Instant) {
+    while let Some(job) = replica.poll(now).expect("the log can be read").job {
         replica.synced(now, job.run().expect("the disk works"));
     }
 }
@@ -81,39 +81,39 @@ fn settle(replica: &mut Replica<MemDisk, Nothing>, now: Instant) {
 /// This member's next snapshot must carry the metadata forward. Otherwise a member that installs it
 /// would resend applied proposals.
 #[test]
-fn a_snapshot_taken_in_brings_all_that_stands_beside_the_state() {
+fn installing_a_snapshot_restores_its_metadata() {
     let now = Instant::default();
-    let opened = Replica::open(setup(members(&[1, 2])), MemDisk::new(), Nothing, now);
+    let opened = Replica::open(setup(members(&[1, 2])), MemDisk::new(), Stateless, now);
     let (mut replica, _) = opened.expect("a new member");
     let heartbeat = Message::Heartbeat { commit: Index::ZERO, round: 0, sent_at: now };
     let (from, to) = (NodeId::new(2), NodeId::new(1));
     let body = Body::Raft(heartbeat);
     replica.receive(now, PeerMessage { from, to, term: Term::new(5), body });
     settle(&mut replica, now);
-    replica.decided.note(8, 1, Index::new(1));
+    replica.applied_proposals.record(8, 1, Index::new(1));
 
-    let mut decided = Decided { forgotten: Index::new(2), ..Decided::default() };
-    decided.note(9, 4, Index::new(7));
-    let meta = Meta { membership: (Index::new(6), members(&[1, 2, 3])), decided };
+    let mut applied_proposals = AppliedProposals { evicted_through: Index::new(2), ..AppliedProposals::default() };
+    applied_proposals.record(9, 4, Index::new(7));
+    let meta = Meta { membership: (Index::new(6), members(&[1, 2, 3])), applied_proposals };
     let point = EntryId::new(Term::new(5), Index::new(10));
-    let body: WriteOut = Box::new(|_| Ok(()));
+    let body: WriteSnapshot = Box::new(|_| Ok(()));
     let file = write(&MemDisk::new(), IDENTITY, point, &meta.encode(), body);
     replica.on_received(now, Ok(file.expect("the disk works")));
 
     assert_eq!(replica.applied, point);
-    assert_eq!(replica.decided, meta.decided);
+    assert_eq!(replica.applied_proposals, meta.applied_proposals);
     assert_eq!(replica.membership, meta.membership);
     assert_eq!(replica.raft.membership(), &meta.membership.1.membership);
     assert_eq!(replica.raft.last(), point);
 }
 
 /// Returns a follower in term 5 that needs a snapshot.
-fn wanting(now: Instant) -> Replica<MemDisk, Nothing> {
-    one_wanting(&[1, 2], now)
+fn fetching_follower(now: Instant) -> Replica<MemDisk, Stateless> {
+    fetching_follower_of(&[1, 2], now)
 }
 
-fn one_wanting(all: &[u64], now: Instant) -> Replica<MemDisk, Nothing> {
-    let opened = Replica::open(setup(members(all)), MemDisk::new(), Nothing, now);
+fn fetching_follower_of(all: &[u64], now: Instant) -> Replica<MemDisk, Stateless> {
+    let opened = Replica::open(setup(members(all)), MemDisk::new(), Stateless, now);
     let (mut replica, _) = opened.expect("a new member");
     let last = EntryId::new(Term::new(5), Index::new(10));
     let (from, to, term) = (NodeId::new(2), NodeId::new(1), Term::new(5));
@@ -132,31 +132,31 @@ fn one_wanting(all: &[u64], now: Instant) -> Replica<MemDisk, Nothing> {
 
 /// Returns a snapshot that is slightly larger than three parts.
 fn large(index: u64) -> SnapshotFile<MemDisk> {
-    let meta = Meta { membership: (Index::ZERO, members(&[1, 2])), decided: Decided::default() };
+    let meta = Meta { membership: (Index::ZERO, members(&[1, 2])), applied_proposals: AppliedProposals::default() };
     let point = EntryId::new(Term::new(5), Index::new(index));
-    let body: WriteOut = Box::new(move |out| out.write_all(&vec![0; 3 * PART_BYTES + 7]));
+    let body: WriteSnapshot = Box::new(move |out| out.write_all(&vec![0; 3 * PART_BYTES + 7]));
     write(&MemDisk::new(), IDENTITY, point, &meta.encode(), body).expect("the disk works")
 }
 
 /// Delivers a part, runs the resulting jobs, and returns any warnings.
-fn bring(
-    replica: &mut Replica<MemDisk, Nothing>,
+fn deliver(
+    replica: &mut Replica<MemDisk, Stateless>,
     now: Instant,
     file: &SnapshotFile<MemDisk>,
     offset: u64,
-) -> Vec<Note> {
+) -> Vec<Notice> {
     let mut buffer = vec![0; PART_BYTES];
     let count = file.read_raw(offset, &mut buffer).expect("the disk works");
     let bytes = Bytes::copy_from_slice(&buffer[..count]);
     let (point, file_bytes) = (file.point(), file.file_bytes());
     let chunk = SnapshotChunk { point, file_bytes, offset, bytes };
     replica.on_snapshot_chunk(now, NodeId::new(2), chunk);
-    let mut notes = Vec::new();
+    let mut notices = Vec::new();
     loop {
-        let effects = replica.effects(now).expect("the log can be read");
-        notes.extend(effects.notes.into_iter().filter(Note::is_warning));
+        let effects = replica.poll(now).expect("the log can be read");
+        notices.extend(effects.notices.into_iter().filter(Notice::is_warning));
         if effects.snapshot_jobs.is_empty() {
-            return notes;
+            return notices;
         }
         for job in effects.snapshot_jobs {
             replica.snapshot_done(now, job.run());
@@ -164,28 +164,28 @@ fn bring(
     }
 }
 
-fn received(replica: &Replica<MemDisk, Nothing>) -> Option<u64> {
+fn received(replica: &Replica<MemDisk, Stateless>) -> Option<u64> {
     match replica.snapshots.fetch.as_ref()?.state {
         State::Receiving(ref transfer) => Some(transfer.parts.end()),
-        State::Asking | State::Busy(_) => None,
+        State::Requesting | State::Busy(_) => None,
     }
 }
 
 /// Duplicate, early and late parts are never written at the wrong offset.
 #[test]
-fn parts_are_put_together_in_order_whatever_comes() {
+fn parts_are_assembled_in_order() {
     let now = Instant::default();
-    let (mut replica, file) = (wanting(now), large(10));
-    let mut wrong = bring(&mut replica, now, &file, 0);
+    let (mut replica, file) = (fetching_follower(now), large(10));
+    let mut warnings = deliver(&mut replica, now, &file, 0);
     let step = u64::try_from(PART_BYTES).expect("small");
     while let Some(next) = received(&replica) {
-        wrong.extend(bring(&mut replica, now, &file, next + step));
-        wrong.extend(bring(&mut replica, now, &file, next));
+        warnings.extend(deliver(&mut replica, now, &file, next + step));
+        warnings.extend(deliver(&mut replica, now, &file, next));
         if received(&replica).is_some() {
-            wrong.extend(bring(&mut replica, now, &file, next));
+            warnings.extend(deliver(&mut replica, now, &file, next));
         }
     }
-    assert!(wrong.is_empty(), "{wrong:?}");
+    assert!(warnings.is_empty(), "{warnings:?}");
     assert_eq!(replica.applied, file.point());
 }
 
@@ -194,30 +194,30 @@ fn parts_are_put_together_in_order_whatever_comes() {
 #[test]
 fn parts_of_two_snapshots_are_not_put_together() {
     let mut now = Instant::default();
-    let (mut replica, before, file) = (wanting(now), large(10), large(11));
-    let mut wrong = bring(&mut replica, now, &before, 0);
-    wrong.extend(bring(&mut replica, now, &before, 0));
+    let (mut replica, before, file) = (fetching_follower(now), large(10), large(11));
+    let mut warnings = deliver(&mut replica, now, &before, 0);
+    warnings.extend(deliver(&mut replica, now, &before, 0));
     let mut next = received(&replica).expect("the transfer is incomplete");
     assert!(0 < next, "some of it is here");
-    wrong.extend(bring(&mut replica, now, &file, next));
+    warnings.extend(deliver(&mut replica, now, &file, next));
     assert_eq!(received(&replica), Some(next), "it may be a late answer to an earlier request");
-    assert!(wrong.is_empty(), "{wrong:?}");
-    now = now.after(replica.patience);
+    assert!(warnings.is_empty(), "{warnings:?}");
+    now = now.after(replica.election_timeout);
     assert_eq!(requested(&mut replica, now), [(before.point(), next)]);
-    let over = bring(&mut replica, now, &file, 0);
-    assert!(matches!(over[..], [Note::StartedOver { .. }]), "{over:?}");
+    let over = deliver(&mut replica, now, &file, 0);
+    assert!(matches!(over[..], [Notice::StartedOver { .. }]), "{over:?}");
     for _ in 0..10 {
-        wrong.extend(bring(&mut replica, now, &file, next));
+        warnings.extend(deliver(&mut replica, now, &file, next));
         let Some(wanted) = received(&replica) else { break };
         next = wanted;
     }
-    assert!(wrong.is_empty(), "{wrong:?}");
+    assert!(warnings.is_empty(), "{warnings:?}");
     assert_eq!(replica.applied, file.point());
 }
 
 /// Returns the snapshot and offset of each request that the replica sends now.
-fn requested(replica: &mut Replica<MemDisk, Nothing>, now: Instant) -> Vec<(EntryId, u64)> {
-    let messages = replica.effects(now).expect("the log can be read").messages;
+fn requested(replica: &mut Replica<MemDisk, Stateless>, now: Instant) -> Vec<(EntryId, u64)> {
+    let messages = replica.poll(now).expect("the log can be read").messages;
     let requests = messages.into_iter().filter_map(|message| {
         let Body::SnapshotRequest { point, offset } = message.body else { return None };
         Some((point, offset))
@@ -227,51 +227,51 @@ fn requested(replica: &mut Replica<MemDisk, Nothing>, now: Instant) -> Vec<(Entr
 
 /// The part that was received before is on the disk. The sender may still have the rest.
 #[test]
-fn after_a_restart_the_snapshot_is_requested_of_which_a_part_is_here() {
+fn a_partial_transfer_resumes_after_a_restart() {
     let now = Instant::default();
-    let (mut replica, file) = (wanting(now), large(10));
+    let (mut replica, file) = (fetching_follower(now), large(10));
     for _ in 0..2 {
-        let wrong = bring(&mut replica, now, &file, 0);
-        assert!(wrong.is_empty(), "{wrong:?}");
+        let warnings = deliver(&mut replica, now, &file, 0);
+        assert!(warnings.is_empty(), "{warnings:?}");
     }
     let disk = replica.snapshots.disk.clone();
     drop(replica);
-    let opened = Replica::open(setup(members(&[1, 2])), disk, Nothing, now);
+    let opened = Replica::open(setup(members(&[1, 2])), disk, Stateless, now);
     let (mut replica, _) = opened.expect("the data is intact");
     replica.want_snapshot(now, NodeId::new(2), Index::new(10));
     assert_eq!(requested(&mut replica, now), [(file.point(), 0)]);
-    let wrong = bring(&mut replica, now, &file, 0);
-    assert!(wrong.is_empty(), "{wrong:?}");
+    let warnings = deliver(&mut replica, now, &file, 0);
+    assert!(warnings.is_empty(), "{warnings:?}");
     assert!(received(&replica) > Some(1 << 17), "all complete chunks are kept");
 }
 
 /// A restart of the sender or a broken link only delays the transfer.
 #[test]
-fn a_silent_sender_is_asked_again_before_the_transfer_is_given_up() {
+fn requests_to_a_silent_sender_are_retried_with_backoff() {
     let mut now = Instant::default();
-    let (mut replica, file) = (wanting(now), large(10));
-    bring(&mut replica, now, &file, 0);
-    bring(&mut replica, now, &file, 0);
+    let (mut replica, file) = (fetching_follower(now), large(10));
+    deliver(&mut replica, now, &file, 0);
+    deliver(&mut replica, now, &file, 0);
     let next = received(&replica).expect("the transfer is incomplete");
-    let mut patience = replica.patience;
+    let mut timeout = replica.election_timeout;
     for _ in 1..REQUESTS_MAX {
-        now = now.after(patience);
+        now = now.after(timeout);
         assert_eq!(requested(&mut replica, now), [(file.point(), next)]);
-        patience *= 2;
+        timeout *= 2;
     }
-    now = now.after(patience);
+    now = now.after(timeout);
     assert_eq!(requested(&mut replica, now), [(file.point(), 0)], "the fetch restarts");
 }
 
 /// A leader may be unaware that its snapshot is damaged.
 #[test]
-fn after_a_damaged_snapshot_another_member_is_asked() {
+fn another_peer_is_tried_after_a_damaged_snapshot() {
     let now = Instant::default();
-    let mut replica = one_wanting(&[1, 2, 3], now);
+    let mut replica = fetching_follower_of(&[1, 2, 3], now);
     let third = NodeId::new(3);
     let error = SnapshotError::TooLarge { file: "a part".to_owned(), bytes: 2, bytes_max: 1 };
-    replica.give_up_fetch(now, error);
-    let now = now.after(replica.patience);
+    replica.abort_fetch(now, error);
+    let now = now.after(replica.election_timeout);
     replica.want_snapshot(now, NodeId::new(2), Index::new(10));
     let fetch = replica.snapshots.fetch.as_ref().expect("a fetch has started");
     assert_eq!(fetch.from, third);
@@ -282,7 +282,7 @@ fn after_a_damaged_snapshot_another_member_is_asked() {
 #[test]
 fn a_membership_outlives_a_restart_and_is_in_the_next_snapshot() {
     let disk = MemDisk::new();
-    let opened = Replica::open(setup(members(&[1])), disk.clone(), Nothing, Instant::default());
+    let opened = Replica::open(setup(members(&[1])), disk.clone(), Stateless, Instant::default());
     let (mut replica, _) = opened.expect("a new member");
     let now = Instant::default().after(Duration::from_secs(1));
     replica.timeout(now);
@@ -293,13 +293,13 @@ fn a_membership_outlives_a_restart_and_is_in_the_next_snapshot() {
         expected: None,
     };
     let proposed = replica.raft.change_membership(now, &target).expect("it leads");
-    replica.drain();
+    replica.process_ready();
     assert_eq!(replica.membership, (Index::ZERO, members(&[1])), "it is not committed");
     settle(&mut replica, now);
     let expected = Membership { learners: target.learners, ..members(&[1]).membership };
     assert_eq!(replica.membership, (proposed.first.index, expected.clone().into()));
     replica.into_log().close().expect("the disk works");
-    let opened = Replica::open(setup(members(&[1])), disk, Nothing, now);
+    let opened = Replica::open(setup(members(&[1])), disk, Stateless, now);
     let (replica, _) = opened.expect("the log reopens");
     assert_eq!(replica.raft.commit(), Index::ZERO, "it does not know that it is committed");
     assert_eq!(replica.raft.membership(), &expected);
@@ -308,19 +308,19 @@ fn a_membership_outlives_a_restart_and_is_in_the_next_snapshot() {
 /// The log caught up while the snapshot was in transit.
 #[test]
 fn an_older_snapshot_that_arrives_late_changes_nothing() {
-    let opened = Replica::open(setup(members(&[1])), MemDisk::new(), Nothing, Instant::default());
+    let opened = Replica::open(setup(members(&[1])), MemDisk::new(), Stateless, Instant::default());
     let (mut replica, _) = opened.expect("a new member");
     let now = Instant::default().after(Duration::from_secs(1));
     replica.timeout(now);
     settle(&mut replica, now);
-    replica.propose(now, [Bytes::from("a"), Bytes::from("b"), Bytes::from("c")]).expect("accepted");
+    replica.enqueue(now, [Bytes::from("a"), Bytes::from("b"), Bytes::from("c")]).expect("accepted");
     settle(&mut replica, now);
     let applied = replica.applied;
     assert_eq!(applied.index, Index::new(4));
 
-    let meta = Meta { membership: (Index::ZERO, members(&[1, 2])), decided: Decided::default() };
+    let meta = Meta { membership: (Index::ZERO, members(&[1, 2])), applied_proposals: AppliedProposals::default() };
     let point = EntryId::new(applied.term, Index::new(2));
-    let body: WriteOut = Box::new(|_| Ok(()));
+    let body: WriteSnapshot = Box::new(|_| Ok(()));
     let file = write(&MemDisk::new(), IDENTITY, point, &meta.encode(), body);
     replica.on_received(now, Ok(file.expect("the disk works")));
     assert_eq!(replica.applied, applied);
@@ -329,9 +329,9 @@ fn an_older_snapshot_that_arrives_late_changes_nothing() {
 }
 
 #[test]
-fn nothing_is_forgotten_before_the_new_beginning_is_durable() {
+fn compaction_waits_until_the_log_reset_is_durable() {
     let now = Instant::default();
-    let (mut replica, file) = (wanting(now), large(10));
+    let (mut replica, file) = (fetching_follower(now), large(10));
     let point = file.point();
     replica.on_received(now, Ok(file));
     assert_eq!(replica.raft.last(), point);
@@ -346,9 +346,9 @@ fn nothing_is_forgotten_before_the_new_beginning_is_durable() {
 
 /// A newer snapshot is installed while a local one is being written.
 #[test]
-fn an_own_snapshot_that_is_done_late_takes_no_place() {
+fn a_late_local_snapshot_does_not_replace_a_newer_one() {
     let now = Instant::default();
-    let (mut replica, newer) = (wanting(now), large(10));
+    let (mut replica, newer) = (fetching_follower(now), large(10));
     let point = newer.point();
     replica.snapshots.writing = Some(Index::new(4));
     replica.on_received(now, Ok(newer));

@@ -9,7 +9,7 @@ use super::format;
 use super::keys::Keys;
 use super::saved::SavedReply;
 use super::table::{Limits, Table};
-use crate::machine::{Command, StateMachine, Wants, WriteOut};
+use crate::machine::{Command, StateMachine, ReplyMode, WriteSnapshot};
 
 /// A state machine that applies each request of a client once. See [the module](super).
 ///
@@ -103,11 +103,11 @@ impl<M: StateMachine<Reply: SavedReply>> Sessions<M> {
         let head = &self.remembered_as(*head);
         let body = command.body.slice(begin..);
         let (at, bytes) = (command.index, &command.body[begin..]);
-        let is_wanted = command.wants == Wants::Reply;
+        let is_wanted = command.reply_mode == ReplyMode::Reply;
         let (machine, replies) = (&mut self.machine, &mut self.replies);
         let apply = || {
             // Also where nobody waits: this member may be asked for the reply later.
-            let inner = Command { index: command.index, body, wants: Wants::Reply };
+            let inner = Command { index: command.index, body, reply_mode: ReplyMode::Reply };
             machine.apply(std::slice::from_ref(&inner), replies);
             let reply = replies.pop().expect("the machine replies where it is asked to");
             assert!(replies.is_empty(), "one reply to one command");
@@ -144,7 +144,7 @@ impl<M: StateMachine<Reply: SavedReply>> StateMachine for Sessions<M> {
                     replies.extend(self.apply_once(command, &head, begin));
                 }
                 Opened::Malformed => {
-                    let is_wanted = command.wants == Wants::Reply;
+                    let is_wanted = command.reply_mode == ReplyMode::Reply;
                     replies.extend(is_wanted.then_some(Err(SessionError::Malformed)));
                 }
             }
@@ -153,7 +153,7 @@ impl<M: StateMachine<Reply: SavedReply>> StateMachine for Sessions<M> {
     }
 
     /// The sessions, then the inner machine to the end.
-    fn snapshot(&self) -> WriteOut {
+    fn snapshot(&self) -> WriteSnapshot {
         let (table, keys) = (format::Frozen::of(&self.table), self.keys.freeze());
         let machine = self.machine.snapshot();
         Box::new(move |out| {

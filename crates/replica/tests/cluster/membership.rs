@@ -5,23 +5,23 @@
 //! members goes with them, through the log and through snapshots.
 
 use quorate_raft::NodeId;
-use quorate_replica::{ChangeRefused, SnapshotPolicy};
+use quorate_replica::{ChangeRejected, SnapshotPolicy};
 
 use crate::OFTEN;
-use crate::world::{Kindness, World, context};
+use crate::world::{Faults, Cluster, context};
 
 /// Three members are replaced by three others, one after the other.
-fn replace_all(seed: u64, kindness: Kindness, policy: SnapshotPolicy) -> World {
-    let mut world = World::new(3, seed, kindness, policy);
+fn replace_all(seed: u64, faults: Faults, policy: SnapshotPolicy) -> Cluster {
+    let mut world = Cluster::new(3, seed, faults, policy);
     for _ in 0..300 {
         world.step();
     }
     let mut voters = [1, 2, 3].map(NodeId::new).to_vec();
     let mut removed = Vec::new();
-    for place in 0..3 {
+    for position in 0..3 {
         let new = world.newcomer();
         world.change(&voters, &[new]);
-        let old = std::mem::replace(&mut voters[place], new);
+        let old = std::mem::replace(&mut voters[position], new);
         // It learns, then takes the other's place in one step.
         world.change(&voters, &[]);
         world.take_away(old);
@@ -42,8 +42,8 @@ fn replace_all(seed: u64, kindness: Kindness, policy: SnapshotPolicy) -> World {
 #[test]
 fn all_members_are_replaced_under_loss_and_crashes() {
     for seed in 0..12 {
-        let kindness = Kindness { loss: 5, doubling: 5, crashes: 3, cuts: 2 };
-        let world = replace_all(seed, kindness, SnapshotPolicy::default());
+        let faults = Faults { loss: 5, duplication: 5, crashes: 3, partitions: 2 };
+        let world = replace_all(seed, faults, SnapshotPolicy::default());
         assert!(world.answered() > 0, "seed {seed}: nobody was answered");
     }
 }
@@ -52,15 +52,15 @@ fn all_members_are_replaced_under_loss_and_crashes() {
 fn newcomers_come_up_through_snapshots_that_say_who_the_members_are() {
     let mut installed = 0;
     for seed in 0..12 {
-        let kindness = Kindness { loss: 5, doubling: 5, crashes: 2, cuts: 2 };
-        installed += replace_all(seed, kindness, OFTEN).installed;
+        let faults = Faults { loss: 5, duplication: 5, crashes: 2, partitions: 2 };
+        installed += replace_all(seed, faults, OFTEN).installed;
     }
     assert!(installed > 12, "only {installed} snapshots were installed");
 }
 
 #[test]
 fn a_learner_stays_one_and_goes() {
-    let mut world = World::new(3, 1, Kindness::KIND, OFTEN);
+    let mut world = Cluster::new(3, 1, Faults::NONE, OFTEN);
     let voters = [1, 2, 3].map(NodeId::new);
     let new = world.newcomer();
     world.change(&voters, &[new]);
@@ -74,6 +74,6 @@ fn a_learner_stays_one_and_goes() {
     world.heal();
     assert_eq!(world.members().removed, [new]);
     let leader = world.leader_among(3);
-    let refused = world.refusal(leader, &voters, new);
-    assert_eq!(refused, ChangeRefused::WasRemoved { member: new });
+    let rejected = world.refusal(leader, &voters, new);
+    assert_eq!(rejected, ChangeRejected::WasRemoved { member: new });
 }

@@ -2,33 +2,33 @@
 
 use std::time::Duration;
 
-use quorate_replica::{Refused, SnapshotPolicy};
+use quorate_replica::{EnqueueError, SnapshotPolicy};
 
-use crate::world::{Kindness, World};
+use crate::world::{Faults, Cluster};
 
 const POLICY: SnapshotPolicy =
     SnapshotPolicy { log_bytes: 2000, trailing_bytes: 0, part_bytes: 256 };
 
 /// Sends `rate` writes, unless the member is overloaded, and advances the clock.
-fn write(world: &mut World, at: usize, rate: u64) {
-    assert_ne!(world.send(at, rate), Err(Refused::DiskFull));
-    world.pass_time();
+fn write(world: &mut Cluster, at: usize, rate: u64) {
+    assert_ne!(world.send(at, rate), Err(EnqueueError::DiskFull));
+    world.tick();
 }
 
 /// The other members write new snapshots faster than one can be transferred.
 #[test]
 fn a_transfer_ends_while_writes_arrive_faster_than_half_its_speed() {
     for seed in 0..8 {
-        let mut world = World::new(3, seed, Kindness::KIND, POLICY);
+        let mut world = Cluster::new(3, seed, Faults::NONE, POLICY);
         let leader = world.leader();
         let behind = (leader + 1) % 3;
-        world.stop_for_a_while(behind);
+        world.crash(behind);
         while world.applied(leader) < 2500 {
             write(&mut world, leader, 4);
         }
         assert!(4 < world.taken, "seed {seed}: the log begins later");
         world.slow_parts(Duration::from_millis(8));
-        world.start_again(behind);
+        world.start(behind);
         let taken = world.taken;
         let mut steps = 0;
         while world.applied(behind) + 200 < world.applied(leader) {
@@ -46,7 +46,7 @@ fn a_transfer_ends_while_writes_arrive_faster_than_half_its_speed() {
 #[test]
 fn the_log_is_not_cut_before_a_member_that_catches_up() {
     for seed in 0..8 {
-        let mut world = World::new(3, seed, Kindness::KIND, POLICY);
+        let mut world = Cluster::new(3, seed, Faults::NONE, POLICY);
         let leader = world.leader();
         world.stall((leader + 1) % 3);
         while world.applied(leader) < 300 {

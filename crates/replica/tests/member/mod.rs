@@ -11,7 +11,7 @@ use std::time::Duration;
 use quorate_log::{Identity, Options};
 use quorate_raft::{Config, Membership, NodeId};
 use quorate_replica::{
-    CheckPolicy, Command, Members, Setup, SnapshotPolicy, StateMachine, WriteOut,
+    CheckPolicy, Command, Members, Setup, SnapshotPolicy, StateMachine, WriteSnapshot,
 };
 
 pub(crate) const IDENTITY: Identity = Identity { cluster: 7, member: 1, directory: 0 };
@@ -46,7 +46,7 @@ pub(crate) fn setup(voters: impl IntoIterator<Item = u64>) -> Setup {
         founders: Members::default(),
         bootstrap: Membership::of_voters(voters.into_iter().map(NodeId::new)).into(),
         force_new_cluster: false,
-        origin: 1,
+        incarnation: 1,
         proposals_max: 10,
         proposal_bytes_max: 1 << 20,
     }
@@ -54,14 +54,14 @@ pub(crate) fn setup(voters: impl IntoIterator<Item = u64>) -> Setup {
 
 /// A state machine without state.
 #[derive(Debug)]
-pub(crate) struct Nothing;
+pub(crate) struct Stateless;
 
-impl StateMachine for Nothing {
+impl StateMachine for Stateless {
     type Reply = ();
 
     fn apply(&mut self, _: &[Command], _: &mut Vec<()>) {}
 
-    fn snapshot(&self) -> WriteOut {
+    fn snapshot(&self) -> WriteSnapshot {
         Box::new(|_| Ok(()))
     }
 

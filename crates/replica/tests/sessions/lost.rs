@@ -5,7 +5,7 @@ use std::io::{self, Read};
 
 use quorate_raft::Index;
 use quorate_replica::sessions::{Head, SavedReply, SessionError, Sessions};
-use quorate_replica::{Command, StateMachine, Wants, WriteOut};
+use quorate_replica::{Command, StateMachine, ReplyMode, WriteSnapshot};
 
 use crate::rig::{SMALL, head, keyed};
 
@@ -37,11 +37,11 @@ impl StateMachine for Counter {
     fn apply(&mut self, commands: &[Command], replies: &mut Vec<Fragile>) {
         for command in commands {
             self.0 += 1;
-            replies.extend((command.wants == Wants::Reply).then_some(Fragile(self.0)));
+            replies.extend((command.reply_mode == ReplyMode::Reply).then_some(Fragile(self.0)));
         }
     }
 
-    fn snapshot(&self) -> WriteOut {
+    fn snapshot(&self) -> WriteSnapshot {
         let count = self.0;
         Box::new(move |out| out.write_all(&[count]))
     }
@@ -61,7 +61,7 @@ impl StateMachine for Counter {
 fn ask(machine: &mut Sessions<Counter>, at: u64, head: Head) -> Result<Fragile, SessionError> {
     let (index, body) = (Index::new(at), head.encode(b"count"));
     let mut replies = Vec::new();
-    machine.apply(&[Command { index, body, wants: Wants::Reply }], &mut replies);
+    machine.apply(&[Command { index, body, reply_mode: ReplyMode::Reply }], &mut replies);
     replies.pop().expect("a reply is wanted")
 }
 

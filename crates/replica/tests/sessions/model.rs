@@ -6,7 +6,7 @@ use bytes::Bytes;
 use proptest::prelude::*;
 use quorate_raft::Index;
 use quorate_replica::sessions::{Head, Limits, SessionError, Sessions, plain};
-use quorate_replica::{Command, StateMachine, Wants};
+use quorate_replica::{Command, StateMachine, ReplyMode};
 
 use crate::rig::{Answer, Ledger, Reply, SMALL, head, keyed, reply};
 
@@ -241,11 +241,11 @@ proptest! {
                 None if body[0] == 0xfe => naive.plain(&body[1..]),
                 None => naive.plain(&body),
             };
-            let command = |wants| Command { index: Index::new(at), body: body.clone(), wants };
-            one.batch.push(command(Wants::Reply));
+            let command = |reply_mode| Command { index: Index::new(at), body: body.clone(), reply_mode };
+            one.batch.push(command(ReplyMode::Reply));
             prop_assert_eq!(one.flush(), [expected.clone()]);
             // The other member has nobody waiting, and larger batches.
-            other.batch.push(command(Wants::Nothing));
+            other.batch.push(command(ReplyMode::NoReply));
             if *wish < 3 {
                 prop_assert_eq!(other.flush(), []);
             }

@@ -4,7 +4,7 @@ use std::io::{self, Read};
 
 use quorate_raft::Index;
 use quorate_replica::sessions::{Head, Limits, SavedReply, SessionError, Sessions};
-use quorate_replica::{Command, StateMachine, Wants, WriteOut};
+use quorate_replica::{Command, StateMachine, ReplyMode, WriteSnapshot};
 
 use crate::rig::head;
 
@@ -52,11 +52,11 @@ impl StateMachine for Shelf {
             } else {
                 Taken(None)
             };
-            replies.extend((command.wants == Wants::Reply).then_some(reply));
+            replies.extend((command.reply_mode == ReplyMode::Reply).then_some(reply));
         }
     }
 
-    fn snapshot(&self) -> WriteOut {
+    fn snapshot(&self) -> WriteSnapshot {
         let bytes = [u8::from(self.has), self.taken];
         Box::new(move |out| out.write_all(&bytes))
     }
@@ -83,7 +83,7 @@ impl Rig {
         self.at += 1;
         let (index, body) = (Index::new(self.at), head.encode(body.as_bytes()));
         let mut replies = Vec::new();
-        self.machine.apply(&[Command { index, body, wants: Wants::Reply }], &mut replies);
+        self.machine.apply(&[Command { index, body, reply_mode: ReplyMode::Reply }], &mut replies);
         replies.pop().expect("a reply is wanted")
     }
 

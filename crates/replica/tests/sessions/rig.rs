@@ -5,7 +5,7 @@ use std::io::{self, Read};
 use bytes::Bytes;
 use quorate_raft::Index;
 use quorate_replica::sessions::{ClientId, Head, Limits, SessionError, Sessions};
-use quorate_replica::{Command, StateMachine, Wants, WriteOut};
+use quorate_replica::{Command, StateMachine, ReplyMode, WriteSnapshot};
 
 /// A reply tells where the command stands in all that was applied, and its body.
 pub(crate) type Reply = Bytes;
@@ -24,13 +24,13 @@ impl StateMachine for Ledger {
         self.calls += 1;
         for command in commands {
             self.entries.push(Bytes::copy_from_slice(&command.body));
-            if command.wants == Wants::Reply {
+            if command.reply_mode == ReplyMode::Reply {
                 replies.push(reply(self.entries.len(), &command.body));
             }
         }
     }
 
-    fn snapshot(&self) -> WriteOut {
+    fn snapshot(&self) -> WriteSnapshot {
         let entries = self.entries.clone();
         Box::new(move |out| {
             entries.iter().try_for_each(|entry| {
@@ -87,7 +87,7 @@ impl Rig {
     /// Applies one command.
     pub(crate) fn apply(&mut self, body: Bytes) -> Answer {
         self.at += 1;
-        let command = Command { index: Index::new(self.at), body, wants: Wants::Reply };
+        let command = Command { index: Index::new(self.at), body, reply_mode: ReplyMode::Reply };
         let mut replies = Vec::new();
         self.machine.apply(&[command], &mut replies);
         assert_eq!(replies.len(), 1, "one reply to one command");

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use quorate_raft::Index;
 use quorate_replica::sessions::{Limits, SessionError, Sessions, plain};
-use quorate_replica::{Command, StateMachine, Wants};
+use quorate_replica::{Command, StateMachine, ReplyMode};
 
 use crate::rig::{Ledger, Rig, SMALL, head, reply, since};
 
@@ -64,14 +64,14 @@ fn another_request_of_the_same_sequence_is_refused() {
 #[test]
 fn a_reply_is_kept_where_nobody_waits() {
     let mut machine = Sessions::new(Ledger::default());
-    let command = |index, wants| {
+    let command = |index, reply_mode| {
         let body = head(1, 1, 0).encode(b"a");
-        Command { index: Index::new(index), body, wants }
+        Command { index: Index::new(index), body, reply_mode }
     };
     let mut replies = Vec::new();
-    machine.apply(&[command(1, Wants::Nothing)], &mut replies);
+    machine.apply(&[command(1, ReplyMode::NoReply)], &mut replies);
     assert!(replies.is_empty());
-    machine.apply(&[command(2, Wants::Reply)], &mut replies);
+    machine.apply(&[command(2, ReplyMode::Reply)], &mut replies);
     assert_eq!(replies, [Ok(reply(1, b"a"))]);
 }
 
@@ -88,7 +88,7 @@ fn those_without_a_session_go_on_as_they_came() {
     ];
     let commands: Vec<_> = (1..)
         .zip(bodies)
-        .map(|(index, body)| Command { index: Index::new(index), body, wants: Wants::Reply })
+        .map(|(index, body)| Command { index: Index::new(index), body, reply_mode: ReplyMode::Reply })
         .collect();
     let mut replies = Vec::new();
     machine.apply(&commands, &mut replies);

@@ -3,11 +3,11 @@
 use std::collections::BTreeSet;
 
 use quorate_raft::{NodeId, Target};
-use quorate_replica::{ChangeRefused, Members};
+use quorate_replica::{ChangeRejected, Members};
 
-use super::{Member, World, context};
+use super::{Member, Cluster, context};
 
-impl World {
+impl Cluster {
     /// A member with an empty disk, which the others do not know yet.
     pub(crate) fn newcomer(&mut self) -> NodeId {
         self.members.push(Member::new());
@@ -52,8 +52,8 @@ impl World {
         let contexts = wished.filter(|id| !known.contains_key(id)).map(|&id| (id, context(id)));
         let contexts = contexts.collect();
         match replica.change_membership(now, target, contexts) {
-            Ok(_) | Err(ChangeRefused::Core(_)) => self.settle(at),
-            Err(refused) => panic!("{refused}"),
+            Ok(_) | Err(ChangeRejected::Core(_)) => self.settle(at),
+            Err(rejected) => panic!("{rejected}"),
         }
     }
 
@@ -78,12 +78,12 @@ impl World {
     }
 
     /// One member asks for what must be refused.
-    pub(crate) fn refusal(&mut self, at: usize, voters: &[NodeId], new: NodeId) -> ChangeRefused {
+    pub(crate) fn refusal(&mut self, at: usize, voters: &[NodeId], new: NodeId) -> ChangeRejected {
         let voters = voters.iter().copied().collect();
         let target = Target { voters, learners: [new].into(), expected: None };
         let now = self.now;
         let replica = self.members[at].replica.as_mut().expect("it is up");
-        let refused = replica.change_membership(now, &target, [(new, context(new))].into());
-        refused.expect_err("it must be refused")
+        let rejected = replica.change_membership(now, &target, [(new, context(new))].into());
+        rejected.expect_err("it must be refused")
     }
 }

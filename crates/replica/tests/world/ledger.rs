@@ -4,7 +4,7 @@ use std::cell::Cell;
 use std::io::{self, Read};
 use std::rc::Rc;
 
-use quorate_replica::{Command, StateMachine, Wants, WriteOut};
+use quorate_replica::{Command, StateMachine, ReplyMode, WriteSnapshot};
 
 /// A state machine that records all commands in order.
 #[derive(Debug)]
@@ -12,15 +12,15 @@ pub(crate) struct Ledger {
     pub(super) values: Vec<u64>,
     hash: u64,
     /// The length at which the digest is corrupted.
-    wrong_at: Rc<Cell<usize>>,
+    corrupt_at: Rc<Cell<usize>>,
 }
 
 /// A length that no ledger reaches.
 pub(super) const NEVER: usize = usize::MAX;
 
 impl Ledger {
-    pub(super) fn new(wrong_at: Rc<Cell<usize>>) -> Self {
-        Self { values: Vec::new(), hash: 1, wrong_at }
+    pub(super) fn new(corrupt_at: Rc<Cell<usize>>) -> Self {
+        Self { values: Vec::new(), hash: 1, corrupt_at }
     }
 }
 
@@ -33,16 +33,16 @@ impl StateMachine for Ledger {
             let value = u64::from_le_bytes(value);
             self.values.push(value);
             self.hash = (self.hash ^ value).wrapping_mul(0x0100_0000_01B3);
-            if self.values.len() == self.wrong_at.get() {
+            if self.values.len() == self.corrupt_at.get() {
                 self.hash ^= 0x55;
             }
-            if command.wants == Wants::Reply {
+            if command.reply_mode == ReplyMode::Reply {
                 replies.push(self.values.len() - 1);
             }
         }
     }
 
-    fn snapshot(&self) -> WriteOut {
+    fn snapshot(&self) -> WriteSnapshot {
         let mut numbers = vec![self.hash];
         numbers.extend(&self.values);
         Box::new(move |out| {

@@ -12,7 +12,7 @@ use bytes::Bytes;
 use quorate_log::{Choices, EntryKind, Identity, MemDisk, Options, SyncFailure, SyncJob};
 use quorate_raft::{Config, Index, Instant, Membership, NodeId, ReadTicket};
 use quorate_replica::{
-    Body, CheckPolicy, Fatal, Freshness, Members, Note, OpenError, Outcome, PeerMessage, Refused,
+    Body, CheckPolicy, Fatal, BoundedRead, Members, Notice, OpenError, CheckOutcome, PeerMessage, EnqueueError,
     Replica, Setup, SnapshotJob, SnapshotPolicy,
 };
 
@@ -31,26 +31,26 @@ const PROPOSALS_MAX: (u64, u64) = (100, 100_000);
 
 /// The outcome of a write.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Written {
+pub(crate) enum WriteOutcome {
     Answered,
     /// The write was rejected for lack of disk space.
-    Refused,
+    Rejected,
     /// The write was accepted but got no reply.
     Unknown,
 }
 
 /// Fault rates: per 100 messages for loss and duplication, and otherwise per 1000 steps.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Kindness {
+pub(crate) struct Faults {
     pub(crate) loss: u64,
-    pub(crate) doubling: u64,
+    pub(crate) duplication: u64,
     pub(crate) crashes: u64,
     /// A partition isolates one member for up to a second.
-    pub(crate) cuts: u64,
+    pub(crate) partitions: u64,
 }
 
-impl Kindness {
-    pub(crate) const KIND: Self = Self { loss: 0, doubling: 0, crashes: 0, cuts: 0 };
+impl Faults {
+    pub(crate) const NONE: Self = Self { loss: 0, duplication: 0, crashes: 0, partitions: 0 };
 }
 
 pub(crate) fn context(id: NodeId) -> Bytes {
@@ -61,7 +61,7 @@ struct Member {
     replica: Option<Replica<MemDisk, Ledger>>,
     disk: MemDisk,
     /// The ledger length at which the digest is corrupted.
-    wrong_at: Rc<Cell<usize>>,
+    corrupt_at: Rc<Cell<usize>>,
     /// The error message, if the member stopped because its state diverged.
     stopped: Option<String>,
     job: Option<SyncJob<MemDisk>>,
@@ -82,7 +82,7 @@ impl Member {
         Self {
             replica: None,
             disk: MemDisk::new(),
-            wrong_at: Rc::new(Cell::new(NEVER)),
+            corrupt_at: Rc::new(Cell::new(NEVER)),
             stopped: None,
             job: None,
             job_due: Instant::default(),
@@ -95,12 +95,12 @@ impl Member {
     }
 }
 
-pub(crate) struct World {
+pub(crate) struct Cluster {
     members: Vec<Member>,
     founders: u64,
     messages: Vec<PeerMessage>,
     now: Instant,
-    kindness: Kindness,
+    faults: Faults,
     /// The isolated member and the end of its isolation.
     cut: Option<(NodeId, Instant)>,
     /// The members whose disks complete no jobs.
@@ -111,7 +111,7 @@ pub(crate) struct World {
     proposals_max: (u64, u64),
     random: u64,
     next_value: u64,
-    lives: u64,
+    incarnations: u64,
     /// The longest sequence of commands that any member has applied.
     order: Vec<u64>,
     answered: BTreeSet<u64>,
@@ -125,7 +125,7 @@ pub(crate) struct World {
     part_at: Instant,
     checks: CheckPolicy,
     /// The number of digest mismatches reported without a majority.
-    pub(crate) undecided: u64,
+    pub(crate) without_majority: u64,
     pub(crate) differences: u64,
     policy: SnapshotPolicy,
     /// The ledger length that covered all acknowledged writes at each time, in ascending order.
@@ -135,16 +135,16 @@ pub(crate) struct World {
     trace: u64,
 }
 
-impl World {
-    pub(crate) fn new(count: u64, seed: u64, kindness: Kindness, policy: SnapshotPolicy) -> Self {
+impl Cluster {
+    pub(crate) fn new(count: u64, seed: u64, faults: Faults, policy: SnapshotPolicy) -> Self {
         let checks = CheckPolicy { entries: 20, bytes: u64::MAX };
-        Self::with_checks(count, seed, kindness, policy, checks)
+        Self::with_checks(count, seed, faults, policy, checks)
     }
 
     pub(crate) fn with_checks(
         count: u64,
         seed: u64,
-        kindness: Kindness,
+        faults: Faults,
         policy: SnapshotPolicy,
         checks: CheckPolicy,
     ) -> Self {
@@ -153,14 +153,14 @@ impl World {
             founders: count,
             messages: Vec::new(),
             now: Instant::default(),
-            kindness,
+            faults,
             cut: None,
             stalled: BTreeSet::new(),
             sync_steps: 0,
             proposals_max: PROPOSALS_MAX,
             random: seed.wrapping_mul(0x9E37_79B9_7F4A_7C15) ^ 0xD1B5_4A32_D192_ED03,
             next_value: 0,
-            lives: 0,
+            incarnations: 0,
             order: Vec::new(),
             answered: BTreeSet::new(),
             taken: 0,
@@ -169,7 +169,7 @@ impl World {
             part_time: Duration::ZERO,
             part_at: Instant::default(),
             checks,
-            undecided: 0,
+            without_majority: 0,
             differences: 0,
             policy,
             prefixes: Vec::new(),
@@ -197,7 +197,7 @@ impl World {
     }
 
     fn start(&mut self, at: usize) {
-        self.lives += 1;
+        self.incarnations += 1;
         let founders = (1..=self.founders).map(NodeId::new);
         let mut bootstrap = Members::from(Membership::of_voters(founders.clone()));
         bootstrap.contexts = founders.map(|id| (id, context(id))).collect();
@@ -213,7 +213,7 @@ impl World {
                 inflight_appends_max: 4,
                 inflight_bytes_max: 1024,
                 lease: None,
-                seed: self.random ^ self.lives,
+                seed: self.random ^ self.incarnations,
             },
             log: Options {
                 segment_bytes: 1024,
@@ -226,16 +226,16 @@ impl World {
             founders: Members::default(),
             bootstrap,
             force_new_cluster: false,
-            origin: 1000 + self.lives,
+            incarnation: 1000 + self.incarnations,
             proposals_max: self.proposals_max.0,
             proposal_bytes_max: self.proposals_max.1,
         };
         let member = &mut self.members[at];
-        let ledger = Ledger::new(member.wrong_at.clone());
+        let ledger = Ledger::new(member.corrupt_at.clone());
         let opened = Replica::open(setup, member.disk.clone(), ledger, self.now);
         if member.stopped.is_some() {
-            let refused = opened.expect_err("a diverged member must not restart");
-            assert!(matches!(refused, OpenError::Diverged { .. }), "{refused}");
+            let rejected = opened.expect_err("a diverged member must not restart");
+            assert!(matches!(rejected, OpenError::Diverged { .. }), "{rejected}");
             return;
         }
         let (replica, _) = opened.expect("the member recovers from a crash");
@@ -264,11 +264,11 @@ impl World {
 
     /// Injects random faults and requests, then advances the clock.
     pub(crate) fn step(&mut self) {
-        if self.draw(1000) < self.kindness.crashes {
+        if self.draw(1000) < self.faults.crashes {
             let at = self.pick_member();
             self.crash(at);
         }
-        if self.draw(1000) < self.kindness.cuts {
+        if self.draw(1000) < self.faults.partitions {
             let (at, steps) = (self.pick_member(), self.draw(500));
             self.cut =
                 Some((Self::id(at), self.now.after(STEP * u32::try_from(steps).expect("small"))));
@@ -288,7 +288,7 @@ impl World {
         if self.draw(5) == 0 {
             self.read_within();
         }
-        self.pass_time();
+        self.tick();
     }
 
     fn pick_member(&mut self) -> usize {
@@ -305,56 +305,56 @@ impl World {
         let values: Vec<u64> = (0..count).map(|i| self.next_value + i).collect();
         self.next_value += count;
         let commands = values.iter().map(|value| Bytes::copy_from_slice(&value.to_le_bytes()));
-        if let Ok(first) = replica.propose(now, commands) {
+        if let Ok(first) = replica.enqueue(now, commands) {
             member.waiting.extend((first..).zip(values));
         }
         self.settle(at);
     }
 
     /// Proposes one command at a member and waits for the reply.
-    pub(crate) fn write(&mut self, at: usize) -> Written {
+    pub(crate) fn write(&mut self, at: usize) -> WriteOutcome {
         let now = self.now;
         let member = &mut self.members[at];
         let replica = member.replica.as_mut().expect("it is up");
         let value = self.next_value;
         let command = Bytes::copy_from_slice(&value.to_le_bytes());
-        match replica.propose(now, [command]) {
+        match replica.enqueue(now, [command]) {
             Ok(sequence) => member.waiting.insert(sequence, value),
-            Err(Refused::DiskFull) => {
+            Err(EnqueueError::DiskFull) => {
                 self.settle(at);
-                return Written::Refused;
+                return WriteOutcome::Rejected;
             }
-            Err(refused @ Refused::Overloaded) => panic!("{refused}"),
+            Err(rejected @ EnqueueError::Overloaded) => panic!("{rejected}"),
         };
         self.next_value += 1;
         self.settle(at);
         for _ in 0..500 {
             if self.answered.contains(&value) {
-                return Written::Answered;
+                return WriteOutcome::Answered;
             }
-            self.pass_time();
+            self.tick();
         }
-        Written::Unknown
+        WriteOutcome::Unknown
     }
 
     /// Retries [`Self::write`] while it is rejected, for at most 20 election timeouts.
-    pub(crate) fn write_again(&mut self, at: usize) -> Written {
+    pub(crate) fn write_with_retries(&mut self, at: usize) -> WriteOutcome {
         for _ in 0..2000 {
             match self.write(at) {
-                Written::Refused => self.pass_time(),
-                written @ (Written::Answered | Written::Unknown) => return written,
+                WriteOutcome::Rejected => self.tick(),
+                written @ (WriteOutcome::Answered | WriteOutcome::Unknown) => return written,
             }
         }
-        Written::Refused
+        WriteOutcome::Rejected
     }
 
     /// Proposes `count` commands at a member without waiting for replies.
-    pub(crate) fn send(&mut self, at: usize, count: u64) -> Result<(), Refused> {
+    pub(crate) fn send(&mut self, at: usize, count: u64) -> Result<(), EnqueueError> {
         let (now, values) = (self.now, self.next_value..self.next_value + count);
         let member = &mut self.members[at];
         let replica = member.replica.as_mut().expect("it is up");
         let commands = values.clone().map(|value| Bytes::copy_from_slice(&value.to_le_bytes()));
-        let proposed = replica.propose(now, commands);
+        let proposed = replica.enqueue(now, commands);
         if let Ok(first) = proposed {
             self.next_value = values.end;
             member.waiting.extend((first..).zip(values));
@@ -368,7 +368,7 @@ impl World {
         let replica = self.members[at].replica.as_ref().expect("it is up");
         let commit = replica.status().commit;
         let (entries, bytes) = replica.log().fit(commit.next(), u64::MAX, u64::MAX);
-        (replica.proposals_left(), entries, bytes)
+        (replica.pending_proposals(), entries, bytes)
     }
 
     /// Returns the number and bytes of the entries that a member has not persisted.
@@ -398,7 +398,7 @@ impl World {
     }
 
     /// Isolates a member until [`Self::heal`].
-    pub(crate) fn cut_off(&mut self, at: usize) {
+    pub(crate) fn isolate(&mut self, at: usize) {
         self.cut = Some((Self::id(at), Instant::NEVER));
     }
 
@@ -417,25 +417,25 @@ impl World {
             {
                 return usize::try_from(first.value() - 1).expect("small");
             }
-            self.pass_time();
+            self.tick();
         }
         panic!("nobody leads");
     }
 
     /// Runs until these members agree on a leader among them. Returns its slot, or `None` after 100
     /// election timeouts.
-    pub(crate) fn elect_among(&mut self, places: &[usize]) -> Option<usize> {
+    pub(crate) fn elect_among(&mut self, slots: &[usize]) -> Option<usize> {
         for _ in 0..10_000 {
             let raft = |at: usize| self.members[at].replica.as_ref().map(|replica| replica.raft());
             let leads = |at: &&usize| raft(**at).is_some_and(|raft| raft.is_leader());
-            if let Some(leader) = places.iter().find(leads).copied()
-                && places
+            if let Some(leader) = slots.iter().find(leads).copied()
+                && slots
                     .iter()
                     .all(|at| raft(*at).and_then(|raft| raft.leader()) == Some(Self::id(leader)))
             {
                 return Some(leader);
             }
-            self.pass_time();
+            self.tick();
         }
         None
     }
@@ -462,14 +462,14 @@ impl World {
         let answered = self.answered_prefix();
         let Some(replica) = &mut self.members[at].replica else { return };
         match replica.read_within(now, staleness) {
-            Freshness::Fresh => {
+            BoundedRead::Fresh => {
                 let is_old = |(when, _): &&(Instant, usize)| staleness < now.since(*when);
                 let needed = self.prefixes.iter().rev().find(is_old).map_or(0, |found| found.1);
                 let held = replica.machine().values.len();
                 assert!(needed <= held, "a read of {staleness:?} sees what was answered before");
                 self.fresh += 1;
             }
-            Freshness::Ticket(ticket) => self.members[at].reads.push((ticket, answered)),
+            BoundedRead::Ticket(ticket) => self.members[at].reads.push((ticket, answered)),
         }
         self.settle(at);
     }
@@ -481,7 +481,7 @@ impl World {
     }
 
     /// Advances the clock by one step: completes jobs, fires timers and delivers messages.
-    pub(crate) fn pass_time(&mut self) {
+    pub(crate) fn tick(&mut self) {
         self.now = self.now.after(STEP);
         let now = self.now;
         for at in 0..self.members.len() {
@@ -531,10 +531,10 @@ impl World {
         if cut.is_some_and(|cut| cut == message.from || cut == message.to) {
             return;
         }
-        if self.draw(100) < self.kindness.loss {
+        if self.draw(100) < self.faults.loss {
             return;
         }
-        if self.draw(100) < self.kindness.doubling {
+        if self.draw(100) < self.faults.duplication {
             self.messages.push(message.clone());
         }
         let at = usize::try_from(message.to.value() - 1).expect("small");
@@ -551,7 +551,7 @@ impl World {
             let now = self.now;
             let member = &mut self.members[at];
             let Some(replica) = &mut member.replica else { return };
-            let effects = match replica.effects(now) {
+            let effects = match replica.poll(now) {
                 Ok(effects) => effects,
                 Err(fatal @ Fatal::Diverged { .. }) => return self.stop(at, fatal.to_string()),
                 Err(fatal) => panic!("{fatal}"),
@@ -569,20 +569,20 @@ impl World {
                     messages.push(message);
                 }
             }
-            for note in &effects.notes {
-                if let Note::Differ { outcome, .. } = note {
+            for notice in &effects.notices {
+                if let Notice::StatesDiffer { outcome, .. } = notice {
                     self.differences += 1;
-                    self.undecided += u64::from(*outcome == Outcome::Undecided);
+                    self.without_majority += u64::from(*outcome == CheckOutcome::NoMajority);
                     continue;
                 }
-                if let Note::StartedOver { .. } = note {
+                if let Notice::StartedOver { .. } = notice {
                     self.started_over += 1;
                     continue;
                 }
-                let is_slow = matches!(note, Note::SlowDisk { .. }) && self.stalled.contains(&at);
-                assert!(!note.is_warning() || is_slow, "unexpected warning: {note}");
-                self.taken += u64::from(matches!(note, Note::Taken { .. }));
-                self.installed += u64::from(matches!(note, Note::Installed { .. }));
+                let is_slow = matches!(notice, Notice::SlowDisk { .. }) && self.stalled.contains(&at);
+                assert!(!notice.is_warning() || is_slow, "unexpected warning: {notice}");
+                self.taken += u64::from(matches!(notice, Notice::Taken { .. }));
+                self.installed += u64::from(matches!(notice, Notice::Installed { .. }));
             }
             member.snapshot_jobs.extend(effects.snapshot_jobs);
             let long = member.snapshot_jobs.iter().filter(|job| job.is_long()).count();
@@ -601,9 +601,9 @@ impl World {
             assert_eq!(ledger[..known], self.order[..known], "all members apply the same sequence");
             self.order.extend_from_slice(&ledger[known..]);
             let is_answer = !effects.replies.is_empty();
-            for (sequence, place) in effects.replies {
+            for (sequence, position) in effects.replies {
                 let value = member.waiting.remove(&sequence).expect("an answer comes once");
-                assert_eq!(ledger[place], value, "the answer is to the command that was proposed");
+                assert_eq!(ledger[position], value, "the answer is to the command that was proposed");
                 self.answered.insert(value);
             }
             if let Some(through) = effects.unanswered {
@@ -640,7 +640,7 @@ impl World {
 
     /// Removes all faults and checks that the cluster recovers.
     pub(crate) fn heal(&mut self) {
-        self.kindness = Kindness::KIND;
+        self.faults = Faults::NONE;
         self.cut = None;
         self.stalled.clear();
         self.sync_steps = 0;
@@ -650,7 +650,7 @@ impl World {
             }
         }
         for _ in 0..1500 {
-            self.pass_time();
+            self.tick();
         }
         let distinct: BTreeSet<_> = self.order.iter().collect();
         assert_eq!(distinct.len(), self.order.len(), "a command was applied twice");
@@ -663,16 +663,16 @@ impl World {
         }
         let missing = self.answered.iter().find(|value| !distinct.contains(value));
         assert_eq!(missing, None, "every acknowledged write is applied");
-        let is_right = self.members.iter().all(|member| member.wrong_at.get() == NEVER);
+        let is_right = self.members.iter().all(|member| member.corrupt_at.get() == NEVER);
         assert!(!is_right || self.differences == 0, "a false alarm");
     }
 
     /// Corrupts a member's digest when its ledger reaches `length`, by default with the next
     /// command.
-    pub(crate) fn make_wrong(&mut self, at: usize, length: Option<usize>) {
+    pub(crate) fn corrupt(&mut self, at: usize, length: Option<usize>) {
         let next = || self.members[at].replica.as_ref().map_or(1, |r| r.machine().values.len() + 1);
         let length = length.unwrap_or_else(next);
-        self.members[at].wrong_at.set(length);
+        self.members[at].corrupt_at.set(length);
     }
 
     /// Returns the error with which a member stopped.
@@ -682,7 +682,7 @@ impl World {
 
     /// Stops a member that found its state diverged.
     fn stop(&mut self, at: usize, reason: String) {
-        assert_ne!(self.members[at].wrong_at.get(), NEVER, "a false alarm: {reason}");
+        assert_ne!(self.members[at].corrupt_at.get(), NEVER, "a false alarm: {reason}");
         self.members[at].stopped = Some(reason);
         self.crash(at);
     }
@@ -697,11 +697,11 @@ impl World {
         self.heal();
     }
 
-    pub(crate) fn stop_for_a_while(&mut self, at: usize) {
+    pub(crate) fn crash(&mut self, at: usize) {
         self.crash(at);
     }
 
-    pub(crate) fn start_again(&mut self, at: usize) {
+    pub(crate) fn start(&mut self, at: usize) {
         self.start(at);
     }
 

@@ -1,9 +1,9 @@
 //! Tests of overload: pending work stays within its limits, excess proposals are rejected
 //! immediately, and the cluster recovers without intervention.
 
-use quorate_replica::{Refused, SnapshotPolicy};
+use quorate_replica::{EnqueueError, SnapshotPolicy};
 
-use crate::world::{Kindness, World, Written};
+use crate::world::{Faults, Cluster, WriteOutcome};
 
 const PROPOSALS_MAX: u64 = 50;
 const BYTES_MAX: u64 = 2_000;
@@ -16,27 +16,27 @@ const BURST: u64 = 10;
 #[derive(Debug, Default)]
 struct Flood {
     /// The number of bursts that each member rejected.
-    refused: [u64; 3],
+    rejected: [u64; 3],
     /// The peak number and bytes of uncommitted entries at the leader.
     entries: u64,
     bytes: u64,
 }
 
 /// Sends each member in `slots` far more commands than the limits allow. The leader must be first.
-fn flood(world: &mut World, places: &[usize]) -> Flood {
+fn flood(world: &mut Cluster, slots: &[usize]) -> Flood {
     let mut flood = Flood::default();
     for _ in 0..300 {
-        for (role, &at) in places.iter().enumerate() {
+        for (role, &at) in slots.iter().enumerate() {
             match world.send(at, BURST) {
                 Ok(()) => {}
-                Err(Refused::Overloaded) => flood.refused[role] += 1,
-                Err(refused @ Refused::DiskFull) => panic!("{refused}"),
+                Err(EnqueueError::Overloaded) => flood.rejected[role] += 1,
+                Err(rejected @ EnqueueError::DiskFull) => panic!("{rejected}"),
             }
             let (waiting, ..) = world.load(at);
             assert!(waiting <= PROPOSALS_MAX.max(BYTES_MAX / 8) + BURST, "{waiting} wait");
         }
-        world.pass_time();
-        let (_, entries, bytes) = world.load(places[0]);
+        world.tick();
+        let (_, entries, bytes) = world.load(slots[0]);
         flood.entries = flood.entries.max(entries);
         flood.bytes = flood.bytes.max(bytes);
     }
@@ -44,102 +44,102 @@ fn flood(world: &mut World, places: &[usize]) -> Flood {
 }
 
 /// Returns a cluster with these limits, and its slots with the leader first.
-fn world(seed: u64, proposals_max: u64, bytes_max: u64) -> (World, [usize; 3]) {
-    let mut world = World::new(3, seed, Kindness::KIND, SnapshotPolicy::default());
+fn world(seed: u64, proposals_max: u64, bytes_max: u64) -> (Cluster, [usize; 3]) {
+    let mut world = Cluster::new(3, seed, Faults::NONE, SnapshotPolicy::default());
     world.bound_proposals(proposals_max, bytes_max);
     let leader = world.leader();
     (world, [leader, (leader + 1) % 3, (leader + 2) % 3])
 }
 
 /// Checks that all accepted proposals complete and that every member accepts new ones.
-fn is_well_again(mut world: World) {
+fn assert_recovers(mut world: Cluster) {
     world.heal();
     for at in 0..3 {
         assert_eq!(world.load(at), (0, 0, 0), "nothing is left over");
     }
     for at in 0..3 {
-        assert_eq!(world.write(at), Written::Answered, "new writes succeed");
+        assert_eq!(world.write(at), WriteOutcome::Answered, "new writes succeed");
     }
     world.heal();
 }
 
 #[test]
-fn what_no_majority_stores_is_bounded_in_number_and_refused_at_once() {
+fn uncommitted_entries_are_bounded_in_number() {
     for seed in 0..8 {
-        let (mut world, places) = world(seed, PROPOSALS_MAX, 1 << 20);
+        let (mut world, slots) = world(seed, PROPOSALS_MAX, 1 << 20);
         // The followers respond to heartbeats but persist nothing.
-        world.stall(places[1]);
-        world.stall(places[2]);
-        let flood = flood(&mut world, &places);
+        world.stall(slots[1]);
+        world.stall(slots[2]);
+        let flood = flood(&mut world, &slots);
         // One batch may exceed the limit.
         let bounds = 2 * PROPOSALS_MAX..=3 * PROPOSALS_MAX + BURST;
         assert!(bounds.contains(&flood.entries), "seed {seed}: {flood:?}");
-        assert!(flood.refused.iter().all(|refused| *refused > 100), "seed {seed}: {flood:?}");
-        is_well_again(world);
+        assert!(flood.rejected.iter().all(|rejected| *rejected > 100), "seed {seed}: {flood:?}");
+        assert_recovers(world);
     }
 }
 
 #[test]
-fn a_member_refuses_what_its_leader_does_not_take() {
+fn a_follower_rejects_proposals_while_its_leader_is_overloaded() {
     for seed in 0..8 {
-        let (mut world, places) = world(seed, PROPOSALS_MAX, 1 << 20);
-        let [leader, busy, idle] = places;
+        let (mut world, slots) = world(seed, PROPOSALS_MAX, 1 << 20);
+        let [leader, busy, idle] = slots;
         world.stall(busy);
         world.stall(idle);
         flood(&mut world, &[leader, busy]);
         assert_eq!(world.send(idle, 1), Ok(()), "seed {seed}: it does not know yet");
-        let (mut refused, mut most) = (0, 0);
+        let (mut rejected, mut most) = (0, 0);
         for _ in 0..300 {
-            world.pass_time();
-            refused += u64::from(world.send(idle, 1) == Err(Refused::Overloaded));
+            world.tick();
+            rejected += u64::from(world.send(idle, 1) == Err(EnqueueError::Overloaded));
             most = most.max(world.load(idle).0);
         }
-        assert!(refused > 200, "seed {seed}: only {refused} were rejected");
+        assert!(rejected > 200, "seed {seed}: only {rejected} were rejected");
         assert!(most < PROPOSALS_MAX, "seed {seed}: the local limit was reached: {most}");
-        is_well_again(world);
+        assert_recovers(world);
     }
 }
 
 #[test]
-fn what_no_majority_stores_is_bounded_in_bytes() {
+fn uncommitted_entries_are_bounded_in_bytes() {
     for seed in 0..8 {
-        let (mut world, places) = world(seed, 1 << 20, BYTES_MAX);
-        world.stall(places[1]);
-        world.stall(places[2]);
-        let flood = flood(&mut world, &places);
+        let (mut world, slots) = world(seed, 1 << 20, BYTES_MAX);
+        world.stall(slots[1]);
+        world.stall(slots[2]);
+        let flood = flood(&mut world, &slots);
         let bounds = 2 * BYTES_MAX..=3 * BYTES_MAX + 500;
         assert!(bounds.contains(&flood.bytes), "seed {seed}: {flood:?}");
-        assert!(flood.refused.iter().all(|refused| *refused > 100), "seed {seed}: {flood:?}");
-        is_well_again(world);
+        assert!(flood.rejected.iter().all(|rejected| *rejected > 100), "seed {seed}: {flood:?}");
+        assert_recovers(world);
     }
 }
 
 #[test]
-fn a_leader_that_is_cut_off_refuses_and_comes_back() {
+fn an_isolated_leader_rejects_proposals_and_recovers() {
     for seed in 0..8 {
-        let (mut world, places) = world(seed, PROPOSALS_MAX, 1 << 20);
-        world.cut_off(places[0]);
-        let flood = flood(&mut world, &places);
+        let (mut world, slots) = world(seed, PROPOSALS_MAX, 1 << 20);
+        world.isolate(slots[0]);
+        let flood = flood(&mut world, &slots);
         assert!(flood.entries <= 2 * PROPOSALS_MAX + BURST, "seed {seed}: {flood:?}");
-        assert!(flood.refused[0] > 100, "seed {seed}: {flood:?}");
-        is_well_again(world);
+        assert!(flood.rejected[0] > 100, "seed {seed}: {flood:?}");
+        assert_recovers(world);
     }
 }
 
 /// The others commit without the leader's disk, so the leader may hold committed entries in memory.
 #[test]
-fn a_leader_whose_disk_stalls_holds_little_and_hands_over() {
+fn a_stalled_leader_bounds_its_memory_and_transfers_leadership() {
     for seed in 0..8 {
         for (entries_max, bytes_max) in [(PROPOSALS_MAX, 1 << 20), (1 << 20, BYTES_MAX)] {
-            let (mut world, places) = world(seed, entries_max, bytes_max);
-            let slow = places[0];
+            let (mut world, slots) = world(seed, entries_max, bytes_max);
+            let slow = slots[0];
             world.stall(slow);
             let mut held = (0, 0);
             for _ in 0..1000 {
-                for at in places {
-                    assert_ne!(world.send(at, BURST), Err(Refused::DiskFull));
+                for at in slots {
+                    assert_ne!(world.send(at, BURST), Err(EnqueueError::DiskFull));
                 }
-                world.pass_time();
+                world.tick();
                 let (entries, bytes) = world.not_durable(slow);
                 held = (held.0.max(entries), held.1.max(bytes));
             }
@@ -149,7 +149,7 @@ fn a_leader_whose_disk_stalls_holds_little_and_hands_over() {
             assert_ne!(world.leader(), slow, "seed {seed}: the slow one still leads");
             let answered = world.answered();
             assert!(answered > 2000, "seed {seed}: only {answered} were answered");
-            is_well_again(world);
+            assert_recovers(world);
         }
     }
 }
@@ -158,32 +158,32 @@ fn a_leader_whose_disk_stalls_holds_little_and_hands_over() {
 #[test]
 fn a_leader_stays_while_all_disks_are_slow_alike() {
     for seed in 0..8 {
-        let (mut world, places) = world(seed, PROPOSALS_MAX, 1 << 20);
+        let (mut world, slots) = world(seed, PROPOSALS_MAX, 1 << 20);
         // Each write lasts two to four election timeouts.
         world.slow_down(100);
         let term = world.terms();
         for _ in 0..3000 {
-            for at in places {
-                assert_ne!(world.send(at, BURST), Err(Refused::DiskFull));
+            for at in slots {
+                assert_ne!(world.send(at, BURST), Err(EnqueueError::DiskFull));
             }
-            world.pass_time();
+            world.tick();
         }
         assert_eq!(world.terms(), term, "seed {seed}: the leader was replaced");
-        is_well_again(world);
+        assert_recovers(world);
     }
 }
 
 #[test]
-fn a_follower_whose_disk_stalls_holds_no_more_than_is_under_way_to_it() {
+fn a_stalled_follower_buffers_only_the_appends_in_flight() {
     for seed in 0..8 {
-        let (mut world, places) = world(seed, PROPOSALS_MAX, 1 << 20);
-        world.stall(places[1]);
+        let (mut world, slots) = world(seed, PROPOSALS_MAX, 1 << 20);
+        world.stall(slots[1]);
         for _ in 0..1000 {
-            assert_ne!(world.send(places[0], BURST), Err(Refused::DiskFull));
-            world.pass_time();
-            let (entries, bytes) = world.not_durable(places[1]);
+            assert_ne!(world.send(slots[0], BURST), Err(EnqueueError::DiskFull));
+            world.tick();
+            let (entries, bytes) = world.not_durable(slots[1]);
             assert!(bytes <= 2048, "seed {seed}: {entries} entries of {bytes} bytes");
         }
-        is_well_again(world);
+        assert_recovers(world);
     }
 }
