@@ -7,11 +7,11 @@ use std::time::Duration;
 use quorate_log::{CloseError, Disk, Identity, Options, SnapshotError, SyncFailure, SyncJob};
 use quorate_raft::{Config, EntryId, Event, Index, NodeId, ReadTicket, RestoreError};
 
-use crate::checks::{CheckPolicy, CheckOutcome};
-use crate::job::SnapshotJob;
+use crate::consistency::{CheckPolicy, CheckOutcome};
+use crate::snapshot::job::SnapshotJob;
 use crate::membership::Members;
 use crate::message::PeerMessage;
-use crate::snapshots::SnapshotPolicy;
+use crate::snapshot::SnapshotPolicy;
 
 /// The settings for opening a replica.
 #[derive(Clone, Debug)]

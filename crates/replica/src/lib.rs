@@ -108,46 +108,26 @@
 //!
 //! [`sessions`] wraps a state machine so that each client request is applied only once.
 
-mod alone;
-mod anew;
-mod apply;
-mod check;
-mod checks;
-mod applied_proposals;
-mod diverged;
-mod drain;
+mod consistency;
 mod effects;
-mod fetch;
-mod fork;
-mod forward;
-mod freshness;
-mod job;
-mod slow_disk;
-mod machine;
 mod membership;
 mod message;
-mod meta;
-mod open;
-mod dedup;
-mod parts;
-mod pressure;
 mod proposals;
-mod replace;
 mod replica;
-mod room;
-mod membership_history;
 pub mod sessions;
-mod snapshots;
+mod snapshot;
+mod startup;
+mod state_machine;
 
-pub use checks::{CheckPolicy, CheckOutcome};
+pub use consistency::{CheckPolicy, CheckOutcome};
 pub use effects::{Effects, Fatal, Notice, OpenError, EnqueueError, Setup};
-pub use fork::Fork;
-pub use freshness::BoundedRead;
-pub use job::{SnapshotDone, SnapshotJob};
-pub use machine::{Command, StateMachine, ReplyMode, WriteSnapshot};
+pub use startup::fork::Fork;
+pub use replica::reads::BoundedRead;
+pub use snapshot::job::{SnapshotDone, SnapshotJob};
+pub use state_machine::{Command, StateMachine, ReplyMode, WriteSnapshot};
 pub use membership::{CONTEXT_BYTES_MAX, Members};
 pub use message::{Append, Body, ConnectionClass, PeerMessage, Proposals, SnapshotChunk};
-pub use open::bootstrap;
+pub use startup::bootstrap;
 pub use replica::Replica;
-pub use membership_history::{ChangeOutcome, ChangeRejected};
-pub use snapshots::SnapshotPolicy;
+pub use membership::history::{ChangeOutcome, ChangeRejected};
+pub use snapshot::SnapshotPolicy;

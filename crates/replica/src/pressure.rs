@@ -23,7 +23,7 @@ use std::collections::VecDeque;
 use quorate_log::{Block, Disk};
 use quorate_raft::{Index, Instant, NodeId, Term};
 
-use crate::machine::StateMachine;
+use crate::state_machine::StateMachine;
 use crate::message::Body;
 use crate::replica::Replica;
 

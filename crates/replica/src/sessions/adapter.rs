@@ -9,7 +9,7 @@ use super::format;
 use super::keys::Keys;
 use super::saved::SavedReply;
 use super::table::{Limits, Table};
-use crate::machine::{Command, StateMachine, ReplyMode, WriteSnapshot};
+use crate::state_machine::{Command, StateMachine, ReplyMode, WriteSnapshot};
 
 /// A state machine that applies each request of a client once. See [the module](super).
 ///

@@ -1,0 +1,447 @@
+//! Consistency checks: members compare state digests through the log, and a member that differs
+//! from the majority stops.
+//!
+//! **Protocol**
+//! 1. After the amount of commands set by [`CheckPolicy`], the leader appends a check request.
+//! 2. Each member records the digest of its state when it applies the request.
+//! 3. Each voter reports its digest to the leader, which appends the report to the log. All members
+//!    therefore see the same reports in the same order.
+//! 4. A digest reported by a majority of the voters is correct. Joint consensus requires a majority
+//!    in both halves.
+//! 5. A member that recorded a different digest stops, even if it is the leader. It sends no
+//!    replies for commands applied in the same step. A marker file prevents it from restarting.
+//!
+//! **Guarantee.** A diverged member stops serving when it applies the deciding report. Until then
+//! it serves from the wrong state. The policy limits how much is applied between two checks.
+//!
+//! **Invariants**
+//! - A report is resent until it appears in the log. If it appears twice, the first one is used.
+//!   Reports therefore need no sequence numbers, which would leave gaps among the client proposals.
+//! - A member reports only for the latest request, and only while its outcome is open.
+//! - A member never reports for a request that was in its log at startup. A replay compares the old
+//!   reports with the recomputed digests and appends nothing.
+//! - Installing a snapshot discards the recorded digests, because they describe the previous state.
+//! - Only client commands trigger checks, so the log of an idle cluster does not grow.
+//! - The state of this module is derived from the log and is not stored in snapshots.
+//! - A client cannot forge a report, because a leader accepts only commands as proposals.
+//! - An inbound connection cannot forge a report either. Reports arrive on the connection that the
+//!   leader opened to the member's address.
+//!
+//! **No majority.** If no digest has a majority, safety is lost and the correct state is unknown.
+//! Every member logs a warning, but keeps running. Stopping all members would cause an outage that
+//! no restart ends, possibly over data that no client reads. It would also prevent the operator
+//! from inspecting and saving the states. With two voters, every difference is of this kind.
+//!
+//! **Limitation.** A wrong state can spread through a snapshot before the next check. If it reaches
+//! a majority in this way, the correct members stop.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use quorate_log::{BlockBuilder, Disk, EntryKind};
+use quorate_raft::{Index, Instant, Membership, NodeId, Term};
+
+use crate::consistency::CheckEntry;
+use crate::diverged;
+use crate::effects::{Fatal, Notice};
+use crate::state_machine::StateMachine;
+use crate::message::{Body, PeerMessage};
+use crate::replica::Replica;
+
+/// The maximum number of checks that are tracked.
+const RECENT_MAX: usize = 8;
+
+/// The frequency of consistency checks. A check starts when either limit is reached, but at most
+/// once per heartbeat interval. Set both limits to `u64::MAX` to disable checks.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct CheckPolicy {
+    /// The number of commands applied between two checks.
+    pub entries: u64,
+    /// The bytes of commands applied between two checks.
+    pub bytes: u64,
+}
+
+impl Default for CheckPolicy {
+    fn default() -> Self {
+        Self { entries: 4096, bytes: 1 << 20 }
+    }
+}
+
+/// The state of the recent consistency checks.
+#[derive(Debug)]
+pub(crate) struct Checks {
+    policy: CheckPolicy,
+    interval: Duration,
+    /// The last log index when this incarnation started.
+    startup_index: Index,
+    /// True if an operator has cleared the marker. Checks up to `startup_index` are then not
+    /// enforced.
+    is_cleared: bool,
+    /// The number and size of the commands applied since the last request.
+    entries: u64,
+    bytes: u64,
+    /// The last request that this member appended as leader.
+    last_request: Option<(Term, Index)>,
+    /// The minimum interval between two requests.
+    request_timer: Instant,
+    /// The most recently applied requests, by index.
+    recent: BTreeMap<Index, Check>,
+    /// The timer for resending a report, keyed by request index and leader term.
+    report_retry: Option<(Index, Term, Instant)>,
+}
+
+/// One consistency check.
+#[derive(Debug)]
+struct Check {
+    /// This member's digest, or 0 if the state machine provides no digests.
+    own: u64,
+    /// The reports applied from the log.
+    reports: BTreeMap<NodeId, u64>,
+    /// The members whose reports this member appended as leader, with the term.
+    appended: BTreeMap<NodeId, Term>,
+    outcome: CheckOutcome,
+}
+
+/// The result of a consistency check.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum CheckOutcome {
+    /// Too few voters have reported.
+    Open,
+    /// A majority has this digest.
+    Agreed(u64),
+    /// All voters have reported, and no digest has a majority.
+    NoMajority,
+}
+
+impl Checks {
+    pub(crate) fn new(
+        policy: CheckPolicy,
+        interval: Duration,
+        startup_index: Index,
+        is_cleared: bool,
+    ) -> Self {
+        Self {
+            policy,
+            interval,
+            startup_index,
+            is_cleared,
+            entries: 0,
+            bytes: 0,
+            last_request: None,
+            request_timer: Instant::default(),
+            recent: BTreeMap::new(),
+            report_retry: None,
+        }
+    }
+
+    /// Records that a command was applied.
+    pub(crate) fn on_command(&mut self, bytes: usize) {
+        self.entries += 1;
+        self.bytes += u64::try_from(bytes).expect("lengths fit");
+    }
+
+    /// Discards the recorded digests after a snapshot was installed.
+    pub(crate) fn on_snapshot(&mut self) {
+        self.recent.clear();
+        self.report_retry = None;
+    }
+
+    fn is_due(&self) -> bool {
+        self.policy.entries <= self.entries || self.policy.bytes <= self.bytes
+    }
+
+    fn reset_counters(&mut self) {
+        (self.entries, self.bytes) = (0, 0);
+    }
+
+    fn on_request(&mut self, index: Index, own: u64) {
+        self.reset_counters();
+        let (reports, appended) = (BTreeMap::new(), BTreeMap::new());
+        self.recent.insert(index, Check { own, reports, appended, outcome: CheckOutcome::Open });
+        if self.recent.len() > RECENT_MAX {
+            self.recent.pop_first();
+        }
+    }
+
+    /// Records a report from the log. Returns the check if its outcome changed or its digests
+    /// differ.
+    fn on_report(
+        &mut self,
+        (member, index, digest): (NodeId, Index, u64),
+        membership: &Membership,
+    ) -> Option<&Check> {
+        let check = self.recent.get_mut(&index)?;
+        if !membership.is_voter(member) || check.reports.contains_key(&member) {
+            return None;
+        }
+        check.reports.insert(member, digest);
+        let before = check.outcome;
+        if !matches!(before, CheckOutcome::Agreed(_)) {
+            check.outcome = outcome(&check.reports, membership);
+        }
+        let is_new = before != check.outcome || check.reports.values().any(|one| *one != digest);
+        is_new.then_some(&*check)
+    }
+
+    /// Returns whether a mismatch in the check at `request_index` stops this member.
+    fn is_enforced(&self, request_index: Index) -> bool {
+        !self.is_cleared || self.startup_index < request_index
+    }
+
+    /// Returns the request index and digest that member `own` has yet to report.
+    fn pending_report(&self, own: NodeId) -> Option<(Index, u64)> {
+        let (index, check) = self.recent.last_key_value()?;
+        let is_pending = self.startup_index < *index
+            && check.own != 0
+            && check.outcome == CheckOutcome::Open
+            && !check.reports.contains_key(&own);
+        is_pending.then_some((*index, check.own))
+    }
+
+    /// Returns whether the leader of `term` must append the report of `member`, and marks it as
+    /// appended.
+    fn mark_appended(&mut self, index: Index, member: NodeId, term: Term) -> bool {
+        let Some(check) = self.recent.get_mut(&index) else { return false };
+        !check.reports.contains_key(&member) && check.appended.insert(member, term) != Some(term)
+    }
+}
+
+fn outcome(reports: &BTreeMap<NodeId, u64>, membership: &Membership) -> CheckOutcome {
+    let has_majority = |voters: &BTreeSet<NodeId>, digest: u64| {
+        let count = voters.iter().filter(|voter| reports.get(voter) == Some(&digest)).count();
+        voters.is_empty() || voters.len() < 2 * count
+    };
+    let agreed = reports.values().find(|digest| {
+        has_majority(&membership.incoming, **digest) && has_majority(&membership.outgoing, **digest)
+    });
+    let mut voters = membership.incoming.union(&membership.outgoing);
+    match agreed {
+        Some(digest) => CheckOutcome::Agreed(*digest),
+        None if voters.all(|voter| reports.contains_key(voter)) => CheckOutcome::NoMajority,
+        None => CheckOutcome::Open,
+    }
+}
+
+impl<D: Disk, M: StateMachine> Replica<D, M> {
+    /// Applies a check entry. The state machine must reflect exactly the entries before it.
+    pub(crate) fn on_check(&mut self, index: Index, body: &[u8]) -> Result<(), Fatal> {
+        let (member, request_index, digest) = match CheckEntry::decode(body) {
+            None => return Ok(()),
+            Some(CheckEntry::Request) => {
+                self.checks.on_request(index, self.machine.digest());
+                return Ok(());
+            }
+            Some(CheckEntry::Report { member, index, digest }) => (member, index, digest),
+        };
+        let report = (member, request_index, digest);
+        let is_enforced = self.checks.is_enforced(request_index);
+        let Some(check) = self.checks.on_report(report, &self.membership.1.membership) else {
+            return Ok(());
+        };
+        if let CheckOutcome::Agreed(majority) = check.outcome
+            && check.own != 0
+            && check.own != majority
+            && is_enforced
+        {
+            let fatal = Fatal::Diverged { index: request_index, own: check.own, majority };
+            if let Err(error) = diverged::write_marker(&self.snapshots.disk, &fatal.to_string()) {
+                return Err(Fatal::Unmarked { diverged: Box::new(fatal), error });
+            }
+            return Err(fatal);
+        }
+        let mut digests = check.reports.values();
+        let first = digests.next();
+        if digests.any(|digest| Some(digest) != first) {
+            let digests = check.reports.iter().map(|(member, digest)| (*member, *digest)).collect();
+            let (index, outcome) = (request_index, check.outcome);
+            self.effects.notices.push(Notice::StatesDiffer { index, digests, outcome });
+        }
+        Ok(())
+    }
+
+    /// Requests a check if this member is the leader and a check is due. Also sends any pending
+    /// report.
+    pub(crate) fn poll_checks(&mut self, now: Instant) {
+        if self.checks.is_due() && self.may_append_check(now) {
+            self.maybe_request_check(now);
+        }
+        let own = self.raft.id();
+        if !self.membership.1.membership.is_voter(own) {
+            return;
+        }
+        let Some((index, digest)) = self.checks.pending_report(own) else { return };
+        let Some(leader) = self.raft.leader() else { return };
+        if leader == own {
+            self.append_report(now, own, index, digest);
+            return;
+        }
+        let term = self.raft.term();
+        let is_told = self
+            .checks
+            .report_retry
+            .is_some_and(|(report_retry, at, again)| (report_retry, at) == (index, term) && now < again);
+        if !is_told {
+            self.checks.report_retry = Some((index, term, now.after(self.election_timeout)));
+            let body = Body::Digest { index, digest };
+            self.effects.messages.push(PeerMessage { from: own, to: leader, term, body });
+        }
+    }
+
+    /// Returns the time at which the pending report is resent.
+    pub(crate) fn check_deadline(&self) -> Option<Instant> {
+        let own = self.raft.id();
+        let leader = self.raft.leader().filter(|leader| *leader != own);
+        let (report_retry, term, again) = self.checks.report_retry?;
+        let pending_report = self.checks.pending_report(own).filter(|_| self.membership.1.membership.is_voter(own));
+        let waits = (pending_report?.0, self.raft.term()) == (report_retry, term) && leader.is_some();
+        waits.then_some(again)
+    }
+
+    /// Handles a digest reported by a peer.
+    pub(crate) fn on_digest(&mut self, now: Instant, from: NodeId, index: Index, digest: u64) {
+        if digest != 0 && self.membership.1.membership.is_voter(from) {
+            self.append_report(now, from, index, digest);
+        }
+    }
+
+    fn may_append_check(&self, now: Instant) -> bool {
+        self.raft.can_propose().is_ok() && self.has_disk_space(now)
+    }
+
+    fn maybe_request_check(&mut self, now: Instant) {
+        let term = self.raft.term();
+        // Wait until the previous request of this term has been applied.
+        let is_in_flight = self
+            .checks
+            .last_request
+            .is_some_and(|(request_term, index)| request_term == term && self.applied.index < index);
+        if is_in_flight || now < self.checks.request_timer {
+            return;
+        }
+        if self.membership.1.membership.members().nth(1).is_none() || self.machine.digest() == 0 {
+            // A check requires a second member and a digest.
+            self.checks.reset_counters();
+            return;
+        }
+        self.checks.request_timer = now.after(self.checks.interval);
+        let index = self.append_check(now, CheckEntry::Request);
+        self.checks.last_request = Some((term, index));
+    }
+
+    fn append_report(&mut self, now: Instant, member: NodeId, index: Index, digest: u64) {
+        if self.may_append_check(now) && self.checks.mark_appended(index, member, self.raft.term()) {
+            self.append_check(now, CheckEntry::Report { member, index, digest });
+        }
+    }
+
+    /// Appends a check entry as leader and returns its index.
+    fn append_check(&mut self, now: Instant, entry: CheckEntry) -> Index {
+        let mut builder = BlockBuilder::new();
+        builder.push(EntryKind::Check, 0, 0, &entry.encode());
+        self.append_as_leader(now, builder.finish(Index::new(1), Term::ZERO));
+        self.raft.last().index
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn node(id: u64) -> NodeId {
+        NodeId::new(id)
+    }
+
+    fn voters(ids: &[u64]) -> BTreeSet<NodeId> {
+        ids.iter().copied().map(NodeId::new).collect()
+    }
+
+    fn outcome_of(reports: &[(u64, u64)], membership: &Membership) -> CheckOutcome {
+        outcome(&reports.iter().map(|(id, digest)| (node(*id), *digest)).collect(), membership)
+    }
+
+    #[test]
+    fn agreement_requires_a_majority_of_the_voters() {
+        let four =
+            Membership { learners: voters(&[9]), ..Membership::of_voters(voters(&[1, 2, 3, 4])) };
+        assert_eq!(outcome_of(&[], &four), CheckOutcome::Open);
+        assert_eq!(outcome_of(&[(1, 7), (2, 7)], &four), CheckOutcome::Open, "half is not a majority");
+        assert_eq!(outcome_of(&[(1, 7), (2, 7), (9, 7)], &four), CheckOutcome::Open, "9 has no vote");
+        assert_eq!(outcome_of(&[(1, 7), (2, 7), (3, 8), (4, 7)], &four), CheckOutcome::Agreed(7));
+        assert_eq!(outcome_of(&[(1, 7), (2, 7), (3, 8), (4, 8)], &four), CheckOutcome::NoMajority);
+    }
+
+    #[test]
+    fn while_the_voters_change_both_halves_must_agree() {
+        let joint = Membership {
+            incoming: voters(&[1, 2, 3]),
+            outgoing: voters(&[3, 4, 5]),
+            ..Membership::default()
+        };
+        assert_eq!(outcome_of(&[(1, 7), (2, 7), (3, 7)], &joint), CheckOutcome::Open);
+        assert_eq!(outcome_of(&[(1, 7), (2, 7), (3, 7), (4, 7)], &joint), CheckOutcome::Agreed(7));
+        let split = [(1, 7), (2, 7), (3, 7), (4, 8), (5, 8)];
+        assert_eq!(outcome_of(&split, &joint), CheckOutcome::NoMajority, "each half has its own majority");
+    }
+
+    fn checks(startup_index: u64) -> Checks {
+        Checks::new(
+            CheckPolicy::default(),
+            Duration::from_millis(20),
+            Index::new(startup_index),
+            false,
+        )
+    }
+
+    #[test]
+    fn only_the_first_report_of_a_member_is_used() {
+        let three = Membership::of_voters(voters(&[1, 2, 3]));
+        let mut checks = checks(0);
+        let at = Index::new(10);
+        checks.on_request(at, 7);
+        assert!(checks.on_report((node(1), at, 7), &three).is_none(), "no outcome yet");
+        assert!(checks.on_report((node(1), at, 8), &three).is_none(), "a duplicate report");
+        assert!(checks.on_report((node(9), at, 7), &three).is_none(), "not a voter");
+        assert!(checks.on_report((node(2), Index::new(9), 7), &three).is_none(), "no request");
+        let check = checks.on_report((node(2), at, 7), &three).expect("a majority");
+        assert_eq!(check.outcome, CheckOutcome::Agreed(7));
+        let check = checks.on_report((node(3), at, 8), &three).expect("it differs");
+        assert_eq!(check.outcome, CheckOutcome::Agreed(7));
+    }
+
+    #[test]
+    fn only_the_last_open_request_since_startup_gets_a_report() {
+        let three = Membership::of_voters(voters(&[1, 2, 3]));
+        let mut checks = checks(10);
+        checks.on_request(Index::new(10), 7);
+        assert_eq!(checks.pending_report(node(1)), None, "it was in the log");
+        checks.on_request(Index::new(20), 8);
+        assert_eq!(checks.pending_report(node(1)), Some((Index::new(20), 8)));
+        checks.on_report((node(1), Index::new(20), 8), &three);
+        assert_eq!(checks.pending_report(node(1)), None, "already reported");
+        checks.on_report((node(2), Index::new(20), 8), &three);
+        assert_eq!(checks.pending_report(node(3)), None, "the check is complete");
+        checks.on_request(Index::new(30), 0);
+        assert_eq!(checks.pending_report(node(1)), None, "there is no digest");
+        checks.on_request(Index::new(40), 9);
+        checks.on_snapshot();
+        assert_eq!(checks.pending_report(node(1)), None, "the state was replaced");
+        for index in 50..100 {
+            checks.on_request(Index::new(index), 1);
+        }
+        assert_eq!(checks.recent.len(), RECENT_MAX);
+    }
+
+    #[test]
+    fn a_leader_appends_a_report_once_per_term() {
+        let mut checks = checks(0);
+        let at = Index::new(10);
+        assert!(!checks.mark_appended(at, node(2), Term::new(1)), "no request at this index");
+        checks.on_request(at, 7);
+        assert!(checks.mark_appended(at, node(2), Term::new(1)));
+        assert!(!checks.mark_appended(at, node(2), Term::new(1)));
+        assert!(checks.mark_appended(at, node(3), Term::new(1)));
+        assert!(checks.mark_appended(at, node(2), Term::new(3)), "the entry may be lost");
+        checks.on_report((node(2), at, 7), &Membership::of_voters(voters(&[1, 2, 3])));
+        assert!(!checks.mark_appended(at, node(2), Term::new(4)), "it is in the log");
+    }
+}

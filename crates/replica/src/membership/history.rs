@@ -1,0 +1,207 @@
+//! Membership changes, and the history of memberships in the log.
+//!
+//! The core knows only member ids. The driver's metadata for each member (its *context*) is stored
+//! in the same entries and follows the same rules. A context takes effect when its entry is
+//! appended, and is reverted if the entry is truncated. The entry that leaves joint consensus
+//! inherits the contexts.
+//!
+//! **Invariants.** The history contains every membership to which the core may revert. An id cannot
+//! rejoin while it is in the list of removed members.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use quorate_log::Disk;
+use quorate_raft::{ChangeError, EntryId, Index, Instant, Membership, NodeId, Target};
+
+use crate::state_machine::StateMachine;
+use crate::membership::{CONTEXT_BYTES_MAX, Members};
+use crate::replica::Replica;
+
+/// The members after each membership entry of the log.
+#[derive(Clone, Debug)]
+pub(crate) struct MembershipHistory {
+    /// The members by entry index. The map is never empty.
+    by_index: BTreeMap<Index, Members>,
+    /// The contexts supplied with the change that is being proposed.
+    new_contexts: BTreeMap<NodeId, Bytes>,
+}
+
+impl MembershipHistory {
+    pub(crate) fn new(by_index: impl IntoIterator<Item = (Index, Members)>) -> Self {
+        Self { by_index: by_index.into_iter().collect(), new_contexts: BTreeMap::new() }
+    }
+
+    /// Returns the members currently in effect.
+    pub(crate) fn current(&self) -> &Members {
+        let (_, members) = self.by_index.last_key_value().expect("there is always a membership");
+        members
+    }
+
+    /// Removes the memberships at index `first` and above.
+    pub(crate) fn truncate(&mut self, first: Index) {
+        if self.by_index.last_key_value().is_some_and(|(last, _)| first <= *last) {
+            self.by_index.retain(|index, _| *index < first);
+        }
+    }
+
+    pub(crate) fn append(&mut self, index: Index, members: Members) {
+        self.by_index.insert(index, members);
+    }
+
+    /// Returns the members for a membership entry that the core is appending.
+    pub(crate) fn next(&mut self, membership: &Membership) -> Members {
+        let new_contexts = std::mem::take(&mut self.new_contexts);
+        self.current().followed_by(membership.clone(), &new_contexts)
+    }
+
+    /// Drops the memberships that were superseded at or before `applied`.
+    pub(crate) fn compact(&mut self, applied: Index) {
+        if let Some((&in_effect, _)) = self.by_index.range(..=applied).next_back() {
+            self.by_index = self.by_index.split_off(&in_effect);
+        }
+    }
+}
+
+/// The reason why a membership change was rejected. The membership is unchanged.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum ChangeRejected {
+    /// The Raft core rejected the change.
+    #[error(transparent)]
+    Core(#[from] ChangeError),
+    /// The change would reuse the id of a removed member.
+    #[error(
+        "member {:x} was removed before, and ids cannot be reused; add it with a new id and an \
+         empty data directory",
+        member.value()
+    )]
+    WasRemoved {
+        /// The removed member.
+        member: NodeId,
+    },
+    /// A context exceeds [`CONTEXT_BYTES_MAX`].
+    #[error(
+        "the metadata of member {:x} has {bytes} bytes, but the limit is {CONTEXT_BYTES_MAX}; use \
+         fewer or shorter addresses",
+        member.value()
+    )]
+    ContextTooLarge {
+        /// The member that the context describes.
+        member: NodeId,
+        /// The size of the context.
+        bytes: usize,
+    },
+    /// A context was supplied for a node that is not in the requested membership.
+    #[error("{:x} is not a member of the requested membership", member.value())]
+    NotAMember {
+        /// The node that the context describes.
+        member: NodeId,
+    },
+    /// The disk is full on this member or on a majority of the voters.
+    #[error("the disk is full; free space on the members' disks")]
+    DiskFull,
+}
+
+/// The outcome of a membership change.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ChangeOutcome {
+    /// The change is still in progress.
+    Pending,
+    /// The change is committed, including its final entry.
+    Done,
+    /// Another leader overwrote the entry, so the change had no effect.
+    Lost,
+    /// The entry has been compacted, so the outcome is unknown.
+    Unknown,
+}
+
+impl<D: Disk, M: StateMachine> Replica<D, M> {
+    /// Starts a membership change on the leader. `contexts` holds the metadata of new members and
+    /// of members whose metadata changes.
+    ///
+    /// The new membership takes effect immediately, and the change completes automatically. Use
+    /// [`Self::change_outcome`] to track it. See [`quorate_raft::Raft::change_membership`].
+    ///
+    /// # Errors
+    /// See [`ChangeRejected`].
+    pub fn change_membership(
+        &mut self,
+        now: Instant,
+        target: &Target,
+        contexts: BTreeMap<NodeId, Bytes>,
+    ) -> Result<EntryId, ChangeRejected> {
+        let current = self.membership_history.current();
+        let requested = || target.voters.iter().chain(&target.learners).copied();
+        let is_new = |id: &NodeId| !current.membership.is_member(*id);
+        if let Some(member) = requested().find(|id| is_new(id) && current.removed.contains(id)) {
+            return Err(ChangeRejected::WasRemoved { member });
+        }
+        for (&member, context) in &contexts {
+            if CONTEXT_BYTES_MAX < context.len() {
+                return Err(ChangeRejected::ContextTooLarge { member, bytes: context.len() });
+            }
+            if !requested().any(|id| id == member) {
+                return Err(ChangeRejected::NotAMember { member });
+            }
+        }
+        if self.raft.is_leader() && !self.has_disk_space(now) {
+            self.wants_space = true;
+            return Err(ChangeRejected::DiskFull);
+        }
+        let proposed = self.raft.change_membership(now, target)?;
+        self.membership_history.new_contexts = contexts;
+        self.process_ready();
+        Ok(proposed.first)
+    }
+
+    /// Returns the outcome of the change that this member started with `entry`.
+    #[must_use]
+    pub fn change_outcome(&self, entry: EntryId) -> ChangeOutcome {
+        match self.raft.term_at(entry.index) {
+            Some(term) if term != entry.term => ChangeOutcome::Lost,
+            Some(_) if self.raft.commit() < entry.index => ChangeOutcome::Pending,
+            Some(_) if self.raft.is_change_pending() => ChangeOutcome::Pending,
+            Some(_) => ChangeOutcome::Done,
+            // The entry was truncated, and its index has not been reused yet.
+            None if self.raft.last().index < entry.index => ChangeOutcome::Pending,
+            None => ChangeOutcome::Unknown,
+        }
+    }
+
+    /// Returns the members currently in effect, which may be uncommitted.
+    #[must_use]
+    pub fn members(&self) -> &Members {
+        self.membership_history.current()
+    }
+
+    /// Returns the members as of the last applied entry. This membership is never rolled back.
+    #[must_use]
+    pub fn members_applied(&self) -> &Members {
+        &self.membership.1
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn named(id: u64, context: &'static str) -> Members {
+        let contexts = [(NodeId::new(id), Bytes::from(context))].into();
+        Members { contexts, ..Members::from(Membership::of_voters([NodeId::new(id)])) }
+    }
+
+    #[test]
+    fn truncation_reverts_and_compaction_keeps_the_current_members() {
+        let at = Index::new;
+        let mut membership_history = MembershipHistory::new([(at(0), named(1, "a")), (at(4), named(1, "b"))]);
+        membership_history.append(at(6), named(1, "c"));
+        assert_eq!(membership_history.current(), &named(1, "c"));
+        membership_history.truncate(at(7));
+        assert_eq!(membership_history.current(), &named(1, "c"));
+        membership_history.truncate(at(5));
+        assert_eq!(membership_history.current(), &named(1, "b"));
+        membership_history.compact(at(5));
+        assert_eq!(membership_history.by_index.len(), 1);
+        assert_eq!(membership_history.current(), &named(1, "b"));
+    }
+}

@@ -1,0 +1,250 @@
+//! The members with their metadata, and the encoding of a membership entry (see
+//! docs/log-format.md).
+//!
+//! All numbers are little-endian. Each list starts with its 32-bit length. An id consists of a
+//! member number and a data directory id, 64 bits each. The fields are:
+//! 1. The version byte, 4.
+//! 2. Four sorted lists of ids: incoming voters, outgoing voters, learners and next learners.
+//! 3. The list of contexts, sorted by id. Each has an id, a 32-bit length and the bytes.
+//! 4. The list of removed ids, oldest first.
+//! 5. The index and cluster id of the [`Fork`], or two zeros without a fork.
+//!
+//! In versions 1 to 3, an id is only the member number. Version 1 ends after the next learners, and
+//! version 2 after the removed ids.
+
+pub(crate) mod history;
+pub(crate) mod replace;
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use bytes::Bytes;
+use quorate_raft::{Index, Membership, NodeId};
+
+use crate::startup::fork::Fork;
+
+const VERSION_WITHOUT_CONTEXTS: u8 = 1;
+const VERSION_WITHOUT_FORK: u8 = 2;
+const VERSION_WITHOUT_DIRECTORIES: u8 = 3;
+const VERSION: u8 = 4;
+
+/// The maximum size of a member's context.
+pub const CONTEXT_BYTES_MAX: usize = 4096;
+
+/// The maximum number of removed ids that are kept. The oldest are dropped first.
+const REMOVED_MAX: usize = 256;
+
+/// A membership, together with the driver's metadata for each member.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Members {
+    /// The voters and learners.
+    pub membership: Membership,
+    /// Opaque metadata for each member, such as its addresses. Each context has at most
+    /// [`CONTEXT_BYTES_MAX`] bytes.
+    pub contexts: BTreeMap<NodeId, Bytes>,
+    /// The removed members, oldest first. Their ids cannot be reused.
+    pub removed: Vec<NodeId>,
+    /// The latest change of the cluster id, if any.
+    pub fork: Option<Fork>,
+}
+
+impl From<Membership> for Members {
+    fn from(membership: Membership) -> Self {
+        Self { membership, ..Self::default() }
+    }
+}
+
+impl Members {
+    /// Returns the members after a change to `membership`. Members keep their contexts unless
+    /// `new_contexts` overrides them. A new data directory inherits the context of its member.
+    pub(crate) fn followed_by(
+        &self,
+        membership: Membership,
+        new_contexts: &BTreeMap<NodeId, Bytes>,
+    ) -> Self {
+        let of_number = |id: NodeId| {
+            let mut known = self.contexts.iter();
+            known.find(|(known, _)| known.value() == id.value()).map(|(_, context)| context)
+        };
+        let context = |id: NodeId| {
+            let known = new_contexts.get(&id).or_else(|| self.contexts.get(&id)).or_else(|| of_number(id));
+            known.map(|context| (id, context.clone()))
+        };
+        let contexts = membership.members().filter_map(context).collect();
+        let mut removed = self.removed.clone();
+        removed.extend(self.membership.members().filter(|id| !membership.is_member(*id)));
+        let forgotten = removed.len().saturating_sub(REMOVED_MAX);
+        removed.drain(..forgotten);
+        Self { membership, contexts, removed, fork: self.fork }
+    }
+
+    /// Returns the current id of the cluster whose original id is `founded`.
+    #[must_use]
+    pub fn cluster(&self, founded: u64) -> u64 {
+        self.fork.map_or(founded, |fork| fork.cluster)
+    }
+
+    /// Encodes the members as the body of a membership entry.
+    #[must_use]
+    pub fn encode(&self) -> Vec<u8> {
+        let mut out = vec![VERSION];
+        let Membership { incoming, outgoing, learners, learners_next } = &self.membership;
+        for set in [incoming, outgoing, learners, learners_next] {
+            put_count(&mut out, set.len());
+            set.iter().for_each(|id| put_id(&mut out, *id));
+        }
+        put_count(&mut out, self.contexts.len());
+        for (id, context) in &self.contexts {
+            put_id(&mut out, *id);
+            put_count(&mut out, context.len());
+            out.extend_from_slice(context);
+        }
+        put_count(&mut out, self.removed.len());
+        self.removed.iter().for_each(|id| put_id(&mut out, *id));
+        let (index, cluster) = self.fork.map_or((0, 0), |fork| (fork.index.value(), fork.cluster));
+        out.extend_from_slice(&index.to_le_bytes());
+        out.extend_from_slice(&cluster.to_le_bytes());
+        out
+    }
+
+    /// Decodes the body of a membership entry. Returns `None` if it is invalid.
+    #[must_use]
+    pub fn decode(body: &[u8]) -> Option<Self> {
+        let (&version, mut rest) = body.split_first()?;
+        let take_id = if version < VERSION { take_legacy_id } else { take_id };
+        let take_ids = |rest: &mut &[u8]| -> Option<Vec<NodeId>> {
+            (0..take_count(rest)?).map(|_| take_id(rest)).collect()
+        };
+        let mut sets = [const { BTreeSet::new() }; 4];
+        for set in &mut sets {
+            *set = take_ids(&mut rest)?.into_iter().collect();
+        }
+        let [incoming, outgoing, learners, learners_next] = sets;
+        let membership = Membership { incoming, outgoing, learners, learners_next };
+        let mut members = Self::from(membership);
+        match version {
+            VERSION_WITHOUT_CONTEXTS => {}
+            VERSION_WITHOUT_FORK | VERSION_WITHOUT_DIRECTORIES | VERSION => {
+                for _ in 0..take_count(&mut rest)? {
+                    let id = take_id(&mut rest)?;
+                    let length = take_count(&mut rest)?;
+                    let (context, after) = rest.split_at_checked(length)?;
+                    rest = after;
+                    members.contexts.insert(id, Bytes::copy_from_slice(context));
+                }
+                members.removed = take_ids(&mut rest)?;
+                if VERSION_WITHOUT_FORK < version {
+                    let (index, cluster) = (take_number(&mut rest)?, take_number(&mut rest)?);
+                    let fork = Fork { index: Index::new(index), cluster };
+                    members.fork = (index != 0).then_some(fork);
+                }
+            }
+            _ => return None,
+        }
+        rest.is_empty().then_some(members)
+    }
+}
+
+fn put_count(out: &mut Vec<u8>, count: usize) {
+    let count = u32::try_from(count).expect("members are few, and contexts are short");
+    out.extend_from_slice(&count.to_le_bytes());
+}
+
+fn take_count(rest: &mut &[u8]) -> Option<usize> {
+    let (count, after) = rest.split_first_chunk::<4>()?;
+    *rest = after;
+    usize::try_from(u32::from_le_bytes(*count)).ok()
+}
+
+fn take_number(rest: &mut &[u8]) -> Option<u64> {
+    let (number, after) = rest.split_first_chunk::<8>()?;
+    *rest = after;
+    Some(u64::from_le_bytes(*number))
+}
+
+fn put_id(out: &mut Vec<u8>, id: NodeId) {
+    out.extend_from_slice(&id.value().to_le_bytes());
+    out.extend_from_slice(&id.directory().to_le_bytes());
+}
+
+fn take_legacy_id(rest: &mut &[u8]) -> Option<NodeId> {
+    take_number(rest).map(NodeId::new)
+}
+
+fn take_id(rest: &mut &[u8]) -> Option<NodeId> {
+    Some(NodeId::new(take_number(rest)?).in_directory(take_number(rest)?))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn ids(ids: &[u64]) -> BTreeSet<NodeId> {
+        ids.iter().map(|id| NodeId::new(*id).in_directory(id % 3)).collect()
+    }
+
+    fn members() -> Members {
+        let membership = Membership {
+            incoming: ids(&[1, 2, 3]),
+            outgoing: ids(&[2, 3, u64::MAX]), // 2^64 - 1 is divisible by 3.
+            learners: ids(&[]),
+            learners_next: ids(&[7]),
+        };
+        let contexts = [(NodeId::new(1).in_directory(1), "a"), (NodeId::new(u64::MAX), "")];
+        let contexts = contexts.map(|(id, context)| (id, Bytes::from(context))).into();
+        Members { membership, contexts, removed: vec![NodeId::new(9), NodeId::new(4)], fork: None }
+    }
+
+    #[test]
+    fn members_survive_their_encoding() {
+        let fork = Some(Fork { index: Index::new(8), cluster: 0xabc });
+        for members in [members(), Members { fork, ..members() }] {
+            let bytes = members.encode();
+            assert_eq!(Members::decode(&bytes).as_ref(), Some(&members));
+            for end in 0..bytes.len() {
+                assert_eq!(Members::decode(&bytes[..end]), None, "cut at {end}");
+            }
+            let longer = [&bytes[..], &[0]].concat();
+            assert_eq!(Members::decode(&longer), None);
+        }
+    }
+
+    #[test]
+    fn earlier_versions_are_decoded() {
+        let numbers = |numbers: &[u64]| {
+            let mut bytes = u32::try_from(numbers.len()).unwrap().to_le_bytes().to_vec();
+            numbers.iter().for_each(|number| bytes.extend_from_slice(&number.to_le_bytes()));
+            bytes
+        };
+        let sets = [numbers(&[1, 2]), numbers(&[]), numbers(&[3]), numbers(&[])].concat();
+        let member = |number| NodeId::new(number);
+        let learners = [member(3)].into();
+        let expected = Membership { learners, ..Membership::of_voters([1, 2].map(member)) };
+        let expected = Members::from(expected);
+        assert_eq!(Members::decode(&[&[1], &sets[..]].concat()).as_ref(), Some(&expected));
+
+        let context = [&numbers(&[2])[..], &1_u32.to_le_bytes(), b"b"].concat();
+        let second = [&[2], &sets[..], &context, &numbers(&[9])].concat();
+        let contexts = [(member(2), Bytes::from("b"))].into();
+        let expected = Members { contexts, removed: vec![member(9)], ..expected };
+        assert_eq!(Members::decode(&second).as_ref(), Some(&expected));
+
+        let third = [&[3], &second[1..], &8_u64.to_le_bytes(), &0xabc_u64.to_le_bytes()].concat();
+        let fork = Some(Fork { index: Index::new(8), cluster: 0xabc });
+        assert_eq!(Members::decode(&third), Some(Members { fork, ..expected }));
+    }
+
+    #[test]
+    fn contexts_follow_their_members() {
+        let [one, next, five] = [(1, 1), (1, 7), (5, 2)]
+            .map(|(number, directory)| NodeId::new(number).in_directory(directory));
+        let membership = Membership::of_voters([next, five]);
+        let new_contexts = [(five, Bytes::from("b")), (NodeId::new(6), Bytes::new())].into();
+        let fork = Some(Fork { index: Index::new(8), cluster: 0xabc });
+        let before = Members { fork, ..members() };
+        let after = before.followed_by(membership.clone(), &new_contexts);
+        assert_eq!((&after.membership, after.fork), (&membership, fork));
+        let contexts = [(next, Bytes::from("a")), (five, Bytes::from("b"))];
+        assert_eq!(after.contexts, contexts.into(), "the next data directory has the same context");
+        assert!(after.removed.starts_with(&before.removed) && after.removed.contains(&one));
+    }
+}

@@ -1,0 +1,169 @@
+//! Replaces a member's lost data directory with its new one.
+//!
+//! Raft treats each data directory as a separate member ([`NodeId`]). If a member connects with a
+//! new data directory, the leader adds it as a learner. Once the learner has caught up, it replaces
+//! the former directory as a voter. Both steps are ordinary membership changes.
+//!
+//! **Invariants**
+//! - A voter is replaced only after it has been silent for an election timeout.
+//! - The change is rejected unless the other voters form a quorum.
+//! - One member is replaced at a time, but a stalled replacement does not block the others.
+
+use std::collections::BTreeMap;
+
+use quorate_log::Disk;
+use quorate_raft::{Instant, Membership, NodeId, Target};
+
+use crate::effects::Notice;
+use crate::state_machine::StateMachine;
+use crate::replica::Replica;
+
+/// The data directory with which each peer last connected.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct PeerDirectories {
+    /// The directories by member number.
+    directories: BTreeMap<u64, NodeId>,
+    /// The interval between two replacement attempts.
+    retry: Instant,
+}
+
+impl PeerDirectories {
+    /// Records the data directory of a newly connected peer.
+    pub(crate) fn on_connected(&mut self, member: NodeId) {
+        self.directories.insert(member.value(), member);
+    }
+
+    /// Returns the directories that should replace another one. Replacements in progress come
+    /// first.
+    fn replacements(&self, membership: &Membership) -> Vec<NodeId> {
+        let all = self.directories.values().copied();
+        let is_next = |next: &NodeId| former_directories(membership, *next).next().is_some();
+        let (begun, new): (Vec<_>, Vec<_>) =
+            all.filter(is_next).partition(|next| membership.is_member(*next));
+        [begun, new].concat()
+    }
+}
+
+/// Returns the other data directories in `membership` that have the member number of `next`.
+fn former_directories(membership: &Membership, next: NodeId) -> impl Iterator<Item = NodeId> {
+    membership.members().filter(move |id| id.value() == next.value() && *id != next)
+}
+
+/// Returns the next membership change towards replacing the former directories with `next`.
+fn step(
+    membership: &Membership,
+    next: NodeId,
+    is_silent: impl Fn(NodeId) -> bool,
+) -> Option<Target> {
+    let Membership { incoming: mut voters, mut learners, .. } = membership.clone();
+    // Former directories that are only learners can always be removed.
+    learners.retain(|id| id.value() != next.value() || *id == next);
+    if !voters.contains(&next) {
+        let former = voters.iter().find(|id| id.value() == next.value()).copied();
+        match former {
+            Some(former) if !is_silent(former) => return None,
+            Some(former) if learners.remove(&next) => {
+                voters.remove(&former);
+                voters.insert(next);
+            }
+            Some(_) | None => _ = learners.insert(next),
+        }
+    }
+    Some(Target { voters, learners, expected: None })
+}
+
+impl<D: Disk, M: StateMachine> Replica<D, M> {
+    /// Starts or completes the replacement of a lost data directory, if this member is the leader.
+    pub(crate) fn maybe_replace(&mut self, now: Instant) {
+        if now < self.peer_directories.retry || !self.raft.is_leader() || self.raft.is_change_pending() {
+            return;
+        }
+        self.peer_directories.retry = now.after(self.election_timeout / 8);
+        let membership = self.membership_history.current().membership.clone();
+        let peers = self.raft.peer_views();
+        let election_timeout = self.election_timeout;
+        let is_silent = |id: NodeId| {
+            peers.iter().any(|peer| peer.id == id && election_timeout <= now.since(peer.heard_at))
+        };
+        for next in self.peer_directories.replacements(&membership) {
+            let target = step(&membership, next, is_silent);
+            let Some(target) = target else { continue };
+            // If `next` has not caught up or too few voters are reachable, the change is retried
+            // later.
+            if self.change_membership(now, &target, BTreeMap::new()).is_ok() {
+                // A member that was just added had no data directory before.
+                let had_data = |id| membership.is_voter(id) || id.directory() != 0;
+                if !membership.is_member(next) && former_directories(&membership, next).any(had_data) {
+                    self.effects.notices.push(Notice::Replaced { member: next });
+                }
+                return;
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn id(number: u64, directory: u64) -> NodeId {
+        NodeId::new(number).in_directory(directory)
+    }
+
+    fn members(voters: &[NodeId], learners: &[NodeId]) -> Membership {
+        let learners = learners.iter().copied().collect();
+        Membership { learners, ..Membership::of_voters(voters.iter().copied()) }
+    }
+
+    /// Returns the membership after one step for `next`, assuming that its former directories are
+    /// silent.
+    fn after_step(before: &Membership, next: NodeId) -> Membership {
+        let Target { voters, learners, .. } = step(before, next, |_| true).expect("a step");
+        Membership { incoming: voters, learners, ..Membership::default() }
+    }
+
+    #[test]
+    fn the_next_data_directory_learns_before_it_gets_the_vote() {
+        let (one, former, next) = (id(1, 1), id(2, 1), id(2, 2));
+        let before = members(&[one, former], &[]);
+        assert_eq!(step(&before, next, |_| false), None, "the former one still responds");
+        let begun = after_step(&before, next);
+        assert_eq!(begun, members(&[one, former], &[next]));
+        assert_eq!(after_step(&begun, next), members(&[one, next], &[]));
+        assert_eq!(after_step(&begun, former), before, "the former one is back");
+    }
+
+    #[test]
+    fn a_learner_is_replaced_at_once() {
+        let before = members(&[id(1, 1)], &[id(6, 0)]);
+        let Target { learners, .. } = step(&before, id(6, 3), |_| false).expect("a step");
+        assert_eq!(learners, [id(6, 3)].into());
+    }
+
+    /// The first replacement never responds again. It must not block the second one.
+    #[test]
+    fn a_data_directory_that_is_lost_before_it_has_the_vote_is_replaced() {
+        let (one, former, lost, next) = (id(1, 1), id(2, 1), id(2, 2), id(2, 3));
+        let before = members(&[one, former], &[lost]);
+        let mut peer_directories = PeerDirectories::default();
+        for member in [one, lost, next] {
+            peer_directories.on_connected(member);
+        }
+        assert_eq!(peer_directories.replacements(&before), [next]);
+        let begun = after_step(&before, next);
+        assert_eq!(begun, members(&[one, former], &[next]));
+        assert_eq!(after_step(&begun, next), members(&[one, next], &[]));
+    }
+
+    /// A stalled replacement must not block the others.
+    #[test]
+    fn every_pending_replacement_is_attempted() {
+        let before = members(&[id(1, 1), id(2, 1), id(3, 1)], &[id(3, 2)]);
+        let mut peer_directories = PeerDirectories::default();
+        for member in [id(1, 1), id(2, 2), id(3, 2)] {
+            peer_directories.on_connected(member);
+        }
+        assert_eq!(peer_directories.replacements(&before), [id(3, 2), id(2, 2)]);
+        assert_eq!(peer_directories.replacements(&members(&[id(1, 1), id(2, 2)], &[])), []);
+    }
+}

@@ -1,0 +1,89 @@
+//! Transfers leadership away from a leader whose disk is much slower than its peers' disks.
+//!
+//! A quorum can commit entries that the leader has not persisted. The leader holds these entries in
+//! memory, up to a limit (`admission.rs`). At the limit, all clients wait for the leader's disk.
+//!
+//! The leader samples one entry at a time and compares its own write latency with the quorum's. It
+//! transfers leadership only if its disk is several times slower. If all disks are equally slow,
+//! the leader stays. The target is one of the faster members, so leadership does not return to the
+//! slow disk.
+
+use std::time::Duration;
+
+use quorate_log::Disk;
+use quorate_raft::{Index, Instant, PeerView, Term};
+
+use crate::effects::Notice;
+use crate::state_machine::StateMachine;
+use crate::replica::Replica;
+
+/// A disk is slow if its latency reaches this multiple of the quorum's. A write may have to wait
+/// for the previous one, so even equal disks can differ by a factor of two.
+const TIMES_SLOWER: u32 = 4;
+
+/// The minimum time between two transfer attempts, in election timeouts.
+const RETRY_TIMEOUTS: u32 = 8;
+
+/// The comparison of the local disk's latency with the quorum's.
+#[derive(Debug, Default)]
+pub(crate) struct SlowDiskDetector {
+    sample: Option<Sample>,
+    next_attempt: Instant,
+}
+
+/// The entry whose write latency is being measured.
+#[derive(Clone, Copy, Debug)]
+struct Sample {
+    term: Term,
+    index: Index,
+    since: Instant,
+    /// The time that a quorum needed to persist the entry, once known.
+    quorum_latency: Option<Duration>,
+}
+
+/// An entry that this leader's disk should have stored by now.
+#[derive(Clone, Copy, Debug)]
+struct SlowWrite {
+    index: Index,
+    /// The time that the entry has been waiting for the local disk.
+    own: Duration,
+    /// The time that a quorum needed.
+    others: Duration,
+}
+
+impl<D: Disk, M: StateMachine> Replica<D, M> {
+    /// Transfers leadership if the local disk is too slow.
+    pub(crate) fn maybe_transfer_from_slow_disk(&mut self, now: Instant) {
+        let Some(slow) = self.find_slow_write(now).filter(|_| self.slow_disk.next_attempt <= now) else {
+            return;
+        };
+        let SlowWrite { index, own, others } = slow;
+        self.slow_disk.next_attempt = now.after(self.election_timeout * RETRY_TIMEOUTS);
+        if self.transfer_to_eligible(now, |peer: &PeerView| index <= peer.matched) {
+            self.effects.notices.push(Notice::SlowDisk { own, others });
+        }
+    }
+
+    /// Returns an entry that a quorum stored long ago and this leader has not.
+    fn find_slow_write(&mut self, now: Instant) -> Option<SlowWrite> {
+        let (term, last, durable) = (self.raft.term(), self.raft.last().index, self.raft.durable());
+        if !self.raft.is_leader() || durable == last {
+            self.slow_disk.sample = None;
+            return None;
+        }
+        let is_open = |sample: &Sample| sample.term == term && durable < sample.index;
+        let Some(sample) = self.slow_disk.sample.as_mut().filter(|sample| is_open(sample)) else {
+            self.slow_disk.sample = Some(Sample { term, index: last, since: now, quorum_latency: None });
+            return None;
+        };
+        if self.raft.commit() < sample.index {
+            return None;
+        }
+        let own = now.since(sample.since);
+        let others = *sample.quorum_latency.get_or_insert(own);
+        let index = sample.index;
+        // React sooner once half of the admission limit is used.
+        let threshold = if self.unsettled_reaches(1) { self.election_timeout / 4 } else { self.election_timeout };
+        (threshold.max(others * TIMES_SLOWER) <= own).then_some(SlowWrite { index, own, others })
+    }
+}

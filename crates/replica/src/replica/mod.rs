@@ -1,0 +1,387 @@
+//! The [`Replica`] type, its inputs and its accessors.
+
+mod apply;
+pub(crate) mod reads;
+mod ready;
+pub(crate) mod retry;
+
+use std::collections::VecDeque;
+use std::time::Duration;
+
+use bytes::Bytes;
+use quorate_log::{Block, Disk, Log, Sequence, Synced};
+use quorate_raft::{
+    EntryId, Envelope, Index, Input, Instant, Message, NodeId, Raft, ReadReady, ReadTicket,
+    Receipt, Status, TransferError, WantedSnapshot,
+};
+
+use crate::consistency::Checks;
+use crate::proposals::dedup::AppliedProposals;
+use crate::effects::{Effects, Fatal, EnqueueError};
+use crate::proposals::forward::Resend;
+use crate::replica::reads::{StateAge, BoundedRead};
+use crate::proposals::slow_disk::SlowDiskDetector;
+use crate::state_machine::{Command, StateMachine};
+use crate::membership::Members;
+use crate::message::{Body, PeerMessage};
+use crate::proposals::dedup::ForwardDedup;
+use crate::proposals::admission::Pressure;
+use crate::proposals::OwnProposals;
+use crate::membership::replace::PeerDirectories;
+use crate::proposals::admission::Rooms;
+use crate::membership::history::MembershipHistory;
+use crate::snapshot::Snapshots;
+
+/// A cluster member without threads, sockets or clocks. See the crate documentation.
+///
+/// Call [`Self::poll`] after every `&mut self` method except [`Self::pull`].
+///
+/// The methods are grouped by topic:
+/// - `replica/`: inputs, the main loop (`ready.rs`) and applying entries (`apply.rs`).
+/// - `startup/`: opening and recovery.
+/// - `proposals/`: forwarding, admission control and slow disk detection.
+/// - `membership/`: membership changes and replacement of lost data directories.
+/// - `snapshot/`: writing, serving, fetching and installing snapshots.
+/// - `consistency.rs`: comparison of state digests.
+#[derive(Debug)]
+pub struct Replica<D: Disk, M: StateMachine> {
+    /// The cluster id, which is constant within an incarnation.
+    pub(crate) cluster: u64,
+    pub(crate) raft: Raft,
+    pub(crate) log: Log<D>,
+    pub(crate) machine: M,
+    /// The payloads of the entries in the current call to the core, which itself sees only indexes
+    /// and terms.
+    ///
+    /// The contract has three steps, and no other input may reach the core between them:
+    /// 1. `receive` or `append_as_leader` passes entries to the core and stages their blocks. The
+    ///    blocks are consecutive and have their final indexes and terms.
+    /// 2. The same method calls `process_ready`. The core requests at most one write of these
+    ///    entries, for all of them or a suffix. `payloads` removes the blocks and asserts that they
+    ///    match.
+    /// 3. `process_ready` discards any remaining blocks, such as those of a rejected append.
+    ///
+    /// The field is therefore empty whenever a public method returns.
+    pub(crate) staged: Vec<Block>,
+    /// The log writes that are not yet durable.
+    pub(crate) writes: VecDeque<(Sequence, Receipt)>,
+    /// A log reset that is not yet durable, with the snapshot index. The old entries are compacted
+    /// afterwards.
+    pub(crate) reset: Option<(Sequence, Index)>,
+    /// The core's pending request for a snapshot.
+    pub(crate) wanted: Option<WantedSnapshot>,
+    pub(crate) snapshots: Snapshots<D>,
+    /// The last entry applied.
+    pub(crate) applied: EntryId,
+    /// The last applied membership, with the index of its entry.
+    pub(crate) membership: (Index, Members),
+    pub(crate) membership_history: MembershipHistory,
+    pub(crate) peer_directories: PeerDirectories,
+    /// The decoded membership entries in `staged`. They follow the same contract.
+    pub(crate) staged_members: Vec<(Index, Members)>,
+    pub(crate) applied_proposals: AppliedProposals,
+    pub(crate) checks: Checks,
+    /// Confirmed reads whose index is not applied yet, by index.
+    pub(crate) reads: VecDeque<ReadReady>,
+    pub(crate) fresh: StateAge,
+    pub(crate) own: OwnProposals,
+    pub(crate) dedup: ForwardDedup,
+    /// The timer for resending forwarded batches, keyed by the oldest sequence number in flight.
+    pub(crate) resend: Option<Resend>,
+    pub(crate) answered: Option<(u64, Instant)>,
+    pub(crate) rooms: Rooms,
+    pub(crate) pressure: Pressure,
+    pub(crate) slow_disk: SlowDiskDetector,
+    /// True if the next poll should try to allocate disk space.
+    pub(crate) wants_space: bool,
+    pub(crate) election_timeout: Duration,
+    pub(crate) proposals_max: u64,
+    pub(crate) proposal_bytes_max: u64,
+    pub(crate) effects: Effects<D, M::Reply>,
+    /// Buffers that are reused for each applied block.
+    pub(crate) commands: Vec<Command>,
+    pub(crate) sequences: Vec<u64>,
+    pub(crate) replies: Vec<M::Reply>,
+}
+
+/// The recovered state and the settings from which a replica is constructed.
+pub(crate) struct Parts<D: Disk, M> {
+    pub(crate) cluster: u64,
+    pub(crate) raft: Raft,
+    pub(crate) log: Log<D>,
+    pub(crate) machine: M,
+    pub(crate) snapshots: Snapshots<D>,
+    pub(crate) applied: EntryId,
+    pub(crate) membership: (Index, Members),
+    pub(crate) membership_history: MembershipHistory,
+    pub(crate) applied_proposals: AppliedProposals,
+    pub(crate) checks: Checks,
+    pub(crate) incarnation: u64,
+    pub(crate) election_timeout: Duration,
+    pub(crate) proposals_max: u64,
+    pub(crate) proposal_bytes_max: u64,
+}
+
+impl<D: Disk, M: StateMachine> Replica<D, M> {
+    pub(crate) fn new(parts: Parts<D, M>) -> Self {
+        Self {
+            cluster: parts.cluster,
+            raft: parts.raft,
+            log: parts.log,
+            machine: parts.machine,
+            snapshots: parts.snapshots,
+            staged: Vec::new(),
+            writes: VecDeque::new(),
+            reset: None,
+            wanted: None,
+            applied: parts.applied,
+            membership: parts.membership,
+            membership_history: parts.membership_history,
+            peer_directories: PeerDirectories::default(),
+            staged_members: Vec::new(),
+            applied_proposals: parts.applied_proposals,
+            checks: parts.checks,
+            reads: VecDeque::new(),
+            fresh: StateAge::default(),
+            own: OwnProposals::new(parts.incarnation),
+            dedup: ForwardDedup::default(),
+            resend: None,
+            answered: None,
+            rooms: Rooms::default(),
+            pressure: Pressure::default(),
+            slow_disk: SlowDiskDetector::default(),
+            wants_space: false,
+            election_timeout: parts.election_timeout,
+            proposals_max: parts.proposals_max,
+            proposal_bytes_max: parts.proposal_bytes_max,
+            effects: Effects::default(),
+            commands: Vec::new(),
+            sequences: Vec::new(),
+            replies: Vec::new(),
+        }
+    }
+
+    /// Returns the cluster id. It equals the id in [`crate::Setup::identity`] unless a new cluster
+    /// was forced.
+    #[must_use]
+    pub fn cluster(&self) -> u64 {
+        self.cluster
+    }
+
+    /// Returns the time at which [`Self::timeout`] must be called.
+    #[must_use]
+    pub fn deadline(&self) -> Instant {
+        let resend = self.resend.map_or(Instant::NEVER, |resend| resend.at);
+        let fetch = self.fetch_deadline().unwrap_or(Instant::NEVER);
+        let check = self.check_deadline().unwrap_or(Instant::NEVER);
+        let room = self.disk_full_deadline().unwrap_or(Instant::NEVER);
+        self.raft.deadline().min(resend).min(fetch).min(check).min(room)
+    }
+
+    /// Handles expired timers. Calling it before the deadline is harmless.
+    pub fn timeout(&mut self, now: Instant) {
+        self.raft.step(now, Input::Timeout);
+        self.process_ready();
+        self.maybe_resend(now);
+    }
+
+    /// Handles a message from a peer.
+    pub fn receive(&mut self, now: Instant, message: PeerMessage) {
+        let PeerMessage { from, to, term, body } = message;
+        match body {
+            Body::Raft(message) => self.step(now, Envelope { from, to, term, message }),
+            Body::Append(append) => {
+                if !self.can_store(&append) {
+                    return;
+                }
+                let Some(split) = self.split_append(append) else { return };
+                self.staged = split.blocks;
+                self.staged_members = split.members;
+                let message = Message::Append(split.core);
+                self.step(now, Envelope { from, to, term, message });
+            }
+            Body::Proposals(proposals) => self.on_proposals(now, from, term, proposals),
+            Body::ProposalsRefused { through } => self.on_gap(now, from, term, through),
+            Body::ProposalsUnwelcome { is_full } => self.on_disk_full(now, from, term, is_full),
+            Body::ProposalsOverloaded => self.on_overloaded(now, from, term),
+            Body::SnapshotRequest { point, offset } => {
+                self.on_snapshot_request(now, from, point, offset);
+            }
+            Body::SnapshotChunk(chunk) => self.on_snapshot_chunk(now, from, chunk),
+            Body::Digest { index, digest } => self.on_digest(now, from, index, digest),
+        }
+    }
+
+    fn step(&mut self, now: Instant, envelope: Envelope) {
+        self.raft.step(now, Input::Receive(envelope));
+        self.process_ready();
+    }
+
+    /// Handles a new connection to `peer`.
+    pub fn connected(&mut self, now: Instant, peer: NodeId) {
+        self.peer_directories.on_connected(peer);
+        self.raft.step(now, Input::Connected(peer));
+        self.process_ready();
+        if self.raft.leader() == Some(peer) {
+            self.resend_after(0);
+        }
+    }
+
+    /// Handles the loss of the connection to `peer`.
+    pub fn disconnected(&mut self, now: Instant, peer: NodeId) {
+        self.raft.step(now, Input::Disconnected(peer));
+        self.process_ready();
+    }
+
+    /// Handles the completion of [`Effects::job`].
+    pub fn synced(&mut self, now: Instant, synced: Synced<D>) {
+        let durable = self.log.finish_sync(synced);
+        // Report a full disk before acknowledging the write, so that the next proposal is rejected.
+        self.maybe_report_disk_full(now);
+        let mut receipt = None;
+        while let Some((_, done)) = self.writes.pop_front_if(|(sequence, _)| *sequence <= durable) {
+            receipt = Some(done);
+        }
+        if let Some((_, point)) = self.reset.take_if(|(reset, _)| *reset <= durable) {
+            // Free the entries that the snapshot replaced.
+            self.compact(point);
+        }
+        if let Some(receipt) = receipt {
+            self.raft.step(now, Input::Persisted(receipt));
+            self.process_ready();
+        }
+    }
+
+    /// Queues client commands, which [`Self::poll`] then proposes in order. The commands get
+    /// consecutive sequence numbers, which identify them in [`Effects::replies`]. Returns the first
+    /// number.
+    ///
+    /// Commands wait while there is no leader, and are resent after a leader change. Each is
+    /// applied at most once. Unless this member stops, each gets a reply or is covered by
+    /// [`Effects::unanswered`].
+    ///
+    /// # Errors
+    /// Fails if this member or the leader is overloaded, or if disk space is lacking. No command is
+    /// queued in that case.
+    pub fn enqueue(
+        &mut self,
+        now: Instant,
+        commands: impl IntoIterator<Item = Bytes>,
+    ) -> Result<u64, EnqueueError> {
+        if self.own.count() >= self.proposals_max || self.own.bytes() >= self.proposal_bytes_max {
+            return Err(EnqueueError::Overloaded);
+        }
+        if self.is_overloaded(now) {
+            return Err(EnqueueError::Overloaded);
+        }
+        if !self.has_disk_space(now) {
+            // Each rejected request triggers another attempt to allocate space.
+            self.wants_space = true;
+            return Err(EnqueueError::DiskFull);
+        }
+        Ok(self.own.add(commands))
+    }
+
+    /// Requests a linearizable read (thesis 6.4). One ticket covers all reads that are waiting now.
+    /// They may be served once [`Effects::reads`] reaches the ticket.
+    ///
+    /// `now` must be read from the clock after all these reads have arrived (docs/raft.md,
+    /// *Leases*).
+    pub fn read(&mut self, now: Instant) -> ReadTicket {
+        let ticket = self.raft.read(now);
+        self.fresh.on_requested(ticket, now);
+        self.process_ready();
+        ticket
+    }
+
+    /// Requests a read that reflects every write acknowledged at least `staleness` before `now`.
+    /// Falls back to [`Self::read`] unless the state is known to be fresh enough. The same rule for
+    /// `now` applies.
+    pub fn read_within(&mut self, now: Instant, staleness: Duration) -> BoundedRead {
+        if self.is_fresh(now, staleness) {
+            BoundedRead::Fresh
+        } else {
+            BoundedRead::Ticket(self.read(now))
+        }
+    }
+
+    /// Returns whether the state is known to reflect every write acknowledged at least `staleness`
+    /// before `now`. A driver that batches reads can use this instead of [`Self::read_within`].
+    #[must_use]
+    pub fn is_fresh(&self, now: Instant, staleness: Duration) -> bool {
+        self.fresh.is_within(now, staleness)
+    }
+
+    /// Starts a leadership transfer to `to`, or by default to the voter that can take over soonest.
+    /// Returns the target. Proposals wait during the transfer and do not fail.
+    ///
+    /// # Errors
+    /// Fails if this member is not the leader or there is no eligible target.
+    pub fn transfer(&mut self, now: Instant, to: Option<NodeId>) -> Result<NodeId, TransferError> {
+        let to = self.raft.transfer(now, to);
+        self.process_ready();
+        to
+    }
+
+    /// Returns the next append for `peer`. Call it when the connection can accept a message.
+    /// Returns `None` if there is nothing to send or the in-flight limit is reached.
+    ///
+    /// # Errors
+    /// Fails if the log cannot be read. The member must then stop.
+    pub fn pull(&mut self, now: Instant, peer: NodeId) -> Result<Option<PeerMessage>, Fatal> {
+        self.pull_append(now, peer)
+    }
+
+    /// Returns the last applied entry.
+    #[must_use]
+    pub fn applied(&self) -> EntryId {
+        self.applied
+    }
+
+    /// Returns the last entry of the newest local snapshot, or zero without a snapshot.
+    #[must_use]
+    pub fn snapshot_point(&self) -> EntryId {
+        self.snapshots.point()
+    }
+
+    /// Returns the status of the Raft core.
+    #[must_use]
+    pub fn status(&self) -> Status {
+        self.raft.status()
+    }
+
+    /// Returns the number of pending proposals from this member's clients.
+    #[must_use]
+    pub fn pending_proposals(&self) -> u64 {
+        self.own.count()
+    }
+
+    /// Returns the other members. A leader includes removed members that it still has to notify.
+    pub fn peers(&self) -> impl Iterator<Item = NodeId> {
+        self.raft.peers()
+    }
+
+    /// Returns the state machine.
+    #[must_use]
+    pub fn machine(&self) -> &M {
+        &self.machine
+    }
+
+    /// Returns the Raft core for inspection.
+    #[must_use]
+    pub fn raft(&self) -> &Raft {
+        &self.raft
+    }
+
+    /// Returns the log for inspection.
+    #[must_use]
+    pub fn log(&self) -> &Log<D> {
+        &self.log
+    }
+
+    /// Consumes the replica and returns its log, so that the caller can close it.
+    #[must_use]
+    pub fn into_log(self) -> Log<D> {
+        self.log
+    }
+}

@@ -1,0 +1,214 @@
+//! The main loop: processes the core's [`Ready`] and collects the resulting [`Effects`].
+
+use quorate_log::{Block, BlockBuilder, Disk, EntryKind, Log};
+use quorate_raft::{
+    Append as CoreAppend, Entries, Envelope, Index, Instant, Message, NodeId, Ready, Run, Sizes,
+    Source, Write,
+};
+
+use crate::effects::{Effects, Fatal};
+use crate::state_machine::StateMachine;
+use crate::membership::Members;
+use crate::message::{Append, Body, PeerMessage};
+use crate::replica::Replica;
+
+/// An index that no real log reaches. Appends above it are invalid.
+const INDEX_MAX: u64 = 1 << 60;
+
+impl<D: Disk, M: StateMachine> Replica<D, M> {
+    /// Processes the inputs since the last call and returns the work for the driver.
+    ///
+    /// # Errors
+    /// Fails if the log cannot be read or the state has diverged. The member must then stop.
+    pub fn poll(&mut self, now: Instant) -> Result<Effects<D, M::Reply>, Fatal> {
+        self.process_ready();
+        if let Some(wanted) = self.wanted.take() {
+            self.on_snapshot_needed(now, wanted);
+        }
+        self.poll_fetch(now);
+        self.maybe_report_disk_full(now);
+        self.maybe_transfer_from_slow_disk(now);
+        self.maybe_replace(now);
+        self.send_proposals(now);
+        let more = self.apply_committed()?;
+        self.poll_checks(now);
+        // Applying an entry of a new term may have released proposals sent in an older term.
+        self.send_proposals(now);
+        self.release_reads();
+        self.maybe_take_snapshot(now);
+        self.dispatch_snapshot_jobs();
+        let mut effects = std::mem::take(&mut self.effects);
+        effects.job = self.log.begin_sync();
+        if effects.job.is_none() && std::mem::take(&mut self.wants_space) {
+            effects.job = self.log.begin_allocate();
+        }
+        effects.more = more;
+        Ok(effects)
+    }
+
+    /// Processes all pending output of the core, then discards any unused staged payloads.
+    pub(crate) fn process_ready(&mut self) {
+        while self.raft.has_ready() {
+            let Ready { write, messages, reads, wanted, events } = self.raft.ready();
+            if let Some(write) = write {
+                self.write(write);
+            }
+            self.effects.messages.extend(messages.into_iter().map(without_payload));
+            self.reads.extend(reads);
+            self.wanted = wanted.or(self.wanted);
+            self.effects.events.extend(events);
+        }
+        self.staged.clear();
+        self.staged_members.clear();
+        if !self.raft.is_leader() && self.raft.leader().is_none() {
+            self.rooms.on_no_leader();
+            self.pressure.on_no_leader();
+        }
+    }
+
+    fn write(&mut self, write: Write) {
+        let blocks = match write.entries {
+            Some(entries) => {
+                self.membership_history.truncate(entries.first);
+                self.payloads(&entries)
+            }
+            None => Vec::new(),
+        };
+        let sequence = match write.reset {
+            None => self.log.append(write.hard_state, &blocks),
+            Some(point) => {
+                if write.hard_state.is_some() {
+                    self.log.append(write.hard_state, []);
+                }
+                let reset = self.log.reset(point);
+                self.reset = Some((reset, point.index));
+                if blocks.is_empty() { reset } else { self.log.append(None, &blocks) }
+            }
+        };
+        self.writes.push_back((sequence, write.receipt));
+    }
+
+    /// Returns the blocks for `entries`. Builds the core's own entries and reads all others from
+    /// `staged`.
+    ///
+    /// # Panics
+    /// Panics if the staged blocks do not match the entries that the core accepted.
+    fn payloads(&mut self, entries: &Entries) -> Vec<Block> {
+        match &entries.source {
+            Source::TermStart => {
+                let run = entries.runs.first().expect("a term starts with one entry");
+                assert_eq!((entries.runs.len(), run.count), (1, 1), "a term starts with one entry");
+                let mut builder = BlockBuilder::new();
+                builder.push(EntryKind::NoOp, 0, 0, &[]);
+                vec![builder.finish(entries.first, run.term)]
+            }
+            Source::Membership(membership) => {
+                let run = entries.runs.first().expect("a membership is one entry");
+                let members = self.membership_history.next(membership);
+                let mut builder = BlockBuilder::new();
+                builder.push(EntryKind::Membership, 0, 0, &members.encode());
+                self.membership_history.append(entries.first, members);
+                vec![builder.finish(entries.first, run.term)]
+            }
+            Source::Proposal | Source::Received => {
+                for (index, members) in self.staged_members.drain(..) {
+                    if entries.first <= index {
+                        self.membership_history.append(index, members);
+                    }
+                }
+                let mut blocks = std::mem::take(&mut self.staged);
+                // A follower may already have the first entries.
+                blocks.retain(|block| entries.first <= block.last().index);
+                if let Some(first) = blocks.first_mut()
+                    && first.first() < entries.first
+                {
+                    *first = first.slice(entries.first, first.last().index.next());
+                }
+                let staged: u64 = blocks.iter().map(|block| u64::from(block.count())).sum();
+                let wanted: u64 = entries.runs.iter().map(|run| run.count).sum();
+                assert_eq!(staged, wanted, "the staged payloads match the core's entries");
+                assert_eq!(
+                    blocks.first().map(Block::first),
+                    Some(entries.first),
+                    "the staged payloads match the core's entries"
+                );
+                blocks
+            }
+        }
+    }
+
+    /// Splits an append into metadata for the core and payloads. Returns `None` if it is malformed.
+    pub(crate) fn split_append(&self, append: Append) -> Option<SplitAppend> {
+        if append.previous.index.value() > INDEX_MAX {
+            return None;
+        }
+        let mut runs: Vec<Run> = Vec::new();
+        let mut staged = Vec::new();
+        let mut next = append.previous.index.next();
+        for block in &append.blocks {
+            if block.first() != next {
+                return None;
+            }
+            next = block.last().index.next();
+            let count = u64::from(block.count());
+            match runs.last_mut() {
+                Some(run) if run.term == block.term() => run.count += count,
+                Some(_) | None => runs.push(Run { term: block.term(), count }),
+            }
+            for entry in block.entries().filter(|entry| entry.kind == EntryKind::Membership) {
+                staged.push((entry.id.index, Members::decode(&entry.body)?));
+            }
+        }
+        let Append { previous, blocks, commit_index } = append;
+        let memberships = staged.iter().map(|(at, members)| (*at, members.membership.clone()));
+        let memberships = memberships.collect();
+        let core = CoreAppend { previous, runs, memberships, commit: commit_index };
+        Some(SplitAppend { core, blocks, members: staged })
+    }
+
+    pub(crate) fn pull_append(
+        &mut self,
+        now: Instant,
+        peer: NodeId,
+    ) -> Result<Option<PeerMessage>, Fatal> {
+        let Some(envelope) = self.raft.pull(now, peer, &LogSizes(&self.log)) else {
+            return Ok(None);
+        };
+        let Envelope { from, to, term, message } = envelope;
+        let Message::Append(append) = message else {
+            // The peer needs a snapshot instead of entries.
+            return Ok(Some(PeerMessage { from, to, term, body: Body::Raft(message) }));
+        };
+        let first = append.previous.index.next();
+        let end = append.last().next();
+        let blocks = if first < end { self.log.read(first, end, u64::MAX)? } else { Vec::new() };
+        let count: u64 = blocks.iter().map(|block| u64::from(block.count())).sum();
+        assert_eq!(count, end.since(first), "the log returns the requested range");
+        let body =
+            Body::Append(Append { previous: append.previous, blocks, commit_index: append.commit });
+        Ok(Some(PeerMessage { from, to, term, body }))
+    }
+}
+
+/// An append, split into metadata and payloads.
+pub(crate) struct SplitAppend {
+    /// The metadata for the core.
+    pub(crate) core: CoreAppend,
+    pub(crate) blocks: Vec<Block>,
+    /// The decoded membership entries.
+    pub(crate) members: Vec<(Index, Members)>,
+}
+
+fn without_payload(envelope: Envelope) -> PeerMessage {
+    let Envelope { from, to, term, message } = envelope;
+    PeerMessage { from, to, term, body: Body::Raft(message) }
+}
+
+/// The core's view of the log, which consists of entry sizes only.
+struct LogSizes<'a, D: Disk>(&'a Log<D>);
+
+impl<D: Disk> Sizes for LogSizes<'_, D> {
+    fn fit(&self, first: Index, count_max: u64, bytes_max: u64) -> (u64, u64) {
+        self.0.fit(first, count_max, bytes_max)
+    }
+}

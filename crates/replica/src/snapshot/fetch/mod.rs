@@ -1,0 +1,380 @@
+//! Fetches a snapshot from a peer in parts, and installs it (§7).
+//!
+//! The receiver drives the transfer. It requests several parts at once (`window.rs`) and retries
+//! after a timeout. It switches to another peer if the sender stays silent or has no suitable
+//! snapshot. The sender therefore needs only the file, and lost messages only cost time.
+//!
+//! A transfer resumes after a crash. It continues as long as the leader's log reaches back to the
+//! snapshot, even if a newer snapshot exists.
+//!
+//! **Invariants**
+//! - The state machine reads a file only after the whole file is verified and durable.
+//! - An older snapshot never replaces a newer state.
+//! - Pending proposals that the snapshot may contain are reported as having an unknown outcome.
+
+pub(crate) mod window;
+
+use std::time::Duration;
+
+use quorate_log::{Disk, SnapshotError, SnapshotFile, SnapshotPart};
+use quorate_raft::{EntryId, Index, Installed, Instant, NodeId, WantedSnapshot};
+
+use crate::effects::Notice;
+use crate::snapshot::job::SnapshotJob;
+use crate::state_machine::StateMachine;
+use crate::message::{Body, PeerMessage, SnapshotChunk};
+use crate::snapshot::meta::Meta;
+use crate::snapshot::fetch::window::ReceiveWindow;
+use crate::replica::Replica;
+use crate::membership::history::MembershipHistory;
+
+/// The number of consecutive timeouts after which another peer is tried. The timeout doubles each
+/// time.
+const REQUESTS_MAX: u32 = 4;
+
+/// A snapshot that is being received.
+#[derive(Debug)]
+pub(crate) struct Fetch<D: Disk> {
+    /// The sender.
+    from: NodeId,
+    /// The index that the snapshot must reach.
+    index_min: Index,
+    state: State<D>,
+    heard_at: Instant,
+    /// The response timeout. Each request and each response restarts it.
+    election_timeout: Duration,
+    /// The number of consecutive timeouts.
+    timeouts: u32,
+}
+
+#[derive(Debug)]
+enum State<D: Disk> {
+    /// Waiting for the first part of any snapshot that the sender has.
+    Requesting,
+    /// Receiving the parts of one snapshot.
+    Receiving(Transfer<D>),
+    /// A job is creating or verifying the file. The value is the sender's part size.
+    Busy(u64),
+}
+
+/// A transfer in progress.
+#[derive(Debug)]
+struct Transfer<D: Disk> {
+    point: EntryId,
+    file_bytes: u64,
+    parts: ReceiveWindow,
+    /// The partial file, or `None` while a job writes to it.
+    file: Option<SnapshotPart<D>>,
+}
+
+impl<D: Disk> Fetch<D> {
+    fn new(from: NodeId, index_min: Index, now: Instant, election_timeout: Duration) -> Self {
+        Self { from, index_min, state: State::Requesting, heard_at: now, election_timeout, timeouts: 0 }
+    }
+
+    /// Returns the deadline for a response, or `None` while the transfer waits for the disk.
+    fn deadline(&self) -> Option<Instant> {
+        match &self.state {
+            State::Busy(_) | State::Receiving(Transfer { file: None, .. }) => None,
+            State::Requesting | State::Receiving(_) => Some(self.heard_at.after(self.election_timeout)),
+        }
+    }
+}
+
+impl<D: Disk, M: StateMachine> Replica<D, M> {
+    /// Returns the time at which a response is overdue or the next fetch must start.
+    pub(crate) fn fetch_deadline(&self) -> Option<Instant> {
+        match &self.snapshots.fetch {
+            Some(fetch) => fetch.deadline(),
+            None => self.lacks_state().then_some(self.snapshots.fetch_retry),
+        }
+    }
+
+    /// Returns whether the state machine is behind the start of the log. This happens if the local
+    /// snapshot is damaged, and only a peer's snapshot can repair it.
+    pub(crate) fn lacks_state(&self) -> bool {
+        self.applied.index < self.log.base().index
+    }
+
+    /// Handles the leader's message that this member needs a snapshot.
+    pub(crate) fn on_snapshot_needed(&mut self, now: Instant, wanted: WantedSnapshot) {
+        self.want_snapshot(now, wanted.from, wanted.last.index);
+    }
+
+    fn want_snapshot(&mut self, now: Instant, from: NodeId, index_min: Index) {
+        // The current leader's index replaces any earlier one. An earlier leader may have compacted
+        // further than any other member's snapshot will ever reach. If the running transfer is too
+        // old, its next part reveals that.
+        if let Some(fetch) = &mut self.snapshots.fetch {
+            fetch.index_min = index_min;
+        } else if self.snapshots.fetch_retry <= now {
+            let is_damaged = self.snapshots.failed.take() == Some(from);
+            let other = self.peer_after(from).filter(|_| is_damaged);
+            let fetch = Fetch::new(other.unwrap_or(from), index_min, now, self.election_timeout);
+            self.snapshots.fetch = Some(fetch);
+            self.request_parts(now);
+        }
+    }
+
+    /// Returns the peer after `last` in round-robin order.
+    fn peer_after(&self, last: NodeId) -> Option<NodeId> {
+        self.raft.peers().find(|peer| last < *peer).or_else(|| self.raft.peers().next())
+    }
+
+    /// Starts, retries or cancels a fetch, depending on the time and the state of the log.
+    pub(crate) fn poll_fetch(&mut self, now: Instant) {
+        if self.lacks_state() {
+            let leader = self.raft.leader().filter(|leader| *leader != self.raft.id());
+            let Some(from) = leader.or_else(|| self.raft.peers().next()) else {
+                // There is no peer yet, but one may be added later.
+                self.snapshots.fetch_retry = now.after(self.election_timeout);
+                return;
+            };
+            self.want_snapshot(now, from, self.log.base().index);
+        }
+        let Some(fetch) = &mut self.snapshots.fetch else { return };
+        let Some(deadline) = fetch.deadline() else { return };
+        if fetch.index_min <= self.raft.commit() && self.log.base().index <= self.applied.index {
+            // The log has caught up without the snapshot.
+            self.snapshots.fetch = None;
+        } else if deadline <= now {
+            self.on_overdue(now);
+        }
+    }
+
+    /// Handles a response timeout. The link may be slow or broken, or the sender may be restarting.
+    fn on_overdue(&mut self, now: Instant) {
+        let Some(fetch) = &mut self.snapshots.fetch else { return };
+        fetch.timeouts += 1;
+        match &mut fetch.state {
+            State::Receiving(transfer) if fetch.timeouts < REQUESTS_MAX => {
+                fetch.election_timeout =
+                    (fetch.election_timeout * 2).min(self.election_timeout * (1 << (REQUESTS_MAX - 1)));
+                transfer.parts.on_timeout();
+                self.request_parts(now);
+            }
+            State::Requesting | State::Receiving(_) | State::Busy(_) => self.switch_sender(now),
+        }
+    }
+
+    /// Requests a snapshot, or the next parts of the current one.
+    fn request_parts(&mut self, now: Instant) {
+        let Some(fetch) = &mut self.snapshots.fetch else { return };
+        let (point, offsets) = match &mut fetch.state {
+            // Prefer a snapshot that is already partly on disk.
+            State::Requesting => (self.snapshots.begun.unwrap_or(EntryId::ZERO), vec![0]),
+            State::Receiving(transfer) => (transfer.point, transfer.parts.request(now)),
+            State::Busy(_) => return,
+        };
+        fetch.heard_at = now;
+        let (from, to, term) = (self.raft.id(), fetch.from, self.raft.term());
+        self.effects.messages.extend(offsets.into_iter().map(|offset| {
+            let body = Body::SnapshotRequest { point, offset };
+            PeerMessage { from, to, term, body }
+        }));
+    }
+
+    /// Switches to the leader, or to the next peer if the leader is unknown or was just tried.
+    fn switch_sender(&mut self, now: Instant) {
+        let own = self.raft.id();
+        let Some(last) = self.snapshots.fetch.as_ref().map(|fetch| fetch.from) else { return };
+        let leader = self.raft.leader().filter(|leader| *leader != own && *leader != last);
+        let other = leader.or_else(|| self.peer_after(last)).unwrap_or(last);
+        let Some(fetch) = &mut self.snapshots.fetch else { return };
+        // On a slow link the first part takes longer than an election timeout.
+        let election_timeout = (fetch.election_timeout * 2).min(self.election_timeout * (1 << (REQUESTS_MAX - 1)));
+        *fetch = Fetch::new(other, fetch.index_min, now, election_timeout);
+        self.request_parts(now);
+    }
+
+    /// Handles a received part of a snapshot.
+    pub(crate) fn on_snapshot_chunk(&mut self, now: Instant, from: NodeId, chunk: SnapshotChunk) {
+        let SnapshotChunk { point, file_bytes, offset, bytes } = chunk;
+        let Some(fetch) = self.snapshots.fetch.as_mut().filter(|fetch| fetch.from == from) else {
+            return;
+        };
+        match &mut fetch.state {
+            State::Busy(_) => {}
+            State::Receiving(transfer)
+                if transfer.point == point && transfer.file_bytes == file_bytes =>
+            {
+                if point.index < fetch.index_min {
+                    // The leader has compacted the entries that follow this snapshot.
+                    self.restart_transfer(now);
+                } else if transfer.parts.on_part(now, offset, bytes, self.election_timeout) {
+                    (fetch.heard_at, fetch.timeouts) = (now, 0);
+                    self.write_next();
+                    self.request_parts(now);
+                }
+            }
+            // This may be a late response to an earlier request. If the sender really has deleted
+            // the file, it offers the newer snapshot again after the retry.
+            State::Receiving(transfer)
+                if fetch.timeouts == 0 || point.index <= transfer.point.index => {}
+            State::Receiving(_) => {
+                self.restart_transfer(now);
+                self.begin(point, file_bytes, bytes.len());
+            }
+            State::Requesting if point.index < fetch.index_min => {
+                // The snapshot is too old. Another peer is tried after the timeout.
+                self.snapshots.begun = None;
+            }
+            State::Requesting => self.begin(point, file_bytes, bytes.len()),
+        }
+    }
+
+    /// Creates the snapshot file, or reopens a partial one.
+    fn begin(&mut self, point: EntryId, file_bytes: u64, part_bytes: usize) {
+        let Some(fetch) = &mut self.snapshots.fetch else { return };
+        fetch.state = State::Busy(u64::try_from(part_bytes).expect("lengths have 64 bits"));
+        let disk = self.snapshots.disk.clone();
+        self.snapshots.jobs.push_back(SnapshotJob::Begin { disk, point, file_bytes });
+    }
+
+    /// Abandons the current snapshot because it is no longer available or is too old.
+    fn restart_transfer(&mut self, now: Instant) {
+        let Some(fetch) = &mut self.snapshots.fetch else { return };
+        if let State::Receiving(Transfer { point, file_bytes, parts, .. }) = &fetch.state
+            && 0 < parts.end()
+        {
+            let (point, file_bytes, received) = (*point, *file_bytes, parts.end());
+            self.effects.notices.push(Notice::StartedOver { point, received, file_bytes });
+        }
+        (fetch.state, fetch.heard_at) = (State::Requesting, now);
+        self.snapshots.begun = None;
+    }
+
+    /// Schedules the write of the next part, if it has arrived and the previous write has finished.
+    fn write_next(&mut self) {
+        let Some(fetch) = &mut self.snapshots.fetch else { return };
+        if let State::Receiving(transfer) = &mut fetch.state
+            && let Some(part) = transfer.file.take()
+        {
+            match transfer.parts.take() {
+                Some((offset, bytes)) => {
+                    self.snapshots.jobs.push_back(SnapshotJob::WritePart { part, offset, bytes });
+                }
+                None => transfer.file = Some(part),
+            }
+        }
+    }
+
+    /// Handles the result of [`SnapshotJob::Begin`].
+    pub(crate) fn on_begun(&mut self, now: Instant, begun: Result<SnapshotPart<D>, SnapshotError>) {
+        let file = match begun {
+            Ok(file) => file,
+            Err(error) => return self.abort_fetch(now, error),
+        };
+        self.snapshots.begun = Some(file.point());
+        let Some(fetch) = &mut self.snapshots.fetch else { return };
+        let State::Busy(part_bytes) = fetch.state else { return };
+        let (point, file_bytes) = (file.point(), file.file_bytes());
+        let parts = ReceiveWindow::new(file.received(), file_bytes, part_bytes);
+        let transfer = Transfer { point, file_bytes, parts, file: None };
+        fetch.state = State::Receiving(transfer);
+        self.on_part_written(now, Ok(file));
+    }
+
+    /// Handles the result of [`SnapshotJob::WritePart`].
+    pub(crate) fn on_part_written(
+        &mut self,
+        now: Instant,
+        part: Result<SnapshotPart<D>, SnapshotError>,
+    ) {
+        let part = match part {
+            Ok(part) => part,
+            Err(error) => return self.abort_fetch(now, error),
+        };
+        let Some(fetch) = &mut self.snapshots.fetch else { return };
+        match &mut fetch.state {
+            State::Receiving(transfer) if transfer.point == part.point() => {
+                if part.is_complete() {
+                    fetch.state = State::Busy(0);
+                    let identity = self.snapshots.identity;
+                    self.snapshots.jobs.push_back(SnapshotJob::Finish { part, identity });
+                } else {
+                    transfer.file = Some(part);
+                    self.write_next();
+                    self.request_parts(now);
+                }
+            }
+            // The transfer was abandoned during the write.
+            State::Requesting | State::Receiving(_) | State::Busy(_) => {}
+        }
+    }
+
+    fn abort_fetch(&mut self, now: Instant, error: SnapshotError) {
+        let from = self.snapshots.fetch.take().map(|fetch| fetch.from);
+        if !matches!(error, SnapshotError::Io { .. }) {
+            // The sender's file is damaged. After a local I/O error, the same transfer resumes
+            // instead.
+            (self.snapshots.failed, self.snapshots.begun) = (from, None);
+        }
+        self.snapshots.fetch_retry = now.after(self.election_timeout);
+        self.effects.notices.push(Notice::NotReceived { error });
+    }
+
+    /// Handles the result of [`SnapshotJob::Finish`].
+    pub(crate) fn on_received(
+        &mut self,
+        now: Instant,
+        file: Result<SnapshotFile<D>, SnapshotError>,
+    ) {
+        match file {
+            Ok(file) => self.install(now, file),
+            Err(error) => self.abort_fetch(now, error),
+        }
+    }
+
+    /// Installs a verified snapshot, unless it is obsolete.
+    fn install(&mut self, now: Instant, file: SnapshotFile<D>) {
+        self.snapshots.fetch = None;
+        self.snapshots.begun = None;
+        let point = file.point();
+        let lacks_state = self.lacks_state();
+        let repairs_state =
+            lacks_state && (self.log.base().index..=self.raft.commit()).contains(&point.index);
+        if !repairs_state && !self.raft.would_install(point) {
+            // The log caught up first, or the snapshot's term is not yet durable here. The file is
+            // pruned after a later snapshot.
+            if lacks_state {
+                self.snapshots.fetch_retry = now.after(self.election_timeout);
+            }
+            return;
+        }
+        let Some(meta) = Meta::decode(file.meta()).filter(|meta| meta.membership.0 <= point.index)
+        else {
+            self.snapshots.fetch_retry = now.after(self.election_timeout);
+            self.effects.notices.push(Notice::NotUnderstood { point });
+            return;
+        };
+        if let Err(error) = self.machine.restore(&mut file.reader()) {
+            self.snapshots.fetch_retry = now.after(self.election_timeout);
+            self.effects.notices.push(Notice::NotRestored { point, error });
+            return;
+        }
+        let (index, members) = &meta.membership;
+        let installed = self.raft.install(now, point, (*index, members.membership.clone()));
+        match installed {
+            Installed::Reset => self.membership_history = MembershipHistory::new([meta.membership.clone()]),
+            // The log still has the membership entries.
+            Installed::Kept | Installed::Nothing => self.membership_history.compact(point.index),
+        }
+        self.applied = point;
+        self.membership = meta.membership;
+        self.applied_proposals = meta.applied_proposals;
+        let outcome = self.applied_proposals.of(self.own.incarnation());
+        let unanswered = self.own.on_snapshot(outcome, point.term);
+        self.effects.unanswered = self.effects.unanswered.max(unanswered);
+        self.snapshots.restart_interval();
+        self.checks.on_snapshot();
+        if self.snapshots.point().index < point.index {
+            self.snapshots.set_newest(file);
+        }
+        self.effects.notices.push(Notice::Installed { point });
+        self.process_ready();
+    }
+}
+
+#[cfg(test)]
+mod tests;

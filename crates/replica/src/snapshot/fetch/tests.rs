@@ -1,0 +1,359 @@
+//! Tests of snapshot transfer and installation.
+
+use std::io::{self, Read};
+use std::time::Duration;
+
+use bytes::Bytes;
+use quorate_log::{Identity, MemDisk, Options};
+use quorate_raft::{Config, Membership, Message, Term};
+
+use super::*;
+use crate::proposals::dedup::AppliedProposals;
+use crate::effects::Setup;
+use crate::snapshot::job::{SnapshotDone, write};
+use crate::state_machine::{Command, ReplyMode, WriteSnapshot};
+use crate::snapshot::SnapshotPolicy;
+use crate::{CheckPolicy, Members};
+
+const IDENTITY: Identity = Identity { cluster: 7, member: 1, directory: 0 };
+
+const PART_BYTES: usize = 1 << 18;
+
+/// A state machine without state.
+#[derive(Debug)]
+struct Stateless;
+
+impl StateMachine for Stateless {
+    type Reply = ();
+
+    fn apply(&mut self, commands: &[Command], replies: &mut Vec<()>) {
+        let waiting = commands.iter().filter(|command| command.reply_mode == ReplyMode::Reply);
+        replies.extend(waiting.map(|_| ()));
+    }
+
+    fn snapshot(&self) -> WriteSnapshot {
+        Box::new(|_| Ok(()))
+    }
+
+    fn restore(&mut self, _: &mut dyn Read) -> io::Result<()> {
+        Ok(())
+    }
+}
+
+fn members(ids: &[u64]) -> Members {
+    Membership::of_voters(ids.iter().copied().map(NodeId::new)).into()
+}
+
+fn setup(bootstrap: Members) -> Setup {
+    Setup {
+        identity: IDENTITY,
+        raft: Config {
+            id: NodeId::new(1),
+            election_timeout_min: Duration::from_millis(100),
+            election_timeout_max: Duration::from_millis(200),
+            heartbeat_interval: Duration::from_millis(20),
+            append_bytes_max: 1 << 20,
+            append_entries_max: 1024,
+            inflight_appends_max: 4,
+            inflight_bytes_max: 1 << 20,
+            lease: None,
+            seed: 1,
+        },
+        log: Options { segment_bytes: 4096, ..Options::default() },
+        snapshots: SnapshotPolicy::default(),
+        checks: CheckPolicy::default(),
+        founders: Members::default(),
+        bootstrap,
+        force_new_cluster: false,
+        incarnation: 1,
+        proposals_max: 10,
+        proposal_bytes_max: 1 << 20,
+    }
+}
+
+/// Runs all pending log writes.
+fn settle(replica: &mut Replica<MemDisk, Stateless>, now: Instant) {
+    while let Some(job) = replica.poll(now).expect("the log can be read").job {
+        replica.synced(now, job.run().expect("the disk works"));
+    }
+}
+
+/// This member's next snapshot must carry the metadata forward. Otherwise a member that installs it
+/// would resend applied proposals.
+#[test]
+fn installing_a_snapshot_restores_its_metadata() {
+    let now = Instant::default();
+    let opened = Replica::open(setup(members(&[1, 2])), MemDisk::new(), Stateless, now);
+    let (mut replica, _) = opened.expect("a new member");
+    let heartbeat = Message::Heartbeat { commit: Index::ZERO, round: 0, sent_at: now };
+    let (from, to) = (NodeId::new(2), NodeId::new(1));
+    let body = Body::Raft(heartbeat);
+    replica.receive(now, PeerMessage { from, to, term: Term::new(5), body });
+    settle(&mut replica, now);
+    replica.applied_proposals.record(8, 1, Index::new(1));
+
+    let mut applied_proposals = AppliedProposals { evicted_through: Index::new(2), ..AppliedProposals::default() };
+    applied_proposals.record(9, 4, Index::new(7));
+    let meta = Meta { membership: (Index::new(6), members(&[1, 2, 3])), applied_proposals };
+    let point = EntryId::new(Term::new(5), Index::new(10));
+    let body: WriteSnapshot = Box::new(|_| Ok(()));
+    let file = write(&MemDisk::new(), IDENTITY, point, &meta.encode(), body);
+    replica.on_received(now, Ok(file.expect("the disk works")));
+
+    assert_eq!(replica.applied, point);
+    assert_eq!(replica.applied_proposals, meta.applied_proposals);
+    assert_eq!(replica.membership, meta.membership);
+    assert_eq!(replica.raft.membership(), &meta.membership.1.membership);
+    assert_eq!(replica.raft.last(), point);
+}
+
+/// Returns a follower in term 5 that needs a snapshot.
+fn fetching_follower(now: Instant) -> Replica<MemDisk, Stateless> {
+    fetching_follower_of(&[1, 2], now)
+}
+
+fn fetching_follower_of(all: &[u64], now: Instant) -> Replica<MemDisk, Stateless> {
+    let opened = Replica::open(setup(members(all)), MemDisk::new(), Stateless, now);
+    let (mut replica, _) = opened.expect("a new member");
+    let last = EntryId::new(Term::new(5), Index::new(10));
+    let (from, to, term) = (NodeId::new(2), NodeId::new(1), Term::new(5));
+    let vote = Message::Vote { last: EntryId::ZERO, by_transfer: false };
+    let install = Message::InstallSnapshot { last };
+    // A new member immediately acknowledges only a leader that it voted for. The new term must be
+    // durable before the fetch starts.
+    for message in [vote, install.clone(), install] {
+        let body = Body::Raft(message);
+        replica.receive(now, PeerMessage { from, to, term, body });
+        settle(&mut replica, now);
+    }
+    assert!(replica.snapshots.fetch.is_some(), "a fetch has started");
+    replica
+}
+
+/// Returns a snapshot that is slightly larger than three parts.
+fn large(index: u64) -> SnapshotFile<MemDisk> {
+    let meta = Meta { membership: (Index::ZERO, members(&[1, 2])), applied_proposals: AppliedProposals::default() };
+    let point = EntryId::new(Term::new(5), Index::new(index));
+    let body: WriteSnapshot = Box::new(move |out| out.write_all(&vec![0; 3 * PART_BYTES + 7]));
+    write(&MemDisk::new(), IDENTITY, point, &meta.encode(), body).expect("the disk works")
+}
+
+/// Delivers a part, runs the resulting jobs, and returns any warnings.
+fn deliver(
+    replica: &mut Replica<MemDisk, Stateless>,
+    now: Instant,
+    file: &SnapshotFile<MemDisk>,
+    offset: u64,
+) -> Vec<Notice> {
+    let mut buffer = vec![0; PART_BYTES];
+    let count = file.read_raw(offset, &mut buffer).expect("the disk works");
+    let bytes = Bytes::copy_from_slice(&buffer[..count]);
+    let (point, file_bytes) = (file.point(), file.file_bytes());
+    let chunk = SnapshotChunk { point, file_bytes, offset, bytes };
+    replica.on_snapshot_chunk(now, NodeId::new(2), chunk);
+    let mut notices = Vec::new();
+    loop {
+        let effects = replica.poll(now).expect("the log can be read");
+        notices.extend(effects.notices.into_iter().filter(Notice::is_warning));
+        if effects.snapshot_jobs.is_empty() {
+            return notices;
+        }
+        for job in effects.snapshot_jobs {
+            replica.snapshot_done(now, job.run());
+        }
+    }
+}
+
+fn received(replica: &Replica<MemDisk, Stateless>) -> Option<u64> {
+    match replica.snapshots.fetch.as_ref()?.state {
+        State::Receiving(ref transfer) => Some(transfer.parts.end()),
+        State::Requesting | State::Busy(_) => None,
+    }
+}
+
+/// Duplicate, early and late parts are never written at the wrong offset.
+#[test]
+fn parts_are_assembled_in_order() {
+    let now = Instant::default();
+    let (mut replica, file) = (fetching_follower(now), large(10));
+    let mut warnings = deliver(&mut replica, now, &file, 0);
+    let step = u64::try_from(PART_BYTES).expect("small");
+    while let Some(next) = received(&replica) {
+        warnings.extend(deliver(&mut replica, now, &file, next + step));
+        warnings.extend(deliver(&mut replica, now, &file, next));
+        if received(&replica).is_some() {
+            warnings.extend(deliver(&mut replica, now, &file, next));
+        }
+    }
+    assert!(warnings.is_empty(), "{warnings:?}");
+    assert_eq!(replica.applied, file.point());
+}
+
+/// The sender now has a newer snapshot of the same size. The transfer restarts once the sender has
+/// offered it twice.
+#[test]
+fn parts_of_two_snapshots_are_not_put_together() {
+    let mut now = Instant::default();
+    let (mut replica, before, file) = (fetching_follower(now), large(10), large(11));
+    let mut warnings = deliver(&mut replica, now, &before, 0);
+    warnings.extend(deliver(&mut replica, now, &before, 0));
+    let mut next = received(&replica).expect("the transfer is incomplete");
+    assert!(0 < next, "some of it is here");
+    warnings.extend(deliver(&mut replica, now, &file, next));
+    assert_eq!(received(&replica), Some(next), "it may be a late answer to an earlier request");
+    assert!(warnings.is_empty(), "{warnings:?}");
+    now = now.after(replica.election_timeout);
+    assert_eq!(requested(&mut replica, now), [(before.point(), next)]);
+    let over = deliver(&mut replica, now, &file, 0);
+    assert!(matches!(over[..], [Notice::StartedOver { .. }]), "{over:?}");
+    for _ in 0..10 {
+        warnings.extend(deliver(&mut replica, now, &file, next));
+        let Some(wanted) = received(&replica) else { break };
+        next = wanted;
+    }
+    assert!(warnings.is_empty(), "{warnings:?}");
+    assert_eq!(replica.applied, file.point());
+}
+
+/// Returns the snapshot and offset of each request that the replica sends now.
+fn requested(replica: &mut Replica<MemDisk, Stateless>, now: Instant) -> Vec<(EntryId, u64)> {
+    let messages = replica.poll(now).expect("the log can be read").messages;
+    let requests = messages.into_iter().filter_map(|message| {
+        let Body::SnapshotRequest { point, offset } = message.body else { return None };
+        Some((point, offset))
+    });
+    requests.collect()
+}
+
+/// The part that was received before is on the disk. The sender may still have the rest.
+#[test]
+fn a_partial_transfer_resumes_after_a_restart() {
+    let now = Instant::default();
+    let (mut replica, file) = (fetching_follower(now), large(10));
+    for _ in 0..2 {
+        let warnings = deliver(&mut replica, now, &file, 0);
+        assert!(warnings.is_empty(), "{warnings:?}");
+    }
+    let disk = replica.snapshots.disk.clone();
+    drop(replica);
+    let opened = Replica::open(setup(members(&[1, 2])), disk, Stateless, now);
+    let (mut replica, _) = opened.expect("the data is intact");
+    replica.want_snapshot(now, NodeId::new(2), Index::new(10));
+    assert_eq!(requested(&mut replica, now), [(file.point(), 0)]);
+    let warnings = deliver(&mut replica, now, &file, 0);
+    assert!(warnings.is_empty(), "{warnings:?}");
+    assert!(received(&replica) > Some(1 << 17), "all complete chunks are kept");
+}
+
+/// A restart of the sender or a broken link only delays the transfer.
+#[test]
+fn requests_to_a_silent_sender_are_retried_with_backoff() {
+    let mut now = Instant::default();
+    let (mut replica, file) = (fetching_follower(now), large(10));
+    deliver(&mut replica, now, &file, 0);
+    deliver(&mut replica, now, &file, 0);
+    let next = received(&replica).expect("the transfer is incomplete");
+    let mut timeout = replica.election_timeout;
+    for _ in 1..REQUESTS_MAX {
+        now = now.after(timeout);
+        assert_eq!(requested(&mut replica, now), [(file.point(), next)]);
+        timeout *= 2;
+    }
+    now = now.after(timeout);
+    assert_eq!(requested(&mut replica, now), [(file.point(), 0)], "the fetch restarts");
+}
+
+/// A leader may be unaware that its snapshot is damaged.
+#[test]
+fn another_peer_is_tried_after_a_damaged_snapshot() {
+    let now = Instant::default();
+    let mut replica = fetching_follower_of(&[1, 2, 3], now);
+    let third = NodeId::new(3);
+    let error = SnapshotError::TooLarge { file: "a part".to_owned(), bytes: 2, bytes_max: 1 };
+    replica.abort_fetch(now, error);
+    let now = now.after(replica.election_timeout);
+    replica.want_snapshot(now, NodeId::new(2), Index::new(10));
+    let fetch = replica.snapshots.fetch.as_ref().expect("a fetch has started");
+    assert_eq!(fetch.from, third);
+}
+
+/// Snapshots use the applied membership. The core uses the latest one in the log, also after a
+/// restart.
+#[test]
+fn a_membership_outlives_a_restart_and_is_in_the_next_snapshot() {
+    let disk = MemDisk::new();
+    let opened = Replica::open(setup(members(&[1])), disk.clone(), Stateless, Instant::default());
+    let (mut replica, _) = opened.expect("a new member");
+    let now = Instant::default().after(Duration::from_secs(1));
+    replica.timeout(now);
+    settle(&mut replica, now);
+    let target = quorate_raft::Target {
+        voters: [NodeId::new(1)].into(),
+        learners: [NodeId::new(2)].into(),
+        expected: None,
+    };
+    let proposed = replica.raft.change_membership(now, &target).expect("it leads");
+    replica.process_ready();
+    assert_eq!(replica.membership, (Index::ZERO, members(&[1])), "it is not committed");
+    settle(&mut replica, now);
+    let expected = Membership { learners: target.learners, ..members(&[1]).membership };
+    assert_eq!(replica.membership, (proposed.first.index, expected.clone().into()));
+    replica.into_log().close().expect("the disk works");
+    let opened = Replica::open(setup(members(&[1])), disk, Stateless, now);
+    let (replica, _) = opened.expect("the log reopens");
+    assert_eq!(replica.raft.commit(), Index::ZERO, "it does not know that it is committed");
+    assert_eq!(replica.raft.membership(), &expected);
+}
+
+/// The log caught up while the snapshot was in transit.
+#[test]
+fn an_older_snapshot_that_arrives_late_changes_nothing() {
+    let opened = Replica::open(setup(members(&[1])), MemDisk::new(), Stateless, Instant::default());
+    let (mut replica, _) = opened.expect("a new member");
+    let now = Instant::default().after(Duration::from_secs(1));
+    replica.timeout(now);
+    settle(&mut replica, now);
+    replica.enqueue(now, [Bytes::from("a"), Bytes::from("b"), Bytes::from("c")]).expect("accepted");
+    settle(&mut replica, now);
+    let applied = replica.applied;
+    assert_eq!(applied.index, Index::new(4));
+
+    let meta = Meta { membership: (Index::ZERO, members(&[1, 2])), applied_proposals: AppliedProposals::default() };
+    let point = EntryId::new(applied.term, Index::new(2));
+    let body: WriteSnapshot = Box::new(|_| Ok(()));
+    let file = write(&MemDisk::new(), IDENTITY, point, &meta.encode(), body);
+    replica.on_received(now, Ok(file.expect("the disk works")));
+    assert_eq!(replica.applied, applied);
+    assert_eq!(replica.membership, (Index::ZERO, members(&[1])));
+    assert_eq!(replica.snapshots.point(), EntryId::ZERO, "the snapshot is not kept");
+}
+
+#[test]
+fn compaction_waits_until_the_log_reset_is_durable() {
+    let now = Instant::default();
+    let (mut replica, file) = (fetching_follower(now), large(10));
+    let point = file.point();
+    replica.on_received(now, Ok(file));
+    assert_eq!(replica.raft.last(), point);
+    // Simulate a local snapshot that completes at this moment.
+    replica.compact(point.index);
+    settle(&mut replica, now);
+    assert!(replica.reset.is_none(), "it is durable now");
+    assert_eq!(replica.log.base(), point);
+    settle(&mut replica, now);
+    assert!(!replica.log.has_leftovers(), "the old segments are removed");
+}
+
+/// A newer snapshot is installed while a local one is being written.
+#[test]
+fn a_late_local_snapshot_does_not_replace_a_newer_one() {
+    let now = Instant::default();
+    let (mut replica, newer) = (fetching_follower(now), large(10));
+    let point = newer.point();
+    replica.snapshots.writing = Some(Index::new(4));
+    replica.on_received(now, Ok(newer));
+    settle(&mut replica, now);
+    replica.snapshot_done(now, SnapshotDone::Written(Ok(large(4))));
+    assert_eq!(replica.snapshot_point(), point);
+    assert!(replica.snapshots.writing.is_none(), "the next may be taken");
+}

@@ -1,0 +1,99 @@
+//! The metadata that the replica stores in a snapshot (see docs/snapshot-file.md).
+//!
+//! All numbers are little-endian. The fields are:
+//! 1. The version byte.
+//! 2. The index of the membership entry (64 bits).
+//! 3. The length of the membership (32 bits), then its bytes, encoded as in the log.
+//! 4. The index up to which incarnations were evicted (64 bits).
+//! 5. The number of incarnations (32 bits).
+//! 6. For each incarnation: its id, its last sequence number and the log index (64 bits each).
+
+use quorate_raft::Index;
+
+use crate::proposals::dedup::AppliedProposals;
+use crate::membership::Members;
+
+const VERSION: u8 = 1;
+
+/// The membership and the applied proposals as of a snapshot's last entry.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Meta {
+    /// The membership and the index of its entry. The initial membership has index 0.
+    pub(crate) membership: (Index, Members),
+    pub(crate) applied_proposals: AppliedProposals,
+}
+
+impl Meta {
+    pub(crate) fn encode(&self) -> Vec<u8> {
+        let number = |length: usize| {
+            u32::try_from(length).expect("the length fits in 32 bits").to_le_bytes()
+        };
+        let (index, members) = &self.membership;
+        let body = members.encode();
+        let mut out = vec![VERSION];
+        out.extend_from_slice(&index.value().to_le_bytes());
+        out.extend_from_slice(&number(body.len()));
+        out.extend_from_slice(&body);
+        out.extend_from_slice(&self.applied_proposals.evicted_through.value().to_le_bytes());
+        out.extend_from_slice(&number(self.applied_proposals.incarnations.len()));
+        for (&incarnation, &(sequence, index)) in &self.applied_proposals.incarnations {
+            for number in [incarnation, sequence, index.value()] {
+                out.extend_from_slice(&number.to_le_bytes());
+            }
+        }
+        out
+    }
+
+    /// Returns `None` if the bytes are invalid or have an unknown version.
+    pub(crate) fn decode(bytes: &[u8]) -> Option<Self> {
+        let (version, rest) = bytes.split_first()?;
+        if *version != VERSION {
+            return None;
+        }
+        let (index, rest) = number(rest)?;
+        let (length, rest) = rest.split_first_chunk::<4>()?;
+        let length = usize::try_from(u32::from_le_bytes(*length)).ok()?;
+        let (body, rest) = rest.split_at_checked(length)?;
+        let members = Members::decode(body).filter(|members| members.membership.is_valid())?;
+        let (evicted_through, rest) = number(rest)?;
+        let (count, rest) = rest.split_first_chunk::<4>()?;
+        let mut applied_proposals = AppliedProposals { evicted_through: Index::new(evicted_through), ..AppliedProposals::default() };
+        let (incarnations, rest) = rest.as_chunks::<24>();
+        if incarnations.len() != usize::try_from(u32::from_le_bytes(*count)).ok()? || !rest.is_empty() {
+            return None;
+        }
+        for incarnation in incarnations {
+            let (incarnation, rest) = number(incarnation)?;
+            let (sequence, rest) = number(rest)?;
+            let (index, _) = number(rest)?;
+            applied_proposals.incarnations.insert(incarnation, (sequence, Index::new(index)));
+        }
+        Some(Self { membership: (Index::new(index), members), applied_proposals })
+    }
+}
+
+fn number(bytes: &[u8]) -> Option<(u64, &[u8])> {
+    let (number, rest) = bytes.split_first_chunk::<8>()?;
+    Some((u64::from_le_bytes(*number), rest))
+}
+
+#[cfg(test)]
+mod tests {
+    use quorate_raft::{Membership, NodeId};
+
+    use super::*;
+
+    #[test]
+    fn meta_round_trips_and_truncation_is_detected() {
+        let mut applied_proposals = AppliedProposals { evicted_through: Index::new(3), ..AppliedProposals::default() };
+        applied_proposals.record(9, 4, Index::new(7));
+        applied_proposals.record(u64::MAX, 1, Index::new(8));
+        let membership = Membership::of_voters([NodeId::new(1), NodeId::new(2)]);
+        let meta = Meta { membership: (Index::new(5), membership.into()), applied_proposals };
+        let bytes = meta.encode();
+        assert_eq!(Meta::decode(&bytes), Some(meta));
+        for end in 0..bytes.len() {
+            assert_eq!(Meta::decode(&bytes[..end]), None, "cut at {end}");
+        }
+    }
+}

@@ -1,0 +1,318 @@
+//! Opens a replica from the newest valid snapshot and the log that follows it.
+//!
+//! **Invariants**
+//! - The state machine starts either empty or from a snapshot that was read completely.
+//! - If the newest snapshot is damaged, the older one is restored. The log reaches back to it.
+//! - If the log ends before the snapshot or conflicts with it, the snapshot is newer. The log is
+//!   then reset to the snapshot before anything else happens.
+//! - If only a damaged snapshot reaches the log and its membership is readable, the state is
+//!   fetched from a peer.
+//! - With any worse damage, the log is replaced (`replace_log.rs`) or the replica does not start.
+
+mod force_new_cluster;
+pub(crate) mod fork;
+mod replace_log;
+
+use bytes::Bytes;
+use quorate_log::{
+    Disk, FoundSnapshot, Identity, Log, Options, Recovered, SnapshotFile, begun_snapshot,
+    snapshots, sweep_snapshots,
+};
+use quorate_raft::{EntryId, HardState, Index, Instant, Membership, Raft, Restored};
+
+use crate::startup::replace_log::LogOpener;
+use crate::consistency::{Checks, check_marker};
+use crate::proposals::dedup::AppliedProposals;
+use crate::effects::{Notice, OpenError, Setup};
+use crate::startup::fork::ClusterIds;
+use crate::snapshot::job::write;
+use crate::state_machine::{StateMachine, WriteSnapshot};
+use crate::membership::Members;
+use crate::snapshot::meta::Meta;
+use crate::replica::{Parts, Replica};
+use crate::membership::history::MembershipHistory;
+use crate::snapshot::Snapshots;
+
+/// The contents of a data directory.
+struct Found<D: Disk> {
+    log: Log<D>,
+    recovered: Recovered,
+    /// Always present if the log has been compacted.
+    start: Option<StartSnapshot<D>>,
+    /// True if more than two snapshots exist.
+    needs_pruning: bool,
+}
+
+/// The snapshot that a member starts from.
+struct StartSnapshot<D: Disk> {
+    file: SnapshotFile<D>,
+    meta: Meta,
+    /// True if the state machine was restored from the file. Otherwise only the header is usable.
+    is_restored: bool,
+    /// The previous snapshot, if its header is valid.
+    older: Option<SnapshotFile<D>>,
+}
+
+impl<D: Disk, M: StateMachine> Replica<D, M> {
+    /// Opens or creates the log on `disk` and starts as a follower. Returns the replica and the
+    /// notices from recovery.
+    ///
+    /// `machine` must be in its initial state. It is restored from the newest snapshot. Later
+    /// entries are applied once they are known to be committed.
+    ///
+    /// # Errors
+    /// Fails if the log belongs to another member, has a newer format, is damaged, or starts after
+    /// every snapshot. Also fails if the settings are inconsistent or the state is marked as
+    /// diverged.
+    pub fn open(
+        setup: Setup,
+        disk: D,
+        machine: M,
+        now: Instant,
+    ) -> Result<(Self, Vec<Notice>), OpenError> {
+        Self::open_or_replace(setup, disk, machine, now, &mut |_, _| None)
+    }
+
+    /// Opens the replica like [`Self::open`], but may quarantine the log if the log or its snapshot
+    /// is damaged.
+    ///
+    /// `may_rejoin` receives the cluster id and a description of the damage, and returns a new data
+    /// directory id. The member then catches up from the leader as if it had lost its disk.
+    ///
+    /// `may_rejoin` must verify that a quorum of the *other* members is serving and that this node
+    /// is still a member. Otherwise it must return `None`.
+    ///
+    /// # Errors
+    /// See [`Self::open`].
+    pub fn open_or_replace(
+        mut setup: Setup,
+        disk: D,
+        mut machine: M,
+        now: Instant,
+        may_rejoin: &mut dyn FnMut(u64, &str) -> Option<u64>,
+    ) -> Result<(Self, Vec<Notice>), OpenError> {
+        let is_cleared = check_marker(&disk)?;
+        let mut notices = Vec::new();
+        let cluster_ids = ClusterIds::load(&disk, setup.identity.cluster, setup.bootstrap.fork)?;
+        let may_rejoin = &mut |reason: &str| may_rejoin(cluster_ids.cluster(&[]), reason);
+        let Found { mut log, mut recovered, start, needs_pruning } =
+            LogOpener { disk: &disk, setup: &mut setup, may_rejoin, notices: &mut notices }
+                .find(&mut machine)?;
+        let point = start.as_ref().map_or(EntryId::ZERO, |start| start.file.point());
+        if log.term_at(point.index) != Some(point.term) {
+            reset_log(&mut log, &mut recovered, point)?;
+        }
+        let (applied, meta) = match &start {
+            Some(start) if start.is_restored => (point, Some(&start.meta)),
+            Some(start) => (EntryId::ZERO, Some(&start.meta)),
+            None => (EntryId::ZERO, None),
+        };
+        let membership =
+            meta.map_or_else(|| initial_membership(&setup, &recovered), |meta| meta.membership.clone());
+        let applied_proposals = meta.map(|meta| meta.applied_proposals.clone()).unwrap_or_default();
+        let mut history = memberships(recovered.base.index, &membership, &recovered.memberships)?;
+        if applied.index < recovered.base.index {
+            let others = history.last().map(|(_, members)| members.membership.members());
+            let has_others = others.is_some_and(|mut all| all.any(|id| id != setup.raft.id));
+            if setup.force_new_cluster || !has_others {
+                return Err(replace_log::missing(recovered.base, &notices));
+            }
+            notices.push(Notice::StateMissing { base: recovered.base });
+        }
+        let force = setup.force_new_cluster.then(|| (cluster_ids.cluster(&history), setup.raft.id));
+        notices.extend(force_new_cluster::apply_flag(&disk, &mut log, &mut recovered, &mut history, force)?);
+        let cluster = cluster_ids.persist(&disk, &history)?;
+        let restored = Restored {
+            hard_state: recovered.hard_state,
+            base: recovered.base,
+            runs: recovered.runs,
+            memberships: history.iter().map(|(at, entry)| (*at, entry.membership.clone())).collect(),
+            founders: setup.founders.membership,
+            commit: point.index,
+        };
+        let election_timeout = setup.raft.election_timeout_min;
+        let interval = setup.raft.heartbeat_interval;
+        let checks = Checks::new(setup.checks, interval, log.last().index, is_cleared);
+        let raft = Raft::new(setup.raft, restored, now)?;
+        let begun = begun_snapshot(&disk)?;
+        let (newest, older) = match start {
+            Some(StartSnapshot { file, older, is_restored: true, .. }) => (Some(file), older),
+            Some(_) | None => (None, None),
+        };
+        let kept = [newest, older];
+        let mut snapshots = Snapshots::new(disk, setup.identity, setup.snapshots, kept);
+        snapshots.begun = begun;
+        if needs_pruning {
+            snapshots.prune();
+        }
+        let parts = Parts {
+            cluster,
+            raft,
+            log,
+            machine,
+            snapshots,
+            applied,
+            membership,
+            membership_history: MembershipHistory::new(history),
+            applied_proposals,
+            checks,
+            incarnation: setup.incarnation,
+            election_timeout,
+            proposals_max: setup.proposals_max,
+            proposal_bytes_max: setup.proposal_bytes_max,
+        };
+        Ok((Self::new(parts), notices))
+    }
+}
+
+impl<D: Disk> LogOpener<'_, D> {
+    /// Opens or replaces the log, and restores the snapshot that precedes it.
+    fn find<M: StateMachine>(&mut self, machine: &mut M) -> Result<Found<D>, OpenError> {
+        let (mut log, mut recovered) = self.open()?;
+        self.notices.extend(std::mem::take(&mut recovered.notes).into_iter().map(Notice::Log));
+        sweep_snapshots(self.disk)?;
+        let found = snapshots(self.disk, self.setup.identity)?;
+        let needs_pruning = found.len() > 2;
+        let damage = replace_log::damage(&found, recovered.base.index);
+        let mut start = restore_newest(found, recovered.base.index, machine, self.notices);
+        // A log that has all its entries needs no snapshot.
+        start = start.filter(|b| b.is_restored || recovered.base != EntryId::ZERO);
+        if start.is_none() && recovered.base != EntryId::ZERO {
+            (log, recovered) = self.replace(log, recovered.base, damage)?;
+            // The new log is empty, so even a snapshot that was too old for the previous log is
+            // useful.
+            let found = snapshots(self.disk, self.setup.identity)?;
+            start = restore_newest(found, Index::ZERO, machine, self.notices);
+        }
+        Ok(Found { log, recovered, start, needs_pruning })
+    }
+}
+
+/// Restores the newest valid snapshot that reaches `base`. If all of them fail, returns the newest
+/// one whose membership is readable.
+fn restore_newest<D: Disk, M: StateMachine>(
+    found: Vec<FoundSnapshot<D>>,
+    base: Index,
+    machine: &mut M,
+    notices: &mut Vec<Notice>,
+) -> Option<StartSnapshot<D>> {
+    let mut damaged = None;
+    let mut found = found.into_iter();
+    while let Some(FoundSnapshot { name, point, file }) = found.next() {
+        if point.index < base {
+            break;
+        }
+        let file = match file {
+            Ok(file) => file,
+            Err(error) => {
+                notices.push(Notice::SnapshotUnusable { error: error.to_string() });
+                continue;
+            }
+        };
+        let Some(meta) = Meta::decode(file.meta()).filter(|meta| meta.membership.0 <= point.index)
+        else {
+            let error = format!("{name} has metadata in an unsupported format");
+            notices.push(Notice::SnapshotUnusable { error });
+            continue;
+        };
+        let restored = machine.restore(&mut file.reader());
+        match restored {
+            Ok(()) => {
+                let older = found.find_map(|found| found.file.ok());
+                return Some(StartSnapshot { file, meta, is_restored: true, older });
+            }
+            Err(error) => {
+                notices.push(Notice::SnapshotUnusable { error: error.to_string() });
+                let start = StartSnapshot { file, meta, is_restored: false, older: None };
+                damaged = damaged.or(Some(start));
+            }
+        }
+    }
+    damaged
+}
+
+/// Resets the log so that it continues after the snapshot at `point`. This is needed if the member
+/// stopped between persisting a snapshot and resetting its log.
+fn reset_log<D: Disk>(
+    log: &mut Log<D>,
+    recovered: &mut Recovered,
+    point: EntryId,
+) -> Result<(), OpenError> {
+    if recovered.hard_state.term < point.term {
+        // Clearing the vote is safe: no vote was ever sent in a term above the durable one.
+        recovered.hard_state = HardState { term: point.term, vote: None };
+        log.append(Some(recovered.hard_state), []);
+    }
+    log.reset(point);
+    sync(log)?;
+    log.compact(point.index);
+    recovered.base = point;
+    recovered.runs.clear();
+    recovered.memberships.clear();
+    Ok(())
+}
+
+/// Returns the membership before the first entry of a log without a snapshot. It is empty if a
+/// founding entry follows. Clusters of version 0.1.0 have no founding entry and start with the
+/// founders.
+fn initial_membership(setup: &Setup, recovered: &Recovered) -> (Index, Members) {
+    let Setup { founders, bootstrap, .. } = setup;
+    let first = Index::new(1);
+    let is_founded = recovered.memberships.first().is_some_and(|(index, _)| *index == first);
+    let members = if founders.membership.incoming.is_empty() {
+        bootstrap.clone()
+    } else if is_founded || recovered.runs.is_empty() {
+        Members { membership: Membership::default(), ..founders.clone() }
+    } else {
+        founders.clone()
+    };
+    (Index::ZERO, members)
+}
+
+/// Persists all appended entries.
+pub(crate) fn sync<D: Disk>(log: &mut Log<D>) -> Result<(), OpenError> {
+    if let Some(job) = log.begin_sync() {
+        let synced = job.run().map_err(|failure| OpenError::of_sync(&failure))?;
+        log.finish_sync(synced);
+    }
+    Ok(())
+}
+
+/// Returns the membership history for the core: the snapshot's membership, then those in the log.
+/// The first one is dated no later than `base`, which is safe because the snapshot is committed.
+fn memberships(
+    base: Index,
+    (index, members): &(Index, Members),
+    entries: &[(Index, Bytes)],
+) -> Result<Vec<(Index, Members)>, OpenError> {
+    let mut memberships = vec![((*index).min(base), members.clone())];
+    for (index, body) in entries.iter().filter(|(index, _)| base < *index) {
+        let members = Members::decode(body).ok_or(OpenError::Membership { index: *index })?;
+        memberships.push((*index, members));
+    }
+    Ok(memberships)
+}
+
+/// Initializes a data directory with a snapshot whose state is written by `body`. All initial
+/// members of the new cluster must use the same snapshot.
+///
+/// # Errors
+/// Fails if the directory is not empty or an I/O error occurs.
+pub fn bootstrap<D: Disk>(
+    disk: &D,
+    identity: Identity,
+    options: Options,
+    members: Members,
+    point: EntryId,
+    body: WriteSnapshot,
+) -> Result<(), OpenError> {
+    let (mut log, recovered) = Log::open(disk.clone(), identity, options)?;
+    if !recovered.created {
+        return Err(OpenError::NotEmpty { path: disk.path_of("") });
+    }
+    let meta = Meta { membership: (Index::ZERO, members), applied_proposals: AppliedProposals::default() };
+    write(disk, identity, point, &meta.encode(), body)?;
+    let mut recovered = recovered;
+    reset_log(&mut log, &mut recovered, point)?;
+    log.close().map_err(OpenError::Close)
+}

@@ -1,0 +1,58 @@
+//! Tests in which a member catches up while writes continue.
+
+use std::time::Duration;
+
+use quorate_replica::{EnqueueError, SnapshotPolicy};
+
+use crate::cluster::{Faults, Cluster};
+
+const POLICY: SnapshotPolicy =
+    SnapshotPolicy { log_bytes: 2000, trailing_bytes: 0, part_bytes: 256 };
+
+/// Sends `rate` writes, unless the member is overloaded, and advances the clock.
+fn write(cluster: &mut Cluster, at: usize, rate: u64) {
+    assert_ne!(cluster.send(at, rate), Err(EnqueueError::DiskFull));
+    cluster.tick();
+}
+
+/// The other members write new snapshots faster than one can be transferred.
+#[test]
+fn a_transfer_ends_while_writes_arrive_faster_than_half_its_speed() {
+    for seed in 0..8 {
+        let mut cluster = Cluster::new(3, seed, Faults::NONE, POLICY);
+        let leader = cluster.leader();
+        let behind = (leader + 1) % 3;
+        cluster.crash(behind);
+        while cluster.applied(leader) < 2500 {
+            write(&mut cluster, leader, 4);
+        }
+        assert!(4 < cluster.taken, "seed {seed}: the log begins later");
+        cluster.slow_parts(Duration::from_millis(8));
+        cluster.start(behind);
+        let taken = cluster.taken;
+        let mut steps = 0;
+        while cluster.applied(behind) + 200 < cluster.applied(leader) {
+            write(&mut cluster, leader, 2);
+            steps += 1;
+            assert!(steps < 4000, "seed {seed}: {} transfers started over", cluster.started_over);
+        }
+        assert!(taken + 2 < cluster.taken, "seed {seed}: too few snapshots for this to mean much");
+        assert_eq!((cluster.installed, cluster.started_over), (1, 0), "seed {seed}");
+        cluster.heal();
+    }
+}
+
+/// Otherwise the member would need a snapshot, and would be just as far behind after the transfer.
+#[test]
+fn the_log_is_not_cut_before_a_member_that_catches_up() {
+    for seed in 0..8 {
+        let mut cluster = Cluster::new(3, seed, Faults::NONE, POLICY);
+        let leader = cluster.leader();
+        cluster.stall((leader + 1) % 3);
+        while cluster.applied(leader) < 300 {
+            write(&mut cluster, leader, 4);
+        }
+        cluster.heal();
+        assert_eq!(cluster.installed, 0, "seed {seed}");
+    }
+}

@@ -1,0 +1,337 @@
+//! Tests of full disks, consistency checks, bounded reads and snapshots in a small cluster.
+//!
+//! General testing under random faults belongs in `quorate-sim`. The few randomized tests here
+//! target specific rules of this crate.
+
+
+use quorate_replica::{CheckPolicy, SnapshotPolicy};
+use crate::cluster::{Faults, Cluster, WriteOutcome};
+
+/// A policy with frequent snapshots and a short trailing log.
+const OFTEN: SnapshotPolicy =
+    SnapshotPolicy { log_bytes: 3000, trailing_bytes: 200, part_bytes: 500 };
+
+/// Runs random requests under `faults`, then heals the cluster and checks the result.
+fn run(seed: u64, faults: Faults) -> Cluster {
+    run_with(seed, faults, SnapshotPolicy::default())
+}
+
+fn run_with(seed: u64, faults: Faults, policy: SnapshotPolicy) -> Cluster {
+    let mut cluster = Cluster::new(3, seed, faults, policy);
+    for _ in 0..1200 {
+        cluster.step();
+    }
+    cluster.heal();
+    cluster
+}
+
+#[test]
+fn in_a_kind_world_every_proposal_is_answered() {
+    let cluster = run(1, Faults::NONE);
+    assert!(cluster.answered() > 300, "only {} were answered", cluster.answered());
+}
+
+#[test]
+fn lost_doubled_and_reordered_messages_do_no_harm() {
+    for seed in 0..60 {
+        let cluster = run(seed, Faults { loss: 15, duplication: 10, ..Faults::NONE });
+        assert!(cluster.answered() > 0, "seed {seed}: nobody was answered");
+    }
+}
+
+#[test]
+fn crashes_lose_no_answered_command_and_repeat_none() {
+    let mut resent = 0;
+    for seed in 0..80 {
+        let cluster = run(seed, Faults { loss: 5, duplication: 5, crashes: 8, ..Faults::NONE });
+        resent += cluster.terms();
+    }
+    assert!(
+        resent > 160,
+        "leaders were lost too rarely for this test to mean much: {resent} terms"
+    );
+}
+
+#[test]
+fn what_waits_while_a_member_is_cut_off_is_answered_when_it_is_back() {
+    for seed in 0..80 {
+        let cluster = run(seed, Faults { partitions: 4, ..Faults::NONE });
+        assert!(cluster.answered() > 0, "seed {seed}: nobody was answered");
+    }
+}
+
+/// A partitioned member must not consider its state fresh. Connected members serve many reads
+/// without a message.
+#[test]
+fn bounded_reads_respect_their_bound() {
+    let mut fresh = 0;
+    for seed in 0..80 {
+        let cluster = run(seed, Faults { loss: 5, duplication: 5, crashes: 3, partitions: 4 });
+        fresh += cluster.fresh();
+    }
+    assert!(fresh > 2_000, "only {fresh} reads were served without a message");
+}
+
+#[test]
+fn members_that_were_away_for_long_come_back_through_a_snapshot() {
+    let (mut taken, mut installed) = (0, 0);
+    for seed in 0..40 {
+        let faults = Faults { loss: 5, duplication: 5, crashes: 4, partitions: 6 };
+        // Every second seed keeps no trailing log.
+        let policy = SnapshotPolicy { trailing_bytes: 200 * (seed % 2), ..OFTEN };
+        let cluster = run_with(seed, faults, policy);
+        taken += cluster.taken;
+        installed += cluster.installed;
+    }
+    assert!(taken > 300 && installed > 10, "{taken} taken, {installed} installed");
+}
+
+#[test]
+fn the_same_seed_gives_the_same_run() {
+    let hostile = Faults { loss: 10, duplication: 10, crashes: 10, partitions: 3 };
+    let trace = |seed| run_with(seed, hostile, OFTEN).trace();
+    assert_eq!(trace(7), trace(7));
+    assert_ne!(trace(7), trace(8));
+}
+
+/// Fills the selected disks with sequential writes, then frees the space. At most `unknown_max`
+/// writes may get no reply. Consistency checks are disabled, because their entries could use the
+/// space that an accepted write needs.
+fn fill_up(is_full: impl Fn(usize) -> bool, writer: impl Fn(usize) -> usize, unknown_max: usize) {
+    for seed in 0..25 {
+        let never = CheckPolicy { entries: u64::MAX, bytes: u64::MAX };
+        let policy = SnapshotPolicy::default();
+        let mut cluster = Cluster::with_checks(3, seed, Faults::NONE, policy, never);
+        let leader = cluster.leader();
+        // Wait until all writes from startup have finished.
+        for _ in 0..50 {
+            cluster.tick();
+        }
+        let slots = [leader, (leader + 1) % 3, (leader + 2) % 3];
+        for (role, &at) in slots.iter().enumerate() {
+            if is_full(role) {
+                // Each disk gets a different limit.
+                cluster.limit_space(at, Some((seed * 997 + role as u64 * 1211) % 5000));
+            }
+        }
+        let (mut answered, mut unknown) = (0, 0);
+        let mut rejected_at = [false; 3];
+        for round in 0..600 {
+            match cluster.write(slots[writer(round)]) {
+                WriteOutcome::Answered => answered += 1,
+                WriteOutcome::Rejected => rejected_at[writer(round)] = true,
+                WriteOutcome::Unknown => unknown += 1,
+            }
+        }
+        assert!(unknown <= unknown_max, "seed {seed}: {unknown} writes hang");
+        assert!(answered > 0 && answered < 600, "seed {seed}: {answered} were answered");
+        for (role, rejected) in rejected_at.into_iter().enumerate() {
+            assert_eq!(rejected, (0..600).any(|round| writer(round) == role), "seed {seed}, {role}");
+        }
+        for at in slots {
+            cluster.limit_space(at, None);
+        }
+        cluster.heal();
+        for at in slots {
+            assert_eq!(cluster.write(at), WriteOutcome::Answered, "seed {seed}: there is space again");
+        }
+        cluster.heal();
+    }
+}
+
+/// Fills the disk of the leader or of one follower. The other members must keep serving.
+fn fill_one(does_lead: bool) {
+    for seed in 0..25 {
+        let mut cluster = Cluster::new(3, seed, Faults::NONE, SnapshotPolicy::default());
+        let leader = cluster.leader();
+        let full = if does_lead { leader } else { (leader + 1) % 3 };
+        let writer = (leader + 2) % 3;
+        cluster.limit_space(full, Some(seed * 997 % 5000));
+        let mut rejected = 0;
+        for _ in 0..600 {
+            match cluster.write(writer) {
+                WriteOutcome::Answered => {}
+                WriteOutcome::Rejected => {
+                    rejected += 1;
+                    cluster.tick();
+                }
+                WriteOutcome::Unknown => panic!("seed {seed}: a write hangs"),
+            }
+        }
+        assert!(rejected < 50, "seed {seed}: {rejected} were rejected");
+        assert_eq!(cluster.write(full), WriteOutcome::Rejected, "seed {seed}: its own disk is full");
+        cluster.limit_space(full, None);
+        cluster.heal();
+        assert_eq!(cluster.write(full), WriteOutcome::Answered, "seed {seed}: there is space again");
+        cluster.heal();
+    }
+}
+
+#[test]
+fn a_leader_with_a_full_disk_transfers_leadership() {
+    fill_one(true);
+}
+
+/// A new leader would be unable to commit as well.
+#[test]
+fn a_leader_without_space_stays_while_no_others_could_commit() {
+    for seed in 0..25 {
+        let mut cluster = Cluster::new(3, seed, Faults::NONE, SnapshotPolicy::default());
+        let leader = cluster.leader();
+        cluster.isolate((leader + 1) % 3);
+        for _ in 0..100 {
+            cluster.tick();
+        }
+        cluster.limit_space(leader, Some(seed * 997 % 5000));
+        let mut rejected = 0;
+        for _ in 0..300 {
+            match cluster.write((leader + 2) % 3) {
+                WriteOutcome::Answered => {}
+                WriteOutcome::Rejected => {
+                    rejected += 1;
+                    cluster.tick();
+                }
+                // The write may have been in flight when the disk filled up.
+                WriteOutcome::Unknown => assert_eq!(rejected, 0, "seed {seed}: a write hangs"),
+            }
+        }
+        assert!(rejected > 100, "seed {seed}: {rejected} were rejected");
+        cluster.limit_space(leader, None);
+        cluster.heal();
+    }
+}
+
+#[test]
+fn a_follower_without_space_does_not_block_writes() {
+    fill_one(false);
+}
+
+/// The full member must keep space for its vote, no matter how much the others write.
+#[test]
+fn a_follower_without_space_can_vote() {
+    for seed in 0..25 {
+        let mut cluster = Cluster::new(3, seed, Faults::NONE, SnapshotPolicy::default());
+        let leader = cluster.leader();
+        let (full, healthy) = ((leader + 1) % 3, (leader + 2) % 3);
+        cluster.limit_space(full, Some(seed * 997 % 5000));
+        let answered = (0..400).filter(|_| cluster.write(healthy) == WriteOutcome::Answered).count();
+        assert!(answered > 350, "seed {seed}: only {answered} were answered");
+        cluster.crash(leader);
+        let successor = cluster.elect_among(&[full, healthy]);
+        assert!(successor.is_some(), "seed {seed}: two of three are up, and nobody leads");
+        cluster.limit_space(full, None);
+        assert_eq!(cluster.write_with_retries(full), WriteOutcome::Answered, "seed {seed}: there is space again");
+        cluster.heal();
+    }
+}
+
+#[test]
+fn a_leader_rejects_writes_if_a_majority_is_full() {
+    fill_up(|role| role != 0, |_| 0, 0);
+}
+
+/// A write that is being forwarded when the disks fill up waits for space.
+#[test]
+fn followers_reject_writes_if_all_disks_are_full() {
+    fill_up(|_| true, |round| round % 3, 2);
+}
+
+/// Corrupts the state of the leader or of one follower.
+fn diverge(seed: u64, does_lead: bool) {
+    let faults = Faults { loss: 5, duplication: 5, ..Faults::NONE };
+    let mut cluster = Cluster::new(3, seed, faults, SnapshotPolicy::default());
+    for _ in 0..300 {
+        cluster.step();
+    }
+    let leader = cluster.leader();
+    let wrong = if does_lead { leader } else { (leader + 1) % 3 };
+    cluster.corrupt(wrong, None);
+    let before = cluster.answered();
+    for _ in 0..800 {
+        cluster.step();
+    }
+    cluster.heal();
+    for at in 0..3 {
+        assert_eq!(cluster.stopped(at).is_some(), at == wrong, "seed {seed}: member {at}");
+    }
+    let reason = cluster.stopped(wrong).expect("it has stopped");
+    assert!(reason.contains("differs from that of a majority"), "{reason}");
+    assert!(reason.contains("with an empty data directory"), "{reason}");
+    assert!(cluster.answered() > before + 50, "seed {seed}: the others keep serving");
+    assert_eq!(cluster.without_majority, 0);
+}
+
+#[test]
+fn a_diverged_follower_stops_and_the_others_continue() {
+    for seed in 0..20 {
+        diverge(seed, false);
+    }
+}
+
+#[test]
+fn a_leader_whose_state_differs_stops_and_another_takes_over() {
+    for seed in 0..20 {
+        diverge(seed, true);
+    }
+}
+
+/// The cluster checks continuously that no correct member stops. Snapshots are not used, because
+/// they could spread the wrong state to a majority.
+#[test]
+fn only_the_diverged_member_stops_under_faults() {
+    let (mut stopped, mut runs) = (0, 0);
+    for seed in 0..30 {
+        let faults = Faults { loss: 5, duplication: 5, crashes: 4, partitions: 4 };
+        let mut cluster = Cluster::new(3, seed, faults, SnapshotPolicy::default());
+        for _ in 0..400 {
+            cluster.step();
+        }
+        cluster.corrupt(2, None);
+        for _ in 0..1200 {
+            cluster.step();
+        }
+        cluster.heal();
+        stopped += u64::from(cluster.stopped(2).is_some());
+        runs += 1;
+    }
+    assert!(stopped * 2 > runs, "only {stopped} of {runs} were found");
+}
+
+/// The digests are split two against two, so the correct state is unknown.
+#[test]
+fn without_a_majority_members_warn_and_keep_running() {
+    let mut cluster = Cluster::new(4, 3, Faults::NONE, SnapshotPolicy::default());
+    cluster.corrupt(1, Some(5));
+    cluster.corrupt(2, Some(5));
+    for _ in 0..600 {
+        cluster.step();
+    }
+    cluster.heal();
+    assert!((0..4).all(|at| cluster.stopped(at).is_none()));
+    assert!(cluster.without_majority >= 4, "{} warnings", cluster.without_majority);
+}
+
+#[test]
+fn idle_time_and_replays_append_no_check_entries() {
+    let mut cluster = run(5, Faults::NONE);
+    let (checks, entries) = cluster.check_entries(0);
+    let commands = entries - u64::try_from(checks).expect("few");
+    assert!(u64::try_from(checks / 5).expect("few") > commands / 40, "{checks} of {entries}");
+    cluster.heal();
+    assert_eq!(cluster.check_entries(0), (checks, entries), "an idle log does not grow");
+    let terms = cluster.terms();
+    cluster.restart_all();
+    let (checks_after, entries_after) = cluster.check_entries(0);
+    assert_eq!(checks_after, checks, "old requests get no new reports");
+    assert!(entries_after <= entries + (cluster.terms() - terms), "only no-op entries were added");
+}
+
+/// The reports from before the restart are compared with the recomputed digests.
+#[test]
+fn divergence_during_a_replay_is_detected() {
+    let mut cluster = run(6, Faults::NONE);
+    cluster.crash(0);
+    cluster.corrupt(0, Some(10));
+    cluster.heal();
+    assert!(cluster.stopped(0).is_some(), "the old reports reveal the divergence");
+}

@@ -1,0 +1,253 @@
+//! Tests of `--force-new-cluster`.
+
+
+use std::io::{self, Read};
+use std::time::Duration;
+
+use bytes::Bytes;
+use quorate_log::{BlockBuilder, Choices, Disk, EntryKind, Log, MemDisk};
+use quorate_raft::{EntryId, HardState, Index, Instant, Membership, NodeId, Term};
+use quorate_replica::{
+    Command, Members, Notice, OpenError, Replica, Setup, StateMachine, WriteSnapshot, bootstrap,
+};
+
+use crate::{IDENTITY, options, setup};
+
+/// A state machine that tracks the number of applied commands.
+#[derive(Debug, Default)]
+struct Count(usize);
+
+impl StateMachine for Count {
+    type Reply = ();
+
+    fn apply(&mut self, commands: &[Command], _: &mut Vec<()>) {
+        self.0 += commands.len();
+    }
+
+    fn snapshot(&self) -> WriteSnapshot {
+        Box::new(|_| Ok(()))
+    }
+
+    fn restore(&mut self, _: &mut dyn Read) -> io::Result<()> {
+        Ok(())
+    }
+}
+
+type Opened = Result<(Replica<MemDisk, Count>, Vec<Notice>), OpenError>;
+
+fn id(number: u64) -> NodeId {
+    NodeId::new(number)
+}
+
+fn three() -> Membership {
+    Membership::of_voters([1, 2, 3].map(id))
+}
+
+fn open(disk: &MemDisk, force_new_cluster: bool) -> Opened {
+    let setup = Setup { force_new_cluster, incarnation: 1000, ..setup([1, 2, 3]) };
+    Replica::open(setup, disk.clone(), Count::default(), Instant::default())
+}
+
+/// Appends `entries` entries to the log. If `members` is set, the last one is a membership entry.
+fn append(disk: &MemDisk, term: u64, entries: u64, members: Option<&Members>) {
+    let (mut log, _) = Log::open(disk.clone(), IDENTITY, options()).expect("a log");
+    for number in 1..=entries {
+        let mut builder = BlockBuilder::new();
+        match members.filter(|_| number == entries) {
+            Some(members) => builder.push(EntryKind::Membership, 0, 0, &members.encode()),
+            None => builder.push(EntryKind::Command, 1, number, &Bytes::from_static(b"command")),
+        }
+        let block = builder.finish(log.last().index.next(), Term::new(term));
+        let hard_state = HardState { term: Term::new(term), vote: Some(id(2)) };
+        log.append((number == 1).then_some(hard_state), [&block]);
+    }
+    let job = log.begin_sync().expect("entries wait");
+    log.finish_sync(job.run().expect("the disk works"));
+    log.close().expect("the disk works");
+}
+
+/// Returns the disk of one of three members, with entries that may be uncommitted.
+fn one_of_three() -> MemDisk {
+    let disk = MemDisk::new();
+    append(&disk, 3, 20, None);
+    disk
+}
+
+/// Runs a single-member cluster until it has applied its whole log.
+fn run(replica: &mut Replica<MemDisk, Count>) {
+    let now = Instant::default().after(Duration::from_secs(1));
+    replica.timeout(now);
+    for _ in 0..20 {
+        let effects = replica.poll(now).expect("the log can be read");
+        assert!(effects.messages.is_empty(), "unexpected messages: {:?}", effects.messages);
+        if let Some(job) = effects.job {
+            replica.synced(now, job.run().expect("the disk works"));
+        }
+    }
+    assert!(replica.raft().is_leader(), "{:?}", replica.status());
+    assert_eq!(replica.applied(), replica.status().last);
+}
+
+fn sole_voter() -> Membership {
+    Membership::of_voters([id(1)])
+}
+
+/// All entries are applied, even those not known to be committed. The other members are recorded as
+/// removed. Both survive a normal restart.
+#[test]
+fn a_forced_cluster_keeps_all_entries() {
+    let disk = one_of_three();
+    let (mut replica, notices) = open(&disk, true).expect("there is data");
+    let is_reported = |notice: &Notice| {
+        matches!(notice, Notice::NewClusterForced { removed, last, .. }
+        if *removed == [2, 3].map(id) && *last == EntryId::new(Term::new(4), Index::new(21)))
+    };
+    assert!(notices.iter().any(is_reported), "{notices:?}");
+    // Term 3 may have other entries elsewhere.
+    assert_eq!(replica.status().vote, Some(id(1)));
+    let cluster = replica.cluster();
+    assert_ne!(cluster, IDENTITY.cluster, "the old cluster may still be running");
+    run(&mut replica);
+    drop(replica);
+    for _ in 0..2 {
+        let (mut replica, _) = open(&disk, false).expect("the log is intact");
+        assert_eq!(replica.raft().membership(), &sole_voter());
+        assert_eq!(replica.members().removed, [2, 3].map(id));
+        assert_eq!(replica.cluster(), cluster);
+        assert_eq!(replica.members().cluster(IDENTITY.cluster), cluster, "new members get this id");
+        run(&mut replica);
+        assert_eq!(replica.machine().0, 20);
+    }
+}
+
+/// The old cluster would let this member rejoin and would replicate its own data to it.
+#[test]
+fn a_damaged_log_does_not_lead_back_to_the_old_cluster() {
+    let disk = one_of_three();
+    let cluster = open(&disk, true).expect("there is data").0.cluster();
+    let log = disk.list().expect("a list").into_iter().find(|name| name.ends_with(".seg"));
+    assert!(disk.rot(&log.expect("there is one"), 300, 1));
+    let mut queried = Vec::new();
+    let mut may_rejoin = |cluster: u64, _: &str| {
+        queried.push(cluster);
+        Some(7)
+    };
+    let (machine, now) = (Count::default(), Instant::default());
+    let opened = Replica::open_or_replace(setup([1, 2, 3]), disk, machine, now, &mut may_rejoin);
+    assert_eq!(opened.expect("another log is begun").0.cluster(), cluster);
+    assert_eq!(queried, [cluster]);
+}
+
+/// A new member replays entries from the time of the old cluster id. It must keep the id that it
+/// received when joining.
+#[test]
+fn a_joining_member_uses_the_new_cluster_id_immediately() {
+    let (mut replica, _) = open(&one_of_three(), true).expect("there is data");
+    run(&mut replica);
+    let bootstrap = replica.members_applied().clone();
+    let disk = MemDisk::new();
+    for _ in 0..2 {
+        let setup = Setup { bootstrap: bootstrap.clone(), ..setup([1]) };
+        let (machine, now) = (Count::default(), Instant::default());
+        let (new, _) = Replica::open(setup, disk.clone(), machine, now).expect("a new log");
+        assert_eq!(new.cluster(), replica.cluster());
+        drop(new);
+        append(&disk, 1, 2, Some(&three().into()));
+    }
+}
+
+/// Leaving the flag set does not remove members that were added later. After one normal start, the
+/// flag takes effect again.
+#[test]
+fn the_flag_takes_effect_only_once() {
+    let disk = one_of_three();
+    drop(open(&disk, true).expect("there is data"));
+    let (replica, _) = open(&disk, true).expect("there is data");
+    assert_eq!(replica.status().last.index, Index::new(21));
+    drop(replica);
+    let with_four = Membership::of_voters([1, 4].map(id));
+    append(&disk, 5, 1, Some(&with_four.clone().into()));
+    let (replica, notices) = open(&disk, true).expect("there is data");
+    assert!(notices.iter().any(|notice| matches!(notice, Notice::NewClusterAlreadyForced)), "{notices:?}");
+    assert_eq!(replica.raft().membership(), &with_four);
+    drop(replica);
+    drop(open(&disk, false).expect("the log is intact"));
+    let (replica, _) = open(&disk, true).expect("there is data");
+    assert_eq!(replica.raft().membership(), &sole_voter());
+    assert_eq!(replica.members().removed, [id(4)]);
+}
+
+/// Both halves of the joint membership and the learners are removed.
+#[test]
+fn a_joint_membership_ends() {
+    let disk = MemDisk::new();
+    let joint = Membership {
+        incoming: [1, 4, 5].map(id).into(),
+        outgoing: [1, 2, 3].map(id).into(),
+        learners: [6].map(id).into(),
+        ..Membership::default()
+    };
+    append(&disk, 1, 3, Some(&joint.into()));
+    let (mut replica, _) = open(&disk, true).expect("there is data");
+    assert_eq!(replica.raft().membership(), &sole_voter());
+    run(&mut replica);
+    let mut removed = replica.members_applied().removed.clone();
+    removed.sort_unstable();
+    assert_eq!(removed, [2, 3, 4, 5, 6].map(id));
+}
+
+#[test]
+fn a_snapshot_without_log_entries_is_enough() {
+    let disk = MemDisk::new();
+    let point = EntryId::new(Term::new(2), Index::new(9));
+    let body: WriteSnapshot = Box::new(|_| Ok(()));
+    bootstrap(&disk, IDENTITY, options(), three().into(), point, body).expect("it works");
+    let (mut replica, _) = open(&disk, true).expect("there is data");
+    assert_eq!(replica.status().last, EntryId::new(Term::new(3), Index::new(10)));
+    run(&mut replica);
+    assert_eq!(replica.members_applied().removed, [2, 3].map(id));
+}
+
+/// After a power failure at any point, the membership is either the old or the new one. A second
+/// attempt succeeds.
+#[test]
+fn a_crash_on_the_way_is_harmless() {
+    let mut seen = [false; 2];
+    for cut in 0.. {
+        let disk = one_of_three().fork();
+        disk.cut_power_after(cut);
+        let is_done = open(&disk, true).is_ok();
+        for seed in 0..6 {
+            let crashed = disk.crash(&mut Choices::seeded(seed));
+            let again = crashed.fork();
+            let (replica, _) = open(&crashed, false).expect("the log is intact");
+            let is_forced = *replica.raft().membership() == sole_voter();
+            assert!(is_forced || *replica.raft().membership() == three(), "cut {cut}, seed {seed}");
+            assert!(is_forced || !is_done, "a completed change is durable");
+            let is_other = replica.cluster() != IDENTITY.cluster;
+            assert_eq!(is_forced, is_other, "cut {cut}, seed {seed}: the id goes with the members");
+            seen[usize::from(is_forced)] = true;
+            let (mut replica, _) = open(&again, true).expect("the log is intact");
+            assert_eq!(replica.raft().membership(), &sole_voter());
+            run(&mut replica);
+            assert_eq!(replica.machine().0, 20, "cut {cut}, seed {seed}");
+        }
+        if is_done {
+            break;
+        }
+    }
+    assert_eq!(seen, [true, true], "it crashed before and after");
+}
+
+#[test]
+fn an_empty_or_removed_member_is_rejected() {
+    let error = open(&MemDisk::new(), true).expect_err("there is nothing");
+    assert!(matches!(error, OpenError::EmptyLog), "{error}");
+    let disk = MemDisk::new();
+    let members =
+        Members { removed: vec![id(1)], ..Members::from(Membership::of_voters([2, 3].map(id))) };
+    append(&disk, 1, 3, Some(&members));
+    let error = open(&disk, true).expect_err("it was removed");
+    assert!(matches!(error, OpenError::WasRemoved), "{error}");
+    drop(open(&disk, false).expect("nothing was changed"));
+}

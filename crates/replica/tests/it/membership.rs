@@ -1,0 +1,179 @@
+//! Tests of membership changes, including the replacement of lost data directories.
+
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use bytes::Bytes;
+use quorate_log::{Identity, MemDisk};
+use quorate_raft::{Config, Index, Instant, Membership, NodeId};
+use quorate_replica::{Members, Replica, Setup};
+
+use crate::{ELECTION_TIMEOUT, IDENTITY, Stateless};
+
+const STEP: Duration = Duration::from_millis(5);
+
+/// A scripted cluster with in-order delivery and instant disks.
+struct Cluster {
+    members: BTreeMap<NodeId, Replica<MemDisk, Stateless>>,
+    disks: BTreeMap<NodeId, MemDisk>,
+    founders: Members,
+    now: Instant,
+}
+
+const fn member(number: u64, directory: u64) -> NodeId {
+    NodeId::new(number).in_directory(directory)
+}
+
+fn context(number: u64) -> Bytes {
+    Bytes::from(format!("member {number}"))
+}
+
+impl Cluster {
+    /// Returns a newly founded cluster in which every member uses data directory 1.
+    fn founded(count: u64) -> Self {
+        let numbers = 1..=count;
+        let contexts = numbers.clone().map(|number| (NodeId::new(number), context(number)));
+        let founders = Membership::of_voters(numbers.clone().map(NodeId::new));
+        let mut cluster = Self {
+            members: BTreeMap::new(),
+            disks: BTreeMap::new(),
+            founders: Members { contexts: contexts.collect(), ..founders.into() },
+            now: Instant::default(),
+        };
+        for number in numbers {
+            cluster.start(member(number, 1));
+        }
+        let is_founded = |leader: &Replica<_, _>| Index::ZERO < leader.raft().commit();
+        while !cluster.leader().is_some_and(is_founded) {
+            cluster.step();
+        }
+        cluster
+    }
+
+    fn start(&mut self, id: NodeId) {
+        let identity = Identity { member: id.value(), directory: id.directory(), ..IDENTITY };
+        let like = crate::setup([]);
+        let raft = Config { id, seed: self.now.since_origin().as_secs() + id.value(), ..like.raft };
+        let (founders, bootstrap) = (self.founders.clone(), Members::default());
+        let setup = Setup { identity, raft, founders, bootstrap, ..like };
+        let disk = self.disks.entry(id).or_default().clone();
+        let opened = Replica::open(setup, disk, Stateless, self.now);
+        let (mut replica, _) = opened.expect("the disk is intact");
+        for (other, peer) in &mut self.members {
+            replica.connected(self.now, *other);
+            peer.connected(self.now, id);
+        }
+        self.members.insert(id, replica);
+    }
+
+    fn stop(&mut self, id: NodeId) {
+        self.members.remove(&id);
+        for peer in self.members.values_mut() {
+            peer.disconnected(self.now, id);
+        }
+    }
+
+    /// Advances the clock and processes all pending work.
+    fn step(&mut self) {
+        self.now = self.now.after(STEP);
+        let now = self.now;
+        let mut messages = Vec::new();
+        for replica in self.members.values_mut() {
+            if replica.deadline() <= now {
+                replica.timeout(now);
+            }
+            let effects = replica.poll(now).expect("the log can be read");
+            messages.extend(effects.messages);
+            if let Some(job) = effects.job {
+                replica.synced(now, job.run().expect("the disk works"));
+            }
+            for peer in replica.peers().collect::<Vec<_>>() {
+                while let Some(message) = replica.pull(now, peer).expect("the log can be read") {
+                    messages.push(message);
+                }
+            }
+        }
+        for message in messages {
+            // A founder knows the numbers of the others, and not their data directories.
+            let is_any = message.to.directory() == 0;
+            let is_for =
+                |id: &NodeId| *id == message.to || is_any && id.value() == message.to.value();
+            if let Some((_, replica)) = self.members.iter_mut().find(|(id, _)| is_for(id)) {
+                replica.receive(now, message);
+            }
+        }
+    }
+
+    fn leader(&self) -> Option<&Replica<MemDisk, Stateless>> {
+        self.members.values().find(|replica| replica.raft().is_leader())
+    }
+
+    /// Returns the leader's current membership, which may be uncommitted.
+    fn membership(&self) -> Membership {
+        self.leader().map_or_else(Membership::default, |leader| leader.raft().membership().clone())
+    }
+
+    /// Runs until `is_reached` holds. Panics after 50 election timeouts.
+    fn await_membership(&mut self, is_reached: impl Fn(&Membership) -> bool) {
+        let end = self.now.after(50 * ELECTION_TIMEOUT);
+        while !is_reached(&self.membership()) {
+            assert!(self.now < end, "the members are still {:?}", self.membership());
+            self.step();
+        }
+    }
+
+    /// Runs until the membership consists of exactly these voters.
+    fn await_voters(&mut self, voters: impl IntoIterator<Item = NodeId>) {
+        let expected = Membership::of_voters(voters);
+        self.await_membership(|membership| *membership == expected);
+    }
+}
+
+#[test]
+fn the_new_directory_inherits_the_vote_and_context() {
+    let mut cluster = Cluster::founded(3);
+    cluster.stop(member(3, 1));
+    cluster.start(member(3, 2));
+    cluster.await_voters([member(1, 1), member(2, 1), member(3, 2)]);
+    let members = cluster.leader().expect("there is one").members();
+    assert_eq!(members.contexts.get(&member(3, 2)), Some(&context(3)));
+}
+
+/// A second process is started with the number of a running member.
+#[test]
+fn a_responsive_directory_is_not_replaced() {
+    let mut cluster = Cluster::founded(3);
+    let founders = cluster.membership();
+    cluster.start(member(3, 2));
+    for _ in 0..200 {
+        cluster.step();
+        assert_eq!(cluster.membership(), founders);
+    }
+}
+
+/// One member also loses its new data directory before that becomes a voter.
+#[test]
+fn a_replacement_that_waits_holds_up_no_other() {
+    let mut cluster = Cluster::founded(5);
+    cluster.stop(member(4, 1));
+    cluster.stop(member(5, 1));
+    cluster.start(member(5, 2));
+    cluster.await_membership(|membership| membership.learners.contains(&member(5, 2)));
+    cluster.stop(member(5, 2));
+    cluster.start(member(4, 2));
+    cluster.await_membership(|membership| membership.incoming.contains(&member(4, 2)));
+}
+
+/// The member was started with the wrong data directory, and the original one still exists.
+#[test]
+fn a_directory_that_returns_keeps_its_vote() {
+    let mut cluster = Cluster::founded(3);
+    let founders = cluster.membership();
+    cluster.stop(member(3, 1));
+    cluster.start(member(3, 2));
+    cluster.await_membership(|membership| membership.learners.contains(&member(3, 2)));
+    cluster.stop(member(3, 2));
+    cluster.start(member(3, 1));
+    cluster.await_membership(|membership| *membership == founders);
+}
