@@ -14,7 +14,7 @@ use bytes::Bytes;
 use quorate_proto::etcdserverpb::PutRequest;
 use quorate_raft::Index;
 use quorate_replica::sessions::{ClientId, Head, SavedReply, Sessions};
-use quorate_replica::{Command, StateMachine, ReplyMode, WriteSnapshot};
+use quorate_replica::{Command, ReplyMode, StateMachine, WriteSnapshot};
 use quorate_store::Store;
 
 const KEYS: u64 = 100_000;

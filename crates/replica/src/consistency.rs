@@ -36,17 +36,17 @@
 //! a majority in this way, the correct members stop.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::io;
 use std::time::Duration;
 
-use quorate_log::{BlockBuilder, Disk, EntryKind};
+use quorate_log::{BlockBuilder, Disk, DiskFile, EntryKind};
 use quorate_raft::{Index, Instant, Membership, NodeId, Term};
 
-use crate::consistency::CheckEntry;
-use crate::diverged;
-use crate::effects::{Fatal, Notice};
-use crate::state_machine::StateMachine;
-use crate::message::{Body, PeerMessage};
+use crate::effects::{Fatal, Notice, OpenError};
+use crate::message::Body;
 use crate::replica::Replica;
+use crate::replica::retry::Retry;
+use crate::state_machine::StateMachine;
 
 /// The maximum number of checks that are tracked.
 const RECENT_MAX: usize = 8;
@@ -71,7 +71,6 @@ impl Default for CheckPolicy {
 #[derive(Debug)]
 pub(crate) struct Checks {
     policy: CheckPolicy,
-    interval: Duration,
     /// The last log index when this incarnation started.
     startup_index: Index,
     /// True if an operator has cleared the marker. Checks up to `startup_index` are then not
@@ -83,11 +82,11 @@ pub(crate) struct Checks {
     /// The last request that this member appended as leader.
     last_request: Option<(Term, Index)>,
     /// The minimum interval between two requests.
-    request_timer: Instant,
+    request_timer: Retry,
     /// The most recently applied requests, by index.
     recent: BTreeMap<Index, Check>,
     /// The timer for resending a report, keyed by request index and leader term.
-    report_retry: Option<(Index, Term, Instant)>,
+    report_retry: Retry<(Index, Term)>,
 }
 
 /// One consistency check.
@@ -117,20 +116,20 @@ impl Checks {
     pub(crate) fn new(
         policy: CheckPolicy,
         interval: Duration,
+        election_timeout: Duration,
         startup_index: Index,
         is_cleared: bool,
     ) -> Self {
         Self {
             policy,
-            interval,
             startup_index,
             is_cleared,
             entries: 0,
             bytes: 0,
             last_request: None,
-            request_timer: Instant::default(),
+            request_timer: Retry::new(interval),
             recent: BTreeMap::new(),
-            report_retry: None,
+            report_retry: Retry::new(election_timeout),
         }
     }
 
@@ -143,7 +142,7 @@ impl Checks {
     /// Discards the recorded digests after a snapshot was installed.
     pub(crate) fn on_snapshot(&mut self) {
         self.recent.clear();
-        self.report_retry = None;
+        self.report_retry.reset();
     }
 
     fn is_due(&self) -> bool {
@@ -244,7 +243,7 @@ impl<D: Disk, M: StateMachine> Replica<D, M> {
             && is_enforced
         {
             let fatal = Fatal::Diverged { index: request_index, own: check.own, majority };
-            if let Err(error) = diverged::write_marker(&self.snapshots.disk, &fatal.to_string()) {
+            if let Err(error) = write_marker(&self.snapshots.disk, &fatal.to_string()) {
                 return Err(Fatal::Unmarked { diverged: Box::new(fatal), error });
             }
             return Err(fatal);
@@ -276,25 +275,19 @@ impl<D: Disk, M: StateMachine> Replica<D, M> {
             return;
         }
         let term = self.raft.term();
-        let is_told = self
-            .checks
-            .report_retry
-            .is_some_and(|(report_retry, at, again)| (report_retry, at) == (index, term) && now < again);
-        if !is_told {
-            self.checks.report_retry = Some((index, term, now.after(self.election_timeout)));
-            let body = Body::Digest { index, digest };
-            self.effects.messages.push(PeerMessage { from: own, to: leader, term, body });
+        if self.checks.report_retry.is_due_for(&(index, term), now) {
+            self.checks.report_retry.start_for((index, term), now);
+            self.send(leader, Body::Digest { index, digest });
         }
     }
 
     /// Returns the time at which the pending report is resent.
     pub(crate) fn check_deadline(&self) -> Option<Instant> {
         let own = self.raft.id();
-        let leader = self.raft.leader().filter(|leader| *leader != own);
-        let (report_retry, term, again) = self.checks.report_retry?;
-        let pending_report = self.checks.pending_report(own).filter(|_| self.membership.1.membership.is_voter(own));
-        let waits = (pending_report?.0, self.raft.term()) == (report_retry, term) && leader.is_some();
-        waits.then_some(again)
+        self.raft.leader().filter(|leader| *leader != own)?;
+        let (index, _) = self.checks.pending_report(own)?;
+        let deadline = self.checks.report_retry.deadline_for(&(index, self.raft.term()));
+        deadline.filter(|_| self.membership.1.membership.is_voter(own))
     }
 
     /// Handles a digest reported by a peer.
@@ -311,11 +304,10 @@ impl<D: Disk, M: StateMachine> Replica<D, M> {
     fn maybe_request_check(&mut self, now: Instant) {
         let term = self.raft.term();
         // Wait until the previous request of this term has been applied.
-        let is_in_flight = self
-            .checks
-            .last_request
-            .is_some_and(|(request_term, index)| request_term == term && self.applied.index < index);
-        if is_in_flight || now < self.checks.request_timer {
+        let is_in_flight = self.checks.last_request.is_some_and(|(request_term, index)| {
+            request_term == term && self.applied.index < index
+        });
+        if is_in_flight || !self.checks.request_timer.is_due(now) {
             return;
         }
         if self.membership.1.membership.members().nth(1).is_none() || self.machine.digest() == 0 {
@@ -323,13 +315,14 @@ impl<D: Disk, M: StateMachine> Replica<D, M> {
             self.checks.reset_counters();
             return;
         }
-        self.checks.request_timer = now.after(self.checks.interval);
+        self.checks.request_timer.start(now);
         let index = self.append_check(now, CheckEntry::Request);
         self.checks.last_request = Some((term, index));
     }
 
     fn append_report(&mut self, now: Instant, member: NodeId, index: Index, digest: u64) {
-        if self.may_append_check(now) && self.checks.mark_appended(index, member, self.raft.term()) {
+        if self.may_append_check(now) && self.checks.mark_appended(index, member, self.raft.term())
+        {
             self.append_check(now, CheckEntry::Report { member, index, digest });
         }
     }
@@ -340,6 +333,104 @@ impl<D: Disk, M: StateMachine> Replica<D, M> {
         builder.push(EntryKind::Check, 0, 0, &entry.encode());
         self.append_as_leader(now, builder.finish(Index::new(1), Term::ZERO));
         self.raft.last().index
+    }
+}
+
+const VERSION: u8 = 1;
+const REQUEST: u8 = 0;
+const REPORT_WITHOUT_DIRECTORY: u8 = 1;
+const REPORT: u8 = 2;
+
+/// The body of a check entry (see docs/log-format.md).
+///
+/// The encoding starts with a version byte and a kind byte. Kind 0 is a request. Kind 2 is a
+/// report, followed by four little-endian 64-bit fields: member number, data directory id, request
+/// index and digest. Version 0.1.0 wrote reports as kind 1, without the data directory id.
+///
+/// An entry in an unknown format is skipped and changes no state.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum CheckEntry {
+    /// A request that every member record the digest of its state just before this entry.
+    Request,
+    /// The digest that `member` recorded for the request at `index`.
+    Report { member: NodeId, index: Index, digest: u64 },
+}
+
+impl CheckEntry {
+    pub(crate) fn encode(self) -> Vec<u8> {
+        match self {
+            Self::Request => vec![VERSION, REQUEST],
+            Self::Report { member, index, digest } => {
+                let mut out = vec![VERSION, REPORT];
+                for number in [member.value(), member.directory(), index.value(), digest] {
+                    out.extend_from_slice(&number.to_le_bytes());
+                }
+                out
+            }
+        }
+    }
+
+    /// Returns `None` if the format is unknown.
+    pub(crate) fn decode(body: &[u8]) -> Option<Self> {
+        let report = |member: NodeId, index: &[u8; 8], digest: &[u8; 8]| Self::Report {
+            member,
+            index: Index::new(u64::from_le_bytes(*index)),
+            digest: u64::from_le_bytes(*digest),
+        };
+        let number = |bytes: &[u8; 8]| NodeId::new(u64::from_le_bytes(*bytes));
+        match body {
+            [VERSION, REQUEST] => Some(Self::Request),
+            [VERSION, kind @ (REPORT_WITHOUT_DIRECTORY | REPORT), rest @ ..] => {
+                match (*kind, rest.as_chunks::<8>()) {
+                    (REPORT_WITHOUT_DIRECTORY, ([member, index, digest], [])) => {
+                        Some(report(number(member), index, digest))
+                    }
+                    (REPORT, ([member, directory, index, digest], [])) => {
+                        let member = number(member).in_directory(u64::from_le_bytes(*directory));
+                        Some(report(member, index, digest))
+                    }
+                    _ => None,
+                }
+            }
+            _ => None,
+        }
+    }
+}
+
+/// The marker file that prevents a diverged member from starting. Its text is only for operators.
+///
+/// Without the marker, a supervisor would restart the member, possibly from a snapshot of the wrong
+/// state. The member would then serve that state until the next check.
+const MARKER: &str = "diverged";
+
+/// The name to which an operator renames the marker after finding the state correct
+/// (docs/operations.md).
+///
+/// The log still contains the reports that stopped the member. With this file present, the member
+/// does not enforce checks that were in its log at startup.
+const MARKER_CLEARED: &str = "diverged-cleared";
+
+/// Writes the marker durably.
+pub(crate) fn write_marker<D: Disk>(disk: &D, text: &str) -> io::Result<()> {
+    let file = disk.create(MARKER)?;
+    file.write_at(text.as_bytes(), 0)?;
+    file.sync_data()?;
+    disk.sync_dir()
+}
+
+/// Fails if the marker exists. Otherwise returns whether an operator has cleared a marker.
+pub(crate) fn check_marker<D: Disk>(disk: &D) -> Result<bool, OpenError> {
+    if exists(disk, MARKER)? {
+        return Err(OpenError::Diverged { path: disk.path_of(MARKER) });
+    }
+    exists(disk, MARKER_CLEARED)
+}
+
+fn exists<D: Disk>(disk: &D, name: &str) -> Result<bool, OpenError> {
+    match disk.open(name) {
+        Ok(_) => Ok(true),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(false),
+        Err(error) => Err(OpenError::Mark { path: disk.path_of(name), error }),
     }
 }
 
@@ -364,8 +455,16 @@ mod tests {
         let four =
             Membership { learners: voters(&[9]), ..Membership::of_voters(voters(&[1, 2, 3, 4])) };
         assert_eq!(outcome_of(&[], &four), CheckOutcome::Open);
-        assert_eq!(outcome_of(&[(1, 7), (2, 7)], &four), CheckOutcome::Open, "half is not a majority");
-        assert_eq!(outcome_of(&[(1, 7), (2, 7), (9, 7)], &four), CheckOutcome::Open, "9 has no vote");
+        assert_eq!(
+            outcome_of(&[(1, 7), (2, 7)], &four),
+            CheckOutcome::Open,
+            "half is not a majority"
+        );
+        assert_eq!(
+            outcome_of(&[(1, 7), (2, 7), (9, 7)], &four),
+            CheckOutcome::Open,
+            "9 has no vote"
+        );
         assert_eq!(outcome_of(&[(1, 7), (2, 7), (3, 8), (4, 7)], &four), CheckOutcome::Agreed(7));
         assert_eq!(outcome_of(&[(1, 7), (2, 7), (3, 8), (4, 8)], &four), CheckOutcome::NoMajority);
     }
@@ -380,16 +479,16 @@ mod tests {
         assert_eq!(outcome_of(&[(1, 7), (2, 7), (3, 7)], &joint), CheckOutcome::Open);
         assert_eq!(outcome_of(&[(1, 7), (2, 7), (3, 7), (4, 7)], &joint), CheckOutcome::Agreed(7));
         let split = [(1, 7), (2, 7), (3, 7), (4, 8), (5, 8)];
-        assert_eq!(outcome_of(&split, &joint), CheckOutcome::NoMajority, "each half has its own majority");
+        assert_eq!(
+            outcome_of(&split, &joint),
+            CheckOutcome::NoMajority,
+            "each half has its own majority"
+        );
     }
 
     fn checks(startup_index: u64) -> Checks {
-        Checks::new(
-            CheckPolicy::default(),
-            Duration::from_millis(20),
-            Index::new(startup_index),
-            false,
-        )
+        let interval = Duration::from_millis(20);
+        Checks::new(CheckPolicy::default(), interval, interval, Index::new(startup_index), false)
     }
 
     #[test]
@@ -443,5 +542,38 @@ mod tests {
         assert!(checks.mark_appended(at, node(2), Term::new(3)), "the entry may be lost");
         checks.on_report((node(2), at, 7), &Membership::of_voters(voters(&[1, 2, 3])));
         assert!(!checks.mark_appended(at, node(2), Term::new(4)), "it is in the log");
+    }
+
+    #[test]
+    fn check_entries_have_the_documented_encoding() {
+        let report = CheckEntry::Report {
+            member: NodeId::new(0x0102).in_directory(3),
+            index: Index::new(7),
+            digest: u64::MAX - 1,
+        };
+        let documented = [
+            &[1, 2][..],
+            &[2, 1, 0, 0, 0, 0, 0, 0],
+            &[3, 0, 0, 0, 0, 0, 0, 0],
+            &[7, 0, 0, 0, 0, 0, 0, 0],
+            &[0xfe, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff],
+        ];
+        assert_eq!(report.encode(), documented.concat());
+        assert_eq!(CheckEntry::Request.encode(), [1, 0]);
+        for entry in [CheckEntry::Request, report] {
+            let bytes = entry.encode();
+            assert_eq!(CheckEntry::decode(&bytes), Some(entry));
+            for end in 0..bytes.len() {
+                assert_eq!(CheckEntry::decode(&bytes[..end]), None, "cut at {end}");
+            }
+            assert_eq!(CheckEntry::decode(&[&bytes[..], &[0]].concat()), None);
+        }
+        assert_eq!(CheckEntry::decode(&[2, 0]), None, "a later version");
+        assert_eq!(CheckEntry::decode(&[1, 3]), None, "another kind");
+        let earlier = [&[1, 1], documented[1], documented[3], documented[4]].concat();
+        let member = NodeId::new(0x0102);
+        let (index, digest) = (Index::new(7), u64::MAX - 1);
+        let expected = Some(CheckEntry::Report { member, index, digest });
+        assert_eq!(CheckEntry::decode(&earlier), expected);
     }
 }

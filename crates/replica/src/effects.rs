@@ -7,11 +7,11 @@ use std::time::Duration;
 use quorate_log::{CloseError, Disk, Identity, Options, SnapshotError, SyncFailure, SyncJob};
 use quorate_raft::{Config, EntryId, Event, Index, NodeId, ReadTicket, RestoreError};
 
-use crate::consistency::{CheckPolicy, CheckOutcome};
-use crate::snapshot::job::SnapshotJob;
+use crate::consistency::{CheckOutcome, CheckPolicy};
 use crate::membership::Members;
 use crate::message::PeerMessage;
 use crate::snapshot::SnapshotPolicy;
+use crate::snapshot::job::SnapshotJob;
 
 /// The settings for opening a replica.
 #[derive(Clone, Debug)]
@@ -265,16 +265,16 @@ impl fmt::Display for Notice {
                 write!(f, "took a snapshot of all entries up to {point} ({bytes} bytes)")
             }
             Self::NotTaken { error } => {
-                write!(f, "cannot write a snapshot, so the log grows until the next attempt: {error}")
+                write!(
+                    f,
+                    "cannot write a snapshot, so the log grows until the next attempt: {error}"
+                )
             }
             Self::Installed { point } => {
                 write!(f, "installed a peer's snapshot of all entries up to {point}")
             }
             Self::NotReceived { error } => {
-                write!(
-                    f,
-                    "failed to receive a peer's snapshot and will retry: {error}"
-                )
+                write!(f, "failed to receive a peer's snapshot and will retry: {error}")
             }
             Self::StartedOver { point, received, file_bytes } => write!(
                 f,
@@ -288,10 +288,9 @@ impl fmt::Display for Notice {
                 "a peer's snapshot of the entries up to {point} has an unsupported format; run the \
                  same version as the other members"
             ),
-            Self::NotRestored { point, error } => write!(
-                f,
-                "cannot restore a peer's snapshot of the entries up to {point}: {error}"
-            ),
+            Self::NotRestored { point, error } => {
+                write!(f, "cannot restore a peer's snapshot of the entries up to {point}: {error}")
+            }
             Self::NotServed { error } => {
                 write!(f, "cannot read a snapshot that a peer requested: {error}")
             }

@@ -119,15 +119,17 @@ mod snapshot;
 mod startup;
 mod state_machine;
 
-pub use consistency::{CheckPolicy, CheckOutcome};
-pub use effects::{Effects, Fatal, Notice, OpenError, EnqueueError, Setup};
-pub use startup::fork::Fork;
-pub use replica::reads::BoundedRead;
-pub use snapshot::job::{SnapshotDone, SnapshotJob};
-pub use state_machine::{Command, StateMachine, ReplyMode, WriteSnapshot};
-pub use membership::{CONTEXT_BYTES_MAX, Members};
-pub use message::{Append, Body, ConnectionClass, PeerMessage, Proposals, SnapshotChunk};
-pub use startup::bootstrap;
-pub use replica::Replica;
+pub use consistency::{CheckOutcome, CheckPolicy};
+pub use effects::{Effects, EnqueueError, Fatal, Notice, OpenError, Setup};
 pub use membership::history::{ChangeOutcome, ChangeRejected};
+pub use membership::{CONTEXT_BYTES_MAX, Members};
+pub use message::{
+    Append, Body, ConnectionClass, PeerMessage, Proposals, RejectReason, SnapshotChunk,
+};
+pub use replica::Replica;
+pub use replica::reads::BoundedRead;
 pub use snapshot::SnapshotPolicy;
+pub use snapshot::job::{SnapshotDone, SnapshotJob};
+pub use startup::bootstrap;
+pub use startup::fork::Fork;
+pub use state_machine::{Command, ReplyMode, StateMachine, WriteSnapshot};

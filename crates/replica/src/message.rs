@@ -38,9 +38,7 @@ impl PeerMessage {
             // An append without entries is small, but it has to follow those with entries.
             Body::Append(_) | Body::Proposals(_) | Body::SnapshotChunk(_) => ConnectionClass::Data,
             Body::Raft(_)
-            | Body::ProposalsRefused { .. }
-            | Body::ProposalsUnwelcome { .. }
-            | Body::ProposalsOverloaded
+            | Body::ProposalsRejected { .. }
             | Body::SnapshotRequest { .. }
             | Body::Digest { .. } => ConnectionClass::Control,
         }
@@ -56,21 +54,12 @@ pub enum Body {
     Append(Append),
     /// Proposals forwarded to the leader of the message's term.
     Proposals(Proposals),
-    /// The leader of the message's term has the sender's proposals up to `through` and misses some
-    /// after it: they are to be sent again from there.
-    ProposalsRefused {
-        /// The last sequence that the leader has; 0 for none.
-        through: u64,
+    /// The sender does not currently accept proposals. The receiver keeps any that it has
+    /// forwarded, and resends them.
+    ProposalsRejected {
+        /// The cause, which determines how the receiver retries.
+        reason: RejectReason,
     },
-    /// Proposals find no space: the sender's disk is full, or the sender leads and the disks of a
-    /// majority are full. Sent to all other members.
-    ProposalsUnwelcome {
-        /// The sender's own disk is full.
-        is_full: bool,
-    },
-    /// The leader of the message's term has as much uncommitted as it may have, and did not take
-    /// the receiver's proposals: they are to be sent again later.
-    ProposalsOverloaded,
     /// A request for a part of a snapshot. The message's term is ignored.
     SnapshotRequest {
         /// The last entry of the partly received snapshot, or zero to request any snapshot.
@@ -130,4 +119,22 @@ pub struct Proposals {
     pub count: u32,
     /// The proposals, encoded as the entries of a [`Block`].
     pub entries: Bytes,
+}
+
+/// The cause of a [`Body::ProposalsRejected`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum RejectReason {
+    /// The leader is missing an earlier batch. All proposals after `through` must be resent.
+    Gap {
+        /// The last sequence number that the leader accepted, or 0.
+        through: u64,
+    },
+    /// The sender's disk is full, or the sender is the leader and no quorum has disk space. The
+    /// sender also reports this periodically to all peers.
+    DiskFull {
+        /// True if the sender's own disk is full.
+        is_full: bool,
+    },
+    /// The leader has reached its limit on entries that are not yet committed and durable.
+    Overloaded,
 }

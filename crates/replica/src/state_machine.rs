@@ -72,5 +72,5 @@ pub enum ReplyMode {
     /// A client is waiting for the reply.
     Reply,
     /// No client is waiting, so the state machine does not build a reply.
-    Stateless,
+    NoReply,
 }

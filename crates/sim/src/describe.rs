@@ -79,13 +79,9 @@ impl fmt::Display for Words<'_> {
                 proposals.last,
                 proposals.previous
             ),
-            Body::ProposalsRefused { through } => {
-                write!(f, "t{} ProposalsRefused {{ through {through} }}", message.term)
+            Body::ProposalsRejected { reason } => {
+                write!(f, "t{} ProposalsRejected {reason:?}", message.term)
             }
-            Body::ProposalsUnwelcome { is_full } => {
-                write!(f, "t{} ProposalsUnwelcome full: {is_full}", message.term)
-            }
-            Body::ProposalsOverloaded => write!(f, "t{} ProposalsOverloaded", message.term),
             Body::SnapshotRequest { point, offset } => {
                 write!(f, "SnapshotRequest {{ of {point}, from {offset} }}")
             }

@@ -5,7 +5,7 @@
 
 use quorate_log::{MemDisk, SyncFailure};
 use quorate_raft::{Index, Message, Verdict};
-use quorate_replica::{Body, Effects, PeerMessage};
+use quorate_replica::{Body, Effects, PeerMessage, RejectReason};
 use quorate_wire::Route;
 
 use crate::clients::Answer;
@@ -166,12 +166,10 @@ impl<W: Workload> World<W> {
             message.body,
             Body::Raft(Message::HigherTerm | Message::PreVoteReply { .. })
                 | Body::Proposals(_)
-                | Body::ProposalsRefused { .. }
-                | Body::ProposalsUnwelcome { .. }
+                | Body::ProposalsRejected { .. }
                 | Body::SnapshotRequest { .. }
                 | Body::SnapshotChunk(_)
                 | Body::Digest { .. }
-                | Body::ProposalsOverloaded
         );
         if !promises_nothing {
             self.watch.on_spoken(member, message.term);
@@ -201,14 +199,18 @@ impl<W: Workload> World<W> {
                 }
                 *before = sent.max(*before);
             }
-            Body::ProposalsRefused { .. } => self.marks.hit(Mark::ForwardGap),
-            Body::ProposalsUnwelcome { .. } => self.marks.hit(Mark::Unwelcome),
+            Body::ProposalsRejected { reason: RejectReason::Gap { .. } } => {
+                self.marks.hit(Mark::ForwardGap)
+            }
+            Body::ProposalsRejected { reason: RejectReason::DiskFull { .. } } => {
+                self.marks.hit(Mark::Unwelcome)
+            }
             Body::SnapshotChunk(chunk) if 0 < chunk.offset => {
                 self.on_transfer(member, place(message.to.value()));
             }
             Body::Raft(_)
             | Body::Append(_)
-            | Body::ProposalsOverloaded
+            | Body::ProposalsRejected { reason: RejectReason::Overloaded }
             | Body::SnapshotRequest { .. }
             | Body::SnapshotChunk(_)
             | Body::Digest { .. } => {}

@@ -9,7 +9,7 @@ use quorate_proto::peer::{
     request_vote_response,
 };
 use quorate_raft::{EntryId, Index, Instant, Message, NUMBER_MAX, ReadTicket, Term, Verdict};
-use quorate_replica::{Append, Body, PeerMessage, Proposals, SnapshotChunk};
+use quorate_replica::{Append, Body, PeerMessage, Proposals, RejectReason, SnapshotChunk};
 
 use crate::checksum::verify;
 use crate::{GROUP, Malformed, Route};
@@ -172,13 +172,19 @@ impl Incoming for wire::ForwardResponse {
         verify(self.checksum, &self, route)?;
         let body = self.body.map(|body| {
             Ok(match body {
-                forward_response::Body::RefusedAfter(through) => Body::ProposalsRefused { through },
+                forward_response::Body::RefusedAfter(through) => {
+                    Body::ProposalsRejected { reason: RejectReason::Gap { through } }
+                }
                 forward_response::Body::ReadIndex(answer) => Body::Raft(Message::ReadIndexReply {
                     ticket: ReadTicket(answer.ticket),
                     index: Index::new(answer.index),
                 }),
-                forward_response::Body::Unwelcome(is_full) => Body::ProposalsUnwelcome { is_full },
-                forward_response::Body::Overloaded(_) => Body::ProposalsOverloaded,
+                forward_response::Body::Unwelcome(is_full) => {
+                    Body::ProposalsRejected { reason: RejectReason::DiskFull { is_full } }
+                }
+                forward_response::Body::Overloaded(_) => {
+                    Body::ProposalsRejected { reason: RejectReason::Overloaded }
+                }
                 forward_response::Body::Snapshot(chunk) => Body::SnapshotChunk(SnapshotChunk {
                     point: entry_id(chunk.point_term, chunk.point_index),
                     file_bytes: chunk.file_bytes,

@@ -9,7 +9,7 @@ use quorate_proto::peer::{
     request_vote_response,
 };
 use quorate_raft::{EntryId, Message, Verdict};
-use quorate_replica::{Body, PeerMessage};
+use quorate_replica::{Body, PeerMessage, RejectReason};
 
 use crate::checksum::Checked;
 use crate::{GROUP, Route};
@@ -80,13 +80,15 @@ fn encode_body(term: u64, body: Body) -> Outgoing {
                 entries: proposals.entries,
             }),
         ),
-        Body::ProposalsRefused { through } => {
+        Body::ProposalsRejected { reason: RejectReason::Gap { through } } => {
             forward_reply(term, forward_response::Body::RefusedAfter(through))
         }
-        Body::ProposalsUnwelcome { is_full } => {
+        Body::ProposalsRejected { reason: RejectReason::DiskFull { is_full } } => {
             forward_reply(term, forward_response::Body::Unwelcome(is_full))
         }
-        Body::ProposalsOverloaded => forward_reply(term, forward_response::Body::Overloaded(true)),
+        Body::ProposalsRejected { reason: RejectReason::Overloaded } => {
+            forward_reply(term, forward_response::Body::Overloaded(true))
+        }
         Body::SnapshotRequest { point, offset } => forward_request(
             term,
             forward_request::Body::Snapshot(wire::SnapshotRequest {

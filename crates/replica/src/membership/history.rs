@@ -14,9 +14,9 @@ use bytes::Bytes;
 use quorate_log::Disk;
 use quorate_raft::{ChangeError, EntryId, Index, Instant, Membership, NodeId, Target};
 
-use crate::state_machine::StateMachine;
 use crate::membership::{CONTEXT_BYTES_MAX, Members};
 use crate::replica::Replica;
+use crate::state_machine::StateMachine;
 
 /// The members after each membership entry of the log.
 #[derive(Clone, Debug)]
@@ -193,7 +193,8 @@ mod tests {
     #[test]
     fn truncation_reverts_and_compaction_keeps_the_current_members() {
         let at = Index::new;
-        let mut membership_history = MembershipHistory::new([(at(0), named(1, "a")), (at(4), named(1, "b"))]);
+        let mut membership_history =
+            MembershipHistory::new([(at(0), named(1, "a")), (at(4), named(1, "b"))]);
         membership_history.append(at(6), named(1, "c"));
         assert_eq!(membership_history.current(), &named(1, "c"));
         membership_history.truncate(at(7));

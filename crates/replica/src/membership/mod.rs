@@ -66,7 +66,8 @@ impl Members {
             known.find(|(known, _)| known.value() == id.value()).map(|(_, context)| context)
         };
         let context = |id: NodeId| {
-            let known = new_contexts.get(&id).or_else(|| self.contexts.get(&id)).or_else(|| of_number(id));
+            let known =
+                new_contexts.get(&id).or_else(|| self.contexts.get(&id)).or_else(|| of_number(id));
             known.map(|context| (id, context.clone()))
         };
         let contexts = membership.members().filter_map(context).collect();

@@ -10,24 +10,30 @@
 //! - One member is replaced at a time, but a stalled replacement does not block the others.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use quorate_log::Disk;
 use quorate_raft::{Instant, Membership, NodeId, Target};
 
 use crate::effects::Notice;
-use crate::state_machine::StateMachine;
 use crate::replica::Replica;
+use crate::replica::retry::Retry;
+use crate::state_machine::StateMachine;
 
 /// The data directory with which each peer last connected.
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug)]
 pub(crate) struct PeerDirectories {
     /// The directories by member number.
     directories: BTreeMap<u64, NodeId>,
     /// The interval between two replacement attempts.
-    retry: Instant,
+    retry: Retry,
 }
 
 impl PeerDirectories {
+    pub(crate) fn new(election_timeout: Duration) -> Self {
+        Self { directories: BTreeMap::new(), retry: Retry::new(election_timeout / 8) }
+    }
+
     /// Records the data directory of a newly connected peer.
     pub(crate) fn on_connected(&mut self, member: NodeId) {
         self.directories.insert(member.value(), member);
@@ -75,10 +81,11 @@ fn step(
 impl<D: Disk, M: StateMachine> Replica<D, M> {
     /// Starts or completes the replacement of a lost data directory, if this member is the leader.
     pub(crate) fn maybe_replace(&mut self, now: Instant) {
-        if now < self.peer_directories.retry || !self.raft.is_leader() || self.raft.is_change_pending() {
+        let is_due = self.peer_directories.retry.is_due(now);
+        if !is_due || !self.raft.is_leader() || self.raft.is_change_pending() {
             return;
         }
-        self.peer_directories.retry = now.after(self.election_timeout / 8);
+        self.peer_directories.retry.start(now);
         let membership = self.membership_history.current().membership.clone();
         let peers = self.raft.peer_views();
         let election_timeout = self.election_timeout;
@@ -93,7 +100,9 @@ impl<D: Disk, M: StateMachine> Replica<D, M> {
             if self.change_membership(now, &target, BTreeMap::new()).is_ok() {
                 // A member that was just added had no data directory before.
                 let had_data = |id| membership.is_voter(id) || id.directory() != 0;
-                if !membership.is_member(next) && former_directories(&membership, next).any(had_data) {
+                if !membership.is_member(next)
+                    && former_directories(&membership, next).any(had_data)
+                {
                     self.effects.notices.push(Notice::Replaced { member: next });
                 }
                 return;
@@ -145,7 +154,7 @@ mod tests {
     fn a_data_directory_that_is_lost_before_it_has_the_vote_is_replaced() {
         let (one, former, lost, next) = (id(1, 1), id(2, 1), id(2, 2), id(2, 3));
         let before = members(&[one, former], &[lost]);
-        let mut peer_directories = PeerDirectories::default();
+        let mut peer_directories = PeerDirectories::new(Duration::ZERO);
         for member in [one, lost, next] {
             peer_directories.on_connected(member);
         }
@@ -159,7 +168,7 @@ mod tests {
     #[test]
     fn every_pending_replacement_is_attempted() {
         let before = members(&[id(1, 1), id(2, 1), id(3, 1)], &[id(3, 2)]);
-        let mut peer_directories = PeerDirectories::default();
+        let mut peer_directories = PeerDirectories::new(Duration::ZERO);
         for member in [id(1, 1), id(2, 2), id(3, 2)] {
             peer_directories.on_connected(member);
         }

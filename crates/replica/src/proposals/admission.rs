@@ -37,33 +37,100 @@
 //! If a forwarded batch is lost, the leader rejects the later ones (`dedup.rs`). The follower then
 //! resends all batches from the gap onwards.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::time::Duration;
 
 use quorate_log::{Block, Disk, Room};
-use quorate_raft::{Instant, NodeId, PeerView, Term};
+use quorate_raft::{Index, Instant, NodeId, PeerView, Term};
 
-use crate::state_machine::StateMachine;
-use crate::message::{Append, Body, PeerMessage};
+use crate::message::{Append, Body, PeerMessage, RejectReason};
+use crate::proposals::dedup::BatchOrder;
 use crate::replica::Replica;
+use crate::replica::retry::Retry;
+use crate::state_machine::StateMachine;
 
-/// What is known of the others' disks. See the module.
-#[derive(Debug, Default)]
-pub(crate) struct Rooms {
-    /// The members that reported a full disk, and the time when the report expires.
+/// The number of disk-full reports per election timeout. Some reports may be lost.
+const REPORTS_PER_TIMEOUT: u32 = 8;
+
+/// The lifetime of a disk-full report, in election timeouts.
+const REPORT_EXPIRY_TIMEOUTS: u32 = 2;
+
+/// The leader's limit on unsettled entries, as a multiple of one member's limit on pending
+/// proposals.
+const UNSETTLED_FACTOR: u64 = 2;
+
+/// After an overload rejection, a follower rejects proposals for the election timeout divided by
+/// this number.
+const OVERLOAD_RETRY_DIVISOR: u32 = 2;
+
+/// The maximum number of resends for the same gap in one election timeout.
+const GAP_RESENDS_PER_TIMEOUT: u32 = 8;
+
+/// The state of admission control.
+#[derive(Debug)]
+pub(crate) struct Admission {
+    /// The members that reported a full disk, each with the expiry time of its report.
     full: BTreeMap<NodeId, Instant>,
-    /// The term whose leader said that it refuses proposals, and until when that counts.
-    unwelcome: Option<(Term, Instant)>,
-    /// When it is said again that there is no space here; nothing while there is some.
-    told: Option<Instant>,
-    /// Entries were dropped since the disk became full. Then all new ones are, the small ones too:
-    /// the leader would take each that is stored for a sign that the others can follow.
+    /// The timer for repeating this member's report. It runs only while disk space is lacking.
+    report: Retry,
+    /// True if entries were dropped since the disk became full. Small entries are then dropped too,
+    /// because each acknowledgement would make the leader resume sending at full speed.
     drops_entries: bool,
+    /// The term in which the `unsettled` blocks were appended.
+    term: Term,
+    /// The last index and the size of each unsettled block.
+    unsettled: VecDeque<(Index, u64)>,
+    /// The total size of the unsettled blocks.
+    bytes: u64,
+    /// The pause after the leader reported a lack of disk space, keyed by its term.
+    disk_full_pause: Retry<Term>,
+    /// The pause after the leader reported overload.
+    overload_pause: Retry,
+    /// The timer that suppresses duplicate resends, keyed by the sequence number before the gap.
+    gap_resend: Retry<u64>,
 }
 
-impl Rooms {
-    /// Nobody leads who could say that there is no space.
+impl Admission {
+    pub(crate) fn new(election_timeout: Duration) -> Self {
+        Self {
+            full: BTreeMap::new(),
+            report: Retry::new(election_timeout / REPORTS_PER_TIMEOUT),
+            drops_entries: false,
+            term: Term::ZERO,
+            unsettled: VecDeque::new(),
+            bytes: 0,
+            disk_full_pause: Retry::new(election_timeout * REPORT_EXPIRY_TIMEOUTS),
+            overload_pause: Retry::new(election_timeout / OVERLOAD_RETRY_DIVISOR),
+            gap_resend: Retry::new(election_timeout / GAP_RESENDS_PER_TIMEOUT),
+        }
+    }
+
+    /// Ends the pauses caused by the previous leader.
     pub(crate) fn on_no_leader(&mut self) {
-        self.unwelcome = None;
+        self.disk_full_pause.reset();
+        self.overload_pause.reset();
+    }
+
+    /// Records a block that this leader appended in `term`.
+    pub(crate) fn on_appended(&mut self, term: Term, block: &Block) {
+        if self.term != term {
+            (self.term, self.bytes) = (term, 0);
+            self.unsettled.clear();
+            self.overload_pause.reset();
+        }
+        self.unsettled.push_back((block.last().index, block.bytes_len()));
+        self.bytes += block.bytes_len();
+    }
+
+    /// Returns the bytes appended in `term` after index `settled`.
+    fn bytes_after(&mut self, term: Term, settled: Index) -> u64 {
+        if self.term != term {
+            return 0;
+        }
+        while let Some((_, bytes)) = self.unsettled.pop_front_if(|(last, _)| *last <= settled) {
+            self.bytes -= bytes;
+        }
+        self.bytes
     }
 
     fn is_full(&self, now: Instant, member: NodeId) -> bool {
@@ -72,6 +139,61 @@ impl Rooms {
 }
 
 impl<D: Disk, M: StateMachine> Replica<D, M> {
+    /// Decides whether this leader accepts a forwarded batch that is not a duplicate.
+    pub(crate) fn admit_forwarded(
+        &mut self,
+        now: Instant,
+        order: BatchOrder,
+    ) -> Result<(), RejectReason> {
+        if !self.has_disk_space(now) {
+            self.wants_space = true;
+            return Err(RejectReason::DiskFull { is_full: self.log.room() == Room::Full });
+        }
+        if self.is_overloaded(now) {
+            return Err(RejectReason::Overloaded);
+        }
+        if let BatchOrder::Gap { through } = order {
+            return Err(RejectReason::Gap { through });
+        }
+        Ok(())
+    }
+
+    /// Handles [`Body::ProposalsRejected`].
+    pub(crate) fn on_rejected(
+        &mut self,
+        now: Instant,
+        from: NodeId,
+        term: Term,
+        reason: RejectReason,
+    ) {
+        if self.raft.term() != term {
+            return;
+        }
+        let is_full = reason == RejectReason::DiskFull { is_full: true };
+        if is_full && self.raft.peers().any(|peer| peer == from) {
+            let until = now.after(self.election_timeout * REPORT_EXPIRY_TIMEOUTS);
+            self.admission.full.insert(from, until);
+        }
+        if self.raft.leader() != Some(from) {
+            return;
+        }
+        match reason {
+            RejectReason::DiskFull { .. } => self.admission.disk_full_pause.start_for(term, now),
+            RejectReason::Overloaded if !self.raft.is_leader() => {
+                self.admission.overload_pause.start(now);
+                self.resend.expire_with(&self.admission.overload_pause);
+            }
+            // The leader rejects every batch after a gap, but one resend is enough.
+            RejectReason::Gap { through }
+                if self.admission.gap_resend.is_due_for(&through, now) =>
+            {
+                self.admission.gap_resend.start_for(through, now);
+                self.resend_after(through);
+            }
+            RejectReason::Overloaded | RejectReason::Gap { .. } => {}
+        }
+    }
+
     /// Returns whether there is disk space for proposals, both locally and, as far as is known, on
     /// a quorum.
     #[must_use]
@@ -80,18 +202,17 @@ impl<D: Disk, M: StateMachine> Replica<D, M> {
             return false;
         }
         if !self.raft.is_leader() {
-            let is_unwelcome = |(term, until)| term == self.raft.term() && now < until;
-            return !self.rooms.unwelcome.is_some_and(is_unwelcome);
+            return self.admission.disk_full_pause.is_due_for(&self.raft.term(), now);
         }
-        self.is_quorum(|voter| !self.rooms.is_full(now, voter))
+        self.is_quorum(|voter| !self.admission.is_full(now, voter))
     }
 
     /// Returns the members whose disks are known to be full.
     pub fn members_with_full_disk(&self, now: Instant) -> impl Iterator<Item = NodeId> {
         let own = (self.log.room() == Room::Full).then_some(self.raft.id());
         let is_member = |id: &NodeId| self.raft.membership().is_member(*id);
-        let others = self.rooms.full.keys().copied().filter(is_member);
-        own.into_iter().chain(others.filter(move |id| self.rooms.is_full(now, *id)))
+        let others = self.admission.full.keys().copied().filter(is_member);
+        own.into_iter().chain(others.filter(move |id| self.admission.is_full(now, *id)))
     }
 
     /// Returns whether the voters that satisfy `holds` form a quorum.
@@ -105,7 +226,7 @@ impl<D: Disk, M: StateMachine> Replica<D, M> {
 
     /// Returns the time at which a member with a full disk next tries to allocate space.
     pub(crate) fn disk_full_deadline(&self) -> Option<Instant> {
-        self.rooms.told.filter(|_| self.log.room() == Room::Full)
+        self.admission.report.deadline().filter(|_| self.log.room() == Room::Full)
     }
 
     /// Reports a lack of disk space to all peers, if a report is due.
@@ -113,40 +234,38 @@ impl<D: Disk, M: StateMachine> Replica<D, M> {
         let is_full = self.log.room() == Room::Full;
         let leads = self.raft.is_leader();
         if !is_full && (!leads || self.has_disk_space(now)) {
-            self.rooms.told = None;
+            self.admission.report.reset();
             return;
         }
-        if self.rooms.told.is_some_and(|again_at| now < again_at) {
+        if !self.admission.report.is_due(now) {
             return;
         }
         // Wait until the second report. If all disks have the same size, the peers are about to
         // fill up too.
-        if is_full && leads && self.rooms.told.is_some() {
+        if is_full && leads && self.admission.report.deadline().is_some() {
             self.transfer_to_eligible(now, |_| true);
         }
-        self.rooms.told = Some(now.after(self.election_timeout / REPORTS_PER_TIMEOUT));
+        self.admission.report.start(now);
         self.wants_space |= is_full;
         let (from, term) = (self.raft.id(), self.raft.term());
         let messages = self.raft.peers().map(|to| {
-            let body = Body::ProposalsUnwelcome { is_full };
+            let body = Body::ProposalsRejected { reason: RejectReason::DiskFull { is_full } };
             PeerMessage { from, to, term, body }
         });
         self.effects.messages.extend(messages);
     }
 
-    /// Replies to a member whose proposals find no space.
-    pub(crate) fn refuse_for_space(&mut self, to: NodeId) {
-        let is_full = self.log.room() == Room::Full;
-        self.send(to, Body::ProposalsUnwelcome { is_full });
-    }
-
     /// Starts a leadership transfer to a reachable voter that has disk space and satisfies
     /// `is_eligible`. Such voters must form a quorum without this member. Returns whether a
     /// transfer started.
-    pub(crate) fn transfer_to_eligible(&mut self, now: Instant, is_eligible: impl Fn(&PeerView) -> bool) -> bool {
+    pub(crate) fn transfer_to_eligible(
+        &mut self,
+        now: Instant,
+        is_eligible: impl Fn(&PeerView) -> bool,
+    ) -> bool {
         let is_eligible = |peer: &PeerView| {
             let is_heard = now.since(peer.heard_at) < self.election_timeout;
-            is_heard && !self.rooms.is_full(now, peer.id) && is_eligible(peer)
+            is_heard && !self.admission.is_full(now, peer.id) && is_eligible(peer)
         };
         let eligible: Vec<_> = self.raft.peer_views().into_iter().filter(is_eligible).collect();
         if !self.is_quorum(|voter| eligible.iter().any(|peer| peer.id == voter)) {
@@ -159,24 +278,10 @@ impl<D: Disk, M: StateMachine> Replica<D, M> {
         successor.is_some_and(|successor| self.transfer(now, Some(successor)).is_ok())
     }
 
-    /// Records that a peer's disk is full, or that the leader rejects proposals for lack of space.
-    pub(crate) fn on_disk_full(&mut self, now: Instant, from: NodeId, term: Term, is_full: bool) {
-        if self.raft.term() != term {
-            return;
-        }
-        let until = now.after(self.election_timeout * REPORT_EXPIRY_TIMEOUTS);
-        if is_full && self.raft.peers().any(|peer| peer == from) {
-            self.rooms.full.insert(from, until);
-        }
-        if self.raft.leader() == Some(from) {
-            self.rooms.unwelcome = Some((term, until));
-        }
-    }
-
     /// Returns whether this member has space for the new entries of an append.
     pub(crate) fn can_store(&mut self, append: &Append) -> bool {
         if self.log.room() == Room::Enough {
-            self.rooms.drops_entries = false;
+            self.admission.drops_entries = false;
             return true;
         }
         let is_new = |block: &&Block| self.raft.term_at(block.last().index) != Some(block.term());
@@ -184,14 +289,25 @@ impl<D: Disk, M: StateMachine> Replica<D, M> {
         if new.peek().is_none() {
             return true;
         }
-        let can_store = !self.rooms.drops_entries && self.log.has_room_for(new);
-        self.rooms.drops_entries = !can_store;
+        let can_store = !self.admission.drops_entries && self.log.has_room_for(new);
+        self.admission.drops_entries = !can_store;
         can_store
     }
+
+    /// Returns whether the leader is known to be overloaded.
+    pub(crate) fn is_overloaded(&mut self, now: Instant) -> bool {
+        if !self.raft.is_leader() {
+            return !self.admission.overload_pause.is_due(now);
+        }
+        self.unsettled_reaches(UNSETTLED_FACTOR)
+    }
+
+    /// Returns whether this leader's unsettled entries have reached `factor` times one member's
+    /// limit.
+    pub(crate) fn unsettled_reaches(&mut self, factor: u64) -> bool {
+        let settled = self.raft.commit().min(self.raft.durable());
+        let bytes = self.admission.bytes_after(self.raft.term(), settled);
+        self.raft.last().index.since(settled) >= factor.saturating_mul(self.proposals_max)
+            || bytes >= factor.saturating_mul(self.proposal_bytes_max)
+    }
 }
-
-/// The number of disk-full reports per election timeout. Some reports may be lost.
-const REPORTS_PER_TIMEOUT: u32 = 8;
-
-/// The lifetime of a disk-full report, in election timeouts.
-const REPORT_EXPIRY_TIMEOUTS: u32 = 2;

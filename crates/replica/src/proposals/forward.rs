@@ -1,33 +1,17 @@
 //! Moves proposals into the leader's log: a leader appends them, and a follower forwards them.
 
-use std::time::Duration;
-
 use quorate_log::{Block, Disk, EntryKind};
 use quorate_raft::{Index, Instant, NodeId, Term};
 
-use crate::state_machine::StateMachine;
-use crate::message::{Body, PeerMessage, Proposals};
-use crate::proposals::dedup::BatchOrder;
+use crate::message::{Body, Proposals};
 use crate::proposals::Batch;
+use crate::proposals::dedup::BatchOrder;
 use crate::replica::Replica;
+use crate::state_machine::StateMachine;
 
 /// The maximum number of forwarded batches in flight. It is below the capacity of a peer stream.
 /// Further proposals accumulate in larger batches.
 const FORWARDED_MAX: usize = 8;
-
-/// The longest pause between two repetitions of forwarded proposals, in multiples of the patience.
-const PAUSE_GROWTH_MAX: u32 = 8;
-
-/// When what was forwarded is sent again.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct Resend {
-    pub(crate) at: Instant,
-    /// The pause before the next repetition. It doubles each time: on a slow link the proposals may
-    /// still be in flight, and repetitions would only make it slower.
-    pause: Duration,
-    /// The oldest undecided proposal when `at` was set.
-    oldest: u64,
-}
 
 impl<D: Disk, M: StateMachine> Replica<D, M> {
     /// Appends the queued proposals if this member is the leader, and otherwise forwards them.
@@ -48,7 +32,7 @@ impl<D: Disk, M: StateMachine> Replica<D, M> {
             let block = batch.block().clone();
             self.append_as_leader(now, block);
         }
-        self.resend = None;
+        self.resend.reset();
     }
 
     pub(crate) fn append_as_leader(&mut self, now: Instant, block: Block) {
@@ -57,7 +41,7 @@ impl<D: Disk, M: StateMachine> Replica<D, M> {
             .propose(now, u64::from(block.count()))
             .expect("the caller checked that this member can propose");
         let block = block.at(proposed.first.index, proposed.first.term);
-        self.pressure.on_appended(proposed.first.term, &block);
+        self.admission.on_appended(proposed.first.term, &block);
         self.staged.push(block);
         self.process_ready();
     }
@@ -68,19 +52,15 @@ impl<D: Disk, M: StateMachine> Replica<D, M> {
             && let Some(batch) = self.own.next_to_send(term)
         {
             let body = forwarded(incarnation, batch);
-            self.send_forward(term, leader, body);
+            self.send(leader, Body::Proposals(body));
         }
         // The timer restarts whenever the oldest proposal is applied, because nothing was lost
         // then.
-        self.resend = self.own.oldest_sent().map(|oldest| match self.resend {
-            Some(resend) if resend.oldest == oldest => resend,
-            Some(_) | None => Resend { at: now.after(self.election_timeout), pause: self.election_timeout, oldest },
-        });
-    }
-
-    fn send_forward(&mut self, term: Term, leader: NodeId, body: Proposals) {
-        let (from, body) = (self.raft.id(), Body::Proposals(body));
-        self.effects.messages.push(PeerMessage { from, to: leader, term, body });
+        match self.own.oldest_sent() {
+            Some(oldest) if self.resend.deadline_for(&oldest).is_some() => {}
+            Some(oldest) => self.resend.start_for(oldest, now),
+            None => self.resend.reset(),
+        }
     }
 
     /// Resends the unapplied batches of this term if the timer has expired. The leader ignores
@@ -89,11 +69,8 @@ impl<D: Disk, M: StateMachine> Replica<D, M> {
     /// The interval doubles each time. On a slow link the batches may still be in flight, and more
     /// copies would only delay them.
     pub(crate) fn maybe_resend(&mut self, now: Instant) {
-        if let Some(resend) = &mut self.resend
-            && resend.at <= now
-        {
-            resend.pause = (resend.pause * 2).min(self.election_timeout * PAUSE_GROWTH_MAX);
-            resend.at = now.after(resend.pause);
+        if self.resend.deadline().is_some_and(|due| due <= now) {
+            self.resend.back_off(now);
             self.resend_after(0);
         }
     }
@@ -106,7 +83,7 @@ impl<D: Disk, M: StateMachine> Replica<D, M> {
         };
         let again = self.own.sent_after(term, through).map(|batch| forwarded(incarnation, batch));
         for body in again.collect::<Vec<_>>() {
-            self.send_forward(term, leader, body);
+            self.send(leader, Body::Proposals(body));
         }
     }
 
@@ -131,39 +108,14 @@ impl<D: Disk, M: StateMachine> Replica<D, M> {
         if matches!(order, BatchOrder::Duplicate | BatchOrder::WrongSender) {
             return;
         }
-        if !self.has_disk_space(now) {
-            self.wants_space = true;
-            self.refuse_for_space(from);
-            return;
-        }
-        if self.is_overloaded(now) {
-            self.refuse_overloaded(from);
-            return;
-        }
-        if let BatchOrder::Gap { through } = order {
-            self.send(from, Body::ProposalsRefused { through });
+        if let Err(reason) = self.admit_forwarded(now, order) {
+            self.send(from, Body::ProposalsRejected { reason });
             return;
         }
         let Ok(block) = Block::parse(Index::new(1), Term::ZERO, count, entries) else { return };
         if is_valid_batch(&block, incarnation, last) {
             self.append_as_leader(now, block);
             self.dedup.accept(from, incarnation, last);
-        }
-    }
-
-    pub(crate) fn send(&mut self, to: NodeId, body: Body) {
-        let message = PeerMessage { from: self.raft.id(), to, term: self.raft.term(), body };
-        self.effects.messages.push(message);
-    }
-
-    /// The leader misses some of what was forwarded.
-    pub(crate) fn on_gap(&mut self, now: Instant, from: NodeId, term: Term, through: u64) {
-        // All that is behind a lost batch is refused for the same reason: one answer will do.
-        let is_answered =
-            self.answered.is_some_and(|(answered, again_at)| answered == through && now < again_at);
-        if self.raft.term() == term && self.raft.leader() == Some(from) && !is_answered {
-            self.answered = Some((through, now.after(self.election_timeout / 8)));
-            self.resend_after(through);
         }
     }
 }

@@ -22,7 +22,7 @@ use bytes::Bytes;
 use quorate_log::{Block, BlockBuilder, EntryKind};
 use quorate_raft::{Index, Term};
 
-use crate::first_lost::ProposalOutcome;
+use crate::proposals::dedup::ProposalOutcome;
 
 /// A batch is closed when it reaches either of these limits.
 const BATCH_ENTRIES_MAX: u32 = 4096;
@@ -223,10 +223,14 @@ impl OwnProposals {
     /// Requeues the proposals sent before `term`. Once an entry of `term` is applied, their earlier
     /// copies can never be applied.
     pub(crate) fn on_term_applied(&mut self, term: Term) {
-        let first_lost = self.batches.iter().take(self.sent).position(|batch| batch.sent.term < term);
+        let first_lost =
+            self.batches.iter().take(self.sent).position(|batch| batch.sent.term < term);
         let Some(first_lost) = first_lost else { return };
         assert_eq!(first_lost, 0, "batches are sent in order of terms");
-        assert!(self.last_sent.0 < term, "nothing is sent while a batch of an earlier term is in flight");
+        assert!(
+            self.last_sent.0 < term,
+            "nothing is sent while a batch of an earlier term is in flight"
+        );
         self.sent = 0;
         if let Some(front) = self.batches.front_mut()
             && front.applied > 0

@@ -14,8 +14,9 @@ use quorate_log::Disk;
 use quorate_raft::{Index, Instant, PeerView, Term};
 
 use crate::effects::Notice;
-use crate::state_machine::StateMachine;
 use crate::replica::Replica;
+use crate::replica::retry::Retry;
+use crate::state_machine::StateMachine;
 
 /// A disk is slow if its latency reaches this multiple of the quorum's. A write may have to wait
 /// for the previous one, so even equal disks can differ by a factor of two.
@@ -25,10 +26,16 @@ const TIMES_SLOWER: u32 = 4;
 const RETRY_TIMEOUTS: u32 = 8;
 
 /// The comparison of the local disk's latency with the quorum's.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(crate) struct SlowDiskDetector {
     sample: Option<Sample>,
-    next_attempt: Instant,
+    retry: Retry,
+}
+
+impl SlowDiskDetector {
+    pub(crate) fn new(election_timeout: Duration) -> Self {
+        Self { sample: None, retry: Retry::new(election_timeout * RETRY_TIMEOUTS) }
+    }
 }
 
 /// The entry whose write latency is being measured.
@@ -54,11 +61,12 @@ struct SlowWrite {
 impl<D: Disk, M: StateMachine> Replica<D, M> {
     /// Transfers leadership if the local disk is too slow.
     pub(crate) fn maybe_transfer_from_slow_disk(&mut self, now: Instant) {
-        let Some(slow) = self.find_slow_write(now).filter(|_| self.slow_disk.next_attempt <= now) else {
+        let Some(slow) = self.find_slow_write(now).filter(|_| self.slow_disk.retry.is_due(now))
+        else {
             return;
         };
         let SlowWrite { index, own, others } = slow;
-        self.slow_disk.next_attempt = now.after(self.election_timeout * RETRY_TIMEOUTS);
+        self.slow_disk.retry.start(now);
         if self.transfer_to_eligible(now, |peer: &PeerView| index <= peer.matched) {
             self.effects.notices.push(Notice::SlowDisk { own, others });
         }
@@ -73,7 +81,8 @@ impl<D: Disk, M: StateMachine> Replica<D, M> {
         }
         let is_open = |sample: &Sample| sample.term == term && durable < sample.index;
         let Some(sample) = self.slow_disk.sample.as_mut().filter(|sample| is_open(sample)) else {
-            self.slow_disk.sample = Some(Sample { term, index: last, since: now, quorum_latency: None });
+            self.slow_disk.sample =
+                Some(Sample { term, index: last, since: now, quorum_latency: None });
             return None;
         };
         if self.raft.commit() < sample.index {
@@ -83,7 +92,11 @@ impl<D: Disk, M: StateMachine> Replica<D, M> {
         let others = *sample.quorum_latency.get_or_insert(own);
         let index = sample.index;
         // React sooner once half of the admission limit is used.
-        let threshold = if self.unsettled_reaches(1) { self.election_timeout / 4 } else { self.election_timeout };
+        let threshold = if self.unsettled_reaches(1) {
+            self.election_timeout / 4
+        } else {
+            self.election_timeout
+        };
         (threshold.max(others * TIMES_SLOWER) <= own).then_some(SlowWrite { index, own, others })
     }
 }

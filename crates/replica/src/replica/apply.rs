@@ -3,9 +3,9 @@
 use quorate_log::{Block, Disk, EntryKind};
 
 use crate::effects::Fatal;
-use crate::state_machine::{Command, StateMachine, ReplyMode};
 use crate::membership::Members;
 use crate::replica::Replica;
+use crate::state_machine::{Command, ReplyMode, StateMachine};
 
 /// The maximum payload bytes applied in one call. This limits the delay of messages and timers.
 const APPLY_BYTES_MAX: u64 = 1024 * 1024;
@@ -18,7 +18,8 @@ impl<D: Disk, M: StateMachine> Replica<D, M> {
         if self.applied.index == commit_index || self.lacks_state() {
             return Ok(false);
         }
-        let blocks = self.log.read(self.applied.index.next(), commit_index.next(), APPLY_BYTES_MAX)?;
+        let blocks =
+            self.log.read(self.applied.index.next(), commit_index.next(), APPLY_BYTES_MAX)?;
         assert!(!blocks.is_empty(), "committed entries are in the log");
         for block in &blocks {
             self.apply_block(block)?;
@@ -51,7 +52,11 @@ impl<D: Disk, M: StateMachine> Replica<D, M> {
                     }
                     let reply_mode = if own { ReplyMode::Reply } else { ReplyMode::NoReply };
                     self.checks.on_command(entry.body.len());
-                    self.commands.push(Command { index: entry.id.index, body: entry.body, reply_mode });
+                    self.commands.push(Command {
+                        index: entry.id.index,
+                        body: entry.body,
+                        reply_mode,
+                    });
                 }
                 EntryKind::Membership => {
                     let members = Members::decode(&entry.body);

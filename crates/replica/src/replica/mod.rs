@@ -16,21 +16,20 @@ use quorate_raft::{
 };
 
 use crate::consistency::Checks;
-use crate::proposals::dedup::AppliedProposals;
-use crate::effects::{Effects, Fatal, EnqueueError};
-use crate::proposals::forward::Resend;
-use crate::replica::reads::{StateAge, BoundedRead};
-use crate::proposals::slow_disk::SlowDiskDetector;
-use crate::state_machine::{Command, StateMachine};
+use crate::effects::{Effects, EnqueueError, Fatal};
 use crate::membership::Members;
-use crate::message::{Body, PeerMessage};
-use crate::proposals::dedup::ForwardDedup;
-use crate::proposals::admission::Pressure;
-use crate::proposals::OwnProposals;
-use crate::membership::replace::PeerDirectories;
-use crate::proposals::admission::Rooms;
 use crate::membership::history::MembershipHistory;
+use crate::membership::replace::PeerDirectories;
+use crate::message::{Body, PeerMessage};
+use crate::proposals::OwnProposals;
+use crate::proposals::admission::Admission;
+use crate::proposals::dedup::AppliedProposals;
+use crate::proposals::dedup::ForwardDedup;
+use crate::proposals::slow_disk::SlowDiskDetector;
+use crate::replica::reads::{BoundedRead, StateAge};
+use crate::replica::retry::Retry;
 use crate::snapshot::Snapshots;
+use crate::state_machine::{Command, StateMachine};
 
 /// A cluster member without threads, sockets or clocks. See the crate documentation.
 ///
@@ -87,10 +86,8 @@ pub struct Replica<D: Disk, M: StateMachine> {
     pub(crate) own: OwnProposals,
     pub(crate) dedup: ForwardDedup,
     /// The timer for resending forwarded batches, keyed by the oldest sequence number in flight.
-    pub(crate) resend: Option<Resend>,
-    pub(crate) answered: Option<(u64, Instant)>,
-    pub(crate) rooms: Rooms,
-    pub(crate) pressure: Pressure,
+    pub(crate) resend: Retry<u64>,
+    pub(crate) admission: Admission,
     pub(crate) slow_disk: SlowDiskDetector,
     /// True if the next poll should try to allocate disk space.
     pub(crate) wants_space: bool,
@@ -137,7 +134,7 @@ impl<D: Disk, M: StateMachine> Replica<D, M> {
             applied: parts.applied,
             membership: parts.membership,
             membership_history: parts.membership_history,
-            peer_directories: PeerDirectories::default(),
+            peer_directories: PeerDirectories::new(parts.election_timeout),
             staged_members: Vec::new(),
             applied_proposals: parts.applied_proposals,
             checks: parts.checks,
@@ -145,11 +142,9 @@ impl<D: Disk, M: StateMachine> Replica<D, M> {
             fresh: StateAge::default(),
             own: OwnProposals::new(parts.incarnation),
             dedup: ForwardDedup::default(),
-            resend: None,
-            answered: None,
-            rooms: Rooms::default(),
-            pressure: Pressure::default(),
-            slow_disk: SlowDiskDetector::default(),
+            resend: Retry::new(parts.election_timeout),
+            admission: Admission::new(parts.election_timeout),
+            slow_disk: SlowDiskDetector::new(parts.election_timeout),
             wants_space: false,
             election_timeout: parts.election_timeout,
             proposals_max: parts.proposals_max,
@@ -171,11 +166,15 @@ impl<D: Disk, M: StateMachine> Replica<D, M> {
     /// Returns the time at which [`Self::timeout`] must be called.
     #[must_use]
     pub fn deadline(&self) -> Instant {
-        let resend = self.resend.map_or(Instant::NEVER, |resend| resend.at);
-        let fetch = self.fetch_deadline().unwrap_or(Instant::NEVER);
-        let check = self.check_deadline().unwrap_or(Instant::NEVER);
-        let room = self.disk_full_deadline().unwrap_or(Instant::NEVER);
-        self.raft.deadline().min(resend).min(fetch).min(check).min(room)
+        [
+            self.resend.deadline(),
+            self.fetch_deadline(),
+            self.check_deadline(),
+            self.disk_full_deadline(),
+        ]
+        .into_iter()
+        .flatten()
+        .fold(self.raft.deadline(), Instant::min)
     }
 
     /// Handles expired timers. Calling it before the deadline is harmless.
@@ -201,15 +200,19 @@ impl<D: Disk, M: StateMachine> Replica<D, M> {
                 self.step(now, Envelope { from, to, term, message });
             }
             Body::Proposals(proposals) => self.on_proposals(now, from, term, proposals),
-            Body::ProposalsRefused { through } => self.on_gap(now, from, term, through),
-            Body::ProposalsUnwelcome { is_full } => self.on_disk_full(now, from, term, is_full),
-            Body::ProposalsOverloaded => self.on_overloaded(now, from, term),
+            Body::ProposalsRejected { reason } => self.on_rejected(now, from, term, reason),
             Body::SnapshotRequest { point, offset } => {
                 self.on_snapshot_request(now, from, point, offset);
             }
             Body::SnapshotChunk(chunk) => self.on_snapshot_chunk(now, from, chunk),
             Body::Digest { index, digest } => self.on_digest(now, from, index, digest),
         }
+    }
+
+    /// Queues a message with the current term.
+    pub(crate) fn send(&mut self, to: NodeId, body: Body) {
+        let message = PeerMessage { from: self.raft.id(), to, term: self.raft.term(), body };
+        self.effects.messages.push(message);
     }
 
     fn step(&mut self, now: Instant, envelope: Envelope) {

@@ -7,10 +7,10 @@ use quorate_raft::{
 };
 
 use crate::effects::{Effects, Fatal};
-use crate::state_machine::StateMachine;
 use crate::membership::Members;
 use crate::message::{Append, Body, PeerMessage};
 use crate::replica::Replica;
+use crate::state_machine::StateMachine;
 
 /// An index that no real log reaches. Appends above it are invalid.
 const INDEX_MAX: u64 = 1 << 60;
@@ -61,8 +61,7 @@ impl<D: Disk, M: StateMachine> Replica<D, M> {
         self.staged.clear();
         self.staged_members.clear();
         if !self.raft.is_leader() && self.raft.leader().is_none() {
-            self.rooms.on_no_leader();
-            self.pressure.on_no_leader();
+            self.admission.on_no_leader();
         }
     }
 

@@ -9,7 +9,7 @@ use super::format;
 use super::keys::Keys;
 use super::saved::SavedReply;
 use super::table::{Limits, Table};
-use crate::state_machine::{Command, StateMachine, ReplyMode, WriteSnapshot};
+use crate::state_machine::{Command, ReplyMode, StateMachine, WriteSnapshot};
 
 /// A state machine that applies each request of a client once. See [the module](super).
 ///

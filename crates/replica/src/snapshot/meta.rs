@@ -10,8 +10,8 @@
 
 use quorate_raft::Index;
 
-use crate::proposals::dedup::AppliedProposals;
 use crate::membership::Members;
+use crate::proposals::dedup::AppliedProposals;
 
 const VERSION: u8 = 1;
 
@@ -57,9 +57,14 @@ impl Meta {
         let members = Members::decode(body).filter(|members| members.membership.is_valid())?;
         let (evicted_through, rest) = number(rest)?;
         let (count, rest) = rest.split_first_chunk::<4>()?;
-        let mut applied_proposals = AppliedProposals { evicted_through: Index::new(evicted_through), ..AppliedProposals::default() };
+        let mut applied_proposals = AppliedProposals {
+            evicted_through: Index::new(evicted_through),
+            ..AppliedProposals::default()
+        };
         let (incarnations, rest) = rest.as_chunks::<24>();
-        if incarnations.len() != usize::try_from(u32::from_le_bytes(*count)).ok()? || !rest.is_empty() {
+        if incarnations.len() != usize::try_from(u32::from_le_bytes(*count)).ok()?
+            || !rest.is_empty()
+        {
             return None;
         }
         for incarnation in incarnations {
@@ -85,7 +90,8 @@ mod tests {
 
     #[test]
     fn meta_round_trips_and_truncation_is_detected() {
-        let mut applied_proposals = AppliedProposals { evicted_through: Index::new(3), ..AppliedProposals::default() };
+        let mut applied_proposals =
+            AppliedProposals { evicted_through: Index::new(3), ..AppliedProposals::default() };
         applied_proposals.record(9, 4, Index::new(7));
         applied_proposals.record(u64::MAX, 1, Index::new(8));
         let membership = Membership::of_voters([NodeId::new(1), NodeId::new(2)]);

@@ -17,13 +17,14 @@ use quorate_log::{Disk, Identity, SnapshotFile};
 use quorate_raft::{EntryId, FlowName, Index, Instant, NodeId, PeerView};
 
 use crate::effects::Notice;
-use crate::snapshot::fetch::Fetch;
-use crate::snapshot::job::{SnapshotDone, SnapshotJob};
-use crate::state_machine::StateMachine;
 use crate::message::{Body, PeerMessage, SnapshotChunk};
-use crate::snapshot::meta::Meta;
-use crate::snapshot::fetch::window::WINDOW_MAX;
 use crate::replica::Replica;
+use crate::replica::retry::Retry;
+use crate::snapshot::fetch::Fetch;
+use crate::snapshot::fetch::window::WINDOW_MAX;
+use crate::snapshot::job::{SnapshotDone, SnapshotJob};
+use crate::snapshot::meta::Meta;
+use crate::state_machine::StateMachine;
 
 /// The number of election timeouts after which a silent peer no longer delays a snapshot. A peer is
 /// silent for a long time while it restores a large state.
@@ -98,7 +99,7 @@ pub(crate) struct Snapshots<D: Disk> {
     /// The snapshot that is being received.
     pub(crate) fetch: Option<Fetch<D>>,
     /// The delay between a failed fetch and the next one.
-    pub(crate) fetch_retry: Instant,
+    pub(crate) fetch_retry: Retry,
     /// The partly received snapshot on disk, whose transfer can be resumed.
     pub(crate) begun: Option<EntryId>,
     /// The peer that sent an unusable snapshot. The next fetch tries another peer.
@@ -111,6 +112,7 @@ impl<D: Disk> Snapshots<D> {
         identity: Identity,
         policy: SnapshotPolicy,
         [newest, older]: [Option<SnapshotFile<D>>; 2],
+        election_timeout: Duration,
     ) -> Self {
         Self {
             disk,
@@ -126,7 +128,7 @@ impl<D: Disk> Snapshots<D> {
             jobs: VecDeque::new(),
             is_job_running: false,
             fetch: None,
-            fetch_retry: Instant::default(),
+            fetch_retry: Retry::new(election_timeout),
             begun: None,
             failed: None,
         }
@@ -213,7 +215,10 @@ impl<D: Disk, M: StateMachine> Replica<D, M> {
         }
         snapshots.writing = Some(snapshots.cut(applied.index));
         snapshots.taken_bytes = snapshots.applied_bytes;
-        let meta = Meta { membership: self.membership.clone(), applied_proposals: self.applied_proposals.clone() };
+        let meta = Meta {
+            membership: self.membership.clone(),
+            applied_proposals: self.applied_proposals.clone(),
+        };
         self.effects.snapshot_jobs.push(SnapshotJob::Write {
             disk: snapshots.disk.clone(),
             identity: snapshots.identity,
@@ -286,7 +291,9 @@ impl<D: Disk, M: StateMachine> Replica<D, M> {
                 Err(error) => self.effects.notices.push(Notice::NotServed { error }),
             },
             SnapshotDone::Pruned(Ok(())) => {}
-            SnapshotDone::Pruned(Err(error)) => self.effects.notices.push(Notice::NotPruned { error }),
+            SnapshotDone::Pruned(Err(error)) => {
+                self.effects.notices.push(Notice::NotPruned { error })
+            }
         }
         self.snapshots.is_job_running = false;
     }
@@ -372,7 +379,8 @@ mod tests {
     fn applied(trailing_bytes: u64) -> Snapshots<MemDisk> {
         let identity = Identity { cluster: 7, member: 1, directory: 0 };
         let policy = SnapshotPolicy { log_bytes: 1000, trailing_bytes, ..Default::default() };
-        let mut snapshots = Snapshots::new(MemDisk::new(), identity, policy, [None, None]);
+        let mut snapshots =
+            Snapshots::new(MemDisk::new(), identity, policy, [None, None], Duration::ZERO);
         for index in 1..=100 {
             assert!(!snapshots.is_due());
             snapshots.on_applied(Index::new(index), 10);

@@ -23,8 +23,8 @@ use quorate_log::{BlockBuilder, Disk, DiskFile, EntryKind, Log, Recovered};
 use quorate_raft::{EntryId, HardState, Index, Membership, NodeId, Run};
 
 use crate::effects::{Notice, OpenError};
-use crate::startup::fork::Fork;
 use crate::membership::Members;
+use crate::startup::fork::Fork;
 use crate::startup::sync;
 
 /// The name of the marker file.

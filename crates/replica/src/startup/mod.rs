@@ -20,18 +20,18 @@ use quorate_log::{
 };
 use quorate_raft::{EntryId, HardState, Index, Instant, Membership, Raft, Restored};
 
-use crate::startup::replace_log::LogOpener;
 use crate::consistency::{Checks, check_marker};
-use crate::proposals::dedup::AppliedProposals;
 use crate::effects::{Notice, OpenError, Setup};
-use crate::startup::fork::ClusterIds;
-use crate::snapshot::job::write;
-use crate::state_machine::{StateMachine, WriteSnapshot};
 use crate::membership::Members;
-use crate::snapshot::meta::Meta;
-use crate::replica::{Parts, Replica};
 use crate::membership::history::MembershipHistory;
+use crate::proposals::dedup::AppliedProposals;
+use crate::replica::{Parts, Replica};
 use crate::snapshot::Snapshots;
+use crate::snapshot::job::write;
+use crate::snapshot::meta::Meta;
+use crate::startup::fork::ClusterIds;
+use crate::startup::replace_log::LogOpener;
+use crate::state_machine::{StateMachine, WriteSnapshot};
 
 /// The contents of a data directory.
 struct Found<D: Disk> {
@@ -107,8 +107,8 @@ impl<D: Disk, M: StateMachine> Replica<D, M> {
             Some(start) => (EntryId::ZERO, Some(&start.meta)),
             None => (EntryId::ZERO, None),
         };
-        let membership =
-            meta.map_or_else(|| initial_membership(&setup, &recovered), |meta| meta.membership.clone());
+        let membership = meta
+            .map_or_else(|| initial_membership(&setup, &recovered), |meta| meta.membership.clone());
         let applied_proposals = meta.map(|meta| meta.applied_proposals.clone()).unwrap_or_default();
         let mut history = memberships(recovered.base.index, &membership, &recovered.memberships)?;
         if applied.index < recovered.base.index {
@@ -120,19 +120,29 @@ impl<D: Disk, M: StateMachine> Replica<D, M> {
             notices.push(Notice::StateMissing { base: recovered.base });
         }
         let force = setup.force_new_cluster.then(|| (cluster_ids.cluster(&history), setup.raft.id));
-        notices.extend(force_new_cluster::apply_flag(&disk, &mut log, &mut recovered, &mut history, force)?);
+        notices.extend(force_new_cluster::apply_flag(
+            &disk,
+            &mut log,
+            &mut recovered,
+            &mut history,
+            force,
+        )?);
         let cluster = cluster_ids.persist(&disk, &history)?;
         let restored = Restored {
             hard_state: recovered.hard_state,
             base: recovered.base,
             runs: recovered.runs,
-            memberships: history.iter().map(|(at, entry)| (*at, entry.membership.clone())).collect(),
+            memberships: history
+                .iter()
+                .map(|(at, entry)| (*at, entry.membership.clone()))
+                .collect(),
             founders: setup.founders.membership,
             commit: point.index,
         };
         let election_timeout = setup.raft.election_timeout_min;
         let interval = setup.raft.heartbeat_interval;
-        let checks = Checks::new(setup.checks, interval, log.last().index, is_cleared);
+        let checks =
+            Checks::new(setup.checks, interval, election_timeout, log.last().index, is_cleared);
         let raft = Raft::new(setup.raft, restored, now)?;
         let begun = begun_snapshot(&disk)?;
         let (newest, older) = match start {
@@ -140,7 +150,8 @@ impl<D: Disk, M: StateMachine> Replica<D, M> {
             Some(_) | None => (None, None),
         };
         let kept = [newest, older];
-        let mut snapshots = Snapshots::new(disk, setup.identity, setup.snapshots, kept);
+        let mut snapshots =
+            Snapshots::new(disk, setup.identity, setup.snapshots, kept, election_timeout);
         snapshots.begun = begun;
         if needs_pruning {
             snapshots.prune();
@@ -310,7 +321,8 @@ pub fn bootstrap<D: Disk>(
     if !recovered.created {
         return Err(OpenError::NotEmpty { path: disk.path_of("") });
     }
-    let meta = Meta { membership: (Index::ZERO, members), applied_proposals: AppliedProposals::default() };
+    let meta =
+        Meta { membership: (Index::ZERO, members), applied_proposals: AppliedProposals::default() };
     write(disk, identity, point, &meta.encode(), body)?;
     let mut recovered = recovered;
     reset_log(&mut log, &mut recovered, point)?;

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use quorate_replica::{EnqueueError, SnapshotPolicy};
 
-use crate::cluster::{Faults, Cluster};
+use crate::cluster::{Cluster, Faults};
 
 const POLICY: SnapshotPolicy =
     SnapshotPolicy { log_bytes: 2000, trailing_bytes: 0, part_bytes: 256 };

@@ -1,6 +1,5 @@
 //! Tests of consistency checks on a single follower.
 
-
 use std::io::{self, Read};
 
 use quorate_log::{BlockBuilder, Disk, EntryKind, Log, MemDisk};

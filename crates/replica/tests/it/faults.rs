@@ -3,9 +3,8 @@
 //! General testing under random faults belongs in `quorate-sim`. The few randomized tests here
 //! target specific rules of this crate.
 
-
+use crate::cluster::{Cluster, Faults, WriteOutcome};
 use quorate_replica::{CheckPolicy, SnapshotPolicy};
-use crate::cluster::{Faults, Cluster, WriteOutcome};
 
 /// A policy with frequent snapshots and a short trailing log.
 const OFTEN: SnapshotPolicy =
@@ -23,41 +22,6 @@ fn run_with(seed: u64, faults: Faults, policy: SnapshotPolicy) -> Cluster {
     }
     cluster.heal();
     cluster
-}
-
-#[test]
-fn in_a_kind_world_every_proposal_is_answered() {
-    let cluster = run(1, Faults::NONE);
-    assert!(cluster.answered() > 300, "only {} were answered", cluster.answered());
-}
-
-#[test]
-fn lost_doubled_and_reordered_messages_do_no_harm() {
-    for seed in 0..60 {
-        let cluster = run(seed, Faults { loss: 15, duplication: 10, ..Faults::NONE });
-        assert!(cluster.answered() > 0, "seed {seed}: nobody was answered");
-    }
-}
-
-#[test]
-fn crashes_lose_no_answered_command_and_repeat_none() {
-    let mut resent = 0;
-    for seed in 0..80 {
-        let cluster = run(seed, Faults { loss: 5, duplication: 5, crashes: 8, ..Faults::NONE });
-        resent += cluster.terms();
-    }
-    assert!(
-        resent > 160,
-        "leaders were lost too rarely for this test to mean much: {resent} terms"
-    );
-}
-
-#[test]
-fn what_waits_while_a_member_is_cut_off_is_answered_when_it_is_back() {
-    for seed in 0..80 {
-        let cluster = run(seed, Faults { partitions: 4, ..Faults::NONE });
-        assert!(cluster.answered() > 0, "seed {seed}: nobody was answered");
-    }
 }
 
 /// A partitioned member must not consider its state fresh. Connected members serve many reads
@@ -84,14 +48,6 @@ fn members_that_were_away_for_long_come_back_through_a_snapshot() {
         installed += cluster.installed;
     }
     assert!(taken > 300 && installed > 10, "{taken} taken, {installed} installed");
-}
-
-#[test]
-fn the_same_seed_gives_the_same_run() {
-    let hostile = Faults { loss: 10, duplication: 10, crashes: 10, partitions: 3 };
-    let trace = |seed| run_with(seed, hostile, OFTEN).trace();
-    assert_eq!(trace(7), trace(7));
-    assert_ne!(trace(7), trace(8));
 }
 
 /// Fills the selected disks with sequential writes, then frees the space. At most `unknown_max`
@@ -126,14 +82,22 @@ fn fill_up(is_full: impl Fn(usize) -> bool, writer: impl Fn(usize) -> usize, unk
         assert!(unknown <= unknown_max, "seed {seed}: {unknown} writes hang");
         assert!(answered > 0 && answered < 600, "seed {seed}: {answered} were answered");
         for (role, rejected) in rejected_at.into_iter().enumerate() {
-            assert_eq!(rejected, (0..600).any(|round| writer(round) == role), "seed {seed}, {role}");
+            assert_eq!(
+                rejected,
+                (0..600).any(|round| writer(round) == role),
+                "seed {seed}, {role}"
+            );
         }
         for at in slots {
             cluster.limit_space(at, None);
         }
         cluster.heal();
         for at in slots {
-            assert_eq!(cluster.write(at), WriteOutcome::Answered, "seed {seed}: there is space again");
+            assert_eq!(
+                cluster.write(at),
+                WriteOutcome::Answered,
+                "seed {seed}: there is space again"
+            );
         }
         cluster.heal();
     }
@@ -159,10 +123,18 @@ fn fill_one(does_lead: bool) {
             }
         }
         assert!(rejected < 50, "seed {seed}: {rejected} were rejected");
-        assert_eq!(cluster.write(full), WriteOutcome::Rejected, "seed {seed}: its own disk is full");
+        assert_eq!(
+            cluster.write(full),
+            WriteOutcome::Rejected,
+            "seed {seed}: its own disk is full"
+        );
         cluster.limit_space(full, None);
         cluster.heal();
-        assert_eq!(cluster.write(full), WriteOutcome::Answered, "seed {seed}: there is space again");
+        assert_eq!(
+            cluster.write(full),
+            WriteOutcome::Answered,
+            "seed {seed}: there is space again"
+        );
         cluster.heal();
     }
 }
@@ -214,13 +186,18 @@ fn a_follower_without_space_can_vote() {
         let leader = cluster.leader();
         let (full, healthy) = ((leader + 1) % 3, (leader + 2) % 3);
         cluster.limit_space(full, Some(seed * 997 % 5000));
-        let answered = (0..400).filter(|_| cluster.write(healthy) == WriteOutcome::Answered).count();
+        let answered =
+            (0..400).filter(|_| cluster.write(healthy) == WriteOutcome::Answered).count();
         assert!(answered > 350, "seed {seed}: only {answered} were answered");
         cluster.crash(leader);
         let successor = cluster.elect_among(&[full, healthy]);
         assert!(successor.is_some(), "seed {seed}: two of three are up, and nobody leads");
         cluster.limit_space(full, None);
-        assert_eq!(cluster.write_with_retries(full), WriteOutcome::Answered, "seed {seed}: there is space again");
+        assert_eq!(
+            cluster.write_with_retries(full),
+            WriteOutcome::Answered,
+            "seed {seed}: there is space again"
+        );
         cluster.heal();
     }
 }

@@ -1,6 +1,5 @@
 //! Tests of how a follower chooses the sender of a snapshot.
 
-
 use std::time::Duration;
 
 use bytes::Bytes;

@@ -1,6 +1,5 @@
 //! Tests of `--force-new-cluster`.
 
-
 use std::io::{self, Read};
 use std::time::Duration;
 
@@ -168,7 +167,10 @@ fn the_flag_takes_effect_only_once() {
     let with_four = Membership::of_voters([1, 4].map(id));
     append(&disk, 5, 1, Some(&with_four.clone().into()));
     let (replica, notices) = open(&disk, true).expect("there is data");
-    assert!(notices.iter().any(|notice| matches!(notice, Notice::NewClusterAlreadyForced)), "{notices:?}");
+    assert!(
+        notices.iter().any(|notice| matches!(notice, Notice::NewClusterAlreadyForced)),
+        "{notices:?}"
+    );
     assert_eq!(replica.raft().membership(), &with_four);
     drop(replica);
     drop(open(&disk, false).expect("the log is intact"));

@@ -1,13 +1,12 @@
 //! Tests of membership changes, including the replacement of lost data directories.
 
-
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bytes::Bytes;
 use quorate_log::{Identity, MemDisk};
-use quorate_raft::{Config, Index, Instant, Membership, NodeId};
-use quorate_replica::{Members, Replica, Setup};
+use quorate_raft::{Config, Index, Instant, Membership, NodeId, Target};
+use quorate_replica::{ChangeRejected, Members, Replica, Setup};
 
 use crate::{ELECTION_TIMEOUT, IDENTITY, Stateless};
 
@@ -176,4 +175,26 @@ fn a_directory_that_returns_keeps_its_vote() {
     cluster.stop(member(3, 2));
     cluster.start(member(3, 1));
     cluster.await_membership(|membership| *membership == founders);
+}
+
+#[test]
+fn a_learner_is_not_promoted_and_cannot_rejoin_after_its_removal() {
+    let mut cluster = Cluster::founded(3);
+    let (voters, new) = (cluster.membership().incoming, member(4, 1));
+    let mut set_learners = |learners: &[NodeId]| {
+        let learners = learners.iter().copied().collect();
+        let target = Target { voters: voters.clone(), learners, expected: None };
+        let leader = cluster.members.values_mut().find(|replica| replica.raft().is_leader());
+        leader.expect("a leader").change_membership(cluster.now, &target, BTreeMap::new())?;
+        if !cluster.members.contains_key(&new) {
+            cluster.founders = Members::default();
+            cluster.start(new);
+        }
+        (0..200).for_each(|_| cluster.step());
+        assert_eq!(cluster.membership().learners, target.learners);
+        Ok(cluster.members[&new].applied() == cluster.members[&member(1, 1)].applied())
+    };
+    assert_eq!(set_learners(&[new]), Ok(true), "the learner catches up");
+    set_learners(&[]).expect("the learner can be removed");
+    assert_eq!(set_learners(&[new]), Err(ChangeRejected::WasRemoved { member: new }));
 }

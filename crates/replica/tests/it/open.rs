@@ -1,6 +1,5 @@
 //! Tests of startup and recovery.
 
-
 use std::io::{self, Read};
 use std::time::Duration;
 
@@ -64,7 +63,8 @@ fn a_log_whose_beginning_is_missing_is_not_replaced() {
     let disk = written();
     disk.remove("log-0000000000000001.seg").expect("the disk works");
     let mut may_rejoin = |_: u64, reason: &str| panic!("nothing is damaged: {reason}");
-    let opened = Replica::open_or_replace(setup(), disk, Stateless, Instant::default(), &mut may_rejoin);
+    let opened =
+        Replica::open_or_replace(setup(), disk, Stateless, Instant::default(), &mut may_rejoin);
     assert!(matches!(opened, Err(OpenError::MissingSnapshot { .. })), "{opened:?}");
 }
 
@@ -110,7 +110,8 @@ fn a_log_behind_a_damaged_snapshot_is_replaced() {
     let rejected = Replica::open(setup(), disk.clone(), Stateless, Instant::default());
     assert!(matches!(rejected, Err(OpenError::MissingSnapshot { .. })), "{rejected:?}");
     let mut may_rejoin = |_: u64, _: &str| Some(7);
-    let opened = Replica::open_or_replace(setup(), disk, Stateless, Instant::default(), &mut may_rejoin);
+    let opened =
+        Replica::open_or_replace(setup(), disk, Stateless, Instant::default(), &mut may_rejoin);
     let (replica, _) = opened.expect("the member may rejoin");
     assert_eq!((replica.raft().last(), replica.raft().id()), (EntryId::ZERO, NEXT));
 }
@@ -212,7 +213,8 @@ fn a_missing_state_is_never_used() {
     let setup = Setup { snapshots, ..setup() };
     let opened = Replica::open(setup, disk, Lost, Instant::default());
     let (mut replica, notices) = opened.expect("the log is intact");
-    let is_missing = |notice: &Notice| matches!(notice, Notice::StateMissing { base } if *base == point);
+    let is_missing =
+        |notice: &Notice| matches!(notice, Notice::StateMissing { base } if *base == point);
     assert!(notices.iter().any(is_missing), "{notices:?}");
     let now = Instant::default().after(Duration::from_secs(1));
     replica.timeout(now);

@@ -3,7 +3,7 @@
 
 use quorate_replica::{EnqueueError, SnapshotPolicy};
 
-use crate::cluster::{Faults, Cluster, WriteOutcome};
+use crate::cluster::{Cluster, Faults, WriteOutcome};
 
 const PROPOSALS_MAX: u64 = 50;
 const BYTES_MAX: u64 = 2_000;

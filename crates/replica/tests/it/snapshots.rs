@@ -1,6 +1,5 @@
 //! Tests of snapshot retention and log compaction.
 
-
 use std::io::{self, Read};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -9,8 +8,8 @@ use bytes::Bytes;
 use quorate_log::{Disk, MemDisk};
 use quorate_raft::{EntryId, Index, Instant, NodeId};
 use quorate_replica::{
-    Body, Command, Notice, OpenError, PeerMessage, Replica, Setup, SnapshotPolicy, StateMachine,
-    ReplyMode, WriteSnapshot,
+    Body, Command, Notice, OpenError, PeerMessage, Replica, ReplyMode, Setup, SnapshotPolicy,
+    StateMachine, WriteSnapshot,
 };
 
 use crate::{ELECTION_TIMEOUT, setup};

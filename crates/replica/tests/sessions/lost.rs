@@ -5,7 +5,7 @@ use std::io::{self, Read};
 
 use quorate_raft::Index;
 use quorate_replica::sessions::{Head, SavedReply, SessionError, Sessions};
-use quorate_replica::{Command, StateMachine, ReplyMode, WriteSnapshot};
+use quorate_replica::{Command, ReplyMode, StateMachine, WriteSnapshot};
 
 use crate::rig::{SMALL, head, keyed};
 

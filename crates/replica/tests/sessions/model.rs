@@ -6,7 +6,7 @@ use bytes::Bytes;
 use proptest::prelude::*;
 use quorate_raft::Index;
 use quorate_replica::sessions::{Head, Limits, SessionError, Sessions, plain};
-use quorate_replica::{Command, StateMachine, ReplyMode};
+use quorate_replica::{Command, ReplyMode, StateMachine};
 
 use crate::rig::{Answer, Ledger, Reply, SMALL, head, keyed, reply};
 

@@ -4,7 +4,7 @@ use std::io::{self, Read};
 
 use quorate_raft::Index;
 use quorate_replica::sessions::{Head, Limits, SavedReply, SessionError, Sessions};
-use quorate_replica::{Command, StateMachine, ReplyMode, WriteSnapshot};
+use quorate_replica::{Command, ReplyMode, StateMachine, WriteSnapshot};
 
 use crate::rig::head;
 

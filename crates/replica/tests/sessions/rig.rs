@@ -5,7 +5,7 @@ use std::io::{self, Read};
 use bytes::Bytes;
 use quorate_raft::Index;
 use quorate_replica::sessions::{ClientId, Head, Limits, SessionError, Sessions};
-use quorate_replica::{Command, StateMachine, ReplyMode, WriteSnapshot};
+use quorate_replica::{Command, ReplyMode, StateMachine, WriteSnapshot};
 
 /// A reply tells where the command stands in all that was applied, and its body.
 pub(crate) type Reply = Bytes;

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use quorate_raft::Index;
 use quorate_replica::sessions::{Limits, SessionError, Sessions, plain};
-use quorate_replica::{Command, StateMachine, ReplyMode};
+use quorate_replica::{Command, ReplyMode, StateMachine};
 
 use crate::rig::{Ledger, Rig, SMALL, head, reply, since};
 
@@ -88,7 +88,11 @@ fn those_without_a_session_go_on_as_they_came() {
     ];
     let commands: Vec<_> = (1..)
         .zip(bodies)
-        .map(|(index, body)| Command { index: Index::new(index), body, reply_mode: ReplyMode::Reply })
+        .map(|(index, body)| Command {
+            index: Index::new(index),
+            body,
+            reply_mode: ReplyMode::Reply,
+        })
         .collect();
     let mut replies = Vec::new();
     machine.apply(&commands, &mut replies);

@@ -5,7 +5,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use quorate_log::{Block, BlockBuilder, EntryKind};
 use quorate_raft::{EntryId, Index, Instant, Message, NodeId, ReadTicket, Term, Verdict};
-use quorate_replica::{Append, Body, PeerMessage, Proposals, SnapshotChunk};
+use quorate_replica::{Append, Body, PeerMessage, Proposals, RejectReason, SnapshotChunk};
 use quorate_wire::Route;
 
 /// SplitMix64, as in the core.
@@ -97,8 +97,8 @@ pub(crate) fn kind(message: &PeerMessage) -> Option<usize> {
     match &message.body {
         Body::Append(_) => Some(0),
         Body::Proposals(_) => Some(1),
-        Body::ProposalsRefused { .. } => Some(2),
-        Body::ProposalsUnwelcome { .. } => Some(3),
+        Body::ProposalsRejected { reason: RejectReason::Gap { .. } } => Some(2),
+        Body::ProposalsRejected { reason: RejectReason::DiskFull { .. } } => Some(3),
         Body::Raft(message) => match message {
             Message::Append(_) => None,
             Message::AppendAccepted { .. } => Some(4),
@@ -118,7 +118,7 @@ pub(crate) fn kind(message: &PeerMessage) -> Option<usize> {
         Body::SnapshotRequest { .. } => Some(17),
         Body::SnapshotChunk(_) => Some(18),
         Body::Digest { .. } => Some(19),
-        Body::ProposalsOverloaded => Some(20),
+        Body::ProposalsRejected { reason: RejectReason::Overloaded } => Some(20),
     }
 }
 
@@ -140,9 +140,9 @@ pub(crate) fn sample(kind: usize, random: &mut Random, body_bytes_max: usize) ->
                 entries: if random.is_so() { block.bytes().clone() } else { Bytes::new() },
             })
         }
-        2 => Body::ProposalsRefused { through: random.number() },
-        3 => Body::ProposalsUnwelcome { is_full: random.is_so() },
-        20 => Body::ProposalsOverloaded,
+        2 => Body::ProposalsRejected { reason: RejectReason::Gap { through: random.number() } },
+        3 => Body::ProposalsRejected { reason: RejectReason::DiskFull { is_full: random.is_so() } },
+        20 => Body::ProposalsRejected { reason: RejectReason::Overloaded },
         4 => Body::Raft(Message::AppendAccepted { matched: random.index() }),
         5 => Body::Raft(Message::AppendRejected { refused: random.index(), hint: random.entry() }),
         6 => Body::Raft(Message::Heartbeat {

@@ -14,19 +14,18 @@
 
 pub(crate) mod window;
 
-use std::time::Duration;
-
 use quorate_log::{Disk, SnapshotError, SnapshotFile, SnapshotPart};
 use quorate_raft::{EntryId, Index, Installed, Instant, NodeId, WantedSnapshot};
 
 use crate::effects::Notice;
-use crate::snapshot::job::SnapshotJob;
-use crate::state_machine::StateMachine;
-use crate::message::{Body, PeerMessage, SnapshotChunk};
-use crate::snapshot::meta::Meta;
-use crate::snapshot::fetch::window::ReceiveWindow;
-use crate::replica::Replica;
 use crate::membership::history::MembershipHistory;
+use crate::message::{Body, PeerMessage, SnapshotChunk};
+use crate::replica::Replica;
+use crate::replica::retry::Retry;
+use crate::snapshot::fetch::window::ReceiveWindow;
+use crate::snapshot::job::SnapshotJob;
+use crate::snapshot::meta::Meta;
+use crate::state_machine::StateMachine;
 
 /// The number of consecutive timeouts after which another peer is tried. The timeout doubles each
 /// time.
@@ -40,9 +39,8 @@ pub(crate) struct Fetch<D: Disk> {
     /// The index that the snapshot must reach.
     index_min: Index,
     state: State<D>,
-    heard_at: Instant,
     /// The response timeout. Each request and each response restarts it.
-    election_timeout: Duration,
+    retry: Retry,
     /// The number of consecutive timeouts.
     timeouts: u32,
 }
@@ -68,15 +66,15 @@ struct Transfer<D: Disk> {
 }
 
 impl<D: Disk> Fetch<D> {
-    fn new(from: NodeId, index_min: Index, now: Instant, election_timeout: Duration) -> Self {
-        Self { from, index_min, state: State::Requesting, heard_at: now, election_timeout, timeouts: 0 }
+    fn new(from: NodeId, index_min: Index, retry: Retry) -> Self {
+        Self { from, index_min, state: State::Requesting, retry, timeouts: 0 }
     }
 
     /// Returns the deadline for a response, or `None` while the transfer waits for the disk.
     fn deadline(&self) -> Option<Instant> {
         match &self.state {
             State::Busy(_) | State::Receiving(Transfer { file: None, .. }) => None,
-            State::Requesting | State::Receiving(_) => Some(self.heard_at.after(self.election_timeout)),
+            State::Requesting | State::Receiving(_) => self.retry.deadline(),
         }
     }
 }
@@ -86,7 +84,9 @@ impl<D: Disk, M: StateMachine> Replica<D, M> {
     pub(crate) fn fetch_deadline(&self) -> Option<Instant> {
         match &self.snapshots.fetch {
             Some(fetch) => fetch.deadline(),
-            None => self.lacks_state().then_some(self.snapshots.fetch_retry),
+            None => self
+                .lacks_state()
+                .then(|| self.snapshots.fetch_retry.deadline().unwrap_or_default()),
         }
     }
 
@@ -107,10 +107,11 @@ impl<D: Disk, M: StateMachine> Replica<D, M> {
         // old, its next part reveals that.
         if let Some(fetch) = &mut self.snapshots.fetch {
             fetch.index_min = index_min;
-        } else if self.snapshots.fetch_retry <= now {
+        } else if self.snapshots.fetch_retry.is_due(now) {
             let is_damaged = self.snapshots.failed.take() == Some(from);
             let other = self.peer_after(from).filter(|_| is_damaged);
-            let fetch = Fetch::new(other.unwrap_or(from), index_min, now, self.election_timeout);
+            let fetch =
+                Fetch::new(other.unwrap_or(from), index_min, Retry::new(self.election_timeout));
             self.snapshots.fetch = Some(fetch);
             self.request_parts(now);
         }
@@ -127,7 +128,7 @@ impl<D: Disk, M: StateMachine> Replica<D, M> {
             let leader = self.raft.leader().filter(|leader| *leader != self.raft.id());
             let Some(from) = leader.or_else(|| self.raft.peers().next()) else {
                 // There is no peer yet, but one may be added later.
-                self.snapshots.fetch_retry = now.after(self.election_timeout);
+                self.snapshots.fetch_retry.start(now);
                 return;
             };
             self.want_snapshot(now, from, self.log.base().index);
@@ -148,8 +149,7 @@ impl<D: Disk, M: StateMachine> Replica<D, M> {
         fetch.timeouts += 1;
         match &mut fetch.state {
             State::Receiving(transfer) if fetch.timeouts < REQUESTS_MAX => {
-                fetch.election_timeout =
-                    (fetch.election_timeout * 2).min(self.election_timeout * (1 << (REQUESTS_MAX - 1)));
+                fetch.retry.back_off(now);
                 transfer.parts.on_timeout();
                 self.request_parts(now);
             }
@@ -166,7 +166,7 @@ impl<D: Disk, M: StateMachine> Replica<D, M> {
             State::Receiving(transfer) => (transfer.point, transfer.parts.request(now)),
             State::Busy(_) => return,
         };
-        fetch.heard_at = now;
+        fetch.retry.start(now);
         let (from, to, term) = (self.raft.id(), fetch.from, self.raft.term());
         self.effects.messages.extend(offsets.into_iter().map(|offset| {
             let body = Body::SnapshotRequest { point, offset };
@@ -182,8 +182,8 @@ impl<D: Disk, M: StateMachine> Replica<D, M> {
         let other = leader.or_else(|| self.peer_after(last)).unwrap_or(last);
         let Some(fetch) = &mut self.snapshots.fetch else { return };
         // On a slow link the first part takes longer than an election timeout.
-        let election_timeout = (fetch.election_timeout * 2).min(self.election_timeout * (1 << (REQUESTS_MAX - 1)));
-        *fetch = Fetch::new(other, fetch.index_min, now, election_timeout);
+        fetch.retry.back_off(now);
+        *fetch = Fetch::new(other, fetch.index_min, fetch.retry);
         self.request_parts(now);
     }
 
@@ -202,7 +202,7 @@ impl<D: Disk, M: StateMachine> Replica<D, M> {
                     // The leader has compacted the entries that follow this snapshot.
                     self.restart_transfer(now);
                 } else if transfer.parts.on_part(now, offset, bytes, self.election_timeout) {
-                    (fetch.heard_at, fetch.timeouts) = (now, 0);
+                    fetch.timeouts = 0;
                     self.write_next();
                     self.request_parts(now);
                 }
@@ -240,7 +240,8 @@ impl<D: Disk, M: StateMachine> Replica<D, M> {
             let (point, file_bytes, received) = (*point, *file_bytes, parts.end());
             self.effects.notices.push(Notice::StartedOver { point, received, file_bytes });
         }
-        (fetch.state, fetch.heard_at) = (State::Requesting, now);
+        fetch.state = State::Requesting;
+        fetch.retry.start(now);
         self.snapshots.begun = None;
     }
 
@@ -310,7 +311,7 @@ impl<D: Disk, M: StateMachine> Replica<D, M> {
             // instead.
             (self.snapshots.failed, self.snapshots.begun) = (from, None);
         }
-        self.snapshots.fetch_retry = now.after(self.election_timeout);
+        self.snapshots.fetch_retry.start(now);
         self.effects.notices.push(Notice::NotReceived { error });
     }
 
@@ -338,25 +339,27 @@ impl<D: Disk, M: StateMachine> Replica<D, M> {
             // The log caught up first, or the snapshot's term is not yet durable here. The file is
             // pruned after a later snapshot.
             if lacks_state {
-                self.snapshots.fetch_retry = now.after(self.election_timeout);
+                self.snapshots.fetch_retry.start(now);
             }
             return;
         }
         let Some(meta) = Meta::decode(file.meta()).filter(|meta| meta.membership.0 <= point.index)
         else {
-            self.snapshots.fetch_retry = now.after(self.election_timeout);
+            self.snapshots.fetch_retry.start(now);
             self.effects.notices.push(Notice::NotUnderstood { point });
             return;
         };
         if let Err(error) = self.machine.restore(&mut file.reader()) {
-            self.snapshots.fetch_retry = now.after(self.election_timeout);
+            self.snapshots.fetch_retry.start(now);
             self.effects.notices.push(Notice::NotRestored { point, error });
             return;
         }
         let (index, members) = &meta.membership;
         let installed = self.raft.install(now, point, (*index, members.membership.clone()));
         match installed {
-            Installed::Reset => self.membership_history = MembershipHistory::new([meta.membership.clone()]),
+            Installed::Reset => {
+                self.membership_history = MembershipHistory::new([meta.membership.clone()])
+            }
             // The log still has the membership entries.
             Installed::Kept | Installed::Nothing => self.membership_history.compact(point.index),
         }

@@ -8,11 +8,11 @@ use quorate_log::{Identity, MemDisk, Options};
 use quorate_raft::{Config, Membership, Message, Term};
 
 use super::*;
-use crate::proposals::dedup::AppliedProposals;
 use crate::effects::Setup;
+use crate::proposals::dedup::AppliedProposals;
+use crate::snapshot::SnapshotPolicy;
 use crate::snapshot::job::{SnapshotDone, write};
 use crate::state_machine::{Command, ReplyMode, WriteSnapshot};
-use crate::snapshot::SnapshotPolicy;
 use crate::{CheckPolicy, Members};
 
 const IDENTITY: Identity = Identity { cluster: 7, member: 1, directory: 0 };
@@ -92,7 +92,8 @@ fn installing_a_snapshot_restores_its_metadata() {
     settle(&mut replica, now);
     replica.applied_proposals.record(8, 1, Index::new(1));
 
-    let mut applied_proposals = AppliedProposals { evicted_through: Index::new(2), ..AppliedProposals::default() };
+    let mut applied_proposals =
+        AppliedProposals { evicted_through: Index::new(2), ..AppliedProposals::default() };
     applied_proposals.record(9, 4, Index::new(7));
     let meta = Meta { membership: (Index::new(6), members(&[1, 2, 3])), applied_proposals };
     let point = EntryId::new(Term::new(5), Index::new(10));
@@ -132,7 +133,10 @@ fn fetching_follower_of(all: &[u64], now: Instant) -> Replica<MemDisk, Stateless
 
 /// Returns a snapshot that is slightly larger than three parts.
 fn large(index: u64) -> SnapshotFile<MemDisk> {
-    let meta = Meta { membership: (Index::ZERO, members(&[1, 2])), applied_proposals: AppliedProposals::default() };
+    let meta = Meta {
+        membership: (Index::ZERO, members(&[1, 2])),
+        applied_proposals: AppliedProposals::default(),
+    };
     let point = EntryId::new(Term::new(5), Index::new(index));
     let body: WriteSnapshot = Box::new(move |out| out.write_all(&vec![0; 3 * PART_BYTES + 7]));
     write(&MemDisk::new(), IDENTITY, point, &meta.encode(), body).expect("the disk works")
@@ -318,7 +322,10 @@ fn an_older_snapshot_that_arrives_late_changes_nothing() {
     let applied = replica.applied;
     assert_eq!(applied.index, Index::new(4));
 
-    let meta = Meta { membership: (Index::ZERO, members(&[1, 2])), applied_proposals: AppliedProposals::default() };
+    let meta = Meta {
+        membership: (Index::ZERO, members(&[1, 2])),
+        applied_proposals: AppliedProposals::default(),
+    };
     let point = EntryId::new(applied.term, Index::new(2));
     let body: WriteSnapshot = Box::new(|_| Ok(()));
     let file = write(&MemDisk::new(), IDENTITY, point, &meta.encode(), body);

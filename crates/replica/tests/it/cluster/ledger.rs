@@ -4,7 +4,7 @@ use std::cell::Cell;
 use std::io::{self, Read};
 use std::rc::Rc;
 
-use quorate_replica::{Command, StateMachine, ReplyMode, WriteSnapshot};
+use quorate_replica::{Command, ReplyMode, StateMachine, WriteSnapshot};
 
 /// A state machine that records all commands in order.
 #[derive(Debug)]

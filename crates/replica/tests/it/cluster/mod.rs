@@ -10,13 +10,12 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use quorate_log::{Choices, EntryKind, Identity, MemDisk, Options, SyncFailure, SyncJob};
-use quorate_raft::{Config, Index, Instant, Membership, NodeId, ReadTicket};
+use quorate_raft::{Config, Index, Instant, NodeId, ReadTicket};
 use quorate_replica::{
-    Body, CheckPolicy, Fatal, BoundedRead, Members, Notice, OpenError, CheckOutcome, PeerMessage, EnqueueError,
-    Replica, Setup, SnapshotJob, SnapshotPolicy,
+    Body, BoundedRead, CheckOutcome, CheckPolicy, EnqueueError, Fatal, Notice, OpenError,
+    PeerMessage, Replica, Setup, SnapshotJob, SnapshotPolicy,
 };
 
-pub(crate) mod change;
 mod ledger;
 
 use ledger::{Ledger, NEVER};
@@ -53,10 +52,6 @@ impl Faults {
     pub(crate) const NONE: Self = Self { loss: 0, duplication: 0, crashes: 0, partitions: 0 };
 }
 
-pub(crate) fn context(id: NodeId) -> Bytes {
-    Bytes::from(format!("member {}", id.value()))
-}
-
 struct Member {
     replica: Option<Replica<MemDisk, Ledger>>,
     disk: MemDisk,
@@ -74,7 +69,6 @@ struct Member {
     reads: Vec<(ReadTicket, usize)>,
     /// The last ledger length seen in this incarnation.
     length: usize,
-    is_gone: bool,
 }
 
 impl Member {
@@ -90,14 +84,12 @@ impl Member {
             waiting: BTreeMap::new(),
             reads: Vec::new(),
             length: 0,
-            is_gone: false,
         }
     }
 }
 
 pub(crate) struct Cluster {
     members: Vec<Member>,
-    founders: u64,
     messages: Vec<PeerMessage>,
     now: Instant,
     faults: Faults,
@@ -132,7 +124,6 @@ pub(crate) struct Cluster {
     prefixes: Vec<(Instant, usize)>,
     /// The number of bounded reads served without a message.
     fresh: u64,
-    trace: u64,
 }
 
 impl Cluster {
@@ -149,8 +140,7 @@ impl Cluster {
         checks: CheckPolicy,
     ) -> Self {
         let mut cluster = Self {
-            members: Vec::new(),
-            founders: count,
+            members: (0..count).map(|_| Member::new()).collect(),
             messages: Vec::new(),
             now: Instant::default(),
             faults,
@@ -174,11 +164,7 @@ impl Cluster {
             policy,
             prefixes: Vec::new(),
             fresh: 0,
-            trace: 0,
         };
-        for _ in 0..count {
-            cluster.members.push(Member::new());
-        }
         for at in 0..cluster.members.len() {
             cluster.start(at);
         }
@@ -196,24 +182,18 @@ impl Cluster {
         NodeId::new(at as u64 + 1)
     }
 
-    fn start(&mut self, at: usize) {
+    pub(crate) fn start(&mut self, at: usize) {
         self.incarnations += 1;
-        let founders = (1..=self.founders).map(NodeId::new);
-        let mut bootstrap = Members::from(Membership::of_voters(founders.clone()));
-        bootstrap.contexts = founders.map(|id| (id, context(id))).collect();
+        let defaults = crate::setup(1..=self.members.len() as u64);
         let setup = Setup {
             identity: Identity { cluster: 7, member: Self::id(at).value(), directory: 0 },
             raft: Config {
                 id: Self::id(at),
-                election_timeout_min: Duration::from_millis(100),
-                election_timeout_max: Duration::from_millis(200),
-                heartbeat_interval: Duration::from_millis(20),
                 append_bytes_max: 256,
                 append_entries_max: 8,
-                inflight_appends_max: 4,
                 inflight_bytes_max: 1024,
-                lease: None,
                 seed: self.random ^ self.incarnations,
+                ..defaults.raft
             },
             log: Options {
                 segment_bytes: 1024,
@@ -223,12 +203,10 @@ impl Cluster {
             },
             snapshots: self.policy,
             checks: self.checks,
-            founders: Members::default(),
-            bootstrap,
-            force_new_cluster: false,
             incarnation: 1000 + self.incarnations,
             proposals_max: self.proposals_max.0,
             proposal_bytes_max: self.proposals_max.1,
+            ..defaults
         };
         let member = &mut self.members[at];
         let ledger = Ledger::new(member.corrupt_at.clone());
@@ -243,7 +221,7 @@ impl Cluster {
         self.settle(at);
     }
 
-    fn crash(&mut self, at: usize) {
+    pub(crate) fn crash(&mut self, at: usize) {
         let mut choices = Choices::seeded(self.draw(u64::MAX));
         let member = &mut self.members[at];
         member.replica = None;
@@ -275,7 +253,7 @@ impl Cluster {
         }
         for at in 0..self.members.len() {
             let member = &self.members[at];
-            if member.replica.is_none() && !member.is_gone && self.draw(20) == 0 {
+            if member.replica.is_none() && self.draw(20) == 0 {
                 self.start(at);
             }
         }
@@ -404,16 +382,12 @@ impl Cluster {
 
     /// Runs until all members agree on a leader, and returns its slot.
     pub(crate) fn leader(&mut self) -> usize {
-        self.leader_among(self.members.len())
-    }
-
-    pub(crate) fn leader_among(&mut self, count: usize) -> usize {
         for _ in 0..1000 {
             let leader = |member: &Member| member.replica.as_ref().and_then(|r| r.raft().leader());
             let first = leader(&self.members[0]);
             let agrees = |member: &Member| leader(member) == first;
             if let Some(first) = first
-                && self.members[..count].iter().all(agrees)
+                && self.members.iter().all(agrees)
             {
                 return usize::try_from(first.value() - 1).expect("small");
             }
@@ -579,7 +553,8 @@ impl Cluster {
                     self.started_over += 1;
                     continue;
                 }
-                let is_slow = matches!(notice, Notice::SlowDisk { .. }) && self.stalled.contains(&at);
+                let is_slow =
+                    matches!(notice, Notice::SlowDisk { .. }) && self.stalled.contains(&at);
                 assert!(!notice.is_warning() || is_slow, "unexpected warning: {notice}");
                 self.taken += u64::from(matches!(notice, Notice::Taken { .. }));
                 self.installed += u64::from(matches!(notice, Notice::Installed { .. }));
@@ -603,7 +578,10 @@ impl Cluster {
             let is_answer = !effects.replies.is_empty();
             for (sequence, position) in effects.replies {
                 let value = member.waiting.remove(&sequence).expect("an answer comes once");
-                assert_eq!(ledger[position], value, "the answer is to the command that was proposed");
+                assert_eq!(
+                    ledger[position], value,
+                    "the answer is to the command that was proposed"
+                );
                 self.answered.insert(value);
             }
             if let Some(through) = effects.unanswered {
@@ -616,8 +594,6 @@ impl Cluster {
                     assert!(answered <= ledger.len(), "a read sees what was answered before it");
                 }
             }
-            let summary = (at as u64) << 32 | (messages.len() as u64) << 16 | ledger.len() as u64;
-            self.trace = (self.trace ^ summary).wrapping_mul(0x0100_0000_01B3);
             let idle = messages.is_empty() && !effects.more;
             self.messages.extend(messages);
             if is_answer {
@@ -645,7 +621,7 @@ impl Cluster {
         self.stalled.clear();
         self.sync_steps = 0;
         for at in 0..self.members.len() {
-            if self.members[at].replica.is_none() && !self.members[at].is_gone {
+            if self.members[at].replica.is_none() {
                 self.start(at);
             }
         }
@@ -654,7 +630,7 @@ impl Cluster {
         }
         let distinct: BTreeSet<_> = self.order.iter().collect();
         assert_eq!(distinct.len(), self.order.len(), "a command was applied twice");
-        let here = |member: &&Member| member.stopped.is_none() && !member.is_gone;
+        let here = |member: &&Member| member.stopped.is_none();
         for member in self.members.iter().filter(here) {
             let replica = member.replica.as_ref().expect("all are up");
             assert_eq!(replica.machine().values, self.order, "all members have caught up");
@@ -697,14 +673,6 @@ impl Cluster {
         self.heal();
     }
 
-    pub(crate) fn crash(&mut self, at: usize) {
-        self.crash(at);
-    }
-
-    pub(crate) fn start(&mut self, at: usize) {
-        self.start(at);
-    }
-
     /// Sets the minimum time between two deliveries of snapshot parts.
     pub(crate) fn slow_parts(&mut self, time: Duration) {
         self.part_time = time;
@@ -736,9 +704,5 @@ impl Cluster {
     pub(crate) fn terms(&self) -> u64 {
         let replica = self.members[0].replica.as_ref().expect("all are up");
         replica.status().term.value()
-    }
-
-    pub(crate) fn trace(&self) -> u64 {
-        self.trace
     }
 }
