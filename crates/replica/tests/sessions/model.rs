@@ -241,7 +241,8 @@ proptest! {
                 None if body[0] == 0xfe => naive.plain(&body[1..]),
                 None => naive.plain(&body),
             };
-            let command = |reply_mode| Command { index: Index::new(at), body: body.clone(), reply_mode };
+            let command =
+                |reply_mode| Command { index: Index::new(at), body: body.clone(), reply_mode };
             one.batch.push(command(ReplyMode::Reply));
             prop_assert_eq!(one.flush(), [expected.clone()]);
             // The other member has nobody waiting, and larger batches.

@@ -277,35 +277,20 @@ impl Cluster {
     fn propose(&mut self) {
         let at = self.pick_member();
         let count = 1 + self.draw(5);
-        let now = self.now;
-        let member = &mut self.members[at];
-        let Some(replica) = &mut member.replica else { return };
-        let values: Vec<u64> = (0..count).map(|i| self.next_value + i).collect();
-        self.next_value += count;
-        let commands = values.iter().map(|value| Bytes::copy_from_slice(&value.to_le_bytes()));
-        if let Ok(first) = replica.enqueue(now, commands) {
-            member.waiting.extend((first..).zip(values));
+        if self.members[at].replica.is_some() {
+            // A rejection is a valid result under faults.
+            _ = self.send(at, count);
         }
-        self.settle(at);
     }
 
     /// Proposes one command at a member and waits for the reply.
     pub(crate) fn write(&mut self, at: usize) -> WriteOutcome {
-        let now = self.now;
-        let member = &mut self.members[at];
-        let replica = member.replica.as_mut().expect("it is up");
         let value = self.next_value;
-        let command = Bytes::copy_from_slice(&value.to_le_bytes());
-        match replica.enqueue(now, [command]) {
-            Ok(sequence) => member.waiting.insert(sequence, value),
-            Err(EnqueueError::DiskFull) => {
-                self.settle(at);
-                return WriteOutcome::Rejected;
-            }
+        match self.send(at, 1) {
+            Ok(()) => {}
+            Err(EnqueueError::DiskFull) => return WriteOutcome::Rejected,
             Err(rejected @ EnqueueError::Overloaded) => panic!("{rejected}"),
-        };
-        self.next_value += 1;
-        self.settle(at);
+        }
         for _ in 0..500 {
             if self.answered.contains(&value) {
                 return WriteOutcome::Answered;
