@@ -54,7 +54,11 @@ impl Cluster {
         let identity = Identity { member: id.value(), directory: id.directory(), ..IDENTITY };
         let like = crate::setup([]);
         let raft = Config { id, seed: self.now.since_origin().as_secs() + id.value(), ..like.raft };
-        let (founders, bootstrap) = (self.founders.clone(), Members::default());
+        let (founders, bootstrap) = if self.founders.membership.is_member(NodeId::new(id.value())) {
+            (self.founders.clone(), Members::default())
+        } else {
+            (Members::default(), self.leader().expect("a leader").members_applied().clone())
+        };
         let setup = Setup { identity, raft, founders, bootstrap, ..like };
         let disk = self.disks.entry(id).or_default().clone();
         let opened = Replica::open(setup, disk, Stateless, self.now);
@@ -180,6 +184,7 @@ fn a_directory_that_returns_keeps_its_vote() {
 #[test]
 fn a_learner_is_not_promoted_and_cannot_rejoin_after_its_removal() {
     let mut cluster = Cluster::founded(3);
+    (0..50).for_each(|_| cluster.step());
     let (voters, new) = (cluster.membership().incoming, member(4, 1));
     let mut set_learners = |learners: &[NodeId]| {
         let learners = learners.iter().copied().collect();
@@ -187,7 +192,6 @@ fn a_learner_is_not_promoted_and_cannot_rejoin_after_its_removal() {
         let leader = cluster.members.values_mut().find(|replica| replica.raft().is_leader());
         leader.expect("a leader").change_membership(cluster.now, &target, BTreeMap::new())?;
         if !cluster.members.contains_key(&new) {
-            cluster.founders = Members::default();
             cluster.start(new);
         }
         (0..200).for_each(|_| cluster.step());
