@@ -15,7 +15,7 @@ use bytes::Bytes;
 use quorate_proto::etcdserverpb::PutRequest;
 use quorate_raft::Index;
 use quorate_replica::sessions::{ClientId, RequestHeader, SavedReply, Sessions};
-use quorate_replica::{Command, StateMachine, Wants, WriteOut};
+use quorate_replica::{Command, StateMachine, ReplyMode, WriteSnapshot};
 use quorate_store::Store;
 
 const KEYS: u64 = 100_000;
@@ -31,7 +31,7 @@ fn main() {
     ];
     let only = std::env::args().find_map(|argument| argument.parse::<usize>().ok());
     let is_chosen = |case: usize| only.is_none_or(|only| only == case);
-    for wants in [Wants::Reply, Wants::Nothing] {
+    for reply_mode in [ReplyMode::Reply, ReplyMode::NoReply] {
         let mut bare = Machine(Store::new());
         let mut best_bare = u64::MAX;
         let mut wrapped = cases.map(|_| Sessions::new(Machine(Store::new())));
@@ -39,17 +39,17 @@ fn main() {
         for round in 0..if only.is_some() { 2 } else { ROUNDS } {
             let first = u64::try_from(round).expect("the number fits") * KEYS + 1;
             if is_chosen(0) {
-                let commands = commands(first, wants, |_| None);
+                let commands = commands(first, reply_mode, |_| None);
                 best_bare = best_bare.min(measure(&mut bare, &commands));
             }
             for (case, (_, header)) in cases.iter().enumerate() {
                 if is_chosen(case + 1) {
-                    let commands = commands(first, wants, header);
+                    let commands = commands(first, reply_mode, header);
                     best[case] = best[case].min(measure(&mut wrapped[case], &commands));
                 }
             }
         }
-        println!("update of 256 bytes, {wants:?}");
+        println!("update of 256 bytes, {reply_mode:?}");
         if is_chosen(0) {
             println!("  bare store: {best_bare} ns");
         }
@@ -88,15 +88,15 @@ impl StateMachine for Machine {
 
     fn apply(&mut self, commands: &[Command], replies: &mut Vec<Reply>) {
         for command in commands {
-            let wants = match command.wants {
-                Wants::Reply => quorate_store::ReplyMode::Reply,
-                Wants::Nothing => quorate_store::ReplyMode::NoReply,
+            let reply_mode = match command.reply_mode {
+                ReplyMode::Reply => quorate_store::ReplyMode::Reply,
+                ReplyMode::NoReply => quorate_store::ReplyMode::NoReply,
             };
-            replies.extend(self.0.apply(&command.body, wants).map(Reply));
+            replies.extend(self.0.apply(&command.body, reply_mode).map(Reply));
         }
     }
 
-    fn snapshot(&self) -> WriteOut {
+    fn snapshot(&self) -> WriteSnapshot {
         let store = self.0.snapshot();
         Box::new(move |out| store.write_to(out))
     }
@@ -117,7 +117,7 @@ fn header(number: u64, clients: u64) -> RequestHeader {
 
 fn commands(
     first: u64,
-    wants: Wants,
+    reply_mode: ReplyMode,
     header: impl Fn(u64) -> Option<RequestHeader>,
 ) -> Vec<Command> {
     let value = Bytes::from_static(&[b'v'; 256]);
@@ -126,7 +126,7 @@ fn commands(
         let put = PutRequest { key: key.into(), value: value.clone(), ..Default::default() };
         let body = quorate_store::Command::Put(put).encode();
         let body = header(number).map_or(body.clone(), |header| header.encode(&body));
-        Command { index: Index::new(number), body, wants }
+        Command { index: Index::new(number), body, reply_mode }
     };
     (first..first + KEYS).map(command).collect()
 }

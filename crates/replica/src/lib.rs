@@ -1,11 +1,12 @@
-//! Raft, log and state machine in one deterministic piece: one event in, effects out.
+//! A deterministic combination of Raft core, log and state machine: inputs go in, effects come out.
 //!
-//! A [`Replica`] is what a member *is*, without the machine it runs on. It has no thread, no clock,
-//! no socket and no randomness but its seed: the shell (a node, or the simulator) calls a method
-//! for everything that happens, then takes the [`Effects`]: messages to send, a
-//! [`quorate_log::SyncJob`] to run, answers for those who proposed, reads that may be served. The
-//! same calls with the same arguments give the same effects. Programs that want a running member
-//! use `quorate-node`; here is a shell in its smallest form, for a cluster of one:
+//! A [`Replica`] contains the logic of one cluster member. It has no threads, clocks or sockets,
+//! and all randomness comes from its seed. A driver (a node or the simulator) calls one method per
+//! input and then polls for [`Effects`]. These are messages to send, a [`quorate_log::SyncJob`] to
+//! run, replies to proposals, and reads that may be served. The same calls always produce the same
+//! effects.
+//!
+//! To run a real member, use `quorate-node`. This is a minimal driver for a single-member cluster:
 //!
 //! ```
 //! use std::io::{self, Read};
@@ -15,8 +16,8 @@
 //! use quorate_log::{Identity, MemDisk, Options};
 //! use quorate_raft::{Config, Instant, Membership, NodeId};
 //! use quorate_replica::{
-//!     CheckPolicy, Command, Members, Replica, Setup, SnapshotPolicy, StateMachine, Wants,
-//!     WriteOut,
+//!     CheckPolicy, Command, Members, Replica, Setup, SnapshotPolicy, StateMachine, ReplyMode,
+//!     WriteSnapshot,
 //! };
 //!
 //! /// Counts the bytes of all commands.
@@ -28,13 +29,13 @@
 //!     fn apply(&mut self, commands: &[Command], replies: &mut Vec<usize>) {
 //!         for command in commands {
 //!             self.0 += command.body.len();
-//!             if command.wants == Wants::Reply {
+//!             if command.reply_mode == ReplyMode::Reply {
 //!                 replies.push(self.0);
 //!             }
 //!         }
 //!     }
 //!
-//!     fn snapshot(&self) -> WriteOut {
+//!     fn snapshot(&self) -> WriteSnapshot {
 //!         let count = self.0 as u64;
 //!         Box::new(move |out| out.write_all(&count.to_be_bytes()))
 //!     }
@@ -68,18 +69,18 @@
 //!     founders: Members::default(),
 //!     bootstrap: Membership::of_voters([me]).into(),
 //!     force_new_cluster: false,
-//!     origin: 7,
+//!     incarnation: 7,
 //!     proposals_max: 1024,
 //!     proposal_bytes_max: 64 << 20,
 //! };
 //! let now = Instant::new(Duration::ZERO);
-//! let (mut replica, _notes) = Replica::open(setup, MemDisk::new(), Bytecount(0), now)?;
+//! let (mut replica, _notices) = Replica::open(setup, MemDisk::new(), Bytecount(0), now)?;
 //! replica.timeout(now); // the only voter elects itself
-//! let sequence = replica.propose(now, [Bytes::from("hello")])?;
+//! let sequence = replica.enqueue(now, [Bytes::from("hello")])?;
 //! let mut replies = Vec::new();
 //! while replies.is_empty() {
-//!     let effects = replica.effects(now)?;
-//!     assert!(effects.messages.is_empty(), "there is nobody else");
+//!     let effects = replica.poll(now)?;
+//!     assert!(effects.messages.is_empty(), "there are no peers");
 //!     replies.extend(effects.replies);
 //!     if let Some(job) = effects.job {
 //!         // A node does this on another thread.
@@ -91,62 +92,44 @@
 //! # Ok::<(), Box<dyn std::error::Error>>(())
 //! ```
 //!
-//! What must hold:
-//! - An entry is applied once, in order of index, and only when committed.
-//! - A proposal is answered once it is applied here, never before; it is applied at most once,
-//!   however often it had to be sent again (see [`Replica::propose`]).
-//! - Nothing that promises durability leaves before the [`quorate_log::SyncJob`] it depends on has
-//!   come back: the core sees to it, the replica only carries receipts.
+//! Guarantees:
+//! - Entries are applied once, in index order, and only after they are committed.
+//! - A proposal gets its reply only after it is applied locally. It is applied at most once, even
+//!   if it was resent (see [`Replica::enqueue`]).
+//! - A message that promises durability is sent only after its [`quorate_log::SyncJob`] has
+//!   completed. The core enforces this rule, and the replica only passes receipts to it.
 //!
-//! Snapshots are taken beside the applies, and what the log no longer needs then is forgotten; a
-//! member that lacks what its leader has forgotten fetches the leader's. Work on files that takes a
-//! disk's time comes out as [`SnapshotJob`]s.
+//! Snapshots are written in the background, and the log is compacted afterwards. A member that
+//! needs compacted entries fetches a snapshot instead. Snapshot I/O is returned to the driver as
+//! [`SnapshotJob`]s.
 //!
-//! Members compare the digests of their states through the log, and one that differs from a
-//! majority stops ([`CheckPolicy`]).
+//! Members compare state digests through the log, and a member that differs from the majority stops
+//! ([`CheckPolicy`]).
 //!
-//! [`sessions`] wraps a state machine so that each request of a client is applied once.
+//! [`sessions`] wraps a state machine so that each client request is applied only once.
 
-mod alone;
-mod anew;
-mod apply;
-mod check;
-mod checks;
-mod decided;
-mod diverged;
-mod drain;
+mod consistency;
 mod effects;
-mod fetch;
-mod fork;
-mod forward;
-mod freshness;
-mod job;
-mod lag;
-mod machine;
 mod membership;
 mod message;
-mod meta;
-mod open;
-mod origins;
-mod parts;
-mod pressure;
 mod proposals;
-mod replace;
 mod replica;
-mod room;
-mod roster;
 pub mod sessions;
-mod snapshots;
+mod snapshot;
+mod startup;
+mod state_machine;
 
-pub use checks::{CheckPolicy, Outcome};
-pub use effects::{Effects, Fatal, Note, OpenError, Refused, Setup};
-pub use fork::Fork;
-pub use freshness::Freshness;
-pub use job::{SnapshotDone, SnapshotJob};
-pub use machine::{Command, StateMachine, Wants, WriteOut};
+pub use consistency::{CheckOutcome, CheckPolicy};
+pub use effects::{Effects, EnqueueError, Fatal, Notice, OpenError, Setup};
+pub use membership::history::{ChangeOutcome, ChangeRejected};
 pub use membership::{CONTEXT_BYTES_MAX, Members};
-pub use message::{Append, Body, ConnectionClass, PeerMessage, Proposals, SnapshotChunk};
-pub use open::bootstrap;
+pub use message::{
+    Append, Body, ConnectionClass, PeerMessage, Proposals, RejectReason, SnapshotChunk,
+};
 pub use replica::Replica;
-pub use roster::{ChangeOutcome, ChangeRefused};
-pub use snapshots::SnapshotPolicy;
+pub use replica::reads::BoundedRead;
+pub use snapshot::SnapshotPolicy;
+pub use snapshot::job::{SnapshotDone, SnapshotJob};
+pub use startup::bootstrap;
+pub use startup::fork::Fork;
+pub use state_machine::{Command, ReplyMode, StateMachine, WriteSnapshot};

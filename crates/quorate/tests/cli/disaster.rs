@@ -242,7 +242,7 @@ fn a_member_with_a_damaged_log_recovers_from_its_peers() {
     runtime.block_on(put(&client, "late", "1"));
 
     cluster.members[damaged].start();
-    cluster.members[damaged].process().stderr.wait_for("the log is set aside");
+    cluster.members[damaged].process().stderr.wait_for("the log was quarantined");
     cluster.members[damaged].wait_until_ready();
     // The recovered member forms a quorum with the other follower and has all keys.
     runtime.block_on(cluster.members[damaged].votes());

@@ -266,7 +266,7 @@ fn the_last_survivor_forces_a_new_cluster() {
     members[0].wait_until_ready();
     let output = members[0].process().stderr.text();
     assert!(output.contains("remove this flag before the next start"), "{output}");
-    assert!(output.contains("this member is the only one of its cluster now"), "{output}");
+    assert!(output.contains("forced a new cluster with id"), "{output}");
     assert_eq!(succeeds(members, &["get", "key/", "--prefix"]), keys);
     assert_eq!(succeeds(members, &["member", "list"]).lines().count(), 1);
     succeeds(members, &["put", "alone", "1"]);

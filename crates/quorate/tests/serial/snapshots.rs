@@ -78,7 +78,7 @@ fn a_lagging_member_catches_up_from_a_snapshot() {
     assert!(held < 100 << 20, "120 MiB were written, and {held} bytes are still there");
     cluster.members[away].start();
     let output = &cluster.members[away].process().stderr;
-    output.wait_for("took in another member's snapshot");
+    output.wait_for("installed a peer's snapshot");
     cluster.members[away].wait_until_ready();
     runtime.block_on(holds(&cluster.members[away], 119));
     // The member replicates again, and can restart from the installed snapshot.

@@ -5,7 +5,7 @@ use std::io::{self, Read};
 
 use quorate_raft::Index;
 use quorate_replica::sessions::{Limits, RequestHeader, SavedReply, SessionError, Sessions};
-use quorate_replica::{Command, StateMachine, Wants, WriteOut};
+use quorate_replica::{Command, ReplyMode, StateMachine, WriteSnapshot};
 
 use crate::rig::header;
 
@@ -53,11 +53,11 @@ impl StateMachine for Mailbox {
             } else {
                 Taken(None)
             };
-            replies.extend((command.wants == Wants::Reply).then_some(reply));
+            replies.extend((command.reply_mode == ReplyMode::Reply).then_some(reply));
         }
     }
 
-    fn snapshot(&self) -> WriteOut {
+    fn snapshot(&self) -> WriteSnapshot {
         let bytes = [u8::from(self.has), self.taken];
         Box::new(move |out| out.write_all(&bytes))
     }
@@ -84,7 +84,7 @@ impl Rig {
         self.at += 1;
         let (index, body) = (Index::new(self.at), header.encode(body.as_bytes()));
         let mut replies = Vec::new();
-        self.machine.apply(&[Command { index, body, wants: Wants::Reply }], &mut replies);
+        self.machine.apply(&[Command { index, body, reply_mode: ReplyMode::Reply }], &mut replies);
         replies.pop().expect("a reply is wanted")
     }
 

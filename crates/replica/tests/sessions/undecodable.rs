@@ -5,7 +5,7 @@ use std::io::{self, Read};
 
 use quorate_raft::Index;
 use quorate_replica::sessions::{RequestHeader, SavedReply, SessionError, Sessions};
-use quorate_replica::{Command, StateMachine, Wants, WriteOut};
+use quorate_replica::{Command, ReplyMode, StateMachine, WriteSnapshot};
 
 use crate::rig::{SMALL, header, keyed};
 
@@ -37,11 +37,11 @@ impl StateMachine for Counter {
     fn apply(&mut self, commands: &[Command], replies: &mut Vec<Fragile>) {
         for command in commands {
             self.0 += 1;
-            replies.extend((command.wants == Wants::Reply).then_some(Fragile(self.0)));
+            replies.extend((command.reply_mode == ReplyMode::Reply).then_some(Fragile(self.0)));
         }
     }
 
-    fn snapshot(&self) -> WriteOut {
+    fn snapshot(&self) -> WriteSnapshot {
         let count = self.0;
         Box::new(move |out| out.write_all(&[count]))
     }
@@ -65,7 +65,7 @@ fn send(
 ) -> Result<Fragile, SessionError> {
     let (index, body) = (Index::new(at), header.encode(b"count"));
     let mut replies = Vec::new();
-    machine.apply(&[Command { index, body, wants: Wants::Reply }], &mut replies);
+    machine.apply(&[Command { index, body, reply_mode: ReplyMode::Reply }], &mut replies);
     replies.pop().expect("a reply is wanted")
 }
 

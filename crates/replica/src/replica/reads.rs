@@ -1,0 +1,122 @@
+//! Reads with bounded staleness, which are usually served without contacting another member.
+//!
+//! **Rule.** A member records the local time at which it requests a linearizable read. Once that
+//! read is released, the state is at least as fresh as the recorded time. A read that allows
+//! staleness `s` is served immediately if that time is at most `s` ago. Otherwise it becomes a
+//! linearizable read, which advances the recorded time. A member thus contacts the leader about
+//! once per `s`, regardless of load.
+//!
+//! **Guarantee.** The result reflects every write that any member acknowledged at least `s` before
+//! the read arrived.
+//!
+//! **Proof.** Suppose that a ticket is requested at time `a`. The leader reads its commit index
+//! after `a` and then confirms its leadership (thesis 6.4). The read index therefore covers every
+//! write acknowledged before `a`. The ticket is released once that index is applied locally, and
+//! applied entries are never undone. A later read at time `t` with `t - a <= s` thus sees every
+//! write acknowledged before `t - s`. One incarnation measures both `a` and `t`, so other clocks
+//! and message delays do not matter.
+//!
+//! The driver must read `now` from the clock after the read has arrived, as for
+//! [`crate::Replica::read`]. An early `a` is harmless, but an early `t` breaks the guarantee.
+//!
+//! Heartbeats are not used as evidence of freshness, because they do not prove that the sender is
+//! still the leader.
+
+use std::collections::VecDeque;
+use std::time::Duration;
+
+use quorate_raft::{Instant, ReadTicket};
+
+/// The maximum number of tracked tickets. Tickets accumulate while there is no leader, and the
+/// newest one matters most.
+const PENDING_MAX: usize = 64;
+
+/// The way in which a read with bounded staleness is served.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum BoundedRead {
+    /// The state machine is fresh enough, so the read can be served immediately.
+    Fresh,
+    /// The read must wait for this ticket, like a linearizable read.
+    Ticket(ReadTicket),
+}
+
+/// The known age of the local state.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct StateAge {
+    /// The unreleased tickets with their request times, in ascending order.
+    pending: VecDeque<(ReadTicket, Instant)>,
+    /// The state includes every write acknowledged before this time.
+    since: Option<Instant>,
+}
+
+impl StateAge {
+    /// Records the time at which `ticket` was requested.
+    pub(crate) fn on_requested(&mut self, ticket: ReadTicket, now: Instant) {
+        if self.pending.len() == PENDING_MAX {
+            // Replace the last ticket, because only the newest one is sent to the leader.
+            self.pending.pop_back();
+        }
+        self.pending.push_back((ticket, now));
+    }
+
+    /// Records that the reads up to `ticket` were released.
+    pub(crate) fn on_released(&mut self, ticket: ReadTicket) {
+        while let Some((_, at)) = self.pending.pop_front_if(|(pending, _)| *pending <= ticket) {
+            self.since = self.since.max(Some(at));
+        }
+    }
+
+    /// Returns whether the state includes every write acknowledged at least `staleness` before
+    /// `now`. Returns false if the clock went back before the recorded time.
+    pub(crate) fn is_within(&self, now: Instant, staleness: Duration) -> bool {
+        self.since.is_some_and(|since| since <= now && now.since(since) <= staleness)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn at(milliseconds: u64) -> Instant {
+        Instant::new(Duration::from_millis(milliseconds))
+    }
+
+    fn within(fresh: &StateAge, now: u64, staleness: u64) -> bool {
+        fresh.is_within(at(now), Duration::from_millis(staleness))
+    }
+
+    #[test]
+    fn the_age_is_measured_from_the_request() {
+        let mut fresh = StateAge::default();
+        assert!(!within(&fresh, 0, 1_000_000), "nothing is known yet");
+        fresh.on_requested(ReadTicket(1), at(100));
+        assert!(!within(&fresh, 100, 1_000_000), "it was not answered");
+        fresh.on_requested(ReadTicket(2), at(200));
+        fresh.on_released(ReadTicket(1));
+        assert!(within(&fresh, 300, 200), "the first was requested 200 ms ago");
+        assert!(!within(&fresh, 301, 200));
+        fresh.on_released(ReadTicket(2));
+        assert!(within(&fresh, 400, 200));
+    }
+
+    #[test]
+    fn the_state_is_not_fresh_if_the_clock_went_back() {
+        let mut fresh = StateAge::default();
+        fresh.on_requested(ReadTicket(1), at(100));
+        fresh.on_released(ReadTicket(1));
+        assert!(!within(&fresh, 99, 1_000));
+    }
+
+    #[test]
+    fn pending_tickets_are_bounded_and_include_the_newest() {
+        let mut fresh = StateAge::default();
+        for ticket in 1..=1_000 {
+            fresh.on_requested(ReadTicket(ticket), at(ticket));
+        }
+        assert_eq!(fresh.pending.len(), PENDING_MAX);
+        fresh.on_released(ReadTicket(999));
+        assert!(within(&fresh, 63, 0) && !within(&fresh, 64, 0), "the age is never too low");
+        fresh.on_released(ReadTicket(1_000));
+        assert!(within(&fresh, 1_000, 0));
+    }
+}

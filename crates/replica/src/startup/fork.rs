@@ -1,0 +1,174 @@
+//! The id of a cluster that began with `--force-new-cluster`.
+//!
+//! A forced member (`force_new_cluster.rs`) removes the other members, but they may still be
+//! serving. The new cluster therefore gets its own id, and the two clusters reject each other.
+//!
+//! The membership entry that makes the member the only one also holds the new id. Each later
+//! membership repeats it, in the log, in snapshots, and in the reply to a new member. The files
+//! keep the id that the cluster was founded with.
+//!
+//! **Invariants.** The id changes in the same write as the membership. The fork with the highest
+//! index is the current one. The file `fork` holds a copy, so that a member with a damaged log
+//! cannot rejoin the old cluster.
+
+use std::io;
+
+use quorate_log::{Disk, DiskFile};
+use quorate_raft::{EntryId, Index, NodeId};
+
+use crate::effects::OpenError;
+use crate::membership::Members;
+
+/// The file name, and the temporary name used while writing.
+const NAME: &str = "fork";
+const NAME_NEW: &str = "fork.new";
+
+/// The file size: two little-endian 64-bit numbers and their hash.
+const BYTES: usize = 24;
+
+/// The file can be rebuilt from an intact log, which holds the same data.
+const DAMAGED: &str = "the file is damaged; if the log is intact, remove the file and restart";
+
+/// The point at which a cluster received a new id. Later forks compare as greater.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Fork {
+    /// The index of the membership entry that began the cluster.
+    pub index: Index,
+    /// The cluster's id.
+    pub cluster: u64,
+}
+
+impl Fork {
+    /// Returns the fork that `member` creates from cluster `before` by appending `entry`.
+    pub(crate) fn new(before: u64, member: NodeId, entry: EntryId) -> Self {
+        let numbers = [before, member.value(), entry.index.value(), entry.term.value()];
+        Self { index: entry.index, cluster: hash(&numbers) }
+    }
+
+    /// Reads the copy in the data directory.
+    pub(crate) fn load<D: Disk>(disk: &D) -> Result<Option<Self>, OpenError> {
+        let file = match disk.open(NAME) {
+            Ok(file) => file,
+            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
+            Err(error) => return Err(failed(disk)(error)),
+        };
+        let mut bytes = [0; BYTES];
+        let read = file.read_at(&mut bytes, 0).map_err(failed(disk))?;
+        let (numbers, _) = bytes[..read].as_chunks::<8>();
+        match numbers {
+            [index, cluster, sum] => {
+                let [index, cluster, sum] = [index, cluster, sum].map(|n| u64::from_le_bytes(*n));
+                let is_valid = sum == hash(&[index, cluster]);
+                is_valid.then_some(Some(Self { index: Index::new(index), cluster }))
+            }
+            _ => None,
+        }
+        .ok_or_else(|| failed(disk)(io::Error::other(DAMAGED)))
+    }
+
+    /// Writes the copy durably.
+    pub(crate) fn save<D: Disk>(self, disk: &D) -> Result<(), OpenError> {
+        let (index, cluster) = (self.index.value(), self.cluster);
+        let bytes = [index, cluster, hash(&[index, cluster])].map(u64::to_le_bytes);
+        let write = || {
+            let file = disk.create(NAME_NEW)?;
+            file.write_at(bytes.as_flattened(), 0)?;
+            file.sync_data()?;
+            disk.rename(NAME_NEW, NAME)?;
+            disk.sync_dir()
+        };
+        write().map_err(failed(disk))
+    }
+}
+
+/// The sources of the cluster id that are available before the log is read.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct ClusterIds {
+    /// The id that the cluster was founded with.
+    founded: u64,
+    /// The copy in the data directory.
+    saved: Option<Fork>,
+    /// The fork that the cluster reported when this member joined.
+    joined: Option<Fork>,
+}
+
+impl ClusterIds {
+    pub(crate) fn load<D: Disk>(
+        disk: &D,
+        founded: u64,
+        joined: Option<Fork>,
+    ) -> Result<Self, OpenError> {
+        Ok(Self { founded, saved: Fork::load(disk)?, joined })
+    }
+
+    /// Returns the latest fork, including the forks in `history`.
+    fn newest(&self, history: &[(Index, Members)]) -> Option<Fork> {
+        let history = history.iter().map(|(_, members)| members.fork);
+        history.chain([self.saved, self.joined]).max().flatten()
+    }
+
+    /// Returns the current cluster id.
+    pub(crate) fn cluster(&self, history: &[(Index, Members)]) -> u64 {
+        self.newest(history).map_or(self.founded, |fork| fork.cluster)
+    }
+
+    /// Updates the copy in the data directory and returns the cluster id.
+    pub(crate) fn persist<D: Disk>(
+        &self,
+        disk: &D,
+        history: &[(Index, Members)],
+    ) -> Result<u64, OpenError> {
+        let newest = self.newest(history);
+        if newest != self.saved
+            && let Some(fork) = newest
+        {
+            fork.save(disk)?;
+        }
+        Ok(self.cluster(history))
+    }
+}
+
+/// Computes 64-bit FNV-1a. Cluster ids depend on this function, so it must never change.
+fn hash(numbers: &[u64]) -> u64 {
+    let bytes = numbers.iter().flat_map(|number| number.to_le_bytes());
+    bytes.fold(0xcbf2_9ce4_8422_2325, |hash, byte| {
+        (hash ^ u64::from(byte)).wrapping_mul(0x0000_0100_0000_01b3)
+    })
+}
+
+fn failed<D: Disk>(disk: &D) -> impl FnOnce(io::Error) -> OpenError {
+    let path = disk.path_of(NAME);
+    move |error| OpenError::Mark { path, error }
+}
+
+#[cfg(test)]
+mod tests {
+    use quorate_log::MemDisk;
+    use quorate_raft::Term;
+
+    use super::*;
+
+    #[test]
+    fn fork_ids_are_stable_and_distinct() {
+        let entry = |term, index| EntryId::new(Term::new(term), Index::new(index));
+        let fork = Fork::new(7, NodeId::new(1), entry(4, 21));
+        assert_eq!(fork.cluster, 0x8410_22b5_60e5_c2d2, "cluster ids must not change");
+        for (before, member, entry) in
+            [(8, 1, entry(4, 21)), (7, 2, entry(4, 21)), (7, 1, entry(5, 21)), (7, 1, entry(4, 22))]
+        {
+            assert_ne!(Fork::new(before, NodeId::new(member), entry).cluster, fork.cluster);
+        }
+    }
+
+    #[test]
+    fn the_file_round_trips_and_damage_is_detected() {
+        let disk = MemDisk::new();
+        assert_eq!(Fork::load(&disk).expect("a missing file is valid"), None);
+        let fork = Fork { index: Index::new(3), cluster: u64::MAX };
+        fork.save(&disk).expect("the disk works");
+        assert_eq!(Fork::load(&disk).expect("the data is intact"), Some(fork));
+        disk.rot(NAME, 9, 1);
+        let error = Fork::load(&disk).expect_err("a byte changed").to_string();
+        assert!(error.contains("fork cannot be used: the file is damaged"), "{error}");
+    }
+}

@@ -1,0 +1,90 @@
+//! Replacement of a damaged log by an empty one, which the leader then fills again.
+//!
+//! **Invariant.** A log is quarantined only if the cluster is serving without this member and still
+//! lists it. The member's votes and acknowledgements are lost with the log. If other members had
+//! lost their logs too, the damaged files might be the last copy. The local data cannot show the
+//! current membership, so the peers are queried (`Replica::open_or_replace`).
+
+use quorate_log::{Disk, FoundSnapshot, Log, OpenError as LogError, Recovered, SnapshotError};
+use quorate_raft::{EntryId, Index};
+
+use crate::effects::{Notice, OpenError, Setup};
+
+/// The context for opening or replacing a log.
+pub(crate) struct LogOpener<'a, D> {
+    pub(crate) disk: &'a D,
+    pub(crate) setup: &'a mut Setup,
+    /// Receives a description of the damage. Returns a new data directory id if the peers allow
+    /// this member to rejoin.
+    pub(crate) may_rejoin: &'a mut dyn FnMut(&str) -> Option<u64>,
+    pub(crate) notices: &'a mut Vec<Notice>,
+}
+
+impl<D: Disk> LogOpener<'_, D> {
+    /// Opens the log, or replaces it if it is damaged.
+    pub(crate) fn open(&mut self) -> Result<(Log<D>, Recovered), OpenError> {
+        let opened = Log::open(self.disk.clone(), self.setup.identity, self.setup.log);
+        if let Err(LogError::Damaged { file, offset, what }) = &opened {
+            let reason = format!("{file} is damaged at offset {offset} ({what})");
+            if let Some(next) = self.next_directory(&reason) {
+                return self.quarantine(reason, next);
+            }
+        }
+        Ok(opened?)
+    }
+
+    /// Replaces a log whose entries up to `base` are in no usable snapshot. Only `damage` justifies
+    /// this, because a missing or unreadable file may become available again.
+    pub(crate) fn replace(
+        &mut self,
+        log: Log<D>,
+        base: EntryId,
+        damage: Option<String>,
+    ) -> Result<(Log<D>, Recovered), OpenError> {
+        let Some(reason) = damage else { return Err(missing(base, self.notices)) };
+        let Some(next) = self.next_directory(&reason) else {
+            return Err(missing(base, self.notices));
+        };
+        // The open log holds the directory lock.
+        drop(log);
+        self.quarantine(reason, next)
+    }
+
+    fn next_directory(&mut self, reason: &str) -> Option<u64> {
+        if self.setup.force_new_cluster { None } else { (self.may_rejoin)(reason) }
+    }
+
+    fn quarantine(
+        &mut self,
+        reason: String,
+        directory: u64,
+    ) -> Result<(Log<D>, Recovered), OpenError> {
+        let Setup { identity, log, .. } = *self.setup;
+        let begun = Log::begin_anew(self.disk.clone(), identity, directory, log)?;
+        self.setup.identity.directory = directory;
+        self.setup.raft.id = self.setup.identity.node();
+        self.notices.push(Notice::Quarantined { reason, directory: self.disk.path_of("") });
+        Ok(begun)
+    }
+}
+
+/// Returns the error for a log that starts after `base` and has no usable snapshot.
+pub(crate) fn missing(base: EntryId, notices: &[Notice]) -> OpenError {
+    let damage = notices.iter().find_map(|notice| {
+        if let Notice::SnapshotUnusable { error } = notice { Some(error.clone()) } else { None }
+    });
+    let reason = damage.unwrap_or_else(|| "files are missing".to_owned());
+    OpenError::MissingSnapshot { base, reason }
+}
+
+/// Describes the damage if every snapshot that reaches `base` is damaged.
+pub(crate) fn damage<D: Disk>(found: &[FoundSnapshot<D>], base: Index) -> Option<String> {
+    let mut damage = None;
+    for found in found.iter().filter(|found| base <= found.point.index) {
+        match &found.file {
+            Err(error @ SnapshotError::Damaged { .. }) => damage = Some(error.to_string()),
+            Ok(_) | Err(_) => return None,
+        }
+    }
+    damage
+}
