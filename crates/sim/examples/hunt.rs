@@ -1,8 +1,8 @@
-//! Runs seeds until one fails: what `cargo xtask mutants` hunts planted bugs with. For people there
-//! is `quorate sim run`.
+//! Runs seeds until one fails. `cargo xtask mutants` uses this program to find planted bugs. For
+//! interactive use, see `quorate sim run`.
 //!
 //! `hunt [--profile NAME] [--first SEED] [--seeds N] [--seconds S] [--jobs J] [--all] [--verbose]`
-//! `hunt --trace FILE --first SEED …` writes what happens in one run.
+//! `hunt --trace FILE --first SEED …` writes the trace of one run.
 #![expect(clippy::print_stdout, clippy::print_stderr, reason = "a program for the terminal")]
 
 use std::fs::File;
@@ -54,7 +54,7 @@ fn main() -> ExitCode {
     if failed > 0 { ExitCode::FAILURE } else { ExitCode::SUCCESS }
 }
 
-/// A trouble in one line: who saw it, and what.
+/// Formats a failure as one line: the checker and its message.
 fn words(trouble: &Trouble) -> String {
     match trouble {
         Trouble::Failed(failure) => {

@@ -1,7 +1,8 @@
-//! Faults that wait for their moment: who they strike is known only when it comes.
+//! Faults that are triggered by an event, or that select their target when they occur.
 //!
-//! A crash at a random time seldom falls between a vote and its sync, or between the election of a
-//! leader and its first commit. These faults wait for just that.
+//! A crash at a random time seldom falls between a vote and its sync, or between an election and
+//! the leader's first commit. These faults wait for such moments. Others interrupt a snapshot
+//! transfer or damage the newest snapshot.
 
 use crate::clock::RIGHT;
 use crate::fault::What;
@@ -14,27 +15,27 @@ use crate::transfers::CutTransfer;
 use crate::workload::Workload;
 use crate::world::World;
 
-/// The faults that wait.
+/// The active triggered faults, identified by their numbers in the schedule.
 #[derive(Debug, Default)]
 pub(crate) struct Ambush {
-    /// The fault that strikes leaders, and how many it has struck.
+    /// The fault that crashes new leaders, and the number of leaders that it has crashed.
     pub(crate) elected: Option<(usize, u32)>,
-    /// The fault that strikes voters, and until when.
+    /// The fault that crashes voters, and its end time.
     pub(crate) voters: Option<(usize, Time)>,
-    /// The faults that hold leaders cut off, and which.
+    /// The faults that isolate a leader, each with that leader's slot.
     pub(crate) cut: Vec<(usize, usize)>,
-    /// The fault that interrupts transfers of snapshots.
+    /// The fault that interrupts snapshot transfers.
     pub(crate) transfer: Option<CutTransfer>,
 }
 
 impl<W: Workload> World<W> {
-    /// The leader of the highest term.
+    /// Returns the leader with the highest term.
     pub(crate) fn leader(&self) -> Option<usize> {
         let leaders = (0..self.members.len()).filter(|member| self.members[*member].is_leader());
         leaders.max_by_key(|member| self.watch.seen[*member].term)
     }
 
-    /// A member was elected.
+    /// Schedules the crash of a new leader, if such a fault is active.
     pub(crate) fn on_elected(&mut self, member: usize) {
         let Some((number, struck)) = self.ambush.elected else { return };
         let What::CrashElected { times, steps, down, salt } = self.schedule.faults[number].what
@@ -53,7 +54,7 @@ impl<W: Workload> World<W> {
         self.members[member].crash_in.get_or_insert(crash);
     }
 
-    /// A member's vote has left it, for itself or another.
+    /// May crash a member that has just sent a vote or a vote request.
     pub(crate) fn on_voted(&mut self, member: usize) {
         let Some((number, until)) = self.ambush.voters else { return };
         if self.healing.is_some() || until < self.now {
@@ -64,7 +65,7 @@ impl<W: Workload> World<W> {
         }
     }
 
-    /// A member's disk is given a new term and entries with it.
+    /// May crash a member that persists a new term together with entries.
     pub(crate) fn on_new_term(&mut self, member: usize) {
         if let Some((number, until)) = self.ambush.voters
             && self.healing.is_none()
@@ -75,7 +76,7 @@ impl<W: Workload> World<W> {
         }
     }
 
-    /// A member dies at its next step.
+    /// Makes a member crash at its next step.
     pub(crate) fn spring(&mut self, number: usize, member: usize) {
         let What::CrashVoters { down, salt, .. } = self.schedule.faults[number].what else {
             return;
@@ -85,8 +86,8 @@ impl<W: Workload> World<W> {
         self.members[member].crash_in.get_or_insert(Crash { steps: 0, down, salt });
     }
 
-    /// A leader that was cut off is back with what it took in meanwhile: whoever leads now often
-    /// crashes, so that the two logs meet in an election.
+    /// May crash the current leader when an isolated former leader reconnects. Their conflicting
+    /// logs then compete in an election.
     pub(crate) fn strike_successor(&mut self, leader: usize) {
         let Some(successor) = self.leader().filter(|successor| *successor != leader) else {
             return;
@@ -98,8 +99,8 @@ impl<W: Workload> World<W> {
         }
     }
 
-    /// A leader hears nobody, is heard by nobody, or both. What is held back until a time instead
-    /// of being cut off reaches it then, when it is no longer true.
+    /// Cuts a leader's inbound links, outbound links, or both. If `held_until` is set, inbound
+    /// messages are delayed until then instead, and arrive outdated.
     pub(crate) fn cut_leader(
         &mut self,
         leader: usize,
@@ -125,16 +126,16 @@ impl<W: Workload> World<W> {
         }
     }
 
-    /// Where leaders have leases, one that is no longer heard learns late what was promised before.
+    /// Returns whether an isolated leader receives its lease promises late.
     fn is_answered_late(&self, dumb: bool, late: bool) -> bool {
         dumb && late && self.schedule.settings.lease > 0
     }
 
-    /// What others promise a leader reaches it late, and its next heartbeats do not reach them: so
-    /// it hears the last promises when they are over, or nearly so.
+    /// Delays the lease promises to a leader and drops its later heartbeats. The last promises then
+    /// arrive close to their expiry, or after it.
     fn answer_late(&mut self, leader: usize) {
         let Settings { election_timeout, heartbeat, .. } = self.schedule.settings;
-        // It must hear something in time, or it would step down.
+        // The leader must receive some reply in time, or it would step down.
         let most = election_timeout.saturating_sub(2 * heartbeat);
         let lag = self.random.between(most.min(election_timeout / 4), most);
         let end = self.now + 2 * heartbeat;
@@ -147,8 +148,8 @@ impl<W: Workload> World<W> {
         }
     }
 
-    /// A leader tells another to take over. With a lease it may believe for long that it still
-    /// leads: so often it hears late of what follows.
+    /// May delay the messages to a leader that has sent `TimeoutNow`. With a lease, that leader
+    /// could keep serving reads after it has been replaced.
     pub(crate) fn on_calling(&mut self, leader: usize) {
         let Settings { lease, election_timeout, .. } = self.schedule.settings;
         if lease > 0 && self.healing.is_none() && self.random.below(2) == 0 {
@@ -158,13 +159,13 @@ impl<W: Workload> World<W> {
         }
     }
 
-    /// Both ends of a link that is cut then notice that their connection broke, though nobody died.
+    /// Reports a broken connection to both ends of a cut link, although both processes are alive.
     fn notice_cut(&mut self, one: usize, other: usize, then: Time) {
         self.disconnect(one, other, then, then + 2 * self.network.latency());
     }
 
-    /// The clock of a leader that is cut off stands still, or runs as slow as any may, and those of
-    /// the others as fast: what it takes for a moment is long for them.
+    /// Slows the clock of an isolated leader and speeds up the other clocks, as far as the settings
+    /// allow.
     pub(crate) fn part_clocks(&mut self, leader: usize) {
         let Settings { clock_slowest, clock_fastest, .. } = self.schedule.settings;
         for member in 0..self.members.len() {
@@ -176,7 +177,7 @@ impl<W: Workload> World<W> {
         }
     }
 
-    /// They are right again.
+    /// Restores the normal rate of the clocks that `skew_clocks` changed.
     pub(crate) fn join_clocks(&mut self, leader: usize) {
         let is_alone = self.schedule.settings.clock_fastest == RIGHT;
         for member in (0..self.members.len()).filter(|member| !is_alone || *member == leader) {

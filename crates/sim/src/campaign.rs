@@ -1,9 +1,8 @@
-//! Many seeds on many threads.
+//! Runs a batch of seeds on several threads.
 //!
-//! Each worker takes the next seed, runs it and hands on what came of it, so no more is held than
-//! what the workers are at. What a campaign comes to does not depend on who was quicker: sums do
-//! not, and failures are put in order. A campaign looks at no clock; who wants to know how fast it
-//! was measures that outside.
+//! Each worker runs one seed at a time and sends its result to the calling thread, which bounds the
+//! memory use. The summary does not depend on thread timing: it consists of sums and sorted
+//! failures. A batch reads no clock, so the caller must measure its speed.
 
 use std::num::NonZero;
 use std::ops::ControlFlow;
@@ -20,81 +19,83 @@ use crate::schedule::Schedule;
 use crate::server_workload::ServerWorkload;
 use crate::workload::Workload;
 
-/// After how many events a hash is kept of each of two runs that must be the same.
+/// The number of events between the hashes used to compare two runs.
 const COMPARED_EVERY: u64 = 256;
 
-/// What to run.
+/// A range of seeds and the options for running them.
 #[derive(Clone, Copy, Debug)]
 pub struct Campaign {
-    /// What the schedules are drawn from.
+    /// The profile that generates the schedules.
     pub profile: Profile,
     /// The first seed.
     pub first: u64,
-    /// How many there are. Behind the last number comes 0.
+    /// The number of seeds. Seeds wrap around from `u64::MAX` to 0.
     pub seeds: u64,
-    /// How long the faults of a run go on, in microseconds; none: as the profile says.
+    /// The duration of the fault phase in microseconds, or `None` for the profile's default.
     pub duration: Option<Time>,
-    /// Runs at the same time.
+    /// The number of parallel runs.
     pub jobs: NonZero<usize>,
-    /// A failing seed does not end the campaign.
+    /// If true, the batch continues after a seed fails.
     pub keep_going: bool,
-    /// Each seed is run twice, and both runs must be the same.
+    /// If true, each seed is run twice, and both runs must be identical.
     pub twice: bool,
 }
 
-/// What came of a seed.
+/// The result of one seed.
 #[derive(Debug)]
 pub struct Finished {
     /// The seed.
     pub seed: u64,
-    /// What is wrong, if anything is.
+    /// The failure, if the seed failed.
     pub trouble: Option<Trouble>,
-    /// The outcome of its run; of the first one, if there were two.
+    /// The outcome of the seed's first run.
     pub outcome: Outcome,
 }
 
-/// What is wrong with a seed.
+/// The reason why a seed failed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Trouble {
-    /// Its run failed.
+    /// The run failed.
     Failed(Failure),
-    /// Two runs of it were not the same: something in them depends on more than the schedule.
+    /// Two runs of the seed differed, so they depend on something other than the schedule.
     NotDeterministic {
         /// The runs were the same up to this event.
         same: u64,
-        /// How each of them ended: its events and its hash.
+        /// The event count and the final hash of each run.
         runs: [(u64, u64); 2],
     },
 }
 
-/// What a campaign came to.
+/// The combined results of a batch.
 #[derive(Clone, Debug, Default)]
 pub struct Summary {
-    /// Seeds that were run.
+    /// The number of seeds that were run.
     pub seeds: u64,
-    /// The seeds with which something is wrong, in order.
+    /// The failed seeds, in ascending order.
     pub failures: Vec<(u64, Trouble)>,
-    /// Simulated time of all runs, in microseconds.
+    /// The total simulated time, in microseconds.
     pub simulated: Time,
-    /// Events of all runs.
+    /// The total number of events.
     pub events: u64,
-    /// Operations that clients began.
+    /// The total number of client operations.
     pub operations: u64,
-    /// Which rare situations were met.
+    /// The coverage marks that were hit.
     pub marks: Marks,
-    /// A hash of all seeds and of what happened in their runs. Two campaigns that ran the same
-    /// seeds to their ends have the same.
+    /// A hash of all seeds and their runs. Two batches that completed the same seeds have the same
+    /// hash.
     pub hash: u64,
 }
 
 impl Campaign {
-    /// Runs it with the store. `each` hears of every seed when it is done, on this thread, and may
-    /// end the campaign; runs under way are still finished then.
+    /// Runs the batch with [`ServerWorkload`].
+    ///
+    /// Calls `each` on this thread for every finished seed. If `each` breaks, the runs in progress
+    /// finish and no further run starts.
     pub fn run(&self, each: &mut dyn FnMut(&Finished) -> ControlFlow<()>) -> Summary {
         self.run_workload(&ServerWorkload::default(), each)
     }
 
-    /// Runs it with any workload.
+    /// Runs the batch with `workload`.
     pub fn run_workload<W: Workload>(
         &self,
         workload: &W,
@@ -112,7 +113,7 @@ impl Campaign {
         })
     }
 
-    /// A worker: one seed after the other.
+    /// Runs seeds on a worker thread until the batch ends.
     fn work<W: Workload>(&self, workload: &W, course: &Course, sender: SyncSender<Finished>) {
         while !course.is_over.load(Ordering::Relaxed) {
             let number = course.next.fetch_add(1, Ordering::Relaxed);
@@ -152,17 +153,17 @@ impl Campaign {
     }
 }
 
-/// How far a campaign is.
+/// The state shared by the workers of a batch.
 #[derive(Debug)]
 struct Course {
     /// The number of the next seed, from 0.
     next: AtomicU64,
-    /// No more seeds are begun.
+    /// True if no further seed may start.
     is_over: AtomicBool,
 }
 
 impl Outcome {
-    /// What is wrong if this run and another of the same schedule are not the same.
+    /// Returns a failure if this run differs from another run of the same schedule.
     fn compare(&self, other: &Self) -> Option<Trouble> {
         if self.hash == other.hash && self.failure == other.failure {
             return None;
@@ -185,7 +186,7 @@ impl Summary {
         self.events += outcome.events;
         self.operations += outcome.operations;
         self.marks.merge(&outcome.marks);
-        // A sum, since it does not matter for a sum who comes first.
+        // A sum does not depend on the order in which the runs finish.
         self.hash = self.hash.wrapping_add(mix(outcome.hash ^ mix(seed)));
     }
 }

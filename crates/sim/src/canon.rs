@@ -1,8 +1,8 @@
-//! The one order in which all members must apply, and what each command must come to.
+//! Checks that all members apply the same commands in the same order, with the same results.
 //!
-//! Whoever comes first to an index says what is there; all others must do the same. A command of
-//! a session is judged a second time, by a [`Model`] that knows nothing of the code under test.
-//! Whatever that says, an operation takes effect once at most, and has one reply.
+//! The first member that applies an index defines the expected command and state. An independent
+//! [`Model`] also checks each command of a session. In any case, an operation must take effect at
+//! most once and have a single reply.
 
 use std::fmt::Debug;
 
@@ -14,46 +14,46 @@ use crate::marks::{Mark, Marks};
 use crate::sessions::{Model, Verdict};
 use crate::violation::demand;
 
-/// See the module.
+/// The commands applied by any member, and their results.
 #[derive(Debug)]
 pub(crate) struct Canon<R> {
     /// The commands that were applied, by index.
     applied: Vec<Option<Applied>>,
-    /// For each operation, what became of it.
+    /// The result of each operation, by operation number.
     done: Vec<Done<R>>,
     sessions: Model,
     pub(crate) marks: Marks,
 }
 
-/// What a command came to.
+/// An applied command and its result.
 #[derive(Clone, Debug)]
 pub(crate) struct Applied {
     pub(crate) operation: u64,
-    /// The command as it stands in the log.
+    /// The command as stored in the log.
     pub(crate) body: Bytes,
     pub(crate) verdict: Verdict,
-    /// The digest of the state after it.
+    /// The digest of the state after the command.
     pub(crate) digest: u64,
 }
 
-/// What became of an operation.
+/// The result of an operation.
 #[derive(Clone, Debug)]
 struct Done<R> {
-    /// Where it took effect; 0 if nowhere.
+    /// The index at which the operation took effect, or 0.
     place: u64,
-    /// The reply that it had there, if anybody has asked for it.
+    /// The reply at that index, if any member requested it.
     reply: Option<R>,
 }
 
-/// What a member's machine did with a command.
+/// A report that one member has applied a command.
 pub(crate) struct Deed<'a> {
-    /// From 1.
+    /// The member's number, starting at 1.
     pub(crate) member: usize,
     pub(crate) command: &'a Command,
     pub(crate) operation: u64,
-    /// Whether the machine of the workload was given it.
+    /// True if the command reached the workload's state machine.
     pub(crate) took_effect: bool,
-    /// What is told to whoever waits, if anybody does.
+    /// The response, if a client is waiting at this member.
     pub(crate) told: Option<Result<u64, SessionError>>,
     pub(crate) digest: u64,
 }
@@ -64,8 +64,8 @@ impl<R: Clone + Debug + PartialEq> Canon<R> {
         Self { applied, done, sessions: Model::new(limits), marks }
     }
 
-    /// The machine of the workload was given an operation, at a member. Each must come to the same
-    /// reply, whether anybody waits for it there or not: it may have to be repeated.
+    /// Records that an operation reached the workload's state machine at a member. All members must
+    /// compute the same reply, because any of them may have to answer a retry.
     pub(crate) fn on_effect(
         &mut self,
         member: usize,
@@ -97,7 +97,7 @@ impl<R: Clone + Debug + PartialEq> Canon<R> {
         }
     }
 
-    /// A member applied a command.
+    /// Compares an applied command with the other members and with the session model.
     pub(crate) fn on_applied(&mut self, deed: &Deed<'_>) {
         let index = deed.command.index.value();
         let place = usize::try_from(index).expect("indexes are small here");
@@ -120,7 +120,7 @@ impl<R: Clone + Debug + PartialEq> Canon<R> {
             let verdict = self.judge(index, deed);
             self.applied[place] = Some(Applied {
                 operation: deed.operation,
-                // What is applied shares memory with much else.
+                // Copy the body, because it would keep a much larger buffer alive.
                 body: Bytes::copy_from_slice(&deed.command.body),
                 verdict,
                 digest: deed.digest,
@@ -130,7 +130,7 @@ impl<R: Clone + Debug + PartialEq> Canon<R> {
         check_told(deed, verdict);
     }
 
-    /// What the next command of the log must come to.
+    /// Returns the expected verdict for the next command in the log.
     fn judge(&mut self, index: u64, deed: &Deed<'_>) -> Verdict {
         let evictions = self.sessions.evictions();
         let verdict = self.sessions.command(index, &deed.command.body, deed.operation);
@@ -143,24 +143,24 @@ impl<R: Clone + Debug + PartialEq> Canon<R> {
         verdict
     }
 
-    /// Where an operation took effect, if it did.
+    /// Returns the index at which an operation took effect.
     pub(crate) fn place_of(&self, operation: usize) -> Option<u64> {
         self.done.get(operation).map(|done| done.place).filter(|place| *place > 0)
     }
 
-    /// The reply that an operation had when it took effect.
+    /// Returns the reply that an operation produced when it took effect.
     pub(crate) fn reply_to(&self, operation: usize) -> Option<&R> {
         self.done.get(operation)?.reply.as_ref()
     }
 
-    /// All that was applied, with its index, in order.
+    /// Returns all applied commands with their indexes, in log order.
     pub(crate) fn applied(&self) -> impl Iterator<Item = (u64, Applied)> {
         let applied = (0..).zip(&self.applied);
         applied.filter_map(|(index, applied)| Some((index, applied.clone()?)))
     }
 }
 
-/// Whether a member did with a command, and told of it, what had to be.
+/// Checks that a command's effect and response agree with the verdict of the session model.
 fn check_told(deed: &Deed<'_>, verdict: Verdict) {
     let Deed { member, command, operation, took_effect, told, digest: _ } = deed;
     let (index, mut expected) = (command.index, (true, Ok(*operation)));

@@ -1,4 +1,4 @@
-//! [`check`]: the whole simulator as one line of a test.
+//! [`check`] runs the whole simulator from one line of a test.
 
 use std::fmt::Write;
 use std::fs::File;
@@ -15,16 +15,16 @@ use crate::schedule::Schedule;
 use crate::shrink::shrink_workload;
 use crate::workload::Workload;
 
-/// Runs that the search for a smaller schedule may take.
+/// The maximum number of runs used to shrink a schedule.
 const SHRINK_BUDGET: u32 = 150;
 
-/// Faults of a shrunk schedule that are listed.
+/// The maximum number of faults listed in a report.
 const FAULTS_TOLD: usize = 12;
 
-/// How [`check`] runs a workload.
+/// The options of [`check`].
 ///
-/// Everything but the seeds has a default: the standard profile, 10 simulated seconds of faults in
-/// each run (then the cluster is healed, and must come right), all cores, each seed once.
+/// By default, each seed runs once with the standard profile, and all cores are used. A run injects
+/// faults for 10 simulated seconds. Then the faults are healed and the cluster must recover.
 #[derive(Clone, Debug)]
 #[must_use]
 pub struct Options {
@@ -33,7 +33,7 @@ pub struct Options {
 }
 
 impl Options {
-    /// So many seeds, from 1 on.
+    /// Returns options that run the seeds 1 to `seeds`.
     pub fn seeds(seeds: u64) -> Self {
         let campaign = Campaign {
             profile: Profile::Standard,
@@ -47,37 +47,37 @@ impl Options {
         Self { campaign, trace: None }
     }
 
-    /// One seed.
+    /// Returns options that run a single seed.
     pub fn seed(seed: u64) -> Self {
         Self::seeds(1).first(seed)
     }
 
-    /// The first seed.
+    /// Sets the first seed.
     pub fn first(mut self, seed: u64) -> Self {
         self.campaign.first = seed;
         self
     }
 
-    /// Which faults there are, and how many.
+    /// Sets the profile, which determines the kinds and the frequency of faults.
     pub fn profile(mut self, profile: Profile) -> Self {
         self.campaign.profile = profile;
         self
     }
 
-    /// How long the faults of a run go on, in seconds of simulated time.
+    /// Sets the duration of the fault phase, in simulated seconds.
     pub fn seconds(mut self, seconds: u64) -> Self {
         self.campaign.duration = Some(seconds.saturating_mul(1_000_000));
         self
     }
 
-    /// How many runs there are at the same time; not fewer than one.
+    /// Sets the number of parallel runs. The minimum is one.
     pub fn jobs(mut self, jobs: usize) -> Self {
         self.campaign.jobs = NonZero::new(jobs).unwrap_or(NonZero::<usize>::MIN);
         self
     }
 
-    /// Each seed is run twice, and both runs must be the same. Finds what depends on a clock, on a
-    /// hash order, on anything else than the seed, even where it changes no reply.
+    /// Runs each seed twice and requires identical runs. This detects a dependence on a clock or a
+    /// hash order, even if no reply changes.
     pub fn twice(mut self) -> Self {
         self.campaign.twice = true;
         self
@@ -89,7 +89,7 @@ impl Options {
         self
     }
 
-    /// The options that run one seed of these again, as code.
+    /// Returns Rust code for the options that reproduce `seed`.
     fn again(&self, seed: u64) -> String {
         let Campaign { profile, duration, twice, .. } = &self.campaign;
         let mut text = format!("Options::seed({seed})");
@@ -108,22 +108,21 @@ impl Options {
     }
 }
 
-/// Runs a state machine under all faults of the simulator, and judges it. Returns what the runs
-/// came to.
+/// Tests a state machine under all faults of the simulator, and returns a summary of the runs.
 ///
-/// Of the cluster, all that the simulator always looks at is looked at: the five properties of
-/// Raft, durability, liveness after the faults. Of the machine, whatever it is:
+/// The cluster is checked for the five properties of Raft, for durability, and for liveness after
+/// the faults. The state machine is checked as follows:
 ///
 /// - All members have the same [digest](quorate_replica::StateMachine::digest) after the same
 ///   command.
-/// - Every reply that a client got is the one that a fresh machine gives which applies the same
-///   commands alone, in batches of other sizes, taken through snapshots of itself on its way.
-/// - Every answer to a question is the one of such a machine at the same place in the log.
-/// - The order of the log is the one that clients saw: what was answered before another operation
-///   began comes before it. Together that is linearizability.
-/// - No command is applied twice, and none that was answered is lost.
+/// - Every reply equals that of a reference state machine. The reference applies the same commands
+///   in batches of different sizes, and is repeatedly restored from its own snapshots.
+/// - Every answer to a query equals that of the reference at the same log index.
+/// - If one operation returned before another began, it comes first in the log. Together with the
+///   previous two checks, this proves linearizability.
+/// - No command is applied twice, and no acknowledged command is lost.
 ///
-/// What else there is to demand says [`Workload::check`].
+/// Implement [`Workload::check`] to add your own checks.
 ///
 /// ```
 /// use quorate_replica::{Command, StateMachine, Wants, WriteOut};
@@ -184,8 +183,8 @@ impl Options {
 /// ```
 ///
 /// # Panics
-/// If a seed fails: with the seed, what was seen, the options that run it again with a trace, and
-/// the faults that are left when the schedule is shrunk.
+/// Panics if a seed fails. The message contains the seed, the violation, the options that reproduce
+/// it, and the faults that remain after shrinking.
 #[track_caller]
 #[expect(clippy::needless_pass_by_value, reason = "a test has no further use for either")]
 pub fn check<W: Workload>(workload: W, options: Options) -> Summary {
@@ -199,7 +198,7 @@ pub fn check<W: Workload>(workload: W, options: Options) -> Summary {
     summary
 }
 
-/// Runs the first seed with a line for each event.
+/// Runs the first seed and writes its trace to `path`.
 #[track_caller]
 fn write_trace<W: Workload>(workload: &W, campaign: &Campaign, path: &PathBuf) {
     let file = match File::create(path) {
@@ -213,7 +212,7 @@ fn write_trace<W: Workload>(workload: &W, campaign: &Campaign, path: &PathBuf) {
     }
 }
 
-/// All that is to be said of a seed that failed.
+/// Returns the report for a failed seed.
 fn report<W: Workload>(workload: &W, options: &Options, seed: u64, trouble: &Trouble) -> String {
     let again = options.again(seed);
     match trouble {
@@ -233,7 +232,7 @@ fn report<W: Workload>(workload: &W, options: &Options, seed: u64, trouble: &Tro
     }
 }
 
-/// What is left of a schedule when it is shrunk.
+/// Shrinks the schedule of a failed seed and describes the result.
 fn shrunk<W: Workload>(workload: &W, campaign: &Campaign, seed: u64, failure: &Failure) -> String {
     let schedule = Schedule::draw(&campaign.profile, seed, campaign.duration);
     let shrunk = shrink_workload(workload, &schedule, failure, SHRINK_BUDGET, &mut |_| ());

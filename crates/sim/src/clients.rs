@@ -1,9 +1,9 @@
-//! The clients: what they ask, and what they were told.
+//! Simulated clients and the history of their operations.
 //!
-//! Each client begins operations at random times, at one member, and goes to another when it was
-//! refused or waited in vain. Most commands are requests of a session, which are sent again until
-//! they are answered (see `sessions/asking.rs`); all else is asked once. Everything that a client
-//! was told is remembered; an operation without an answer may have been done or not.
+//! Each client starts operations at random times and sends them to one member. It switches members
+//! after a rejection or a timeout. Most commands belong to a session and are retried until they are
+//! answered. All other requests are sent once. An operation without an answer may or may not have
+//! been applied.
 
 use std::fmt;
 
@@ -16,19 +16,19 @@ use crate::schedule::Settings;
 use crate::sessions::{Caller, Late, Ticket};
 use crate::workload::{Operation, Outcome, Reply, Request, Response, Turn, Workload};
 
-/// All clients, and the history that they make.
+/// All clients and their history. The methods for retries are in `requests.rs`.
 pub(crate) struct Clients<W: Workload> {
     workload: W,
     pub(crate) clients: Vec<Client>,
     pub(crate) history: Vec<Operation<W>>,
-    /// For each operation, what is still to come of it.
+    /// The progress of each operation.
     pub(crate) open: Vec<Open<W>>,
     attempts: Vec<Attempt<W>>,
-    /// The members that clients go to.
+    /// The members that clients may contact.
     members: Vec<usize>,
     outstanding_max: usize,
     interval: Time,
-    /// Commands that were answered.
+    /// The number of commands that were answered.
     pub(crate) commands_answered: u64,
 }
 
@@ -39,48 +39,48 @@ pub(crate) struct Client {
     pub(crate) caller: Caller,
 }
 
-/// What is still to come of an operation.
+/// The progress of an operation.
 pub(crate) struct Open<W: Workload> {
-    /// Its client still waits.
+    /// True while the client is waiting.
     pub(crate) is_open: bool,
-    /// What it has in its session; none if it has none, and is asked once.
+    /// The operation's identity in its session. An operation without a ticket is sent once.
     pub(crate) ticket: Option<Ticket>,
-    /// Attempts that may be applied, or have been.
+    /// The number of attempts that have been or may still be applied.
     pub(crate) sent: u32,
-    /// When it is to be asked again.
+    /// The time of the next retry.
     pub(crate) again_at: Time,
-    /// Whether it is sent again although it was answered.
+    /// The state of a redundant retry after the answer.
     pub(crate) late: Late,
     /// The term in which it was first proposed.
     pub(crate) first_term: Option<Term>,
-    /// What a member has replied, whether its client knows or not.
+    /// The reply that a member sent, even if the client has not received it.
     replied: Option<Reply<W>>,
 }
 
-/// One sending of an operation to a member.
+/// One transmission of an operation to a member.
 struct Attempt<W: Workload> {
     operation: usize,
-    /// What stands before the command, of a session.
+    /// The session header of the command.
     head: Option<Head>,
-    /// What the member has answered, with the last index that it had applied.
+    /// The member's answer and its applied index at that time.
     answer: Option<(Answer<W>, Index)>,
 }
 
-/// What a member answers.
+/// A member's answer to an attempt.
 pub(crate) enum Answer<W: Workload> {
     Response(Response<Reply<W>, W::Answer>),
-    /// The sessions have refused a command.
+    /// The session table rejected the command.
     Refusal(SessionError),
 }
 
-/// What comes of an answer that arrives.
+/// The effect of an answer on its client.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Arrived {
-    /// Its client had waited for it.
+    /// The client was waiting for the answer.
     Told,
-    /// Its client knew already, or waits no longer.
+    /// The client already had an answer, or had timed out.
     TooLate,
-    /// It was refused by its session.
+    /// The session table rejected the command.
     Refused(SessionError),
 }
 
@@ -113,7 +113,7 @@ impl<W: Workload> Clients<W> {
         self.clients.len()
     }
 
-    /// Only these members are asked from now on.
+    /// Restricts all clients to `members`.
     pub(crate) fn stay_with(&mut self, members: &[usize]) {
         self.members = members.to_vec();
         for client in &mut self.clients {
@@ -123,13 +123,13 @@ impl<W: Workload> Clients<W> {
         }
     }
 
-    /// When a client begins its next operation, counted from now.
+    /// Returns a random delay until a client's next operation.
     pub(crate) fn pause(&mut self, client: usize) -> Time {
         let interval = self.interval;
         self.clients[client].random.exponential(interval).max(1)
     }
 
-    /// A client begins an operation, if it has not too many under way.
+    /// Starts an operation, unless the client has too many outstanding.
     pub(crate) fn begin(&mut self, now: Time, client: usize, settings: &Settings) -> Option<usize> {
         let here = &mut self.clients[client];
         if here.outstanding >= self.outstanding_max {
@@ -158,7 +158,7 @@ impl<W: Workload> Clients<W> {
         Some(number)
     }
 
-    /// An operation is sent to the member that its client goes to: the attempt, and the member.
+    /// Records a new attempt. Returns its number and the member to send it to.
     pub(crate) fn send(&mut self, operation: usize) -> (usize, usize) {
         let client = &mut self.clients[self.history[operation].client];
         let open = &mut self.open[operation];
@@ -169,38 +169,36 @@ impl<W: Workload> Clients<W> {
         (self.attempts.len() - 1, client.member)
     }
 
-    /// The client of an operation goes to another member, or perhaps to the same again.
+    /// Switches an operation's client to a random member, possibly the same one.
     pub(crate) fn move_on(&mut self, operation: usize) {
         let client = &mut self.clients[self.history[operation].client];
         client.member = self.members[client.random.place(self.members.len())];
     }
 
-    /// The chance of the client of an operation.
+    /// Returns the random generator of an operation's client.
     pub(crate) fn random_of(&mut self, operation: usize) -> &mut Random {
         &mut self.clients[self.history[operation].client].random
     }
 
-    /// The operation of an attempt.
     pub(crate) fn operation_of(&self, attempt: usize) -> usize {
         self.attempts[attempt].operation
     }
 
-    /// What stands before the command of an attempt.
+    /// Returns the session header of an attempt.
     pub(crate) fn head_of(&self, attempt: usize) -> Option<&Head> {
         self.attempts[attempt].head.as_ref()
     }
 
-    /// The request of an operation.
     pub(crate) fn request_of(&self, operation: usize) -> &Request<W::Command, W::Query> {
         &self.history[operation].request
     }
 
-    /// Whether the client of an operation still waits for it.
+    /// Returns whether the client is still waiting for an operation.
     pub(crate) fn is_open(&self, operation: usize) -> bool {
         self.open[operation].is_open
     }
 
-    /// A member has answered an attempt, from the state at `index`.
+    /// Records that a member answered an attempt from the state at `index`.
     pub(crate) fn leaves(&mut self, attempt: usize, answer: Answer<W>, index: Index) {
         let operation = self.attempts[attempt].operation;
         match &answer {
@@ -215,7 +213,7 @@ impl<W: Workload> Clients<W> {
         self.attempts[attempt].answer = Some((answer, index));
     }
 
-    /// The answer to an attempt arrives.
+    /// Delivers the answer to an attempt.
     pub(crate) fn answer(&mut self, now: Time, attempt: usize) -> Arrived {
         let Attempt { operation, answer, .. } = &mut self.attempts[attempt];
         let operation = *operation;
@@ -236,7 +234,8 @@ impl<W: Workload> Clients<W> {
         Arrived::Told
     }
 
-    /// An operation was certainly not done. Its client goes elsewhere.
+    /// Records that an operation was certainly not applied, and switches its client to a random
+    /// member.
     pub(crate) fn refuse(&mut self, operation: usize) {
         if self.close(operation) {
             self.history[operation].outcome = Outcome::Refused;
@@ -244,7 +243,7 @@ impl<W: Workload> Clients<W> {
         }
     }
 
-    /// The client of an operation waits no longer. False if it did not wait.
+    /// Stops waiting for an operation. Returns false if the client was not waiting.
     pub(crate) fn give_up(&mut self, operation: usize) -> bool {
         let waited = self.close(operation);
         if waited {
@@ -262,23 +261,22 @@ impl<W: Workload> Clients<W> {
         was_open
     }
 
-    /// All operations so far.
     pub(crate) fn history(&self) -> &[Operation<W>] {
         &self.history
     }
 
-    /// The operations whose clients still wait.
+    /// Returns the number of operations that clients are waiting for.
     pub(crate) fn outstanding(&self) -> usize {
         self.clients.iter().map(|client| client.outstanding).sum()
     }
 
-    /// How many operations were begun.
+    /// Returns the number of operations that were started.
     pub(crate) fn operations(&self) -> usize {
         self.open.len()
     }
 
-    /// The history, to be judged. Of a command whose client does not know, it says what a member
-    /// had answered when it was too late.
+    /// Removes and returns the history. For commands whose client timed out, it includes the late
+    /// reply.
     pub(crate) fn take_history(&mut self) -> Vec<Operation<W>> {
         let mut history = std::mem::take(&mut self.history);
         for (operation, open) in history.iter_mut().zip(&mut self.open) {
@@ -289,7 +287,7 @@ impl<W: Workload> Clients<W> {
         history
     }
 
-    /// An attempt, as a line of the trace has it when it reaches a member.
+    /// Formats an attempt for the trace.
     pub(crate) fn fmt_attempt(&self, attempt: usize, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Attempt { operation, head, .. } = &self.attempts[attempt];
         write!(f, "operation {operation} asks {:?}", self.history[*operation].request)?;
@@ -303,7 +301,7 @@ impl<W: Workload> Clients<W> {
         )
     }
 
-    /// An answer, as a line of the trace has it when it arrives.
+    /// Formats an answer for the trace.
     pub(crate) fn fmt_answer(&self, attempt: usize, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Attempt { operation, answer, .. } = &self.attempts[attempt];
         let late = if self.is_open(*operation) { "" } else { " too late" };

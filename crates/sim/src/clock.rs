@@ -1,7 +1,7 @@
-//! The clock of a member: what it takes for the time.
+//! Simulated time: the event queue and the clocks of the members.
 //!
-//! The world's time passes evenly. A member's clock may run slow or fast, stop, and jump, also
-//! backwards: the core must be safe whatever it is told.
+//! The world's time passes evenly. A member's clock may run slow or fast, stop, or jump in either
+//! direction. The core must remain safe in all these cases.
 
 use std::time::Duration;
 
@@ -9,25 +9,25 @@ use quorate_raft::Instant;
 
 use crate::queue::Time;
 
-/// A thousand thousandths: a clock that is right.
+/// The rate of a correct clock, in thousandths.
 pub(crate) const RIGHT: u64 = 1000;
 
-/// By how much a clock may have gone back and catch up by running on.
+/// The largest backward jump that `heal_without_jump` leaves uncorrected.
 const CAUGHT_UP_MAX: Time = 5_000_000;
 
-/// What a clock shows: `local` at the world's time `at`, and `rate` thousandths from there on.
+/// A clock that shows `local` at the world's time `at`, and then advances at `rate` thousandths.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Clock {
     at: Time,
     local: Time,
     rate: u64,
-    /// The latest that it ever showed.
+    /// The highest time that the clock has shown.
     latest: Time,
 }
 
 impl Clock {
     pub(crate) const fn new() -> Self {
-        // Far from zero, so that a jump backwards has somewhere to go.
+        // Start far from zero, so that the clock can jump backwards.
         const START: Time = 400 * 24 * 3600 * 1_000_000;
         Self { at: 0, local: START, rate: RIGHT, latest: START }
     }
@@ -36,12 +36,13 @@ impl Clock {
         self.local + (now - self.at) * self.rate / RIGHT
     }
 
-    /// What it shows.
+    /// Returns the clock's reading at the world's time `now`.
     pub(crate) fn now(&self, now: Time) -> Instant {
         Instant::new(Duration::from_micros(self.show(now)))
     }
 
-    /// When it will show `deadline`: at once if it has, never if it stands.
+    /// Returns the world's time at which the clock reaches `deadline`, but not before `now`.
+    /// Returns `None` if it never will.
     pub(crate) fn when(&self, now: Time, deadline: Instant) -> Option<Time> {
         let deadline = u64::try_from(deadline.since_origin().as_nanos().div_ceil(1000)).ok()?;
         let left = deadline.saturating_sub(self.local);
@@ -52,14 +53,14 @@ impl Clock {
         Some(now.max(self.at.checked_add(wait.checked_div(self.rate)?)?))
     }
 
-    /// Jumps; never before the beginning of time.
+    /// Moves the clock by `by` microseconds, saturating at zero.
     pub(crate) fn jump(&mut self, now: Time, by: i64) {
         self.run_at(now, self.rate);
         self.local = self.local.saturating_add_signed(by);
         self.latest = self.latest.max(self.local);
     }
 
-    /// Runs at another rate from now on.
+    /// Changes the rate of the clock.
     pub(crate) fn run_at(&mut self, now: Time, rate: u64) {
         self.local = self.show(now);
         self.latest = self.latest.max(self.local);
@@ -67,8 +68,8 @@ impl Clock {
         self.rate = rate;
     }
 
-    /// Is right again. Where others rely on how fast it runs, it must not jump: what it went back
-    /// by, if that is not too much, it catches up by running on.
+    /// Restores the normal rate without a jump, which would break leases. The clock still jumps if
+    /// it went back by more than `CAUGHT_UP_MAX`.
     pub(crate) fn heal_without_jump(&mut self, now: Time) {
         if self.latest.saturating_sub(self.show(now)) > CAUGHT_UP_MAX {
             self.heal(now);
@@ -77,7 +78,7 @@ impl Clock {
         }
     }
 
-    /// Is right again, and not before what it ever showed.
+    /// Restores the normal rate and advances the clock to the highest time that it has shown.
     pub(crate) fn heal(&mut self, now: Time) {
         self.run_at(now, RIGHT);
         self.local = self.latest;

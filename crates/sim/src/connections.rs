@@ -8,14 +8,14 @@ use crate::workload::Workload;
 use crate::world::{Event, World};
 
 impl<W: Workload> World<W> {
-    /// Connections to and from a member are made, as far as its links are open.
+    /// Connects a member to all peers that it can reach.
     pub(crate) fn connect(&mut self, member: usize) {
         for peer in (0..self.members.len()).filter(|peer| *peer != member) {
             self.maybe_connect(member, peer);
         }
     }
 
-    /// Connects two members that run and hear each other, unless both know that already.
+    /// Connects two running members that can reach each other, unless they are already connected.
     pub(crate) fn maybe_connect(&mut self, one: usize, other: usize) {
         for (member, peer) in [(one, other), (other, one)] {
             let life = self.members[peer].life;
@@ -33,7 +33,7 @@ impl<W: Workload> World<W> {
         is_open && self.members[one].is_up() && self.members[other].is_up()
     }
 
-    /// A member learns that a connection was made, and who is at its other end.
+    /// Notifies a member of a new connection, which identifies the peer's data directory.
     pub(crate) fn on_connected(&mut self, member: usize, peer: usize, life: u32) {
         if self.members[member].life != life || !self.can_connect(member, peer) {
             return;
@@ -48,7 +48,7 @@ impl<W: Workload> World<W> {
         self.settle(member);
     }
 
-    /// A member learns that a connection broke.
+    /// Notifies a member of a broken connection.
     pub(crate) fn on_disconnected(&mut self, member: usize, peer: NodeId, life: u32) {
         let now = self.local(member);
         let here = &mut self.members[member];
@@ -58,7 +58,7 @@ impl<W: Workload> World<W> {
         self.settle(member);
     }
 
-    /// Both ends of a connection learn between `from` and `until` that it broke.
+    /// Notifies both ends of a broken connection, at random times between `from` and `until`.
     pub(crate) fn disconnect(&mut self, one: usize, other: usize, from: u64, until: u64) {
         for (member, peer) in [(one, other), (other, one)] {
             let (life, peer) = (self.members[member].life, self.members[peer].id);
@@ -67,7 +67,7 @@ impl<W: Workload> World<W> {
         }
     }
 
-    /// The others notice that the connections to a member broke.
+    /// Notifies all peers that their connections to a member broke.
     pub(crate) fn break_connections(&mut self, member: usize) {
         let id = self.members[member].id;
         for peer in 0..self.members.len() {
@@ -79,7 +79,7 @@ impl<W: Workload> World<W> {
         }
     }
 
-    /// Takes back one cut of a link. Whoever was started meanwhile is connected now.
+    /// Removes one cut from a link, and connects members that started in the meantime.
     pub(crate) fn mend(&mut self, from: usize, to: usize) {
         self.network.mend(from, to);
         self.maybe_connect(from, to);

@@ -11,7 +11,7 @@ use crate::machine::{Machine, Tested};
 use crate::workload::Workload;
 use crate::world::{Event, World};
 
-/// An event, in a few words.
+/// A short description of an event.
 pub(crate) struct Brief<'a, W: Workload> {
     pub(crate) event: &'a Event,
     pub(crate) world: &'a World<W>,
@@ -104,7 +104,7 @@ impl fmt::Display for Words<'_> {
     }
 }
 
-/// What a member is after an event.
+/// A description of a member's state after an event.
 pub(crate) struct State<'a, M: Tested> {
     pub(crate) replica: &'a Replica<MemDisk, Machine<M>>,
 }
@@ -142,7 +142,7 @@ impl<M: Tested> fmt::Display for State<'_, M> {
     }
 }
 
-/// Members by their numbers and data directories.
+/// A list of members, shown by number and data directory.
 struct Ids<'a>(&'a BTreeSet<NodeId>);
 
 impl fmt::Display for Ids<'_> {
@@ -154,7 +154,7 @@ impl fmt::Display for Ids<'_> {
     }
 }
 
-/// A number for a role.
+/// Returns the number that represents a role in the trace hash.
 pub(crate) const fn role_code(role: RoleName) -> u64 {
     match role {
         RoleName::Follower => 0,

@@ -1,11 +1,11 @@
-//! From a profile and a seed to a schedule: which faults there are in a run, how often, and when.
+//! Generates a schedule from a profile and a seed.
 //!
-//! *Swarm*: each run draws for each kind of fault whether it occurs at all and how often. A run
-//! with everything on reaches less than many runs with something on: crashes hide what only a long
-//! quiet time shows.
+//! This is *swarm testing*: each run enables a random subset of the fault kinds, at random
+//! frequencies. Such runs cover more than runs with all faults enabled. For example, crashes hide
+//! bugs that need a long quiet period.
 //!
-//! Any disk may be lost or damaged at any time. The world skips what the cluster could not survive
-//! (`losses.rs`).
+//! Any disk may be lost or damaged at any time. The world skips the losses that the cluster could
+//! not survive (see `faults/disk_loss.rs`).
 
 use crate::clock::RIGHT;
 use crate::fault::{Fault, What};
@@ -22,16 +22,16 @@ const SECOND: Time = 1_000_000;
 const MILLISECOND: Time = 1000;
 const HOUR: Time = 3600 * SECOND;
 
-/// For how long all damage is done to the same disk.
+/// The length of the period during which all damage hits the same disk.
 const VICTIM_TIME: Time = 20 * SECOND;
 
-/// How often a kind occurs: 0 not at all, 100 as often as it may.
+/// The frequency of a fault kind, from 0 (never) to 100 (the maximum).
 type Intensity = u64;
 
-/// Draws the schedule of `seed`.
+/// Generates the schedule of `seed`.
 pub(crate) fn draw(profile: &Profile, seed: u64, duration: Option<Time>) -> Schedule {
     let mut random = Random::new(seed, 1);
-    // Streams of their own: whether members change, or snapshots suffer, moves nothing else.
+    // These faults use separate streams, so that they do not affect the rest of the schedule.
     let mut of_members = Random::new(seed, 11);
     let mut of_links = Random::new(seed, 24);
     let mut of_snapshots = Random::new(seed, 23);
@@ -65,7 +65,7 @@ pub(crate) fn draw(profile: &Profile, seed: u64, duration: Option<Time>) -> Sche
         draw.settings.spares = usize::try_from(most).expect("small");
     }
     if draw.intensity(Kind::SlowLink) > 0 {
-        // Else the links would hardly be busy.
+        // Small values would not saturate the links.
         let value_bytes = usize::try_from(of_links.magnitude(500, 8_000)).expect("small");
         draw.settings.value_bytes = draw.settings.value_bytes.max(value_bytes);
     }
@@ -92,15 +92,15 @@ pub(crate) fn draw(profile: &Profile, seed: u64, duration: Option<Time>) -> Sche
     }
 }
 
-/// A cluster and its clients, of a kind that somebody may run.
+/// Generates realistic settings for a cluster and its clients.
 fn settings(profile: &Profile, random: &mut Random) -> Settings {
     let election_timeout = random.magnitude(300 * MILLISECOND, 1500 * MILLISECOND);
     let is_tight = random.below(4) == 0;
-    // Tight limits let through one append a round trip: then round trips are short, or the clients
-    // would ask for more than can be done.
+    // Tight limits allow one append per round trip. Round trips must then be short, or the clients
+    // would overload the cluster.
     let slowest = if is_tight { 2 * MILLISECOND } else { election_timeout / 40 };
     let even = random.below(3) == 0;
-    // Now and then a record has several sectors.
+    // In some runs a record spans several sectors.
     let value_bytes =
         if random.below(8) == 0 { random.between(300, 2000) } else { random.magnitude(8, 200) };
     Settings {
@@ -122,7 +122,7 @@ fn settings(profile: &Profile, random: &mut Random) -> Settings {
         patience: random.magnitude(election_timeout, 8 * SECOND),
         keys: u16::try_from(random.magnitude(3, 60)).expect("small"),
         value_bytes: usize::try_from(value_bytes).expect("small"),
-        // In a quarter of the runs the limits are so tight that they matter all the time.
+        // In a quarter of the runs the limits are reached constantly.
         append_entries: if is_tight { random.between(1, 4) } else { 4096 },
         append_bytes: if is_tight { random.magnitude(1, 600) } else { 1 << 20 },
         inflight: usize::try_from(if is_tight { random.between(1, 3) } else { 16 }).expect("small"),
@@ -146,8 +146,8 @@ fn settings(profile: &Profile, random: &mut Random) -> Settings {
     }
 }
 
-/// In most runs members take snapshots, many of them or few. Whole segments go behind them, so
-/// these are small then.
+/// Enables snapshots in most runs. Segments are then small, because compaction removes only whole
+/// segments.
 fn draw_snapshots(settings: &mut Settings, random: &mut Random) {
     if random.below(4) == 0 {
         return;
@@ -159,13 +159,13 @@ fn draw_snapshots(settings: &mut Settings, random: &mut Random) {
     };
     let segment_bytes = random.magnitude(2 << 10, settings.snapshot_bytes);
     settings.segment_bytes = settings.segment_bytes.min(segment_bytes);
-    // Files of many parts, or of one. Each part takes a round trip and a write, and a healed member
-    // must receive the whole file in time.
+    // A snapshot has one part or many. Each part costs a round trip and a write, and a healed
+    // member must receive all parts in time.
     settings.part_bytes = random.magnitude(512, 64 << 10).max(4 * wide(settings.value_bytes));
 }
 
-/// Clients name themselves and number most of their commands. In a third of the runs members
-/// remember so few of them that sessions expire, in a third so few replies that it matters.
+/// Generates the session settings. In a third of the runs the table is small enough for sessions to
+/// expire. Independently, a third of the runs keep few replies.
 fn draw_sessions(settings: &mut Settings, random: &mut Random) {
     settings.sessions = random.between(50, 95);
     settings.retry =
@@ -188,7 +188,7 @@ struct Draw {
     settings: Settings,
     faults: Vec<Fault>,
     clocks: Clocks,
-    /// The member, from 0, whose disk is damaged first.
+    /// The slot of the member whose disk is damaged first.
     first_victim: usize,
 }
 
@@ -217,21 +217,21 @@ impl Draw {
         rates
     }
 
-    /// Returns the member whose disk is damaged at a time. It is the same for a while, as a log or
-    /// a state often survives a single damage.
+    /// Returns the member whose disk is damaged at time `at`. The member stays the same for a
+    /// while, because its data often survives a single fault.
     fn victim(&self, at: Time) -> usize {
         let turn = usize::try_from(at / VICTIM_TIME).expect("runs are short");
         1 + (self.first_victim + turn) % self.settings.members
     }
 
-    /// Draws all faults of a kind.
+    /// Generates all faults of a kind.
     fn faults_of(&mut self, kind: Kind) {
         let intensity = self.intensity(kind);
         let Some(mean) = mean_interval(kind) else { return };
         if intensity == 0 {
             return;
         }
-        // Each kind has its own stream: what one draws does not move the others.
+        // Each kind has its own stream, so that it does not affect the other kinds.
         let mut random = Random::new(self.random.next(), 2);
         let mut at = random.exponential(mean * 100 / intensity);
         while at < self.settings.duration {
@@ -239,7 +239,7 @@ impl Draw {
             at += random.exponential(mean * 100 / intensity).max(1);
         }
         if kind == Kind::Wipe && random.below(2) == 0 {
-            // Before the cluster is founded, or just then.
+            // Also wipe disks before and during the founding.
             for _ in 0..random.between(1, 6) {
                 let at = random.magnitude(1000, 4 * self.settings.election_timeout);
                 self.fault(kind, at.min(self.settings.duration - 1), &mut random);
@@ -249,7 +249,7 @@ impl Draw {
             self.slow_for_long(&mut random);
         }
         if kind == Kind::DiskFull && random.below(2) == 0 {
-            // So that they are full when the healing begins.
+            // The disks are still full when the healing begins.
             let before = random.magnitude(1, self.settings.election_timeout * 4);
             let at = self.settings.duration.saturating_sub(before);
             self.fill_all(at, before + 1, &mut random);
@@ -364,8 +364,8 @@ impl Draw {
         self.faults.push(Fault { at, what });
     }
 
-    /// What an operator asks for. Where members crash anyway, some do that have just begun a
-    /// change.
+    /// Generates a membership change. In runs with crashes, the leader may crash soon after it
+    /// accepts the change.
     fn change(&self, random: &mut Random) -> What {
         let election = self.settings.election_timeout;
         let has_crashes = self.intensity(Kind::Crash) + self.intensity(Kind::CrashElected) > 0;
@@ -379,7 +379,7 @@ impl Draw {
         }
     }
 
-    /// The links among all members are slow, or those of one member.
+    /// Slows down all links, or the links of one member.
     fn slow_links(&mut self, at: Time, lasting: Time, random: &mut Random) {
         let slowest = random.magnitude(20_000, 1_000_000);
         let only = if random.below(3) == 0 { Some(self.pair(random).0) } else { None };
@@ -390,8 +390,8 @@ impl Draw {
         }
     }
 
-    /// Some founders start late. If they do so by hours, nothing else happens until shortly before:
-    /// the others wait.
+    /// Delays the start of some founders. If the delay is hours long, clients and other faults are
+    /// postponed until shortly before it ends.
     fn start_late(&mut self, random: &mut Random) {
         let is_quiet = random.below(8) == 0;
         let down = if is_quiet {
@@ -410,7 +410,7 @@ impl Draw {
         }
     }
 
-    /// One disk is so slow until the healing that a write takes about an election timeout.
+    /// Slows down one disk until the healing, so that a write lasts about an election timeout.
     fn slow_for_long(&mut self, random: &mut Random) {
         let Settings { duration, election_timeout, disk, .. } = self.settings;
         let at = random.below(duration / 4 + 1);
@@ -420,7 +420,7 @@ impl Draw {
         self.faults.push(Fault { at, what });
     }
 
-    /// All disks are full at the same time.
+    /// Fills all disks at the same time.
     fn fill_all(&mut self, at: Time, lasting: Time, random: &mut Random) {
         for member in 1..=self.settings.all() {
             let what = What::DiskFull { member, left: random.magnitude(1, 10_000), lasting };
@@ -428,7 +428,8 @@ impl Draw {
         }
     }
 
-    /// What is wrong with a disk is often met only at the next start: often there is one soon.
+    /// Usually schedules a crash after a disk fault, because many disk faults show only at the next
+    /// start.
     fn then_crash(&mut self, member: usize, at: Time, within: Time, random: &mut Random) {
         if random.below(3) == 0 {
             return;
@@ -446,7 +447,7 @@ impl Draw {
         (from, to)
     }
 
-    /// All links between members whose groups do not hear each other.
+    /// Returns all links that satisfy `is_cut`.
     fn links(&self, is_cut: impl Fn(usize, usize) -> bool) -> Vec<(usize, usize)> {
         let members = self.settings.all();
         let pairs = (1..=members).flat_map(|from| (1..=members).map(move |to| (from, to)));
@@ -458,14 +459,14 @@ impl Draw {
         let first = random.place(members);
         let place = move |member: usize| (member - 1 + first) % members;
         match random.below(4) {
-            // One member alone.
+            // Isolate one member.
             0 => self.links(|from, to| (place(from) == 0) != (place(to) == 0)),
-            // A group of any size, and the rest.
+            // Separate a group of any size from the rest.
             1 => {
                 let size = 1 + random.place(members);
                 self.links(|from, to| (place(from) < size) != (place(to) < size))
             }
-            // Each with its neighbours only, so that every member hears a majority of its own.
+            // Connect only neighbours, so that each member reaches a different majority.
             2 => {
                 let reach = members / 4 + 1;
                 self.links(|from, to| {
@@ -473,7 +474,7 @@ impl Draw {
                     apart.min(members - apart) > reach
                 })
             }
-            // Two groups with one bridge.
+            // Form two groups with one member as a bridge.
             _ => self.links(|from, to| {
                 let (from, to) = (place(from), place(to));
                 from != 0 && to != 0 && (from <= members / 2) != (to <= members / 2)
@@ -495,7 +496,8 @@ impl Draw {
     }
 }
 
-/// How often a kind occurs at its highest intensity; none for what happens to single messages.
+/// Returns the mean time between faults of a kind at full intensity. Returns `None` for message
+/// faults and late starts.
 const fn mean_interval(kind: Kind) -> Option<Time> {
     let seconds = match kind {
         Kind::Loss | Kind::Duplicate | Kind::Replay | Kind::Jitter | Kind::Damage | Kind::Late => {

@@ -1,7 +1,8 @@
-//! A connection that breaks is evidence that the process at its other end has died, and a member
-//! whose leader it was asks for pre-votes at once. When the leader lives after all, that must cost
-//! pre-votes and nothing else: no term, no leader. With leases on, haste ends no lease either: who
-//! has promised a leader its support waits until the promise is over.
+//! Tests of connections that break while the leader is alive.
+//!
+//! A follower that loses its connection to the leader requests pre-votes immediately. If the leader
+//! is alive, neither the term nor the leader may change. A lease must not end early either: the
+//! follower waits until its promise expires.
 
 use crate::fault::{Fault, What};
 use crate::kind::Kind;
@@ -13,19 +14,18 @@ use crate::world::World;
 
 const SECOND: u64 = 1_000_000;
 
-/// When there is a leader in any case.
+/// The time by which a leader is certainly elected.
 const SETTLED: u64 = 5 * SECOND;
 
-/// How long connections go on to break.
+/// The length of the period during which connections break.
 const DURATION: u64 = 60 * SECOND;
 
-/// The terms of all members.
 fn terms(world: &World<StoreWorkload>) -> Vec<u64> {
     let replicas = world.members.iter().filter_map(|member| member.replica.as_ref());
     replicas.map(|replica| replica.raft().term().value()).collect()
 }
 
-/// Whether a member answers a read by itself, without a word from anybody.
+/// Returns whether a member serves a read without contacting its peers.
 fn reads_alone(world: &mut World<StoreWorkload>, member: usize) -> bool {
     let now = world.local(member);
     let replica = world.members[member].replica.as_mut().expect("it runs");
@@ -49,7 +49,7 @@ fn with_leases_a_false_alarm_ends_none_and_costs_no_term() {
     }
 }
 
-/// Leaders have leases that last for half of an election timeout.
+/// Enables leases that last for half an election timeout.
 fn lease(schedule: &mut Schedule) {
     let settings = &mut schedule.settings;
     (settings.lease, settings.clock_drift) = (settings.election_timeout / 2, 100);
@@ -79,7 +79,8 @@ fn a_leader_that_is_given_up_in_haste_is_not_replaced_before_its_lease_is_over()
         assert!(SETTLED + lease / 2 < world.now, "seed {seed}: replaced in {lease} us");
         let is_led = world.members[leader].is_leader();
         assert!(!is_led || !reads_alone(&mut world, leader), "seed {seed}: two may answer");
-        // It was haste: no timer had run out.
+        // No election timer can have expired this early, so the broken connection caused the
+        // election.
         hasty += u64::from(world.now < SETTLED + longest / 2);
     }
     assert!(0 < hasty, "nobody was in haste");

@@ -1,263 +1,264 @@
-//! A fault of a schedule: when, what, and whom it names.
+//! The faults of a schedule, and their kinds.
 
 use serde::{Deserialize, Serialize};
 
 use crate::queue::Time;
 use crate::wish::Wish;
 
-/// No time, rate or factor of a fault is larger: ten years in microseconds.
+/// The upper limit for the numbers in a fault: ten years in microseconds.
 const NUMBER_MAX: u64 = 10 * 365 * 24 * 3600 * 1_000_000;
 
-/// No disk is slower, and no clock faster, by a larger factor.
+/// The upper limit for a disk's slowdown factor and a clock's rate.
 const SCALE_MAX: u64 = 1_000_000;
 
-/// Something that happens at a time.
+/// A scheduled fault.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Fault {
-    /// When.
+    /// The time of the fault, in microseconds since the start of the run.
     pub at: Time,
-    /// What.
+    /// The effect of the fault.
     #[serde(flatten)]
     pub what: What,
 }
 
-/// What a fault does. Members are counted from 1; `lasting` and `down` are times.
+/// The effect of a fault. Members are numbered from 1, and times are in microseconds.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "kind", rename_all = "kebab-case", deny_unknown_fields)]
 pub enum What {
-    /// The process dies within the next steps of its work, and starts again after `down`.
+    /// The process crashes after `steps` steps and restarts after `down`.
     Crash {
-        /// Who.
+        /// The affected member.
         member: usize,
-        /// Parts of its work that it still does.
+        /// The number of steps before the crash.
         steps: u32,
-        /// How long it stays down.
+        /// The downtime.
         down: Time,
-        /// Decides what the disk keeps.
+        /// The seed that selects the unsynced writes that survive.
         salt: u32,
     },
-    /// All processes die.
+    /// All processes crash.
     CrashAll {
-        /// How long they stay down, at most.
+        /// The maximum downtime.
         down: Time,
-        /// Decides what the disks keep, and who starts when.
+        /// The seed for the surviving writes and the restart times.
         salt: u32,
     },
-    /// Whoever is elected next crashes within some steps, and so do the leaders after it.
+    /// The next leaders crash shortly after their election.
     CrashElected {
-        /// How many leaders.
+        /// The number of leaders that crash.
         times: u32,
-        /// Parts of its work that each still does, at most.
+        /// The maximum number of steps before each crash.
         steps: u32,
-        /// How long each stays down, at most.
+        /// The maximum downtime.
         down: Time,
-        /// Decides what the disks keep, and the details.
+        /// The seed for the surviving writes, the steps and the downtimes.
         salt: u32,
     },
-    /// The leader crashes or stands still; in the election that follows, some crash right after
-    /// they voted.
+    /// The leader crashes or pauses. In the following election, some members crash right after
+    /// voting.
     CrashVoters {
-        /// How long each stays down, at most.
+        /// The maximum downtime.
         down: Time,
-        /// How long it goes on.
+        /// The duration.
         lasting: Time,
-        /// Decides what the disks keep, and who crashes.
+        /// The seed for the surviving writes. If it is even, the leader pauses.
         salt: u32,
     },
     /// The leader is cut off from all others.
     CutLeader {
-        /// It does not hear them.
+        /// If true, messages to the leader are dropped.
         deaf: bool,
-        /// They do not hear it.
+        /// If true, messages from the leader are dropped.
         dumb: bool,
-        /// What they say to it is held back and reaches it in the end; where leaders have leases,
-        /// all of it comes late.
+        /// If true, messages to the leader are held until the fault ends. With leases, each may be
+        /// delayed by a fixed time instead.
         late: bool,
-        /// Its clock stands still, or where members rely on clocks, runs as slow as any may.
+        /// If true, the leader's clock runs at the rate `clock_slowest`, which may be 0.
         stopped: bool,
-        /// How long.
+        /// The duration.
         lasting: Time,
     },
-    /// A member is cut off until the leader's log begins after what it lacks. Then transfers of
-    /// snapshots to it are interrupted.
+    /// A member is cut off until it needs a snapshot. Snapshot transfers to that member are then
+    /// interrupted.
     CutTransfer {
-        /// Who.
+        /// The affected member.
         member: usize,
-        /// How often, at most.
+        /// The maximum number of interruptions.
         times: u32,
-        /// How long a link holds everything back, or a process stays down, at most.
+        /// The maximum duration of one interruption.
         down: Time,
-        /// How long the member is cut off, at most, and then how long transfers are interrupted.
+        /// The total duration of the cut and the interruptions.
         lasting: Time,
     },
-    /// The process is stopped in order, and starts again.
+    /// The process shuts down cleanly and restarts.
     Restart {
-        /// Who.
+        /// The affected member.
         member: usize,
-        /// How long it stays down.
+        /// The downtime.
         down: Time,
     },
-    /// The leader is told to hand its leadership over. Where it has a lease, it often hears late of
-    /// what follows.
+    /// The leader starts a leadership transfer. With leases, the following messages to it are often
+    /// delayed.
     Transfer {
-        /// To whom; 0: to whoever can take over soonest.
+        /// The target, or 0 to let the leader choose.
         to: usize,
-        /// For how long what the leader says to that member is held back, the word to take over
-        /// with it. Then often another is told to take over.
+        /// The time for which the leader's messages to the target are held, including `TimeoutNow`.
+        /// Another transfer often follows.
         lasting: Time,
     },
-    /// The process stands still.
+    /// The process pauses.
     Pause {
-        /// Who.
+        /// The affected member.
         member: usize,
-        /// How long.
+        /// The duration.
         lasting: Time,
     },
-    /// The process starts for the first time.
+    /// The first start of the process is delayed.
     Late {
-        /// Who.
+        /// The affected member.
         member: usize,
-        /// How long after the others.
+        /// The delay.
         down: Time,
     },
-    /// The process dies and its disk is emptied, unless too few members would have theirs then. It
-    /// comes back with another data directory.
+    /// The process crashes, loses its disk, and restarts with a new data directory. The fault is
+    /// skipped if too few disks would remain.
     Wipe {
-        /// Who.
+        /// The affected member.
         member: usize,
-        /// How long it stays down.
+        /// The downtime.
         down: Time,
     },
-    /// Links let nothing through.
+    /// Links drop all messages.
     Cut {
-        /// Pairs of who is not heard by whom.
+        /// The links, as pairs of sender and receiver.
         links: Vec<(usize, usize)>,
-        /// How long.
+        /// The duration.
         lasting: Time,
     },
-    /// A link holds everything back.
+    /// A link holds all messages until the fault ends.
     Clog {
-        /// From whom.
+        /// The sender.
         from: usize,
-        /// To whom.
+        /// The receiver.
         to: usize,
-        /// How long.
+        /// The duration.
         lasting: Time,
     },
-    /// A link carries few bytes a second.
+    /// A link has a low bandwidth.
     SlowLink {
         /// The sender.
         from: usize,
         /// The receiver.
         to: usize,
-        /// The bytes that the link carries in a second.
+        /// The bandwidth in bytes per second.
         bandwidth: u64,
         /// The duration.
         lasting: Time,
     },
-    /// The connection between two members breaks, and is made anew.
+    /// The connection between two members breaks and is established again.
     Reset {
         /// One end.
         from: usize,
-        /// The other.
+        /// The other end.
         to: usize,
     },
     /// A byte on the disk changes.
     Rot {
-        /// Whose disk.
+        /// The affected member.
         member: usize,
-        /// Decides which.
+        /// The seed that selects the byte.
         salt: u32,
     },
-    /// The process dies, and a byte of its newest snapshot changes, if the log reaches back to
-    /// another that is sound.
+    /// The process crashes. If the member can recover from an older snapshot, a byte of its newest
+    /// snapshot changes.
     RotSnapshot {
-        /// Whose.
+        /// The affected member.
         member: usize,
-        /// How long it stays down.
+        /// The downtime.
         down: Time,
-        /// Decides which byte, and what the disk keeps.
+        /// The seed that selects the byte and the surviving writes.
         salt: u32,
     },
     /// A sector of the disk cannot be read.
     Unreadable {
-        /// Whose disk.
+        /// The affected member.
         member: usize,
-        /// Decides which.
+        /// The seed that selects the sector.
         salt: u32,
     },
-    /// A write goes astray.
+    /// A write lands at the wrong offset.
     Misdirect {
-        /// Whose disk.
+        /// The affected member.
         member: usize,
-        /// Decides which, and where to.
+        /// The seed that selects the write and the offset.
         salt: u32,
     },
     /// A write never reaches the disk, though it was synced.
     LostWrite {
-        /// Whose disk.
+        /// The affected member.
         member: usize,
-        /// Decides which.
+        /// The seed that selects the write.
         salt: u32,
     },
-    /// The disk fails once, or from now on until the process starts again.
+    /// The disk fails, either once or until the process restarts.
     SyncError {
-        /// Whose disk.
+        /// The affected member.
         member: usize,
-        /// Decides which operation fails, and how.
+        /// The seed that selects the operation and the failure mode.
         salt: u32,
     },
-    /// The disk has hardly any space.
+    /// The disk is almost full.
     DiskFull {
-        /// Whose disk.
+        /// The affected member.
         member: usize,
-        /// Bytes that are left.
+        /// The free space in bytes.
         left: u64,
-        /// How long.
+        /// The duration.
         lasting: Time,
     },
-    /// The disk takes longer.
+    /// The disk is slow.
     SlowDisk {
-        /// Whose disk.
+        /// The affected member.
         member: usize,
-        /// How many times as long; 0: it does nothing at all.
+        /// The slowdown factor. With 0, the disk stalls.
         factor: u64,
-        /// How long.
+        /// The duration.
         lasting: Time,
     },
     /// The clock jumps.
     ClockJump {
-        /// Whose clock.
+        /// The affected member.
         member: usize,
-        /// By how much.
+        /// The offset, which is negative for a jump backwards.
         by: i64,
     },
-    /// The clock runs at another rate.
+    /// The clock runs at the wrong rate.
     ClockRate {
-        /// Whose clock.
+        /// The affected member.
         member: usize,
-        /// In thousandths; 0: it stands.
+        /// The rate in thousandths. With 0, the clock stops.
         rate: u64,
-        /// How long.
+        /// The duration.
         lasting: Time,
     },
-    /// An operator asks for other members.
+    /// An operator requests a membership change.
     Change {
-        /// What for.
+        /// The kind of change.
         wish: Wish,
-        /// Whether any member is asked, instead of the one that leads.
+        /// If true, the request may be sent to any member instead of the leader.
         of_any: bool,
-        /// For how long it is asked for again when it is refused.
+        /// The time for which a rejected request is retried.
         lasting: Time,
-        /// How long the member is down that took it, which crashes moments later; 0: it does not.
+        /// The downtime of the member that crashes right after the change is accepted. With 0, no
+        /// member crashes.
         down: Time,
-        /// Decides whom it is about.
+        /// The seed that selects the affected members.
         salt: u32,
     },
 }
 
 impl Fault {
-    /// Whether it can happen to so many members.
+    /// Validates the fault for a cluster of `members` members.
     pub(crate) fn check(&self, members: usize) -> Result<(), String> {
         let numbers = [self.at, self.what.time().unwrap_or(0), self.what.other_number()];
         if let Some(number) = numbers.into_iter().find(|number| *number > NUMBER_MAX) {
@@ -274,14 +275,14 @@ impl Fault {
 }
 
 impl What {
-    /// The members that it names. Some faults find their member when they happen.
+    /// Returns the members that the fault names. Some faults select a member only when they occur.
     pub(crate) fn names(&self) -> Vec<usize> {
         let mut names = Vec::new();
         self.clone().for_each_name(|member| names.push(*member));
         names
     }
 
-    /// Calls `act` with each member that it names.
+    /// Calls `act` with each member that the fault names.
     pub(crate) fn for_each_name(&mut self, mut act: impl FnMut(&mut usize)) {
         match self {
             Self::CrashAll { .. }
@@ -322,12 +323,11 @@ impl What {
         }
     }
 
-    /// How long it lasts, if it does not happen at once.
+    /// Returns the duration, or `None` for an instantaneous fault.
     pub(crate) fn time(&self) -> Option<Time> {
         self.clone().time_mut().copied()
     }
 
-    /// The same, to be changed.
     pub(crate) fn time_mut(&mut self) -> Option<&mut Time> {
         match self {
             Self::Crash { down: time, .. }
@@ -359,7 +359,8 @@ impl What {
         }
     }
 
-    /// Another number that time is made of; a factor as what it makes of the largest time.
+    /// Returns the other number that must not exceed `NUMBER_MAX`. Factors are scaled so that
+    /// `SCALE_MAX` corresponds to that limit.
     fn other_number(&self) -> u64 {
         match self {
             Self::CrashVoters { down, .. }

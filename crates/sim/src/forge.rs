@@ -12,11 +12,15 @@ use crate::violation::demand;
 use crate::workload::Workload;
 use crate::world::World;
 
-/// How far a forged term is above that of the receiver.
+/// The amount by which a forged term exceeds the receiver's term.
 const LEAP: u64 = 1 << 40;
 
 impl<W: Workload> World<W> {
-    /// Now and then a member receives a message that was forged in the name of `from`.
+    /// Occasionally delivers a message forged in the name of `from`, which must have no effect.
+    ///
+    /// Members do not authenticate each other yet, so anyone on the network can send such a
+    /// message. It has either an extremely high term or an append that contradicts committed
+    /// entries.
     pub(crate) fn maybe_forge(&mut self, member: usize, from: NodeId) {
         let is_append = match mix(self.now) % 8 {
             0 => true,
@@ -32,7 +36,7 @@ impl<W: Workload> World<W> {
             return;
         }
         let (term, body) = if is_append {
-            // No entry here is of that term.
+            // No entry in the receiver's log has this term.
             let term = raft.term().next();
             let previous = EntryId::new(term, commit);
             (term, Body::Append(Append { previous, blocks: Vec::new(), commit }))

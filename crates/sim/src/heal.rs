@@ -1,15 +1,16 @@
-//! The end of a run: all members are healed, or a quorum of them, and everything must come right.
+//! The liveness check at the end of a run: the faults are healed and the cluster must recover.
 //!
-//! Safety is looked after all the time; this is for liveness. In half of the runs all members get
-//! sound disks, right clocks and open links among each other. In the others a random quorum does.
-//! The rest stay as they are: down, standing still, cut off, or talking nonsense. As long as
-//! nothing is committed, a quorum does not suffice: all founders are healed.
+//! Healed members have working disks, correct clocks and open links to each other. Half of the runs
+//! heal all members, and the others heal a random quorum. The remaining members keep their faults.
+//! If nothing is committed yet, all founders are healed, because founding needs them all.
 //!
-//! Then there must be a leader within ten election timeouts, writes must be served, and the healed
-//! members must come to the same state within a minute. Whoever lost its disk must have its place
-//! again, with its present data directory. A full disk stays full until there is a leader: it has
-//! space for votes. Where the settings let through a few entries a round trip, a member that is
-//! thousands behind has the time that these take besides.
+//! The healed members must then meet these conditions:
+//!
+//! - They elect a leader within ten election timeouts. A full disk stays full until then, because
+//!   it has space reserved for votes.
+//! - They serve writes and converge within a minute. If the settings allow few entries per round
+//!   trip, lagging members get extra time.
+//! - A member that lost its disk is in the membership again, with its new data directory.
 
 use quorate_log::Room;
 use quorate_raft::{Index, Membership, NodeId};
@@ -30,42 +31,42 @@ use crate::violation::{Checker, demand, violated};
 use crate::workload::{History, Operation, Outcome, Request, Workload};
 use crate::world::{Event, World};
 
-/// How long the quorum has to come to the same state.
+/// The time within which the healed members must converge.
 const CONVERGENCE_MAX: Time = 60_000_000;
 
-/// What a command has beside its value, about.
+/// The approximate size of a command without its value.
 const COMMAND_BYTES: u64 = 48;
 
-/// How many of the longest election timeouts it has to elect a leader.
+/// The time limit for electing a leader, in maximum election timeouts.
 const ELECTION_TIMEOUTS_MAX: Time = 10;
 
-/// With shorter segments the space for votes may not last for the election.
+/// The smallest segment size at which the space reserved for votes lasts for an election.
 const VOTES_SEGMENT_BYTES: u64 = 16 << 10;
 
-/// Writes that must be served before the clients are told to stop.
+/// The number of writes that must be served before the clients stop.
 const WRITES_MIN: u64 = 3;
 
-/// The healing, once it has begun.
+/// The state of the healing phase.
 #[derive(Debug)]
 pub(crate) struct Healing {
     members: Vec<usize>,
     since: Time,
     led: Option<Led>,
-    /// Those of them whose disks are still full.
+    /// The healed members whose disks are still full.
     full: Vec<usize>,
 }
 
-/// How things stood when there was a leader first.
+/// The state at the time when the healed members first had a leader.
 #[derive(Clone, Copy, Debug)]
 struct Led {
-    /// How many writes had been answered.
+    /// The number of writes answered until then.
     writes: u64,
-    /// How long those behind need for the entries that they missed.
+    /// The time that lagging members need to catch up.
     catch_up: Time,
 }
 
 impl<W: Workload> World<W> {
-    /// The faults are over for these members.
+    /// Starts the healing phase.
     pub(crate) fn heal(&mut self) {
         let members = self.choose_healed();
         let is_founded = Index::ZERO < self.watch.commit();
@@ -93,8 +94,8 @@ impl<W: Workload> World<W> {
         for member in &members {
             self.heal_member(*member, full.contains(member));
         }
-        // Connections may have been there all the time: then nobody is told of one, and everything
-        // must come right by itself.
+        // The connections may never have broken. In that case no member is notified, and the
+        // cluster must still recover.
         let is_announced = self.random.below(2) == 0;
         for one in members.iter().filter(|_| is_announced) {
             for other in members.iter().filter(|other| *other != one) {
@@ -112,7 +113,8 @@ impl<W: Workload> World<W> {
         self.queue.push(self.now, Event::CheckHealing);
     }
 
-    /// Returns all members, or those of a quorum by every membership that may still count.
+    /// Returns all members, or a set that is a quorum of every membership that may still be in
+    /// effect.
     fn choose_healed(&mut self) -> Vec<usize> {
         let open = self.open_memberships();
         let is_founded = Index::ZERO < self.watch.commit();
@@ -153,10 +155,10 @@ impl<W: Workload> World<W> {
         healed
     }
 
-    /// The members that were not healed are not heard any more, or hear nothing, or both. A leader
-    /// among them whose links, disk or clock are bad, but not bad enough to depose it, would serve
-    /// a majority for ever as badly as it does: that is how Raft is, and not what is looked at
-    /// here.
+    /// Cuts off the unhealed members in one direction or both.
+    ///
+    /// A degraded leader could otherwise stay in office and serve the majority badly forever. Raft
+    /// allows that, so it must not fail the liveness check.
     fn keep_out(&mut self, members: &[usize]) {
         for outsider in (0..self.members.len()).filter(|member| !members.contains(member)) {
             let (is_deaf, is_dumb) = match self.random.below(3) {
@@ -175,8 +177,8 @@ impl<W: Workload> World<W> {
         }
     }
 
-    /// Returns whether a disk is full and the member has all the space that it keeps for its votes.
-    /// It has less if it received too many entries before it knew.
+    /// Returns whether a member's disk is full while its reserve for votes is intact. Entries
+    /// received before the member noticed the full disk may have used that reserve.
     fn stays_full(&self, member: usize) -> bool {
         let here = &self.members[member];
         let Some(replica) = &here.replica else { return false };
@@ -227,8 +229,8 @@ impl<W: Workload> World<W> {
         }
     }
 
-    /// The leader among these members, and those of them that are members by what it knows, if all
-    /// of these agree on it. A leader without a vote is about to go, and is none here.
+    /// Returns the leader among `members`, and those of them that are in its membership. Returns
+    /// `None` if any of those does not follow it, or if the leader is not a voter.
     fn led(&self, members: &[usize]) -> Option<(usize, Vec<usize>)> {
         let raft = |member: usize| self.members[member].replica.as_ref().map(Replica::raft);
         let leaders = members.iter().copied().filter(|member| self.members[*member].is_leader());
@@ -245,7 +247,7 @@ impl<W: Workload> World<W> {
         is_led.then_some((leader, here))
     }
 
-    /// Looks whether the healing has led to what it must, and comes back until it has.
+    /// Checks whether the cluster has recovered, and schedules the next check.
     pub(crate) fn check_healing(&mut self) {
         let Some(Healing { members, since, led, mut full }) = self.healing.take() else { return };
         let now_led = self.led(&members);
@@ -303,9 +305,10 @@ impl<W: Workload> World<W> {
         self.queue.push(self.now + 50_000, Event::CheckHealing);
     }
 
-    /// Returns the time that these members need for the entries that they miss, one after the
-    /// other, since one data directory is replaced at a time. With wide limits that is hardly
-    /// anything; with the tightest a round trip for each, and for each part of a snapshot.
+    /// Returns the time that `members` need to catch up.
+    ///
+    /// Their times are added, because only one data directory is replaced at a time. With the
+    /// tightest limits, each entry and each snapshot part costs a round trip.
     fn catch_up(&self, leader: usize, members: &[usize]) -> Time {
         let settings = &self.schedule.settings;
         let last = |member: usize| {
@@ -321,14 +324,14 @@ impl<W: Workload> World<W> {
         let needs_snapshot = members.iter().any(|member| last(*member) < base);
         let files = here.disk.files().into_iter().filter(|(name, _)| name.ends_with(".snap"));
         let snapshot_bytes = files.map(|(_, bytes)| bytes).max().filter(|_| needs_snapshot);
-        // A transfer may start over once.
+        // A transfer may restart once.
         let parts = 2 * snapshot_bytes.unwrap_or(0) / settings.part_bytes;
-        // The jitter is a mean, and others are served beside it.
+        // Double the time, because the jitter is only a mean and the leader has other work.
         2 * round_trip * (behind.sum::<u64>() / at_once + parts)
     }
 
-    /// Returns whether each of these members has its place with its present data directory. Who is
-    /// a voter is up to the operator, if there is one.
+    /// Returns whether the membership lists no former data directory of `members`. In runs without
+    /// membership changes, all of them must also be voters.
     fn are_whole(&self, leader: usize, members: &[usize]) -> bool {
         let Some(replica) = &self.members[leader].replica else { return false };
         let membership = replica.raft().membership();
@@ -343,8 +346,8 @@ impl<W: Workload> World<W> {
             && (has_operator || members.iter().all(|at| membership.is_voter(present(*at))))
     }
 
-    /// Whether these members have the same log and have applied all of it, and no change of the
-    /// members is under way.
+    /// Returns whether `members` have applied the same complete log, with no membership change
+    /// pending.
     fn agree(&self, leader: usize, members: &[usize]) -> bool {
         let state = |member: usize| {
             let replica = self.members[member].replica.as_ref()?;
@@ -357,8 +360,8 @@ impl<W: Workload> World<W> {
         first.is_some() && members.iter().all(|member| state(*member) == first)
     }
 
-    /// What these members were asked to propose and have not answered: whether its client still
-    /// waits or not, it is done in the end.
+    /// Returns the number of unanswered proposals at `members`. A proposal must eventually
+    /// complete, even if its client has timed out.
     fn proposals_left(&self, members: &[usize]) -> u64 {
         let replicas = members.iter().filter_map(|member| self.members[*member].replica.as_ref());
         replicas.map(|replica| replica.proposals_left()).sum()
@@ -378,7 +381,7 @@ impl<W: Workload> World<W> {
         members.iter().map(place).collect::<Vec<_>>().join(", ")
     }
 
-    /// The last checks.
+    /// Runs the final checks.
     pub(crate) fn finish(&mut self) {
         let Some(Healing { members, .. }) = self.healing.take() else { return };
         for member in &members {
@@ -397,7 +400,7 @@ impl<W: Workload> World<W> {
             self.marks.hit(mark);
         }
         let number = |operation| usize::try_from(operation).expect("operations are few");
-        // A repetition is no command of its own.
+        // Retries are not separate commands.
         let effective = steps.iter().filter(|(_, applied)| applied.verdict == Verdict::Applied);
         let applied = effective.map(|(_, applied)| number(applied.operation)).collect();
         if let Err(what) = workload.check(History { operations, applied }) {
@@ -405,7 +408,7 @@ impl<W: Workload> World<W> {
         }
     }
 
-    /// No acknowledged command is lost: each has its place in the log that the quorum has applied.
+    /// Checks that the quorum has applied every acknowledged command.
     fn check_acknowledged(&self, members: &[usize]) {
         let applied = members.iter().filter_map(|member| self.members[*member].replica.as_ref());
         let Some(applied) = applied.map(|replica| replica.applied().index.value()).min() else {
@@ -429,7 +432,7 @@ impl<W: Workload> World<W> {
     }
 }
 
-/// The mark of a command whose client does not know what became of it.
+/// Returns the mark for a command whose outcome is unknown to its client.
 fn unknown<W: Workload>(operation: &Operation<W>) -> Option<Mark> {
     match (&operation.request, &operation.outcome) {
         (Request::Command(_), Outcome::Unknown { reply: Some(_) }) => Some(Mark::UnknownDone),

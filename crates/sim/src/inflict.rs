@@ -1,4 +1,4 @@
-//! The faults of the schedule: what each does, and how it ends.
+//! Fault injection: starts and ends the faults of the schedule.
 
 use quorate_log::{Fault as DiskFault, MemDisk, OperationKind};
 
@@ -12,11 +12,11 @@ use crate::random::Random;
 use crate::workload::Workload;
 use crate::world::{Event, World};
 
-/// More than a day: no drift explains it.
+/// One day. Drift cannot explain a larger clock jump.
 const DAY: u64 = 24 * 3600 * 1_000_000;
 
 impl<W: Workload> World<W> {
-    /// A fault of the schedule happens.
+    /// Injects a fault of the schedule.
     #[expect(clippy::too_many_lines, reason = "one arm for each kind of fault")]
     pub(crate) fn inflict(&mut self, number: usize) {
         if self.healing.is_some() {
@@ -32,7 +32,7 @@ impl<W: Workload> World<W> {
             What::CrashVoters { lasting, salt, .. } => {
                 self.ambush.voters = Some((number, now + lasting));
                 match self.leader() {
-                    // It comes back to members of which some have been in a later term.
+                    // The leader resumes after some members have moved to a later term.
                     Some(leader) if salt % 2 == 0 => self.pause(leader, lasting / 2),
                     Some(leader) => self.spring(number, leader),
                     None => {}
@@ -138,7 +138,7 @@ impl<W: Workload> World<W> {
         }
     }
 
-    /// Something that the disk is asked for fails, and at times in the next life as well.
+    /// Makes a disk operation fail soon, and sometimes another in the next incarnation.
     fn fail_soon(&mut self, member: usize, salt: u32) {
         let here = &mut self.members[member];
         let mut random = Random::new(u64::from(salt), 5);
@@ -150,7 +150,7 @@ impl<W: Workload> World<W> {
         self.queue.push(self.now + lasting, Event::FaultEnds { number });
     }
 
-    /// A fault of the schedule ends. What still stands when the healing begins stays for ever.
+    /// Ends a fault. Once the healing has begun, faults no longer expire.
     pub(crate) fn relieve(&mut self, number: usize) {
         if self.healing.is_some() {
             return;
@@ -172,7 +172,7 @@ impl<W: Workload> World<W> {
                     }
                 }
             }
-            // The word is out now, or on its way.
+            // The `TimeoutNow` message is no longer held.
             What::Transfer { .. } => {
                 if self.random.below(2) == 0 {
                     self.transfer(0, now);
@@ -194,7 +194,7 @@ impl<W: Workload> World<W> {
                 self.members[member - 1].clock.run_at(now, RIGHT);
                 self.reset_timer(member - 1);
             }
-            // It was refused, and is asked for again.
+            // The change was rejected, so retry it.
             What::Change { .. } => self.operate(number),
             What::CutTransfer { .. } => self.mend_behind(number),
             What::Crash { .. }
@@ -229,7 +229,7 @@ impl<W: Workload> World<W> {
         self.schedule.faults.iter().map(factor).fold(1, u64::max)
     }
 
-    /// A member crashes now, or so many steps later.
+    /// Crashes a member after `crash.steps` steps.
     fn crash_soon(&mut self, member: usize, crash: Crash) {
         let here = &mut self.members[member];
         if !here.is_up() || here.crash_in.is_some() {
@@ -250,13 +250,14 @@ impl<W: Workload> World<W> {
         }
     }
 
-    /// The leader hands over, to anybody if `to` is 0, who hears nothing of it before `held_until`.
+    /// Starts a leadership transfer to `to`, or to any member if `to` is 0. Messages from the
+    /// leader to the target are held until `held_until`.
     fn transfer(&mut self, to: usize, held_until: Time) {
         let Some(leader) = self.leader() else { return };
         let now = self.local(leader);
         let to = to.checked_sub(1).map(|to| self.members[to].id);
         let Some(replica) = &mut self.members[leader].replica else { return };
-        // Nobody else may have been heard, or another transfer may be under way.
+        // This fails if no peer is reachable or another transfer is in progress.
         let to = replica.transfer(now, to);
         if let Ok(to) = to {
             self.network.clog(leader, place(to.value()), held_until);
@@ -274,8 +275,7 @@ impl<W: Workload> World<W> {
         }
     }
 
-    /// A disk loses something that was synced, or may do so, if the cluster survives the loss of
-    /// it.
+    /// Damages a member's disk, if the cluster can survive the loss of that disk.
     fn damage(&mut self, member: usize, salt: u32, how: impl Fn(&MemDisk, &mut Random)) {
         let may_lose = self.may_lose(member);
         let here = &mut self.members[member];
@@ -286,8 +286,8 @@ impl<W: Workload> World<W> {
         }
     }
 
-    /// A member reads its clock. One that goes back right after that does so in its sight; else it
-    /// would look like one that runs slow, beyond any bound.
+    /// Makes a member read its clock, so that it can detect a following jump backwards. An
+    /// undetected jump would act like drift that exceeds the bound.
     fn see_time(&mut self, member: usize) {
         let local = self.local(member);
         if let Some(replica) = &mut self.members[member].replica {
@@ -296,14 +296,14 @@ impl<W: Workload> World<W> {
         }
     }
 
-    /// A clock changed: the timer is due at another time.
+    /// Reschedules a member's timer after its clock has changed.
     pub(crate) fn reset_timer(&mut self, member: usize) {
         self.members[member].timer_at = None;
         self.set_timer(member);
     }
 }
 
-/// A file, and how long it is.
+/// Returns the name and length of a random non-empty file.
 fn a_file(disk: &MemDisk, random: &mut Random) -> Option<(String, u64)> {
     let files: Vec<_> = disk.files().into_iter().filter(|(_, length)| *length > 0).collect();
     if files.is_empty() { None } else { Some(files[random.place(files.len())].clone()) }
@@ -326,7 +326,8 @@ fn misdirect(disk: &MemDisk, random: &mut Random) {
     disk.misdirect_write(random.magnitude(1, 20) - 1, random.magnitude(512, 64 << 10));
 }
 
-/// An operation fails, one of the next `soon` of its kind, once or from now on.
+/// Makes a random kind of disk operation fail, either permanently or once within the next `soon`
+/// calls.
 pub(crate) fn fail(disk: &MemDisk, soon: u64, random: &mut Random) {
     let kinds = [
         OperationKind::SyncData,

@@ -1,4 +1,4 @@
-//! What is looked at after every step of a member, and what now and then.
+//! Runs the checkers after every step of a member, and the disk check periodically.
 
 use quorate_log::{Choices, Log, Room};
 use quorate_raft::{
@@ -15,18 +15,18 @@ use crate::violation::{Checker, demand, violated};
 use crate::workload::Workload;
 use crate::world::{Event, LOOK_INTERVAL, World};
 
-/// Entries by which a member is far behind.
+/// The lag, in entries, above which a member is considered far behind.
 const FAR_BEHIND: u64 = 300;
 
-/// The proposals that a leader may hold, in multiples of those that one member's clients may have
-/// waiting: its limit of two, a batch of another member that exceeds it, and its own clients'.
+/// The number of proposals that a leader may hold, in multiples of the limit per member. The leader
+/// admits two multiples. One forwarded batch and its own clients may each add another.
 const HELD_SHARES: u64 = 4;
 
-/// Entries that a leader adds itself, for memberships and comparisons.
+/// The allowance for a leader's own entries: membership changes and consistency checks.
 const OWN_ENTRIES: u64 = 16;
 
 impl<W: Workload> World<W> {
-    /// The checkers that look at every event, and the marks that its reasons tell.
+    /// Runs the checkers after a member's step, and records the coverage marks.
     pub(crate) fn check(&mut self, member: usize, events: &[CoreEvent], notes: &[Note]) {
         for event in events {
             self.on_core_event(member, event);
@@ -62,8 +62,8 @@ impl<W: Workload> World<W> {
         }
     }
 
-    /// A leader holds the entries in memory that its disk has not stored or no majority has. It
-    /// limits those that it takes in its term.
+    /// Checks that a leader limits the entries of its term that it holds in memory. It holds an
+    /// entry until the entry is both durable and committed.
     fn check_memory(&self, member: usize) {
         let Some(replica) = &self.members[member].replica else { return };
         let raft = replica.raft();
@@ -94,8 +94,8 @@ impl<W: Workload> World<W> {
         if let CoreEvent::SnapshotInstalled { point, .. } = event {
             self.on_reset(member, *point);
         }
-        // No member lies here: what no correct member sends was forged (`forge.rs`), or sent by
-        // code that is not correct.
+        // No member is malicious here. An invalid message was either forged by `maybe_forge` or
+        // caused by a bug.
         demand!(
             self.is_forged || !matches!(event, CoreEvent::PeerMisbehaved { .. }),
             Assertion,
@@ -148,7 +148,7 @@ impl<W: Workload> World<W> {
     }
 
     /// Returns whether slow links are the only fault of the run. Then no leader may be deposed.
-    /// Runs without any fault may cut links by themselves, as those of `partitions` do.
+    /// Schedules without faults are excluded, because the partition tests add cuts to them later.
     fn has_only_slow_links(&self) -> bool {
         let is_slow_link = |fault: &Fault| matches!(fault.what, What::SlowLink { .. });
         let Schedule { rates, faults, .. } = &self.schedule;
@@ -161,7 +161,7 @@ impl<W: Workload> World<W> {
         if first <= self.watch.seen[member].durable.last.index {
             self.marks.hit(Mark::TruncatedDurable);
         }
-        // By now something else stands at `first`; what was kept has its term still.
+        // The entry at `first` has been replaced, but its predecessor is unchanged.
         let kept = EntryId::new(replica.raft().term_at(kept).unwrap_or_default(), kept);
         self.watch.on_truncated(member, kept);
         if let Some(job) = &mut self.members[member].job
@@ -183,13 +183,13 @@ impl<W: Workload> World<W> {
         }
     }
 
-    /// The costly checkers look at a member, now and then.
+    /// Runs the expensive checks on a member and schedules the next inspection.
     pub(crate) fn look(&mut self, member: usize) {
         self.check_disk(member);
         self.queue.push(self.now + LOOK_INTERVAL, Event::Look { member });
     }
 
-    /// What lies on a member's disk is what it has in memory.
+    /// Checks that a member's disk matches its state in memory.
     pub(crate) fn check_disk(&self, member: usize) {
         let here = &self.members[member];
         let Some(replica) = &here.replica else { return };
@@ -198,7 +198,7 @@ impl<W: Workload> World<W> {
             return;
         }
         let setup = setup(&self.schedule.settings, 0, here.id, 0);
-        // The worst crash: all that was not synced is gone.
+        // Simulate the worst crash, which loses all unsynced writes.
         let disk = here.disk.crash(&mut Choices::first());
         let (found, recovered) = match Log::open(disk.clone(), setup.identity, setup.log) {
             Ok(opened) => opened,
@@ -209,7 +209,7 @@ impl<W: Workload> World<W> {
         };
         let raft = replica.raft();
         self.check_snapshots(member, &disk, found.base().index);
-        // What the log is about to forget may still be there.
+        // The disk may still contain entries that were compacted in memory.
         let starts = starts_of(recovered.base, &recovered.runs, raft.base());
         demand!(
             recovered.hard_state == log.hard_state()
@@ -227,7 +227,7 @@ impl<W: Workload> World<W> {
     }
 }
 
-/// Where the entries of each term begin in a log that begins after `base`, of those after `from`.
+/// Returns the first entry of each term after `from`. `runs` describes the log after `base`.
 fn starts_of(base: EntryId, runs: &[Run], from: EntryId) -> Vec<EntryId> {
     let mut next = base.index.next();
     let mut starts: Vec<EntryId> = Vec::new();
@@ -241,7 +241,7 @@ fn starts_of(base: EntryId, runs: &[Run], from: EntryId) -> Vec<EntryId> {
     starts
 }
 
-/// The mark that an event of the core stands for.
+/// Returns the coverage mark for an event of the core.
 fn mark_of(event: &CoreEvent) -> Option<Mark> {
     Some(match event {
         CoreEvent::BecameLeader { .. } => Mark::Elected,
@@ -291,7 +291,7 @@ fn mark_of(event: &CoreEvent) -> Option<Mark> {
             IgnoreReason::TermTooHigh { .. } => return None,
         },
         CoreEvent::SnapshotWanted { .. } => Mark::SnapshotWanted,
-        // See rollcall.rs.
+        // See `membership.rs`.
         CoreEvent::MembershipChanged { .. }
         | CoreEvent::MembershipCommitted { .. }
         | CoreEvent::Removed { .. }

@@ -6,57 +6,57 @@ use std::str::FromStr;
 use crate::named::named;
 
 named! {
-    /// A kind of fault. Each may be on or off in a run, and rare or frequent.
+    /// A kind of fault. Each run sets the frequency of each kind separately.
     pub enum Kind {
         /// messages between members are lost
         Loss = "loss",
         /// messages between members arrive twice
         Duplicate = "duplicate",
-        /// old messages arrive again, over restarts and terms
+        /// old messages arrive again, even after restarts and elections
         Replay = "replay",
-        /// messages take longer, each by itself, and overtake one another
+        /// messages are delayed at random and reordered
         Jitter = "jitter",
-        /// bits of frames flip on the way; the checksum refuses them and the connection breaks
+        /// bits flip in transit, so a frame fails its checksum and the connection breaks
         Damage = "damage",
-        /// a link holds everything back for a while, then lets go of it at once
+        /// a link holds all messages for a while, then delivers them at once
         Clog = "clog",
-        /// links carry few bytes a second, and clients write large values
+        /// links have a low bandwidth, and clients write large values
         SlowLink = "slow-link",
-        /// the members fall into groups that do not hear each other
+        /// the members split into groups that cannot reach each other
         Partition = "partition",
-        /// some members are not heard, though they hear
+        /// some members can receive messages but cannot send any
         OneWay = "one-way",
         /// single links are cut, in one direction or both
         Partial = "partial",
-        /// the leader is cut off, in one direction or both, often with its clock standing still
+        /// the leader is cut off in one direction or both, often with its clock stopped
         CutLeader = "cut-leader",
-        /// connections break and are made anew, with what was on its way lost
+        /// connections break and reconnect, and messages in transit are lost
         Reset = "reset",
-        /// a member crashes at any step and loses what was not synced
+        /// a member crashes at any step and loses unsynced writes
         Crash = "crash",
         /// all members crash at once
         CrashAll = "crash-all",
-        /// a member crashes again and again, moments after each start
+        /// a member crashes repeatedly, shortly after each start
         CrashLoop = "crash-loop",
-        /// leaders crash moments after their election, several in a row
+        /// several leaders in a row crash shortly after their election
         CrashElected = "crash-elected",
-        /// the leader crashes or stands still, and who votes or stands for election crashes
+        /// the leader crashes or pauses, then voters and candidates crash
         CrashVoters = "crash-voters",
-        /// a member is stopped in order and started again
+        /// a member shuts down cleanly and restarts
         Restart = "restart",
-        /// a leader is told to hand its leadership over, and the word may come late
+        /// a leader transfers its leadership, and its message to the target may be delayed
         Transfer = "transfer",
-        /// a member stands still while the clock runs on
+        /// a member pauses while its clock keeps running
         Pause = "pause",
-        /// a member's disk is emptied, and its process comes back with another data directory
+        /// a member loses its disk and restarts with a new data directory
         Wipe = "wipe",
-        /// members start later than the others for the first time, by seconds or hours
+        /// the first start of some members is delayed by seconds or hours
         Late = "late",
         /// a byte on a disk changes
         Rot = "rot",
         /// a sector of a disk cannot be read
         Unreadable = "unreadable",
-        /// a write lands elsewhere in its file
+        /// a write lands at the wrong offset in its file
         Misdirect = "misdirect",
         /// a write is acknowledged and synced, but never reaches the disk
         LostWrite = "lost-write",
@@ -66,30 +66,30 @@ named! {
         DiskFull = "disk-full",
         /// a disk is many times slower
         SlowDisk = "slow-disk",
-        /// a disk does nothing for a while
+        /// a disk stalls for a while
         StalledDisk = "stalled-disk",
         /// a clock jumps, up to a year, forwards or backwards
         ClockJump = "clock-jump",
         /// a clock runs at half to double speed
         ClockDrift = "clock-drift",
-        /// a clock stands still
+        /// a clock stops
         ClockStop = "clock-stop",
-        /// members are added, promoted, demoted, replaced and removed, the leader too
+        /// members are added, promoted, demoted, replaced and removed, including the leader
         Membership = "membership",
         /// a member is cut off until it needs a snapshot, whose transfer is interrupted
         CutTransfer = "cut-transfer",
-        /// a member crashes, and its newest snapshot is damaged while the one before it is sound
+        /// a member crashes, and its newest snapshot is damaged while the previous one is intact
         RotSnapshot = "rot-snapshot",
     }
 }
 
 impl Kind {
-    /// Whether it makes a disk lose what was synced.
+    /// Returns whether this kind can destroy synced data.
     pub(crate) const fn is_damage(self) -> bool {
         matches!(self, Self::Rot | Self::Unreadable | Self::Misdirect | Self::LostWrite)
     }
 
-    /// Its place among [`Self::ALL`].
+    /// Returns the position of this kind in [`Self::ALL`].
     pub(crate) const fn place(self) -> usize {
         self as usize
     }

@@ -1,9 +1,9 @@
-//! Leases in the simulated world: which runs have them, and what the clocks of such runs may do.
+//! Generates the lease settings of a run and the limits on its clock faults.
 //!
-//! A leader with a lease answers reads by itself, which is right as long as no clock runs ahead of
-//! another by more than the declared bound. So in a run with leases the clocks of the faults keep
-//! to the bound, right up to it: nobody may be told anything stale. In the profile `lease-drift`
-//! they do not, to show that the bound is needed.
+//! A leader with a lease serves reads without contacting its peers. That is correct as long as
+//! clock drift stays within the configured bound. In runs with leases, clock faults reach that
+//! bound but never exceed it, so no read may be stale. The profile `lease-drift` exceeds the bound
+//! to show that it is needed.
 
 use crate::clock::RIGHT;
 use crate::kind::Kind;
@@ -13,21 +13,21 @@ use crate::schedule::Settings;
 
 const YEAR: u64 = 365 * 24 * 3600 * 1_000_000;
 
-/// By how much a clock goes back at most that is to catch up by itself.
+/// The largest backward jump of a bounded clock.
 const JUMP_MAX: u64 = 1_000_000;
 
-/// What the clocks of a run may do.
+/// The limits on the clock faults of a run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Clocks {
-    /// Anything: nobody relies on them.
+    /// There are no limits.
     Any,
-    /// They run at rates between two, in thousandths, and may go back in plain sight of their
-    /// members, which then take nothing for measured.
+    /// Rates stay between two bounds, in thousandths. A clock may jump only backwards, and its
+    /// member always detects the jump.
     Bound { slowest: u64, fastest: u64 },
 }
 
 impl Clocks {
-    /// By how much a clock jumps, in microseconds.
+    /// Returns a random clock jump, in microseconds.
     pub(crate) fn jump(self, random: &mut Random) -> i64 {
         match self {
             Self::Any => {
@@ -38,11 +38,11 @@ impl Clocks {
         }
     }
 
-    /// The rate of a clock that goes wrong.
+    /// Returns a random rate for a drifting clock.
     pub(crate) fn rate(self, random: &mut Random) -> u64 {
         match self {
             Self::Any => random.between(500, 2000),
-            // The worst of what may be, mostly.
+            // Prefer the extremes.
             Self::Bound { slowest, fastest } => match random.below(5) {
                 0 | 1 => slowest,
                 2 | 3 => fastest,
@@ -52,8 +52,8 @@ impl Clocks {
     }
 }
 
-/// How often a kind of fault occurs in the profiles that are made for leases, from 0 to 100: what
-/// replaces leaders that do not know it, and what puts clocks wrong.
+/// Returns the intensity of a fault kind in the lease profiles, from 0 to 100. These profiles
+/// favour clock faults and faults that replace a leader without its knowledge.
 pub(crate) fn intensity(kind: Kind, random: &mut Random) -> u64 {
     match kind {
         Kind::CutLeader | Kind::ClockDrift | Kind::Transfer => 100,
@@ -87,7 +87,7 @@ pub(crate) fn intensity(kind: Kind, random: &mut Random) -> u64 {
     }
 }
 
-/// Draws whether leaders have leases, and what clocks may do then.
+/// Generates the lease settings and returns the limits on clock faults.
 pub(crate) fn draw_lease(
     profile: &Profile,
     settings: &mut Settings,
@@ -109,14 +109,14 @@ pub(crate) fn draw_lease(
         _ => random.between(300, 1000),
     };
     settings.clock_drift = u32::try_from(drift).expect("small");
-    // With the drift on top, a promise ends before the shortest election timeout.
+    // Even with drift, a promise must expire before the shortest election timeout.
     let longest = (settings.election_timeout - 1) * RIGHT / (RIGHT + drift) - 1;
     let shortest = settings.heartbeat + 1;
     settings.lease = random.between(shortest.min(longest), longest);
     if !keeps_bound {
         return Clocks::Any;
     }
-    // The one within, the other without, so that no rounding goes beyond the bound.
+    // Round both rates inwards, so that their ratio stays within the bound.
     let slowest = random.between(RIGHT * RIGHT / (RIGHT + drift) + 1, RIGHT);
     let fastest = (slowest * (RIGHT + drift) / RIGHT).saturating_sub(1).max(RIGHT);
     (settings.clock_slowest, settings.clock_fastest) = (slowest, fastest);

@@ -1,4 +1,6 @@
-//! Runs members in a simulated hostile world, from one seed.
+//! A deterministic simulator that tests a cluster under faults generated from a seed.
+//!
+//! To test your own state machine, implement [`Workload`] and call [`check()`].
 
 pub mod history;
 pub mod workload;
@@ -72,8 +74,8 @@ pub use wish::Wish;
 pub use workload::{History, Request, Turn, Workload};
 
 impl Schedule {
-    /// The schedule of a seed. It lasts as long as its profile says, unless `duration` (in
-    /// microseconds) says otherwise.
+    /// Generates the schedule of a seed. `duration` overrides the length of the fault phase, in
+    /// microseconds.
     #[must_use]
     pub fn draw(profile: &Profile, seed: u64, duration: Option<u64>) -> Self {
         draw::draw(profile, seed, duration)

@@ -1,11 +1,11 @@
-//! Disks that are lost, and how many losses the cluster must survive.
+//! Disk losses, and the bound on the losses that the cluster must survive.
 //!
-//! Any member may lose its disk at any time. Its process comes back with its next data directory,
-//! which the leader gives the place of the lost one.
+//! Any member may lose its disk at any time. It restarts with a new data directory, which the
+//! leader substitutes for the lost one.
 //!
-//! **Bound.** After each loss, more than half of the voters of every membership that may still
-//! count have their disks. A damaged disk counts as lost. As long as no follower has stored a
-//! founding entry, all disks may be lost.
+//! **Bound.** In every membership that may still be in effect, a majority of the voters keep their
+//! disks. A damaged disk is treated as lost. All disks may be lost until a follower has stored a
+//! founding entry.
 
 use std::collections::BTreeSet;
 
@@ -21,27 +21,27 @@ use crate::schedule::Settings;
 use crate::workload::Workload;
 use crate::world::{Event, World};
 
-/// What bounds the losses before a cluster is founded.
+/// The state that bounds disk losses before the cluster is founded.
 #[derive(Debug, Default)]
 pub(crate) struct Losses {
     /// The foundings whose entry a follower has stored, by leader and term.
     stored: BTreeSet<(NodeId, Term)>,
     /// The faults that wait for the first founding, to interrupt it.
     waiting: Vec<usize>,
-    /// How often a member was elected to found the cluster.
+    /// The number of times that a member was elected to found the cluster.
     foundings: u32,
 }
 
 impl Losses {
-    /// A follower acknowledges a founding entry to the leader of a term.
+    /// Records that a follower acknowledged the founding entry of `leader`.
     pub(crate) fn on_founding_stored(&mut self, leader: NodeId, term: Term) {
         self.stored.insert((leader, term));
     }
 }
 
 impl<W: Workload> World<W> {
-    /// Returns the memberships that may still count: those of the logs, and of leaders that found
-    /// the cluster now.
+    /// Returns the memberships that may still be in effect, including those of foundings in
+    /// progress.
     pub(crate) fn open_memberships(&self) -> Vec<Membership> {
         let rafts = self.members.iter().filter_map(|member| member.replica.as_ref());
         let foundings = rafts.map(Replica::raft).filter(|raft| {
@@ -52,7 +52,7 @@ impl<W: Workload> World<W> {
         self.watch.roll.open().cloned().chain(foundings).collect()
     }
 
-    /// Returns whether a data directory is there, on a disk that keeps what was synced.
+    /// Returns whether a data directory still exists on an undamaged disk.
     pub(crate) fn keeps_disk(&self, id: NodeId) -> bool {
         let here = &self.members[place(id.value())];
         here.id == id && here.fitness == Fitness::Sound
@@ -67,14 +67,14 @@ impl<W: Workload> World<W> {
         })
     }
 
-    /// A member was elected to found the cluster. Its founding entry replaces an earlier one.
+    /// Handles the election of a founding leader, whose founding entry replaces any earlier one.
     pub(crate) fn on_founding(&mut self, member: usize) {
         self.on_truncated(member, Index::new(1));
         self.losses.foundings += 1;
         if self.losses.foundings > 1 {
             self.marks.hit(Mark::FoundedAgain);
         }
-        // A founding takes a round trip and a write, about.
+        // A founding lasts about one round trip and one write.
         let Settings { latency, jitter, disk, .. } = self.schedule.settings;
         for number in std::mem::take(&mut self.losses.waiting) {
             let at = self.now + self.random.below(3 * (latency + jitter) + disk);
@@ -82,7 +82,7 @@ impl<W: Workload> World<W> {
         }
     }
 
-    /// A disk is to be lost. Before the first founding, some losses wait for that.
+    /// Wipes a disk. Some early wipes are postponed to the first founding.
     pub(crate) fn on_wipe(&mut self, number: usize, member: usize, down: Time) {
         let is_early = self.losses.foundings == 0 && self.watch.commit() == Index::ZERO;
         if is_early && self.random.below(2) == 0 {
@@ -92,10 +92,10 @@ impl<W: Workload> World<W> {
         }
     }
 
-    /// The process of a member dies and its disk is emptied, if the cluster survives that.
+    /// Crashes a member and empties its disk, if the cluster can survive that.
     fn wipe(&mut self, member: usize, down: Time) {
         let here = &self.members[member];
-        // An operator does not start a removed member again on another disk.
+        // An operator does not restart a removed member on a new disk.
         let is_wanted = self.watch.commit() == Index::ZERO
             || self.watch.roll.open().any(|all| has_number(all, here.id));
         if here.life == 0 || here.fitness == Fitness::Gone || !is_wanted {
@@ -109,7 +109,7 @@ impl<W: Workload> World<W> {
         self.lose_disk(member);
     }
 
-    /// A member that is down begins again with an empty data directory.
+    /// Replaces the data directory of a stopped member with an empty one.
     pub(crate) fn lose_disk(&mut self, member: usize) {
         let former = self.members[member].id;
         let is_next = |id: NodeId| id.value() == former.value() && id != former;

@@ -1,9 +1,9 @@
-//! The state machine under test in its wrapping: as a member runs it.
+//! The wrapper in which a simulated member runs the state machine under test.
 //!
-//! A command in the log is what a session puts before it, if it has one, then the command of the
-//! workload, then the number of the client's operation, in 8 bytes. So each operation is another
-//! one, and one that is applied twice is noticed, whatever it does. The sessions are those of
-//! production; the machine within them sees what it would see without all this.
+//! A command in the log consists of an optional session header, the workload's command, and an
+//! 8-byte operation number. The number makes each operation unique, so a duplicate is always
+//! detected. The session layer is the production code. The inner state machine receives only the
+//! workload's command.
 
 use std::cell::RefCell;
 use std::fmt::Debug;
@@ -18,7 +18,7 @@ use crate::canon::{Canon, Deed};
 use crate::sessions::Token;
 use crate::violation::demand;
 
-/// The bytes of an operation's number.
+/// The size of an encoded operation number.
 const NUMBER_BYTES: usize = 8;
 
 /// A state machine whose replies can be compared.
@@ -26,34 +26,34 @@ pub(crate) trait Tested: StateMachine<Reply: Clone + Debug + PartialEq> {}
 
 impl<M: StateMachine<Reply: Clone + Debug + PartialEq>> Tested for M {}
 
-/// The machine of one life of a member.
+/// The state machine of one incarnation of a member.
 #[derive(Debug)]
 pub(crate) struct Machine<M: Tested> {
     member: usize,
     sessions: Sessions<Inner<M>>,
     canon: Rc<RefCell<Canon<M::Reply>>>,
-    /// The first command that was applied to the state that it began with, or took in last.
+    /// The index of the first command applied since the start or the last restore.
     first: Option<u64>,
-    /// What is told of one command. Reused from command to command.
+    /// A reusable buffer for the response to one command.
     told: Vec<Result<Token, SessionError>>,
 }
 
-/// What a member tells of a command.
+/// A member's response to a command.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Told {
-    /// The operation whose reply it is, or why there is none.
+    /// The operation that the reply belongs to, or the session error.
     pub(crate) result: Result<u64, SessionError>,
     pub(crate) novelty: Novelty,
 }
 
-/// How a command came to its reply.
+/// The source of a reply.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Novelty {
-    /// It was applied, or refused.
+    /// The command was applied or rejected just now.
     New,
-    /// It had been applied before.
+    /// The command was a retry, and its reply was cached.
     Repeated,
-    /// The same, and what this member knows of that comes from a snapshot.
+    /// The command was a retry, and its cached reply came from a snapshot.
     FromSnapshot,
 }
 
@@ -70,12 +70,11 @@ impl<M: Tested> Machine<M> {
         Self { member, sessions, canon, first: None, told: Vec::new() }
     }
 
-    /// The machine of the workload.
+    /// Returns the workload's state machine.
     pub(crate) fn inner(&self) -> &M {
         &self.sessions.machine().machine
     }
 
-    /// How a command came to its reply.
     fn novelty(&self, operation: u64, took_effect: bool) -> Novelty {
         if took_effect {
             return Novelty::New;
@@ -89,7 +88,7 @@ impl<M: Tested> Machine<M> {
     }
 }
 
-/// The bytes of an operation for the log.
+/// Encodes an operation for the log.
 pub(crate) fn command(head: Option<&Head>, operation: u64, body: &Bytes) -> Bytes {
     let before = if head.is_some() { Head::BYTES_MAX } else { 0 };
     let mut bytes = BytesMut::with_capacity(before + body.len() + NUMBER_BYTES);
@@ -102,7 +101,7 @@ pub(crate) fn command(head: Option<&Head>, operation: u64, body: &Bytes) -> Byte
     if head.is_some() { bytes } else { plain(bytes) }
 }
 
-/// What the machine of the workload is given of a command, and the number of the operation.
+/// Splits a command into its body and its operation number.
 pub(crate) fn opened(bytes: &Bytes) -> (Bytes, u64) {
     let end = bytes.len().saturating_sub(NUMBER_BYTES);
     let number = bytes.last_chunk().copied();
@@ -163,15 +162,15 @@ impl<M: Tested> StateMachine for Machine<M> {
     }
 }
 
-/// The machine within the sessions.
+/// The state machine inside the session layer.
 #[derive(Debug)]
 struct Inner<M: Tested> {
     member: usize,
     machine: M,
     canon: Rc<RefCell<Canon<M::Reply>>>,
-    /// How many commands the machine was given.
+    /// The number of commands that reached `machine`.
     effects: u64,
-    /// The replies to one command. Reused from command to command.
+    /// A reusable buffer for the replies to one command.
     replies: Vec<M::Reply>,
 }
 

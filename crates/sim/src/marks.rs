@@ -1,11 +1,11 @@
-//! Places that a good campaign must have reached.
+//! Coverage marks.
 //!
-//! A simulator proves only what it reaches. Each mark names a rare situation; a campaign counts how
-//! often each occurred and lists those that never did.
+//! A simulator tests only the situations that it reaches. Each mark names a rare situation. A batch
+//! records how often each one occurred, and lists those that never did.
 
 macro_rules! marks {
     ($($mark:ident = $name:literal,)*) => {
-        /// A situation that a good campaign must have met.
+        /// A situation that a large batch of seeds should reach.
         #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
         pub enum Mark {
             $(
@@ -15,10 +15,10 @@ macro_rules! marks {
         }
 
         impl Mark {
-            /// All of them.
+            /// All marks.
             pub const ALL: &[Self] = &[$(Self::$mark,)*];
 
-            /// What it says, in one line.
+            /// Returns a one-line description.
             #[must_use]
             pub const fn name(self) -> &'static str {
                 match self {
@@ -207,13 +207,13 @@ marks! {
     ClockBack = "a clock jumped backwards",
     ClockYear = "a clock jumped by more than a day",
     ClockStoodLeader = "the clock of a leader stood still",
-    // The end.
+    // Healing.
     HealedMinority = "the healing left members out",
     HealedFull = "a leader was elected though a disk of the quorum was full",
     HealedWithoutLeader = "there was no leader when the healing began",
 }
 
-/// How often each mark was met.
+/// The number of hits for each mark.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Marks(Vec<u64>);
 
@@ -228,20 +228,20 @@ impl Marks {
         self.0[mark as usize] += 1;
     }
 
-    /// Adds the counts of another run.
+    /// Adds the hits of another run.
     pub fn merge(&mut self, other: &Self) {
         for (here, there) in self.0.iter_mut().zip(&other.0) {
             *here += there;
         }
     }
 
-    /// How often a mark was met.
+    /// Returns the number of hits for `mark`.
     #[must_use]
     pub fn count(&self, mark: Mark) -> u64 {
         self.0[mark as usize]
     }
 
-    /// The marks that were never met.
+    /// Returns the marks that were never hit.
     pub fn missing(&self) -> impl Iterator<Item = Mark> + '_ {
         Mark::ALL.iter().copied().filter(|mark| self.count(*mark) == 0)
     }

@@ -1,4 +1,4 @@
-//! A member as the world knows it: a process that comes and goes, and what outlives it.
+//! The state and the configuration of a simulated member.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -15,101 +15,99 @@ use crate::schedule::Settings;
 use crate::watch::Durable;
 use crate::wish::founders;
 
-/// Above the ids of all data directories.
+/// An upper bound on the ids of data directories.
 const DIRECTORY_MAX: u64 = 1 << 20;
 
-/// A process, and what outlives it.
+/// A member's process and the state that survives its restarts.
 pub(crate) struct Member<M: Tested> {
-    /// Its number, and its present data directory.
+    /// The member's number and current data directory.
     pub(crate) id: NodeId,
-    /// Counts its data directories.
+    /// The number of data directories used so far.
     directories: u64,
     /// The process, while it runs.
     pub(crate) replica: Option<Replica<MemDisk, Machine<M>>>,
-    /// Counts the processes.
+    /// The number of process starts so far.
     pub(crate) life: u32,
     pub(crate) disk: MemDisk,
     pub(crate) fitness: Fitness,
-    /// How often its disk was damaged.
+    /// The number of faults that have damaged the disk.
     pub(crate) damages: u32,
     pub(crate) clock: Clock,
-    /// What is under way to the disk.
+    /// The log write in progress.
     pub(crate) job: Option<Job>,
-    /// What is being done about snapshots: one job of each kind at most.
+    /// The snapshot jobs in progress, at most one of each kind.
     pub(crate) shelf: Vec<ShelfJob>,
-    /// Counts the jobs.
+    /// The number of jobs started so far.
     pub(crate) jobs: u64,
-    /// Stands still until then.
     pub(crate) paused_until: Time,
-    /// When its timer is set to.
     pub(crate) timer_at: Option<Time>,
-    /// Dies after so many more steps, and comes back after a time.
+    /// A pending crash.
     pub(crate) crash_in: Option<Crash>,
-    /// How many times as long the disk takes; 0: it does nothing.
+    /// The disk's slowdown factor, or 0 if the disk is stalled.
     pub(crate) disk_factor: u64,
-    /// When a disk that does nothing goes on.
+    /// The time at which a stalled disk resumes.
     pub(crate) disk_until: Time,
-    /// What clients have asked this life to propose, by its sequence: the attempts that wait.
+    /// The attempts that wait for a proposal of this incarnation, by sequence number.
     pub(crate) proposed: BTreeMap<u64, usize>,
-    /// Linearizable reads that wait, in order of their tickets, each an attempt.
+    /// The attempts that wait for a linearizable read, in ticket order.
     pub(crate) readers: Vec<(ReadTicket, usize)>,
-    /// The ticket that says when this life has caught up; none once it has.
+    /// The read that completes when this incarnation has caught up. `None` afterwards.
     pub(crate) catching_up: Option<ReadTicket>,
-    /// Serializable reads that wait for it, each an attempt.
+    /// The attempts at serializable reads that wait for `catching_up`.
     pub(crate) local_readers: Vec<usize>,
-    /// The term in which it last answered a read by its lease.
+    /// The term of the last read served from a lease.
     pub(crate) leased: Option<Term>,
-    /// The term and the last sequence that was forwarded in this life.
+    /// The term and sequence number of the last proposal that this incarnation forwarded.
     pub(crate) forwarded: (Term, u64),
-    /// The last term for which it stood since the leader called it.
+    /// The last term in which the member campaigned because of a leadership transfer.
     pub(crate) called: Term,
-    /// Its newest snapshot is damaged, and the one before it is not.
+    /// True if the newest snapshot is damaged and the previous one is intact.
     pub(crate) is_older_due: bool,
-    /// What a full disk has left.
+    /// The free bytes on the disk, if a fault limits them.
     pub(crate) space: Option<u64>,
-    /// What its disk does wrong at the next start.
+    /// The seed for a disk failure at the next start.
     pub(crate) fails_next: Option<u32>,
-    /// It has written nothing since it started: its disk is looked at once it has, for it is then
-    /// that what a crash left comes to light.
+    /// True until the first write after a start. The disk is checked then, because that write
+    /// exposes the leftovers of a crash.
     pub(crate) is_fresh: bool,
-    /// It fell far behind the others.
+    /// True if the member has fallen far behind.
     pub(crate) is_behind: bool,
-    /// The process cannot start again before then.
+    /// The earliest time of the next start.
     pub(crate) down_until: Time,
-    /// The members as it was told when it joined. Founders have none.
+    /// The membership that the member received when it joined. `None` for founders.
     pub(crate) joined: Option<Members>,
-    /// The processes that it is connected to, by place: their lives.
+    /// The incarnation of each connected peer, by slot.
     pub(crate) connected: BTreeMap<usize, u32>,
 }
 
-/// Whether a member can still be relied on.
+/// The condition of a member and its disk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Fitness {
-    /// Its disk keeps what was synced.
+    /// The disk keeps all synced data.
     Sound,
-    /// Its disk may have lost something that was synced. If so, its log should refuse to open.
+    /// The disk may have lost synced data. If so, opening the log should fail.
     Damaged,
-    /// It was removed, and is gone for good.
+    /// The member was removed and never starts again.
     Gone,
 }
 
-/// A write that is under way.
+/// A log write in progress.
 #[derive(Debug)]
 pub(crate) struct Job {
     pub(crate) job: SyncJob<MemDisk>,
     pub(crate) number: u64,
-    /// What is durable once it succeeds.
+    /// The state that is durable once the write succeeds.
     pub(crate) covers: Durable,
 }
 
-/// Work on snapshots that is under way.
+/// A snapshot job in progress.
 #[derive(Debug)]
 pub(crate) struct ShelfJob {
     pub(crate) job: SnapshotJob<MemDisk>,
     pub(crate) number: u64,
 }
 
-/// A crash that is to come.
+/// A pending crash.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Crash {
     pub(crate) steps: u32,
@@ -118,7 +116,7 @@ pub(crate) struct Crash {
 }
 
 impl<M: Tested> Member<M> {
-    /// The member at a place, which has never started.
+    /// Creates the member for a slot, without starting it.
     pub(crate) fn new(place: usize) -> Self {
         Self {
             id: id(place).in_directory(1),
@@ -155,7 +153,7 @@ impl<M: Tested> Member<M> {
         }
     }
 
-    /// Forgets all that a process had in its memory.
+    /// Discards the in-memory state of the process.
     pub(crate) fn forget(&mut self) {
         self.replica = None;
         self.job = None;
@@ -172,15 +170,15 @@ impl<M: Tested> Member<M> {
         self.connected.clear();
     }
 
-    /// Returns this member with the data directory that would come next. As ids are random in
-    /// production, the next one may be the lower one.
+    /// Returns this member's id with its next data directory. The new id may be lower, because ids
+    /// are random in production.
     pub(crate) fn next_id(&self) -> NodeId {
         let number = self.directories + 1;
         let directory = if number.is_multiple_of(2) { DIRECTORY_MAX - number } else { number };
         self.id.in_directory(directory)
     }
 
-    /// Its damaged log is out of the way, and another begun.
+    /// Records that the damaged log was quarantined and a new log created.
     pub(crate) fn on_set_aside(&mut self) {
         self.id = self.next_id();
         self.directories += 1;
@@ -188,7 +186,7 @@ impl<M: Tested> Member<M> {
         self.damages = 0;
     }
 
-    /// Takes the next data directory, which is empty.
+    /// Switches to a new, empty data directory.
     pub(crate) fn replace_disk(&mut self) {
         self.on_set_aside();
         self.disk = MemDisk::unrecorded();
@@ -200,18 +198,18 @@ impl<M: Tested> Member<M> {
         self.replica.is_some()
     }
 
-    /// Whether it leads, as far as it knows.
+    /// Returns whether the member considers itself the leader.
     pub(crate) fn is_leader(&self) -> bool {
         self.replica.as_ref().is_some_and(|replica| replica.raft().is_leader())
     }
 }
 
-/// The number of the member at a place, without its data directory.
+/// Returns the id of the member in a slot, without a data directory.
 pub(crate) fn id(member: usize) -> NodeId {
     NodeId::new(u64::try_from(member).expect("members are few") + 1)
 }
 
-/// Whether and how leaders answer reads by leases.
+/// Returns the lease configuration, if leases are enabled.
 fn lease(settings: &Settings) -> Option<LeaseConfig> {
     (settings.lease > 0).then_some(LeaseConfig {
         duration: Duration::from_micros(settings.lease),
@@ -219,7 +217,7 @@ fn lease(settings: &Settings) -> Option<LeaseConfig> {
     })
 }
 
-/// The settings of one life of a member.
+/// Returns the configuration for one incarnation of a member.
 pub(crate) fn setup(settings: &Settings, seed: u64, id: NodeId, life: u32) -> Setup {
     let random = mix(seed ^ mix(id.value() << 32 | u64::from(life)));
     let ahead = (settings.segment_bytes / 4).clamp(8 << 10, 64 << 10).min(settings.segment_bytes);

@@ -1,6 +1,7 @@
 //! Lists of things that people name and read about.
 
-/// An enum whose variants have a name and, as their documentation, one line of what they are.
+/// Defines an enum whose variants have a name and a one-line description, which is their doc
+/// comment.
 macro_rules! named {
     (
         $(#[doc = $about:literal])*
@@ -15,10 +16,10 @@ macro_rules! named {
         }
 
         impl $list {
-            /// All of them.
+            /// All variants.
             pub const ALL: &[Self] = &[$(Self::$variant,)*];
 
-            /// Its name.
+            /// Returns the name.
             #[must_use]
             pub const fn name(self) -> &'static str {
                 match self {
@@ -26,7 +27,7 @@ macro_rules! named {
                 }
             }
 
-            /// What it is, in one line.
+            /// Returns a one-line description.
             #[must_use]
             pub const fn about(self) -> &'static str {
                 match self {

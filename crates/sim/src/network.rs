@@ -1,11 +1,11 @@
-//! The network between members: what becomes of each message.
+//! The simulated links and connections between members.
 //!
-//! A link leads from one member to another. A message may be lost, doubled, delayed, damaged, held
-//! back by a clogged link, or cut off; an old one may arrive again. In order or not, as the
-//! schedule says: connections keep order in practice, but nothing may depend on it.
+//! A link leads from one member to another. A message may be lost, duplicated, delayed, damaged or
+//! held back, and an old message may arrive again. The schedule determines whether messages stay in
+//! order. Real connections preserve the order, but correctness must not depend on it.
 //!
-//! A slow link takes time for each byte. Its two connections share it: a large message waits for
-//! those before it on the data connection, a small one does not.
+//! A slow link has a limited bandwidth, which its two connections share. Large messages queue on
+//! the data connection, and small control messages bypass them.
 
 use quorate_raft::Message;
 use quorate_replica::{Body, ConnectionClass, PeerMessage};
@@ -15,12 +15,12 @@ use crate::queue::Time;
 use crate::random::Random;
 use crate::schedule::{Rates, Settings};
 
-/// Old messages that are remembered, to arrive again.
+/// The number of old messages kept for replay.
 const REMEMBERED: usize = 128;
 
 const SECOND: Time = 1_000_000;
 
-/// How many times as long a delayed message takes.
+/// The factor by which a delayed message is slower.
 const DELAY_FACTOR: u64 = 40;
 
 #[derive(Debug)]
@@ -33,28 +33,28 @@ pub(crate) struct Network {
     even: bool,
     in_order: bool,
     random: Random,
-    /// Messages that were sent, each with the life of its receiver then.
+    /// Messages kept for replay, each with its receiver's incarnation when it was sent.
     old: Vec<(PeerMessage, u32)>,
     next_old: usize,
 }
 
 #[derive(Clone, Debug)]
 struct Link {
-    /// How many faults cut it.
+    /// The number of faults that currently cut the link.
     cuts: u32,
     clogged_until: Time,
-    /// How much longer everything takes that is sent now.
+    /// The extra delay for new messages.
     lag: Time,
-    /// From when on nothing comes through that is sent.
+    /// The time from which new messages are dropped.
     ends: Time,
-    /// Bytes a second until `slow_until`.
+    /// The bandwidth in bytes per second, until `slow_until`.
     bandwidth: u64,
     slow_until: Time,
     control: Connection,
     data: Connection,
-    /// Rises when the connection breaks: what was on its way then never arrives.
+    /// The number of resets. Messages sent before a reset never arrive.
     connection: u32,
-    /// No faults any more.
+    /// True if faults no longer affect the link.
     is_healed: bool,
     latency: Time,
 }
@@ -62,14 +62,14 @@ struct Link {
 /// One of the two connections on a link.
 #[derive(Clone, Copy, Debug, Default)]
 struct Connection {
-    /// The time at which the link has transmitted all that was sent on this connection.
+    /// The time at which all queued messages have been transmitted.
     free_at: Time,
-    /// The time at which the last message arrives that was sent on this connection.
+    /// The latest arrival time of any message sent so far.
     last_arrival: Time,
 }
 
 impl Link {
-    /// Transmits a message of this size over a slow link. Returns the time at which that is done.
+    /// Transmits `bytes` bytes over a slow link, and returns the completion time.
     fn transmit(
         &mut self,
         now: Time,
@@ -82,7 +82,7 @@ impl Link {
         if class == ConnectionClass::Data && now < self.data.free_at {
             marks.hit(Mark::Queued);
         }
-        // What the control connection sends delays the data.
+        // Control messages also delay the data connection.
         self.data.free_at += duration;
         match class {
             ConnectionClass::Control => {
@@ -94,23 +94,23 @@ impl Link {
     }
 }
 
-/// What is to arrive.
+/// A scheduled delivery of a message.
 #[derive(Debug)]
 pub(crate) struct Arrival {
     pub(crate) at: Time,
     pub(crate) message: PeerMessage,
-    /// The connection that it came on; none for an old message out of nowhere.
+    /// The connection that carries the message, or `None` for a replayed message.
     pub(crate) connection: Option<u32>,
-    /// The life of the receiver when it was sent.
+    /// The receiver's incarnation when the message was sent.
     pub(crate) life: u32,
 }
 
-/// What becomes of a message besides its arrival.
+/// The result of sending a message.
 #[derive(Debug)]
 pub(crate) enum Fate {
-    /// What arrives of it arrives as it was sent.
+    /// Any copy that arrives is intact.
     Sent,
-    /// Some of its bits flip on the way.
+    /// The caller must corrupt the message.
     Damaged(PeerMessage),
 }
 
@@ -152,12 +152,12 @@ impl Network {
         &mut self.links[from * self.members + to]
     }
 
-    /// How long a message takes when nothing is in its way.
+    /// Returns the base latency.
     pub(crate) fn latency(&self) -> Time {
         self.latency
     }
 
-    /// Cuts a link, or takes one cut back.
+    /// Adds a cut to a link.
     pub(crate) fn cut(&mut self, from: usize, to: usize) {
         self.link(from, to).cuts += 1;
     }
@@ -172,18 +172,18 @@ impl Network {
         link.clogged_until = link.clogged_until.max(until);
     }
 
-    /// Limits the bytes that a link carries in a second, until a time.
+    /// Limits a link to `bandwidth` bytes per second until `until`.
     pub(crate) fn slow_down(&mut self, from: usize, to: usize, bandwidth: u64, until: Time) {
         let link = self.link(from, to);
         (link.bandwidth, link.slow_until) = (bandwidth, until);
     }
 
-    /// From now on everything takes so much longer on a link.
+    /// Adds `lag` to the latency of a link.
     pub(crate) fn slow(&mut self, from: usize, to: usize, lag: Time) {
         self.link(from, to).lag = lag;
     }
 
-    /// Nothing that is sent from `at` on comes through.
+    /// Drops all messages sent at or after `at`.
     pub(crate) fn end(&mut self, from: usize, to: usize, at: Time) {
         self.link(from, to).ends = at;
     }
@@ -193,12 +193,12 @@ impl Network {
         for (from, to) in [(one, other), (other, one)] {
             let link = self.link(from, to);
             link.connection += 1;
-            // What waited is gone.
+            // Queued messages are lost.
             (link.control, link.data) = (Connection::default(), Connection::default());
         }
     }
 
-    /// No faults on the links between these members from now on.
+    /// Disables all faults on the links between `members`.
     pub(crate) fn heal(&mut self, members: &[usize]) {
         for from in members {
             for to in members {
@@ -210,19 +210,19 @@ impl Network {
         }
     }
 
-    /// Whether what is sent now could come through.
+    /// Returns whether a link has no cuts.
     pub(crate) fn is_open(&self, from: usize, to: usize) -> bool {
         self.links[from * self.members + to].cuts == 0
     }
 
-    /// Whether what comes on this connection still comes through. What was under way when the link
-    /// was cut does, an old message out of nowhere does not.
+    /// Returns whether a message is delivered. A cut stops replayed messages, but not messages
+    /// already in transit.
     pub(crate) fn arrives(&self, from: usize, to: usize, connection: Option<u32>) -> bool {
         let link = &self.links[from * self.members + to];
         connection.map_or(link.cuts == 0, |connection| connection == link.connection)
     }
 
-    /// A message is sent: pushes what arrives of it.
+    /// Sends a message and appends the resulting deliveries to `deliveries`.
     pub(crate) fn send(
         &mut self,
         now: Time,
@@ -292,7 +292,7 @@ impl Network {
         if self.random.chance(self.rates.delay) { time * DELAY_FACTOR } else { time }
     }
 
-    /// Keeps a message, and now and then lets an older one arrive once more.
+    /// May keep a message for replay, and may replay an older one.
     fn remember(
         &mut self,
         now: Time,
@@ -312,8 +312,8 @@ impl Network {
                 arrivals.push(Arrival { at, message, connection: None, life });
             }
         }
-        // Most are forgotten at once, so that those kept are of all ages. Few messages confirm
-        // reads, so more of these are kept.
+        // Keep only a sample, so that the kept messages vary in age. Read confirmations are rare,
+        // so keep more of them.
         let is_rare = matches!(message.body, Body::Raft(Message::ReadIndexReply { .. }));
         if self.random.below(if is_rare { 2 } else { 8 }) > 0 {
             return;
@@ -327,7 +327,7 @@ impl Network {
     }
 }
 
-/// The place of a member.
+/// Returns the slot of a member: its number minus one.
 pub(crate) fn place(id: u64) -> usize {
     usize::try_from(id - 1).expect("members are few")
 }

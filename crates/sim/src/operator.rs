@@ -1,8 +1,11 @@
-//! An operator, who asks for other members at any time, of any member, and again when refused.
+//! A simulated operator that requests membership changes and retries rejected ones.
 //!
-//! What is asked for stands in the schedule (`What::Change`) as a wish; whom it is about is drawn
-//! from the members as they are when it is asked. What is refused must have changed nothing, and
-//! what is taken must be what was asked for.
+//! The schedule contains only the [`ChangeKind`]. The affected members are chosen from the
+//! membership at the time of the request. A rejected request must change nothing, and an accepted
+//! one must produce the requested membership.
+//!
+//! The operator knows which disks are lost or damaged, and always keeps a majority of voters with
+//! intact disks. Apart from that, it may request unwise changes.
 
 use quorate_raft::{ChangeError, EntryId, Index, NodeId, Standing, Target};
 use quorate_replica::{ChangeOutcome, ChangeRefused, Members};
@@ -19,23 +22,21 @@ use crate::wish::{Known, Plan, Wish};
 use crate::workload::Workload;
 use crate::world::{Event, World};
 
-/// Parts of its work that a member still does, at most, which is to crash once it took a change.
+/// The maximum number of steps between accepting a change and crashing.
 const STEPS_MAX: u64 = 60;
 
-/// Committed entries that who gets a vote may lack.
+/// The maximum number of committed entries that a promoted learner may lack.
 const LAG_MAX: u64 = 4096;
 
-/// See the module.
 #[derive(Debug, Default)]
 pub(crate) struct Operator {
-    /// The changes that were taken: by whom, in which life, and where they begin.
+    /// The accepted changes, each with its member, incarnation and first entry.
     taken: Vec<(usize, u32, EntryId)>,
-    /// How long the member is down that a leader without a vote hands over to, which crashes
-    /// before it can take over.
+    /// If set, the successor of a removed or demoted leader crashes, with this downtime.
     successor_down: Option<Time>,
 }
 
-/// Who asks a member for what, and how.
+/// A change request to one member.
 struct Ask<'a> {
     member: usize,
     target: &'a Target,
@@ -44,7 +45,7 @@ struct Ask<'a> {
 }
 
 impl<W: Workload> World<W> {
-    /// The change of a fault is asked for, for the first time or again.
+    /// Requests or retries the change of a fault.
     pub(crate) fn operate(&mut self, number: usize) {
         let fault = &self.schedule.faults[number];
         let What::Change { wish, of_any, lasting, down, salt } = fault.what else { return };
@@ -68,7 +69,7 @@ impl<W: Workload> World<W> {
         }
     }
 
-    /// A member is asked. True if there is nothing more to ask for.
+    /// Sends a change request to a member. Returns true if no further request is needed.
     fn change(&mut self, member: usize, wish: Wish, down: Time, random: &mut Random) -> bool {
         let Some(plan) = self.plan(member, wish, random) else { return true };
         self.welcome(member, &plan, random);
@@ -87,7 +88,7 @@ impl<W: Workload> World<W> {
         wish.is_forbidden() || is_taken && !plan.is_first_step
     }
 
-    /// Who took a change crashes moments later; or who is to lead in its place.
+    /// Schedules a crash of the member that accepted a change, or of its successor.
     fn strike(&mut self, member: usize, wish: Wish, down: Time, random: &mut Random) {
         if wish == Wish::RemoveLeader && random.below(2) == 0 {
             self.operator.successor_down = Some(down);
@@ -99,7 +100,7 @@ impl<W: Workload> World<W> {
         self.marks.hit(Mark::CrashedChanging);
     }
 
-    /// A leader hands over.
+    /// Crashes the target of a leadership transfer, if such a crash is pending.
     pub(crate) fn on_handing_over(&mut self, leader: usize, to: NodeId) {
         let Some(replica) = &self.members[leader].replica else { return };
         if replica.raft().standing() == Standing::Voter || self.healing.is_some() {
@@ -112,14 +113,14 @@ impl<W: Workload> World<W> {
         }
     }
 
-    /// What is asked for, by the members as the one that is asked knows them.
+    /// Plans a change based on the membership known to `member`.
     fn plan(&self, member: usize, wish: Wish, random: &mut Random) -> Option<Plan> {
         let members = self.members[member].replica.as_ref()?.members();
         let is_new = |id: &NodeId| {
             let mut removed = members.removed.iter();
             !has_number(&members.membership, *id) && removed.all(|gone| gone.value() != id.value())
         };
-        // An operator does not know the data directory of who is to come.
+        // An operator does not know the data directory of a future member.
         let spares: Vec<NodeId> = (self.schedule.settings.members..self.members.len())
             .filter(|place| self.members[*place].fitness != Fitness::Gone)
             .map(id)
@@ -134,7 +135,7 @@ impl<W: Workload> World<W> {
         wish.plan(members, known, random)
     }
 
-    /// New members start, soon or late, knowing who the others are: by now, or at first.
+    /// Starts new members after a random delay. Their initial membership may include them or not.
     fn welcome(&mut self, member: usize, plan: &Plan, random: &mut Random) {
         let Some(replica) = &self.members[member].replica else { return };
         let members = replica.members().clone();
@@ -154,13 +155,13 @@ impl<W: Workload> World<W> {
         }
     }
 
-    /// Since when the members are what they are, as some member says; it may be late.
+    /// Returns the membership index of a random member, which may be outdated.
     fn expectation(&self, random: &mut Random) -> Option<Index> {
         let member = random.place(self.members.len());
         self.members[member].replica.as_ref().map(|replica| replica.raft().membership_index())
     }
 
-    /// Asks; true if it was taken.
+    /// Submits a request and returns whether it was accepted.
     fn ask_for(&mut self, ask: &Ask<'_>) -> bool {
         let now = self.local(ask.member);
         let life = self.members[ask.member].life;
@@ -228,7 +229,7 @@ impl<W: Workload> World<W> {
         self.marks.hit(mark);
     }
 
-    /// A second change before the first has ended.
+    /// Checks that a second change is rejected while the first is in progress.
     fn ask_for_two(&mut self, first: &Ask<'_>) {
         let target = Target { expected: None, ..first.target.clone() };
         demand!(
@@ -239,7 +240,7 @@ impl<W: Workload> World<W> {
         );
     }
 
-    /// Whoever gets a vote holds nearly all of what is committed, and the beginning of the term.
+    /// Checks that each new voter has nearly all committed entries, and the term's first entry.
     fn check_promoted(&self, leader: usize, before: &Members, after: &Members) {
         let Some(replica) = &self.members[leader].replica else { return };
         let raft = replica.raft();
@@ -258,7 +259,7 @@ impl<W: Workload> World<W> {
         }
     }
 
-    /// What members say of the changes that they took is so.
+    /// Checks the outcomes that members report for the changes that they accepted.
     fn check_outcomes(&mut self) {
         let mut taken = std::mem::take(&mut self.operator.taken);
         taken.retain(|(member, life, entry)| {
@@ -286,7 +287,7 @@ impl<W: Workload> World<W> {
     }
 }
 
-/// What was taken is what was asked for.
+/// Checks that an accepted change matches its request.
 fn check_taken(ask: &Ask<'_>, index: Index, before: &Members, after: &Members) {
     let Ask { member, target, plan, wish } = ask;
     demand!(
@@ -313,7 +314,7 @@ fn check_taken(ask: &Ask<'_>, index: Index, before: &Members, after: &Members) {
     );
 }
 
-/// A reason to refuse what nobody asked for.
+/// Fails the run because a rejection does not apply to the request.
 fn unasked(ask: &Ask<'_>, refused: ChangeRefused) -> ! {
     violated(
         Checker::Membership,

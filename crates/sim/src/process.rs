@@ -1,6 +1,6 @@
-//! The life of a process: it starts, is stopped, dies, and what the others notice of it.
+//! Starts, stops and crashes the processes of members.
 //!
-//! A crash may come in the middle of a write to the disk, and leaves of it what a disk may leave.
+//! A crash may interrupt a disk write and leave any state that a real disk could leave.
 
 use std::rc::Rc;
 
@@ -20,14 +20,14 @@ use crate::watch::{Durable, Watch};
 use crate::workload::Workload;
 use crate::world::{Event, World};
 
-/// After how long a job tries again on a full disk, and a process that could not start.
+/// The delay before retrying a write to a full disk, or a failed start.
 pub(crate) const RETRY: Time = 200_000;
 
-/// After how long a process that died of its disk is started again.
+/// The delay before restarting a process after a disk failure.
 pub(crate) const RESTART: Time = 500_000;
 
 impl<W: Workload> World<W> {
-    /// A process starts, if the member can have one.
+    /// Starts a member's process, unless it is running or was removed.
     pub(crate) fn start(&mut self, member: usize, life: u32) {
         let (now, local) = (self.now, self.local(member));
         let here = &mut self.members[member];
@@ -55,7 +55,7 @@ impl<W: Workload> World<W> {
         if let Some(salt) = here.fails_next.take() {
             fail(&here.disk, 3, &mut Random::new(u64::from(salt), 9));
         }
-        // As if the others had said so: the bound of `losses.rs` leaves a quorum of them.
+        // Assume that the peers allow the rejoin. The bound in `disk_loss.rs` leaves them a quorum.
         let next = (here.fitness == Fitness::Damaged).then(|| here.next_id().directory());
         let mut is_missed = |_: u64, _: &str| next;
         let disk = here.disk.clone();
@@ -65,7 +65,7 @@ impl<W: Workload> World<W> {
                 self.on_started(member, &notes);
             }
             Err(quorate_replica::OpenError::Log(error)) => self.on_refused(member, &error),
-            // Of a sound disk that failed just now.
+            // An undamaged disk had a transient failure.
             Err(
                 quorate_replica::OpenError::Snapshots(_) | quorate_replica::OpenError::Reset { .. },
             ) if self.members[member].fitness == Fitness::Sound => self.on_open_failed(member),
@@ -73,7 +73,7 @@ impl<W: Workload> World<W> {
         }
     }
 
-    /// Another log may have taken the place of a damaged one before the process died.
+    /// Detects whether the previous incarnation replaced a damaged log before it stopped.
     fn read_identity(&mut self, member: usize) {
         let here = &self.members[member];
         if let Ok(Some(found)) = identity(&here.disk)
@@ -83,7 +83,7 @@ impl<W: Workload> World<W> {
         }
     }
 
-    /// A member has set its damaged log aside, and begun another.
+    /// Records that a member quarantined its damaged log and created a new one.
     fn on_set_aside(&mut self, member: usize) {
         self.marks.hit(Mark::SetAside);
         self.watch.on_lost(member);
@@ -121,9 +121,9 @@ impl<W: Workload> World<W> {
             self.marks.hit(Mark::UnsyncedKept);
         }
         if here.fitness == Fitness::Damaged && !Watch::has(durable, raft) {
-            // Damage to the last job, with nothing behind it to tell, looks like a write that was
-            // under way (docs/log-format.md). An operator would have to know.
-            // Several damages may have taken several jobs.
+            // Damage to the last write is indistinguishable from a torn write (docs/log-format.md).
+            // Only an operator could know the difference. Several faults may have destroyed several
+            // writes.
             demand!(
                 here.damages > 1 || Watch::has(self.watch.seen[member].durable_before, raft),
                 Durability,
@@ -140,7 +140,7 @@ impl<W: Workload> World<W> {
             return;
         }
         self.watch.on_start(member, raft);
-        // What recovery accepted it has also made durable.
+        // Recovery persists all entries that it accepts.
         let durable = Durable { last: raft.last(), hard_state: replica.log().hard_state() };
         self.watch.on_synced(member, durable);
         self.connect(member);
@@ -151,7 +151,7 @@ impl<W: Workload> World<W> {
         self.settle(member);
     }
 
-    /// The log does not open.
+    /// Handles a failure to open the log.
     fn on_refused(&mut self, member: usize, error: &OpenError) {
         let here = &mut self.members[member];
         match error {
@@ -170,12 +170,12 @@ impl<W: Workload> World<W> {
 
     fn on_open_failed(&mut self, member: usize) {
         self.marks.hit(Mark::OpenFailed);
-        // The disk is looked after before the next try.
+        // The disk is repaired before the next attempt.
         self.members[member].disk.recover();
         self.start_later(member, RETRY);
     }
 
-    /// Nothing mends this data directory: an operator gives the member another disk.
+    /// Replaces the disk of an unrecoverable data directory, as an operator would.
     fn on_unusable(&mut self, member: usize, error: &str) {
         let here = &mut self.members[member];
         demand!(
@@ -195,7 +195,7 @@ impl<W: Workload> World<W> {
         self.queue.push(self.now + delay, Event::Start { member, life });
     }
 
-    /// Sets a member's timer to when it wants to be called.
+    /// Sets a member's timer to its next deadline.
     pub(crate) fn set_timer(&mut self, member: usize) {
         let now = self.now;
         let here = &mut self.members[member];
@@ -207,18 +207,18 @@ impl<W: Workload> World<W> {
         }
     }
 
-    /// A process stops by itself: its disk keeps what the operating system has of it.
+    /// Ends a process without a power loss, so that its unsynced writes survive.
     pub(crate) fn die(&mut self, member: usize, down: Time) {
         self.on_leaving(member);
         self.members[member].forget();
-        // Whoever starts it again sees to its disk first.
+        // The operator repairs the disk before the restart.
         if self.members[member].fitness == Fitness::Sound {
             self.members[member].disk.recover();
         }
         self.after_death(member, down);
     }
 
-    /// A crash, of the process or of the whole machine.
+    /// Crashes a process or its whole host.
     pub(crate) fn crash(&mut self, member: usize, crash: Crash) {
         let Crash { down, salt, steps: _ } = crash;
         if !self.members[member].is_up() {
@@ -234,7 +234,7 @@ impl<W: Workload> World<W> {
         if job.is_some() || !shelf.is_empty() {
             here.disk.cut_power_after(u64::from(salt % 13));
         }
-        // They fail in the middle or not at all; nobody hears of it in either case.
+        // The jobs may complete or fail midway. The member never receives their results.
         if salt.is_multiple_of(2) {
             for job in shelf {
                 self.marks.hit(Mark::CrashedMidSnapshot);
@@ -247,7 +247,7 @@ impl<W: Workload> World<W> {
         }
         here.forget();
         if salt.is_multiple_of(4) {
-            // The process alone was killed: what it wrote is still on its way to the disk.
+            // Only the process was killed, so the operating system still has its unsynced writes.
             self.marks.hit(Mark::Killed);
             here.disk = here.disk.fork();
         } else {
@@ -260,7 +260,7 @@ impl<W: Workload> World<W> {
         self.after_death(member, down);
     }
 
-    /// What is to be remembered of a process that is about to end.
+    /// Records the coverage marks for a process that is about to end.
     fn on_leaving(&mut self, member: usize) {
         if self.members[member].is_leader() {
             self.marks.hit(Mark::CrashedLeader);
@@ -280,7 +280,7 @@ impl<W: Workload> World<W> {
         }
     }
 
-    /// A connection breaks, and is made anew a moment later.
+    /// Breaks a connection and establishes it again shortly afterwards.
     pub(crate) fn reset(&mut self, one: usize, other: usize) {
         self.network.reset(one, other);
         self.marks.hit(Mark::ResetUnderWay);
@@ -293,7 +293,7 @@ impl<W: Workload> World<W> {
         }
     }
 
-    /// A process is stopped in order.
+    /// Shuts a process down cleanly.
     pub(crate) fn stop(&mut self, member: usize, down: Time) {
         let local = self.local(member);
         let here = &mut self.members[member];
@@ -306,7 +306,7 @@ impl<W: Workload> World<W> {
             self.on_durable(member, covers);
             replica = self.members[member].replica.take().expect("it was put there just now");
         }
-        // If it cannot be closed in order, it opens all the same.
+        // The log must open again even if closing it fails.
         if replica.into_log().close().is_ok() {
             self.marks.hit(Mark::RestartedInOrder);
         }

@@ -1,4 +1,4 @@
-//! Profiles: which kinds of runs are drawn.
+//! Profiles, which control the generation of schedules.
 
 use std::str::FromStr;
 
@@ -9,34 +9,35 @@ use crate::random::Random;
 
 const SECOND: Time = 1_000_000;
 
-/// Which runs are drawn.
+/// A family of schedules.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Profile {
-    /// Five members, four clients, any kinds of faults in any strength: what a release must pass.
+    /// Five members, four clients, and a random mix of faults. Every release must pass this
+    /// profile.
     Standard,
-    /// One to seven members, else as the standard.
+    /// Like `Standard`, but with one to seven members.
     Mixed,
     /// No faults at all.
     Calm,
-    /// All kinds of faults, all as frequent as they may be.
+    /// All kinds of faults at their maximum frequency.
     Storm,
-    /// Leaders answer reads by leases, and are cut off, replaced and called back all the time;
-    /// clocks go wrong as far as the declared bound allows.
+    /// Leaders serve reads from leases and are frequently cut off or replaced. Clocks drift up to
+    /// the configured bound.
     Leases,
-    /// The same with clocks that go beyond the bound: reads are stale, which shows that the bound
-    /// is needed.
+    /// Like `Leases`, but clocks exceed the bound. The resulting stale reads show that the bound is
+    /// needed.
     LeaseDrift,
-    /// One kind of fault, as frequent as it may be.
+    /// One kind of fault at its maximum frequency.
     Only(Kind),
 }
 
-/// A profile that does not exist.
+/// The error for an unknown profile name.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("there is no profile {0:?}; the profiles are {known}", known = Profile::names().join(", "))]
 pub struct UnknownProfile(String);
 
 impl Profile {
-    /// The names of all profiles.
+    /// Returns the names of all profiles.
     #[must_use]
     pub fn names() -> Vec<&'static str> {
         let kinds = Kind::ALL.iter().map(|kind| kind.name());
@@ -46,7 +47,7 @@ impl Profile {
             .collect()
     }
 
-    /// Its name.
+    /// Returns the name of the profile.
     #[must_use]
     pub fn name(&self) -> String {
         match self {
@@ -60,10 +61,10 @@ impl Profile {
         }
     }
 
-    /// How often a kind of fault occurs in a run, from 0 to 100.
+    /// Returns the frequency of a fault kind for one run, from 0 to 100.
     pub(crate) fn intensity(&self, kind: Kind, random: &mut Random) -> u64 {
         match self {
-            // Where it happens at all, it happens several times in a short run.
+            // If membership changes are enabled, even a short run has several.
             Self::Standard | Self::Mixed if kind == Kind::Membership => {
                 if random.below(100) < 45 {
                     random.between(40, 100)
@@ -72,7 +73,8 @@ impl Profile {
                 }
             }
             Self::Standard | Self::Mixed => {
-                // A damaged disk counts as lost until it is replaced, so that few others may be.
+                // Damage is rare, because a damaged disk limits other disk losses until it is
+                // replaced.
                 let is_rare = kind.is_damage() || kind == Kind::Late;
                 match random.below(20) {
                     0..10 => 0,
@@ -101,7 +103,7 @@ impl Profile {
         }
     }
 
-    /// How long a run is if nobody says so.
+    /// Returns the default duration of the fault phase.
     pub(crate) fn duration(&self) -> Time {
         match self {
             Self::Standard

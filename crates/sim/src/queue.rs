@@ -6,7 +6,7 @@ use std::collections::BinaryHeap;
 /// Simulated time in microseconds since the run began.
 pub(crate) type Time = u64;
 
-/// A queue of events. Two events of the same time come out in the order in which they went in.
+/// A queue of events, ordered by time and then by insertion.
 #[derive(Debug)]
 pub(crate) struct Queue<E> {
     order: BinaryHeap<Reverse<(Time, u64, usize)>>,
@@ -20,7 +20,7 @@ impl<E> Queue<E> {
         Self { order: BinaryHeap::new(), events: Vec::new(), free: Vec::new(), pushed: 0 }
     }
 
-    /// Lets `event` happen at `time`.
+    /// Schedules `event` at `time`.
     pub(crate) fn push(&mut self, time: Time, event: E) {
         let slot = match self.free.pop() {
             Some(slot) => {
@@ -36,7 +36,7 @@ impl<E> Queue<E> {
         self.pushed += 1;
     }
 
-    /// The next event.
+    /// Removes and returns the next event.
     pub(crate) fn pop(&mut self) -> Option<(Time, E)> {
         let Reverse((time, _, slot)) = self.order.pop()?;
         self.free.push(slot);

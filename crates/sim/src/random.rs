@@ -1,55 +1,55 @@
-//! The randomness of a run: one seed, many independent streams.
+//! Independent streams of random numbers derived from one seed.
 //!
-//! Each use draws from a stream of its own, so that taking one fault out of a schedule leaves what
-//! the others do as it was, as far as that can be. No floating point: the same numbers everywhere.
+//! Each use has its own stream, so removing one fault from a schedule affects the others as little
+//! as possible. The code avoids floating point, so all platforms produce the same numbers.
 
-/// A stream of numbers.
+/// A deterministic stream of random numbers.
 #[derive(Clone, Debug)]
 pub struct Random(u64);
 
-/// One in a million, the unit of chances.
+/// The denominator of all probabilities.
 pub(crate) const MILLION: u32 = 1_000_000;
 
 impl Random {
-    /// The stream `stream` of `seed`.
+    /// Returns the stream number `stream` of `seed`.
     pub(crate) fn new(seed: u64, stream: u64) -> Self {
         Self(mix(seed ^ mix(stream)))
     }
 
-    /// Any number.
     pub(crate) fn next(&mut self) -> u64 {
         self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
         mix(self.0)
     }
 
-    /// A number below `bound`; 0 if that is 0.
+    /// Returns a number below `bound`, or 0 if `bound` is 0.
     pub fn below(&mut self, bound: u64) -> u64 {
         let (_, high) = self.next().carrying_mul(bound, 0);
         high
     }
 
-    /// A number from `first` to `last`, both included.
+    /// Returns a number from `first` to `last`, inclusive.
     pub fn between(&mut self, first: u64, last: u64) -> u64 {
         first + self.below(last - first + 1)
     }
 
-    /// A place in something of `length` places; 0 if it has none.
+    /// Returns an index below `length`, or 0 if `length` is 0.
     ///
     /// # Panics
-    /// Never: it is below a length.
+    /// Never panics, because the result is at most `length`.
     pub fn place(&mut self, length: usize) -> usize {
         let bound = u64::try_from(length).expect("lengths fit into 64 bits");
         usize::try_from(self.below(bound)).expect("it is below a length")
     }
 
-    /// True with so many chances in a million.
+    /// Returns true with a probability of `in_a_million` per million.
     pub fn chance(&mut self, in_a_million: u32) -> bool {
         in_a_million > 0 && self.below(u64::from(MILLION)) < u64::from(in_a_million)
     }
 
-    /// A waiting time that is distributed nearly exponentially around `mean`.
+    /// Returns a delay with an approximately exponential distribution and the mean `mean`.
     pub(crate) fn exponential(&mut self, mean: u64) -> u64 {
-        // -log2 of a number in (0, 1]: the leading zeros, and the rest as if it were linear.
+        // Approximate -log2 of a number in (0, 1] from its leading zeros, with linear
+        // interpolation.
         let number = self.next() | 1;
         let zeros = number.leading_zeros();
         let rest = (number << zeros) >> 54;
@@ -58,7 +58,7 @@ impl Random {
         mean.saturating_mul(log) / 512 * 710 / 1024
     }
 
-    /// A number from `first` to `last` whose order of magnitude is drawn first.
+    /// Returns a number from `first` to `last`, with all orders of magnitude equally likely.
     pub fn magnitude(&mut self, first: u64, last: u64) -> u64 {
         let doublings = (last / first.max(1)).max(1).ilog2();
         let low = first << self.below(u64::from(doublings) + 1);
@@ -66,7 +66,7 @@ impl Random {
     }
 }
 
-/// The finisher of SplitMix64: every bit of the input reaches every bit.
+/// Applies the finalizer of SplitMix64, in which every input bit affects every output bit.
 pub(crate) const fn mix(mut number: u64) -> u64 {
     number = (number ^ (number >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
     number = (number ^ (number >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);

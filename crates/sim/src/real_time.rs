@@ -1,14 +1,13 @@
-//! Whether the order in which things were done agrees with the order in which clients saw them
-//! happen.
+//! Checks that the log order of operations agrees with real time.
 //!
-//! A command is done at its index, a question after the last index that its answer knows of. An
-//! operation that was answered before another one began must not come after it. That, and that all
-//! answers are those of one machine (see [`replay`](crate::replay)), is linearizability.
+//! A command is ordered at its index, and a query after the applied index at which it was answered.
+//! If one operation returned before another began, it must not be ordered later. Together with the
+//! [`reference`](super::reference) check, this proves linearizability.
 
 use crate::violation::demand;
 use crate::workload::{Operation, Request, Workload};
 
-/// When an operation was done, by place: an odd one behind a command is that of a question.
+/// Returns an operation's position in the order. Commands have even positions and queries odd ones.
 fn place<W: Workload>(operation: &Operation<W>) -> Option<u64> {
     let index = operation.index?;
     Some(match operation.request {
@@ -17,7 +16,7 @@ fn place<W: Workload>(operation: &Operation<W>) -> Option<u64> {
     })
 }
 
-/// Looks at all operations whose place is known.
+/// Checks all operations whose position is known.
 pub(crate) fn check<W: Workload>(history: &[Operation<W>]) {
     let mut order: Vec<(u64, usize)> = history
         .iter()
@@ -25,7 +24,7 @@ pub(crate) fn check<W: Workload>(history: &[Operation<W>]) {
         .filter_map(|(number, operation)| Some((place(operation)?, number)))
         .collect();
     order.sort_unstable();
-    // Of those at an earlier place, the one that began last.
+    // The operation with the latest invocation among the earlier positions.
     let mut latest: Option<usize> = None;
     for group in order.chunk_by(|(one, _), (other, _)| one == other) {
         for (_, number) in group {
@@ -44,7 +43,7 @@ pub(crate) fn check<W: Workload>(history: &[Operation<W>]) {
         }
         for (_, number) in group {
             let is_later = |before: usize| history[before].invoked < history[*number].invoked;
-            // What a member answers by itself may be old.
+            // A local query may be stale.
             let counts = !matches!(history[*number].request, Request::LocalQuery(_));
             if counts && latest.is_none_or(is_later) {
                 latest = Some(*number);
@@ -65,7 +64,7 @@ mod tests {
 
     type Asks = fn(history::Request) -> Request<crate::store_workload::Change, history::Request>;
 
-    /// A question that was answered from the state at an index.
+    /// Returns a query that was answered from the state at `index`.
     fn read(asks: Asks, invoked: u64, at: u64, index: u64) -> Operation<StoreWorkload> {
         let range = history::Request::Range { first: 0, end: 1, at: None, serializable: false };
         let response = Response::Answer(Store::FutureRevision);
@@ -73,11 +72,11 @@ mod tests {
         Operation { client: 0, invoked, request: asks(range), outcome, index: Some(index) }
     }
 
-    /// A command that was done at an index.
+    /// Returns a command that was applied at `index`.
     fn write(invoked: u64, at: Option<u64>, index: u64) -> Operation<StoreWorkload> {
         let request = Request::Command(crate::store_workload::Change::put(0, 0));
         let outcome = match at {
-            // What was answered does not matter here.
+            // The content of the response is irrelevant here.
             Some(at) => Outcome::Returned { at, response: Response::Answer(Store::Compacted) },
             None => Outcome::Unknown { reply: None },
         };

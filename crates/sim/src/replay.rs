@@ -1,10 +1,9 @@
-//! One machine, alone, does again what the cluster agreed on, and must come to the same.
+//! Compares the cluster's results with those of a single reference state machine.
 //!
-//! A state machine is deterministic, so the committed commands, applied in order to a fresh one,
-//! say what every reply and every state has to be. Here they are applied otherwise than at the
-//! members: in batches of random sizes, each with a reply, and now and then the machine is taken
-//! through a snapshot of itself, its sessions with it. What differs then is a reply that a client
-//! should not have got, or a machine that depends on more than its commands.
+//! A state machine is deterministic, so the committed commands determine every reply and every
+//! state. The reference applies them in batches of random sizes and requests every reply. It is
+//! occasionally restored from its own snapshot, including its sessions. A difference means that a
+//! client received a wrong reply, or that the state machine is not deterministic.
 
 use std::cell::RefCell;
 use std::io::{self, Read};
@@ -20,32 +19,31 @@ use crate::sessions::{Token, Verdict};
 use crate::violation::{Checker, demand, violated};
 use crate::workload::{Operation, Outcome, Reply, Request, Response, Workload};
 
-/// Commands in a batch at most.
+/// The maximum number of commands in a batch.
 const BATCH_MAX: u64 = 64;
 
-/// Commands from one snapshot to the next, in the mean, when snapshots cost nothing.
+/// The mean number of commands between snapshots, for an empty snapshot.
 const SNAPSHOT_COMMANDS: u64 = 16;
 
-/// Bytes of a snapshot that put the next one off by a command.
+/// The number of snapshot bytes that postpone the next snapshot by one command.
 const SNAPSHOT_BYTES: u64 = 2;
 
-/// Commands that are applied from the moment of a snapshot until it is written.
+/// The maximum number of commands applied between creating a snapshot and writing it.
 const LAG_MAX: u64 = 8;
 
-/// A machine that does everything again.
+/// The reference state machine and the history that it checks.
 pub(crate) struct Replay<'a, W: Workload> {
     workload: &'a W,
-    /// What was asked, and is judged.
     history: &'a mut [Operation<W>],
-    /// The commands in the order of the log, and what members came to.
+    /// The commands in log order, with their results at the members.
     steps: &'a [(u64, Applied)],
     limits: Limits,
-    /// The questions that were answered, by the index of the state: the last one comes first.
+    /// The answered queries, by descending index.
     questions: Vec<usize>,
     machine: Sessions<Alone<W::Machine>>,
     /// The digest of the initial state.
     first: u64,
-    /// How many steps are done.
+    /// The number of steps applied so far.
     at: usize,
     random: Random,
     told: Vec<Result<Token, SessionError>>,
@@ -54,9 +52,9 @@ pub(crate) struct Replay<'a, W: Workload> {
 
 /// The next snapshot.
 enum Snapshot {
-    /// To be taken after so many steps.
+    /// The snapshot is due after this number of steps.
     Due(usize),
-    /// Taken after `at` steps, to be written after `until`.
+    /// The snapshot was created after `at` steps and will be written after `until` steps.
     Taken { at: usize, until: usize, write_out: WriteOut },
 }
 
@@ -93,8 +91,8 @@ impl<'a, W: Workload> Replay<'a, W> {
         }
     }
 
-    /// Does everything again. Says of each command that was applied where, and of those whose
-    /// clients do not know, what the reply is.
+    /// Applies all commands. Adds their indexes to the history, and the replies that clients did
+    /// not receive.
     pub(crate) fn run(mut self) {
         loop {
             self.ask();
@@ -106,7 +104,7 @@ impl<'a, W: Workload> Replay<'a, W> {
         }
     }
 
-    /// The questions that were answered from the state as it is now.
+    /// Checks the queries that were answered from the current state.
     fn ask(&mut self) {
         let next = self.steps.get(self.at).map_or(u64::MAX, |(index, _)| *index);
         while let Some(number) =
@@ -130,7 +128,7 @@ impl<'a, W: Workload> Replay<'a, W> {
         }
     }
 
-    /// Applies the next batch, which ends where something else is to be done.
+    /// Applies the next batch, which stops at the next query or snapshot.
     fn apply(&mut self) {
         let size = usize::try_from(self.random.magnitude(1, BATCH_MAX)).expect("small");
         let stop = match self.snapshot {
@@ -170,7 +168,7 @@ impl<'a, W: Workload> Replay<'a, W> {
         );
     }
 
-    /// Compares a reply of the machine with what was told.
+    /// Compares a reply of the reference with the reply in the history.
     fn compare(&mut self, effect: Effect<Reply<W>>) {
         let Effect { index, operation, reply } = effect;
         let number = usize::try_from(operation).expect("operations are few");
@@ -185,7 +183,7 @@ impl<'a, W: Workload> Replay<'a, W> {
         }
     }
 
-    /// Takes a snapshot, or goes on from one, if it is time.
+    /// Creates or restores a snapshot, if one is due.
     fn maybe_snapshot(&mut self) {
         if let Snapshot::Due(at) = self.snapshot
             && at == self.at
@@ -203,8 +201,8 @@ impl<'a, W: Workload> Replay<'a, W> {
         };
     }
 
-    /// Writes a snapshot that was taken after `at` steps and goes on from it, in a fresh machine or
-    /// in one that has a state already. Returns after how many steps the next one is taken.
+    /// Writes the snapshot of step `at` and restores it into a new or the existing state machine.
+    /// Returns the step of the next snapshot.
     fn go_on_from(&mut self, at: usize, until: usize, write_out: WriteOut) -> usize {
         let mut bytes = Vec::new();
         if let Err(error) = write_out(&mut bytes) {
@@ -248,13 +246,14 @@ impl<'a, W: Workload> Replay<'a, W> {
         next_snapshot(&mut self.random, until, bytes)
     }
 
-    /// A snapshot that cannot be read to its end must change nothing.
+    /// Checks that a restore changes nothing if reading the snapshot fails.
     fn fail_to_restore(&mut self, bytes: &[u8]) {
         if bytes.is_empty() {
             return;
         }
         let before = self.machine.digest();
-        // The sessions come first, and are often most of it.
+        // Prefer failures near the end, because the sessions come first and often fill most of the
+        // snapshot.
         let length = u64::try_from(bytes.len()).expect("lengths fit");
         let from_end = if self.random.below(2) == 0 {
             self.random.magnitude(1, length)
@@ -274,18 +273,18 @@ impl<'a, W: Workload> Replay<'a, W> {
     }
 }
 
-/// After how many steps the next snapshot is taken.
+/// Returns the step of the next snapshot.
 fn next_snapshot(random: &mut Random, done: usize, bytes: u64) -> usize {
     let mean = SNAPSHOT_COMMANDS + bytes / SNAPSHOT_BYTES;
     done + usize::try_from(random.between(1, 2 * mean)).expect("small")
 }
 
-/// A command, as it was proposed.
+/// Returns a step's command as it was proposed.
 fn command((index, applied): &(u64, Applied)) -> Command {
     Command { index: Index::new(*index), body: applied.body.clone(), wants: Wants::Reply }
 }
 
-/// What sessions say of a command must not depend on the batch, nor on who waits.
+/// Checks that the session layer's response depends neither on batching nor on waiting clients.
 fn compare_verdict(index: u64, applied: &Applied, told: &Result<Token, SessionError>) {
     let expected = match applied.verdict {
         Verdict::Applied | Verdict::Repeated => Ok(Token { operation: applied.operation }),
@@ -301,14 +300,14 @@ fn compare_verdict(index: u64, applied: &Applied, told: &Result<Token, SessionEr
     );
 }
 
-/// Compares what was told with what had to be.
+/// Compares an operation's recorded reply with the expected `reply`.
 fn compare<W: Workload>(number: usize, here: &mut Operation<W>, index: u64, reply: Reply<W>) {
     let told = match &here.outcome {
         Outcome::Returned { response: Response::Reply(told), .. } => Some(told),
         Outcome::Unknown { reply } => reply.as_ref(),
         Outcome::Returned { response: Response::Answer(_), .. } | Outcome::Refused => None,
     };
-    // Some are done again, behind a snapshot that is older than they are.
+    // Some commands are applied again after an older snapshot is restored.
     demand!(
         here.index.is_none_or(|before| before == index),
         AtMostOnce,
@@ -333,16 +332,16 @@ fn compare<W: Workload>(number: usize, here: &mut Operation<W>, index: u64, repl
     }
 }
 
-/// The machine of the workload, without a cluster.
+/// The workload's state machine, without a cluster.
 struct Alone<M: Tested> {
     machine: M,
-    /// What it did since it was last asked.
+    /// The effects that have not been compared yet.
     effects: RefCell<Vec<Effect<M::Reply>>>,
-    /// Reused from call to call.
+    /// A reusable buffer.
     replies: Vec<M::Reply>,
 }
 
-/// A command that reached the machine.
+/// A command that reached the state machine.
 struct Effect<R> {
     index: u64,
     operation: u64,
@@ -392,10 +391,10 @@ impl<M: Tested> StateMachine for Alone<M> {
     }
 }
 
-/// Bytes of which some may be missing.
+/// A reader of a possibly truncated snapshot.
 struct Torn<'a> {
     bytes: &'a [u8],
-    /// At their end comes an error.
+    /// If true, reading past the end returns an error.
     breaks: bool,
 }
 

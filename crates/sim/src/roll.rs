@@ -1,12 +1,10 @@
-//! The members as a whole: every membership that a leader put into its log, and whether each step
-//! from one to the next is one that may be taken (§6).
+//! Checks that every membership entry is a valid transition from the previous one (§6).
 //!
-//! Changes of voters go by joint consensus: the first entry keeps the voters before it as a half of
-//! their own, so that every quorum after it holds a quorum of those before; the second takes that
-//! half away, once the first is committed. So a step is judged by its shape and by what is
-//! committed, without a look at the code that made it.
+//! Voters change by joint consensus. The first entry keeps the old voters as the outgoing half, so
+//! every new quorum contains an old quorum. The second entry removes that half after the first is
+//! committed. The checker relies only on the entries and the commit index.
 //!
-//! What a member holds is compared with what the leader put there, by index and term.
+//! Each member's membership is compared with the leader's entry of the same index and term.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -16,39 +14,39 @@ use quorate_replica::Members;
 use crate::member::id;
 use crate::violation::{Checker, demand, violated};
 
-/// An entry, by index and then by term.
+/// The index and term of an entry.
 pub(crate) type Key = (Index, Term);
 
 /// A membership in a log.
 #[derive(Clone, Debug)]
 pub(crate) struct Entry {
     pub(crate) members: Members,
-    /// The one before it in the same log.
+    /// The previous membership entry in the same log.
     pub(crate) before: Key,
 }
 
-/// See the module.
+/// A record of every membership that a leader has appended.
 #[derive(Debug)]
 pub(crate) struct Roll {
-    /// The memberships of all logs, by the entry. What was never committed stays known as well:
-    /// a member that was down for long still has it.
+    /// The memberships of all logs. Uncommitted ones are kept, because a stopped member may still
+    /// have them.
     entries: BTreeMap<Key, Entry>,
-    /// Those that are committed, in order; the first one is from the beginning.
+    /// The committed entries in order, starting with the initial membership.
     committed: Vec<Key>,
-    /// Up to where everything is decided.
     decided: Index,
-    /// How many members there are at first. Others begin with what they were told when they came.
+    /// The number of founders. Other members start with the membership that they received on
+    /// joining.
     founders: usize,
 }
 
-/// What a step did, for who counts rare situations.
+/// The kind of a transition, for coverage marks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Step {
-    /// A change of voters began.
+    /// The cluster entered a joint configuration.
     Begun,
-    /// It ended.
+    /// The cluster left a joint configuration.
     Ended,
-    /// The voters stay.
+    /// The voters are unchanged.
     Other,
 }
 
@@ -60,13 +58,13 @@ impl Roll {
         Self { entries, committed: vec![at], decided: Index::ZERO, founders }
     }
 
-    /// The roll before these members found their cluster.
+    /// Returns the checker for a cluster that `founders` have not founded yet.
     pub(crate) fn before(founders: Members) -> Self {
         let count = founders.membership.incoming.len();
         Self::new(Members { membership: Membership::default(), ..founders }, count)
     }
 
-    /// All founders have stored the founding entry, so its leader goes on from it.
+    /// Checks and records a founding entry that all founders have stored.
     pub(crate) fn on_founded(&mut self, key: Key, members: &Members) {
         let Membership { incoming, outgoing, learners, .. } = &members.membership;
         let numbers = incoming.iter().map(|id| id.value());
@@ -88,12 +86,11 @@ impl Roll {
         self.entries.insert(key, Entry { members: members.clone(), before });
     }
 
-    /// The membership of an entry.
     pub(crate) fn get(&self, key: Key) -> Option<&Entry> {
         self.entries.get(&key)
     }
 
-    /// The last membership that is committed.
+    /// Returns the last committed membership.
     pub(crate) fn in_force(&self) -> &Members {
         &self.entries[&self.last()].members
     }
@@ -102,21 +99,20 @@ impl Roll {
         *self.committed.last().expect("there is a first one")
     }
 
-    /// Whether a membership is committed.
     pub(crate) fn is_committed(&self, key: Key) -> bool {
         self.committed.binary_search(&key).is_ok()
     }
 
-    /// The memberships that may count for somebody who can still be elected: the last one that is
-    /// committed, and all that come after it in any log.
+    /// Returns the memberships that may be in effect at an electable member: the last committed one
+    /// and all later ones.
     pub(crate) fn open(&self) -> impl Iterator<Item = &Membership> {
         let undecided = self.entries.range((self.decided.next(), Term::ZERO)..);
         let undecided = undecided.map(|(_, entry)| &entry.members.membership);
         std::iter::once(&self.in_force().membership).chain(undecided)
     }
 
-    /// A leader put a membership into its log behind the one at `before`. `commit` is what the
-    /// leader takes for committed, `term_start` where its term begins.
+    /// Checks and records a membership that a leader appended after the one at `before`. `commit`
+    /// is the leader's commit index, and `term_start` is the first index of its term.
     pub(crate) fn on_appended(
         &mut self,
         (index, term): Key,
@@ -162,15 +158,15 @@ impl Roll {
         step
     }
 
-    /// The entry that counts in a log: the last one of a membership that it has.
+    /// Returns the last membership entry in a member's log.
     pub(crate) fn key_in(&self, raft: &Raft) -> Key {
         if self.entries.len() == 1 {
-            // Nobody has changed them yet.
+            // The membership has never changed.
             return self.last();
         }
         let base = raft.base().index;
         let has = |(index, term): Key| {
-            // What is before the log's beginning is committed, and was compared by then.
+            // Compacted entries are committed and were compared earlier.
             (index < base && self.is_committed((index, term)))
                 || raft.term_at(index) == Some(term)
                 || index == Index::ZERO
@@ -179,7 +175,7 @@ impl Roll {
         keys.find(|key| has(*key)).unwrap_or_default()
     }
 
-    /// A member's log counts with the membership at `key`: so must the member.
+    /// Checks that a member uses the membership at `key`, which is the last one in its log.
     pub(crate) fn check_held(&self, member: usize, key: Key, raft: &Raft, members: &Members) {
         let name = member + 1;
         demand!(
@@ -204,7 +200,7 @@ impl Roll {
         );
     }
 
-    /// A member has applied everything up to `applied`: it must know the members by that.
+    /// Checks that a member's applied membership equals the one at `key`.
     pub(crate) fn check_applied(&self, member: usize, key: Key, members: &Members) {
         if key.0 == Index::ZERO && self.founders <= member {
             return;
@@ -219,13 +215,13 @@ impl Roll {
         );
     }
 
-    /// The entry of the membership by all that is applied up to `applied`, which is committed.
+    /// Returns the last committed membership entry up to `applied`.
     pub(crate) fn key_at(&self, applied: Index) -> Key {
         let count = self.committed.partition_point(|(index, _)| *index <= applied);
         self.committed[count - 1]
     }
 
-    /// Everything up to `commit` is decided. Returns the memberships that are committed by that.
+    /// Advances the commit index and returns the newly committed memberships.
     pub(crate) fn on_committed(
         &mut self,
         commit: Index,
@@ -247,11 +243,11 @@ fn violated_unknown(key: Key, what: &str) -> ! {
     )
 }
 
-/// What a step from one membership to the next is; none if it is none that may be taken.
+/// Classifies a transition between two memberships. Returns `None` if it is invalid.
 fn step(before: &Membership, after: &Membership) -> Option<Step> {
     let Membership { incoming, outgoing, learners, learners_next } = after;
     if !before.outgoing.is_empty() {
-        // Those who were to become learners are by now.
+        // Demoted voters must be learners now.
         let all: BTreeSet<NodeId> = before.learners.union(&before.learners_next).copied().collect();
         let is_end = outgoing.is_empty() && learners_next.is_empty();
         return (is_end && *incoming == before.incoming && *learners == all).then_some(Step::Ended);
@@ -269,7 +265,7 @@ fn step(before: &Membership, after: &Membership) -> Option<Step> {
     (is_begin && !incoming.is_empty()).then_some(Step::Begun)
 }
 
-/// What is known of members goes with them, and who was removed stays so.
+/// Checks that every member has a context and that removed members stay removed.
 fn check_memory(before: &Members, after: &Members, index: Index) {
     let is_back = before.removed.iter().find(|gone| after.membership.is_member(**gone));
     demand!(is_back.is_none(), Membership, "member {is_back:?} is back at {index}; it was removed");
@@ -290,7 +286,7 @@ fn check_memory(before: &Members, after: &Members, index: Index) {
     );
 }
 
-/// Whether those of whom `is_in` is true are a quorum: a majority of each half.
+/// Returns whether the voters that satisfy `is_in` form a majority of each half.
 pub(crate) fn is_quorum(membership: &Membership, is_in: impl Fn(NodeId) -> bool) -> bool {
     let suffices = |half: &BTreeSet<NodeId>| {
         half.is_empty() || half.len() < 2 * half.iter().filter(|voter| is_in(**voter)).count()
@@ -298,12 +294,12 @@ pub(crate) fn is_quorum(membership: &Membership, is_in: impl Fn(NodeId) -> bool)
     suffices(&membership.incoming) && suffices(&membership.outgoing)
 }
 
-/// Returns whether any data directory of a member is one of these members.
+/// Returns whether `membership` contains `member` with any data directory.
 pub(crate) fn has_number(membership: &Membership, member: NodeId) -> bool {
     membership.members().any(|id| id.value() == member.value())
 }
 
-/// The places of the members.
+/// Returns the slots of the members.
 pub(crate) fn places(membership: &Membership, all: usize) -> Vec<usize> {
     let is_member = |place: &usize| has_number(membership, id(*place));
     (0..all).filter(is_member).collect()

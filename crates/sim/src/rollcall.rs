@@ -14,11 +14,11 @@ use crate::roll::{Key, Step, has_number, places};
 use crate::workload::Workload;
 use crate::world::{Event, World};
 
-/// The place of the founding entry.
+/// The index of the founding entry.
 const FOUNDING: Index = Index::new(1);
 
 impl<W: Workload> World<W> {
-    /// A member's log, core and state machine agree on who the members are, and with the others.
+    /// Checks the membership in a member's log, core and state machine after a step.
     pub(crate) fn check_roll(&mut self, member: usize, events: &[CoreEvent]) {
         for event in events {
             if let CoreEvent::MembershipChanged { index } = event {
@@ -31,7 +31,7 @@ impl<W: Workload> World<W> {
         let Some(replica) = &self.members[member].replica else { return };
         let (raft, applied) = (replica.raft(), replica.applied().index);
         if raft.is_blank() {
-            // It is of no cluster yet.
+            // The member belongs to no cluster yet.
             return;
         }
         let founding = (FOUNDING, raft.term());
@@ -53,7 +53,7 @@ impl<W: Workload> World<W> {
             }
         }
         if applied < raft.base().index {
-            // Its state is damaged, and is to come from another.
+            // The member's state is damaged, and it is waiting for a peer's snapshot.
             return;
         }
         let key = self.watch.roll.key_at(applied);
@@ -63,8 +63,8 @@ impl<W: Workload> World<W> {
         }
     }
 
-    /// Another membership counts at a member: its leader put it into the log, or it came or went
-    /// with other entries.
+    /// Handles a change of a member's effective membership, for example by an append or a
+    /// truncation.
     fn on_membership(&mut self, member: usize, index: Index) {
         let Some(replica) = &self.members[member].replica else { return };
         let raft = replica.raft();
@@ -91,7 +91,7 @@ impl<W: Workload> World<W> {
         }
     }
 
-    /// A membership is committed.
+    /// Handles a committed membership: may stop removed members and redirect the clients.
     pub(crate) fn on_members_decided(&mut self, key: Key) {
         let roll = &self.watch.roll;
         let entry = roll.get(key).expect("it was committed just now");
@@ -107,7 +107,7 @@ impl<W: Workload> World<W> {
             if !self.members[gone].is_up() {
                 self.marks.hit(Mark::RemovedDown);
             }
-            // The others stay where they are, and believe what they know.
+            // Half of the removed members keep running, possibly with an outdated membership.
             if self.random.below(2) == 0 {
                 let patience = 20 * self.schedule.settings.election_timeout;
                 let at = self.now + self.random.between(1, patience);
@@ -129,7 +129,7 @@ impl<W: Workload> World<W> {
         let was = &before.membership;
         let voters = if was.outgoing.is_empty() { &was.incoming } else { &was.outgoing };
         let is_any = |mark, is: bool| is.then_some(mark);
-        // The next data directory of a member is no other member here.
+        // Compare by number, so that a new data directory is not treated as a new member.
         let numbers =
             |ids: &BTreeSet<NodeId>| -> BTreeSet<u64> { ids.iter().map(|id| id.value()).collect() };
         let (old, new) = (numbers(voters), numbers(incoming));
@@ -156,8 +156,8 @@ impl<W: Workload> World<W> {
         marks.into_iter().flatten().for_each(|mark| self.marks.hit(mark));
     }
 
-    /// A member learned that it is none any more, unless that is long past. In production it would
-    /// stop; here only some do.
+    /// Handles a member that has learned of its removal. In production it would always stop, but
+    /// here it may keep running.
     fn on_removed(&mut self, member: usize) {
         let Some(replica) = &self.members[member].replica else { return };
         if !replica.members().removed.contains(&replica.raft().id()) {
@@ -171,14 +171,14 @@ impl<W: Workload> World<W> {
         }
     }
 
-    /// A member asks whether it could be elected.
+    /// Records the mark for a removed member that requests pre-votes.
     pub(crate) fn on_asking(&mut self, member: usize) {
         if self.watch.roll.in_force().removed.contains(&self.members[member].id) {
             self.marks.hit(Mark::RemovedAsked);
         }
     }
 
-    /// A member that was removed goes, with its disk.
+    /// Stops a removed member permanently.
     pub(crate) fn take_away(&mut self, member: usize) {
         if self.members[member].is_up() {
             self.die(member, RESTART);

@@ -1,4 +1,4 @@
-//! One run: a schedule in, an outcome out.
+//! Runs a schedule and reports its outcome.
 
 use std::any::Any;
 use std::cell::{Cell, RefCell};
@@ -14,57 +14,57 @@ use crate::violation::{Checker, Violation};
 use crate::workload::Workload;
 use crate::world::World;
 
-/// What came of a run.
+/// The outcome of a run.
 #[derive(Debug)]
 pub struct Outcome {
-    /// Why it failed, if it did.
+    /// The failure, if the run failed.
     pub failure: Option<Failure>,
-    /// A hash of all that happened: two runs with the same hash are the same run.
+    /// A hash of all events, which identifies the run.
     pub hash: u64,
-    /// How many events there were.
+    /// The number of events.
     pub events: u64,
-    /// How much time passed in the simulated world, in microseconds.
+    /// The simulated time, in microseconds.
     pub simulated: Time,
-    /// How many operations the clients began.
+    /// The number of client operations.
     pub operations: u64,
-    /// Which rare situations were met.
+    /// The coverage marks that were hit.
     pub marks: Marks,
-    /// The trace could not be written.
+    /// The error that occurred while writing the trace, if any.
     pub trace_error: Option<io::Error>,
-    /// The hash after every so many events, as asked for.
+    /// The intermediate hashes, at the requested interval.
     pub hashes: Vec<u64>,
 }
 
-/// A run failed.
+/// The failure of a run.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Failure {
-    /// Who saw it.
+    /// The checker that detected the failure.
     pub checker: Checker,
-    /// What was seen.
+    /// A description of the violation.
     pub message: String,
-    /// When, in the simulated world.
+    /// The simulated time of the failure, in microseconds.
     pub at: Time,
-    /// At which event.
+    /// The number of the failing event.
     pub event: u64,
 }
 
-/// Runs a schedule with the store.
+/// Runs a schedule with [`ServerWorkload`].
 ///
 /// # Panics
-/// Never: what panics in the code under test is the failure of the run.
+/// Never panics. A panic in the code under test is reported as a failure of the run.
 #[must_use]
 pub fn run(schedule: &Schedule) -> Outcome {
     run_traced(schedule, None, 0)
 }
 
-/// Runs a schedule with the store; writes one line for each event to `lines`, and keeps the hash
-/// after every `every` events unless that is 0.
+/// Runs a schedule with [`ServerWorkload`] and writes one line per event to `lines`. Unless `every`
+/// is 0, records the hash at intervals of `every` events.
 #[must_use]
 pub fn run_traced(schedule: &Schedule, lines: Option<Box<dyn io::Write>>, every: u64) -> Outcome {
     run_workload(&ServerWorkload::default(), schedule, lines, every)
 }
 
-/// Runs a schedule with any workload, else as [`run_traced`].
+/// Runs a schedule like [`run_traced`], but with `workload`.
 #[must_use]
 pub fn run_workload<W: Workload>(
     workload: &W,
@@ -74,7 +74,7 @@ pub fn run_workload<W: Workload>(
 ) -> Outcome {
     listen();
     IS_RUNNING.set(true);
-    // Nothing of the code under test runs before the first event.
+    // The code under test does not run before the first event.
     let mut world = World::new(workload.clone(), schedule.clone(), lines, every);
     let result = catch_unwind(AssertUnwindSafe(|| world.run()));
     IS_RUNNING.set(false);
@@ -96,23 +96,23 @@ pub fn run_workload<W: Workload>(
         trace_error: world.trace.finish(),
         hashes: world.trace.recorded(),
     };
-    // What was in the middle of something when it failed may not end well either.
+    // After a failure, destructors may find inconsistent state and panic too.
     IS_RUNNING.set(true);
     drop(catch_unwind(AssertUnwindSafe(|| drop(world))));
     IS_RUNNING.set(false);
     outcome
 }
 
-/// The number of hashes that a recording keeps at most.
+/// The maximum number of hashes in a recording.
 const RECORDED_MAX: u64 = 256;
 
-/// Runs a schedule with the store and keeps what is needed to recognise the run.
+/// Runs a schedule with [`ServerWorkload`], and returns it with a [`Recording`] of the run.
 #[must_use]
 pub fn record(schedule: &Schedule) -> (Schedule, Outcome) {
     record_workload(&ServerWorkload::default(), schedule)
 }
 
-/// The same with any workload.
+/// Records a run like [`record`], but with `workload`.
 pub(crate) fn record_workload<W: Workload>(
     workload: &W,
     schedule: &Schedule,
@@ -133,7 +133,7 @@ pub(crate) fn record_workload<W: Workload>(
     (Schedule { recording: Some(recording), ..schedule.clone() }, outcome)
 }
 
-/// Between which events a run parted from what its schedule remembers: none if it did not.
+/// Returns the range of events in which a run diverged from its recording, or `None` if they match.
 #[must_use]
 pub fn parted(recording: &Recording, hashes: &[u64], events: u64) -> Option<(u64, u64)> {
     let same = recording
@@ -151,13 +151,13 @@ pub fn parted(recording: &Recording, hashes: &[u64], events: u64) -> Option<(u64
 }
 
 thread_local! {
-    /// This thread runs a world: a panic is a result, and nobody needs to be told here.
+    /// True while this thread runs a simulation. Panics are then results and are not printed.
     static IS_RUNNING: Cell<bool> = const { Cell::new(false) };
-    /// Where the last panic was.
+    /// The source location of the last panic.
     static PLACE: RefCell<String> = const { RefCell::new(String::new()) };
 }
 
-/// Keeps panics of runs from being printed.
+/// Installs a panic hook that silences panics inside runs.
 fn listen() {
     static LISTENING: Once = Once::new();
     LISTENING.call_once(|| {

@@ -1,9 +1,8 @@
-//! A schedule: everything that decides a run, as data.
+//! Schedules: the complete input of a run, as data.
 //!
-//! A run is a function of its schedule and of the code under test. A schedule is drawn from a seed
-//! (see `draw.rs`), or read from a file that a failure left. Discrete faults stand in it one by
-//! one, so that shrinking can take them out; what happens to single messages is given by rates and
-//! the seed.
+//! A run is a function of its schedule and the code under test. A schedule is generated from a seed
+//! (see `generate.rs`) or read from a file. Discrete faults are listed individually, so that
+//! shrinking can remove them. Message faults are determined by rates and the seed.
 
 use serde::{Deserialize, Serialize};
 
@@ -13,37 +12,37 @@ use crate::member::{id, setup};
 use crate::queue::Time;
 use crate::random::MILLION;
 
-/// The version of the format. Raised when an old file would mean another run.
+/// The version of the format. Increase it if an old file would produce a different run.
 pub(crate) const VERSION: u32 = 6;
 
-/// The most members that a run may have.
+/// The maximum number of initial members.
 pub(crate) const MEMBERS_MAX: usize = 7;
 
-/// The most members beyond the first that a run may have.
+/// The maximum number of members added during a run.
 const SPARES_MAX: usize = 8;
 
-/// The most clients that a run may have.
+/// The maximum number of clients.
 const CLIENTS_MAX: usize = 64;
 
-/// Everything that decides a run.
+/// The complete input of a run.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Schedule {
     /// The version of the format.
     pub version: u32,
-    /// The profile that it was drawn from; only for people.
+    /// The name of the profile that generated the schedule. It does not affect the run.
     pub profile: String,
     /// The seed of everything random in the run.
     #[serde(with = "hexadecimal")]
     pub seed: u64,
     /// The cluster and its clients.
     pub settings: Settings,
-    /// What happens to messages.
+    /// The rates of message faults.
     pub rates: Rates,
-    /// What an earlier run of it left, to be compared with.
+    /// The recording of an earlier run, for comparison.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub recording: Option<Recording>,
-    /// What happens to members, links and disks, by time.
+    /// The faults of members, links and disks, ordered by time.
     #[serde(default)]
     pub faults: Vec<Fault>,
 }
@@ -52,144 +51,144 @@ pub struct Schedule {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Settings {
-    /// How many members there are at first, all of them voters.
+    /// The number of initial members, all of which are voters.
     pub members: usize,
-    /// How many more may become members. They are counted on from the first ones.
+    /// The number of members that may be added. Their numbers follow those of the initial members.
     pub spares: usize,
-    /// How many clients there are.
+    /// The number of clients.
     pub clients: usize,
-    /// How long the faults go on; the healing comes after it.
+    /// The duration of the fault phase, which the healing follows.
     pub duration: Time,
-    /// How long the clients wait before they begin.
+    /// The delay before the clients start.
     pub quiet: Time,
     /// The shortest election timeout; the longest is twice as long.
     pub election_timeout: Time,
-    /// How often a leader without other traffic says that it lives.
+    /// The heartbeat interval.
     pub heartbeat: Time,
-    /// How long a message takes at least.
+    /// The minimum latency of a message.
     pub latency: Time,
-    /// By how much it may take longer, in the mean.
+    /// The mean additional latency.
     pub jitter: Time,
-    /// Whether all links are equally slow, and disks always take the same time: where nothing
-    /// breaks a tie but what the members draw themselves.
+    /// If true, all links have the same latency and disks have a constant one. Only the members'
+    /// own randomness then breaks ties.
     pub even: bool,
-    /// Whether messages of a link stay in order.
+    /// If true, each link delivers messages in order.
     pub in_order: bool,
-    /// How long a disk takes to make a job durable.
+    /// The latency of a durable disk write.
     pub disk: Time,
-    /// Whether the others notice when a process dies, by their connections to it.
+    /// If true, peers see their connections break when a process dies.
     pub death_is_noticed: bool,
-    /// Operations that each client begins in a second.
+    /// The number of operations per client and second.
     pub operations: u64,
-    /// Operations that a client may have under way.
+    /// The maximum number of outstanding operations per client.
     pub outstanding: usize,
-    /// How long a client waits for an answer.
+    /// The time that a client waits for an answer.
     pub patience: Time,
-    /// How many keys there are.
+    /// The number of keys.
     pub keys: u16,
-    /// Bytes of a value.
+    /// The size of a value.
     pub value_bytes: usize,
-    /// Entries in one append at most.
+    /// The maximum number of entries in one append.
     pub append_entries: u64,
-    /// Payload bytes in one append at most.
+    /// The maximum payload size of one append.
     pub append_bytes: u64,
-    /// Appends under way to a peer at most.
+    /// The maximum number of appends in flight to a peer.
     pub inflight: usize,
     /// The size of a segment of the log.
     pub segment_bytes: u64,
-    /// Bytes of entries that a member keeps in memory.
+    /// The size of a member's entry cache.
     pub cache_bytes: u64,
-    /// Proposals of its own clients that may wait at a member.
+    /// The maximum number of pending proposals from a member's own clients.
     pub proposals: u64,
-    /// Bytes of entries after which a member takes a snapshot; 0: none is ever taken.
+    /// The log growth that triggers a snapshot, or 0 to disable snapshots.
     pub snapshot_bytes: u64,
-    /// Bytes of entries that stay in the log behind a snapshot.
+    /// The amount of log that is retained before a snapshot's index.
     pub trailing_bytes: u64,
-    /// Bytes of a snapshot in one message.
+    /// The maximum number of snapshot bytes in one message.
     pub part_bytes: u64,
-    /// Commands in a hundred that are requests of a session, which are sent again until they are
+    /// The percentage of commands that belong to a session. These are retried until they are
     /// answered.
     pub sessions: u64,
-    /// After how long such a request is sent again.
+    /// The retry interval for commands of a session.
     pub retry: Time,
-    /// Sessions that members remember.
+    /// The maximum number of sessions that a member keeps.
     pub sessions_max: u64,
-    /// Replies that they remember of one session.
+    /// The maximum number of cached replies per session.
     pub session_replies: u64,
-    /// Bytes of replies that they remember, and half as many of one session.
+    /// The maximum total size of cached replies. One session may use half of it.
     pub session_bytes: u64,
-    /// The longest reply that they remember.
+    /// The maximum size of one cached reply.
     pub reply_bytes: u64,
-    /// How long a leader's lease lasts, by which it answers reads; 0: there are none.
+    /// The duration of a leader's lease, or 0 to disable leases.
     pub lease: Time,
-    /// By how many thousandths one clock may run ahead of another, as the members believe.
+    /// The bound on clock drift that members assume, in thousandths.
     pub clock_drift: u32,
-    /// How fast a clock runs that is stopped while its member is cut off from the others, in
-    /// thousandths: 0 where nobody relies on clocks.
+    /// The clock rate of an isolated leader whose clock is `stopped`, in thousandths. It is 0 if
+    /// clock faults are unbounded.
     pub clock_slowest: u64,
-    /// How fast those of the others run meanwhile.
+    /// The clock rate of the other members during that time.
     pub clock_fastest: u64,
-    /// Whether a leader that is cut off, and the others, notice it as broken connections.
+    /// If true, members see their connections break when the leader is cut off.
     pub cut_is_noticed: bool,
 }
 
-/// What happens to messages between members, in chances in a million for each.
+/// The probabilities of faults for each message between members, per million.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Rates {
-    /// It is lost.
+    /// The probability of a loss.
     pub loss: u32,
-    /// It arrives twice.
+    /// The probability of a duplicate.
     pub duplicate: u32,
-    /// An old one arrives once more.
+    /// The probability that an old message arrives again.
     pub replay: u32,
-    /// It is damaged on its way.
+    /// The probability of corruption in transit.
     pub damage: u32,
-    /// It takes many times as long.
+    /// The probability of a long delay.
     pub delay: u32,
 }
 
-/// What a run left: to be recognised when it is run again.
+/// The fingerprint of a run, used to verify a replay.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Recording {
-    /// Who saw it fail, and what it said.
+    /// The checker and the message of the failure. Empty if the run passed.
     pub failure: String,
-    /// The events of the run.
+    /// The number of events.
     pub events: u64,
-    /// After how many events each a hash was taken.
+    /// The number of events between two hashes.
     pub every: u64,
-    /// The hashes, of 64 bits each in hexadecimal.
+    /// The 64-bit hashes, in hexadecimal.
     pub hashes: Vec<String>,
 }
 
-/// Why a schedule cannot be run.
+/// The reason why a schedule cannot be run.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ScheduleError {
-    /// It is of another version.
+    /// The file has an unsupported version.
     #[error(
         "the schedule is of version {found}, this program runs version {VERSION}; draw it anew \
          from its seed"
     )]
     Version {
-        /// Its version.
+        /// The version of the file.
         found: i64,
     },
-    /// It is not a schedule.
+    /// The file cannot be parsed.
     #[error("the schedule is damaged: {0}")]
     Damaged(String),
-    /// It asks for what cannot be.
+    /// A setting or a fault is invalid.
     #[error("the schedule cannot be run: {0}")]
     Impossible(String),
 }
 
 impl Schedule {
-    /// Reads a schedule.
+    /// Parses and validates a schedule.
     ///
     /// # Errors
-    /// If it is of another version, damaged, or asks for what cannot be.
+    /// Fails if the text has an unsupported version, is malformed, or contains invalid values.
     pub fn parse(text: &str) -> Result<Self, ScheduleError> {
-        // The version first: a file of another version may differ in everything else.
+        // Read the version first, because other versions may have a different structure.
         #[derive(Deserialize)]
         struct Head {
             version: i64,
@@ -204,10 +203,10 @@ impl Schedule {
         Ok(schedule)
     }
 
-    /// The schedule as a file.
+    /// Returns the schedule in its file format.
     ///
     /// # Panics
-    /// Never: a schedule is made of numbers and texts.
+    /// Never panics, because a schedule consists of numbers and strings.
     #[must_use]
     pub fn to_text(&self) -> String {
         let mut text = String::from(
@@ -218,7 +217,7 @@ impl Schedule {
         text
     }
 
-    /// Whether it can be run at all.
+    /// Validates the settings, rates and faults.
     fn check(&self) -> Result<(), String> {
         let Settings { members, clients, keys, .. } = self.settings;
         let in_range = |name: &str, value: u64, first: u64, last: u64| {
@@ -275,12 +274,12 @@ impl Schedule {
 }
 
 impl Settings {
-    /// How many members there may be in the whole run.
+    /// Returns the number of initial and spare members.
     pub(crate) const fn all(&self) -> usize {
         self.members + self.spares
     }
 
-    /// Whether members would start with such a lease.
+    /// Checks that members would accept the lease settings.
     fn check_lease(&self) -> Result<(), String> {
         if self.lease == 0 {
             return Ok(());
@@ -294,12 +293,12 @@ pub(crate) fn wide(number: usize) -> u64 {
     u64::try_from(number).unwrap_or(u64::MAX)
 }
 
-/// A message over several lines as one.
+/// Joins the lines of a message.
 fn one_line(text: &str) -> String {
     text.split_whitespace().collect::<Vec<_>>().join(" ")
 }
 
-/// Numbers of 64 bits, which TOML has only with a sign.
+/// Serializes a `u64` as a string, because TOML integers are signed.
 mod hexadecimal {
     use serde::de::Error;
     use serde::{Deserialize, Deserializer, Serializer};

@@ -1,4 +1,4 @@
-//! Clients at members: operations begin, reach a member, are proposed or read, and are answered.
+//! The path of a client request: sending, proposing or reading, answering, and retrying.
 
 use bytes::Bytes;
 use quorate_raft::ReadTicket;
@@ -11,7 +11,7 @@ use crate::workload::{Request, Response, Workload};
 use crate::world::{Event, World};
 
 impl<W: Workload> World<W> {
-    /// A client begins an operation, and sets out for the next.
+    /// Starts a client's operation and schedules its next one.
     pub(crate) fn begin_operation(&mut self, client: usize) {
         if self.is_closing {
             return;
@@ -26,7 +26,7 @@ impl<W: Workload> World<W> {
         self.queue.push(next, Event::Begin { client });
     }
 
-    /// An attempt at an operation reaches a member.
+    /// Handles an attempt that reaches a member.
     pub(crate) fn ask(&mut self, attempt: usize, member: usize) {
         let local = self.local(member);
         let here = &mut self.members[member];
@@ -52,7 +52,7 @@ impl<W: Workload> World<W> {
         }
     }
 
-    /// A member is asked to propose the command of an attempt.
+    /// Proposes the command of an attempt at a member.
     fn propose(&mut self, attempt: usize, member: usize, body: &Bytes) {
         let local = self.local(member);
         let here = &mut self.members[member];
@@ -90,7 +90,7 @@ impl<W: Workload> World<W> {
         self.queue.push(at, Event::Refuse { attempt });
     }
 
-    /// A client learns that an attempt was not taken.
+    /// Handles a member's rejection when it reaches the client.
     pub(crate) fn on_refused_by(&mut self, attempt: usize) {
         let operation = self.clients.operation_of(attempt);
         if self.clients.may_repeat(operation) {
@@ -103,7 +103,8 @@ impl<W: Workload> World<W> {
         }
     }
 
-    /// A read that is served at once by one of several members needed no round: it was the lease.
+    /// Records the marks for leases. If a leader with peers serves a read immediately, it has used
+    /// its lease.
     fn look_for_lease(&mut self, member: usize, ticket: ReadTicket) {
         let has_others = self.members.len() > 1;
         let here = &mut self.members[member];
@@ -120,7 +121,7 @@ impl<W: Workload> World<W> {
         }
     }
 
-    /// Every read up to `ticket` may be served.
+    /// Serves all reads up to `ticket`.
     pub(crate) fn serve_reads(&mut self, member: usize, ticket: ReadTicket) {
         let here = &mut self.members[member];
         let mut attempts: Vec<usize> = Vec::new();
@@ -141,7 +142,7 @@ impl<W: Workload> World<W> {
         }
     }
 
-    /// Answers a question from a member's state as it is.
+    /// Answers a query from a member's current state.
     fn read(&mut self, member: usize, attempt: usize) {
         let Some(replica) = &self.members[member].replica else { return };
         let (Request::Query(query) | Request::LocalQuery(query)) =

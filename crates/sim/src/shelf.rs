@@ -1,5 +1,5 @@
-//! The snapshots of a member: work on their files takes simulated time, may be cut short by a
-//! crash, and meets the same disks as the log does.
+//! Snapshot I/O. Jobs use simulated time and the same disk as the log, and a crash may interrupt
+//! them.
 
 use quorate_log::{Disk, snapshots};
 use quorate_raft::{EntryId, Index};
@@ -11,11 +11,11 @@ use crate::violation::{Checker, demand, violated};
 use crate::workload::Workload;
 use crate::world::{Event, World};
 
-/// How many times as long as one write of the log it takes to write a whole snapshot.
+/// The maximum time to write a snapshot, in multiples of one log write.
 const WRITE_FACTOR: u64 = 20;
 
 impl<W: Workload> World<W> {
-    /// A member's disk gets something to do about snapshots.
+    /// Starts a snapshot job on a member's disk.
     pub(crate) fn begin_snapshot_job(
         &mut self,
         member: usize,
@@ -42,7 +42,7 @@ impl<W: Workload> World<W> {
         self.queue.push(at, Event::SnapshotDone { member, number });
     }
 
-    /// A member's disk is done with something about snapshots.
+    /// Completes a snapshot job.
     pub(crate) fn on_snapshot_done(&mut self, member: usize, number: u64) {
         let local = self.local(member);
         let here = &mut self.members[member];
@@ -64,7 +64,7 @@ impl<W: Workload> World<W> {
         self.settle(member);
     }
 
-    /// What a member says of its snapshots.
+    /// Checks a member's notice and records its coverage mark.
     pub(crate) fn on_note(&mut self, member: usize, note: &Note) {
         if self.trace.is_spoken() {
             self.trace.say(format_args!(" ({note})"));
@@ -119,8 +119,8 @@ impl<W: Workload> World<W> {
         self.marks.hit(mark);
     }
 
-    /// A snapshot has taken the place of a member's log: what was on its way to the disk no longer
-    /// counts, and what it covers is durable.
+    /// Records that a snapshot replaced a member's log. The snapshot is durable and supersedes any
+    /// write in progress.
     pub(crate) fn on_reset(&mut self, member: usize, point: EntryId) {
         self.marks.hit(Mark::LogReset);
         self.watch.on_reset(member, point);
@@ -129,7 +129,7 @@ impl<W: Workload> World<W> {
         }
     }
 
-    /// On the disk of a member, as a crash would leave it, is a snapshot that its log begins with.
+    /// Checks that `disk` has a valid snapshot that covers the log up to `base`.
     pub(crate) fn check_snapshots(&self, member: usize, disk: &impl Disk, base: Index) {
         let id = self.members[member].id;
         let identity = setup(&self.schedule.settings, 0, id, 0).identity;

@@ -1,12 +1,12 @@
-//! From a schedule that fails to a small one that fails in the same way.
+//! Shrinks a failing schedule to a small one that fails in the same way.
 //!
-//! A drawn schedule fails after a hundred thousand events under a hundred faults, of which two or
-//! three matter. The search takes things away and keeps what still fails: faults in ever smaller
-//! groups (delta debugging), then members, clients, what happens to messages, and the time in which
-//! nothing happens. What is tried in which order stands in `simpler.rs`; here is the search itself.
+//! A generated schedule may have a hundred faults, of which two or three matter. The search removes
+//! faults in ever smaller groups (delta debugging). It then removes members, clients, message
+//! faults and idle time, with the most promising steps first.
 //!
-//! Nothing is proved about what is left out: each candidate is run, and counts only if the same
-//! checker sees it fail. The same schedule always shrinks to the same one.
+//! Each candidate is run, and is kept only if the same checker fails. A candidate is always valid,
+//! simpler in one respect and no more complex in any other, so the search terminates. Shrinking is
+//! deterministic.
 
 use std::collections::BTreeSet;
 
@@ -18,43 +18,45 @@ use crate::simpler;
 use crate::violation::Checker;
 use crate::workload::Workload;
 
-/// What a search has come to so far.
+/// The progress of shrinking.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Progress {
-    /// Runs so far.
+    /// The number of runs so far.
     pub runs: u32,
-    /// Runs that it may take.
+    /// The maximum number of runs.
     pub budget: u32,
-    /// Faults of the smallest schedule so far.
+    /// The number of faults in the smallest schedule so far.
     pub faults: usize,
-    /// Events until it fails.
+    /// The number of events until that schedule fails.
     pub events: u64,
 }
 
-/// What a search came to.
+/// The result of shrinking.
 #[derive(Clone, Debug)]
 pub struct Shrunk {
     /// The smallest schedule that was found, with a recording of its run.
     pub schedule: Schedule,
-    /// How it fails; none if not even the schedule that the search began with fails again.
+    /// The failure, or `None` if even the original schedule did not fail again.
     pub failure: Option<Failure>,
-    /// The runs that the search took, without those for the recording.
+    /// The number of runs used, excluding those for the recording.
     pub runs: u32,
-    /// The search ended because nothing helped any more, not because its budget was used up.
+    /// True if the search ran out of candidates before it ran out of budget.
     pub is_smallest: bool,
 }
 
-/// The runs that a search may take if nobody says otherwise.
+/// The default number of runs for shrinking.
 pub const SHRINK_BUDGET: u32 = 400;
 
-/// Other seeds with which a great change is tried.
+/// The number of other seeds with which a large change is tried.
 const THROWS: u64 = 8;
 
-/// Faults that are tried sooner with other seeds, too.
+/// The number of faults that are also moved earlier with other seeds.
 const MOVED_MAX: usize = 3;
 
-/// Finds a smaller schedule that fails in the same way with the store, with at most `budget` runs,
-/// and two for the recording. `progress` hears of every run.
+/// Finds a smaller schedule that fails in the same way with [`ServerWorkload`].
+///
+/// Uses at most `budget` runs, plus two for the recording. Calls `progress` after every run of the
+/// search.
 #[must_use]
 pub fn shrink(
     schedule: &Schedule,
@@ -65,7 +67,7 @@ pub fn shrink(
     shrink_workload(&ServerWorkload::default(), schedule, failure, budget, progress)
 }
 
-/// The same with any workload.
+/// Shrinks a schedule like [`shrink`], but with `workload`.
 pub(crate) fn shrink_workload<W: Workload>(
     workload: &W,
     schedule: &Schedule,
@@ -95,9 +97,9 @@ struct Search<'a, W> {
     workload: &'a W,
     /// The smallest schedule so far.
     best: Schedule,
-    /// How it fails.
+    /// The failure of `best`.
     failure: Failure,
-    /// What other seeds are made of.
+    /// The original seed, from which other seeds are derived.
     first_seed: u64,
     /// Every candidate that was run.
     tried: BTreeSet<String>,
@@ -107,7 +109,7 @@ struct Search<'a, W> {
 }
 
 impl<W: Workload> Search<'_, W> {
-    /// Tries everything once; whether anything helped.
+    /// Tries every simplification once, and returns whether any succeeded.
     fn round(&mut self) -> bool {
         let before = self.best.clone();
         self.shorten();
@@ -122,8 +124,8 @@ impl<W: Workload> Search<'_, W> {
         self.best != before
     }
 
-    /// Tries great changes with other seeds: what happens at random comes out differently after
-    /// them, and what fails by an accident of times needs more than one throw.
+    /// Tries large changes with other seeds. Such a change alters the timing, so a timing-dependent
+    /// failure may need several attempts to recur.
     fn with_other_luck(&mut self) -> bool {
         let each = [simpler::CLIENTS, simpler::RATES, simpler::SETTINGS].concat();
         let mut candidates = simpler::without_members(&self.best);
@@ -144,17 +146,17 @@ impl<W: Workload> Search<'_, W> {
         })
     }
 
-    /// Ends the faults as soon as it fails.
+    /// Ends the fault phase at the time of the failure.
     fn shorten(&mut self) {
         let duration = self.best.settings.duration;
         if self.failure.at < duration {
             self.attempt(simpler::until(&self.best, self.failure.at + 1));
         }
-        // It may fail in the healing as well, or earlier by another way.
+        // A shorter run may still fail, during the healing or by another path.
         self.try_all(simpler::shorter);
     }
 
-    /// Takes out faults: all, halves, quarters, and so on, down to single ones.
+    /// Removes faults in groups of decreasing size: all, halves, quarters, down to single faults.
     fn drop_faults(&mut self) {
         let mut size = self.best.faults.len();
         while size > 0 && !self.is_spent() {
@@ -171,7 +173,7 @@ impl<W: Workload> Search<'_, W> {
         }
     }
 
-    /// Tries changes one by one, each as often as it helps.
+    /// Applies each change repeatedly, as long as the schedule still fails.
     fn try_each(&mut self, changes: &[fn(&mut Schedule)]) {
         for change in changes {
             loop {
@@ -184,19 +186,19 @@ impl<W: Workload> Search<'_, W> {
         }
     }
 
-    /// Tries candidates in their order; when one helps, those that are made of it.
+    /// Tries candidates in order. After a success, starts again from the new schedule.
     fn try_all(&mut self, candidates: fn(&Schedule) -> Vec<Schedule>) {
         while candidates(&self.best).into_iter().any(|candidate| self.attempt(candidate)) {}
     }
 
-    /// The same for what changes one fault.
+    /// Tries the candidates for each fault, like `try_all`.
     fn try_faults(&mut self, candidates: fn(&Schedule, usize) -> Vec<Schedule>) {
         for number in 0..self.best.faults.len() {
             while candidates(&self.best, number).into_iter().any(|one| self.attempt(one)) {}
         }
     }
 
-    /// Runs a candidate; it is the best from now on if it fails as the first one did.
+    /// Runs a candidate and keeps it if it reproduces the failure.
     fn attempt(&mut self, candidate: Schedule) -> bool {
         if self.is_spent() || candidate == self.best || !self.tried.insert(candidate.to_text()) {
             return false;
@@ -223,14 +225,14 @@ impl<W: Workload> Search<'_, W> {
     }
 }
 
-/// Whether two failures are likely of one cause: the same checker saw them. An assertion says
-/// little by that, so it must be the same one.
+/// Returns whether two failures probably have the same cause. The checkers must be equal, and
+/// assertions must also have the same location.
 fn is_same(one: &Failure, other: &Failure) -> bool {
     one.checker == other.checker
         && (one.checker != Checker::Assertion || place(&one.message) == place(&other.message))
 }
 
-/// Where in the code an assertion stands, as its message says at its end.
+/// Returns the source location at the end of an assertion's message.
 fn place(message: &str) -> Option<&str> {
     let (_, place) = message.strip_suffix(')')?.rsplit_once('(')?;
     place.contains(".rs:").then_some(place)

@@ -9,7 +9,7 @@ use crate::queue::Time;
 use crate::schedule::{Rates, Schedule, Settings};
 use crate::sessions::{BYTES_ENOUGH, SESSIONS_ENOUGH};
 
-/// Fewer clients that do less.
+/// Changes that reduce the client load.
 pub(crate) const CLIENTS: &[fn(&mut Schedule)] = &[
     |schedule| schedule.settings.clients = 0,
     |schedule| schedule.settings.clients = schedule.settings.clients.min(1),
@@ -20,7 +20,7 @@ pub(crate) const CLIENTS: &[fn(&mut Schedule)] = &[
     |schedule| schedule.settings.sessions = 0,
 ];
 
-/// Less that happens to messages: nothing, nothing of one sort, half as much of one sort.
+/// Changes that reduce message faults.
 pub(crate) const RATES: &[fn(&mut Schedule)] = &[
     |schedule| schedule.rates = Rates::default(),
     |schedule| schedule.rates.loss = 0,
@@ -35,8 +35,7 @@ pub(crate) const RATES: &[fn(&mut Schedule)] = &[
     |schedule| schedule.rates.delay /= 2,
 ];
 
-/// Settings that make a run easier to follow. Limits go up: who does not meet one need not think
-/// of it.
+/// Changes that make a run easier to follow. Limits are raised so that they become irrelevant.
 pub(crate) const SETTINGS: &[fn(&mut Schedule)] = &[
     |schedule| schedule.settings = plain(&schedule.settings),
     |schedule| schedule.settings.in_order = true,
@@ -63,7 +62,7 @@ pub(crate) const SETTINGS: &[fn(&mut Schedule)] = &[
     |schedule| schedule.settings.value_bytes = plain(&schedule.settings).value_bytes,
 ];
 
-/// The same cluster with nothing unusual about it.
+/// Returns the settings with all unusual values replaced.
 fn plain(settings: &Settings) -> Settings {
     Settings {
         even: true,
@@ -86,7 +85,7 @@ fn plain(settings: &Settings) -> Settings {
     }
 }
 
-/// The faults end at `end`, which is not 0; those that would come later are gone.
+/// Ends the fault phase at `end`, which must not be 0, and drops later faults.
 pub(crate) fn until(schedule: &Schedule, end: Time) -> Schedule {
     let mut schedule = schedule.clone();
     schedule.settings.duration = end;
@@ -94,14 +93,14 @@ pub(crate) fn until(schedule: &Schedule, end: Time) -> Schedule {
     schedule
 }
 
-/// The faults end earlier, by a half, a quarter, an eighth.
+/// Returns candidates whose fault phase is shorter by a half, a quarter or an eighth.
 pub(crate) fn shorter(schedule: &Schedule) -> Vec<Schedule> {
     let duration = schedule.settings.duration;
     let ends = [duration / 2, duration / 4 * 3, duration / 8 * 7];
     ends.into_iter().map(|end| until(schedule, end.max(1))).collect()
 }
 
-/// Without one half of the faults, or one quarter.
+/// Returns candidates without a half or a quarter of the faults.
 pub(crate) fn without_some_faults(schedule: &Schedule) -> Vec<Schedule> {
     let length = schedule.faults.len();
     let parts = [(0, 2), (1, 2), (0, 4), (1, 4), (2, 4), (3, 4)];
@@ -113,8 +112,8 @@ pub(crate) fn without_some_faults(schedule: &Schedule) -> Vec<Schedule> {
     parts.into_iter().map(without).collect()
 }
 
-/// Three members, or five, without those that the fewest faults name. Even numbers and fewer than
-/// three fail in ways of their own.
+/// Returns candidates with three or five members, dropping those named by the fewest faults. Even
+/// or smaller sizes have their own failure modes.
 pub(crate) fn without_members(schedule: &Schedule) -> Vec<Schedule> {
     let members = schedule.settings.members;
     let mut order: Vec<usize> = (1..=members).collect();
@@ -127,14 +126,14 @@ pub(crate) fn without_members(schedule: &Schedule) -> Vec<Schedule> {
         let mut gone = order[..members - size].to_vec();
         gone.sort_unstable();
         let mut smaller = schedule.clone();
-        // The last first: the names of the others stay theirs.
+        // Remove the highest number first, so that the lower numbers stay valid.
         gone.into_iter().rev().for_each(|member| remove(&mut smaller, member));
         smaller
     });
     smaller.collect()
 }
 
-/// Without those who could become members later, or the last of them.
+/// Returns candidates with fewer spare members.
 pub(crate) fn without_spares(schedule: &Schedule) -> Vec<Schedule> {
     let spares = schedule.settings.spares;
     let fewer = [0, spares / 2, spares.saturating_sub(1)].into_iter().filter(|left| *left < spares);
@@ -150,13 +149,13 @@ pub(crate) fn without_spares(schedule: &Schedule) -> Vec<Schedule> {
     fewer.collect()
 }
 
-/// Takes a member out, with the faults that name it; the members behind it move up.
+/// Removes a member and its faults.
 fn remove(schedule: &mut Schedule, gone: usize) {
     schedule.settings.members -= 1;
     forget(schedule, gone);
 }
 
-/// Takes out the faults that name a member; the members behind it move up.
+/// Removes the faults that name a member, and renumbers the members after it.
 fn forget(schedule: &mut Schedule, gone: usize) {
     for fault in &mut schedule.faults {
         if let What::Cut { links, .. } = &mut fault.what {
@@ -175,7 +174,7 @@ fn forget(schedule: &mut Schedule, gone: usize) {
     }
 }
 
-/// A fault, and all behind it, come sooner after what is before.
+/// Returns candidates in which a fault and all later faults occur earlier.
 pub(crate) fn sooner(schedule: &Schedule, number: usize) -> Vec<Schedule> {
     let before = number.checked_sub(1).map_or(0, |before| schedule.faults[before].at);
     let gap = schedule.faults[number].at - before;
@@ -193,7 +192,7 @@ pub(crate) fn sooner(schedule: &Schedule, number: usize) -> Vec<Schedule> {
     vec![by(gap), by(gap / 8 * 7), by(gap / 2)]
 }
 
-/// A fault does less: with half of its links, for half the time, or without a crash at its end.
+/// Returns candidates in which a fault has half of its links, half of its duration, or no crash.
 pub(crate) fn weaker(schedule: &Schedule, number: usize) -> Vec<Schedule> {
     let fault = &schedule.faults[number];
     let mut weaker: Vec<What> = Vec::new();

@@ -1,7 +1,7 @@
-//! A step of a member: what follows from what it was given is carried out.
+//! Executes the effects of a member's input: disk writes, messages and replies.
 //!
-//! A process may die between any two parts of its work: after an input and before its effects are
-//! taken, between two messages, between two answers.
+//! A process may crash between any two steps, for example after an input, between two messages, or
+//! between two replies.
 
 use quorate_log::{MemDisk, SyncFailure};
 use quorate_raft::{Index, Message, Verdict};
@@ -20,7 +20,7 @@ use crate::workload::{Response, Workload};
 use crate::world::{Event, World};
 
 impl<W: Workload> World<W> {
-    /// A step of a member's work: true if it dies here.
+    /// Advances a pending crash by one step. Returns true if the member crashes now.
     pub(crate) fn dies(&mut self, member: usize) -> bool {
         let Some(crash) = &mut self.members[member].crash_in else { return false };
         if let Some(left) = crash.steps.checked_sub(1) {
@@ -33,7 +33,7 @@ impl<W: Workload> World<W> {
         true
     }
 
-    /// Carries out what follows from what a member was given.
+    /// Collects and executes a member's effects.
     pub(crate) fn settle(&mut self, member: usize) {
         if self.dies(member) {
             return;
@@ -98,7 +98,7 @@ impl<W: Workload> World<W> {
         self.set_timer(member);
     }
 
-    /// Sends a peer what it has room for; false if the member died.
+    /// Sends a peer all appends that flow control allows. Returns false if the member crashed.
     fn replicate(&mut self, member: usize, peer: usize) -> bool {
         loop {
             let (local, id) = (self.local(member), self.members[peer].id);
@@ -142,7 +142,7 @@ impl<W: Workload> World<W> {
         }
     }
 
-    /// A frame is damaged on its way: it goes through the very code that makes and reads frames.
+    /// Corrupts a message in transit, using the production code to encode and decode its frame.
     fn damage_frame(&mut self, from: usize, to: usize, message: &PeerMessage) {
         let mut bytes = quorate_wire::to_bytes(message);
         for _ in 0..self.random.between(1, 3) {
@@ -151,7 +151,7 @@ impl<W: Workload> World<W> {
         }
         let route = Route { from: message.from, to: message.to };
         if let Ok(message) = quorate_wire::from_bytes(route, &bytes) {
-            // Whatever was accepted is taken for what was sent.
+            // The decoder accepted the frame, so deliver the result.
             let at = self.now + self.network.latency();
             self.queue.push(at, Event::Arrive { message, connection: None });
         } else {
@@ -160,7 +160,7 @@ impl<W: Workload> World<W> {
         }
     }
 
-    /// What a message says about the promises of its sender.
+    /// Reports an outgoing message to the checkers, the triggered faults and the coverage marks.
     fn look_at_message(&mut self, member: usize, message: &PeerMessage) {
         let promises_nothing = matches!(
             message.body,
@@ -215,7 +215,7 @@ impl<W: Workload> World<W> {
         }
     }
 
-    /// A member acknowledges entries.
+    /// Records an acknowledgement, if it is for a founding entry.
     fn on_stored(&mut self, member: usize, message: &PeerMessage) {
         let replica = self.members[member].replica.as_ref();
         if replica.is_some_and(|replica| replica.raft().is_blank()) {
@@ -223,7 +223,7 @@ impl<W: Workload> World<W> {
         }
     }
 
-    /// A member's disk gets something to do.
+    /// Starts a log write on a member's disk.
     fn begin_job(&mut self, member: usize, job: quorate_log::SyncJob<MemDisk>) {
         let latency = self.schedule.settings.disk;
         let here = &mut self.members[member];
@@ -250,7 +250,7 @@ impl<W: Workload> World<W> {
         self.queue.push(at, Event::Synced { member, number });
     }
 
-    /// A member's disk is done.
+    /// Completes a log write.
     pub(crate) fn on_synced(&mut self, member: usize, number: u64) {
         let local = self.local(member);
         let here = &mut self.members[member];
@@ -280,7 +280,7 @@ impl<W: Workload> World<W> {
         }
     }
 
-    /// What a job covered is durable, as far as the log still has it.
+    /// Records that the state covered by a log write is durable.
     pub(crate) fn on_durable(&mut self, member: usize, covers: Durable) {
         let Some(replica) = &self.members[member].replica else { return };
         let held = replica.raft().term_at(covers.last.index);
@@ -308,10 +308,10 @@ impl<W: Workload> World<W> {
         self.die(member, RESTART);
     }
 
-    /// A proposal of this member was applied: its client hears of it.
+    /// Sends the reply to an applied proposal to its client.
     fn reply(&mut self, member: usize, sequence: u64, told: Told) {
         let here = &mut self.members[member];
-        // Answered once: a second answer would not find it.
+        // Removing the proposal ensures that a second reply is detected.
         let Some(attempt) = here.proposed.remove(&sequence) else {
             violated(
                 Checker::AtMostOnce,
@@ -357,7 +357,7 @@ impl<W: Workload> World<W> {
         }
     }
 
-    /// What was proposed up to a sequence has no answer: clients learn that they do not know.
+    /// Notifies clients that the proposals up to sequence `through` have an unknown outcome.
     fn on_unanswered(&mut self, member: usize, through: u64) {
         let here = &mut self.members[member];
         let later = here.proposed.split_off(&(through + 1));
@@ -368,7 +368,7 @@ impl<W: Workload> World<W> {
         }
     }
 
-    /// An answer to an attempt goes on its way.
+    /// Sends the answer to an attempt.
     pub(crate) fn answer(&mut self, member: usize, attempt: usize, answer: Answer<W>) {
         let Some(replica) = &self.members[member].replica else { return };
         let index = replica.applied().index;

@@ -1,8 +1,8 @@
-//! What happened, as a number that two runs hardly share, and as lines for people.
+//! The trace of a run: a hash that identifies it, and optional lines of text.
 //!
-//! The number is always made; the lines only when somebody asks, so they cost nothing in a
-//! campaign. One line is one event: the time in seconds, the event's number, who, what, and what
-//! became of it.
+//! The hash is always computed. Lines are formatted only on request, so they cost nothing in a
+//! batch. Each line describes one event: its time in seconds, number, member or client, content and
+//! result.
 
 use std::fmt::{Arguments, Write};
 use std::io;
@@ -10,11 +10,11 @@ use std::io;
 use crate::queue::Time;
 use crate::random::mix;
 
-/// Gathers the trace of a run.
+/// The trace of a run.
 pub(crate) struct Trace {
     hash: u64,
     events: u64,
-    /// The hash after every so many events.
+    /// The hashes at intervals of `every` events.
     recorded: Vec<u64>,
     every: u64,
     lines: Option<Box<dyn io::Write>>,
@@ -23,8 +23,8 @@ pub(crate) struct Trace {
 }
 
 impl Trace {
-    /// A trace that writes its lines to `lines`, if there is somewhere to write, and remembers its
-    /// hash after every `every` events, if that is not 0.
+    /// Creates a trace that writes to `lines`, if present. Unless `every` is 0, it records the hash
+    /// at intervals of `every` events.
     pub(crate) fn new(lines: Option<Box<dyn io::Write>>, every: u64) -> Self {
         Self {
             hash: 0x9ae1_6a3b_2f90_404f,
@@ -37,7 +37,7 @@ impl Trace {
         }
     }
 
-    /// Something happens.
+    /// Begins an event.
     pub(crate) fn begin(&mut self, now: Time, who: &str, what: Arguments<'_>) {
         self.events += 1;
         self.add(now);
@@ -49,19 +49,19 @@ impl Trace {
         }
     }
 
-    /// What became of it.
+    /// Appends text to the line of the current event.
     pub(crate) fn say(&mut self, what: Arguments<'_>) {
         if self.lines.is_some() {
             self.line.write_fmt(what).expect("a string takes everything");
         }
     }
 
-    /// A number that belongs to it.
+    /// Adds a number to the hash.
     pub(crate) fn add(&mut self, number: u64) {
         self.hash = (self.hash.rotate_left(29) ^ number).wrapping_mul(0x9e37_79b9_7f4a_7c15);
     }
 
-    /// It is over.
+    /// Ends the current event and writes its line.
     pub(crate) fn end(&mut self) {
         if self.every > 0 && self.events.is_multiple_of(self.every) {
             self.recorded.push(mix(self.hash));
@@ -75,27 +75,27 @@ impl Trace {
         }
     }
 
-    /// Whether lines are wanted.
+    /// Returns whether lines are written.
     pub(crate) fn is_spoken(&self) -> bool {
         self.lines.is_some()
     }
 
-    /// The events so far.
+    /// Returns the number of events so far.
     pub(crate) fn events(&self) -> u64 {
         self.events
     }
 
-    /// The hash of all so far.
+    /// Returns the hash of all events so far.
     pub(crate) fn hash(&self) -> u64 {
         mix(self.hash)
     }
 
-    /// What was remembered of the hash.
+    /// Removes and returns the recorded hashes.
     pub(crate) fn recorded(&mut self) -> Vec<u64> {
         std::mem::take(&mut self.recorded)
     }
 
-    /// Writes out what waits; the error if lines were lost.
+    /// Flushes the output. Returns an error if any lines were lost.
     pub(crate) fn finish(&mut self) -> Option<io::Error> {
         if let Some(lines) = &mut self.lines
             && let Err(error) = lines.flush()

@@ -10,20 +10,20 @@ use crate::random::Random;
 use crate::workload::Workload;
 use crate::world::World;
 
-/// The fault that interrupts the transfers of snapshots to a member.
+/// The state of a fault that interrupts snapshot transfers to a member.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct CutTransfer {
-    /// Its number in the schedule.
+    /// The fault's number in the schedule.
     number: usize,
     member: usize,
-    /// The member is cut off, until it needs a snapshot.
+    /// True while the member is cut off, which lasts until it needs a snapshot.
     is_cut: bool,
-    /// How often a transfer was interrupted.
+    /// The number of interruptions so far.
     struck: u32,
 }
 
 impl<W: Workload> World<W> {
-    /// A member is cut off from all others.
+    /// Cuts a member off from all others.
     pub(crate) fn cut_until_behind(&mut self, number: usize, member: usize) {
         if self.ambush.transfer.is_some() {
             return;
@@ -35,7 +35,7 @@ impl<W: Workload> World<W> {
         }
     }
 
-    /// The links of the member are open again if the leader's log begins after its own.
+    /// Reconnects the isolated member once the leader has compacted the entries that it needs.
     pub(crate) fn maybe_mend_behind(&mut self) {
         let Some(fault) = self.ambush.transfer.filter(|fault| fault.is_cut) else { return };
         let raft = |member: usize| self.members[member].replica.as_ref().map(|r| r.raft());
@@ -46,7 +46,7 @@ impl<W: Workload> World<W> {
         }
     }
 
-    /// The time of the fault is over: first that of the cut, then that of the interruptions.
+    /// Ends the fault, and reconnects the member if it is still cut off.
     pub(crate) fn mend_behind(&mut self, number: usize) {
         let Some(fault) = self.ambush.transfer.filter(|fault| fault.number == number) else {
             return;
@@ -65,7 +65,7 @@ impl<W: Workload> World<W> {
         self.ambush.transfer = Some(CutTransfer { is_cut: false, ..fault });
     }
 
-    /// A part of a snapshot that is not the first leaves its sender.
+    /// May interrupt a snapshot transfer. Called for each part except the first.
     pub(crate) fn on_transfer(&mut self, sender: usize, receiver: usize) {
         let Some(fault) = self.ambush.transfer.filter(|fault| fault.member == receiver) else {
             return;
@@ -89,8 +89,8 @@ impl<W: Workload> World<W> {
         }
     }
 
-    /// A byte of the newest snapshot of a member that is down changes. Nothing is lost: the log
-    /// must reach back to another snapshot, which is why the member still counts as sound.
+    /// Corrupts the newest snapshot of a stopped member, if it can recover from an older one. No
+    /// data is lost, so the member remains healthy.
     pub(crate) fn rot_newest_snapshot(&mut self, member: usize, salt: u32) {
         let here = &self.members[member];
         if here.is_up() || here.fitness != Fitness::Sound {

@@ -1,11 +1,11 @@
-//! A promise that was broken, and the checker that saw it.
+//! The checkers, and the violations with which they fail a run.
 
 use std::fmt;
 
 use crate::named::named;
 
 named! {
-    /// Who looks at a run.
+    /// A property that is checked in every run.
     pub enum Checker {
         /// at most one leader is elected in a term, and by a quorum of the voters (§5.2)
         ElectionSafety = "election safety",
@@ -13,30 +13,30 @@ named! {
         LogMatching = "log matching",
         /// a leader has all committed entries (§5.4)
         LeaderCompleteness = "leader completeness",
-        /// all members apply the same commands at the same index, to the same state (§5.4.3)
+        /// all members apply the same command at each index and reach the same state (§5.4.3)
         StateMachineSafety = "state machine safety",
-        /// what is committed is synced on a majority, and what was synced is there after a crash
+        /// committed entries are synced on a majority, and synced data survives a crash
         Durability = "durability",
-        /// term, commit index, applied index and revision never fall
+        /// term, commit index, applied index and revision never decrease
         Monotonicity = "monotonicity",
-        /// a member votes once in a term, restarts included (§5.2)
+        /// a member votes at most once per term, even across restarts (§5.2)
         OneVote = "one vote",
-        /// what lies on a disk decodes to what its member has in memory
+        /// a member's disk matches its state in memory
         DiskEqualsMemory = "disk equals memory",
-        /// what clients were told is a linear history, and what one machine alone would have said
+        /// clients receive the answers of a single state machine, in real-time order
         Linearizability = "linearizability",
-        /// a command is applied once at most, and answered once, to whoever proposed it
+        /// a command is applied at most once, and only its proposer receives the reply
         AtMostOnce = "at most once",
-        /// what a workload demands of its history beside all this
+        /// the history passes the workload's own checks
         Workload = "workload",
-        /// a quorum that is connected and up elects a leader, serves, and comes to the same state
+        /// a connected, running quorum elects a leader, serves requests and converges
         Liveness = "liveness",
-        /// members change one step at a time, by entries that all agree on, and each step shares
-        /// its quorums with the one before (§6)
+        /// members agree on each membership, changes occur one at a time, and consecutive quorums
+        /// overlap (§6)
         Membership = "membership",
         /// a leader limits the entries that it holds in memory
         Memory = "memory",
-        /// an assertion in the code under test, or an invariant of the core
+        /// the assertions in the code under test and the invariants of the core hold
         Assertion = "assertion",
     }
 }
@@ -47,19 +47,19 @@ impl fmt::Display for Checker {
     }
 }
 
-/// The payload with which a checker ends a run.
+/// The panic payload with which a checker fails a run.
 #[derive(Clone, Debug)]
 pub(crate) struct Violation {
     pub(crate) checker: Checker,
     pub(crate) message: String,
 }
 
-/// Ends the run.
+/// Fails the run.
 pub(crate) fn violated(checker: Checker, message: String) -> ! {
     std::panic::panic_any(Violation { checker, message })
 }
 
-/// Ends the run unless something holds.
+/// Fails the run unless a condition holds.
 macro_rules! demand {
     ($condition:expr, $checker:ident, $($message:tt)+) => {
         if !$condition {

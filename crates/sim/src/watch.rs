@@ -1,7 +1,7 @@
-//! The checkers that look after every event: what must hold in the cluster as a whole.
+//! Checks the cluster's safety properties after every event.
 //!
-//! They see the members from outside, and believe nothing that a member says of another. What they
-//! keep is indexed by term and by index, so that each event costs a few comparisons.
+//! The checker observes each member directly and never trusts one member's view of another. Its
+//! state is indexed by term and by log index, so each event costs only a few comparisons.
 
 use std::collections::BTreeMap;
 
@@ -13,60 +13,58 @@ use crate::network::place;
 use crate::roll::{Key, Roll, is_quorum};
 use crate::violation::demand;
 
-/// What must survive a crash of a member.
+/// The state that must survive a member's crash.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Durable {
     pub(crate) last: EntryId,
     pub(crate) hard_state: HardState,
 }
 
-/// What was last seen of a member.
+/// The last observed state of a member.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Seen {
-    /// The member with its present data directory; nobody before its first start.
+    /// The member's id with its current data directory. Unset before the first start.
     pub(crate) id: NodeId,
     pub(crate) term: Term,
     pub(crate) commit: Index,
     pub(crate) applied: Index,
     pub(crate) last: EntryId,
-    /// It leads a cluster that is founded.
+    /// True if the member leads a founded cluster.
     pub(crate) is_leader: bool,
-    /// It stood for election when it last did anything, or asked whether it should again.
+    /// True if the member is a candidate, or a pre-candidate after a failed election.
     pub(crate) is_candidate: bool,
-    /// Synced, and not truncated since.
+    /// The state that was synced and has not been truncated since.
     pub(crate) durable: Durable,
-    /// The same, before the last job.
+    /// The value of `durable` before the last write.
     pub(crate) durable_before: Durable,
-    /// The highest term that it has spoken in, over all lives.
+    /// The highest term in which any incarnation has sent a binding message.
     pub(crate) spoken: Term,
-    /// The entry of the membership that counts in its log; none before that was looked at.
+    /// The last membership entry in the log, or `None` before the first check.
     pub(crate) membership: Option<Key>,
-    /// The one by what it has applied.
+    /// The last applied membership entry.
     pub(crate) membership_applied: Option<Key>,
 }
 
-/// See the module.
+/// The observed history of the whole cluster.
 #[derive(Debug)]
 pub(crate) struct Watch {
     pub(crate) seen: Vec<Seen>,
-    /// What was durable in data directories that are lost. It still counts where it was
-    /// acknowledged.
+    /// The durable state of lost data directories. Their earlier acknowledgements remain valid.
     lost: BTreeMap<NodeId, Durable>,
-    /// Who led each term.
     leaders: BTreeMap<Term, NodeId>,
-    /// Where the entries of each term begin, and the term of the entry before.
+    /// The first index of each term, and the term of the preceding entry.
     starts: BTreeMap<Term, (Index, Term)>,
-    /// The terms of the committed entries, from index 1 on.
+    /// The terms of the committed entries, starting at index 1.
     committed: Vec<Term>,
-    /// The terms in which they were committed.
+    /// The terms in which those entries were committed.
     committed_in: Vec<Term>,
-    /// Who got the vote of each data directory in each term.
+    /// The vote of each data directory in each term.
     votes: BTreeMap<(NodeId, Term), NodeId>,
     pub(crate) roll: Roll,
 }
 
 impl Watch {
-    /// The founders, and how many members there may be in the end.
+    /// Creates the checker. `all` is the number of founders and spare members.
     pub(crate) fn new(founders: Members, all: usize) -> Self {
         Self {
             seen: vec![Seen::default(); all],
@@ -80,21 +78,21 @@ impl Watch {
         }
     }
 
-    /// The last index that any member knows to be committed.
+    /// Returns the highest commit index that any member has reached.
     pub(crate) fn commit(&self) -> Index {
         Index::new(u64::try_from(self.committed.len()).expect("lengths fit"))
     }
 
-    /// Whether a member that starts still has what was durable once.
+    /// Returns whether a starting member still has the state `durable`.
     pub(crate) fn has(durable: Durable, raft: &Raft) -> bool {
         let Durable { last, hard_state } = durable;
-        // What is before the log's beginning is in a snapshot.
+        // Compacted entries are covered by a snapshot.
         (last.index < raft.base().index || raft.term_at(last.index) == Some(last.term))
             && hard_state.term <= raft.term()
             && (hard_state.term < raft.term() || hard_state.vote == raft.status().vote)
     }
 
-    /// A member started: its log must hold what was durable.
+    /// Checks that a starting member has recovered its durable state.
     pub(crate) fn on_start(&mut self, member: usize, raft: &Raft) {
         let durable = self.seen[member].durable;
         let Durable { last, hard_state } = durable;
@@ -130,7 +128,7 @@ impl Watch {
         if !raft.is_blank() {
             self.check_starts(member, raft, 0);
         }
-        // A life begins knowing only that to be committed which is in a snapshot.
+        // A new incarnation's commit index comes only from its snapshot.
         demand!(
             raft.commit() <= self.commit(),
             StateMachineSafety,
@@ -149,26 +147,26 @@ impl Watch {
         };
     }
 
-    /// The disk of a member is lost, and its next data directory remembers nothing.
+    /// Records the loss of a member's disk.
     pub(crate) fn on_lost(&mut self, member: usize) {
         let Seen { id, durable, .. } = std::mem::take(&mut self.seen[member]);
         self.lost.insert(id, durable);
     }
 
-    /// A snapshot up to `point` took the place of a member's log; it is durable.
+    /// Records that a durable snapshot up to `point` replaced a member's log.
     pub(crate) fn on_reset(&mut self, member: usize, point: EntryId) {
         let seen = &mut self.seen[member];
         seen.durable.last = point;
         seen.durable_before.last = point;
     }
 
-    /// A job succeeded that covered what was appended up to then.
+    /// Records a successful log write.
     pub(crate) fn on_synced(&mut self, member: usize, durable: Durable) {
         let before = std::mem::replace(&mut self.seen[member].durable, durable);
         self.seen[member].durable_before = before;
     }
 
-    /// A member truncated its log: what is durable ends before it.
+    /// Records that a member truncated its log after `kept`.
     pub(crate) fn on_truncated(&mut self, member: usize, kept: EntryId) {
         let seen = &mut self.seen[member];
         for durable in [&mut seen.durable, &mut seen.durable_before] {
@@ -178,13 +176,13 @@ impl Watch {
         }
     }
 
-    /// A member says something that only one of its term can say.
+    /// Records that a member sent a message that requires `term` to be durable.
     pub(crate) fn on_spoken(&mut self, member: usize, term: Term) {
         let spoken = &mut self.seen[member].spoken;
         *spoken = term.max(*spoken);
     }
 
-    /// The vote of a data directory leaves it.
+    /// Checks and records a vote when it is sent.
     pub(crate) fn on_vote(&mut self, voter: NodeId, term: Term, candidate: NodeId) {
         let before = *self.votes.entry((voter, term)).or_insert(candidate);
         demand!(
@@ -195,14 +193,15 @@ impl Watch {
         );
     }
 
-    /// Returns whether a member has the vote of another in its term, or its own. That one leaves it
-    /// only if there is somebody else to be asked.
+    /// Returns whether `voter` voted for `candidate` in its term. The candidate's own vote is
+    /// assumed, because a sole voter sends no messages.
     fn has_vote(&self, candidate: &Raft, voter: NodeId) -> bool {
         let own = candidate.id();
         voter == own || self.votes.get(&(voter, candidate.term())) == Some(&own)
     }
 
-    /// An event happened at a member; with it, perhaps, its state was replaced by a snapshot.
+    /// Checks a member after an event. `installed` is the snapshot that the event installed, if
+    /// any.
     pub(crate) fn on_event(
         &mut self,
         member: usize,
@@ -268,7 +267,7 @@ impl Watch {
             self.check_starts(member, raft, if is_longer { before.index.value() } else { 0 });
         }
         if commit_before < commit {
-            // A leader that had lost its state learns from a snapshot what others have committed.
+            // A leader that lost its state may learn the commit index from a snapshot.
             let is_known = commit <= self.commit() && installed.is_some_and(|p| p.index == commit);
             demand!(
                 !is_leader || is_known || raft.term_at(commit) == Some(term),
@@ -286,7 +285,7 @@ impl Watch {
         changes
     }
 
-    /// Election safety and leader completeness.
+    /// Checks election safety and leader completeness.
     fn on_leader(&mut self, member: usize, raft: &Raft) {
         let (name, term) = (member + 1, raft.term());
         let leader = *self.leaders.entry(term).or_insert(raft.id());
@@ -301,7 +300,7 @@ impl Watch {
             "member {name} leads term {term} without the votes of a quorum of {:?}",
             raft.membership()
         );
-        // Whoever is elected late in an earlier term need not have what was committed since.
+        // A leader elected late in an old term need not have entries committed in later terms.
         let count = self.committed_in.partition_point(|committed_in| *committed_in < term);
         let commit = Index::new(u64::try_from(count).expect("lengths fit"));
         demand!(
@@ -322,11 +321,11 @@ impl Watch {
         }
     }
 
-    /// Log matching: the entries of a term are one leader's, in a row, so in every log that has
-    /// some of them they begin at the same place behind an entry of the same term.
+    /// Checks log matching. One leader writes all entries of a term consecutively. In every log,
+    /// they must therefore start at the same index and follow the same term.
     fn check_starts(&mut self, member: usize, raft: &Raft, checked: u64) {
         let starts = raft.term_starts();
-        // Where the entries of the log's first term begin is forgotten with what was before.
+        // After a compaction, the start of the log's first term is unknown.
         let first = usize::from(raft.base().index > Index::ZERO);
         for at in (first..starts.len()).rev() {
             let start = starts[at];
@@ -349,7 +348,7 @@ impl Watch {
         }
     }
 
-    /// State machine safety as far as terms tell, and durability.
+    /// Checks state machine safety by comparing the terms of committed entries.
     fn on_commit(&mut self, member: usize, raft: &Raft, from: Index) {
         let name = member + 1;
         let commit = raft.commit();
@@ -383,14 +382,14 @@ impl Watch {
         }
     }
 
-    /// Returns the last entry that is durable in a data directory, or was when that was lost.
+    /// Returns the last durable entry of a data directory, even if the directory was lost since.
     pub(crate) fn durable_last(&self, id: NodeId) -> EntryId {
         let present = &self.seen[place(id.value())];
         let lost = || self.lost.get(&id).copied().unwrap_or_default();
         if present.id == id { present.durable.last } else { lost().last }
     }
 
-    /// Whether the entry at `index` is durable in a data directory, as far as that is known.
+    /// Returns whether the entry at `index` is known to be durable in a data directory.
     pub(crate) fn holds(&self, id: NodeId, index: Index) -> bool {
         let last = self.durable_last(id);
         let place = usize::try_from(index.value()).expect("indexes are small here");
@@ -398,7 +397,7 @@ impl Watch {
         index <= last.index && term.is_none_or(|term| *term <= last.term)
     }
 
-    /// More is committed: says which memberships are, by that.
+    /// Returns the memberships committed since the last call.
     pub(crate) fn decide_memberships(&mut self) -> Vec<Key> {
         let (commit, committed) = (self.commit(), &self.committed);
         self.roll.on_committed(commit, |index| {
@@ -407,18 +406,17 @@ impl Watch {
         })
     }
 
-    /// Who led a term.
     pub(crate) fn leader_of(&self, term: Term) -> Option<NodeId> {
         self.leaders.get(&term).copied()
     }
 
-    /// Where the entries of a term begin, if there are any.
+    /// Returns the first index of a term, if the term has entries.
     pub(crate) fn start_of(&self, term: Term) -> Option<Index> {
         self.starts.get(&term).map(|(index, _)| *index)
     }
 
-    /// What was just committed must be durable on a majority of the voters: of each half of the
-    /// membership by which it was committed, and of the first halves that were needed before.
+    /// Checks that the last committed entry is durable on a quorum of `membership`. Each newly
+    /// committed membership entry must also be durable on a quorum of its own voters.
     pub(crate) fn check_durable(
         &self,
         membership: &Membership,
@@ -448,11 +446,11 @@ impl Watch {
     }
 }
 
-/// What an event changed for the cluster.
+/// The effect of an event on the cluster.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Changes {
-    /// More is committed than anybody knew before.
+    /// True if the cluster's commit index advanced.
     pub(crate) committed: bool,
-    /// It began with an entry of a term before the leader's.
+    /// True if the first newly committed entry is from a term before the leader's.
     pub(crate) of_earlier_term: bool,
 }

@@ -13,52 +13,51 @@ use serde::{Deserialize, Serialize};
 use crate::member::id;
 use crate::random::Random;
 
-/// The most voters that are asked for.
+/// The maximum number of voters that the operator requests.
 const VOTERS_MAX: usize = 7;
 
-/// What an operator asks for.
+/// A kind of membership change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Wish {
-    /// A new member, as a learner.
+    /// Adds a learner.
     Learner,
-    /// A vote for a learner.
+    /// Promotes a learner.
     Promote,
-    /// A voter becomes a learner.
+    /// Demotes a voter.
     Demote,
-    /// A member goes.
+    /// Removes a member.
     Remove,
-    /// The leader goes, or becomes a learner.
+    /// Removes or demotes the leader.
     RemoveLeader,
-    /// A learner gets the vote of a voter, who goes or becomes a learner. Without a learner there
-    /// is to be one first.
+    /// Promotes a learner and removes or demotes a voter. Adds a learner first if needed.
     Replace,
-    /// Several at once: some go, some come, some get a vote or lose it.
+    /// Adds, removes, promotes and demotes several members at once.
     Several,
-    /// The same members; something else is to be known about one.
+    /// Changes only the context of one member.
     Same,
-    /// A member that was removed is to come back, which must be refused.
+    /// Adds a removed member again, which must be rejected.
     Former,
-    /// Somebody who has no log yet is to vote at once, which must be refused.
+    /// Adds a non-member directly as a voter, which must be rejected.
     Stranger,
 }
 
-/// The members that are asked for.
+/// A requested membership.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Plan {
     pub(crate) voters: BTreeSet<NodeId>,
     pub(crate) learners: BTreeSet<NodeId>,
-    /// What is to be known of those of whom something new is.
+    /// The new and the changed contexts.
     pub(crate) contexts: BTreeMap<NodeId, Bytes>,
-    /// There is more to ask for once this is done.
+    /// True if another request must follow this one.
     pub(crate) is_first_step: bool,
 }
 
-/// What an operator knows beside the members.
+/// The operator's knowledge about the cluster, apart from the membership.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Known<'a> {
     pub(crate) leader: Option<NodeId>,
-    /// Who could be added.
+    /// The nodes that can be added.
     pub(crate) spares: &'a [NodeId],
     /// The members whose data directories are lost.
     pub(crate) lost: &'a [NodeId],
@@ -66,12 +65,12 @@ pub(crate) struct Known<'a> {
     pub(crate) unreliable: &'a BTreeSet<NodeId>,
 }
 
-/// What is to be known of a member: where it is.
+/// Returns a member's context, which contains a fictitious address.
 pub(crate) fn context(member: NodeId, place: u64) -> Bytes {
     Bytes::from(format!("member {member} at {place}"))
 }
 
-/// The first members.
+/// Returns the initial members.
 pub(crate) fn founders(members: usize) -> Members {
     let all = (0..members).map(id);
     let contexts = all.clone().map(|member| (member, context(member, 0))).collect();
@@ -79,7 +78,7 @@ pub(crate) fn founders(members: usize) -> Members {
 }
 
 impl Wish {
-    /// All of them, the usual ones several times.
+    /// All kinds, repeated according to their weight.
     const USUAL: &[Self] = &[
         Self::Learner,
         Self::Learner,
@@ -101,7 +100,7 @@ impl Wish {
         Self::Stranger,
     ];
 
-    /// Whether nobody may grant it.
+    /// Returns whether the change must be rejected.
     pub(crate) fn is_forbidden(self) -> bool {
         matches!(self, Self::Former | Self::Stranger)
     }
@@ -110,8 +109,7 @@ impl Wish {
         Self::USUAL[random.place(Self::USUAL.len())]
     }
 
-    /// What it comes to; nothing if there is nobody whom it could be about, or if nobody should
-    /// ask for it.
+    /// Plans the change. Returns `None` if no member is suitable or the result is not allowed.
     pub(crate) fn plan(
         self,
         members: &Members,
@@ -170,14 +168,14 @@ impl Wish {
     }
 }
 
-/// A plan that is being made.
+/// A plan under construction.
 struct Draft<'a> {
     before: (BTreeSet<NodeId>, BTreeSet<NodeId>),
     voters: BTreeSet<NodeId>,
     learners: BTreeSet<NodeId>,
     contexts: BTreeMap<NodeId, Bytes>,
     is_first_step: bool,
-    /// The fewest voters that may be left.
+    /// The minimum number of remaining voters.
     fewest: usize,
     known: Known<'a>,
     random: &'a mut Random,
@@ -188,7 +186,7 @@ impl<'a> Draft<'a> {
         let Membership { incoming, outgoing: _, learners, learners_next } = &members.membership;
         let voters = incoming.clone();
         let learners: BTreeSet<NodeId> = learners.union(learners_next).copied().collect();
-        // Now and then so few are left that each of them counts.
+        // Occasionally allow clusters in which every voter is needed for a quorum.
         let fewest = if random.below(8) == 0 { 1 } else { 3 };
         Self {
             before: (voters.clone(), learners.clone()),
@@ -211,7 +209,7 @@ impl<'a> Draft<'a> {
         self.pick(&learners)
     }
 
-    /// Often one whose disk is lost.
+    /// Picks a voter, preferring one whose disk is lost.
     fn a_voter(&mut self) -> Option<NodeId> {
         let voters = self.voters.clone();
         self.lost_of(&voters).or_else(|| self.pick(&voters))
@@ -227,7 +225,7 @@ impl<'a> Draft<'a> {
         if self.random.below(2) == 0 { self.pick(&lost) } else { None }
     }
 
-    /// A new member comes.
+    /// Adds a spare as a learner.
     fn add(&mut self) -> Option<NodeId> {
         let spare = self.known.spares.get(self.random.place(self.known.spares.len()))?;
         self.learners.insert(*spare);
@@ -252,8 +250,8 @@ impl<'a> Draft<'a> {
         self.contexts.retain(|id, _| is_other(id));
     }
 
-    /// An operator knows members by their numbers. If the leader replaces a data directory just
-    /// now, both stay what they are, or both go.
+    /// Keeps or removes both data directories of a member whose directory is being replaced. An
+    /// operator knows members only by number.
     fn leave_replacements(&mut self) {
         let (voters, learners) = &self.before;
         let replaced = |id: &NodeId| learners.iter().find(|next| next.value() == id.value());
@@ -278,8 +276,8 @@ impl<'a> Draft<'a> {
         }
     }
 
-    /// About a third of all get another standing, and perhaps one comes. Or one voter alone is
-    /// left, until others get their votes again.
+    /// Changes about a third of the members and may add one. Sometimes demotes all voters but one
+    /// instead.
     fn shuffle(&mut self) {
         if self.random.below(4) == 0 {
             let last = self.a_voter();
@@ -298,12 +296,12 @@ impl<'a> Draft<'a> {
             }
         }
         if self.random.below(2) == 0 {
-            // Nobody comes if nobody is left who could.
+            // This has no effect if no spare is left.
             self.add();
         }
     }
 
-    /// The plan, if it is one that may be asked for.
+    /// Returns the plan, if the operator may request it.
     fn end(self, is_same: bool) -> Option<Plan> {
         let Self { before, voters, learners, contexts, is_first_step, fewest, known, .. } = self;
         let is_changed = before != (voters.clone(), learners.clone());

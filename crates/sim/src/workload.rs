@@ -1,9 +1,8 @@
-//! What a user brings to have their own state machine run in the simulated world.
+//! The interface for running your own state machine in the simulator.
 //!
-//! A [`Workload`] says how the machine is made, what clients ask for, and how it answers questions.
-//! Everything else is there: members, faults, and the checkers, which know
-//! nothing of the machine but that it is deterministic. That is enough to judge it: see
-//! [`check`](crate::check()).
+//! A [`Workload`] creates the state machine, generates client requests and answers queries. The
+//! simulator provides the members, the faults and the checkers. The checkers assume only that the
+//! state machine is deterministic (see [`check`](crate::check())).
 
 use std::fmt::Debug;
 
@@ -14,48 +13,47 @@ use crate::marks::Mark;
 use crate::random::Random;
 use crate::schedule::Settings;
 
-/// A state machine, and what its clients do with it. See [`check`](crate::check()) for an example.
+/// A state machine and the behaviour of its clients. See [`check`](crate::check()) for an example.
 ///
-/// Each run has a clone of its own, so what [`Self::next`] and [`Self::told`] remember is of that
-/// run. They must depend on nothing but what they are given: no clock, no hash order, no randomness
-/// but [`Turn::random`]. Else a seed means another run each time, and no failure comes again.
+/// Each run uses its own clone, so [`Self::next`] and [`Self::on_response`] may keep state. They
+/// must not depend on a clock, a hash order, or any randomness except [`Turn::random`]. Otherwise a
+/// seed does not reproduce its run.
 pub trait Workload: Clone + Debug + Sync {
     /// The state machine, exactly as it is in production.
     type Machine: StateMachine<Reply: Clone + Debug + PartialEq>;
 
-    /// A command of a client. What it becomes as bytes is what the machine is given to apply.
+    /// A client's command. The state machine receives it as bytes.
     type Command: Clone + Debug + Into<Bytes>;
 
-    /// A question of a client, which changes nothing. `()` will do if there is but one, or none.
+    /// A client's read-only query. Use `()` if there is at most one kind of query.
     type Query: Clone + Debug;
 
-    /// The answer to a question.
+    /// The answer to a query.
     type Answer: Clone + Debug + PartialEq;
 
-    /// A machine in its initial state. A member gets one at each of its starts.
+    /// Returns a state machine in its initial state. Called each time a member starts.
     fn machine(&self) -> Self::Machine;
 
-    /// What a client asks for next.
+    /// Returns a client's next request.
     fn next(&mut self, turn: Turn<'_>) -> Request<Self::Command, Self::Query>;
 
-    /// Answers a question from a machine, without changing it.
+    /// Answers a query from the state of `machine`.
     fn query(&self, machine: &Self::Machine, query: &Self::Query) -> Self::Answer;
 
-    /// A client was told the answer to its operation. For workloads in which what clients ask
-    /// depends on what they know.
+    /// Observes a response that a client received. Implement this if requests depend on earlier
+    /// responses.
     fn told(&mut self, _operation: &Operation<Self>) {}
 
-    /// Judges what clients were told in a run, by rules that only this workload knows: that no
-    /// lock had two holders, that no money was lost. All that any deterministic machine must keep
-    /// to was checked before (see [`check`](crate::check())).
+    /// Checks a run's history against the workload's own rules, for example that no lock had two
+    /// holders. The generic checks have already passed (see [`check`](crate::check())).
     ///
     /// # Errors
-    /// What is wrong, in one line. The run fails with it.
+    /// Returns a one-line description of the violation, which fails the run.
     fn check(&self, _history: History<Self>) -> Result<(), String> {
         Ok(())
     }
 
-    /// The rare situation that an answer is the sign of, for the campaigns of this repository.
+    /// Returns the coverage mark for a response. Only the built-in workloads use this.
     #[doc(hidden)]
     fn mark(
         &self,
@@ -66,90 +64,89 @@ pub trait Workload: Clone + Debug + Sync {
     }
 }
 
-/// What the machine of a workload replies to commands.
+/// The reply type of a workload's state machine.
 pub type Reply<W> = <<W as Workload>::Machine as StateMachine>::Reply;
 
-/// A client is about to begin an operation.
+/// The context for generating a client's next request.
 #[derive(Debug)]
 pub struct Turn<'a> {
-    /// Where all chance comes from.
+    /// The only permitted source of randomness.
     pub random: &'a mut Random,
-    /// Which client, from 0.
+    /// The client's number, starting at 0.
     pub client: usize,
-    /// The number of the operation, from 0: no other of the run has it.
+    /// The operation's number, which starts at 0 and is unique within the run.
     pub operation: u64,
-    /// The settings of the run. `keys` and `value_bytes` are drawn for workloads to make use of.
+    /// The settings of the run. `keys` and `value_bytes` are intended for workloads.
     pub settings: &'a Settings,
 }
 
-/// What a client asks for.
+/// A client's request.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Request<C, Q> {
-    /// A command: goes through the log, and is applied once or never.
+    /// A command, which is replicated through the log and applied at most once.
     Command(C),
-    /// A linearizable question: the answer is from a state no older than any that a client had
-    /// been told of before.
+    /// A linearizable query. Its answer is at least as recent as every earlier response to any
+    /// client.
     Query(Q),
-    /// A question that the member that is asked answers from what it has, however old that is.
+    /// A query that a member answers from its local state, which may be stale.
     LocalQuery(Q),
 }
 
-/// What a client is told.
+/// The response to a request.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Response<R, A> {
-    /// The machine's reply to a command.
+    /// The state machine's reply to a command.
     Reply(R),
-    /// The answer to a question.
+    /// The answer to a query.
     Answer(A),
 }
 
 /// One operation of a client.
 #[derive(Clone, Debug)]
 pub struct Operation<W: Workload> {
-    /// Whose it is, from 0.
+    /// The client's number, starting at 0.
     pub client: usize,
-    /// When it began, in microseconds since the run began.
+    /// The time of the invocation, in microseconds since the start of the run.
     pub invoked: u64,
-    /// What was asked.
+    /// The request.
     pub request: Request<W::Command, W::Query>,
-    /// What became of it, as far as its client knows.
+    /// The outcome, as known to the client.
     pub outcome: Outcome<W>,
-    /// Of a command: where in the log it was applied, if it was. Of a question: the last entry
-    /// applied to the state that it was answered from.
+    /// The log index of an applied command, or the applied index at which a query was answered.
     pub index: Option<u64>,
 }
 
-/// What became of an operation.
+/// The outcome of an operation.
 #[derive(Clone, Debug)]
 pub enum Outcome<W: Workload> {
-    /// It was answered.
+    /// The operation was answered.
     Returned {
-        /// When, in microseconds since the run began.
+        /// The time of the response, in microseconds since the start of the run.
         at: u64,
-        /// With what.
+        /// The response.
         response: Response<Reply<W>, W::Answer>,
     },
-    /// The client waited in vain: a command may have been applied at any time since, or never.
+    /// No answer arrived. A command may have been applied at any time after its invocation, or
+    /// never.
     Unknown {
-        /// What the reply would have been, if it was applied.
+        /// The undelivered reply, if the command was applied.
         reply: Option<Reply<W>>,
     },
-    /// It was refused before it was proposed: it has certainly not been done.
+    /// The operation was rejected and had no effect.
     Refused,
 }
 
-/// All that the clients of a run asked and were told.
+/// All client operations of a run.
 #[derive(Clone, Debug)]
 pub struct History<W: Workload> {
-    /// The operations, in the order in which they began. The number of an operation is its place
-    /// here.
+    /// The operations in order of invocation, indexed by operation number.
     pub operations: Vec<Operation<W>>,
     /// The numbers of the operations whose commands were applied, in the order of the log.
     pub applied: Vec<usize>,
 }
 
 impl<W: Workload> Operation<W> {
-    /// When it was answered. Nothing is known to have been over before that.
+    /// Returns the time of the response, if one arrived.
     pub(crate) fn returned(&self) -> Option<u64> {
         match &self.outcome {
             Outcome::Returned { at, .. } => Some(*at),

@@ -1,8 +1,8 @@
 //! The world: members, clients, links, disks and clocks, driven by one queue of events.
 //!
-//! One event happens at a time, and all that follows from it at once: a member is given it, its
-//! effects are carried out, and the checkers look at it. Nothing in here depends on anything but
-//! the schedule and the code under test, so the same schedule gives the same run, event by event.
+//! Events are processed one at a time. A member receives the event, its effects are executed, and
+//! the checkers run. Everything depends only on the schedule and the code under test, so a schedule
+//! always produces the same run.
 
 use std::cell::RefCell;
 use std::io;
@@ -30,13 +30,22 @@ use crate::watch::Watch;
 use crate::wish::founders;
 use crate::workload::{Reply, Workload};
 
-/// Events at one moment of time, after which the world stands still.
+/// The number of events at a single instant that indicates a livelock.
 const MOMENT_EVENTS_MAX: u64 = 200_000;
 
-/// How often the costly checkers look, in simulated time.
+/// The interval of the expensive checks, in simulated time.
 pub(crate) const LOOK_INTERVAL: Time = 60_000_000;
 
-/// See the module.
+/// The complete state of a simulation.
+///
+/// This file contains the event loop. The other methods are grouped by topic:
+///
+/// - `step.rs`, `snapshot_io.rs`: the effects of a member
+/// - `process.rs`: starts, shutdowns and crashes
+/// - `network.rs`: connections
+/// - `clients/requests.rs`: client requests and retries
+/// - `faults/`: fault injection
+/// - `checkers/{per_step,membership,liveness}.rs`: checks and healing
 pub(crate) struct World<W: Workload> {
     pub(crate) schedule: Schedule,
     pub(crate) now: Time,
@@ -48,32 +57,31 @@ pub(crate) struct World<W: Workload> {
     pub(crate) canon: Rc<RefCell<Canon<Reply<W>>>>,
     pub(crate) marks: Marks,
     pub(crate) trace: Trace,
-    /// For what no other stream is for.
+    /// The random stream for all purposes that have no stream of their own.
     pub(crate) random: Random,
     pub(crate) arrivals: Vec<Arrival>,
-    /// A member deals with a message that nobody sent.
+    /// True while a member handles a forged message.
     pub(crate) is_forged: bool,
-    /// The members that were healed, once they were.
+    /// The state of the healing phase, once it has begun.
     pub(crate) healing: Option<crate::heal::Healing>,
-    /// The faults that wait for their moment.
     pub(crate) ambush: Ambush,
     pub(crate) operator: Operator,
     pub(crate) losses: Losses,
     pub(crate) is_over: bool,
-    /// Clients begin no more operations.
+    /// True once clients start no more operations.
     pub(crate) is_closing: bool,
 }
 
-/// Something that happens.
+/// An event of the simulation.
 #[derive(Debug)]
 pub(crate) enum Event {
-    /// A message arrives at a member, on a connection or out of nowhere.
+    /// A message arrives at a member. A replayed message has no connection.
     Arrive { message: PeerMessage, connection: Option<u32> },
     /// A member's timer may be due.
     Timer { member: usize },
-    /// A member's disk is done with a job.
+    /// A log write completes.
     Synced { member: usize, number: u64 },
-    /// A member's disk is done with something about snapshots.
+    /// A snapshot job completes.
     SnapshotDone { member: usize, number: u64 },
     /// A process starts.
     Start { member: usize, life: u32 },
@@ -81,9 +89,9 @@ pub(crate) enum Event {
     Connected { member: usize, peer: usize, life: u32 },
     /// A member learns that a connection broke.
     Disconnected { member: usize, peer: NodeId, life: u32 },
-    /// A member goes on with what it could not do at once.
+    /// A member resumes work that it had deferred.
     Continue { member: usize, life: u32 },
-    /// A fault of the schedule happens.
+    /// A fault of the schedule starts.
     Fault { number: usize },
     /// A fault of the schedule ends.
     FaultEnds { number: usize },
@@ -93,25 +101,24 @@ pub(crate) enum Event {
     Ask { attempt: usize, member: usize },
     /// An answer reaches its client.
     Answer { attempt: usize },
-    /// The client learns that its operation was not taken.
+    /// A rejection reaches its client.
     Refuse { attempt: usize },
-    /// A client may want to ask again.
+    /// A client's retry may be due.
     AskAgain { operation: usize },
-    /// A client has waited long enough.
+    /// A client's request times out.
     GiveUp { operation: usize },
-    /// The costly checkers look at a member.
+    /// The expensive checks run on a member.
     Look { member: usize },
-    /// The faults are over: a quorum is healed.
+    /// The fault phase ends and at least a quorum is healed.
     Heal,
-    /// Whether the healing has led to what it must.
+    /// The liveness checker tests whether the cluster has recovered.
     CheckHealing,
-    /// A member that was removed goes for good.
+    /// A removed member stops permanently.
     TakeAway { member: usize },
 }
 
 impl<W: Workload> World<W> {
-    /// The world at its beginning. `lines` takes the trace as text; its hash is kept after every
-    /// `every` events, if that is not 0.
+    /// Creates the world. See [`Trace::new`] for `lines` and `every`.
     pub(crate) fn new(
         workload: W,
         schedule: Schedule,
@@ -145,10 +152,10 @@ impl<W: Workload> World<W> {
         world
     }
 
-    /// What was met in the run.
+    /// Removes and returns the coverage marks of the run.
     pub(crate) fn take_marks(&mut self) -> Marks {
         let mut marks = std::mem::take(&mut self.marks);
-        // A machine that panicked may hold it still.
+        // A state machine that panicked may still hold the borrow.
         if let Ok(canon) = self.canon.try_borrow() {
             marks.merge(&canon.marks);
         }
@@ -158,7 +165,7 @@ impl<W: Workload> World<W> {
     fn prepare(&mut self) {
         let duration = self.schedule.settings.duration;
         for member in 0..self.members.len() {
-            // The others start when they are added.
+            // Spare members start when they are added.
             if member < self.schedule.settings.members {
                 let at = self.random.between(1, 20_000);
                 self.queue.push(at, Event::Start { member, life: 0 });
@@ -178,13 +185,13 @@ impl<W: Workload> World<W> {
         self.queue.push(duration, Event::Heal);
     }
 
-    /// Runs to the end. Ends in a panic if a checker, or the code under test, finds fault.
+    /// Runs to the end. Panics if a checker or an assertion in the code under test fails.
     pub(crate) fn run(&mut self) {
         self.run_until(Time::MAX);
         self.finish();
     }
 
-    /// Runs until a time, or the end.
+    /// Runs until the time `end`, or until the run is over.
     pub(crate) fn run_until(&mut self, end: Time) {
         let (mut moment, mut events) = (0, 0);
         while !self.is_over {
@@ -211,7 +218,7 @@ impl<W: Workload> World<W> {
     fn happen(&mut self, event: Event) {
         let Some(event) = self.postpone(event) else { return };
         if let Event::Look { member } = event {
-            // Looking changes nothing, so it is no event of the run.
+            // An inspection changes nothing, so it is not part of the trace.
             self.look(member);
             return;
         }
@@ -227,7 +234,7 @@ impl<W: Workload> World<W> {
         self.trace.end();
     }
 
-    /// Puts off what a member that stands still cannot notice yet.
+    /// Postpones an event if its member is paused, and returns it otherwise.
     fn postpone(&mut self, event: Event) -> Option<Event> {
         let Some(member) = event.member() else { return Some(event) };
         let until = self.members[member].paused_until;
@@ -244,7 +251,7 @@ impl<W: Workload> World<W> {
         None
     }
 
-    /// The first event after a member stood still.
+    /// Handles the first event after a member's pause.
     fn on_waking(&mut self, member: usize) {
         if std::mem::take(&mut self.members[member].paused_until) == 0 {
             return;
@@ -329,12 +336,12 @@ impl<W: Workload> World<W> {
         }
     }
 
-    /// What a member takes for the time.
+    /// Returns the time on a member's clock.
     pub(crate) fn local(&self, member: usize) -> quorate_raft::Instant {
         self.members[member].clock.now(self.now)
     }
 
-    /// Begins the line of an event.
+    /// Begins an event in the trace.
     fn begin(&mut self, event: &Event) {
         let member = event.member();
         let number = member.map_or(0, |member| member + 1);
@@ -356,7 +363,7 @@ impl<W: Workload> World<W> {
         self.trace.begin(self.now, who, format_args!("{what}"));
     }
 
-    /// Takes the state of a member into the trace.
+    /// Adds a member's state to the trace.
     fn note(&mut self, member: usize) {
         let Some(replica) = &self.members[member].replica else { return };
         let (raft, applied) = (replica.raft(), replica.applied());
@@ -370,8 +377,8 @@ impl<W: Workload> World<W> {
     }
 }
 
-/// Returns whether a message is for this data directory. A connection is made to one, but who
-/// founds a cluster asks for votes by number.
+/// Returns whether a message is addressed to the data directory `id`. During a founding, vote
+/// requests are addressed by member number only.
 fn reaches(message: &PeerMessage, id: NodeId) -> bool {
     let is_question =
         matches!(message.body, Body::Raft(Message::PreVote { .. } | Message::Vote { .. }));
@@ -379,7 +386,7 @@ fn reaches(message: &PeerMessage, id: NodeId) -> bool {
 }
 
 impl Event {
-    /// The member that it happens at, if it is one.
+    /// Returns the member at which the event occurs, if any.
     pub(crate) fn member(&self) -> Option<usize> {
         match self {
             Self::Arrive { message, .. } => Some(place(message.to.value())),
@@ -405,7 +412,7 @@ impl Event {
         }
     }
 
-    /// A number for its kind.
+    /// Returns the number that represents the event's kind in the trace hash.
     fn code(&self) -> u64 {
         match self {
             Self::Arrive { .. } => 1,

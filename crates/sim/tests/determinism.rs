@@ -1,8 +1,8 @@
-//! A run is its schedule, and nothing else: the same again from the same schedule, from its text,
-//! on another thread, and when its lines are written.
+//! A run depends only on its schedule. Repetition, serialization, threads and tracing do not change
+//! it.
 //!
-//! Debug and release builds must agree too. No test can hold one against the other, and recorded
-//! hashes would be others after every change of the code, so it is done by hand, with equal output:
+//! Debug and release builds must also agree. A test cannot compare two builds, and recorded hashes
+//! would change with the code. Compare the builds by hand:
 //!
 //! ```text
 //! hunt="-p quorate-sim --example hunt -- --profile standard --seeds 20 --seconds 20 --verbose"
@@ -20,10 +20,10 @@ use quorate_sim::{
 
 const SECOND: u64 = 1_000_000;
 
-/// After how many events each a hash is kept here.
+/// The number of events between recorded hashes.
 const EVERY: u64 = 100;
 
-/// Some schedules of many profiles.
+/// Returns sample schedules of several profiles.
 fn schedules() -> impl Iterator<Item = Schedule> {
     let profiles = ["calm", "standard", "mixed", "storm", "crash", "replay", "membership", "wipe"];
     profiles.into_iter().zip(1..).flat_map(|(name, number)| {
@@ -33,7 +33,7 @@ fn schedules() -> impl Iterator<Item = Schedule> {
     })
 }
 
-/// All that can be told apart in an outcome.
+/// Returns the comparable parts of an outcome.
 fn told(outcome: &Outcome) -> impl PartialEq + std::fmt::Debug + use<> {
     let Outcome { failure, hash, events, simulated, operations, marks, trace_error, hashes } =
         outcome;
@@ -81,7 +81,7 @@ fn a_schedule_survives_being_written_and_read() {
     }
 }
 
-/// Lines that can be looked at afterwards.
+/// A shared buffer for trace lines.
 #[derive(Clone, Debug, Default)]
 struct Lines(Arc<Mutex<Vec<u8>>>);
 
@@ -120,7 +120,7 @@ fn a_recording_recognises_its_run_and_no_other() {
     let again = run_traced(&read, None, recording.every);
     assert_eq!(parted(&recording, &again.hashes, again.events), None);
 
-    // Another run from its middle on.
+    // This run differs in its second half.
     let mut other = schedule.clone();
     let half = outcome.simulated / 2;
     other.faults.retain(|fault| fault.at < half);
@@ -137,7 +137,7 @@ fn text() -> String {
     Schedule::draw(&Profile::Storm, 3, Some(SECOND)).to_text()
 }
 
-/// The text of a schedule with one thing in it replaced.
+/// Returns the text of a schedule with `before` replaced by `after`.
 fn with(before: &str, after: &str) -> String {
     let text = text();
     assert!(text.contains(before), "{before} is not in {text}");
@@ -147,7 +147,7 @@ fn with(before: &str, after: &str) -> String {
 #[test]
 fn a_schedule_of_another_version_is_refused() {
     for found in [0, 1, -1, i64::MAX] {
-        // Whatever else such a file holds.
+        // The rest of the file is irrelevant.
         for text in [with("version = 6", &format!("version = {found}")), format!("version={found}")]
         {
             assert_eq!(Schedule::parse(&text), Err(ScheduleError::Version { found }));
@@ -188,7 +188,7 @@ fn a_damaged_schedule_is_refused() {
         assert!(message.starts_with("the schedule is damaged: "), "{message}");
         assert!(!message.contains('\n'), "{message}");
     }
-    // Cut off anywhere but behind the last setting or a fault, or in the number at their ends.
+    // A truncated file may parse only if it ends in or after the last number of a section.
     for end in (0..whole.len()).step_by(37) {
         if let Ok(read) = Schedule::parse(&whole[..end]) {
             let is_of_number = |c: char| c.is_ascii_digit() || c == '\n';

@@ -4,8 +4,8 @@ use quorate_sim::{Fault, Profile, Schedule, What, run};
 
 const SECOND: u64 = 1_000_000;
 
-/// One entry at a time is all that the settings let through, and thousands are missing: that takes
-/// longer than a minute, and is no failure while it goes on.
+/// Thousands of entries are replicated one at a time. That lasts longer than a minute, but is not a
+/// liveness failure.
 #[test]
 fn who_is_thousands_of_entries_behind_has_the_time_that_they_take() {
     let mut longest = 0;

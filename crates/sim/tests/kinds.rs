@@ -1,4 +1,4 @@
-//! Each kind of fault by itself, as frequent as it may be, and all of them together.
+//! Runs each kind of fault separately and all kinds together, and tests slow replication.
 
 use std::num::NonZero;
 use std::sync::Mutex;
@@ -8,13 +8,13 @@ use quorate_sim::{Kind, Profile, Rates, Schedule, run};
 
 const SECOND: u64 = 1_000_000;
 
-/// How long the faults of a run go on, in seconds.
+/// The duration of the fault phase, in seconds.
 const SECONDS: u64 = 12;
 
-/// Runs for each profile.
+/// The number of runs for each profile.
 const RUNS: usize = 2;
 
-/// The first seeds of a profile whose schedules have any fault: others would test nothing.
+/// Returns the first seeds of a profile whose schedules contain a fault.
 fn seeds(profile: Profile) -> impl Iterator<Item = (u64, Schedule)> {
     let draw = move |seed| (seed, Schedule::draw(&profile, seed, Some(SECONDS * SECOND)));
     let has_faults =
@@ -22,7 +22,7 @@ fn seeds(profile: Profile) -> impl Iterator<Item = (u64, Schedule)> {
     (1..1000).map(draw).filter(move |(_, schedule)| has_faults(schedule)).take(RUNS)
 }
 
-/// Runs a schedule: what is to be said if it fails.
+/// Runs a schedule and returns a report if it fails.
 fn failure(profile: Profile, seed: u64, schedule: &Schedule) -> Option<String> {
     let outcome = run(schedule);
     let failure = outcome.failure?;

@@ -1,13 +1,13 @@
-//! Reads by leases: right as long as clocks keep to the declared bound, and only then.
+//! Lease reads are correct only while clock drift stays within the configured bound.
 
 use quorate_sim::{Checker, Mark, Marks, Outcome, Profile, Schedule, run};
 
 const SECOND: u64 = 1_000_000;
 
-/// Runs in which clocks keep to the bound.
+/// The number of runs with bounded drift.
 const BOUND_SEEDS: u64 = 8;
 
-/// Runs within which clocks that do not have led to a stale read.
+/// The number of runs within which unbounded drift must cause a stale read.
 const DRIFT_SEEDS: u64 = 30;
 
 fn outcomes(profile: Profile, seeds: u64) -> impl Iterator<Item = (u64, Outcome)> {
@@ -25,7 +25,7 @@ fn nobody_reads_anything_stale_while_clocks_keep_to_the_bound() {
         assert_eq!(outcome.failure, None, "seed {seed}");
         marks.merge(&outcome.marks);
     }
-    // Leaders were replaced all the time, and used their leases to the end.
+    // The runs must have replaced leaders and used leases until they expired.
     for mark in [Mark::ReadByLease, Mark::LeaseRanOut, Mark::Promised, Mark::TwoLeaders] {
         assert!(0 < marks.count(mark), "never: {}", mark.name());
     }

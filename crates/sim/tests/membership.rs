@@ -1,4 +1,4 @@
-//! Members that change while everything else goes wrong: the runs happen, and they get somewhere.
+//! Tests of membership changes, and of replacing lost or damaged data directories.
 
 use quorate_sim::{Mark, Marks, Profile, Rates, Schedule, What, run};
 
@@ -8,7 +8,7 @@ fn changes(schedule: &Schedule) -> usize {
     schedule.faults.iter().filter(|fault| matches!(fault.what, What::Change { .. })).count()
 }
 
-/// The marks of the runs of some schedules, none of which may fail.
+/// Runs schedules that must all pass, and returns their marks.
 fn met(schedules: impl Iterator<Item = Schedule>) -> Marks {
     let mut marks = Marks::default();
     for schedule in schedules {

@@ -1,5 +1,4 @@
-//! Sessions in the simulated world: what is sent again has one effect and one reply, and the rare
-//! situations that sessions are for do occur.
+//! A retried request has one effect and one reply, and the runs reach the rare cases of sessions.
 
 use quorate_sim::{Mark, Marks, Profile, Schedule, run};
 

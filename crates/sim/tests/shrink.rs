@@ -1,14 +1,14 @@
-//! What the search for a smaller schedule is worth, on runs that are bound to fail: a leader with a
-//! lease is cut off and its clock stands, so that it answers reads from an old state.
+//! Tests shrinking on runs that must fail. An isolated leader with a stopped clock serves stale
+//! reads from its lease.
 
 use quorate_sim::{Checker, Failure, Fault, Profile, Progress, Rates, Schedule, What, run, shrink};
 
 const SECOND: u64 = 1_000_000;
 
-/// Runs that a search may take: less than usual, which must do.
+/// The budget for shrinking, deliberately lower than the default.
 const BUDGET: u32 = 120;
 
-/// A short run with many faults, one of which leads to stale reads.
+/// Returns a short schedule with many faults, one of which causes stale reads.
 fn stale(seed: u64) -> Schedule {
     let mut schedule = Schedule::draw(&Profile::LeaseDrift, seed, Some(10 * SECOND));
     schedule.rates = Rates::default();
@@ -32,7 +32,7 @@ fn stale(seed: u64) -> Schedule {
     schedule
 }
 
-/// Some that fail since a read was stale.
+/// Returns schedules that fail with a stale read.
 fn failing() -> impl Iterator<Item = (Schedule, Failure)> {
     (1..).map(stale).filter_map(|schedule| {
         let failure = run(&schedule).failure?;
@@ -54,7 +54,7 @@ fn what_is_left_is_small_and_fails_in_the_same_way() {
         let faults = smallest.faults.len();
         let Progress { runs, events, .. } = last.expect("it was told of every run");
         assert_eq!((runs, events), (shrunk.runs, left.event));
-        // It is a file that can be read, and that fails just so.
+        // The schedule reproduces the failure after it is written and parsed.
         let read = Schedule::parse(&smallest.to_text()).expect("it can be read");
         assert_eq!((&read, read.faults.len()), (smallest, faults));
         assert_eq!(run(&read).failure, shrunk.failure);

@@ -5,8 +5,8 @@ use quorate_sim::{Fault, Mark, Marks, Outcome, Profile, Schedule, What, run};
 
 const SECOND: u64 = 1_000_000;
 
-/// A run in which members lose what they have one after the other, each with time to be replaced
-/// before the next, while leaders are restarted.
+/// Returns a schedule with restarts, in which three members lose their data in turn. There is time
+/// to replace each data directory before the next loss.
 fn one_after_the_other(seed: u64, lose: impl Fn(usize) -> Vec<What>) -> Schedule {
     let mut schedule = Schedule::draw(&Profile::Calm, seed, Some(20 * SECOND));
     let members = schedule.settings.members;
@@ -53,7 +53,7 @@ fn damaged_logs_are_set_aside_and_replaced() {
     assert!(5 < marks.count(Mark::SetAside), "{} logs", marks.count(Mark::SetAside));
 }
 
-/// All disks are lost while the founders wait for one of them.
+/// All disks are lost while the founders wait for a late member.
 #[test]
 fn a_cluster_is_founded_after_all_disks_were_lost() {
     let late = |seed: u64| {

@@ -1,10 +1,10 @@
-//! Whether every answer is the one that a naive model gives at its revision.
+//! Checks every answer against a naive model at the answer's revision.
 
 use super::key_space::KeySpace;
 use super::order::{Order, Part, Step};
 use super::{Anomaly, Key, Outcome, Pair, Request, Response};
 
-/// Does the history again in its order, and compares. What was compacted meanwhile is left to
+/// Replays the history in order and compares the answers. Compactions are checked in
 /// [`compactions`](super::compactions).
 pub(super) fn check(order: &Order<'_>) -> Result<(), Anomaly> {
     let mut model = KeySpace::new();
@@ -27,16 +27,16 @@ pub(super) fn check(order: &Order<'_>) -> Result<(), Anomaly> {
     Ok(())
 }
 
-/// Why an answer is not the expected one.
+/// The context needed to explain an unexpected answer.
 struct Difference<'a> {
     order: &'a Order<'a>,
     step: &'a Step,
-    /// Just after the request.
+    /// The model just after the request.
     model: &'a KeySpace,
 }
 
 impl Difference<'_> {
-    /// The first difference, in words.
+    /// Describes the first difference.
     fn describe(&self, seen: &Response, expected: &Response) -> String {
         match (seen, expected) {
             (
@@ -74,7 +74,7 @@ impl Difference<'_> {
         format!("it missed key {key}, but {}", self.state(key))
     }
 
-    /// The revision whose keys the request is about.
+    /// Returns the revision at which the request reads its keys.
     fn revision(&self) -> i64 {
         match (self.step.part, &self.order.at(self.step).request) {
             (Part::Makes, _) => self.step.revision - 1,
@@ -87,7 +87,7 @@ impl Difference<'_> {
         self.model.pair(key, self.revision())
     }
 
-    /// How a key was, and whose work that is.
+    /// Describes the state of a key and the operation that last changed it.
     fn state(&self, key: Key) -> String {
         let Some(changed) = self.model.changed(key, self.revision()) else {
             return format!("key {key} had never been put by then");

@@ -1,22 +1,23 @@
-//! Whether what was compacted, and what could still be read, agree.
+//! Checks that compactions and historical reads are consistent.
 //!
-//! A store remembers the highest revision that it was compacted to. Some answers say that it was
-//! below a bound: that of a compaction, and that of a read at an older revision. Those form one
-//! order with the compactions, by their bounds, and it must agree with both the order of revisions
-//! and that of time. Others say that it had reached a bound: an error. For each of those there must
-//! be a compaction that can have been done by then; one of unknown outcome will do.
+//! A store remembers its compacted revision. A successful compaction or historical read proves that
+//! this revision was below some bound. The order of these bounds must agree with the order of
+//! revisions and with real time.
+//!
+//! A `Compacted` error proves that the compacted revision had reached some bound. Each such error
+//! needs a compaction that could have run by then, possibly one with an unknown outcome.
 
 use super::order::{Order, Part};
 use super::real_time::{Earliest, Latest};
 use super::{Anomaly, Outcome, Request};
 
-/// An answer that could only be given while the store was compacted to less than a bound. Sorted,
-/// reads stand before the compaction that ends them.
+/// An answer that proves that the compacted revision was below `bound`. Reads sort before the
+/// compaction that would make them fail.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct Below {
     bound: i64,
     deed: Deed,
-    /// The revision it was answered at.
+    /// The revision of the answer.
     revision: i64,
     operation: usize,
 }
@@ -24,11 +25,11 @@ struct Below {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Deed {
     Read,
-    /// Ends what is below its bound.
+    /// A compaction to `bound`.
     Compaction,
 }
 
-/// A compaction, and when it can have been done at the earliest.
+/// A compaction and the earliest time at which it could have run.
 #[derive(Clone, Copy, Debug)]
 struct Reached {
     bound: i64,
@@ -36,13 +37,13 @@ struct Reached {
     operation: usize,
 }
 
-/// Checks everything about compactions but that they did not go beyond the current revision.
+/// Checks all rules for compactions, except that they do not exceed the current revision.
 pub(super) fn check(order: &Order<'_>, earliest: &Earliest) -> Result<(), Anomaly> {
     let below = below(order);
     let mut reached = unknown(order, earliest, &below);
     reached.append(&mut known(order, earliest, &below)?);
     reached.sort_unstable_by_key(|reached| reached.bound);
-    // From the end: the compaction to a revision or a higher one that can have been done first.
+    // For each bound, find the earliest compaction to that revision or a higher one.
     for at in (1..reached.len()).rev() {
         let (next, this) = (reached[at], &mut reached[at - 1]);
         if next.earliest < this.earliest {
@@ -70,7 +71,7 @@ fn below(order: &Order<'_>) -> Vec<Below> {
     below
 }
 
-/// Checks the compactions that were answered against all that must have been before them.
+/// Checks each answered compaction against the operations that must precede it.
 fn known(order: &Order<'_>, earliest: &Earliest, below: &[Below]) -> Result<Vec<Reached>, Anomaly> {
     let mut reached: Vec<Reached> = Vec::new();
     let mut latest = None;
@@ -103,8 +104,8 @@ fn known(order: &Order<'_>, earliest: &Earliest, below: &[Below]) -> Result<Vec<
     Ok(reached)
 }
 
-/// The compactions of unknown outcome, each with the earliest time at which it could have been
-/// done, between all that must have been before it.
+/// Returns the compactions with an unknown outcome, each with the earliest time at which it could
+/// have run.
 fn unknown(order: &Order<'_>, earliest: &Earliest, below: &[Below]) -> Vec<Reached> {
     let mut latest = 0;
     let before: Vec<_> = below
@@ -123,14 +124,14 @@ fn unknown(order: &Order<'_>, earliest: &Earliest, below: &[Below]) -> Vec<Reach
         let Outcome::Unknown { .. } = asked.outcome else { return None };
         let count = below.partition_point(|below| below.bound <= bound);
         let before = before[..count].last().copied().unwrap_or(0);
-        // One to a revision that was never made did nothing.
+        // A compaction to a revision that never existed had no effect.
         let earliest = earliest.of(bound)?.max(before).max(asked.invoked);
         Some(Reached { bound, earliest, operation })
     });
     unknown.collect()
 }
 
-/// Checks one answer that says that a bound had been reached.
+/// Checks that some compaction explains a `Compacted` error.
 fn is_reached(
     order: &Order<'_>,
     reached: &[Reached],
@@ -139,7 +140,7 @@ fn is_reached(
     let asked = &order.history[operation];
     let Some(returned) = asked.returned() else { return Ok(()) };
     let first = reached.get(reached.partition_point(|reached| reached.bound < bound));
-    // A new store refuses to be compacted to less than nothing.
+    // Even a new store rejects a compaction to a negative revision.
     if bound < 0 || first.is_some_and(|first| first.earliest <= returned) {
         return Ok(());
     }
@@ -157,7 +158,7 @@ fn is_reached(
     Err(Anomaly::new(operation, what))
 }
 
-/// Says that an operation was done though a compaction that forbids it had been done before.
+/// Returns the anomaly for an operation that an earlier compaction should have made fail.
 fn out_of_order(order: &Order<'_>, operation: usize, compaction: usize) -> Anomaly {
     let describe = |operation: usize| {
         let asked = &order.history[operation];

@@ -1,20 +1,20 @@
-//! The keys with all their versions, for long histories.
+//! A model of the store with all versions of all keys, for long histories.
 //!
-//! It never forgets: compactions are judged apart from it, so it answers reads at any revision.
+//! The model answers reads at any revision, because compactions are checked separately.
 
 use std::collections::BTreeMap;
 
 use super::{Key, Pair, Request, Response, Value};
 
-/// A store that does one request after the other.
+/// A store that executes requests sequentially.
 #[derive(Debug)]
 pub(super) struct KeySpace {
     revision: i64,
-    /// Of each key that ever was, its versions; none is empty.
+    /// The versions of each key that has ever existed. No list is empty.
     keys: BTreeMap<Key, Vec<Version>>,
 }
 
-/// What one revision made of a key.
+/// The state of a key after a change.
 #[derive(Debug)]
 struct Version {
     revision: i64,
@@ -23,17 +23,16 @@ struct Version {
 }
 
 impl KeySpace {
-    /// An empty one, at revision 1.
+    /// Returns an empty store at revision 1.
     pub(super) fn new() -> Self {
         Self { revision: 1, keys: BTreeMap::new() }
     }
 
-    /// The current revision.
     pub(super) fn revision(&self) -> i64 {
         self.revision
     }
 
-    /// Does what is asked, as if nothing had ever been compacted.
+    /// Executes a request as if nothing had been compacted.
     pub(super) fn answer(&mut self, request: &Request) -> Response {
         match *request {
             Request::Put { key, value } => {
@@ -69,12 +68,12 @@ impl KeySpace {
         }
     }
 
-    /// A key as it was at a revision.
+    /// Returns a key's pair at `revision`.
     pub(super) fn pair(&self, key: Key, revision: i64) -> Option<&Pair> {
         at(self.keys.get(&key)?, revision)?.pair.as_ref()
     }
 
-    /// When a key was last put or removed, up to a revision.
+    /// Returns the revision of a key's last change up to `revision`.
     pub(super) fn changed(&self, key: Key, revision: i64) -> Option<i64> {
         at(self.keys.get(&key)?, revision).map(|version| version.revision)
     }
@@ -115,7 +114,7 @@ impl KeySpace {
     }
 }
 
-/// The version that a revision sees; mostly that is the last.
+/// Returns the version visible at `revision`, which is usually the newest.
 fn at(versions: &[Version], revision: i64) -> Option<&Version> {
     let newest = versions.last()?;
     if newest.revision <= revision {

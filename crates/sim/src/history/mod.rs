@@ -1,26 +1,28 @@
-//! What clients were told, and whether one store could have told it.
+//! Linearizability checkers for histories of the key-value store.
 //!
-//! A history is a list of [`Operation`]s: what was asked, when, and what came back. Two checkers
-//! judge it. [`by_revision`] is for long runs: each answer of the store names its revision, so the
-//! order of all operations is known and only has to be examined. [`search`] is for short histories:
-//! it looks for any order at all in which one store would have given these answers, and takes
-//! nothing for granted but them. [`prefix`] cuts a long history so that both can judge it.
+//! A history is a list of [`Operation`]s with their times and outcomes. There are two checkers:
+//!
+//! - [`by_revision`] handles long histories. Each answer contains a revision, so the order of the
+//!   operations is known and only needs to be verified.
+//! - [`search`] handles short histories. It searches for any order that explains the answers, and
+//!   relies on nothing else.
+//!
+//! [`prefix`] shortens a long history so that both checkers can handle it.
 //!
 //! # Invariants
 //!
-//! - The answers are etcd's. A store begins empty, at revision 1; whatever changes something makes
-//!   the next revision; everything else answers with the current one.
-//! - Times come from one counter for the whole run. An operation was over before another began
-//!   if it returned at a time less than that of the other's invocation; at equal times they were
-//!   concurrent. So the order is only checked as finely as the times are apart.
-//! - What [`by_revision`] accepts, [`search`] finds linearizable. The reverse holds for histories
-//!   in which no write is unknown and no read serializable; of those, [`search`] knows less.
+//! - The semantics are etcd's. A store starts empty at revision 1. Every change creates the next
+//!   revision, and all other requests return the current one.
+//! - All times come from one counter. An operation precedes another if it returned strictly before
+//!   the other was invoked. Operations with equal times are concurrent.
+//! - If [`by_revision`] accepts a history, [`search`] finds it linearizable. The reverse holds for
+//!   histories without unknown writes and serializable reads.
 //!
-//! # Left out
+//! # Not checked
 //!
-//! Leases, watches, limits and sorting, transactions other than [`Request::Swap`]. That a client's
-//! serializable reads go forward: they do so at one member only, and a history does not say which
-//! member was asked.
+//! The checkers do not cover leases, watches, limits, sorting, or transactions other than
+//! [`Request::Swap`]. They also do not check that a client's serializable reads are monotonic. That
+//! holds only at a single member, and a history does not record members.
 
 mod answers;
 mod compactions;
@@ -39,171 +41,171 @@ use order::Order;
 pub use prefix::prefix;
 pub use search::{Verdict, search};
 
-/// A key, as a number: the world turns it into bytes, in the same order.
+/// A key, as a number. Its encoding as bytes preserves the order.
 pub type Key = u16;
 
-/// A value, as a number. Each attempt to write has its own.
+/// A value, as a number. Each write has a unique value.
 pub type Value = u64;
 
-/// A key with its value, as the store answers it.
+/// A key-value pair as returned by the store.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Pair {
     /// The key.
     pub key: Key,
-    /// What was put last.
+    /// The latest value.
     pub value: Value,
-    /// The revision at which the key came to life.
+    /// The revision at which the key was created.
     pub created: i64,
     /// The revision of the last put.
     pub modified: i64,
-    /// How many puts there were since the key came to life.
+    /// The number of puts since the key was created.
     pub version: i64,
 }
 
-/// What a client asked for. Keys are ranges `first..end`; one that does not begin before its end is
-/// empty.
+/// A client's request. A key range `first..end` is empty unless `first < end`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Request {
-    /// Sets a key, and answers with what was there.
+    /// Sets a key and returns its previous pair.
     Put {
         /// The key.
         key: Key,
-        /// What to set it to.
+        /// The new value.
         value: Value,
     },
     /// Reads keys.
     Range {
         /// The first key.
         first: Key,
-        /// The key before which it ends.
+        /// The end of the range, exclusive.
         end: Key,
-        /// The revision to read at; the current one if there is none, or one below 1.
+        /// The revision to read at. `None` and values below 1 select the current revision.
         at: Option<i64>,
-        /// Whether the member that was asked may answer from what it has, however old.
+        /// If true, the member may answer from its local state, which may be stale.
         serializable: bool,
     },
-    /// Removes keys, and answers with what was there.
+    /// Deletes keys and returns their previous pairs.
     Delete {
         /// The first key.
         first: Key,
-        /// The key before which it ends.
+        /// The end of the range, exclusive.
         end: Key,
     },
-    /// If `key` was last modified at `expected`, sets it; if not, reads it.
+    /// Sets `key` if it was last modified at `expected`, and reads it otherwise.
     Swap {
         /// The key.
         key: Key,
-        /// A revision; 0 stands for a key that does not exist.
+        /// The expected revision, or 0 if the key must not exist.
         expected: i64,
-        /// What to set it to.
+        /// The new value.
         value: Value,
-        /// Another key, to be set to the same in the same revision.
+        /// A second key that is set to the same value in the same revision.
         also: Option<Key>,
     },
-    /// Forgets what was before a revision.
+    /// Discards the history before a revision.
     Compact {
         /// The oldest revision that stays readable.
         revision: i64,
     },
 }
 
-/// What a client was told. A `revision` is the current one of the store when it answered.
+/// The store's response. Each `revision` is the store's current revision at the time of the
+/// response.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Response {
-    /// To a put.
+    /// The response to a put.
     Put {
-        /// The one that the put made.
+        /// The revision that the put created.
         revision: i64,
-        /// What was there before.
+        /// The previous pair.
         previous: Option<Pair>,
     },
-    /// To a read.
+    /// The response to a read.
     Range {
-        /// The current one, also for a read at an older one.
+        /// The current revision, even for a historical read.
         revision: i64,
-        /// In order of the keys.
+        /// The pairs, sorted by key.
         pairs: Vec<Pair>,
     },
-    /// To a removal.
+    /// The response to a delete.
     Delete {
-        /// The one that the removal made, if it removed something.
+        /// The current revision, which is new if any key was deleted.
         revision: i64,
-        /// What was there before, in order of the keys.
+        /// The deleted pairs, sorted by key.
         deleted: Vec<Pair>,
     },
-    /// To a compare-and-set.
+    /// The response to a compare-and-set.
     Swap {
-        /// The one that it made, if it succeeded.
+        /// The current revision, which is new if the request succeeded.
         revision: i64,
-        /// Whether the key was as expected.
+        /// True if the key had the expected revision.
         succeeded: bool,
-        /// The key as it was instead, if it was there; nothing after a success.
+        /// The current pair, if the request failed and the key exists.
         found: Option<Pair>,
     },
-    /// To a compaction.
+    /// The response to a compaction.
     Compact {
-        /// The current one, which a compaction does not change.
+        /// The current revision, which a compaction does not change.
         revision: i64,
     },
     /// An error: the revision is compacted. The request had no effect.
     Compacted,
-    /// An error: the revision has not happened yet. The request had no effect.
+    /// An error: the revision does not exist yet. The request had no effect.
     FutureRevision,
 }
 
-/// What became of an operation, as far as its client knows.
+/// The outcome of an operation, as known to its client.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Outcome {
-    /// It was answered.
+    /// The operation was answered.
     Returned {
-        /// When.
+        /// The time of the response.
         at: u64,
-        /// With what.
+        /// The response.
         response: Response,
     },
-    /// No answer: it may have been done at any time since it was invoked, or never.
+    /// No answer arrived. The operation may have run at any time after its invocation, or never.
     Unknown {
-        /// The revision that the log shows it made, of a write that did; [`search`] ignores it.
+        /// The revision that the write created according to the log. [`search`] ignores it.
         effect: Option<i64>,
     },
-    /// It was refused before it was proposed: it has certainly not been done.
+    /// The operation was rejected before it was proposed, so it had no effect.
     Refused,
 }
 
 /// One operation of a client.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Operation {
-    /// Whose it is. For the reader of a history: the checkers go by times.
+    /// The client's number. The checkers do not use it.
     pub client: u32,
-    /// When it began.
+    /// The time of the invocation.
     pub invoked: u64,
-    /// What was asked.
+    /// The request.
     pub request: Request,
-    /// What came back.
+    /// The outcome.
     pub outcome: Outcome,
 }
 
-/// Something that no store would have told its clients.
+/// A result that no correct store could have returned.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Anomaly {
-    /// The operation that went wrong, by its index in the history.
+    /// The index of the offending operation in the history.
     pub operation: usize,
-    /// One line: what was seen, what was expected, and because of which other operation.
+    /// A one-line description of the actual result, the expected result, and the conflicting
+    /// operation.
     pub what: String,
 }
 
-/// Checks a history of any length, in the order that the revisions of its answers give.
+/// Checks a history of any length, using the revisions in its answers as the order.
 ///
-/// Each revision was made by one write, none is missing, every answer is the one that a naive model
-/// gives at its revision, and the order of revisions nowhere contradicts that of time. Unknown
-/// writes stand where the log shows them. Takes O(n log n), besides the reading of long ranges.
+/// Exactly one write must have created each revision. Every answer must match a naive model at its
+/// revision. The order of revisions must agree with real time. Unknown writes are ordered as in the
+/// log. The cost is O(n log n), plus the cost of reading long ranges.
 ///
-/// Serializable reads have to equal some state that had been asked for by the time they returned.
-/// They hold others to account in one way: a write that began after one of them returned makes a
-/// higher revision.
+/// A serializable read must match some state whose writes were invoked before the read returned. A
+/// write invoked after that must therefore create a higher revision.
 ///
 /// # Errors
-/// The first anomaly found; others may follow from it.
+/// Returns the first anomaly found.
 pub fn by_revision(history: &[Operation]) -> Result<(), Anomaly> {
     let order = Order::new(history)?;
     answers::check(&order)?;
@@ -212,7 +214,7 @@ pub fn by_revision(history: &[Operation]) -> Result<(), Anomaly> {
 }
 
 impl Operation {
-    /// When it was answered. Nothing is known to have been over before that.
+    /// Returns the time of the response, if one arrived.
     fn returned(&self) -> Option<u64> {
         match self.outcome {
             Outcome::Returned { at, .. } => Some(at),
@@ -220,7 +222,7 @@ impl Operation {
         }
     }
 
-    /// Whether the answer may be older than what others were told before.
+    /// Returns whether the answer may be stale.
     fn is_serializable(&self) -> bool {
         match self.request {
             Request::Range { serializable, .. } => serializable,
@@ -233,7 +235,7 @@ impl Operation {
 }
 
 impl Response {
-    /// The current revision that it names; errors name none.
+    /// Returns the revision in the response, or `None` for an error.
     fn revision(&self) -> Option<i64> {
         match *self {
             Self::Put { revision, .. }
@@ -245,7 +247,7 @@ impl Response {
         }
     }
 
-    /// The pairs in it, whatever they mean.
+    /// Returns all pairs in the response.
     fn pairs(&self) -> &[Pair] {
         match self {
             Self::Put { previous: pair, .. } | Self::Swap { found: pair, .. } => pair.as_slice(),

@@ -1,46 +1,43 @@
-//! The order of a history's operations, as its answers tell it.
+//! Orders the operations of a history by the revisions in their answers.
 //!
-//! A write stands at the revision that it made. Everything else that was answered with a revision
-//! stands at that one, after the write. Errors name no revision, so they stand nowhere; what they
-//! say about the store is kept beside.
+//! A write is ordered at the revision that it created. Other operations answered at that revision
+//! follow the write. Errors contain no revision, so they are kept in separate lists.
 
 use super::{Anomaly, Operation, Outcome, Request, Response};
 
-/// A history in order.
+/// An ordered history.
 #[derive(Debug)]
 pub(super) struct Order<'h> {
-    /// What is ordered.
     pub(super) history: &'h [Operation],
-    /// By revision, without a gap between the writes.
+    /// The operations, sorted by revision. The revisions of the writes have no gaps.
     pub(super) steps: Vec<Step>,
-    /// Who was told that a revision is in the future: revision and operation, sorted.
+    /// The `FutureRevision` errors, as sorted pairs of revision and operation.
     pub(super) future: Vec<(i64, usize)>,
-    /// Who was told that something is compacted: a revision that some compaction must have
-    /// reached, and the operation.
+    /// The `Compacted` errors, each as the revision that some compaction must have reached and the
+    /// operation.
     pub(super) compacted: Vec<(i64, usize)>,
 }
 
-/// The place of one operation.
+/// The position of one operation in the order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Step {
-    /// The revision that it made or saw.
+    /// The revision that the operation created or observed.
     pub(super) revision: i64,
-    /// Which of both.
     pub(super) part: Part,
-    /// Its index in the history.
+    /// The operation's index in the history.
     pub(super) operation: usize,
 }
 
-/// What an operation has to do with its revision.
+/// The relation of an operation to its revision.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Part {
-    /// It made it.
+    /// The operation created the revision.
     Makes,
-    /// It was done while it was the current one.
+    /// The operation ran while the revision was current.
     Sees,
 }
 
-/// What one outcome tells.
+/// The fact that an outcome proves about the store.
 enum Told {
     Makes(i64),
     Sees(i64),
@@ -50,11 +47,11 @@ enum Told {
 }
 
 impl<'h> Order<'h> {
-    /// Puts a history in order.
+    /// Orders a history.
     ///
     /// # Errors
-    /// If there is none: an answer that does not fit its request, two writes that made one
-    /// revision, or a revision that was seen and that none made.
+    /// Fails if an answer does not fit its request, or if two writes created the same revision.
+    /// Also fails if no write created an observed revision.
     pub(super) fn new(history: &'h [Operation]) -> Result<Self, Anomaly> {
         let (mut makes, mut sees) = (Vec::new(), Vec::new());
         let (mut future, mut compacted) = (Vec::new(), Vec::new());
@@ -70,7 +67,7 @@ impl<'h> Order<'h> {
         }
         makes.sort_unstable();
         let last = last_without_gap(history, &makes)?;
-        // Unknown writes behind a gap, where nobody has looked.
+        // Drop the unknown writes after a gap. No client has observed them.
         makes.retain(|step| step.revision <= last);
         let mut steps = makes;
         steps.append(&mut sees);
@@ -79,12 +76,12 @@ impl<'h> Order<'h> {
         Ok(Self { history, steps, future, compacted })
     }
 
-    /// The operation at a step.
+    /// Returns the operation of a step.
     pub(super) fn at(&self, step: &Step) -> &'h Operation {
         &self.history[step.operation]
     }
 
-    /// The operation that made a revision.
+    /// Returns the operation that created a revision.
     pub(super) fn maker(&self, revision: i64) -> Option<usize> {
         let at = self.steps.partition_point(|step| step.revision < revision);
         let step = self.steps.get(at)?;
@@ -92,7 +89,7 @@ impl<'h> Order<'h> {
     }
 }
 
-/// What an operation's outcome tells, or why it cannot be.
+/// Returns the fact that an operation's outcome proves, or an error if the outcome is impossible.
 fn told(operation: &Operation) -> Result<Told, String> {
     let Operation { request, invoked, outcome, .. } = operation;
     if let Some(returned) = operation.returned().filter(|returned| returned < invoked) {
@@ -111,7 +108,7 @@ fn told(operation: &Operation) -> Result<Told, String> {
         },
     };
     let is_possible = match told {
-        // The store begins at revision 1, which nobody makes.
+        // The store starts at revision 1, which no write creates.
         Some(Told::Makes(revision) | Told::Future(revision)) => revision > 1,
         Some(Told::Sees(revision)) => revision > 0,
         Some(Told::Compacted(_) | Told::Nothing) => true,
@@ -120,7 +117,7 @@ fn told(operation: &Operation) -> Result<Told, String> {
     told.filter(|_| is_possible).ok_or_else(|| format!("{request} cannot come to {outcome:?}"))
 }
 
-/// What a response tells, if it is one to the request.
+/// Returns the fact that a response proves, or `None` if it does not fit the request.
 fn told_by_response(request: &Request, response: &Response) -> Option<Told> {
     let made =
         |made: bool, revision| if made { Told::Makes(revision) } else { Told::Sees(revision) };
@@ -134,7 +131,7 @@ fn told_by_response(request: &Request, response: &Response) -> Option<Told> {
         (Request::Swap { .. }, Response::Swap { revision, succeeded, .. }) => {
             Some(made(*succeeded, *revision))
         }
-        // A read at a compacted revision can be answered, a compaction to it cannot.
+        // A read at exactly the compacted revision succeeds, but a compaction to it fails.
         (Request::Range { at: Some(at @ 1..), .. }, Response::Compacted) => {
             Some(Told::Compacted(at.saturating_add(1)))
         }
@@ -147,7 +144,7 @@ fn told_by_response(request: &Request, response: &Response) -> Option<Told> {
     }
 }
 
-/// The highest revision up to which each was made by one write; `makes` is sorted.
+/// Returns the last revision before the first gap in the writes. `makes` must be sorted.
 fn last_without_gap(history: &[Operation], makes: &[Step]) -> Result<i64, Anomaly> {
     for pair in makes.windows(2) {
         if pair[0].revision == pair[1].revision {
@@ -163,7 +160,7 @@ fn last_without_gap(history: &[Operation], makes: &[Step]) -> Result<i64, Anomal
     }
     let last = (2..).zip(makes).take_while(|(next, make)| make.revision == *next).last();
     let last = last.map_or(1, |(revision, _)| revision);
-    // The lowest answer above it is the nearest to what went wrong.
+    // Report the lowest answer after the gap, because it is closest to the cause.
     let beyond = history.iter().enumerate().filter_map(|(operation, asked)| match &asked.outcome {
         Outcome::Returned { response, .. } => {
             response.revision().filter(|&seen| seen > last).map(|seen| (seen, operation))

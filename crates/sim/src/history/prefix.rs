@@ -2,10 +2,11 @@
 
 use super::{Operation, Outcome, Request, Response};
 
-/// The first operations by invocation, as they stood when the next one was invoked: what had not
-/// returned by then is unknown, and a read that had not is left out. What is dropped cannot have
-/// had a part in any answer that is kept, so the beginning of a good history is good. In order of
-/// invocation; all of the history if it is not longer.
+/// Returns at most the first `operations` operations, in order of invocation.
+///
+/// The history is cut at the invocation of the next operation. Writes that had not returned by then
+/// become unknown, and such reads are dropped. Dropped operations cannot have affected any
+/// remaining answer, so a prefix of a valid history is valid.
 pub fn prefix(history: &[Operation], operations: usize) -> Vec<Operation> {
     let mut sorted: Vec<&Operation> = history.iter().collect();
     sorted.sort_by_key(|operation| operation.invoked);
@@ -14,7 +15,7 @@ pub fn prefix(history: &[Operation], operations: usize) -> Vec<Operation> {
     sorted.into_iter().filter_map(|operation| cut(operation, end)).collect()
 }
 
-/// An operation as it stood just before a time.
+/// Returns the state of an operation just before `end`.
 fn cut(operation: &Operation, end: Option<u64>) -> Option<Operation> {
     match &operation.outcome {
         Outcome::Returned { at, response } if end.is_some_and(|end| end <= *at) => {
@@ -28,7 +29,7 @@ fn cut(operation: &Operation, end: Option<u64>) -> Option<Operation> {
     }
 }
 
-/// The revision that an answered operation made.
+/// Returns the revision that an answered operation created.
 fn effect(response: &Response) -> Option<i64> {
     match *response {
         Response::Put { revision, .. } | Response::Swap { revision, succeeded: true, .. } => {

@@ -1,23 +1,21 @@
-//! Whether the order of the revisions agrees with that of time.
+//! Checks that the order of revisions agrees with real time.
 //!
-//! Nothing may stand before an operation that had returned before it was invoked. Going up the
-//! order, it is enough to know the latest invocation so far: whatever returned before that is out
-//! of order.
+//! If one operation returned before another was invoked, it must be ordered first. The check walks
+//! through the order and tracks the latest invocation so far. An operation that returned before
+//! that invocation is out of order.
 
 use super::order::{Order, Part, Step};
 use super::{Anomaly, Operation};
 
-/// Of the operations so far the one that was invoked last.
+/// The operation with the latest invocation so far.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Latest {
-    /// When.
     pub(super) invoked: u64,
-    /// Which.
     pub(super) operation: usize,
 }
 
 impl Latest {
-    /// The later one of both.
+    /// Replaces `latest` if `operation` was invoked later.
     pub(super) fn raise(latest: &mut Option<Self>, invoked: u64, operation: usize) {
         if latest.is_none_or(|latest| latest.invoked < invoked) {
             *latest = Some(Self { invoked, operation });
@@ -25,14 +23,14 @@ impl Latest {
     }
 }
 
-/// The earliest time at which each revision can have been made; the first is that of revision 1.
+/// The earliest time at which each revision could have been created, starting with revision 1.
 #[derive(Debug)]
 pub(super) struct Earliest(Vec<u64>);
 
 impl Earliest {
-    /// That of one revision; `None` if no write is known to have made it.
+    /// Returns the time for `revision`, or `None` if no known write created it.
     pub(super) fn of(&self, revision: i64) -> Option<u64> {
-        // Whatever is below revision 1 was never waited for.
+        // Revisions up to 1 exist from the start.
         self.0.get(usize::try_from(revision.max(1) - 1).ok()?).copied()
     }
 }
@@ -40,13 +38,13 @@ impl Earliest {
 /// Checks all operations that were answered.
 pub(super) fn check(order: &Order<'_>) -> Result<Earliest, Anomaly> {
     let mut earliest = vec![0];
-    // Of all operations whose place is before the revision, or that made it.
+    // The latest invocation up to and including the write that created this revision.
     let mut latest = None;
-    // Of the writes among them alone.
+    // The latest invocation among the writes only.
     let mut latest_write = None;
     let mut future = order.future.iter().copied().peekable();
     for steps in order.steps.chunk_by(|left, right| left.revision == right.revision) {
-        // Whoever was told that this revision is in the future was told so before it was made.
+        // A `FutureRevision` error for this revision precedes the write that created it.
         while let Some((_, operation)) =
             future.next_if(|&(revision, _)| revision <= steps[0].revision)
         {
@@ -61,7 +59,7 @@ pub(super) fn check(order: &Order<'_>) -> Result<Earliest, Anomaly> {
             Latest::raise(&mut latest_write, asked.invoked, step.operation);
             earliest.push(latest.map_or(0, |latest| latest.invoked));
         }
-        // In between the order is free.
+        // Operations between two writes may be in any order.
         let mut latest_here = latest;
         for step in steps.iter().filter(|step| step.part == Part::Sees) {
             let asked = order.at(step);
@@ -77,7 +75,7 @@ pub(super) fn check(order: &Order<'_>) -> Result<Earliest, Anomaly> {
     Ok(Earliest(earliest))
 }
 
-/// Whether a step returned no earlier than what stands before it was invoked.
+/// Checks that a step did not return before one of its predecessors was invoked.
 fn is_after(order: &Order<'_>, step: &Step, latest: Option<Latest>) -> Result<(), Anomaly> {
     let after = order.at(step);
     let (Some(returned), Some(latest)) = (after.returned(), latest) else { return Ok(()) };

@@ -1,38 +1,40 @@
-//! The search for an order in which one store would have given the answers of a history.
+//! Searches for a sequential order that explains the answers of a history.
 //!
-//! After Wing and Gong: take any operation that can be next, go on from there, and come back if it
-//! leads nowhere. After Lowe: what was reached once, by whatever way, is not tried again; that is
-//! the set of operations done and the state they left.
+//! The algorithm is Wing and Gong's: try any operation that can be next, and backtrack on failure.
+//! Lowe's optimisation skips each combination of completed operations and state that was already
+//! visited.
 //!
-//! Serializable reads are left out, since they may be older than the order of time allows.
+//! Serializable reads are ignored, because they may be stale.
 
 use std::collections::BTreeMap;
 
 use super::state::State;
 use super::{Operation, Outcome, Request, Response};
 
-/// What a search found.
+/// The result of a search.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Verdict {
-    /// An order in which one store gives these answers.
+    /// Some order explains the answers.
     Linearizable,
-    /// That there is none.
+    /// No order explains the answers.
     NotLinearizable,
-    /// Nothing yet, in the steps that it was given.
+    /// The budget ran out before the search finished.
     OutOfBudget,
 }
 
-/// Searches in at most `budget` steps of the model. It believes nothing but the answers: an unknown
-/// operation may come anywhere after its invocation, or never, whatever its effect is said to be.
-/// Each step may leave a state to remember, so the budget bounds the memory too.
+/// Searches for a linearization in at most `budget` steps of the model.
+///
+/// The search relies only on the answers. An unknown operation may run at any time after its
+/// invocation or never, regardless of its `effect`. Each step stores at most one state, so the
+/// budget also bounds the memory.
 ///
 /// # Panics
-/// If more than 64 operations take part. Those refused do not, nor do serializable reads, nor reads
-/// without an answer.
+/// Panics if there are more than 64 operations, excluding rejected operations, serializable reads
+/// and unanswered reads.
 pub fn search(history: &[Operation], budget: u64) -> Verdict {
     let mut entries: Vec<_> = history.iter().filter_map(Entry::new).collect();
     assert!(entries.len() <= 64, "a search is for up to 64 operations, not {}", entries.len());
-    // What returned first comes first, the unknown last: mostly that is the order.
+    // Sort by return time, with unknown operations last. That is usually the right order.
     entries.sort_by_key(|entry| (entry.returned(), entry.invoked));
     let answered = entries.iter().enumerate().filter(|(_, entry)| entry.answer.is_some());
     let answered = answered.fold(0, |set, (at, _)| set | bit(at));
@@ -40,11 +42,11 @@ pub fn search(history: &[Operation], budget: u64) -> Verdict {
     search.go_on(0, State::new())
 }
 
-/// An operation that takes part.
+/// An operation included in the search.
 struct Entry<'h> {
     invoked: u64,
     request: &'h Request,
-    /// When it returned and with what.
+    /// The return time and the response.
     answer: Option<(u64, &'h Response)>,
 }
 
@@ -71,22 +73,22 @@ impl<'h> Entry<'h> {
     }
 }
 
-/// A search under way. A set of operations is a number with a bit for each entry.
+/// The state of a search. Sets of operations are bit masks over `entries`.
 struct Search<'h> {
     entries: Vec<Entry<'h>>,
-    /// Those that must be done in the end.
+    /// The operations that every linearization must contain.
     answered: u64,
-    /// By the set of those done, the states that led nowhere or are being tried.
+    /// The visited states for each set of completed operations.
     tried: BTreeMap<u64, Vec<State>>,
     /// The steps left.
     budget: u64,
 }
 
-/// What comes of doing an operation next.
+/// The result of running an operation next.
 enum Step {
-    /// It was answered otherwise.
+    /// The answer differs from the recorded one.
     Differs,
-    /// The answer is right, and the state stays.
+    /// The answer is right, and the state is unchanged.
     Stays,
     /// The answer is right or unknown, and the state changes.
     Changes(State),
@@ -94,11 +96,11 @@ enum Step {
 }
 
 impl Search<'_> {
-    /// Whether the rest can be done, after a set of operations that left this state.
+    /// Searches for an order of the remaining operations, after those in `done` produced `state`.
     fn go_on(&mut self, mut done: u64, state: State) -> Verdict {
         let mut ways = Vec::new();
-        // What changes nothing is best done as soon as it can be: any order that has it later is
-        // as good with it here. Doing it may let others be next, so they are looked at again.
+        // Run operations that change nothing as early as possible, which excludes no valid order.
+        // That may enable other operations, so repeat.
         loop {
             let before = done;
             ways.clear();
@@ -129,7 +131,8 @@ impl Search<'_> {
         Verdict::NotLinearizable
     }
 
-    /// What can be next: no other that is still to be done had returned before it was invoked.
+    /// Returns the operations that can be next: those that no remaining operation precedes in real
+    /// time.
     fn candidates(&self, done: u64) -> Vec<usize> {
         let open = || self.entries.iter().enumerate().filter(|(at, _)| done & bit(*at) == 0);
         let first = open().map(|(_, entry)| entry.returned()).min().unwrap_or(u64::MAX);
@@ -144,20 +147,20 @@ impl Search<'_> {
         match (entry.answer, next) {
             (Some((_, answer)), _) if *answer != response => Step::Differs,
             (Some(_), None) => Step::Stays,
-            // To do it here is no other than never to do it.
+            // Running it here is equivalent to never running it.
             (None, None) => Step::Differs,
             (Some(_) | None, Some(next)) => Step::Changes(next),
         }
     }
 
-    /// Whether an answer is still open that names a revision already gone.
+    /// Returns whether a remaining answer has a revision older than that of `state`.
     fn is_too_late(&self, done: u64, state: &State) -> bool {
         let open = self.entries.iter().enumerate().filter(|(at, _)| done & bit(*at) == 0);
         open.filter_map(|(_, entry)| entry.answer?.1.revision())
             .any(|revision| revision < state.revision())
     }
 
-    /// Whether nobody was here before.
+    /// Records a visit and returns whether it is the first.
     fn is_new(&mut self, done: u64, state: State) -> bool {
         let states = self.tried.entry(done).or_default();
         let is_new = !states.contains(&state);

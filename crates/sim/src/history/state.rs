@@ -1,7 +1,7 @@
-//! A store as plain as can be, for the search: it keeps the whole of every revision.
+//! A minimal model of the store for the search. It keeps a full copy of every revision.
 //!
-//! A step leaves the state before it as it was, and shares with it what did not change. It is
-//! written apart from the model of the long histories, so that each checks the other.
+//! States are immutable and share their common revisions. This model is independent of the one in
+//! `key_space.rs`, so that each checks the other.
 
 use std::collections::BTreeMap;
 use std::rc::Rc;
@@ -14,24 +14,22 @@ type Keys = BTreeMap<Key, Pair>;
 /// A store at one moment.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct State {
-    /// The highest revision that it was compacted to; -1 before the first time.
+    /// The compacted revision, or -1 before the first compaction.
     compacted: i64,
-    /// From revision 1 to the current one.
+    /// All revisions, starting with revision 1.
     revisions: Vec<Rc<Keys>>,
 }
 
 impl State {
-    /// An empty store.
     pub(super) fn new() -> Self {
         Self { compacted: -1, revisions: vec![Rc::default()] }
     }
 
-    /// The current revision.
     pub(super) fn revision(&self) -> i64 {
         i64::try_from(self.revisions.len()).expect("a history is short")
     }
 
-    /// What the store answers, and what becomes of it; `None` if it stays as it is.
+    /// Returns the response to a request, and the new state if it changed.
     pub(super) fn step(&self, request: &Request) -> (Response, Option<Self>) {
         let revision = self.revision();
         match *request {
@@ -94,7 +92,7 @@ impl State {
         self.revisions.last().expect("there is always a revision")
     }
 
-    /// After a revision that sets some keys.
+    /// Returns the state after a new revision that sets `keys`.
     fn with(&self, keys: &[Key], value: Value) -> Self {
         let modified = self.revision() + 1;
         let mut all = self.current().clone();

@@ -1,17 +1,18 @@
-//! One small history for each rule, with what is said about it.
+//! One small history for each rule, with the expected message.
 
 use std::panic::catch_unwind;
 
 use super::*;
 
-/// A history is good for both checkers.
+/// Asserts that both checkers accept a history.
 #[track_caller]
 fn is_good(history: &[Operation]) {
     assert_eq!(by_revision(history), Ok(()));
     assert_eq!(search(history, 10_000), Verdict::Linearizable);
 }
 
-/// Both refuse it; by revision because of this operation, in words with this part.
+/// Asserts that both checkers reject a history. The anomaly must name `operation` and contain
+/// `part`.
 #[track_caller]
 fn is_bad(history: &[Operation], operation: usize, part: &str) {
     is_bad_by_revision(history, operation, part);
@@ -33,7 +34,7 @@ fn unknown(invoked: u64, request: Request, effect: Option<i64>) -> Operation {
     Operation { client: 0, invoked, request, outcome: Outcome::Unknown { effect } }
 }
 
-/// The first put of a key. Its value is ten times the key.
+/// Returns the first put of a key. The value is ten times the key.
 fn put(invoked: u64, at: u64, key: Key, revision: i64) -> Operation {
     answered(invoked, at, put_of(key), Response::Put { revision, previous: None })
 }
@@ -42,7 +43,7 @@ fn put_of(key: Key) -> Request {
     Request::Put { key, value: u64::from(key) * 10 }
 }
 
-/// What such a put leaves.
+/// Returns the pair that `put` creates.
 fn pair(key: Key, revision: i64) -> Pair {
     let value = u64::from(key) * 10;
     Pair { key, value, created: revision, modified: revision, version: 1 }
@@ -57,7 +58,7 @@ fn read(invoked: u64, at: u64, key: Key, revision: i64, pairs: &[Pair]) -> Opera
     answered(invoked, at, read_of(key, None), response)
 }
 
-/// A read that finds nothing at an older revision.
+/// Returns a read that finds nothing at an older revision.
 fn old_read(invoked: u64, at: u64, old: i64, revision: i64) -> Operation {
     let response = Response::Range { revision, pairs: Vec::new() };
     answered(invoked, at, read_of(9, Some(old)), response)
@@ -85,7 +86,7 @@ fn revisions_are_made_once_each_and_none_is_missing() {
     is_bad(&[read(0, 1, 1, 2, &[])], 0, "no write made revision 2");
     is_bad(&[read(0, 1, 1, 0, &[])], 0, "cannot come to");
     is_bad(&[put(0, 1, 1, 1)], 0, "cannot come to");
-    // Nobody looked behind the gap.
+    // No client observed a revision after the gap.
     is_good(&[put(0, 1, 1, 2), unknown(0, put_of(2), Some(4))]);
     is_good(&[]);
 }
@@ -134,7 +135,7 @@ fn the_order_of_revisions_is_that_of_time() {
                 had returned revision 2 at 5";
     is_bad(&[put(0, 5, 1, 2), read(6, 7, 1, 1, &[])], 1, part);
     is_bad(&[put(0, 5, 1, 3), put(6, 7, 2, 2)], 1, "made revision 2, though it was invoked at 6");
-    // What returned was another read at the revision that the write made later.
+    // A read returned the revision before its write was invoked.
     let early = [read(0, 5, 1, 2, &[pair(1, 2)]), put(6, 7, 1, 2)];
     is_bad(&early, 1, "made revision 2, though");
     is_bad(&[put(6, 5, 1, 2)], 0, "before it was invoked");
@@ -150,7 +151,7 @@ fn serializable_reads_may_be_old_but_not_ahead() {
     is_bad_by_revision(&history(6, 2, &[]), 1, "missed key 1");
     let ahead = [put(9, 10, 1, 2), serializable(read(7, 8, 1, 2, &[pair(1, 2)]))];
     is_bad_by_revision(&ahead, 0, "made revision 2, though it was invoked at 9");
-    // Only writes have to be later than it.
+    // A serializable read constrains only later writes.
     let known = serializable(read(7, 8, 1, 2, &[pair(1, 2)]));
     is_good(&[put(0, 10, 1, 2), known, read(9, 10, 1, 1, &[])]);
 }
@@ -189,7 +190,7 @@ fn compactions_end_reads_and_go_forward() {
     is_bad(&with(&[compact(4, 6, 2, 3), old_read(7, 8, 1, 3)]), 3, part);
     is_bad(&with(&[compact(4, 5, 2, 3), compact(4, 5, 2, 3)]), 3, "operation 2 had compacted that");
     is_bad(&with(&[compact(4, 5, 3, 3), compact(6, 7, 2, 3)]), 3, "operation 2 had compacted that");
-    // The revisions tell the order too.
+    // The revisions also determine the order.
     let history = [put(0, 9, 1, 2), compact(0, 9, 1, 2), compact(0, 9, 0, 1)];
     is_good(&history);
     let history = [put(0, 9, 1, 2), compact(0, 9, 1, 1), compact(0, 9, 0, 2)];
@@ -211,7 +212,7 @@ fn whatever_is_compacted_was_compacted_by_somebody() {
     is_bad(&with(&[told.clone(), late]), 2, "can have been done at 6 at the earliest");
     let early = unknown(0, Request::Compact { revision: 1 }, None);
     is_bad(&with(&[told, early]), 2, "there is none to revision 2 or above");
-    // The other compaction is not done twice.
+    // A second compaction to the same revision fails.
     let again = answered(4, 5, Request::Compact { revision: 2 }, Response::Compacted);
     is_good(&with(&[compact(2, 5, 2, 3), again.clone()]));
     is_bad(&with(&[compact(6, 7, 2, 3), again]), 3, "no compaction was there");
@@ -219,21 +220,21 @@ fn whatever_is_compacted_was_compacted_by_somebody() {
     is_good(&with(&[below]));
 }
 
-/// The compaction that was needed can only have come after something else, and that came too late.
+/// A compaction cannot explain an error if one of its predecessors was invoked too late.
 #[test]
 fn a_compaction_waits_for_what_comes_before_it() {
     let told = || refused(2, 5, 1, Response::Compacted);
     let wanted = || unknown(0, Request::Compact { revision: 2 }, None);
     let first = || put(0, 1, 1, 2);
-    // It answered at a revision that was made later.
+    // The compaction was answered at a revision that was created later.
     let history = |invoked| [first(), put(invoked, 9, 2, 3), compact(0, 9, 2, 3), told()];
     is_good(&history(5));
     is_bad(&history(6), 3, "operation 2 (compaction to revision 2) can have been done at 6");
-    // The revision that it names was made later.
+    // The compaction's target revision was created later.
     let history = |invoked| [put(invoked, 9, 1, 2), wanted(), told()];
     is_good(&history(5));
     is_bad(&history(6), 2, "operation 1 (compaction to revision 2) can have been done at 6");
-    // A read that it would end answered at a revision that was made later.
+    // A read that must precede the compaction was answered at a revision that was created later.
     let history = |invoked, read| [first(), put(invoked, 9, 2, 3), wanted(), told(), read];
     is_good(&history(5, old_read(0, 9, 1, 3)));
     is_bad(&history(6, old_read(0, 9, 1, 3)), 3, "operation 2 (compaction to revision 2) can");
@@ -260,7 +261,7 @@ fn a_search_has_bounds() {
     assert!(catch_unwind(|| search(&puts, 100)).is_err(), "one too many");
     let reads: Vec<_> = (0..65).map(|_| serializable(read(0, 1, 1, 1, &[]))).collect();
     assert_eq!(search(&reads, 100), Verdict::Linearizable);
-    // Many ways, none of which leads to what was read.
+    // There are many orders, and none explains the read.
     let lie = [&puts[..20], &[read(0, 1, 1, 9, &[])]].concat();
     assert_eq!(search(&lie, 1_000), Verdict::OutOfBudget);
     assert_eq!(search(&[put(0, 1, 1, 2)], 0), Verdict::OutOfBudget);

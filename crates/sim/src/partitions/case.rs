@@ -1,4 +1,4 @@
-//! One partition, from a calm cluster to its healing.
+//! Runs one partition, from a fault-free cluster to the healing.
 
 use std::fmt;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -15,32 +15,32 @@ use crate::store_workload::StoreWorkload;
 use crate::violation::Violation;
 use crate::world::{Event, World};
 
-/// The longest election timeout: the unit of the times here.
+/// The longest election timeout, which is the unit of time in these tests.
 pub(super) const TIMEOUT: Time = 400_000;
 
-/// Within how many of them there is a leader, where one is promised.
+/// The number of timeouts within which a leader must be elected, if one is guaranteed.
 const LEADER_WITHIN: Time = 10;
 
-/// After how many of them terms have come to rest.
+/// The number of timeouts after which terms must stop rising.
 const SETTLED_AFTER: Time = 20;
 
-/// How long the members have to come to the same state when all links are open again.
+/// The time within which the members must converge after all links are restored.
 const CONVERGENCE_MAX: Time = 60_000_000;
 
-/// Longer than anything here.
+/// A duration longer than any test.
 const FOR_EVER: Time = 100 * 3_600_000_000;
 
-/// How messages travel, and what is noticed of a cut.
+/// The network conditions and the client load of a case.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Manner {
-    /// Messages are quick and stay in order; cut links are silent.
+    /// Messages are fast and ordered. Members are not notified of cuts.
     Near,
-    /// Messages take up to a tenth of an election timeout and more, and overtake one another.
+    /// Messages may need a tenth of an election timeout or more, and are reordered.
     Far,
     /// Messages are quick, and both ends notice that their connection broke.
     Noticed,
-    /// Messages are quick, and clients ask for nothing until the last quarter of the time. So all
-    /// logs are the same, and no log that is behind keeps a member from deposing a leader.
+    /// Messages are fast, and clients are idle until the last quarter. All logs are equal, so an
+    /// outdated log never prevents a member from deposing the leader.
     Quiet,
 }
 
@@ -48,35 +48,35 @@ impl Manner {
     pub(super) const ALL: [Self; 4] = [Self::Near, Self::Far, Self::Noticed, Self::Quiet];
 }
 
-/// A digraph to be tried. Its first member is whoever leads when the first links are cut.
+/// A partition to test. The digraph's first member is the leader at the time of the first cut.
 #[derive(Clone, Debug)]
 pub(super) struct Case {
     pub(super) name: String,
-    /// What comes before it, one after the other, each for a time.
+    /// The partitions that precede `digraph`, each with its duration.
     pub(super) unrest: Vec<(Digraph, Time)>,
     pub(super) digraph: Digraph,
     pub(super) manner: Manner,
     pub(super) seed: u64,
-    /// How long it is looked at, in election timeouts.
+    /// The observation period, in election timeouts.
     pub(super) lasting: Time,
 }
 
-/// What was seen.
+/// The observations of one case.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Seen {
-    /// When there was no leader with a majority for the last time, counted from the cut.
+    /// The last time at which no leader had a majority, measured from the cut.
     pub(super) leaderless: Time,
-    /// Whether there was one in the end.
+    /// True if a leader had a majority at the end.
     pub(super) is_led: bool,
-    /// Whether somebody was connected to a majority whose logs were not ahead of its own.
+    /// True if some member was connected to a majority whose logs were not ahead of its own.
     pub(super) is_electable: bool,
-    /// By how much the highest term rose from the cut until terms were to come to rest.
+    /// The increase of the highest term between the cut and `SETTLED_AFTER`.
     pub(super) terms_before: u64,
-    /// By how much it rose from then on.
+    /// The increase of the highest term after that.
     pub(super) terms_after: u64,
-    /// Entries committed in the last quarter.
+    /// The number of entries committed in the last quarter.
     pub(super) committed: u64,
-    /// How long the members took to come to the same state.
+    /// The time that the members needed to converge.
     pub(super) healed: Time,
 }
 
@@ -92,7 +92,7 @@ impl fmt::Display for Case {
 }
 
 impl Case {
-    /// Runs it. The error says who saw what, and has the schedule with which it can be run again.
+    /// Runs the case. An error contains the violation and a schedule that reproduces it.
     pub(super) fn run(&self) -> Result<Seen, String> {
         let mut world = World::new(StoreWorkload::default(), self.schedule(), None, 0);
         let seen = catch_unwind(AssertUnwindSafe(|| self.observe(&mut world)));
@@ -105,12 +105,12 @@ impl Case {
             },
         };
         let mut schedule = world.schedule.clone();
-        // It can be run again up to here; the healing that a run ends with comes after it.
+        // The schedule reproduces the run up to this point, followed by the usual healing.
         schedule.settings.duration = world.now + 1;
         Err(format!("{self}\n{failure}\n{}", schedule.to_text()))
     }
 
-    /// A calm cluster.
+    /// Returns a schedule without faults.
     fn schedule(&self) -> Schedule {
         let schedule = Schedule::draw(&Profile::Calm, self.seed, Some(FOR_EVER));
         let election_timeout = TIMEOUT / 2;
@@ -129,7 +129,7 @@ impl Case {
             disk: 500,
             operations: 5,
             patience: TIMEOUT,
-            // A probe goes out again and again, with as many entries as there may be in it.
+            // Keep appends small, because probes are resent repeatedly at full size.
             append_entries: schedule.settings.append_entries.min(16),
             ..schedule.settings
         };
@@ -141,7 +141,7 @@ impl Case {
         world.is_closing = matches!(self.manner, Manner::Quiet);
         let first = self.wait_for_leader(world, &mut random)?;
         let members = self.digraph.members;
-        // The first member of a digraph leads; the others follow in a circle.
+        // Rotate the members so that the leader is the digraph's first member.
         let names: Vec<usize> = (0..members).map(|place| (place + first) % members).collect();
         for (digraph, lasting) in &self.unrest {
             self.cut(world, digraph.renamed(&names));
@@ -170,7 +170,7 @@ impl Case {
         Err("a calm cluster elects no leader".to_owned())
     }
 
-    /// Cuts all links outside.
+    /// Cuts all links that are not in `digraph`.
     fn cut(&self, world: &mut World<StoreWorkload>, digraph: Digraph) {
         let what = What::Cut { links: digraph.cut(), lasting: FOR_EVER };
         world.schedule.faults.push(Fault { at: world.now, what });
@@ -186,7 +186,7 @@ impl Case {
         }
     }
 
-    /// Opens the links that were cut last.
+    /// Restores the links of the last cut.
     fn mend(&self, world: &mut World<StoreWorkload>) {
         let number = world.schedule.faults.len() - 1;
         world.relieve(number);
@@ -197,7 +197,7 @@ impl Case {
         }
     }
 
-    /// Looks at the cluster as it is now, and judges.
+    /// Observes the partitioned cluster and checks the result.
     fn look_on(&self, world: &mut World<StoreWorkload>, digraph: Digraph) -> Result<Seen, String> {
         let (start, term) = (world.now, highest_term(world));
         let mut seen = Seen::default();
@@ -228,7 +228,7 @@ impl Case {
         Ok(seen)
     }
 
-    /// Whether this may come of it.
+    /// Checks that the observations are allowed for this digraph.
     pub(super) fn judge(&self, seen: &Seen) -> Result<(), String> {
         let digraph = self.digraph;
         if seen.terms_after > 0 {
@@ -257,7 +257,7 @@ impl Case {
         Ok(())
     }
 
-    /// All links are open: all members come to the same state.
+    /// Checks that all members converge after the links are restored.
     fn heal(&self, world: &mut World<StoreWorkload>, mut seen: Seen) -> Result<Seen, String> {
         let start = world.now;
         if let Manner::Noticed = self.manner {
@@ -275,7 +275,7 @@ impl Case {
             }
         }
         seen.healed = world.now - start;
-        // The checks that a run ends with.
+        // Run the final checks of a normal run.
         world.heal();
         world.run();
         Ok(seen)
@@ -287,7 +287,7 @@ fn disconnect(world: &mut World<StoreWorkload>, member: usize, peer: usize) {
     world.queue.push(world.now + 1, Event::Disconnected { member, peer, life });
 }
 
-/// The member that leads with a majority that follows it, if there is one.
+/// Returns the leader that a majority follows, if any.
 fn led(world: &World<StoreWorkload>) -> Option<usize> {
     let rafts = || world.members.iter().map(|member| member.replica.as_ref().map(|r| r.raft()));
     (0..world.members.len()).find(|leader| {
@@ -301,7 +301,7 @@ fn led(world: &World<StoreWorkload>) -> Option<usize> {
     })
 }
 
-/// Whether a majority would vote for some member that it is connected to.
+/// Returns whether some member is connected to a majority that would vote for it.
 fn is_electable(world: &World<StoreWorkload>, digraph: Digraph) -> bool {
     let last = |member: usize| world.watch.seen[member].last;
     (0..digraph.members).any(|hub| {
@@ -312,12 +312,11 @@ fn is_electable(world: &World<StoreWorkload>, digraph: Digraph) -> bool {
     })
 }
 
-/// The highest term of any member.
 fn highest_term(world: &World<StoreWorkload>) -> u64 {
     world.watch.seen.iter().map(|seen| seen.term.value()).max().unwrap_or_default()
 }
 
-/// Whether all members have the same log and have applied all of it.
+/// Returns whether all members have the same log and have applied all of it.
 fn agree(world: &World<StoreWorkload>) -> bool {
     let mut states = world.members.iter().map(|member| {
         let replica = member.replica.as_ref()?;

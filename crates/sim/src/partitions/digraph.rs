@@ -1,12 +1,12 @@
-//! Who hears whom: a directed graph of members.
+//! Directed graphs of the links between members.
 
 use std::fmt;
 
-/// Which member hears which.
+/// The set of open links.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Digraph {
     pub(super) members: usize,
-    /// A bit for each pair of who is heard by whom.
+    /// One bit for each pair of sender and receiver.
     arcs: u64,
 }
 
@@ -21,7 +21,7 @@ impl Digraph {
         digraph
     }
 
-    /// The digraph that a text says, such as `1-2 1>3`: 1 and 2 hear each other, and 3 hears 1.
+    /// Parses a list of links. `1-2` is a two-way link, and `1>3` leads only from 1 to 3.
     pub(super) fn parse(members: usize, text: &str) -> Self {
         let mut digraph = Self { members, arcs: 0 };
         for word in text.split_whitespace() {
@@ -59,7 +59,7 @@ impl Digraph {
         self.members / 2 + 1
     }
 
-    /// Whether some majority is connected among itself, in both directions.
+    /// Returns whether some majority is fully connected in both directions.
     pub(super) fn has_quorum(self) -> bool {
         (0_u32..1 << self.members).any(|set| {
             let is_in = |member: usize| set >> member & 1 == 1;
@@ -70,18 +70,18 @@ impl Digraph {
         })
     }
 
-    /// Whether a member is connected to a majority, in both directions: it could lead.
+    /// Returns whether a member has two-way links to a majority, and so could lead.
     pub(super) fn is_hub(self, member: usize) -> bool {
         let others = (0..self.members).filter(|other| *other != member);
         others.filter(|other| self.is_two_way(member, *other)).count() + 1 >= self.quorum()
     }
 
-    /// Whether some member could lead.
+    /// Returns whether some member could lead.
     pub(super) fn has_hub(self) -> bool {
         (0..self.members).any(|member| self.is_hub(member))
     }
 
-    /// The same with other names: the member at `place` is called `names[place]`.
+    /// Returns the digraph in which each member `slot` is renamed to `names[slot]`.
     pub(super) fn renamed(self, names: &[usize]) -> Self {
         let mut renamed = Self { arcs: 0, ..self };
         for (from, to) in self.pairs().filter(|(from, to)| self.is_open(*from, *to)) {
@@ -90,13 +90,13 @@ impl Digraph {
         renamed
     }
 
-    /// The same for all digraphs that differ in names only.
+    /// Returns a representative that is equal for all isomorphic digraphs.
     pub(super) fn class(self) -> Self {
         let all = orders(self.members);
         all.iter().map(|names| self.renamed(names)).min().expect("there are orders")
     }
 
-    /// The links outside, with members counted from 1.
+    /// Returns the missing links, with members numbered from 1.
     pub(super) fn cut(self) -> Vec<(usize, usize)> {
         let cut = self.pairs().filter(|(from, to)| !self.is_open(*from, *to));
         cut.map(|(from, to)| (from + 1, to + 1)).collect()
@@ -118,7 +118,7 @@ impl fmt::Display for Digraph {
     }
 }
 
-/// All orders of so many things.
+/// Returns all permutations of `0..count`.
 pub(super) fn orders(count: usize) -> Vec<Vec<usize>> {
     let Some(fewer) = count.checked_sub(1) else { return vec![Vec::new()] };
     let insert = |order: Vec<usize>| {

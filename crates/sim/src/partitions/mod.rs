@@ -1,22 +1,22 @@
-//! The catalogue of partitions: who hears whom, as a directed graph, and what must come of it.
+//! Tests of partial network partitions, each described by a directed graph.
 //!
-//! A network seldom falls into clean halves. A cable, a switch or a rule of a firewall takes single
-//! links away, often in one direction only, and then elections can go wrong without any other
-//! fault: a member that hears no leader deposes one that serves (Cloudflare 2020), or whoever could
-//! be elected does not ask (the cases of OmniPaxos, EuroSys 2023). Here a calm cluster elects a
-//! leader, then all links outside a digraph are cut for good, and this must hold:
+//! A network seldom splits into clean halves. A cable, a switch or a firewall rule cuts single
+//! links, often in one direction only. That is enough to break elections. A member that cannot
+//! reach the leader may depose it (Cloudflare 2020). The only electable member may never campaign
+//! (OmniPaxos, EuroSys 2023).
 //!
-//! - Where a majority is connected among itself, in both directions, a leader that a majority
-//!   follows is there within ten of the longest election timeouts, stays, and writes are served.
-//! - A leader that is still connected to a majority stays, whoever else hears it no longer.
-//! - Where no member has links in both directions to a majority, nobody leads.
-//! - Terms come to rest, everywhere.
-//! - Once all links are open, all members come to the same state.
+//! Each test elects a leader and then cuts all links outside a digraph. These rules must hold:
 //!
-//! In between, where a member is connected to a majority that is not connected among itself, it
-//! leads if its log is not behind those of a majority. Whether it is depends on what was under way
-//! when the links were cut, so a leader is possible, and not promised: votes are not for a log that
-//! is behind, and whoever is ahead may not be able to ask a majority.
+//! - If a majority is fully connected, a stable leader exists within ten maximum election timeouts
+//!   and serves writes.
+//! - A leader that is still connected to a majority keeps its leadership.
+//! - If no member has two-way links to a majority, there is no leader.
+//! - Terms stop rising at all members.
+//! - After all links are restored, all members converge.
+//!
+//! A member may also be connected to a majority that is not fully connected. It can lead only if
+//! its log is at least as up to date as theirs. That depends on the messages in transit at the cut,
+//! so a leader is possible but not guaranteed.
 
 mod case;
 mod digraph;
@@ -30,7 +30,7 @@ use digraph::Digraph;
 use crate::queue::Time;
 use crate::random::{MILLION, Random};
 
-/// How many election timeouts a short look takes.
+/// The length of a short observation, in election timeouts.
 const SHORT: Time = 40;
 
 /// Ten minutes.
@@ -52,7 +52,7 @@ fn three_members_have_sixteen_digraphs_up_to_renaming() {
     assert_eq!(all.len(), 64);
     let classes: BTreeSet<Digraph> = all.iter().map(|digraph| digraph.class()).collect();
     assert_eq!(classes.len(), 16);
-    // For three, whoever is connected to a majority is one with it.
+    // With three members, a hub and one of its peers are a fully connected majority.
     assert!(all.iter().all(|digraph| digraph.has_quorum() == digraph.has_hub()));
     assert_eq!(all.iter().filter(|digraph| digraph.has_quorum()).count(), 37);
 }
@@ -127,8 +127,8 @@ fn a_sample_of_the_partitions_of_five() {
     try_all("five", cases);
 }
 
-/// A digraph of five members of some density: single links or whole connections, and for every
-/// other a majority that is connected among itself.
+/// Returns a digraph of five members with a random density, which may be symmetric. Half of the
+/// digraphs are made to contain a fully connected majority.
 fn draw(random: &mut Random) -> Digraph {
     const MEMBERS: usize = 5;
     let density = MILLION / 10 * u32::try_from(random.between(1, 9)).expect("small");
@@ -173,7 +173,7 @@ fn partitions_of_ten_minutes() {
     try_all("ten minutes", cases);
 }
 
-/// Runs them, and fails with all that failed.
+/// Runs all cases, then panics with the list of failures, if any.
 fn try_all(name: &str, cases: impl Iterator<Item = Case>) {
     let mut summary = Summary::default();
     let mut failures = Vec::new();
@@ -188,16 +188,16 @@ fn try_all(name: &str, cases: impl Iterator<Item = Case>) {
     assert!(failures.is_empty(), "{count} partitions failed:\n{}", failures.join("\n"));
 }
 
-/// What many cases came to.
+/// Statistics over many cases.
 #[derive(Debug, Default)]
 struct Summary {
     cases: usize,
-    /// With a majority that is connected among itself.
+    /// The number of cases with a fully connected majority.
     promised: usize,
-    /// With somebody who could lead, and no such majority; and how many of them were led.
+    /// The number of other cases in which some member could lead.
     possible: usize,
     possible_led: usize,
-    /// Over the promised: when there was no leader with a majority for the last time.
+    /// The last time without a leader, for each case with a fully connected majority.
     leaderless: Vec<Time>,
     terms_before: Vec<u64>,
     terms_after: Vec<u64>,
@@ -221,7 +221,7 @@ impl Summary {
         self.healed.push(seen.healed);
     }
 
-    /// Says it, to those who ask for the output of tests.
+    /// Prints the statistics to the test output.
     fn tell(&mut self, name: &str) {
         eprintln!(
             "{name}: {} cases; {} with a connected majority; {} of {} others that could be led \

@@ -1,21 +1,22 @@
-//! Partitions with a name: known from failures of others, or extreme in some way.
+//! Partitions known from published failures, and extreme cases.
 //!
-//! The first member leads when the links are cut. `1-2`: the two hear each other; `1>2`: 2 hears 1.
+//! Member 1 leads when the links are cut. `1-2` is a two-way link, and `1>2` leads only from 1 to
+//! 2.
 
 use super::case::{Case, Manner};
 use super::digraph::Digraph;
 use crate::queue::Time;
 
-/// A partition, and whether the cluster is led in the end.
+/// A partition and its expected result.
 pub(super) struct Named {
     pub(super) name: &'static str,
     members: usize,
-    /// What comes before it for a time, if anything does.
+    /// An optional partition that briefly precedes this one.
     before: Option<&'static str>,
     links: &'static str,
-    /// Whether somebody leads in the end.
+    /// True if the cluster must have a leader at the end.
     is_led: bool,
-    /// Whether it is looked at for ten minutes too.
+    /// True if the partition is also tested for ten minutes.
     pub(super) is_long: bool,
 }
 
@@ -23,14 +24,14 @@ const fn named(name: &'static str, members: usize, links: &'static str, is_led: 
     Named { name, members, before: None, links, is_led, is_long: false }
 }
 
-/// The same, looked at for ten minutes too.
+/// Adds a partition to the ten-minute test.
 const fn long(named: Named) -> Named {
     Named { is_long: true, ..named }
 }
 
 pub(super) const ALL: &[Named] = &[
-    // Cloudflare 2020, and the chained case of OmniPaxos: two of three do not hear each other, and
-    // each in turn would depose the other if whom both hear let it.
+    // Cloudflare 2020, and the chained case of OmniPaxos. Two members cannot reach each other. They
+    // would depose each other in turn if the third member allowed it.
     long(named("chain of three, an end leads", 3, "1-3 2-3", true)),
     long(named("chain of three, the middle leads", 3, "1-2 1-3", true)),
     long(named("circle of three in one direction", 3, "1>2 2>3 3>1", false)),
@@ -40,24 +41,24 @@ pub(super) const ALL: &[Named] = &[
     long(named("one of three hears nobody, and is heard", 3, "1-2 3>1 3>2", true)),
     named("one of three is not heard, and hears", 3, "1-2 1>3 2>3", true),
     long(named("no link at all", 5, "", false)),
-    // OmniPaxos: all lose the quorum but one, which hears the leader still and so must be told
-    // that it lives no longer.
+    // OmniPaxos: only one follower reaches a quorum. It still receives heartbeats, so the leader
+    // must step down first.
     long(named("quorum loss: only one follower is connected, to all", 5, "1-2 2-3 2-4 2-5", true)),
     named("only the leader is connected, to all", 5, "1-2 1-3 1-4 1-5", true),
-    // OmniPaxos: the only member that could lead lacks entries that each of the others has. No
-    // vote goes to it, as it must be; those who have the entries cannot ask a majority.
+    // OmniPaxos: the only hub lacks entries that all others have, so it correctly receives no
+    // votes. The other members cannot reach a majority.
     long(Named {
         before: Some("1-3 1-4 1-5 2-3 2-4 2-5 3-4 3-5 4-5"),
         ..named("constrained: the only hub lacks entries", 5, "2-3 2-4 2-5", false)
     }),
-    // The same, but one of those who have the entries is connected to a majority as well.
+    // As above, but one member with the entries also reaches a majority.
     Named {
         before: Some("1-3 1-4 1-5 2-3 2-4 2-5 3-4 3-5 4-5"),
         ..named("one hub lacks entries, another has them", 5, "2-3 2-4 2-5 3-4", true)
     },
     named("chain of five, an end leads", 5, "1-2 2-3 3-4 4-5", true),
     named("chain of five, the middle leads", 5, "2-3 3-1 1-4 4-5", true),
-    // Each member hears a majority, and no two the same.
+    // Each member reaches a different majority.
     long(named("ring of majorities", 5, "1-2 2-3 3-4 4-5 5-1", true)),
     long(named("ring in one direction", 5, "1>2 2>3 3>4 4>5 5>1", false)),
     named("tournament", 5, "1>2 1>3 2>3 2>4 3>4 3>5 4>5 4>1 5>1 5>2", false),
@@ -99,8 +100,8 @@ pub(super) const ALL: &[Named] = &[
 ];
 
 impl Named {
-    /// Whether somebody leads in the end. While nobody asks for anything there are no entries that
-    /// a member could lack.
+    /// Returns whether the cluster must have a leader at the end. With idle clients, no member can
+    /// lack entries.
     pub(super) fn is_led(&self, manner: Manner) -> bool {
         self.is_led || self.before.is_some() && matches!(manner, Manner::Quiet)
     }

@@ -6,7 +6,7 @@ fn ids(places: &[usize]) -> BTreeSet<NodeId> {
     places.iter().map(|place| id(*place)).collect()
 }
 
-/// The members that come after `before`.
+/// Returns the successor of `before` with a new membership.
 fn then(before: &Members, membership: Membership) -> Members {
     let all: BTreeSet<NodeId> = membership.members().collect();
     let contexts = all.iter().map(|id| (*id, context(*id, 0))).collect();
@@ -27,10 +27,10 @@ fn with_learners(voters: &[usize], learners: &[usize]) -> Membership {
 const AT: Key = (Index::new(5), Term::new(2));
 const FIRST: Key = (Index::ZERO, Term::ZERO);
 
-/// A leader whose term begins at 3, and that takes all up to 4 for committed.
+/// A leader with commit index 4 whose term starts at index 3.
 const LEADS: (Index, Option<Index>) = (Index::new(4), Some(Index::new(3)));
 
-/// What is seen of a leader that puts `membership` behind `before`.
+/// Returns the checker's result for appending `membership` after `before`.
 fn seen(before: Membership, membership: Membership) -> Result<Step, String> {
     let before = Members { removed: Vec::new(), ..then(&founders(5), before) };
     let mut roll = Roll::new(before.clone(), 5);
@@ -62,15 +62,15 @@ fn a_step_whose_quorums_need_not_meet_those_before_is_refused() {
     let mut begun = joint(&[0, 1, 3], &[0, 1, 2]);
     begun.learners_next = ids(&[2]);
     let bad = [
-        // Without the old half, with another, and with a voter that has no log yet.
+        // The outgoing half is missing or wrong, or a new voter was not a learner.
         (before.clone(), with_learners(&[0, 3, 4], &[])),
         (before.clone(), joint(&[0, 1, 3], &[0, 1])),
         (before.clone(), joint(&[0, 1, 2, 5], &[0, 1, 2])),
-        // A change that ends with other voters, that forgets a learner, or that begins again.
+        // The change ends with the wrong voters, drops a learner, or begins again.
         (begun.clone(), with_learners(&[0, 1, 2], &[])),
         (begun.clone(), with_learners(&[0, 1, 3], &[])),
         (begun, joint(&[0, 1], &[0, 1, 3])),
-        // Nobody votes.
+        // No voter remains.
         (before, Membership { outgoing: ids(&[0, 1, 2]), ..Membership::default() }),
     ];
     for (before, after) in bad {

@@ -1,8 +1,8 @@
-//! Judges what clients were told of topics: nothing lost, nothing twice, order kept.
+//! Checks that topics lose no message, deliver none twice, and preserve the order.
 //!
-//! Twice, independently. A [`Ledger`] believes neither the log nor the machine: it knows what was
-//! brought, and looks at what each client was given. A [`Model`], too simple to be wrong, does the
-//! commands in the order of the log, and must come to each reply and each answer.
+//! There are two independent checks. A [`Ledger`] compares the appended messages with the delivered
+//! ones, without trusting the log or the state machine. A naive [`Model`] applies the commands in
+//! log order and must produce the same replies and answers.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -15,26 +15,26 @@ use quorate_queue::{Command, Error, Reply};
 
 use super::topics::{Answer, Query};
 
-/// An operation on topics, as far as it is judged.
+/// An operation on topics.
 #[derive(Clone, Debug)]
 pub(super) struct Deed {
     pub(super) invoked: u64,
-    /// When its client was answered, if it was.
+    /// The time of the response, if one arrived.
     pub(super) returned: Option<u64>,
-    /// Where in the log it was done: of a question, behind which entry.
+    /// The log index of a command, or the applied index at which a query was answered.
     pub(super) index: Option<u64>,
     pub(super) what: What,
 }
 
 #[derive(Clone, Debug)]
 pub(super) enum What {
-    /// A command, and what it came to, as far as anybody was told.
+    /// A command and its reply, if known.
     Command(Command, Option<Reply>),
-    /// A question, and its answer.
+    /// A query and its answer, if known.
     Question(Query, Option<Answer>),
 }
 
-/// Judges a history. What is wrong with it, in one line.
+/// Checks a history. An error describes the violation in one line.
 pub(super) fn judge(deeds: &[Deed]) -> Result<(), String> {
     Ledger::default().judge(deeds)?;
     let mut order: Vec<_> = deeds.iter().filter_map(|deed| Some((deed.place()?, deed))).collect();
@@ -48,17 +48,17 @@ pub(super) fn judge(deeds: &[Deed]) -> Result<(), String> {
 }
 
 impl Deed {
-    /// Where it comes in the order of the log.
+    /// Returns the operation's position in log order.
     fn place(&self) -> Option<(u64, bool)> {
         let is_question = matches!(self.what, What::Question(..));
         self.index.map(|index| (index, is_question))
     }
 }
 
-/// What was brought, and who was given it.
+/// The appended and the delivered messages.
 #[derive(Debug, Default)]
 struct Ledger {
-    /// When each message was first on its way.
+    /// The invocation time of each message's append.
     brought: BTreeMap<Bytes, u64>,
     given: BTreeMap<Bytes, usize>,
 }
@@ -100,7 +100,7 @@ impl Ledger {
     }
 }
 
-/// A message by who brought it.
+/// Describes a message by the operation that appended it.
 fn describe(message: &Message) -> String {
     let number = |at: usize| {
         let bytes = message.body.get(at..at + 8).and_then(|bytes| bytes.first_chunk::<8>());
@@ -109,8 +109,8 @@ fn describe(message: &Message) -> String {
     format!("message {} (of operation {}, place {})", message.id, number(0), number(8))
 }
 
-/// The topics, done naively: in order of creation, each with the messages that are left and how
-/// many there ever were.
+/// A naive model of the topics in creation order. Each has its creation number, name, remaining
+/// messages and total message count.
 #[derive(Debug, Default)]
 struct Model {
     made: u64,
@@ -224,7 +224,7 @@ mod tests {
 
     use super::*;
 
-    /// A command that is done at its place in the list, one after the other.
+    /// Returns a command that is applied at index `at` and overlaps no other.
     fn done(at: u64, command: Command, reply: Reply) -> Deed {
         let what = What::Command(command, Some(reply));
         Deed { invoked: at * 10, returned: Some(at * 10 + 5), index: Some(at), what }

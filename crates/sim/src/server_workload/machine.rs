@@ -1,4 +1,4 @@
-//! Store and topics behind one log, as in a server.
+//! The store and the topics as one state machine, as in a server.
 
 use std::io::{self, Read};
 
@@ -8,19 +8,19 @@ use quorate_replica::{Command, StateMachine, Wants, WriteOut};
 use super::topics::{Answer, Query};
 use crate::store_workload::{StoreMachine, Told};
 
-/// Both machines; the first byte of a command says whose it is.
+/// The combined state machine. The first byte of a command selects the store or the topics.
 #[derive(Debug)]
 pub struct ServerMachine {
     pub(super) store: StoreMachine,
     topics: Topics,
 }
 
-/// What one of them replies.
+/// The reply to a command.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Reply {
-    /// The store.
+    /// A reply from the store.
     Store(Told),
-    /// The topics.
+    /// A reply from the topics.
     Topics(quorate_queue::Reply),
 }
 
@@ -29,7 +29,7 @@ impl ServerMachine {
         Self { store, topics: Topics::new() }
     }
 
-    /// Answers a question about topics from the state as it is.
+    /// Answers a query about topics from the current state.
     pub(super) fn ask(&self, query: &Query) -> Answer {
         let reader = self.topics.reader();
         match query {
@@ -59,7 +59,7 @@ impl StateMachine for ServerMachine {
         }
     }
 
-    /// The topics, then the store to the end.
+    /// Writes the topics first, because the store reads to the end of the snapshot.
     fn snapshot(&self) -> WriteOut {
         let (topics, store) = (self.topics.snapshot(), self.store.snapshot());
         Box::new(move |out| {

@@ -1,8 +1,7 @@
-//! What a server replicates, as a workload: the store, and in some runs topics of messages beside
-//! it. It is what `quorate sim` runs.
+//! The workload of `quorate sim`: the store and, in some runs, message topics.
 //!
-//! Operations on the store are made and judged as in [`StoreWorkload`]; those on topics by
-//! [`judge`](judge::judge): nothing lost, nothing twice, order kept.
+//! [`StoreWorkload`] generates and checks the operations on the store. [`checker`] checks the
+//! operations on topics.
 
 mod judge;
 mod machine;
@@ -19,38 +18,38 @@ use crate::workload::{History, Operation, Outcome, Request, Response, Turn, Work
 use judge::{Deed, What};
 use machine::{Reply, ServerMachine};
 
-/// The server's state machine, and clients of it.
+/// The server's state machine and its clients.
 #[derive(Clone, Debug, Default)]
 pub struct ServerWorkload {
     store: StoreWorkload,
-    /// Of a hundred operations, so many are on topics. Drawn at the first.
+    /// The percentage of operations on topics, chosen at the first operation.
     topics: Option<u64>,
 }
 
-/// A command of one of the machines.
+/// A command for the store or the topics.
 #[derive(Clone, Debug)]
 pub enum Command {
-    /// Of the store.
+    /// A command for the store.
     Store(Change),
-    /// Of the topics.
+    /// A command for the topics.
     Topics(quorate_queue::Command),
 }
 
-/// A question to one of the machines.
+/// A query to the store or the topics.
 #[derive(Clone, Debug)]
 pub enum Query {
-    /// To the store.
+    /// A query to the store.
     Store(history::Request),
-    /// To the topics.
+    /// A query to the topics.
     Topics(topics::Query),
 }
 
 /// The answer to a [`Query`].
 #[derive(Clone, Debug, PartialEq)]
 pub enum Answer {
-    /// Of the store.
+    /// An answer from the store.
     Store(history::Response),
-    /// Of the topics.
+    /// An answer from the topics.
     Topics(topics::Answer),
 }
 
@@ -111,7 +110,7 @@ impl Workload for ServerWorkload {
         let deeds: Vec<_> = operations.iter().filter_map(of_topics).collect();
         judge::judge(&deeds)?;
         let operations = operations.iter().filter_map(of_store).collect();
-        // The numbers are those of all operations together: nothing of the store needs them.
+        // These numbers refer to the unfiltered history, and the store's check does not need them.
         drop(applied);
         self.store.check(History { operations, applied: Vec::new() })
     }
@@ -125,8 +124,8 @@ impl Workload for ServerWorkload {
     }
 }
 
-/// How many of a hundred operations are on topics in a run: in two of three none, so that the store
-/// is pressed as it was without them; in the others some, or nearly all.
+/// Returns the percentage of operations on topics for a run. It is 0 in two thirds of the runs,
+/// which keeps the full load on the store.
 fn share(random: &mut Random) -> u64 {
     match random.below(3) {
         0 => random.between(10, 90),
@@ -134,7 +133,7 @@ fn share(random: &mut Random) -> u64 {
     }
 }
 
-/// An operation, if it is on the store.
+/// Converts an operation on the store. Returns `None` for other operations.
 fn of_store(operation: &Operation<ServerWorkload>) -> Option<Operation<StoreWorkload>> {
     let outcome = match &operation.outcome {
         Outcome::Returned { at, response } => {
@@ -176,7 +175,7 @@ fn response_of_store(response: &Response<Reply, Answer>) -> Option<ResponseOfSto
     }
 }
 
-/// An operation, if it is on topics, as it is judged. What was refused was not done.
+/// Converts an operation on topics. Returns `None` for other operations and for rejected ones.
 fn of_topics(operation: &Operation<ServerWorkload>) -> Option<Deed> {
     let (reply, answer) = match &operation.outcome {
         Outcome::Returned { response: Response::Reply(Reply::Topics(reply)), .. }

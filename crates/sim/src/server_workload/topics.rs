@@ -1,4 +1,4 @@
-//! What clients ask of topics.
+//! Generates client requests for topics.
 
 use bytes::{BufMut, Bytes, BytesMut};
 use quorate_proto::v1::{
@@ -8,21 +8,21 @@ use quorate_queue::{Command, Error};
 
 use crate::workload::{Request, Turn};
 
-/// A question about topics.
+/// A query about topics.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Query {
-    /// Which there are.
+    /// Lists the topics.
     Topics,
-    /// How many messages one has.
+    /// Returns the number of messages in a topic.
     Length {
-        /// Which one.
+        /// The name of the topic.
         topic: String,
     },
-    /// What is at its beginning.
+    /// Returns the first messages of a topic.
     Peek {
-        /// Of which one.
+        /// The name of the topic.
         topic: String,
-        /// So much at most.
+        /// The maximum number of messages.
         max: u32,
     },
 }
@@ -32,21 +32,21 @@ pub enum Query {
 pub enum Answer {
     /// The topics, in order of creation.
     Topics(Vec<Topic>),
-    /// How many messages there are.
+    /// The number of messages.
     Length(Result<u64, Error>),
-    /// These are at the beginning.
+    /// The first messages.
     Peek(Result<Vec<Message>, Error>),
 }
 
-/// How many names of topics there are. Few, so that clients meet; their order is not that in which
-/// topics are made.
+/// The number of topic names. It is small, so that clients contend. Topics are created in random
+/// order.
 const NAMES: u64 = 4;
 
-/// Messages of a batch at most.
+/// The maximum number of messages in a batch.
 const BATCH_MAX: u64 = 5;
 
-/// What a client asks for next. A topic is made now and then, seldom removed; there is a little
-/// more to take than there is brought, so that topics run empty.
+/// Returns a client's next request. Topics are created occasionally and deleted rarely. Consumers
+/// are frequent enough that topics run empty.
 pub(super) fn next(turn: Turn<'_>) -> Request<Command, Query> {
     let Turn { random, operation, settings, client: _ } = turn;
     let topic = format!("t{}", random.below(NAMES));
@@ -70,7 +70,7 @@ pub(super) fn next(turn: Turn<'_>) -> Request<Command, Query> {
     }
 }
 
-/// A message that no other operation brings, and no other place of its batch.
+/// Returns a message that is unique to an operation and a position in its batch.
 fn message(operation: u64, place: u64, length: usize) -> Bytes {
     let mut bytes = BytesMut::with_capacity(length.max(16));
     bytes.put_u64_le(operation);

@@ -10,22 +10,22 @@ use crate::violation::demand;
 use crate::workload::{Outcome, Request, Workload};
 use crate::world::{Event, World};
 
-/// The longest time from an answer to a needless repetition.
+/// The maximum time between an answer and a redundant retry.
 const LATE_MAX: Time = 20_000_000;
 
-/// Whether a request is sent again although it was answered.
+/// The state of a redundant retry, which is sent after the request was answered.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Late {
-    /// It is not.
+    /// No retry is planned.
     Never,
-    /// It is to be. Pinned: until then its client says that it needs the reply.
+    /// A retry is scheduled. If it is pinned, the client does not acknowledge the reply before it.
     Due { is_pinned: bool },
-    /// It was.
+    /// The retry was sent.
     Sent { is_pinned: bool },
 }
 
 impl<W: Workload> Clients<W> {
-    /// The client of an operation needs nothing more for it.
+    /// Allows the client to acknowledge an operation's reply.
     pub(crate) fn release(&mut self, operation: usize) {
         let client = &mut self.clients[self.history[operation].client];
         if let Some(ticket) = &self.open[operation].ticket {
@@ -33,24 +33,25 @@ impl<W: Workload> Clients<W> {
         }
     }
 
-    /// The term in which an operation was first proposed.
+    /// Returns the term in which an operation was first proposed.
     pub(crate) fn first_term_of(&self, operation: usize) -> Term {
         self.open[operation].first_term.unwrap_or_default()
     }
 
-    /// Whether an operation is a request of a session that may be sent again.
+    /// Returns whether an operation belongs to a session and may be retried.
     pub(crate) fn may_repeat(&self, operation: usize) -> bool {
         self.open[operation].ticket.is_some_and(|ticket| !ticket.is_reuse)
     }
 
-    /// A request of a session was answered: perhaps it is to be sent again all the same.
+    /// Handles the answer to a session's request. Returns the time of a redundant retry, if one is
+    /// planned.
     fn on_told(&mut self, now: Time, operation: usize) -> Option<Time> {
         let ticket = self.open[operation].ticket?;
         let client = &mut self.clients[self.history[operation].client];
         client.caller.on_answered(&ticket);
         let late = match client.random.below(100) {
             0 if !ticket.is_reuse => Late::Due { is_pinned: true },
-            // It says that it needs the reply no more, and asks for it: a mistake.
+            // A deliberate client error: acknowledge the reply, then request it again.
             1..4 if !ticket.is_reuse => Late::Due { is_pinned: false },
             _ => Late::Never,
         };
@@ -66,7 +67,7 @@ impl<W: Workload> Clients<W> {
 }
 
 impl<W: Workload> World<W> {
-    /// An operation begins to be asked.
+    /// Sends the first attempt of an operation.
     pub(crate) fn ask_first(&mut self, operation: usize) {
         self.send_attempt(operation);
         if !self.clients.may_repeat(operation) {
@@ -86,20 +87,20 @@ impl<W: Workload> World<W> {
         self.queue.push(at, Event::Ask { attempt, member });
     }
 
-    /// An operation is to be asked again at that time, and at no other.
+    /// Schedules the retry of an operation, replacing any earlier schedule.
     fn ask_again_at(&mut self, operation: usize, at: Time) {
         self.clients.open[operation].again_at = at;
         self.queue.push(at, Event::AskAgain { operation });
     }
 
-    /// A client learns that there will be no answer to an attempt.
+    /// Schedules a retry after the client has learned that an attempt will not be answered.
     pub(crate) fn ask_again_soon(&mut self, operation: usize, at: Time) {
         if self.clients.may_repeat(operation) && self.clients.is_open(operation) {
             self.ask_again_at(operation, at);
         }
     }
 
-    /// A client may want to ask again.
+    /// Retries an operation, if a retry is due.
     pub(crate) fn ask_again(&mut self, operation: usize) {
         let open = &mut self.clients.open[operation];
         if self.now < open.again_at {
@@ -121,7 +122,7 @@ impl<W: Workload> World<W> {
         }
     }
 
-    /// The answer to an attempt arrives.
+    /// Delivers the answer to an attempt.
     pub(crate) fn on_answer(&mut self, attempt: usize) {
         let operation = self.clients.operation_of(attempt);
         match self.clients.answer(self.now, attempt) {
@@ -140,8 +141,8 @@ impl<W: Workload> World<W> {
         }
     }
 
-    /// The sessions refused an attempt, which was not applied then. What that says of the others is
-    /// the client's to know.
+    /// Handles an attempt that the session table rejected. Other attempts of the operation may
+    /// still have been applied.
     fn on_refusal(&mut self, operation: usize, error: SessionError) {
         let Some(ticket) = self.clients.open[operation].ticket else { return };
         self.check_refusal(operation, error);
@@ -159,7 +160,7 @@ impl<W: Workload> World<W> {
             return;
         }
         if ticket.is_reuse {
-            // The only attempt: it has certainly not been done.
+            // This was the only attempt, so the operation was certainly not applied.
             return self.clients.refuse(operation);
         }
         match error {
@@ -170,7 +171,7 @@ impl<W: Workload> World<W> {
                 open.ticket.as_mut().expect("it has one").renew(at);
                 self.send_attempt(operation);
             }
-            // What is acknowledged by the time of the next attempt makes room.
+            // Acknowledgements may free space before the next attempt.
             SessionError::Full => self.clients.open[operation].sent -= 1,
             SessionError::Expired { .. }
             | SessionError::ReplyTooLarge { .. }
@@ -182,18 +183,18 @@ impl<W: Workload> World<W> {
         }
     }
 
-    /// Whether a client may be told that its request is refused. The rules of sessions were looked
-    /// at where it was applied; this is what a client may rely on.
+    /// Checks the guarantees that a session error makes to the client. The session rules themselves
+    /// are checked when the command is applied.
     fn check_refusal(&self, operation: usize, error: SessionError) {
         let Clients { clients, history, open, .. } = &self.clients;
         let (here, open) = (&history[operation], &open[operation]);
         let Some(ticket) = &open.ticket else { return };
         let place = self.canon.borrow().place_of(operation);
         let is_right = match error {
-            // The only attempt was not applied, so nothing was.
+            // If this was the only attempt, the operation must not have been applied.
             SessionError::Expired { .. } => open.sent > 1 || place.is_none(),
             SessionError::WentBack { .. } => clients[here.client].caller.has_acknowledged(ticket),
-            // Of the two with that number, the other one was applied first.
+            // The other request with this sequence number was applied first.
             SessionError::Reused { .. } => {
                 ticket.is_reuse || matches!(here.outcome, Outcome::Returned { .. })
             }

@@ -9,45 +9,44 @@ use super::may_forget;
 use crate::random::Random;
 use crate::schedule::Settings;
 
-/// One client under its names.
+/// The sessions of one client.
 #[derive(Debug)]
 pub(crate) struct Caller {
-    /// Its number among the clients.
     client: usize,
-    /// The names that it took, the latest last.
+    /// The sessions in creation order.
     sessions: Vec<Session>,
-    /// The session that requests are of.
+    /// The session used for new requests.
     current: usize,
-    /// The highest index that it was told.
+    /// The highest log index that the client has received.
     known: u64,
-    /// The number of requests that it sent with a key.
+    /// The number of requests sent with an idempotency key.
     keys: u128,
 }
 
-/// A name, and what was done under it.
+/// The client's state for one session.
 #[derive(Debug)]
 struct Session {
     id: ClientId,
-    /// The highest number that it gave.
+    /// The highest sequence number assigned.
     last: u64,
-    /// The highest number that it said to need no reply to.
+    /// The highest sequence number acknowledged.
     acknowledged: u64,
-    /// The numbers that it needs replies to, or is to send again.
+    /// The sequence numbers that await a reply or a retry.
     open: BTreeSet<u64>,
-    /// A number of which it knows that its request was applied.
+    /// The sequence number of a request that is known to be applied.
     answered: Option<u64>,
 }
 
-/// What a request has in its session; all attempts have the same.
+/// A request's identity in its session, shared by all its attempts.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Ticket {
     session: usize,
     sequence: u64,
     since: Option<u64>,
-    /// The key that the request has instead of a number.
+    /// The idempotency key, if the request uses one instead of a sequence number.
     key: Option<ClientId>,
-    /// The number was another request's: a mistake, which must not go unnoticed. Never repeated,
-    /// so that it is known whether it was done.
+    /// True if the request deliberately reuses a sequence number, which must be detected. Such a
+    /// request is never retried, so its outcome is unambiguous.
     pub(crate) is_reuse: bool,
 }
 
@@ -56,15 +55,15 @@ impl Caller {
         Self { client, sessions: Vec::new(), current: 0, known: 0, keys: 0 }
     }
 
-    /// A number for a new request; none if it is to have no session.
+    /// Returns the ticket for a new request, or `None` if the request uses no session.
     pub(crate) fn begin(&mut self, random: &mut Random, settings: &Settings) -> Option<Ticket> {
         if random.below(100) >= settings.sessions {
             return None;
         }
         match random.below(100) {
-            // As a program that is run anew.
+            // Simulate a restarted program.
             0..3 => self.take_name(),
-            // As one that was idle for long.
+            // Simulate a program that was idle for a long time.
             3..5 if !self.sessions.is_empty() => self.current = random.place(self.sessions.len()),
             0..100 if self.sessions.is_empty() => self.take_name(),
             _ => {}
@@ -73,7 +72,7 @@ impl Caller {
             let (session, key) = (self.current, Some(self.draw_key()));
             return Some(Ticket { session, sequence: 0, since: None, key, is_reuse: false });
         }
-        // Without an index the promise is as long as the memory of the table.
+        // Without `since`, the guarantee holds only until the table evicts the session.
         let is_bound = may_forget(settings) || random.below(4) > 0;
         let since = is_bound.then_some(self.known);
         let session = &mut self.sessions[self.current];
@@ -89,7 +88,7 @@ impl Caller {
         Some(Ticket { session, sequence, since, key: None, is_reuse: false })
     }
 
-    /// Returns a key that no other request has, and no session.
+    /// Returns a key that differs from all other keys and session ids.
     fn draw_key(&mut self) -> ClientId {
         self.keys += 1;
         let client = u128::try_from(self.client).expect("clients are few");
@@ -98,7 +97,7 @@ impl Caller {
 
     fn take_name(&mut self) {
         let (client, number) = (self.client, self.sessions.len());
-        // Whoever is first is not always the least.
+        // The order of ids must differ from the order of creation.
         let id = u128::try_from(client + 100 * number).expect("they are few");
         let id = scattered(id);
         let (open, answered) = (BTreeSet::new(), None);
@@ -106,14 +105,14 @@ impl Caller {
         self.current = number;
     }
 
-    /// What stands before a request of this ticket that is sent now.
+    /// Returns the session header for a new attempt.
     pub(crate) fn head(&mut self, random: &mut Random, ticket: &Ticket) -> Head {
         if let Some(key) = ticket.key {
             return Head::of_key(key);
         }
         let session = &mut self.sessions[ticket.session];
         let through = session.open.first().map_or(session.last, |first| first - 1);
-        // Not each request says all that could be said.
+        // Some requests acknowledge less than they could.
         let through = if random.below(4) == 0 { session.acknowledged } else { through };
         let acknowledged = through.min(ticket.sequence - 1);
         session.acknowledged = session.acknowledged.max(acknowledged);
@@ -125,39 +124,39 @@ impl Caller {
         }
     }
 
-    /// Whether the client ever said that it needs no reply to the request of a ticket.
+    /// Returns whether the client has acknowledged the reply to a request.
     pub(crate) fn has_acknowledged(&self, ticket: &Ticket) -> bool {
         ticket.sequence <= self.sessions[ticket.session].acknowledged
     }
 
-    /// The client needs nothing more for the request of a ticket.
+    /// Allows the reply to a request to be acknowledged.
     pub(crate) fn release(&mut self, ticket: &Ticket) {
         if !ticket.is_reuse {
             self.sessions[ticket.session].open.remove(&ticket.sequence);
         }
     }
 
-    /// The request of a ticket was applied.
+    /// Records that a request was applied.
     pub(crate) fn on_answered(&mut self, ticket: &Ticket) {
         if ticket.key.is_none() {
             self.sessions[ticket.session].answered = Some(ticket.sequence);
         }
     }
 
-    /// A member told an index.
+    /// Records a log index received from a member.
     pub(crate) fn learn(&mut self, index: Index) {
         self.known = self.known.max(index.value());
     }
 }
 
-/// Returns the id for a number. Different numbers have different ids, in another order.
+/// Maps a number to a unique id, without preserving the order.
 fn scattered(number: u128) -> ClientId {
     ClientId::new(number.wrapping_mul(0x9e37_79b9_7f4a_7c15_f39c_c060_5ced_c835))
 }
 
 impl Ticket {
-    /// The only attempt was refused since the session may have been forgotten: it was not applied,
-    /// and neither was anything of this ticket up to that index.
+    /// Renews a ticket whose only attempt was rejected as expired at index `at`. The request was
+    /// certainly not applied up to that index.
     pub(crate) fn renew(&mut self, at: Index) {
         self.since = Some(at.value());
     }

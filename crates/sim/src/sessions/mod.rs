@@ -1,13 +1,10 @@
-//! Sessions in the simulated world: clients that number their requests and ask again, and a second
-//! opinion on what each request must come to.
+//! The client side of sessions.
 //!
-//! What runs is `quorate_replica::sessions` as it is in production, around the machine of the
-//! workload. `caller` and `asking` are what a client does: it names itself, numbers its requests,
-//! repeats one at another member, at two at once, or long after it was answered, and now and then
-//! makes the mistakes that the protocol has answers for. Some requests have a key instead of a
-//! number. `model` reads the commands of the log in
-//! their order and says of each whether it is applied, repeated or refused, from the rules in
-//! `docs/sessions.md` and not from the code.
+//! Members run the production code of `quorate_replica::sessions` around the workload's state
+//! machine. A client identifies a request by a sequence number or an idempotency key. It may retry
+//! at another member, at two members at once, or long after the answer. It occasionally makes the
+//! mistakes that the protocol must detect. `checkers/sessions.rs` predicts the result of each
+//! command.
 
 mod asking;
 mod caller;
@@ -21,13 +18,13 @@ pub(crate) use asking::Late;
 pub(crate) use caller::{Caller, Ticket};
 pub(crate) use model::{Model, Verdict};
 
-/// As many sessions as no run has.
+/// A session limit that no run reaches.
 pub(crate) const SESSIONS_ENOUGH: u64 = 10_000;
 
-/// More bytes of replies than any run has.
+/// A limit on cached reply bytes that no run reaches.
 pub(crate) const BYTES_ENOUGH: u64 = 64 << 20;
 
-/// The bounds of the table in a run.
+/// Returns the limits of the session table.
 pub(crate) fn limits(settings: &Settings) -> Limits {
     Limits {
         sessions_max: settings.sessions_max,
@@ -35,29 +32,31 @@ pub(crate) fn limits(settings: &Settings) -> Limits {
         client_bytes_max: settings.session_bytes / 2,
         bytes_max: settings.session_bytes,
         reply_bytes_max: settings.reply_bytes,
-        // More than any run has: a request whose key is forgotten may be applied twice.
+        // No run may reach this limit, because a request whose key was evicted can be applied
+        // twice.
         keys_max: Limits::STANDARD.keys_max,
         key_bytes_max: settings.session_bytes,
     }
 }
 
-/// Whether the table may forget a session in a run.
+/// Returns whether the table may evict a session in this run.
 fn may_forget(settings: &Settings) -> bool {
     settings.sessions_max < SESSIONS_ENOUGH || settings.session_bytes < BYTES_ENOUGH
 }
 
-/// What a session keeps of a reply here: whose it is. Machines of users need not know how their
-/// replies become bytes, so the replies themselves stay outside (see [`crate::canon`]). How many
-/// bytes it takes differs from operation to operation, as it does with real replies.
+/// A stand-in for a reply in the session table.
+///
+/// A user's replies need not be serializable, so they are kept in [`crate::checkers::applied_log`].
+/// The encoded size varies by operation, like that of real replies.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Token {
     pub(crate) operation: u64,
 }
 
-/// The fewest bytes of a token.
+/// The minimum size of a token.
 const TOKEN_BYTES: usize = 8;
 
-/// The most bytes of a token, less one.
+/// The exclusive upper bound on the size of a token.
 pub(crate) const TOKEN_BYTES_END: u64 = 41;
 
 impl Token {

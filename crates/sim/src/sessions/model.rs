@@ -1,7 +1,7 @@
-//! What each command of the log must come to, by the rules of `docs/sessions.md`.
+//! A model that predicts the result of each command by the rules in `docs/sessions.md`.
 //!
-//! The plainest table that keeps to them: a few maps. It shares nothing with
-//! the one under test but the names of errors. It is asked once for each index, in order.
+//! The model shares no logic with the session table under test. It must be called once for each
+//! index, in order.
 
 use std::collections::BTreeMap;
 
@@ -10,50 +10,49 @@ use quorate_replica::sessions::{Limits, SavedReply, SessionError};
 
 use super::Token;
 
-/// What a command comes to.
+/// The expected result of a command.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Verdict {
-    /// It is applied: it has no session, or its session has not seen it yet.
+    /// The command is applied, because it is new or has no session.
     Applied,
-    /// It was applied before, and has the first reply.
+    /// The command is a retry and receives the original reply.
     Repeated,
-    /// It is not applied.
+    /// The command is not applied.
     Refused(SessionError),
 }
 
-/// See the module.
+/// A naive session table.
 #[derive(Debug)]
 pub(crate) struct Model {
     limits: Limits,
     sessions: BTreeMap<u128, Known>,
     /// The clients, by the index at which each was last used.
     used: BTreeMap<u64, u128>,
-    /// The last use of any session that is forgotten.
+    /// The highest index at which an evicted session was used.
     forgotten: u64,
-    /// How many sessions were forgotten.
     evictions: u64,
-    /// What all replies count.
+    /// The accounted size of all replies.
     bytes: u64,
     keys: Keys,
 }
 
-/// The requests that had a key. No run has more of them than a member remembers.
+/// The requests with an idempotency key. No run has enough of them to evict a key.
 #[derive(Debug, Default)]
 struct Keys {
     /// The operation of each key, and the index of its reply in `replies`.
     requests: BTreeMap<u128, (u64, usize)>,
-    /// The bytes of the replies, in the order of the log; none of those that are not kept.
+    /// The sizes of the replies in log order, or `None` for replies that are not cached.
     replies: Vec<Option<u64>>,
 }
 
-/// What is known of one client.
+/// The state of one session.
 #[derive(Debug)]
 struct Known {
     used: u64,
     acknowledged: u64,
     floor: u64,
     replies: BTreeMap<u64, Kept>,
-    /// What they count.
+    /// The accounted size of `replies`.
     bytes: u64,
 }
 
@@ -61,12 +60,12 @@ struct Known {
 #[derive(Debug)]
 struct Kept {
     operation: u64,
-    /// What its reply counts.
+    /// The accounted size of the reply.
     bytes: u64,
     is_too_large: bool,
 }
 
-/// The head of a session's command. A key has the sequence 0.
+/// The header of a session's command. Requests with a key have sequence number 0.
 #[derive(Debug, PartialEq, Eq)]
 struct Head {
     client: u128,
@@ -88,12 +87,12 @@ impl Model {
         }
     }
 
-    /// How many sessions were forgotten so far.
+    /// Returns the number of sessions evicted so far.
     pub(crate) fn evictions(&self) -> u64 {
         self.evictions
     }
 
-    /// The next command of the log: `body` at `index`, which asks for an operation.
+    /// Processes the next command of the log and returns its expected result.
     pub(crate) fn command(&mut self, index: u64, body: &[u8], operation: u64) -> Verdict {
         let Some(head) = head(body) else { return Verdict::Applied };
         if head.sequence == 0 {
@@ -138,7 +137,7 @@ impl Model {
             return Err(SessionError::WentBack { sequence, acknowledged });
         }
         if let Some(kept) = known.replies.get(&sequence) {
-            // Two requests are equal if they ask for one operation.
+            // Two requests are equal if they have the same operation number.
             return match (kept.operation == operation, kept.is_too_large) {
                 (false, _) => Err(SessionError::Reused { sequence }),
                 (true, true) => Err(SessionError::ReplyTooLarge { sequence }),
@@ -153,7 +152,7 @@ impl Model {
         if is_full { Err(SessionError::Full) } else { Ok(Verdict::Applied) }
     }
 
-    /// Remembers what was applied.
+    /// Records an applied request.
     fn keep(&mut self, head: &Head, operation: u64) {
         let length = count(Token { operation }.saved_len());
         let is_too_large = self.limits.reply_bytes_max < length;
@@ -167,7 +166,7 @@ impl Model {
         }
     }
 
-    /// Forgets the session that was used before all others.
+    /// Evicts the least recently used session.
     fn forget_oldest(&mut self) {
         let (used, client) = self.used.pop_first().expect("there are sessions");
         let known = self.sessions.remove(&client).expect("each is in both");
@@ -198,7 +197,7 @@ impl Keys {
 }
 
 impl Known {
-    /// Forgets what is acknowledged; what it counted.
+    /// Drops the acknowledged replies and returns their accounted size.
     fn release(&mut self) -> u64 {
         let later = self.replies.split_off(&(self.acknowledged + 1));
         let gone = std::mem::replace(&mut self.replies, later);
@@ -208,7 +207,7 @@ impl Known {
     }
 }
 
-/// Reads what stands before a session's command; none if nothing does.
+/// Parses the session header of a command, if it has one.
 fn head(body: &[u8]) -> Option<Head> {
     let rest = body.strip_prefix(&[0xff])?;
     let (client, mut rest) = rest.split_first_chunk::<16>()?;
@@ -281,7 +280,7 @@ mod tests {
         assert_eq!(model.evictions(), 1, "of client 1, last used at 3");
         let expired = |at| Verdict::Refused(SessionError::Expired { at: Index::new(at) });
         assert_eq!(model.command(6, &command(1, 1, 0, Some(0)), 10), expired(6));
-        // A session begun anew does not vouch for the one before.
+        // A recreated session knows nothing about requests from before its eviction.
         assert_eq!(model.command(7, &command(1, 2, 0, Some(6)), 14), Verdict::Applied);
         assert_eq!(model.command(8, &command(1, 1, 0, Some(0)), 10), expired(8));
     }
@@ -290,7 +289,7 @@ mod tests {
     fn a_key_is_applied_once_and_outlives_its_reply() {
         let mut model = Model::new(limits());
         let command = |key| Real::of_key(ClientId::new(key)).encode(b"body").to_vec();
-        // Replies of 9 and 10 bytes, and then one of 11.
+        // The replies have 9, 10 and 11 bytes.
         assert_eq!(model.command(1, &command(7), 1), Verdict::Applied);
         assert_eq!(model.command(2, &command(8), 2), Verdict::Applied);
         assert_eq!(model.command(3, &command(7), 1), Verdict::Repeated);

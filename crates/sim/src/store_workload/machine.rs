@@ -1,4 +1,4 @@
-//! The store as a state machine whose replies are in the words of the history.
+//! Adapts the store to the request and response types of the history checkers.
 
 use std::io::{self, Read};
 
@@ -9,19 +9,19 @@ use super::translate;
 use crate::history::{Request, Response};
 use crate::violation::{Checker, demand, violated};
 
-/// The store.
+/// The store as a state machine.
 #[derive(Debug)]
 pub struct StoreMachine {
     store: Store,
     revision: i64,
 }
 
-/// What the store replies to a command.
+/// The store's reply to a command.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Told {
     /// The answer to the client.
     pub(super) response: Response,
-    /// The revision that the command made, if it made one.
+    /// The revision that the command created, if any.
     pub(super) made: Option<i64>,
 }
 
@@ -31,14 +31,14 @@ impl StoreMachine {
         Self { revision: store.status().revision, store }
     }
 
-    /// Answers a read from the state as it is.
+    /// Answers a read from the current state.
     pub(super) fn read(&self, request: &Request) -> Response {
         let answer = self.store.reader().range(&translate::to_range(request));
         told(translate::of_range(answer))
     }
 }
 
-/// What no correct store answers ends the run.
+/// Returns the response, or fails the run if no correct store could have produced it.
 fn told(response: Result<Response, String>) -> Response {
     response.unwrap_or_else(|what| violated(Checker::Linearizability, what))
 }

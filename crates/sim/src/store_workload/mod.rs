@@ -1,8 +1,8 @@
-//! The store of this repository as a workload: puts, reads, removals, compare-and-sets and
-//! compactions, on a few keys, by clients that know what they were told.
+//! A workload for the key-value store: puts, reads, deletes, compare-and-sets and compactions on a
+//! few keys.
 //!
-//! Beside the checks that any machine gets, its history is judged by the revisions in its answers,
-//! and its beginning by the classic search (see [`history`](crate::history)).
+//! In addition to the generic checks, the history is checked by revision, and its prefix by search
+//! (see [`history`](crate::history)).
 
 mod machine;
 mod translate;
@@ -17,18 +17,18 @@ use crate::workload::{History, Operation, Outcome, Request, Response, Turn, Work
 
 pub(crate) use machine::{StoreMachine, Told};
 
-/// The operations at the beginning of a history that the classic search looks at.
+/// The length of the history prefix that the search checks.
 const SEARCHED: usize = 40;
 
-/// What the search may cost.
+/// The budget of the search.
 const SEARCH_STEPS: u64 = 20_000;
 
-/// The store, and clients that read and change it. It is most of what `quorate sim` runs.
+/// The store and its clients. This workload produces most operations of `quorate sim`.
 #[derive(Clone, Debug)]
 pub struct StoreWorkload {
-    /// The highest revision that any client was told.
+    /// The highest revision that any client has received.
     revision: i64,
-    /// The revision of each key's last change that any client was told.
+    /// The revision of each key's last change, as known to the clients.
     modified: Vec<i64>,
 }
 
@@ -38,7 +38,7 @@ impl Default for StoreWorkload {
     }
 }
 
-/// A request that changes something, as a command of the store.
+/// A request that modifies the store.
 #[derive(Clone, Debug)]
 pub struct Change {
     request: history::Request,
@@ -98,8 +98,7 @@ impl Workload for StoreWorkload {
         if let Err(anomaly) = by_revision(&history) {
             violated(Checker::Linearizability, anomaly.what);
         }
-        // The beginning goes to the classic search as well, which believes no revision: both must
-        // find it linear.
+        // Also check a prefix with the search, which does not derive the order from revisions.
         let beginning = prefix(&history, SEARCHED);
         demand!(
             search(&beginning, SEARCH_STEPS) != Verdict::NotLinearizable,
@@ -141,17 +140,17 @@ impl Workload for StoreWorkload {
 }
 
 impl StoreWorkload {
-    /// What a client asks for next.
+    /// Returns a client's next request.
     fn request(&self, random: &mut Random, keys: Key, operation: u64) -> history::Request {
         use history::Request;
         let latest = self.revision;
         let mut a_key = || {
-            // Half of all goes to a few keys, so that operations meet.
+            // Half of the operations use a few hot keys, to cause contention.
             let keys = if random.below(2) == 0 { keys.min(4) } else { keys };
             Key::try_from(random.below(u64::from(keys))).expect("a key fits")
         };
         let (key, other) = (a_key(), a_key());
-        // A value is known by its operation.
+        // The operation number makes the value unique.
         let value = operation;
         let (first, end) = (key.min(other), key.max(other) + 1);
         let about = |random: &mut Random, back: u64| {
@@ -179,7 +178,7 @@ impl StoreWorkload {
         }
     }
 
-    /// Takes in what an answer says of the revisions.
+    /// Records the revisions in a response.
     fn learn(&mut self, request: &history::Request, response: &history::Response) {
         use history::{Request, Response};
         let revision = match response {
@@ -212,7 +211,6 @@ impl StoreWorkload {
     }
 }
 
-/// What was asked, in the words of the history.
 fn asked(request: &Request<Change, history::Request>) -> &history::Request {
     match request {
         Request::Command(change) => &change.request,
@@ -220,7 +218,6 @@ fn asked(request: &Request<Change, history::Request>) -> &history::Request {
     }
 }
 
-/// What was told, in the words of the history.
 fn answered(response: &Response<Told, history::Response>) -> &history::Response {
     match response {
         Response::Reply(told) => &told.response,
@@ -228,7 +225,7 @@ fn answered(response: &Response<Told, history::Response>) -> &history::Response 
     }
 }
 
-/// An operation, in the words of the history.
+/// Converts an operation for the history checkers.
 fn as_told(operation: Operation<StoreWorkload>) -> history::Operation {
     let Operation { client, invoked, request, outcome, index: _ } = operation;
     let request = match request {

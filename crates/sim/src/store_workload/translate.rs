@@ -1,4 +1,4 @@
-//! Between the operations of simulated clients and etcd's requests and answers.
+//! Converts between simulated operations and etcd's requests and responses.
 
 use std::io::Write;
 
@@ -13,7 +13,7 @@ use quorate_store::{Command, Error, Reply};
 
 use crate::history::{Key, Pair, Request, Response, Value};
 
-/// The command of an operation that changes something.
+/// Converts a write to a store command.
 pub(super) fn to_command(request: &Request, value_bytes: usize) -> Command {
     let put = |key: Key, value: Value| PutRequest {
         key: key_bytes(key),
@@ -44,7 +44,7 @@ pub(super) fn to_command(request: &Request, value_bytes: usize) -> Command {
             };
             let range = RangeRequest { key: key_bytes(key), ..Default::default() };
             let read = operation(request_op::Request::RequestRange(range));
-            // The inner transaction compares what stood before the outer one wrote.
+            // The inner transaction compares against the state before the outer write.
             let inner = also.map(|also| {
                 operation(request_op::Request::RequestTxn(TxnRequest {
                     compare: vec![compare.clone()],
@@ -52,7 +52,7 @@ pub(super) fn to_command(request: &Request, value_bytes: usize) -> Command {
                     failure: Vec::new(),
                 }))
             });
-            // The read behind the write must see it.
+            // The read after the write must see the new value.
             let success = [Some(set(key)), inner, Some(read.clone())];
             Command::Txn(TxnRequest {
                 compare: vec![compare],
@@ -66,7 +66,7 @@ pub(super) fn to_command(request: &Request, value_bytes: usize) -> Command {
     }
 }
 
-/// The request of a read.
+/// Converts a read to a range request.
 pub(super) fn to_range(request: &Request) -> RangeRequest {
     let Request::Range { first, end, at, serializable } = *request else {
         unreachable!("only reads are questions");
@@ -81,7 +81,7 @@ pub(super) fn to_range(request: &Request) -> RangeRequest {
     }
 }
 
-/// What a client makes of the answer to a change. An error says what no correct store answers.
+/// Converts the reply to a write. Fails if no correct store could have produced it.
 pub(super) fn of_reply(reply: Reply) -> Result<Response, String> {
     match reply {
         Reply::Put(Ok(answer)) => Ok(Response::Put {
@@ -122,7 +122,7 @@ fn of_swap(answer: TxnResponse) -> Result<Response, String> {
     Ok(Response::Swap { revision, succeeded: answer.succeeded, found })
 }
 
-/// What a client makes of the answer to a read.
+/// Converts the response to a read.
 pub(super) fn of_range(answer: Result<RangeResponse, Error>) -> Result<Response, String> {
     match answer {
         Ok(answer) => Ok(Response::Range {

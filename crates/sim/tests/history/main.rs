@@ -1,9 +1,9 @@
-//! The two checkers of histories, against true ones and against lies.
+//! Tests both history checkers with valid and corrupted histories.
 //!
-//! True histories come from the store itself: clients ask at random, the store answers at some
-//! moment between question and answer, and some never hear of it. Lies are true histories with one
-//! thing changed: on purpose, so that it is known what is wrong, or at random, so that the checkers
-//! have only each other to agree with.
+//! Valid histories come from the real store. It executes each random request between invocation and
+//! return, and some responses are lost. A corrupted history is a valid one with a small change. A
+//! planted change has a known anomaly. After a random change, the two checkers are compared with
+//! each other.
 
 #![expect(clippy::unwrap_used, reason = "the helpers of a test are a test too")]
 
@@ -14,5 +14,5 @@ mod random_lies;
 mod teller;
 mod truth;
 
-/// Steps for one search. None here comes near it.
+/// The budget of one search, far more than any test needs.
 const BUDGET: u64 = 2_000_000;

@@ -1,4 +1,4 @@
-//! What the tests ask of operations and of answers, and how they change and show them.
+//! Helpers that inspect, modify and format operations.
 
 use std::fmt;
 
@@ -6,7 +6,7 @@ use quorate_sim::history::{Operation, Outcome, Pair, Request, Response};
 
 use crate::random::Random;
 
-/// A history for the reader of a failure.
+/// A history formatted for a failure message.
 pub(crate) struct Shown<'a>(pub(crate) &'a [Operation]);
 
 impl fmt::Display for Shown<'_> {
@@ -60,7 +60,7 @@ pub(crate) fn revision_mut(response: &mut Response) -> Option<&mut i64> {
     }
 }
 
-/// The revision that an answer says was made.
+/// Returns the revision that a response reports as created.
 pub(crate) fn made(response: &Response) -> Option<i64> {
     match response {
         Response::Put { revision, .. } | Response::Swap { revision, succeeded: true, .. } => {
@@ -97,7 +97,7 @@ pub(crate) fn response_mut(operation: &mut Operation) -> Option<&mut Response> {
     }
 }
 
-/// The pairs of an answer that is a list.
+/// Returns the list of pairs of a range or delete response.
 pub(crate) fn list_mut(operation: &mut Operation) -> Option<&mut Vec<Pair>> {
     match response_mut(operation)? {
         Response::Range { pairs, .. } | Response::Delete { deleted: pairs, .. } => Some(pairs),
@@ -114,17 +114,17 @@ pub(crate) fn answer_with(operation: &mut Operation, answer: Response) -> Option
     Some(())
 }
 
-/// The revision it names.
+/// Returns the revision in an operation's response.
 pub(crate) fn seen(operation: &Operation) -> Option<i64> {
     revision_of(response(operation)?)
 }
 
-/// The revision that it made, as its answer says.
+/// Returns the revision that an answered operation created.
 pub(crate) fn makes(operation: &Operation) -> Option<i64> {
     made(response(operation)?)
 }
 
-/// The revision that it made, as the log says of what was not answered.
+/// Returns the revision that an unanswered operation created according to the log.
 pub(crate) fn effect(operation: &Operation) -> Option<i64> {
     match operation.outcome {
         Outcome::Unknown { effect } => effect,
@@ -132,7 +132,7 @@ pub(crate) fn effect(operation: &Operation) -> Option<i64> {
     }
 }
 
-/// What was compacted.
+/// Returns the target revision of a successful compaction.
 pub(crate) fn compacted(operation: &Operation) -> Option<i64> {
     match (&operation.request, response(operation)?) {
         (Request::Compact { revision }, Response::Compact { .. }) => Some(*revision),
@@ -144,7 +144,7 @@ pub(crate) fn is_serializable(operation: &Operation) -> bool {
     matches!(operation.request, Request::Range { serializable: true, .. })
 }
 
-/// Whether it is a read that was answered with what there is.
+/// Returns whether an operation is a successful read.
 pub(crate) fn is_range(operation: &Operation) -> bool {
     matches!(response(operation), Some(Response::Range { .. }))
 }
@@ -153,7 +153,7 @@ pub(crate) fn precedes(first: &Operation, second: &Operation) -> bool {
     returned(first).is_some_and(|returned| returned < second.invoked)
 }
 
-/// An operation that this holds for.
+/// Picks a random operation that satisfies `holds`.
 pub(crate) fn any(
     history: &[Operation],
     random: &mut Random,
@@ -162,7 +162,7 @@ pub(crate) fn any(
     random.pick((0..history.len()).filter(|&at| holds(&history[at])))
 }
 
-/// Two operations that this holds for.
+/// Picks two random operations that satisfy `hold`.
 pub(crate) fn any_two(
     history: &[Operation],
     random: &mut Random,

@@ -1,4 +1,4 @@
-//! Chance: the same numbers from the same seed.
+//! A deterministic random generator.
 
 use quorate_sim::history::Key;
 
@@ -22,7 +22,7 @@ impl Random {
         self.below(100) < percent
     }
 
-    /// From `first` to `last`.
+    /// Returns a number from `first` to `last`, inclusive.
     pub(crate) fn between(&mut self, first: i64, last: i64) -> i64 {
         let width = u64::try_from(last - first + 1).unwrap();
         first + i64::try_from(self.below(width)).unwrap()

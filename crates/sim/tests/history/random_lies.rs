@@ -1,5 +1,5 @@
-//! Lies at random, of which nobody knows what is wrong: there the checkers have only each other to
-//! agree with.
+//! Compares the two checkers on randomly corrupted histories, for which the right verdict is
+//! unknown.
 
 use quorate_sim::history::{
     Operation, Outcome, Pair, Request, Response, Verdict, by_revision, search,
@@ -13,10 +13,9 @@ use crate::operations::{
 use crate::random::Random;
 use crate::truth::{Kinds, Plan, Truth};
 
-/// What is accepted by revision is always found linearizable. Both agree exactly where no write is
-/// unknown and no read is serializable. Elsewhere only the check by revision refuses some: it
-/// believes the log, so that an unknown write which was certainly done, or certainly never, cannot
-/// stand in for another or come at another place; and it reads what serializable reads were told.
+/// The search accepts every history that `by_revision` accepts. Without unknown writes and
+/// serializable reads, they agree exactly. Otherwise `by_revision` is stricter, because it uses the
+/// logged effects and checks serializable reads.
 #[test]
 fn both_checkers_agree_on_random_lies() {
     let (mut accepted, mut refused, mut refused_by_revision) = (0, 0, 0);
@@ -51,7 +50,7 @@ fn both_checkers_agree_on_random_lies() {
     assert!(refused_by_revision * 5 < refused, "{refused_by_revision} refused by revision alone");
 }
 
-/// Changes something, mostly into a lie.
+/// Makes a random change, which usually invalidates the history.
 fn mutate(history: &mut [Operation], truth: &Truth, random: &mut Random) {
     let at = random.index(history.len());
     match random.below(10) {
@@ -72,7 +71,7 @@ fn mutate(history: &mut [Operation], truth: &Truth, random: &mut Random) {
                 *response_mut(&mut history[other]).unwrap() = one;
             }
         }
-        // A read at another time: wrong, or not, by the order alone.
+        // Move a read to another revision. Only the order determines whether that is valid.
         _ => {
             let Some(read) = any(history, random, is_range) else { return };
             let seen = seen(&history[read]).unwrap();
@@ -167,7 +166,7 @@ fn change_revision(operation: &mut Operation, random: &mut Random) {
     }
 }
 
-/// Makes an error of a success, or the reverse.
+/// Turns a success into an error, or the reverse.
 fn change_verdict(operation: &mut Operation, truth: &Truth, random: &mut Random) {
     let revision = random.between(1, truth.behind.revision());
     let error = random.percent(50);

@@ -1,4 +1,4 @@
-//! The store, asked in numbers as a history has them.
+//! Adapts the real store to the numeric keys and values of a history.
 
 use quorate_proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
 use quorate_proto::etcdserverpb::{
@@ -9,7 +9,7 @@ use quorate_proto::mvccpb::KeyValue;
 use quorate_sim::history::{Key, Pair, Request, Response};
 use quorate_store::{Command, Error, Reply, Store, Wants};
 
-/// A store that answers requests as a history has them.
+/// A store that executes the requests of a history.
 pub(crate) struct Teller(Store);
 
 impl Teller {

@@ -1,4 +1,4 @@
-//! True histories: how they come about, and that both checkers accept them, whole or cut short.
+//! Generates valid histories, and tests that both checkers accept them and their prefixes.
 
 use quorate_sim::history::{
     Key, Operation, Outcome, Pair, Request, Response, Verdict, by_revision, prefix, search,
@@ -52,19 +52,19 @@ fn check_true(operations: &[Operation], what: &str) {
     assert_eq!(search(operations, BUDGET), Verdict::Linearizable, "{}", text());
 }
 
-/// How a history comes about.
+/// The parameters for generating a history.
 pub(crate) struct Plan {
     pub(crate) clients: usize,
     pub(crate) operations: usize,
     pub(crate) keys: Key,
-    /// Of a hundred.
+    /// The percentage of compactions.
     pub(crate) compactions: u64,
     pub(crate) kinds: Kinds,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Kinds {
-    /// Nothing remains unknown but compactions, and no read is serializable.
+    /// Only compactions may have an unknown outcome, and no read is serializable.
     Certain,
     All,
 }
@@ -81,7 +81,7 @@ impl Plan {
     }
 }
 
-/// A true history, and the store behind it as if it had never been compacted.
+/// A valid history and an uncompacted copy of its store.
 pub(crate) struct Truth {
     pub(crate) operations: Vec<Operation>,
     pub(crate) behind: Teller,
@@ -109,7 +109,7 @@ impl Truth {
         Self { operations: cluster.operations, behind: cluster.behind, keys: plan.keys }
     }
 
-    /// Keys as they were at a revision, or at the nearest that there was.
+    /// Returns the pairs at the existing revision closest to `at`.
     pub(crate) fn pairs(&self, first: Key, end: Key, at: i64) -> Vec<Pair> {
         let at = at.clamp(1, self.behind.revision());
         pairs_of(&self.behind.read(first, end, Some(at))).to_vec()
@@ -119,19 +119,19 @@ impl Truth {
         self.pairs(key, key + 1, at).pop()
     }
 
-    /// The answer to a read at a revision.
+    /// Returns the answer to a read at `revision`.
     pub(crate) fn answer(&self, read: &Request, revision: i64) -> Response {
         let Request::Range { first, end, at, .. } = *read else { panic!("{read}") };
         Response::Range { revision, pairs: self.pairs(first, end, at.unwrap_or(revision)) }
     }
 }
 
-/// What a client does.
+/// The state of a client.
 enum Client {
     Idle,
-    /// Waits for an operation that is still to be done.
+    /// The client waits for its operation to be executed.
     Waits(usize),
-    /// The operation is done; the client will hear of it.
+    /// The operation was executed, and its response is in transit.
     Hears(usize, Response),
 }
 
@@ -139,20 +139,20 @@ struct Cluster {
     now: u64,
     operations: Vec<Operation>,
     leader: Teller,
-    /// Is never compacted.
+    /// A copy that is never compacted.
     behind: Teller,
-    /// Answers serializable reads, having followed the log so far.
+    /// A lagging copy that serves serializable reads.
     follower: Teller,
     log: Vec<Request>,
     followed: usize,
     clients: Vec<Client>,
-    /// What nobody waits for any more and may still be done.
+    /// The operations that timed out but may still be executed.
     given_up: Vec<usize>,
 }
 
 impl Cluster {
     fn step(&mut self, plan: &Plan, random: &mut Random) {
-        // Sometimes it stands still: operations at one time are concurrent.
+        // Time sometimes does not advance, which makes operations concurrent.
         self.now += random.below(3);
         if random.percent(30) && self.followed < self.log.len() {
             self.follower.answer(&self.log[self.followed]);
@@ -241,7 +241,7 @@ impl Cluster {
         }
     }
 
-    /// Does an operation.
+    /// Executes an operation.
     fn done(&mut self, operation: usize, random: &mut Random) -> Response {
         let request = &self.operations[operation].request;
         if let Request::Range { serializable, .. } = request {

@@ -1,4 +1,4 @@
-//! A counter, with the mistakes that even a counter can have.
+//! A counter with optional planted bugs.
 
 use std::io::{self, Read};
 use std::sync::Arc;
@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use quorate_replica::{Command, StateMachine, Wants, WriteOut};
 use quorate_sim::{Request, Turn, Workload};
 
-/// What is wrong with the counter.
+/// The planted bug.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) enum Bug {
     #[default]
@@ -19,7 +19,7 @@ pub(crate) enum Bug {
     Panics,
 }
 
-/// How much was added, and in how many commands.
+/// A sum and the number of commands that produced it.
 #[derive(Debug, Default)]
 pub(crate) struct Counter {
     bug: Bug,
@@ -83,7 +83,7 @@ impl StateMachine for Counter {
     }
 }
 
-/// Clients that add up to three, and ask what it came to.
+/// Clients that add a number from 0 to 3 or read the sum.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Counting {
     pub(crate) bug: Bug,

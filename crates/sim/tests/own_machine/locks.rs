@@ -1,4 +1,4 @@
-//! Locks: who asks first holds it, who asks later waits, and gets it when it is released.
+//! A lock service that grants each lock in request order.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::hash::{BuildHasher, RandomState};
@@ -11,7 +11,7 @@ use quorate_sim::{History, Request, Turn, Workload};
 
 const LOCKS: u64 = 3;
 
-/// What is wrong with the locks.
+/// The planted bug.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) enum Bug {
     #[default]
@@ -20,7 +20,7 @@ pub(crate) enum Bug {
     TwoHolders,
 }
 
-/// What a client wants of a lock.
+/// A client's command.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Ask {
     Acquire { lock: u8, client: u8 },
@@ -36,7 +36,7 @@ impl From<Ask> for Bytes {
     }
 }
 
-/// A lock: the first in the line holds it.
+/// The queue of a lock. The first client holds the lock.
 type Line = VecDeque<u8>;
 
 #[derive(Debug, Default)]
@@ -54,7 +54,7 @@ impl Locks {
         } else if what == 1 && line.front() == Some(&client) {
             line.pop_front();
             if self.bug == Bug::HashOrder {
-                // As if those who wait were kept in a hash set.
+                // Simulate waiters that are kept in a hash set.
                 let hashes = RandomState::new();
                 line.make_contiguous().sort_by_key(|client| hashes.hash_one(client));
             }
@@ -75,7 +75,7 @@ impl Locks {
 }
 
 impl StateMachine for Locks {
-    /// Who holds the lock now.
+    /// The current holder of the lock.
     type Reply = Option<u8>;
 
     fn apply(&mut self, commands: &[Command], replies: &mut Vec<Option<u8>>) {
@@ -113,7 +113,7 @@ impl StateMachine for Locks {
     }
 }
 
-/// Clients that acquire and release, and ask who holds a lock.
+/// Clients that acquire locks, release them and query their holders.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Locking {
     pub(crate) bug: Bug,
@@ -143,7 +143,7 @@ impl Workload for Locking {
         machine.lines.get(lock)?.front().copied()
     }
 
-    /// A lock passes to another only when its holder releases it.
+    /// Checks that a lock changes its holder only after a release.
     fn check(&self, history: History<Self>) -> Result<(), String> {
         let mut holders: BTreeMap<u8, u8> = BTreeMap::new();
         for number in history.applied {

@@ -1,5 +1,4 @@
-//! State machines of a user in the simulated world: sound ones pass, and bugs that people plant in
-//! such machines without knowing are found.
+//! Tests with a user's state machines: correct ones pass, and typical bugs are found.
 
 mod counter;
 mod locks;
@@ -8,7 +7,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use quorate_sim::{Options, Workload, check};
 
-/// What [`check`] says of a workload that fails.
+/// Returns the panic message of [`check`] for a failing workload.
 fn complaint<W: Workload>(workload: W, options: Options) -> String {
     let result = catch_unwind(AssertUnwindSafe(|| check(workload, options)));
     let payload = result.expect_err("the bug is found");
@@ -25,7 +24,7 @@ fn a_lock_service_with_a_rule_of_its_own() {
     check(locks::Locking::default(), Options::seeds(6).seconds(4));
 }
 
-/// The members' digests are of the count alone, so they agree: what clients were told does not.
+/// The digests cover only the sum, so they agree. Only the replies reveal the bug.
 #[test]
 fn a_field_that_no_snapshot_has_is_found() {
     let workload = counter::Counting { bug: counter::Bug::ForgetsField };
@@ -35,7 +34,7 @@ fn a_field_that_no_snapshot_has_is_found() {
     assert!(complaint.contains("to run it again: Options::seed("), "{complaint}");
 }
 
-/// A snapshot shares what further commands change.
+/// The snapshot shares state that later commands modify.
 #[test]
 fn a_snapshot_that_is_not_of_one_moment_is_found() {
     let workload = counter::Counting { bug: counter::Bug::SharesState };
@@ -51,7 +50,7 @@ fn a_snapshot_that_is_half_restored_when_reading_fails_is_found() {
     assert!(complaint.contains("the reading of a snapshot failed"), "{complaint}");
 }
 
-/// One reply is built from what the commands of one call left together.
+/// A reply depends on the number of commands in its batch.
 #[test]
 fn a_reply_that_depends_on_the_batch_is_found() {
     let workload = counter::Counting { bug: counter::Bug::LooksAtBatch };
@@ -59,7 +58,7 @@ fn a_reply_that_depends_on_the_batch_is_found() {
     assert!(complaint.contains("linearizability"), "{complaint}");
 }
 
-/// Those who wait for a lock are kept in the order of their hashes, another one at each member.
+/// Waiters are kept in hash order, which differs between members.
 #[test]
 fn a_hash_order_that_decides_is_found() {
     let workload = locks::Locking { bug: locks::Bug::HashOrder };
@@ -67,7 +66,7 @@ fn a_hash_order_that_decides_is_found() {
     assert!(complaint.contains("safety") || complaint.contains("linearizability"), "{complaint}");
 }
 
-/// Deterministic, and wrong: every member gives the lock to two.
+/// The bug is deterministic: every member grants the lock to two clients.
 #[test]
 fn a_rule_that_only_the_user_knows_is_checked() {
     let workload = locks::Locking { bug: locks::Bug::TwoHolders };

@@ -1,4 +1,4 @@
-//! Lies on purpose: in a true history one thing is changed, and it is known what is wrong then.
+//! Plants known anomalies in valid histories.
 
 mod reads;
 mod times;
@@ -11,7 +11,7 @@ use crate::operations::Shown;
 use crate::random::Random;
 use crate::truth::{Kinds, Plan, Truth};
 
-/// Each kind of lie is planted until it has been found this often.
+/// The number of times that each kind of anomaly is planted.
 const PLANTED: u64 = 20;
 
 #[test]
@@ -22,7 +22,7 @@ fn planted_anomalies_are_found() {
         for seed in 0.. {
             assert!(seed < 3_000, "{what}: planted only {planted} times");
             let mut random = Random(seed);
-            // Without unknown outcomes a search cannot explain a lie away.
+            // Without unknown outcomes, the search cannot find another explanation for the anomaly.
             let kinds = if *seen_by == SeenBy::Both { Kinds::Certain } else { Kinds::All };
             let plan = Plan { kinds, ..Plan::small(&mut random) };
             let truth = Truth::new(&plan, &mut random);
@@ -46,22 +46,22 @@ fn planted_anomalies_are_found() {
     assert!(lies.len() >= 25, "so there were at least 500");
 }
 
-/// One thing to change in a true history so that it is none any more.
+/// A change that makes a valid history invalid.
 struct Lie {
     what: &'static str,
     seen_by: SeenBy,
     plant: Plant,
 }
 
-/// `None` if the history has no place for it.
+/// A function that plants an anomaly. It returns `None` if the history has no suitable operation.
 type Plant = fn(&mut [Operation], &Truth, &mut Random) -> Option<()>;
 
 #[derive(PartialEq, Eq)]
 enum SeenBy {
-    /// The answers alone give it away.
+    /// The answers are enough to detect the anomaly.
     Both,
-    /// It is about serializable reads, which a search leaves out, or about what the log shows of an
-    /// unknown write, which a search does not believe: it may have been done or not, at any time.
+    /// The anomaly involves a serializable read or the logged effect of an unknown write. The
+    /// search ignores both.
     RevisionAlone,
 }
 

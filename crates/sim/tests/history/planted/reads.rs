@@ -1,4 +1,4 @@
-//! Reads that were told something else than was there, now or at an older revision.
+//! Anomalies of current and historical reads.
 
 use quorate_sim::history::{Operation, Request, Response};
 
@@ -135,7 +135,7 @@ fn old_read_ahead(history: &mut [Operation], truth: &Truth, random: &mut Random)
     answer_with(&mut history[read], answer)
 }
 
-/// What a read read at another revision than the current, if it was answered.
+/// Returns the revision that a successful historical read requested.
 fn read_at(operation: &Operation) -> Option<i64> {
     match (&operation.request, response(operation)?) {
         (Request::Range { at, .. }, Response::Range { .. }) => *at,

@@ -1,4 +1,4 @@
-//! Compactions and answers at a wrong time, and unknown writes at a wrong place in the log.
+//! Anomalies in the timing of compactions and answers, and in the log position of unknown writes.
 
 use quorate_sim::history::{Operation, Outcome, Request};
 

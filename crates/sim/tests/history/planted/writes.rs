@@ -1,4 +1,4 @@
-//! Writes that were lost, done twice or answered wrongly, and values that come from none.
+//! Writes that are lost, duplicated or answered wrongly, and values that were never written.
 
 use quorate_sim::history::{Operation, Outcome, Pair, Request, Response};
 
@@ -145,7 +145,7 @@ fn other_answer(history: &mut [Operation], _: &Truth, random: &mut Random) -> Op
     answer_with(&mut history[second], answer)
 }
 
-/// Some pair in some answer.
+/// Picks a random pair that satisfies `holds` from the responses.
 fn any_pair<'h>(
     history: &'h mut [Operation],
     random: &mut Random,
@@ -155,7 +155,7 @@ fn any_pair<'h>(
     random.pick(pairs.filter(|pair| holds(pair)))
 }
 
-/// Changes all revisions that are named anywhere.
+/// Maps every revision in a history through `to`.
 fn renumber(history: &mut [Operation], to: impl Fn(i64) -> i64) {
     for operation in history {
         match &mut operation.request {
@@ -175,7 +175,7 @@ fn renumber(history: &mut [Operation], to: impl Fn(i64) -> i64) {
     }
 }
 
-/// Whether it made a revision that another's answer counts on.
+/// Returns whether an operation created a revision that a later answer depends on.
 fn is_counted_on(operation: &Operation, history: &[Operation]) -> bool {
     makes(operation).is_some_and(|made| history.iter().filter_map(seen).any(|seen| seen > made))
 }
@@ -187,7 +187,7 @@ fn any_swap(history: &[Operation], random: &mut Random, succeeded: bool) -> Opti
     })
 }
 
-/// A removal of at least so many keys.
+/// Picks a delete that removed at least `keys` keys.
 fn any_delete(history: &[Operation], random: &mut Random, keys: usize) -> Option<usize> {
     any(history, random, |delete| match response(delete) {
         Some(Response::Delete { deleted, .. }) => keys <= deleted.len(),
