@@ -159,7 +159,7 @@ fn wrong_usage_is_explained_with_status_2() {
     let with = |more: &[&str], texts: &[&str]| {
         is_unusable(&[&["sim", "run"], more].concat(), texts);
     };
-    with(&["--profile", "none"], &["there is no profile \"none\"", "standard, mixed", "crash-all"]);
+    with(&["--profile", "none"], &["unknown profile \"none\"", "standard, mixed", "crash-all"]);
     for seed in ["x", "-3", "18446744073709551616", "0xg", ""] {
         with(
             &["--seed", seed],
@@ -213,14 +213,14 @@ fn schedules_that_cannot_be_run_are_refused_with_status_2() {
         assert_eq!(sound.matches(from).count(), 1, "{from} in:\n{sound}");
         sound.replace(from, to).into_bytes()
     };
-    play(&edited("version = 6\n", "version = 99\n"), &["is of version 99", "draw it anew"]);
-    play(b"version = 99\nwhatever = 1\n", &["is of version 99"]);
+    play(&edited("version = 6\n", "version = 99\n"), &["has version 99", "generate it again"]);
+    play(b"version = 99\nwhatever = 1\n", &["has version 99"]);
     play(&edited("version = 6\n", ""), &["the schedule is damaged", "missing field `version`"]);
     play(b"", &["the schedule is damaged"]);
     play(&sound.as_bytes()[..sound.len() / 3], &["the schedule is damaged"]);
     play(&edited("[rates]", "[rats]"), &["the schedule is damaged", "unknown field `rats`"]);
     play(&edited("seed = \"0x1\"", "seed = 1"), &["the schedule is damaged"]);
-    play(&edited("members = 5", "members = 50"), &["settings.members is 50; it may be 1 to 7"]);
+    play(&edited("members = 5", "members = 50"), &["settings.members is 50; it must be from 1 to 7"]);
     play(b"\xff\xfe", &["cannot be read"]);
     let missing = directory.path().join("missing.toml").display().to_string();
     is_unusable(&["sim", "play", &missing], &[&missing, "cannot be read: No such file"]);

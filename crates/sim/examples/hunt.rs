@@ -75,7 +75,7 @@ fn write_trace(campaign: &Campaign, path: &str) -> ExitCode {
     let file = match File::create(path) {
         Ok(file) => file,
         Err(error) => {
-            eprintln!("Error: {path} cannot be written: {error}");
+            eprintln!("Error: cannot write {path}: {error}");
             return ExitCode::from(2);
         }
     };
@@ -99,7 +99,7 @@ fn parse() -> Result<Arguments, String> {
     while let Some(word) = words.next() {
         let mut value = || words.next().ok_or_else(|| format!("{word} needs a value"));
         let number = |text: String| {
-            text.parse::<u64>().map_err(|error| format!("{text:?} is no number: {error}"))
+            text.parse::<u64>().map_err(|error| format!("{text:?} is not a number: {error}"))
         };
         match word.as_str() {
             "--profile" => {
@@ -111,12 +111,12 @@ fn parse() -> Result<Arguments, String> {
             "--seconds" => campaign.duration = Some(number(value()?)? * 1_000_000),
             "--jobs" => {
                 let jobs = usize::try_from(number(value()?)?).ok().and_then(NonZero::new);
-                campaign.jobs = jobs.ok_or("--jobs needs a number from 1 on")?;
+                campaign.jobs = jobs.ok_or("--jobs must be at least 1")?;
             }
             "--all" => campaign.keep_going = true,
             "--trace" => trace = Some(value()?),
             "--verbose" => is_verbose = true,
-            _ => return Err(format!("{word} is no option")),
+            _ => return Err(format!("unknown option {word}")),
         }
     }
     Ok(Arguments { campaign, is_verbose, trace })

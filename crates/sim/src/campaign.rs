@@ -258,8 +258,8 @@ mod tests {
         for keep_going in [false, true] {
             let course = Course { next: AtomicU64::new(0), is_over: AtomicBool::new(false) };
             let (sender, receiver) = sync_channel(2);
-            sender.send(finished(9)).expect("there is room");
-            sender.send(finished(3)).expect("there is room");
+            sender.send(finished(9)).expect("the channel has capacity");
+            sender.send(finished(3)).expect("the channel has capacity");
             drop(sender);
             let campaign = Campaign { keep_going, ..campaign(1) };
             let summary = campaign.gather(&course, &receiver, &mut |_| ControlFlow::Continue(()));
@@ -279,7 +279,7 @@ mod tests {
         let (one, same, other) = (run(2_000_000), run(2_000_000), run(1_000_000));
         assert_eq!(one.compare(&same), None);
         let Some(Trouble::NotDeterministic { same, runs }) = one.compare(&other) else {
-            panic!("they are not told apart");
+            panic!("the difference was not detected");
         };
         assert!(same > 0 && same < other.events, "{same} of {} events", other.events);
         assert_eq!(runs, [(one.events, one.hash), (other.events, other.hash)]);

@@ -82,15 +82,15 @@ impl<R: Clone + Debug + PartialEq> Canon<R> {
         demand!(
             before == 0 || before == index,
             AtMostOnce,
-            "member {member} applied operation {operation} at {index}; it was applied at {before} \
-             already"
+            "member {member} applied operation {operation} at {index}; it was already applied at \
+             {before}"
         );
         match (&done.reply, reply) {
             (Some(known), Some(reply)) => demand!(
                 known == reply,
                 Linearizability,
-                "member {member} has {reply:?} for operation {operation} at {index}; another \
-                 member has {known:?}"
+                "member {member} computed the reply {reply:?} for operation {operation} at \
+                 {index}; another member computed {known:?}"
             ),
             (None, Some(reply)) => done.reply = Some(reply.clone()),
             (Some(_) | None, None) => {}
@@ -108,8 +108,8 @@ impl<R: Clone + Debug + PartialEq> Canon<R> {
             demand!(
                 known.body == deed.command.body && known.digest == deed.digest,
                 StateMachineSafety,
-                "member {} applied operation {} at {index} and came to the state of digest \
-                 {:016x}; another member applied operation {} and came to {:016x}",
+                "member {} applied operation {} at {index} and reached digest {:016x}; another \
+                 member applied operation {} and reached {:016x}",
                 deed.member,
                 deed.operation,
                 deed.digest,
@@ -126,7 +126,7 @@ impl<R: Clone + Debug + PartialEq> Canon<R> {
                 digest: deed.digest,
             });
         }
-        let verdict = self.applied[place].as_ref().expect("it was put there").verdict;
+        let verdict = self.applied[place].as_ref().expect("the entry was just inserted").verdict;
         check_told(deed, verdict);
     }
 
@@ -172,14 +172,14 @@ fn check_told(deed: &Deed<'_>, verdict: Verdict) {
     demand!(
         *took_effect == expected.0,
         AtMostOnce,
-        "at member {member} operation {operation} at {index} was {}; by the rules of sessions it \
-         is {verdict:?}",
+        "at member {member} operation {operation} at {index} was {}; the session model expects \
+         {verdict:?}",
         if *took_effect { "applied" } else { "not applied" }
     );
     demand!(
         told.is_none_or(|told| told == expected.1),
         AtMostOnce,
-        "member {member} tells {told:?} of operation {operation} at {index}; by the rules of \
-         sessions it is {verdict:?}"
+        "member {member} returned {told:?} for operation {operation} at {index}; the session model \
+         expects {verdict:?}"
     );
 }

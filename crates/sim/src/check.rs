@@ -95,15 +95,17 @@ impl Options {
         let mut text = format!("Options::seed({seed})");
         if *profile != Profile::Standard {
             let name = profile.name();
-            write!(text, ".profile({name:?}.parse().unwrap())").expect("a string takes everything");
+            write!(text, ".profile({name:?}.parse().unwrap())")
+                .expect("writing to a string succeeds");
         }
         if let Some(duration) = duration.filter(|duration| *duration != 10_000_000) {
-            write!(text, ".seconds({})", duration / 1_000_000).expect("a string takes everything");
+            write!(text, ".seconds({})", duration / 1_000_000)
+                .expect("writing to a string succeeds");
         }
         if *twice {
             text += ".twice()";
         }
-        write!(text, ".trace(\"seed-{seed}.txt\")").expect("a string takes everything");
+        write!(text, ".trace(\"seed-{seed}.txt\")").expect("writing to a string succeeds");
         text
     }
 }
@@ -203,12 +205,12 @@ pub fn check<W: Workload>(workload: W, options: Options) -> Summary {
 fn write_trace<W: Workload>(workload: &W, campaign: &Campaign, path: &PathBuf) {
     let file = match File::create(path) {
         Ok(file) => BufWriter::new(file),
-        Err(error) => panic!("the trace cannot be written to {}: {error}", path.display()),
+        Err(error) => panic!("cannot write the trace to {}: {error}", path.display()),
     };
     let schedule = Schedule::draw(&campaign.profile, campaign.first, campaign.duration);
     let outcome = run_workload(workload, &schedule, Some(Box::new(file)), 0);
     if let Some(error) = outcome.trace_error {
-        panic!("the trace is not complete in {}: {error}", path.display());
+        panic!("the trace in {} is incomplete: {error}", path.display());
     }
 }
 
@@ -217,8 +219,8 @@ fn report<W: Workload>(workload: &W, options: &Options, seed: u64, trouble: &Tro
     let again = options.again(seed);
     match trouble {
         Trouble::NotDeterministic { same, .. } => format!(
-            "seed {seed} failed: two runs of it are the same up to event {same}, and part after \
-             it: something depends on more than the seed\n  to run it again: {again}"
+            "seed {seed} failed: two runs diverged after event {same}, so the code is not \
+             deterministic\n  to run it again: {again}"
         ),
         Trouble::Failed(failure) => {
             let Failure { checker, message, at, event } = failure;
@@ -237,12 +239,11 @@ fn shrunk<W: Workload>(workload: &W, campaign: &Campaign, seed: u64, failure: &F
     let schedule = Schedule::draw(&campaign.profile, seed, campaign.duration);
     let shrunk = shrink_workload(workload, &schedule, failure, SHRINK_BUDGET, &mut |_| ());
     let Some(left) = shrunk.failure else {
-        return "when it was run again it did not fail: something depends on more than the seed"
-            .to_owned();
+        return "the failure did not recur, so the code is not deterministic".to_owned();
     };
     let Schedule { settings, faults, .. } = &shrunk.schedule;
     let mut text = format!(
-        "it fails as well with {} members, {} clients and {} of its {} faults, at event {}",
+        "it also fails with {} members, {} clients and {} of its {} faults, at event {}",
         settings.members,
         settings.clients,
         faults.len(),
@@ -251,7 +252,7 @@ fn shrunk<W: Workload>(workload: &W, campaign: &Campaign, seed: u64, failure: &F
     );
     for fault in faults.iter().take(FAULTS_TOLD) {
         write!(text, "\n    at {} us: {:?}", fault.at, fault.what)
-            .expect("a string takes everything");
+            .expect("writing to a string succeeds");
     }
     text
 }

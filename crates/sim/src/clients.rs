@@ -217,7 +217,7 @@ impl<W: Workload> Clients<W> {
     pub(crate) fn answer(&mut self, now: Time, attempt: usize) -> Arrived {
         let Attempt { operation, answer, .. } = &mut self.attempts[attempt];
         let operation = *operation;
-        let (answer, index) = answer.take().expect("what arrives has left");
+        let (answer, index) = answer.take().expect("the answer was sent");
         self.clients[self.history[operation].client].caller.learn(index);
         let response = match answer {
             Answer::Response(response) => response,
@@ -290,7 +290,7 @@ impl<W: Workload> Clients<W> {
     /// Formats an attempt for the trace.
     pub(crate) fn fmt_attempt(&self, attempt: usize, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Attempt { operation, head, .. } = &self.attempts[attempt];
-        write!(f, "operation {operation} asks {:?}", self.history[*operation].request)?;
+        write!(f, "operation {operation} requests {:?}", self.history[*operation].request)?;
         let Some(head) = head else { return Ok(()) };
         let Head { client, sequence, acknowledged, since } = head;
         write!(

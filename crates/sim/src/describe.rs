@@ -30,7 +30,7 @@ impl<W: Workload> fmt::Display for Brief<'_, W> {
             Event::Start { .. } => f.write_str("start"),
             Event::Connected { peer, .. } => write!(f, "connected to m{}", peer + 1),
             Event::Disconnected { peer, .. } => write!(f, "connection to m{peer} broke"),
-            Event::Continue { .. } => f.write_str("goes on"),
+            Event::Continue { .. } => f.write_str("resumes"),
             Event::Fault { number } => {
                 write!(f, "fault {number}: {:?}", self.world.schedule.faults[*number].what)
             }
@@ -40,18 +40,18 @@ impl<W: Workload> fmt::Display for Brief<'_, W> {
             Event::Answer { attempt } => self.world.clients.fmt_answer(*attempt, f),
             Event::Refuse { attempt } => {
                 let operation = self.world.clients.operation_of(*attempt);
-                write!(f, "operation {operation} refused (attempt {attempt})")
+                write!(f, "operation {operation} rejected (attempt {attempt})")
             }
-            Event::AskAgain { operation } => write!(f, "operation {operation} asks again"),
+            Event::AskAgain { operation } => write!(f, "operation {operation} retry timer"),
             Event::GiveUp { operation } => {
                 let open = self.world.clients.is_open(*operation);
-                let what = if open { "given up" } else { "was answered in time" };
+                let what = if open { "timed out" } else { "was answered in time" };
                 write!(f, "operation {operation} {what}")
             }
-            Event::Look { .. } => f.write_str("look"),
+            Event::Look { .. } => f.write_str("inspect"),
             Event::Heal => f.write_str("a quorum is healed"),
-            Event::CheckHealing => f.write_str("has it healed?"),
-            Event::TakeAway { .. } => f.write_str("taken away"),
+            Event::CheckHealing => f.write_str("liveness check"),
+            Event::TakeAway { .. } => f.write_str("decommissioned"),
         }
     }
 }
@@ -136,7 +136,7 @@ impl<M: Tested> fmt::Display for State<'_, M> {
             write!(f, ", learners {}", Ids(learners))?;
         }
         if !learners_next.is_empty() {
-            write!(f, ", soon {}", Ids(learners_next))?;
+            write!(f, ", next learners {}", Ids(learners_next))?;
         }
         Ok(())
     }

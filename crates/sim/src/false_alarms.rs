@@ -30,7 +30,7 @@ fn reads_alone(world: &mut World<StoreWorkload>, member: usize) -> bool {
     let now = world.local(member);
     let replica = world.members[member].replica.as_mut().expect("it runs");
     let ticket = replica.read(now);
-    let effects = replica.effects(now).expect("its disk is sound");
+    let effects = replica.effects(now).expect("the disk is healthy");
     effects.reads.is_some_and(|through| ticket <= through)
 }
 
@@ -42,7 +42,7 @@ fn with_leases_a_false_alarm_ends_none_and_costs_no_term() {
         let mut world = World::new(StoreWorkload::default(), schedule, None, 0);
         world.run_until(SETTLED);
         let (leader, before) = (world.leader(), terms(&world));
-        assert!(leader.is_some(), "seed {seed}: nobody leads");
+        assert!(leader.is_some(), "seed {seed}: there is no leader");
         world.run_until(DURATION - 1);
         assert_eq!((world.leader(), terms(&world)), (leader, before), "seed {seed}");
         assert!(0 < world.marks.count(Mark::ReadByLease), "seed {seed}");
@@ -68,22 +68,25 @@ fn a_leader_that_is_given_up_in_haste_is_not_replaced_before_its_lease_is_over()
         schedule.faults.push(Fault { at: SETTLED, what });
         let mut world = World::new(StoreWorkload::default(), schedule, None, 0);
         world.run_until(SETTLED - 1);
-        let leader = world.leader().expect("somebody leads by now");
+        let leader = world.leader().expect("a leader has been elected");
         world.run_until(SETTLED + lease / 4);
-        assert!(reads_alone(&mut world, leader), "seed {seed}: it has its lease still");
+        assert!(reads_alone(&mut world, leader), "seed {seed}: the lease expired too early");
         while world.leader() == Some(leader) {
-            assert!(world.now < SETTLED + 3 * longest, "seed {seed}: nobody replaces it");
+            assert!(world.now < SETTLED + 3 * longest, "seed {seed}: the leader was not replaced");
             let next = world.now + 200;
             world.run_until(next);
         }
         assert!(SETTLED + lease / 2 < world.now, "seed {seed}: replaced in {lease} us");
         let is_led = world.members[leader].is_leader();
-        assert!(!is_led || !reads_alone(&mut world, leader), "seed {seed}: two may answer");
+        assert!(
+            !is_led || !reads_alone(&mut world, leader),
+            "seed {seed}: two leaders serve reads"
+        );
         // No election timer can have expired this early, so the broken connection caused the
         // election.
         hasty += u64::from(world.now < SETTLED + longest / 2);
     }
-    assert!(0 < hasty, "nobody was in haste");
+    assert!(0 < hasty, "no election started before the timeout");
 }
 
 #[test]
@@ -94,10 +97,10 @@ fn a_connection_that_breaks_without_a_death_costs_a_pre_vote_and_no_term() {
         let mut world = World::new(StoreWorkload::default(), schedule, None, 0);
         world.run_until(SETTLED);
         let (leader, before) = (world.leader(), terms(&world));
-        assert!(leader.is_some(), "seed {seed}: nobody leads");
+        assert!(leader.is_some(), "seed {seed}: there is no leader");
         world.run_until(DURATION - 1);
         assert_eq!((world.leader(), terms(&world)), (leader, before), "seed {seed}");
         asked += world.marks.count(Mark::AskedDisconnected);
     }
-    assert!(0 < asked, "no alarm came before the leader was heard again");
+    assert!(0 < asked, "no broken connection caused a pre-vote");
 }

@@ -262,7 +262,10 @@ impl Fault {
     pub(crate) fn check(&self, members: usize) -> Result<(), String> {
         let numbers = [self.at, self.what.time().unwrap_or(0), self.what.other_number()];
         if let Some(number) = numbers.into_iter().find(|number| *number > NUMBER_MAX) {
-            return Err(format!("the fault at {} has the number {number}", self.at));
+            return Err(format!(
+                "the fault at {} has a value that is too large: {number}",
+                self.at
+            ));
         }
         let names = self.what.names();
         match names.into_iter().find(|member| !(1..=members).contains(member)) {

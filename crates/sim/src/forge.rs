@@ -50,7 +50,7 @@ impl<W: Workload> World<W> {
         demand!(
             before == after,
             Assertion,
-            "a message that nobody sent changed member {} from {before:?} to {after:?}",
+            "a forged message changed member {} from {before:?} to {after:?}",
             member + 1
         );
         self.marks.hit(if is_append { Mark::ForgedAppend } else { Mark::ForgedTerm });

@@ -133,7 +133,7 @@ impl<W: Workload> World<W> {
         demand!(
             suffice(&healed),
             Liveness,
-            "only members {} are left of {open:?}, by the schedule's own faults",
+            "the schedule's faults left only members {}, which are not a quorum of {open:?}",
             names(&healed)
         );
         let mut random = Random::new(self.schedule.seed, 13);
@@ -271,7 +271,7 @@ impl<W: Workload> World<W> {
         demand!(
             led.is_some() || !is_late,
             Liveness,
-            "{}.{:03} s after members {} were healed they have no leader; an election timeout is \
+            "{}.{:03} s after members {} were healed, they have no leader; an election timeout is \
              at most {longest} us",
             elapsed / 1_000_000,
             elapsed / 1000 % 1000,
@@ -292,8 +292,8 @@ impl<W: Workload> World<W> {
         demand!(
             is_done || elapsed <= convergence_max,
             Liveness,
-            "{} s after members {} were healed, {writes} writes were answered since there was a \
-             leader, {} operations and {} proposals wait, and they stand at {}",
+            "{} s after members {} were healed, they have not converged: {writes} writes were \
+             answered since the election, {} operations and {} proposals are pending; members: {}",
             elapsed / 1_000_000,
             names(&members),
             self.clients.outstanding(),
@@ -370,11 +370,11 @@ impl<W: Workload> World<W> {
     fn places(&self, members: &[usize]) -> String {
         let place = |member: &usize| {
             self.members[*member].replica.as_ref().map_or_else(
-                || "nowhere".to_owned(),
+                || "down".to_owned(),
                 |replica| {
                     let (applied, raft) = (replica.applied(), replica.raft());
                     let since = raft.membership_index();
-                    format!("{applied} of {} with the members since {since}", raft.last())
+                    format!("applied {applied} of {} with membership index {since}", raft.last())
                 },
             )
         };
@@ -425,8 +425,8 @@ impl<W: Workload> World<W> {
             demand!(
                 place.is_some_and(|place| place <= applied),
                 Durability,
-                "operation {number} was answered, but the quorum has applied up to {applied}, and \
-                 it is at {place:?}: an acknowledged command is lost"
+                "an acknowledged command is lost: operation {number} is at index {place:?}, but \
+                 the quorum has applied up to {applied}"
             );
         }
     }

@@ -77,8 +77,8 @@ impl<W: Workload> World<W> {
         demand!(
             held <= HELD_SHARES * proposals + OWN_ENTRIES,
             Memory,
-            "the leader of term {}, member {}, holds {held} entries in memory, and takes \
-             {proposals} proposals of each member's clients",
+            "the leader of term {}, member {}, holds {held} entries in memory, although the limit \
+             is {proposals} proposals per member",
             raft.term(),
             member + 1
         );
@@ -99,7 +99,7 @@ impl<W: Workload> World<W> {
         demand!(
             self.is_forged || !matches!(event, CoreEvent::PeerMisbehaved { .. }),
             Assertion,
-            "member {} was sent what no correct member sends: {event:?}",
+            "member {} received an invalid message: {event:?}",
             member + 1
         );
         if let CoreEvent::SteppedDown { cause: StepDownCause::QuorumLost, .. }
@@ -108,7 +108,8 @@ impl<W: Workload> World<W> {
             demand!(
                 self.healing.is_some() || !self.has_only_slow_links(),
                 Liveness,
-                "member {} misses the others, though nothing is wrong but slow links: {event:?}",
+                "member {} lost contact with its peers, although slow links are the only fault: \
+                 {event:?}",
                 member + 1
             );
         }
@@ -204,7 +205,7 @@ impl<W: Workload> World<W> {
             Ok(opened) => opened,
             Err(error) => violated(
                 Checker::DiskEqualsMemory,
-                format!("the log of member {} does not open: {error}", member + 1),
+                format!("cannot open the log of member {}: {error}", member + 1),
             ),
         };
         let raft = replica.raft();

@@ -102,7 +102,7 @@ impl<W: Workload> World<W> {
             return;
         }
         if !self.may_lose(member) {
-            self.trace.say(format_args!(" spared, or too few disks would be left"));
+            self.trace.say(format_args!(" skipped: too few disks would remain"));
             return;
         }
         self.crash(member, Crash { steps: 0, down, salt: 0 });

@@ -121,8 +121,8 @@ impl<M: Tested> StateMachine for Machine<M> {
             demand!(
                 self.told.len() == usize::from(is_wanted),
                 AtMostOnce,
-                "the machine of member {} gave {} replies to operation {operation}, of which it \
-                 was to give {}",
+                "the state machine of member {} returned {} replies to operation {operation}, \
+                 expected {}",
                 self.member,
                 self.told.len(),
                 usize::from(is_wanted)
@@ -187,8 +187,8 @@ impl<M: Tested> StateMachine for Inner<M> {
             demand!(
                 self.replies.len() == wanted,
                 AtMostOnce,
-                "the machine of member {} gave {} replies to operation {operation}, of which it \
-                 was to give {wanted}",
+                "the state machine of member {} returned {} replies to operation {operation}, \
+                 expected {wanted}",
                 self.member,
                 self.replies.len()
             );

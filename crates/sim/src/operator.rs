@@ -174,7 +174,7 @@ impl<W: Workload> World<W> {
                 check_taken(ask, state.1, &members, &after);
                 self.operator.taken.push((ask.member, life, entry));
                 self.check_promoted(ask.member, &members, &after);
-                self.trace.say(format_args!(" takes {:?}", ask.target));
+                self.trace.say(format_args!(" accepts {:?}", ask.target));
                 true
             }
             Err(refused) => {
@@ -182,10 +182,11 @@ impl<W: Workload> World<W> {
                 demand!(
                     after == state && *replica.members() == members,
                     Membership,
-                    "member {} refused a change ({refused}), and has changed: {state:?}, {after:?}",
+                    "member {} rejected a change ({refused}), but its state changed from {state:?} \
+                     to {after:?}",
                     ask.member + 1
                 );
-                self.trace.say(format_args!(" refuses {:?}: {refused}", ask.target));
+                self.trace.say(format_args!(" rejects {:?}: {refused}", ask.target));
                 self.on_change_refused(ask, refused);
                 false
             }
@@ -198,7 +199,7 @@ impl<W: Workload> World<W> {
                 demand!(
                     ask.wish == Wish::Former,
                     Membership,
-                    "member {member} was never removed, as member {} knew before it said so",
+                    "member {member} was never removed, but member {} rejected it as removed",
                     ask.member + 1
                 );
                 Mark::ChangeOfFormer
@@ -235,7 +236,7 @@ impl<W: Workload> World<W> {
         demand!(
             !self.ask_for(&Ask { target: &target, ..*first }),
             Membership,
-            "member {} takes a change behind one that has not ended",
+            "member {} accepted a change while another was in progress",
             first.member + 1
         );
     }
@@ -251,7 +252,7 @@ impl<W: Workload> World<W> {
             demand!(
                 start <= durable.index && raft.commit().since(durable.index) <= LAG_MAX,
                 Membership,
-                "member {voter} gets a vote with a log up to {durable}; term {} begins at {start}, \
+                "member {voter} is promoted with a log up to {durable}; term {} begins at {start}, \
                  and {} is committed",
                 raft.term(),
                 raft.commit()
@@ -277,7 +278,7 @@ impl<W: Workload> World<W> {
             demand!(
                 is_so,
                 Membership,
-                "member {} says of the change at {entry}: {outcome:?}; {} is committed",
+                "member {} reports the change at {entry} as {outcome:?}; the commit index is {}",
                 member + 1,
                 self.watch.commit()
             );
@@ -293,13 +294,13 @@ fn check_taken(ask: &Ask<'_>, index: Index, before: &Members, after: &Members) {
     demand!(
         !wish.is_forbidden(),
         Membership,
-        "member {} takes {target:?} ({wish:?}), with the members {before:?}",
+        "member {} accepted the forbidden change {target:?} ({wish:?}) to the members {before:?}",
         member + 1
     );
     demand!(
         target.expected.is_none_or(|expected| expected == index),
         Membership,
-        "member {} takes a change of the members since {:?}; they are so since {index}",
+        "member {} accepted a change that expects membership index {:?}, but the index is {index}",
         member + 1,
         target.expected
     );
@@ -309,7 +310,7 @@ fn check_taken(ask: &Ask<'_>, index: Index, before: &Members, after: &Members) {
     demand!(
         membership.incoming == target.voters && target.learners == learners && is_known,
         Membership,
-        "member {} was asked for {plan:?}, and makes it {after:?}",
+        "member {} received the request {plan:?}, but produced {after:?}",
         member + 1
     );
 }
@@ -318,6 +319,6 @@ fn check_taken(ask: &Ask<'_>, index: Index, before: &Members, after: &Members) {
 fn unasked(ask: &Ask<'_>, refused: ChangeRefused) -> ! {
     violated(
         Checker::Membership,
-        format!("member {} refuses {:?}: {refused}", ask.member + 1, ask.target),
+        format!("member {} rejects {:?}: {refused}", ask.member + 1, ask.target),
     )
 }

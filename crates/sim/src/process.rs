@@ -127,8 +127,8 @@ impl<W: Workload> World<W> {
             demand!(
                 here.damages > 1 || Watch::has(self.watch.seen[member].durable_before, raft),
                 Durability,
-                "member {} starts with a log up to {}, but {} was synced, and more behind it: \
-                 damage was taken for a torn write",
+                "member {} starts with a log up to {}, but {} was synced and more than the last \
+                 write is missing: damage was mistaken for a torn write",
                 member + 1,
                 raft.last(),
                 durable.last
@@ -181,11 +181,11 @@ impl<W: Workload> World<W> {
         demand!(
             here.fitness == Fitness::Damaged,
             Durability,
-            "member {} does not start, though its disk keeps what it is told to: {error}",
+            "member {} cannot start, though its disk is undamaged: {error}",
             member + 1
         );
         self.marks.hit(Mark::Refused);
-        self.trace.say(format_args!(" refused: {error}"));
+        self.trace.say(format_args!(" unusable: {error}"));
         self.lose_disk(member);
         self.start_later(member, RESTART);
     }
@@ -304,7 +304,7 @@ impl<W: Workload> World<W> {
             replica.synced(local, synced);
             here.replica = Some(replica);
             self.on_durable(member, covers);
-            replica = self.members[member].replica.take().expect("it was put there just now");
+            replica = self.members[member].replica.take().expect("the replica was just stored");
         }
         // The log must open again even if closing it fails.
         if replica.into_log().close().is_ok() {

@@ -33,7 +33,7 @@ pub enum Profile {
 
 /// The error for an unknown profile name.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("there is no profile {0:?}; the profiles are {known}", known = Profile::names().join(", "))]
+#[error("unknown profile {0:?}; the profiles are {known}", known = Profile::names().join(", "))]
 pub struct UnknownProfile(String);
 
 impl Profile {

@@ -33,8 +33,8 @@ pub(crate) fn check<W: Workload>(history: &[Operation<W>]) {
             demand!(
                 here.returned().is_none_or(|returned| before.invoked <= returned),
                 Linearizability,
-                "operation {latest}, {:?}, began after operation {number}, {:?}, was answered, and \
-                 was done before it: at {:?} and {:?}",
+                "operation {latest}, {:?}, began after operation {number}, {:?}, had returned, but \
+                 is ordered before it: at indexes {:?} and {:?}",
                 before.request,
                 here.request,
                 before.index,
@@ -89,7 +89,11 @@ mod tests {
             Ok(()) => true,
             Err(payload) => {
                 let violation = payload.downcast_ref::<Violation>().expect("a checker saw it");
-                assert!(violation.message.contains("was done before it"), "{}", violation.message);
+                assert!(
+                    violation.message.contains("is ordered before it"),
+                    "{}",
+                    violation.message
+                );
                 false
             }
         }
@@ -98,9 +102,9 @@ mod tests {
     #[test]
     fn commands_are_done_in_the_order_in_which_clients_see_them() {
         assert!(is_good(&[write(1, Some(5), 1), write(6, Some(9), 2)]));
-        assert!(is_good(&[write(1, Some(6), 2), write(6, Some(9), 1)]), "they met");
+        assert!(is_good(&[write(1, Some(6), 2), write(6, Some(9), 1)]), "they overlap");
         assert!(!is_good(&[write(1, Some(5), 2), write(6, Some(9), 1)]));
-        assert!(!is_good(&[write(1, Some(5), 2), write(6, None, 1)]), "nobody waits for it");
+        assert!(!is_good(&[write(1, Some(5), 2), write(6, None, 1)]), "the outcome is unknown");
         assert!(is_good(&[write(1, None, 2), write(6, Some(9), 1)]), "it may have been late");
     }
 
@@ -109,7 +113,7 @@ mod tests {
         let query: Asks = Request::Query;
         assert!(is_good(&[write(1, Some(5), 1), read(query, 6, 9, 1)]));
         assert!(!is_good(&[write(1, Some(5), 1), read(query, 6, 9, 0)]));
-        assert!(is_good(&[write(1, Some(7), 1), read(query, 6, 9, 0)]), "they met");
+        assert!(is_good(&[write(1, Some(7), 1), read(query, 6, 9, 0)]), "they overlap");
         assert!(!is_good(&[read(query, 1, 5, 3), read(query, 6, 9, 2)]));
         assert!(is_good(&[read(query, 1, 5, 3), read(query, 6, 9, 3)]));
     }

@@ -121,7 +121,7 @@ impl<'a, W: Workload> Replay<'a, W> {
                     *answer == expected,
                     Linearizability,
                     "operation {number}, {query:?}, was answered {answer:?} from the state at {}; \
-                     a machine that applies the same commands alone answers {expected:?}",
+                     the reference state machine answers {expected:?}",
                     operation.index.unwrap_or_default()
                 );
             }
@@ -145,7 +145,7 @@ impl<'a, W: Workload> Replay<'a, W> {
         demand!(
             self.told.len() == commands.len(),
             AtMostOnce,
-            "a machine alone gave {} replies to {} commands that each want one",
+            "the reference state machine returned {} replies to {} commands that each need one",
             self.told.len(),
             commands.len()
         );
@@ -161,8 +161,8 @@ impl<'a, W: Workload> Replay<'a, W> {
         demand!(
             digest == applied.digest,
             StateMachineSafety,
-            "at {index} the members came to the state of digest {:016x}; a machine alone that was \
-             given the last {} commands at once comes to {digest:016x}",
+            "at {index} the members reached digest {:016x}; the reference state machine applied \
+             the last {} commands in one batch and reached {digest:016x}",
             applied.digest,
             steps.len()
         );
@@ -178,7 +178,7 @@ impl<'a, W: Workload> Replay<'a, W> {
             }
             Some(_) | None => violated(
                 Checker::AtMostOnce,
-                format!("operation {number} was applied at {index}, and is no command of a client"),
+                format!("operation {number} was applied at {index}, but is not a client's command"),
             ),
         }
     }
@@ -208,7 +208,7 @@ impl<'a, W: Workload> Replay<'a, W> {
         if let Err(error) = write_out(&mut bytes) {
             violated(
                 Checker::StateMachineSafety,
-                format!("a snapshot is not written into memory: {error}"),
+                format!("cannot write a snapshot to memory: {error}"),
             );
         }
         if self.random.below(2) == 0 {
@@ -222,7 +222,7 @@ impl<'a, W: Workload> Replay<'a, W> {
         if let Err(error) = self.machine.restore(&mut from) {
             violated(
                 Checker::StateMachineSafety,
-                format!("a snapshot of {} bytes is not restored: {error}", bytes.len()),
+                format!("cannot restore a snapshot of {} bytes: {error}", bytes.len()),
             );
         }
         demand!(
@@ -237,8 +237,8 @@ impl<'a, W: Workload> Replay<'a, W> {
         demand!(
             digest == known,
             StateMachineSafety,
-            "a snapshot of the state of digest {known:016x}, written {} commands later and \
-             restored, is a state of digest {digest:016x}",
+            "a snapshot of the state with digest {known:016x}, written {} commands later and \
+             restored, has digest {digest:016x}",
             until - at
         );
         self.at = at;
@@ -266,8 +266,9 @@ impl<'a, W: Workload> Replay<'a, W> {
         demand!(
             result.is_err() && after == before,
             StateMachineSafety,
-            "the reading of a snapshot failed after {end} of {} bytes: the restore came to \
-             {result:?}, and the digest of the state from {before:016x} to {after:016x}",
+            "reading a snapshot failed after {end} of {} bytes: restore must fail and change \
+             nothing, but it returned {result:?} and the digest went from {before:016x} to \
+             {after:016x}",
             bytes.len()
         );
     }
@@ -293,8 +294,8 @@ fn compare_verdict(index: u64, applied: &Applied, told: &Result<Token, SessionEr
     demand!(
         *told == expected,
         AtMostOnce,
-        "a machine alone tells {told:?} of operation {} at {index}; by the rules of sessions it is \
-         {:?}",
+        "the reference state machine returned {told:?} for operation {} at {index}; the session \
+         model expects {:?}",
         applied.operation,
         applied.verdict
     );
@@ -311,14 +312,15 @@ fn compare<W: Workload>(number: usize, here: &mut Operation<W>, index: u64, repl
     demand!(
         here.index.is_none_or(|before| before == index),
         AtMostOnce,
-        "a machine alone applied operation {number} at {index}; it had applied it at {:?}",
+        "the reference state machine applied operation {number} at {index}; it had applied it at \
+         {:?}",
         here.index
     );
     demand!(
         told.is_none_or(|told| *told == reply),
         Linearizability,
-        "operation {number}, {:?}, applied at {index}, was answered {told:?}; a machine that \
-         applies the same commands alone answers {reply:?}",
+        "operation {number}, {:?}, applied at {index}, was answered {told:?}; the reference state \
+         machine answers {reply:?}",
         here.request
     );
     here.index = Some(index);
@@ -327,7 +329,7 @@ fn compare<W: Workload>(number: usize, here: &mut Operation<W>, index: u64, repl
         Outcome::Returned { .. } => {}
         Outcome::Refused => violated(
             Checker::AtMostOnce,
-            format!("operation {number} was refused, and applied at {index}"),
+            format!("operation {number} was rejected, but applied at {index}"),
         ),
     }
 }
@@ -366,7 +368,7 @@ impl<M: Tested> StateMachine for Alone<M> {
         demand!(
             self.replies.len() == commands.len(),
             AtMostOnce,
-            "a machine alone gave {} replies to {} commands that each want one",
+            "the reference state machine returned {} replies to {} commands that each need one",
             self.replies.len(),
             commands.len()
         );
@@ -401,7 +403,7 @@ struct Torn<'a> {
 impl Read for Torn<'_> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         if self.bytes.is_empty() && self.breaks && !buffer.is_empty() {
-            return Err(io::Error::other("the snapshot is damaged from here on"));
+            return Err(io::Error::other("simulated snapshot read error"));
         }
         self.bytes.read(buffer)
     }

@@ -75,7 +75,7 @@ impl Roll {
                 && outgoing.is_empty()
                 && learners.is_empty(),
             Membership,
-            "the leader of term {} founds a cluster of {:?} at {}, and there are {} founders",
+            "the leader of term {} founds a cluster of {:?} at {}, but there are {} founders",
             key.1,
             members.membership,
             key.0,
@@ -121,28 +121,28 @@ impl Roll {
         (commit, term_start): (Index, Option<Index>),
     ) -> Step {
         let Some(earlier) = self.entries.get(&before) else {
-            violated_unknown(before, "a leader goes on from");
+            violated_unknown(before, "a leader builds on");
         };
         demand!(
             before.0 <= commit && self.is_committed(before),
             Membership,
-            "the leader of term {term} puts members into its log at {index}, though the change at \
-             {} is not committed: only {commit} is",
+            "the leader of term {term} appends a membership at {index}, though the change at {} is \
+             not committed: the commit index is {commit}",
             before.0
         );
         demand!(
             term_start.is_some_and(|start| start <= commit),
             Membership,
-            "the leader of term {term} puts members into its log at {index} before an entry of its \
-             term is committed; {commit} is (thesis 4.1)"
+            "the leader of term {term} appends a membership at {index} before an entry of its term \
+             is committed; the commit index is {commit} (thesis 4.1)"
         );
         let step = step(&earlier.members.membership, &members.membership);
         let Some(step) = step else {
             violated(
                 Checker::Membership,
                 format!(
-                    "the leader of term {term} puts {:?} into its log at {index}; that is no step \
-                     from {:?}",
+                    "the leader of term {term} appends {:?} at {index}; that is not a valid \
+                     transition from {:?}",
                     members.membership, earlier.members.membership
                 ),
             );
@@ -153,7 +153,7 @@ impl Roll {
         demand!(
             known.members == *members,
             Membership,
-            "the leader of term {term} puts two memberships into its log at {index}"
+            "the leader of term {term} appends two memberships at {index}"
         );
         step
     }
@@ -181,8 +181,7 @@ impl Roll {
         demand!(
             key.0 == raft.membership_index(),
             Membership,
-            "the last members in the log of member {name} are those of {}; it counts with those of \
-             {}",
+            "the last membership in the log of member {name} is at {}, but it uses the one at {}",
             key.0,
             raft.membership_index()
         );
@@ -193,7 +192,7 @@ impl Roll {
         demand!(
             *raft.membership() == known.membership && members == known,
             Membership,
-            "member {name} takes {members:?} ({:?} in the core) for the members since {}; they are \
+            "member {name} uses {members:?} ({:?} in the core) as the membership at {}, expected \
              {known:?}",
             raft.membership(),
             key.0
@@ -239,7 +238,7 @@ impl Roll {
 fn violated_unknown(key: Key, what: &str) -> ! {
     violated(
         Checker::Membership,
-        format!("{what} members at {} of term {}, which no leader put there", key.0, key.1),
+        format!("{what} a membership at {} of term {}, which no leader appended", key.0, key.1),
     )
 }
 
@@ -268,7 +267,11 @@ fn step(before: &Membership, after: &Membership) -> Option<Step> {
 /// Checks that every member has a context and that removed members stay removed.
 fn check_memory(before: &Members, after: &Members, index: Index) {
     let is_back = before.removed.iter().find(|gone| after.membership.is_member(**gone));
-    demand!(is_back.is_none(), Membership, "member {is_back:?} is back at {index}; it was removed");
+    demand!(
+        is_back.is_none(),
+        Membership,
+        "member {is_back:?} is added again at {index}, although it was removed"
+    );
     let forgotten = before
         .membership
         .members()
@@ -276,13 +279,13 @@ fn check_memory(before: &Members, after: &Members, index: Index) {
     demand!(
         forgotten.is_none() && before.removed.iter().all(|gone| after.removed.contains(gone)),
         Membership,
-        "the members at {index} do not say who was removed: {after:?}, behind {before:?}"
+        "the members at {index} do not list all removed members: {after:?}, previously {before:?}"
     );
     let unknown = after.membership.members().find(|id| !after.contexts.contains_key(id));
     demand!(
         unknown.is_none(),
         Membership,
-        "nothing is known of member {unknown:?} at {index}: {after:?}, behind {before:?}"
+        "there is no context for member {unknown:?} at {index}: {after:?}, previously {before:?}"
     );
 }
 

@@ -95,7 +95,7 @@ impl<W: Workload> World<W> {
     pub(crate) fn on_members_decided(&mut self, key: Key) {
         let roll = &self.watch.roll;
         let entry = roll.get(key).expect("it was committed just now");
-        let before = roll.get(entry.before).expect("what is committed stays known");
+        let before = roll.get(entry.before).expect("committed memberships are kept");
         let (after, before) = (entry.members.clone(), before.members.clone());
         if key.0 == FOUNDING {
             return;

@@ -167,8 +167,8 @@ pub struct Recording {
 pub enum ScheduleError {
     /// The file has an unsupported version.
     #[error(
-        "the schedule is of version {found}, this program runs version {VERSION}; draw it anew \
-         from its seed"
+        "the schedule has version {found}, but this program supports version {VERSION}; generate \
+         it again from its seed"
     )]
     Version {
         /// The version of the file.
@@ -210,9 +210,10 @@ impl Schedule {
     #[must_use]
     pub fn to_text(&self) -> String {
         let mut text = String::from(
-            "# A run of the simulator. To run it: quorate sim play FILE. Times are microseconds.\n",
+            "# A simulator schedule. Run it with: quorate sim replay FILE. Times are in \
+             microseconds.\n",
         );
-        let body = toml::to_string(self).expect("a schedule is made of numbers and texts");
+        let body = toml::to_string(self).expect("a schedule consists of numbers and strings");
         text.push_str(&body);
         text
     }
@@ -224,7 +225,7 @@ impl Schedule {
             if (first..=last).contains(&value) {
                 return Ok(());
             }
-            Err(format!("settings.{name} is {value}; it may be {first} to {last}"))
+            Err(format!("settings.{name} is {value}; it must be from {first} to {last}"))
         };
         let settings = &self.settings;
         const HOUR: Time = 3_600_000_000;
@@ -265,7 +266,7 @@ impl Schedule {
         let Rates { loss, duplicate, replay, damage, delay } = self.rates;
         for rate in [loss, duplicate, replay, damage, delay] {
             if rate > MILLION {
-                return Err(format!("a rate is {rate}, above a million in a million"));
+                return Err(format!("a rate is {rate}; the maximum is {MILLION}"));
             }
         }
         let all = settings.all();

@@ -69,7 +69,7 @@ impl<W: Workload> World<W> {
                 demand!(
                     before.is_none(),
                     AtMostOnce,
-                    "member {} gives the sequence {sequence} to two proposals",
+                    "member {} assigned the sequence {sequence} to two proposals",
                     member + 1
                 );
                 let term = replica.raft().term();

@@ -28,7 +28,7 @@ impl<W: Workload> World<W> {
         demand!(
             here.shelf.iter().all(|other| other.job.is_long() != is_long),
             Assertion,
-            "member {} has two snapshot jobs of a kind",
+            "member {} has two snapshot jobs of the same kind",
             member + 1
         );
         here.jobs += 1;
@@ -89,7 +89,7 @@ impl<W: Workload> World<W> {
                 demand!(
                     self.members[member].fitness != Fitness::Sound,
                     Durability,
-                    "one snapshot of member {} was damaged at most, and it starts without a state",
+                    "member {} starts without a state, although at most one snapshot was damaged",
                     member + 1
                 );
                 Mark::StateMissing
@@ -104,13 +104,13 @@ impl<W: Workload> World<W> {
             | Note::AloneBefore => return,
             Note::Differ { .. } => violated(
                 Checker::StateMachineSafety,
-                format!("members compared their states, and member {} says: {note}", member + 1),
+                format!("the consistency check failed at member {}: {note}", member + 1),
             ),
             Note::NotUnderstood { .. } | Note::NotRestored { .. } => {
                 demand!(
                     self.members[member].fitness != Fitness::Sound,
                     StateMachineSafety,
-                    "member {} received a snapshot whole, and cannot use it: {note}",
+                    "member {} received a complete snapshot, but cannot use it: {note}",
                     member + 1
                 );
                 return;
@@ -141,7 +141,7 @@ impl<W: Workload> World<W> {
         demand!(
             base <= point,
             Durability,
-            "the log of member {id} begins after {base}, and its newest sound snapshot ends with \
+            "the log of member {id} begins after {base}, but its newest valid snapshot ends at \
              {point}"
         );
     }

@@ -287,7 +287,7 @@ impl<W: Workload> World<W> {
         demand!(
             held == Some(covers.last.term),
             LogMatching,
-            "member {} has synced {}, and holds an entry of term {held:?} there without having \
+            "member {} has synced {}, but holds an entry of term {held:?} there without having \
              truncated",
             member + 1,
             covers.last
@@ -300,7 +300,7 @@ impl<W: Workload> World<W> {
         demand!(
             fitness != Fitness::Sound || reason.contains("input/output"),
             Durability,
-            "member {} stopped, though its disk keeps what it is told to: {reason}",
+            "member {} stopped, though its disk is undamaged: {reason}",
             member + 1
         );
         self.marks.hit(Mark::ReadDamaged);
@@ -316,7 +316,7 @@ impl<W: Workload> World<W> {
             violated(
                 Checker::AtMostOnce,
                 format!(
-                    "member {} answers its proposal {sequence}, which nobody waits for: {told:?}",
+                    "member {} answers its proposal {sequence}, which is not pending: {told:?}",
                     member + 1
                 ),
             );
@@ -333,7 +333,7 @@ impl<W: Workload> World<W> {
         let answer = match told.result {
             Ok(_) => {
                 let reply = self.canon.borrow().reply_to(operation).cloned();
-                Answer::Response(Response::Reply(reply.expect("what is told was noted")))
+                Answer::Response(Response::Reply(reply.expect("the reply was recorded")))
             }
             Err(error) => Answer::Refusal(error),
         };

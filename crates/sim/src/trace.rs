@@ -45,14 +45,14 @@ impl Trace {
             let (seconds, micros) = (now / 1_000_000, now % 1_000_000);
             self.line.clear();
             let line = format_args!("{seconds:>5}.{micros:06} {:>8} {who:<4} {what}", self.events);
-            self.line.write_fmt(line).expect("a string takes everything");
+            self.line.write_fmt(line).expect("writing to a string succeeds");
         }
     }
 
     /// Appends text to the line of the current event.
     pub(crate) fn say(&mut self, what: Arguments<'_>) {
         if self.lines.is_some() {
-            self.line.write_fmt(what).expect("a string takes everything");
+            self.line.write_fmt(what).expect("writing to a string succeeds");
         }
     }
 

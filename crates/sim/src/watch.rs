@@ -116,7 +116,7 @@ impl Watch {
         demand!(
             spoken <= raft.term(),
             Durability,
-            "member {name} starts in term {}, but has spoken in term {spoken}",
+            "member {name} starts in term {}, but has sent messages in term {spoken}",
             raft.term()
         );
         demand!(
@@ -272,8 +272,8 @@ impl Watch {
             demand!(
                 !is_leader || is_known || raft.term_at(commit) == Some(term),
                 LeaderCompleteness,
-                "the leader of term {term}, member {name}, commits up to {commit} by counting, an \
-                 entry of term {:?} (§5.4.2)",
+                "the leader of term {term}, member {name}, commits up to {commit} by counting \
+                 replicas of an entry of term {:?} (§5.4.2)",
                 raft.term_at(commit)
             );
             let known = self.commit();
@@ -360,7 +360,7 @@ impl Watch {
                 demand!(
                     place < self.committed.len(),
                     StateMachineSafety,
-                    "member {name} took in a snapshot up to {}; only {} is committed",
+                    "member {name} installed a snapshot up to {}; only {} is committed",
                     raft.base(),
                     self.commit()
                 );
@@ -371,8 +371,8 @@ impl Watch {
                 Some(committed) => demand!(
                     *committed == term,
                     StateMachineSafety,
-                    "member {name} takes an entry of term {term} at {index} for committed; one of \
-                     term {committed} is"
+                    "member {name} commits an entry of term {term} at {index}, but the committed \
+                     entry has term {committed}"
                 ),
                 None => {
                     self.committed.push(term);

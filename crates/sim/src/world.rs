@@ -196,7 +196,7 @@ impl<W: Workload> World<W> {
         let (mut moment, mut events) = (0, 0);
         while !self.is_over {
             let Some((at, event)) = self.queue.pop() else {
-                violated(Checker::Liveness, "nothing is left to happen".to_owned());
+                violated(Checker::Liveness, "the event queue is empty".to_owned());
             };
             if at > end {
                 self.queue.push(at, event);
@@ -207,7 +207,7 @@ impl<W: Workload> World<W> {
             demand!(
                 events < MOMENT_EVENTS_MAX,
                 Liveness,
-                "{events} events happen at one moment, and the world stands still"
+                "{events} events occurred without time advancing"
             );
             moment = at;
             self.now = at;
@@ -289,7 +289,7 @@ impl<W: Workload> World<W> {
                     self.marks.hit(Mark::ClientGaveUp);
                 }
             }
-            Event::Look { .. } => unreachable!("looking is no event of the run"),
+            Event::Look { .. } => unreachable!("inspections are handled by the caller"),
             Event::Heal => self.heal(),
             Event::CheckHealing => self.check_healing(),
             Event::TakeAway { member } => self.take_away(member),

@@ -71,7 +71,7 @@ fn a_schedule_is_drawn_from_its_seed_alone() {
 fn a_schedule_survives_being_written_and_read() {
     for schedule in schedules() {
         let text = schedule.to_text();
-        let read = Schedule::parse(&text).expect("what was written can be read");
+        let read = Schedule::parse(&text).expect("the schedule parses");
         assert_eq!(schedule, read);
         assert_eq!(text, read.to_text());
         assert_eq!(
@@ -87,7 +87,7 @@ struct Lines(Arc<Mutex<Vec<u8>>>);
 
 impl io::Write for Lines {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        self.0.lock().expect("nobody panics with it").extend_from_slice(bytes);
+        self.0.lock().expect("the lock is not poisoned").extend_from_slice(bytes);
         Ok(bytes.len())
     }
 
@@ -103,7 +103,7 @@ fn to_write_the_lines_of_a_run_changes_nothing() {
         let lines = Lines::default();
         let spoken = run_traced(&schedule, Some(Box::new(lines.clone())), EVERY);
         assert_eq!(told(&silent), told(&spoken), "{} {}", schedule.profile, schedule.seed);
-        let written = lines.0.lock().expect("nobody panicked with it");
+        let written = lines.0.lock().expect("the lock is not poisoned");
         let count = written.split_inclusive(|byte| *byte == b'\n').count();
         assert_eq!(u64::try_from(count), Ok(spoken.events), "a line for each event");
     }
@@ -126,9 +126,9 @@ fn a_recording_recognises_its_run_and_no_other() {
     other.faults.retain(|fault| fault.at < half);
     other.faults.push(Fault { at: half, what: What::Reset { from: 1, to: 2 } });
     let other = run_traced(&other, None, recording.every);
-    let (from, to) = parted(&recording, &other.hashes, other.events).expect("it is another");
+    let (from, to) = parted(&recording, &other.hashes, other.events).expect("the runs differ");
     let middle = again.hashes.iter().zip(&other.hashes).position(|(one, other)| one != other);
-    let middle = u64::try_from(middle.expect("it parts somewhere")).expect("small");
+    let middle = u64::try_from(middle.expect("the runs diverge")).expect("small");
     assert_eq!((from, to), (middle * recording.every + 1, (middle + 1) * recording.every));
     assert!(from > 1, "the first half is the same");
 }

@@ -53,10 +53,10 @@ fn no_kind_by_itself_breaks_anything_nor_all_together() {
     let failures = Mutex::new(Vec::new());
     let work = || {
         loop {
-            let next = runs.lock().expect("nobody panics with it").next();
+            let next = runs.lock().expect("the lock is not poisoned").next();
             let Some((profile, seed, schedule)) = next else { return };
             if let Some(failure) = failure(profile, seed, &schedule) {
-                failures.lock().expect("nobody panics with it").push(failure);
+                failures.lock().expect("the lock is not poisoned").push(failure);
             }
         }
     };
@@ -65,7 +65,7 @@ fn no_kind_by_itself_breaks_anything_nor_all_together() {
             scope.spawn(work);
         }
     });
-    let mut failures = failures.into_inner().expect("nobody panicked with it");
+    let mut failures = failures.into_inner().expect("the lock is not poisoned");
     failures.sort();
     assert!(failures.is_empty(), "{} runs failed:\n{}", failures.len(), failures.join("\n"));
 }

@@ -52,7 +52,7 @@ fn what_is_left_is_small_and_fails_in_the_same_way() {
         assert!(left.event <= failure.event / 2, "{} of {} events", left.event, failure.event);
         assert!(shrunk.runs <= BUDGET);
         let faults = smallest.faults.len();
-        let Progress { runs, events, .. } = last.expect("it was told of every run");
+        let Progress { runs, events, .. } = last.expect("progress is reported for every run");
         assert_eq!((runs, events), (shrunk.runs, left.event));
         // The schedule reproduces the failure after it is written and parsed.
         let read = Schedule::parse(&smallest.to_text()).expect("it can be read");
@@ -66,7 +66,7 @@ fn what_is_left_is_small_and_fails_in_the_same_way() {
 
 #[test]
 fn the_search_is_deterministic_and_keeps_to_its_budget() {
-    let (schedule, failure) = failing().next().expect("there is no end of them");
+    let (schedule, failure) = failing().next().expect("the iterator is infinite");
     let search = |budget| shrink(&schedule, &failure, budget, &mut |_| ());
     let (one, other) = (search(12), search(12));
     assert_eq!((one.runs, one.is_smallest), (12, false));
@@ -80,7 +80,7 @@ fn the_search_is_deterministic_and_keeps_to_its_budget() {
 fn a_failure_that_does_not_come_again_is_not_shrunk() {
     let mut schedule = stale(1);
     schedule.faults.clear();
-    let (_, failure) = failing().next().expect("there is no end of them");
+    let (_, failure) = failing().next().expect("the iterator is infinite");
     let shrunk = shrink(&schedule, &failure, 5, &mut |_| ());
     assert_eq!(shrunk.failure, None);
     assert_eq!(shrunk.schedule.seed, schedule.seed);

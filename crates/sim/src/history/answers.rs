@@ -18,7 +18,7 @@ pub(super) fn check(order: &Order<'_>) -> Result<(), Anomaly> {
             }
             Outcome::Unknown { .. } if model.revision() == step.revision => continue,
             Outcome::Unknown { .. } | Outcome::Refused => {
-                "made it, though it had nothing to change".to_owned()
+                "it created the revision, though it had nothing to change".to_owned()
             }
         };
         let what = format!("{} at revision {}: {what}", asked.request, step.revision);
@@ -50,7 +50,7 @@ impl Difference<'_> {
                 format!("{did}, but {}", self.state(key))
             }
             (_, Response::Compacted | Response::FutureRevision) => {
-                format!("it was done, but {expected:?} was expected")
+                format!("it succeeded, but {expected:?} was expected")
             }
             (_, _) => self.describe_pairs(seen.pairs(), expected.pairs()),
         }
@@ -63,7 +63,7 @@ impl Difference<'_> {
             (Some(seen), Some(expected)) if seen.key > expected.key => self.missed(expected.key),
             (None, Some(expected)) => self.missed(expected.key),
             (Some(seen), _) if self.pair(seen.key) == Some(seen) => {
-                format!("it saw {seen}, which is not asked for here")
+                format!("it saw {seen}, which was not requested")
             }
             (Some(seen), _) => format!("it saw {seen}, but {}", self.state(seen.key)),
             (None, None) => format!("it saw {seen:?} instead of {expected:?}"),
@@ -94,7 +94,7 @@ impl Difference<'_> {
         };
         let by = match self.order.maker(changed) {
             Some(operation) => format!("by operation {operation}"),
-            None => "by nobody".to_owned(),
+            None => "by no known operation".to_owned(),
         };
         match self.pair(key) {
             Some(pair) => format!("{pair} was there, put {by}"),

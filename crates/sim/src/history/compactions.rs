@@ -146,13 +146,13 @@ fn is_reached(
     }
     let first = match first {
         Some(first) => format!(
-            "operation {} ({}) can have been done at {} at the earliest",
+            "operation {} ({}) could have run at {} at the earliest",
             first.operation, order.history[first.operation].request, first.earliest,
         ),
-        None => format!("there is none to revision {bound} or above"),
+        None => format!("no compaction reached revision {bound} or above"),
     };
     let what = format!(
-        "{} was told at {returned} that it is compacted, but no compaction was there: {first}",
+        "{} returned Compacted at {returned}, but no compaction preceded it: {first}",
         asked.request,
     );
     Err(Anomaly::new(operation, what))
@@ -171,7 +171,7 @@ fn out_of_order(order: &Order<'_>, operation: usize, compaction: usize) -> Anoma
         }
     };
     let what = format!(
-        "{}, was done, though operation {compaction} had compacted that before: {}",
+        "{}, succeeded, though operation {compaction} had compacted that before: {}",
         describe(operation),
         describe(compaction),
     );

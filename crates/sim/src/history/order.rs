@@ -114,7 +114,7 @@ fn told(operation: &Operation) -> Result<Told, String> {
         Some(Told::Compacted(_) | Told::Nothing) => true,
         None => false,
     };
-    told.filter(|_| is_possible).ok_or_else(|| format!("{request} cannot come to {outcome:?}"))
+    told.filter(|_| is_possible).ok_or_else(|| format!("{request} cannot result in {outcome:?}"))
 }
 
 /// Returns the fact that a response proves, or `None` if it does not fit the request.
@@ -149,7 +149,7 @@ fn last_without_gap(history: &[Operation], makes: &[Step]) -> Result<i64, Anomal
     for pair in makes.windows(2) {
         if pair[0].revision == pair[1].revision {
             let what = format!(
-                "{} made revision {}, which operation {} made too ({})",
+                "{} created revision {}, which operation {} also created ({})",
                 history[pair[1].operation].request,
                 pair[1].revision,
                 pair[0].operation,
@@ -171,7 +171,7 @@ fn last_without_gap(history: &[Operation], makes: &[Step]) -> Result<i64, Anomal
         None => Ok(last),
         Some((seen, operation)) => {
             let what = format!(
-                "{} was answered at revision {seen}, but no write made revision {}",
+                "{} was answered at revision {seen}, but no write created revision {}",
                 history[operation].request,
                 last + 1,
             );

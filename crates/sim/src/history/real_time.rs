@@ -84,9 +84,9 @@ fn is_after(order: &Order<'_>, step: &Step, latest: Option<Latest>) -> Result<()
     }
     let Operation { request, invoked, .. } = &order.history[latest.operation];
     let place = match order.steps.iter().find(|step| step.operation == latest.operation) {
-        Some(Step { revision, part: Part::Makes, .. }) => format!("made revision {revision}"),
+        Some(Step { revision, part: Part::Makes, .. }) => format!("created revision {revision}"),
         Some(Step { revision, part: Part::Sees, .. }) => format!("answered at revision {revision}"),
-        None => "was told that this is a future revision".to_owned(),
+        None => "returned FutureRevision".to_owned(),
     };
     let what = format!(
         "{request} {place}, though it was invoked at {invoked}, after operation {} ({}) had \

@@ -33,7 +33,7 @@ pub enum Verdict {
 /// and unanswered reads.
 pub fn search(history: &[Operation], budget: u64) -> Verdict {
     let mut entries: Vec<_> = history.iter().filter_map(Entry::new).collect();
-    assert!(entries.len() <= 64, "a search is for up to 64 operations, not {}", entries.len());
+    assert!(entries.len() <= 64, "a search supports at most 64 operations, got {}", entries.len());
     // Sort by return time, with unknown operations last. That is usually the right order.
     entries.sort_by_key(|entry| (entry.returned(), entry.invoked));
     let answered = entries.iter().enumerate().filter(|(_, entry)| entry.answer.is_some());

@@ -81,11 +81,11 @@ fn refused(invoked: u64, at: u64, old: i64, error: Response) -> Operation {
 #[test]
 fn revisions_are_made_once_each_and_none_is_missing() {
     is_good(&[put(0, 1, 1, 2), put(2, 3, 2, 3)]);
-    is_bad(&[put(0, 1, 1, 2), put(2, 3, 2, 2)], 1, "revision 2, which operation 0 made too");
-    is_bad(&[put(0, 1, 1, 2), put(2, 3, 2, 4)], 1, "no write made revision 3");
-    is_bad(&[read(0, 1, 1, 2, &[])], 0, "no write made revision 2");
-    is_bad(&[read(0, 1, 1, 0, &[])], 0, "cannot come to");
-    is_bad(&[put(0, 1, 1, 1)], 0, "cannot come to");
+    is_bad(&[put(0, 1, 1, 2), put(2, 3, 2, 2)], 1, "revision 2, which operation 0 also created");
+    is_bad(&[put(0, 1, 1, 2), put(2, 3, 2, 4)], 1, "no write created revision 3");
+    is_bad(&[read(0, 1, 1, 2, &[])], 0, "no write created revision 2");
+    is_bad(&[read(0, 1, 1, 0, &[])], 0, "cannot result in");
+    is_bad(&[put(0, 1, 1, 1)], 0, "cannot result in");
     // No client observed a revision after the gap.
     is_good(&[put(0, 1, 1, 2), unknown(0, put_of(2), Some(4))]);
     is_good(&[]);
@@ -100,14 +100,14 @@ fn answers_are_those_of_the_model() {
     is_bad(&[put(0, 1, 1, 2), read(2, 3, 1, 2, &[])], 1, "missed key 1, but 1=10");
     is_bad(&[read(2, 3, 1, 1, &[pair(1, 2)])], 0, "key 1 had never been put by then");
     let twice = [pair(1, 2), pair(1, 2)];
-    is_bad(&[put(0, 1, 1, 2), read(2, 3, 1, 2, &twice)], 1, "which is not asked for");
+    is_bad(&[put(0, 1, 1, 2), read(2, 3, 1, 2, &twice)], 1, "which was not requested");
     let deleted = Response::Delete { revision: 3, deleted: vec![pair(1, 2)] };
     let delete = answered(2, 3, Request::Delete { first: 1, end: 5 }, deleted);
     let history = [put(0, 1, 1, 2), delete, read(4, 5, 1, 3, &[pair(1, 2)])];
     is_good(&history[..2]);
     is_bad(&history, 2, "key 1 had been removed at revision 3 by operation 1");
     let ahead = answered(0, 1, Request::Compact { revision: 2 }, Response::Compact { revision: 1 });
-    is_bad(&[ahead], 0, "it was done, but FutureRevision was expected");
+    is_bad(&[ahead], 0, "it succeeded, but FutureRevision was expected");
 }
 
 #[test]
@@ -134,10 +134,14 @@ fn the_order_of_revisions_is_that_of_time() {
     let part = "answered at revision 1, though it was invoked at 6, after operation 0 (put 1=10) \
                 had returned revision 2 at 5";
     is_bad(&[put(0, 5, 1, 2), read(6, 7, 1, 1, &[])], 1, part);
-    is_bad(&[put(0, 5, 1, 3), put(6, 7, 2, 2)], 1, "made revision 2, though it was invoked at 6");
+    is_bad(
+        &[put(0, 5, 1, 3), put(6, 7, 2, 2)],
+        1,
+        "created revision 2, though it was invoked at 6",
+    );
     // A read returned the revision before its write was invoked.
     let early = [read(0, 5, 1, 2, &[pair(1, 2)]), put(6, 7, 1, 2)];
-    is_bad(&early, 1, "made revision 2, though");
+    is_bad(&early, 1, "created revision 2, though");
     is_bad(&[put(6, 5, 1, 2)], 0, "before it was invoked");
 }
 
@@ -150,7 +154,7 @@ fn serializable_reads_may_be_old_but_not_ahead() {
     is_good(&history(6, 2, &[pair(1, 2)]));
     is_bad_by_revision(&history(6, 2, &[]), 1, "missed key 1");
     let ahead = [put(9, 10, 1, 2), serializable(read(7, 8, 1, 2, &[pair(1, 2)]))];
-    is_bad_by_revision(&ahead, 0, "made revision 2, though it was invoked at 9");
+    is_bad_by_revision(&ahead, 0, "created revision 2, though it was invoked at 9");
     // A serializable read constrains only later writes.
     let known = serializable(read(7, 8, 1, 2, &[pair(1, 2)]));
     is_good(&[put(0, 10, 1, 2), known, read(9, 10, 1, 1, &[])]);
@@ -160,22 +164,22 @@ fn serializable_reads_may_be_old_but_not_ahead() {
 fn unknown_writes_stand_where_the_log_has_them() {
     let seen = read(4, 5, 1, 2, &[pair(1, 2)]);
     is_good(&[unknown(5, put_of(1), Some(2)), seen.clone()]);
-    is_bad(&[unknown(6, put_of(1), Some(2)), seen.clone()], 0, "made revision 2, though");
-    is_bad_by_revision(&[unknown(0, put_of(1), None), seen], 1, "no write made revision 2");
+    is_bad(&[unknown(6, put_of(1), Some(2)), seen.clone()], 0, "created revision 2, though");
+    is_bad_by_revision(&[unknown(0, put_of(1), None), seen], 1, "no write created revision 2");
     let nothing = unknown(0, Request::Delete { first: 1, end: 2 }, Some(2));
     is_bad_by_revision(&[nothing], 0, "though it had nothing to change");
-    is_bad_by_revision(&[unknown(0, read_of(1, None), Some(2))], 0, "cannot come to");
+    is_bad_by_revision(&[unknown(0, read_of(1, None), Some(2))], 0, "cannot result in");
     is_good(&[unknown(0, put_of(1), None), read(4, 5, 1, 1, &[])]);
     let refused = Operation { outcome: Outcome::Refused, ..put(0, 1, 1, 2) };
-    is_bad(&[refused, read(4, 5, 1, 2, &[pair(1, 2)])], 1, "no write made revision 2");
+    is_bad(&[refused, read(4, 5, 1, 2, &[pair(1, 2)])], 1, "no write created revision 2");
 }
 
 #[test]
 fn a_future_revision_is_not_made_yet() {
     let history = |invoked| [put(0, 5, 1, 2), refused(invoked, 9, 2, Response::FutureRevision)];
     is_good(&history(5));
-    is_bad(&history(6), 1, "was told that this is a future revision, though it was invoked at 6");
-    is_bad(&[refused(0, 1, 1, Response::FutureRevision)], 0, "cannot come to");
+    is_bad(&history(6), 1, "returned FutureRevision, though it was invoked at 6");
+    is_bad(&[refused(0, 1, 1, Response::FutureRevision)], 0, "cannot result in");
 }
 
 #[test]
@@ -184,7 +188,7 @@ fn compactions_end_reads_and_go_forward() {
     let with = |more: &[Operation]| [&puts[..], more].concat();
     is_good(&with(&[compact(4, 5, 2, 3), old_read(6, 7, 2, 3), compact(8, 9, 3, 3)]));
     is_good(&with(&[compact(4, 6, 2, 3), old_read(6, 7, 1, 3)]));
-    let part = "read of 9..10 as of revision 1 at revision 3, from 7 to 8, was done, though \
+    let part = "read of 9..10 as of revision 1 at revision 3, from 7 to 8, succeeded, though \
                 operation 2 had compacted that before: compaction to revision 2 at revision 3, \
                 from 4 to 6";
     is_bad(&with(&[compact(4, 6, 2, 3), old_read(7, 8, 1, 3)]), 3, part);
@@ -206,16 +210,16 @@ fn whatever_is_compacted_was_compacted_by_somebody() {
     let with = |more: &[Operation]| [&puts[..], more].concat();
     let told = refused(2, 5, 1, Response::Compacted);
     is_good(&with(&[told.clone(), compact(5, 9, 2, 3)]));
-    is_bad(&with(&[told.clone(), compact(6, 9, 2, 3)]), 2, "can have been done at 6");
+    is_bad(&with(&[told.clone(), compact(6, 9, 2, 3)]), 2, "could have run at 6");
     is_good(&with(&[told.clone(), unknown(5, Request::Compact { revision: 2 }, None)]));
     let late = unknown(6, Request::Compact { revision: 2 }, None);
-    is_bad(&with(&[told.clone(), late]), 2, "can have been done at 6 at the earliest");
+    is_bad(&with(&[told.clone(), late]), 2, "could have run at 6 at the earliest");
     let early = unknown(0, Request::Compact { revision: 1 }, None);
-    is_bad(&with(&[told, early]), 2, "there is none to revision 2 or above");
+    is_bad(&with(&[told, early]), 2, "no compaction reached revision 2 or above");
     // A second compaction to the same revision fails.
     let again = answered(4, 5, Request::Compact { revision: 2 }, Response::Compacted);
     is_good(&with(&[compact(2, 5, 2, 3), again.clone()]));
-    is_bad(&with(&[compact(6, 7, 2, 3), again]), 3, "no compaction was there");
+    is_bad(&with(&[compact(6, 7, 2, 3), again]), 3, "no compaction preceded it");
     let below = answered(4, 5, Request::Compact { revision: -1 }, Response::Compacted);
     is_good(&with(&[below]));
 }
@@ -229,15 +233,15 @@ fn a_compaction_waits_for_what_comes_before_it() {
     // The compaction was answered at a revision that was created later.
     let history = |invoked| [first(), put(invoked, 9, 2, 3), compact(0, 9, 2, 3), told()];
     is_good(&history(5));
-    is_bad(&history(6), 3, "operation 2 (compaction to revision 2) can have been done at 6");
+    is_bad(&history(6), 3, "operation 2 (compaction to revision 2) could have run at 6");
     // The compaction's target revision was created later.
     let history = |invoked| [put(invoked, 9, 1, 2), wanted(), told()];
     is_good(&history(5));
-    is_bad(&history(6), 2, "operation 1 (compaction to revision 2) can have been done at 6");
+    is_bad(&history(6), 2, "operation 1 (compaction to revision 2) could have run at 6");
     // A read that must precede the compaction was answered at a revision that was created later.
     let history = |invoked, read| [first(), put(invoked, 9, 2, 3), wanted(), told(), read];
     is_good(&history(5, old_read(0, 9, 1, 3)));
-    is_bad(&history(6, old_read(0, 9, 1, 3)), 3, "operation 2 (compaction to revision 2) can");
+    is_bad(&history(6, old_read(0, 9, 1, 3)), 3, "operation 2 (compaction to revision 2) could");
     is_good(&history(6, old_read(0, 9, 2, 3)));
     is_good(&history(6, serializable(old_read(0, 9, 1, 3))));
 }

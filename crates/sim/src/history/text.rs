@@ -24,7 +24,7 @@ impl fmt::Display for Request {
             Self::Swap { key, expected, value, also } => {
                 write!(f, "swap {key}={value}")?;
                 also.map_or(Ok(()), |also| write!(f, " and {also}={value}"))?;
-                write!(f, " if {key} is of revision {expected}")
+                write!(f, " if {key} was modified at revision {expected}")
             }
             Self::Compact { revision } => write!(f, "compaction to revision {revision}"),
         }

@@ -101,7 +101,7 @@ impl Case {
             Ok(Err(failure)) => failure,
             Err(payload) => match payload.downcast_ref::<Violation>() {
                 Some(Violation { checker, message }) => format!("{checker}: {message}"),
-                None => "a panic, told above".to_owned(),
+                None => "a panic, printed above".to_owned(),
             },
         };
         let mut schedule = world.schedule.clone();
@@ -232,27 +232,25 @@ impl Case {
     pub(super) fn judge(&self, seen: &Seen) -> Result<(), String> {
         let digraph = self.digraph;
         if seen.terms_after > 0 {
-            return Err("terms do not come to rest".to_owned());
+            return Err("terms keep rising".to_owned());
         }
         let terms = seen.terms_before + seen.terms_after;
         if self.unrest.is_empty() && digraph.is_hub(0) && (seen.leaderless > 0 || terms > 0) {
-            return Err("a leader that a majority hears and answers was deposed".to_owned());
+            return Err("a leader connected to a majority was deposed".to_owned());
         }
         if digraph.has_quorum() {
             if !seen.is_led || seen.leaderless > LEADER_WITHIN * TIMEOUT {
-                return Err("a majority is connected among itself, and is not led".to_owned());
+                return Err("a fully connected majority has no leader".to_owned());
             }
             if seen.committed < self.lasting / 20 {
-                return Err("a majority is connected and led, but serves no writes".to_owned());
+                return Err("a connected majority has a leader, but serves no writes".to_owned());
             }
         }
         if seen.is_electable && !seen.is_led {
-            return Err(
-                "a majority would vote for a member that asks it, and is not led".to_owned()
-            );
+            return Err("a member is electable, but there is no leader".to_owned());
         }
         if !digraph.has_hub() && seen.is_led {
-            return Err("somebody leads who cannot ask a majority".to_owned());
+            return Err("the leader cannot reach a majority".to_owned());
         }
         Ok(())
     }
@@ -271,7 +269,7 @@ impl Case {
         while led(world).is_none() || world.clients.outstanding() > 0 || !agree(world) {
             world.run_until(world.now + 50_000);
             if world.now > start + CONVERGENCE_MAX {
-                return Err("a minute after all links were opened the members differ".to_owned());
+                return Err("the members still differ a minute after the healing".to_owned());
             }
         }
         seen.healed = world.now - start;

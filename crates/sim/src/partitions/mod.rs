@@ -158,7 +158,7 @@ fn partitions_with_a_name() {
     for (case, is_led) in cases {
         match case.run() {
             Ok(seen) if seen.is_led == is_led => {}
-            Ok(seen) => wrong.push(format!("{case}\nwhether it is led is wrong: {seen:?}")),
+            Ok(seen) => wrong.push(format!("{case}\nexpected has_leader = {is_led}: {seen:?}")),
             Err(failure) => wrong.push(failure),
         }
     }
@@ -224,8 +224,8 @@ impl Summary {
     /// Prints the statistics to the test output.
     fn tell(&mut self, name: &str) {
         eprintln!(
-            "{name}: {} cases; {} with a connected majority; {} of {} others that could be led \
-             were led",
+            "{name}: {} cases; {} with a connected majority; {} of {} others with a hub had a \
+             leader",
             self.cases, self.promised, self.possible_led, self.possible
         );
         for (what, numbers) in [

@@ -74,8 +74,8 @@ fn a_step_whose_quorums_need_not_meet_those_before_is_refused() {
         (before, Membership { outgoing: ids(&[0, 1, 2]), ..Membership::default() }),
     ];
     for (before, after) in bad {
-        let said = seen(before, after.clone()).expect_err("it must be refused");
-        assert!(said.contains("that is no step"), "{after:?}: {said}");
+        let said = seen(before, after.clone()).expect_err("it must be rejected");
+        assert!(said.contains("that is not a valid transition"), "{after:?}: {said}");
     }
 }
 
@@ -89,13 +89,13 @@ fn a_change_waits_for_the_one_before_and_for_its_term() {
     assert_eq!(append(&mut roll, AT, FIRST, LEADS), Ok(Step::Other));
     let next = (Index::new(6), Term::new(2));
     let said = append(&mut roll, next, AT, LEADS).expect_err("4 is committed, not 5");
-    assert!(said.contains("is not committed: only 4 is"), "{said}");
+    assert!(said.contains("is not committed: the commit index is 4"), "{said}");
     let early = (Index::new(4), Some(Index::new(5)));
     let said = append(&mut roll, next, FIRST, early).expect_err("its term begins at 5");
     assert!(said.contains("before an entry of its term"), "{said}");
     let unknown = (Index::new(3), Term::new(1));
-    let said = append(&mut roll, next, unknown, LEADS).expect_err("nobody put it there");
-    assert!(said.contains("which no leader put there"), "{said}");
+    let said = append(&mut roll, next, unknown, LEADS).expect_err("no leader appended it");
+    assert!(said.contains("which no leader appended"), "{said}");
 }
 
 #[test]
@@ -109,7 +109,7 @@ fn who_was_removed_is_remembered_and_the_others_are_known() {
     assert_eq!(append(&good), Ok(Step::Begun));
     let mut bad = good.clone();
     bad.contexts.clear();
-    assert!(append(&bad).expect_err("nothing is known").contains("nothing is known of member"));
+    assert!(append(&bad).expect_err("no contexts").contains("there is no context for member"));
     let mut first = then(&before, with_learners(&[0, 1, 2], &[3]));
     first.membership.learners.clear();
     first.removed.push(id(3));
@@ -120,7 +120,7 @@ fn who_was_removed_is_remembered_and_the_others_are_known() {
     bad = first.clone();
     bad.removed.clear();
     let said = refusal(|| roll.on_appended(AT, FIRST, &bad, LEADS)).expect_err("it is forgotten");
-    assert!(said.contains("do not say who was removed"), "{said}");
+    assert!(said.contains("do not list all removed members"), "{said}");
 }
 
 #[test]

@@ -44,7 +44,7 @@ pub(super) fn judge(deeds: &[Deed]) -> Result<(), String> {
         model.compare(deed)?;
     }
     let never = deeds.iter().find(|deed| deed.returned.is_some() && deed.index.is_none());
-    never.map_or(Ok(()), |deed| Err(format!("{:?} was answered and never done", deed.what)))
+    never.map_or(Ok(()), |deed| Err(format!("{:?} was answered but never applied", deed.what)))
 }
 
 impl Deed {
@@ -88,10 +88,10 @@ impl Ledger {
     fn give(&mut self, number: usize, deed: &Deed, message: &Message) -> Result<(), String> {
         let what = describe(message);
         let Some(brought) = self.brought.get(&message.body) else {
-            return Err(format!("{what} was taken, and nobody brought it"));
+            return Err(format!("{what} was taken but never appended"));
         };
         if deed.returned.is_some_and(|returned| returned < *brought) {
-            return Err(format!("{what} was taken before it was brought"));
+            return Err(format!("{what} was taken before it was appended"));
         }
         match self.given.insert(message.body.clone(), number) {
             None => Ok(()),
@@ -106,7 +106,7 @@ fn describe(message: &Message) -> String {
         let bytes = message.body.get(at..at + 8).and_then(|bytes| bytes.first_chunk::<8>());
         bytes.map_or(u64::MAX, |bytes| u64::from_le_bytes(*bytes))
     };
-    format!("message {} (of operation {}, place {})", message.id, number(0), number(8))
+    format!("message {} (of operation {}, position {})", message.id, number(0), number(8))
 }
 
 /// A naive model of the topics in creation order. Each has its creation number, name, remaining
@@ -124,7 +124,7 @@ impl Model {
                 let expected = self.apply(command);
                 match reply {
                     Some(reply) if *reply != expected => Err(format!(
-                        "{command:?} at {:?} was answered {reply:?}; in the order of the log it is \
+                        "{command:?} at {:?} was answered {reply:?}; the model expects \
                          {expected:?}",
                         deed.index
                     )),
@@ -135,8 +135,8 @@ impl Model {
                 let expected = self.ask(query);
                 match answer {
                     Some(answer) if *answer != expected => Err(format!(
-                        "{query:?} behind {:?} was answered {answer:?}; in the order of the log it \
-                         is {expected:?}",
+                        "{query:?} after {:?} was answered {answer:?}; the model expects \
+                         {expected:?}",
                         deed.index
                     )),
                     Some(_) | None => Ok(()),
@@ -282,25 +282,25 @@ mod tests {
 
     #[test]
     fn what_nobody_brought_or_not_yet_is_seen_without_the_log() {
-        is_wrong(&[create(1), take(2, 1, &[(1, "x")])], "nobody brought it");
+        is_wrong(&[create(1), take(2, 1, &[(1, "x")])], "never appended");
         let early = [create(1), take(2, 1, &[(1, "a")]), append(3, 1, &["a"])];
-        is_wrong(&early, "before it was brought");
+        is_wrong(&early, "before it was appended");
     }
 
     #[test]
     fn what_is_lost_or_out_of_order_is_seen() {
         let brought = || [create(1), append(2, 1, &["a", "b"])].to_vec();
         let with = |taken: &[Deed]| [brought(), taken.to_vec()].concat();
-        is_wrong(&with(&[take(3, 1, &[(2, "b")])]), "in the order of the log it is");
-        is_wrong(&with(&[take(3, 2, &[(1, "b"), (2, "a")])]), "in the order of the log it is");
-        is_wrong(&with(&[take(3, 1, &[])]), "in the order of the log it is");
-        is_wrong(&[create(1), append(2, 2, &["a"])], "in the order of the log it is");
+        is_wrong(&with(&[take(3, 1, &[(2, "b")])]), "the model expects");
+        is_wrong(&with(&[take(3, 2, &[(1, "b"), (2, "a")])]), "the model expects");
+        is_wrong(&with(&[take(3, 1, &[])]), "the model expects");
+        is_wrong(&[create(1), append(2, 2, &["a"])], "the model expects");
         let (query, answer) = (Query::Topics, Some(Answer::Topics(vec![])));
         let what = What::Question(query, answer);
         let list = Deed { invoked: 30, returned: Some(35), index: Some(2), what };
-        is_wrong(&with(&[list]), "Topics behind Some(2) was answered");
+        is_wrong(&with(&[list]), "Topics after Some(2) was answered");
         let mut never = take(3, 1, &[(1, "a")]);
         never.index = None;
-        is_wrong(&with(&[never]), "was answered and never done");
+        is_wrong(&with(&[never]), "was answered but never applied");
     }
 }

@@ -72,7 +72,7 @@ impl StateMachine for ServerMachine {
         let mut magic = [0; MAGIC.len()];
         from.read_exact(&mut magic)?;
         if magic != MAGIC {
-            return Err(io::Error::new(io::ErrorKind::InvalidData, "no snapshot of topics"));
+            return Err(io::Error::new(io::ErrorKind::InvalidData, "not a snapshot of topics"));
         }
         let topics = load(from)?;
         self.store.restore(from)?;

@@ -168,7 +168,7 @@ impl<W: Workload> World<W> {
                 self.marks.hit(Mark::ExpiredRenewed);
                 let open = &mut self.clients.open[operation];
                 open.sent = 0;
-                open.ticket.as_mut().expect("it has one").renew(at);
+                open.ticket.as_mut().expect("the operation has a ticket").renew(at);
                 self.send_attempt(operation);
             }
             // Acknowledgements may free space before the next attempt.
@@ -205,7 +205,7 @@ impl<W: Workload> World<W> {
         demand!(
             is_right,
             AtMostOnce,
-            "operation {operation}, {:?}, was refused with {error:?}; it was sent {} times, and \
+            "operation {operation}, {:?}, was rejected with {error:?}; it was sent {} times, and \
              took effect at {place:?}",
             here.request,
             open.sent
@@ -213,7 +213,7 @@ impl<W: Workload> World<W> {
         demand!(
             matches!(here.request, Request::Command(_)),
             AtMostOnce,
-            "operation {operation} is no command, and was refused by a session: {error:?}"
+            "operation {operation} is not a command, but was rejected by a session: {error:?}"
         );
     }
 }

@@ -126,7 +126,7 @@ impl Model {
             self.sessions.insert(head.client, known);
             return Ok(Verdict::Applied);
         }
-        let known = self.sessions.get_mut(&head.client).expect("it is there");
+        let known = self.sessions.get_mut(&head.client).expect("the session exists");
         self.used.remove(&known.used);
         self.used.insert(index, head.client);
         known.used = index;
@@ -169,7 +169,7 @@ impl Model {
     /// Evicts the least recently used session.
     fn forget_oldest(&mut self) {
         let (used, client) = self.used.pop_first().expect("there are sessions");
-        let known = self.sessions.remove(&client).expect("each is in both");
+        let known = self.sessions.remove(&client).expect("both maps contain every session");
         self.forgotten = self.forgotten.max(used);
         self.evictions += 1;
         self.bytes -= known.bytes;

@@ -22,7 +22,7 @@ pub(super) fn to_command(request: &Request, value_bytes: usize) -> Command {
         ..Default::default()
     };
     match *request {
-        Request::Range { .. } => unreachable!("a read is no command"),
+        Request::Range { .. } => unreachable!("a read is not a command"),
         Request::Put { key, value } => Command::Put(put(key, value)),
         Request::Delete { first, end } => Command::DeleteRange(DeleteRangeRequest {
             key: key_bytes(first),
@@ -69,7 +69,7 @@ pub(super) fn to_command(request: &Request, value_bytes: usize) -> Command {
 /// Converts a read to a range request.
 pub(super) fn to_range(request: &Request) -> RangeRequest {
     let Request::Range { first, end, at, serializable } = *request else {
-        unreachable!("only reads are questions");
+        unreachable!("only reads are queries");
     };
     let range_end = if end == first + 1 { Bytes::new() } else { key_bytes(end) };
     RangeRequest {
@@ -91,7 +91,7 @@ pub(super) fn of_reply(reply: Reply) -> Result<Response, String> {
         Reply::DeleteRange(Ok(answer)) => {
             let deleted: Vec<Pair> = answer.prev_kvs.iter().map(pair).collect::<Result<_, _>>()?;
             if i64::try_from(deleted.len()) != Ok(answer.deleted) {
-                return Err(format!("{} deleted, {} told", answer.deleted, deleted.len()));
+                return Err(format!("{} keys deleted, {} returned", answer.deleted, deleted.len()));
             }
             Ok(Response::Delete { revision: revision(answer.header)?, deleted })
         }
@@ -139,7 +139,7 @@ fn of_error(error: &Error) -> Result<Response, String> {
     } else if *error == Error::FutureRevision {
         Ok(Response::FutureRevision)
     } else {
-        Err(format!("an error that nothing led to: {error}"))
+        Err(format!("unexpected error: {error}"))
     }
 }
 
@@ -165,11 +165,11 @@ fn pair(kv: &KeyValue) -> Result<Pair, String> {
     let key = digits.and_then(|digits| digits.parse().ok());
     let value = kv.value.first_chunk::<8>().map(|bytes| u64::from_le_bytes(*bytes));
     let (Some(key), Some(value)) = (key, value) else {
-        return Err(format!("a pair that nobody put: {kv:?}"));
+        return Err(format!("a pair that no client wrote: {kv:?}"));
     };
     let rest = &kv.value[8..];
     if rest.iter().any(|byte| *byte != 0x5a) || kv.lease != 0 {
-        return Err(format!("a pair that nobody put: {kv:?}"));
+        return Err(format!("a pair that no client wrote: {kv:?}"));
     }
     Ok(Pair {
         key,

@@ -39,15 +39,15 @@ fn both_checkers_agree_on_random_lies() {
             (Ok(()), Verdict::Linearizable) => accepted += 1,
             (Err(_), Verdict::NotLinearizable) => refused += 1,
             (Err(_), Verdict::Linearizable) => {
-                assert!(!is_certain, "only refused by revision, {}", text());
+                assert!(!is_certain, "only rejected by revision, {}", text());
                 refused_by_revision += 1;
             }
-            (Ok(()), Verdict::NotLinearizable) => panic!("only refused by search, {}", text()),
+            (Ok(()), Verdict::NotLinearizable) => panic!("only rejected by search, {}", text()),
         }
     }
-    println!("{accepted} accepted, {refused} refused, {refused_by_revision} by revision alone");
-    assert!(accepted > 500 && refused > 500, "{accepted} accepted, {refused} refused");
-    assert!(refused_by_revision * 5 < refused, "{refused_by_revision} refused by revision alone");
+    println!("{accepted} accepted, {refused} rejected, {refused_by_revision} by revision alone");
+    assert!(accepted > 500 && refused > 500, "{accepted} accepted, {refused} rejected");
+    assert!(refused_by_revision * 5 < refused, "{refused_by_revision} rejected by revision alone");
 }
 
 /// Makes a random change, which usually invalidates the history.

@@ -40,7 +40,7 @@ impl StateMachine for Counter {
         let batch = u64::try_from(commands.len()).expect("a batch is small");
         for command in commands {
             let by = command.body.first().copied().map_or(0, u64::from);
-            assert!(self.bug != Bug::Panics || by != 3, "nobody adds three");
+            assert!(self.bug != Bug::Panics || by != 3, "planted panic when adding 3");
             self.sum.fetch_add(by, Ordering::Relaxed);
             self.commands += 1;
             let commands = if self.bug == Bug::LooksAtBatch {

@@ -30,7 +30,7 @@ fn a_field_that_no_snapshot_has_is_found() {
     let workload = counter::Counting { bug: counter::Bug::ForgetsField };
     let complaint = complaint(workload, Options::seeds(20).seconds(4));
     assert!(complaint.contains("linearizability"), "{complaint}");
-    assert!(complaint.contains("a machine that applies the same commands alone"), "{complaint}");
+    assert!(complaint.contains("the reference state machine"), "{complaint}");
     assert!(complaint.contains("to run it again: Options::seed("), "{complaint}");
 }
 
@@ -47,7 +47,7 @@ fn a_snapshot_that_is_not_of_one_moment_is_found() {
 fn a_snapshot_that_is_half_restored_when_reading_fails_is_found() {
     let workload = counter::Counting { bug: counter::Bug::RestoresHalf };
     let complaint = complaint(workload, Options::seeds(400).seconds(4));
-    assert!(complaint.contains("the reading of a snapshot failed"), "{complaint}");
+    assert!(complaint.contains("reading a snapshot failed"), "{complaint}");
 }
 
 /// A reply depends on the number of commands in its batch.

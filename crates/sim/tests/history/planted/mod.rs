@@ -43,7 +43,7 @@ fn planted_anomalies_are_found() {
             }
         }
     }
-    assert!(lies.len() >= 25, "so there were at least 500");
+    assert!(lies.len() >= 25, "fewer than 500 anomalies were planted");
 }
 
 /// A change that makes a valid history invalid.

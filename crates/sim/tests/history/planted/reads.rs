@@ -13,17 +13,17 @@ use super::{Lie, hidden, lie};
 
 pub(crate) const LIES: &[Lie] = &[
     lie("a read is older than a write", stale_read),
-    lie("a read goes back behind a read", read_back),
+    lie("a read is older than an earlier read", read_back),
     lie("a read sees the future", read_ahead),
     lie("a read misses a key", missed_key),
     lie("a key is listed twice", key_twice),
-    lie("a wrong state of old", wrong_history),
-    lie("a read of what is compacted", read_compacted),
-    lie("compacted by nobody", compacted_by_nobody),
+    lie("a historical read is wrong", wrong_history),
+    lie("a compacted revision is read", read_compacted),
+    lie("Compacted without a compaction", compacted_by_nobody),
     lie("a past revision as future", past_as_future),
     lie("a future revision as past", future_as_past),
-    hidden("old, but never so", wrong_old_read),
-    hidden("old, but ahead", old_read_ahead),
+    hidden("a serializable read is wrong", wrong_old_read),
+    hidden("a serializable read sees the future", old_read_ahead),
 ];
 
 fn stale_read(history: &mut [Operation], truth: &Truth, random: &mut Random) -> Option<()> {

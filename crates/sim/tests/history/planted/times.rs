@@ -13,11 +13,11 @@ use super::{Lie, hidden, lie};
 pub(crate) const LIES: &[Lie] = &[
     lie("a compaction goes back", compaction_back),
     lie("a compaction of the future", compaction_ahead),
-    lie("an answer before the question", early_answer),
+    lie("an answer before the request", early_answer),
     hidden("seen, not in the log", effect_missing),
     hidden("twice in the log", effect_twice),
-    hidden("in the log before asked", effect_early),
-    hidden("a read that made one", effect_of_read),
+    hidden("in the log before its invocation", effect_early),
+    hidden("a read creates a revision", effect_of_read),
 ];
 
 fn compaction_back(history: &mut [Operation], _: &Truth, random: &mut Random) -> Option<()> {

@@ -12,11 +12,11 @@ use crate::truth::Truth;
 use super::{Lie, lie};
 
 pub(crate) const LIES: &[Lie] = &[
-    lie("a value nobody put", unknown_value),
-    lie("a version goes on after a delete", version_goes_on),
+    lie("a value was never written", unknown_value),
+    lie("a version continues after a delete", version_goes_on),
     lie("a write is lost", lost_write),
     lie("a write is applied twice", write_twice),
-    lie("a refused write is done", refused_write),
+    lie("a rejected write is applied", refused_write),
     lie("two writes at one revision", one_revision),
     lie("a wrong previous pair", wrong_previous),
     lie("a swap sees its own write", swap_sees_itself),
@@ -25,7 +25,7 @@ pub(crate) const LIES: &[Lie] = &[
     lie("a delete lists too much", deleted_too_much),
     lie("a delete lists too little", deleted_too_little),
     lie("a delete finds nothing", deleted_nothing),
-    lie("another's answer", other_answer),
+    lie("the answer of another operation", other_answer),
 ];
 
 fn unknown_value(history: &mut [Operation], _: &Truth, random: &mut Random) -> Option<()> {
