@@ -11,10 +11,10 @@ use std::num::NonZero;
 use std::ops::ControlFlow;
 use std::process::ExitCode;
 
-use quorate_sim::{Campaign, Finished, Profile, Schedule, Trouble, UnknownProfile, run_traced};
+use quorate_sim::{Batch, Finished, Profile, Schedule, SeedFailure, UnknownProfile, run_traced};
 
 fn main() -> ExitCode {
-    let Arguments { campaign, is_verbose, trace } = match parse() {
+    let Arguments { batch, is_verbose, trace } = match parse() {
         Ok(arguments) => arguments,
         Err(error) => {
             eprintln!("Error: {error}");
@@ -22,14 +22,14 @@ fn main() -> ExitCode {
         }
     };
     if let Some(path) = trace {
-        return write_trace(&campaign, &path);
+        return write_trace(&batch, &path);
     }
-    let summary = campaign.run(&mut |finished: &Finished| {
+    let summary = batch.run(&mut |finished: &Finished| {
         if is_verbose {
-            let Finished { seed, outcome, trouble } = finished;
-            let trouble = trouble.as_ref().map(words).unwrap_or_default();
+            let Finished { seed, outcome, failure } = finished;
+            let failure = failure.as_ref().map(describe).unwrap_or_default();
             println!(
-                "seed {seed}: {} events, hash {:016x} {trouble}",
+                "seed {seed}: {} events, hash {:016x} {failure}",
                 outcome.events, outcome.hash
             );
         }
@@ -39,14 +39,14 @@ fn main() -> ExitCode {
     if is_verbose {
         summary.marks.missing().for_each(|mark| println!("never: {}", mark.name()));
     }
-    if campaign.keep_going {
+    if batch.keep_going {
         println!("failed: {failed} of {} seeds", summary.seeds);
-    } else if let Some((seed, trouble)) = summary.failures.first() {
+    } else if let Some((seed, failure)) = summary.failures.first() {
         let seconds = summary.simulated / 1_000_000;
         println!(
             "caught: seed {seed} after {} seeds and {seconds} simulated seconds by {}",
-            seed + 1 - campaign.first,
-            words(trouble)
+            seed + 1 - batch.first,
+            describe(failure)
         );
     } else {
         println!("survived: {} seeds", summary.seeds);
@@ -55,23 +55,23 @@ fn main() -> ExitCode {
 }
 
 /// Formats a failure as one line: the checker and its message.
-fn words(trouble: &Trouble) -> String {
-    match trouble {
-        Trouble::Failed(failure) => {
+fn describe(failure: &SeedFailure) -> String {
+    match failure {
+        SeedFailure::Failed(failure) => {
             format!("{}: {}", failure.checker, failure.message.replace('\n', " "))
         }
-        Trouble::NotDeterministic { same, .. } => format!("determinism: parted after {same}"),
+        SeedFailure::NotDeterministic { same, .. } => format!("determinism: parted after {same}"),
     }
 }
 
 struct Arguments {
-    campaign: Campaign,
+    batch: Batch,
     is_verbose: bool,
     trace: Option<String>,
 }
 
-fn write_trace(campaign: &Campaign, path: &str) -> ExitCode {
-    let schedule = Schedule::draw(&campaign.profile, campaign.first, campaign.duration);
+fn write_trace(batch: &Batch, path: &str) -> ExitCode {
+    let schedule = Schedule::generate(&batch.profile, batch.first, batch.duration);
     let file = match File::create(path) {
         Ok(file) => file,
         Err(error) => {
@@ -85,7 +85,7 @@ fn write_trace(campaign: &Campaign, path: &str) -> ExitCode {
 
 fn parse() -> Result<Arguments, String> {
     let mut trace = None;
-    let mut campaign = Campaign {
+    let mut batch = Batch {
         profile: Profile::Standard,
         first: 1,
         seeds: 100,
@@ -104,20 +104,20 @@ fn parse() -> Result<Arguments, String> {
         match word.as_str() {
             "--profile" => {
                 let parsed = value()?.parse();
-                campaign.profile = parsed.map_err(|error: UnknownProfile| error.to_string())?;
+                batch.profile = parsed.map_err(|error: UnknownProfile| error.to_string())?;
             }
-            "--first" => campaign.first = number(value()?)?,
-            "--seeds" => campaign.seeds = number(value()?)?,
-            "--seconds" => campaign.duration = Some(number(value()?)? * 1_000_000),
+            "--first" => batch.first = number(value()?)?,
+            "--seeds" => batch.seeds = number(value()?)?,
+            "--seconds" => batch.duration = Some(number(value()?)? * 1_000_000),
             "--jobs" => {
                 let jobs = usize::try_from(number(value()?)?).ok().and_then(NonZero::new);
-                campaign.jobs = jobs.ok_or("--jobs must be at least 1")?;
+                batch.jobs = jobs.ok_or("--jobs must be at least 1")?;
             }
-            "--all" => campaign.keep_going = true,
+            "--all" => batch.keep_going = true,
             "--trace" => trace = Some(value()?),
             "--verbose" => is_verbose = true,
             _ => return Err(format!("unknown option {word}")),
         }
     }
-    Ok(Arguments { campaign, is_verbose, trace })
+    Ok(Arguments { batch, is_verbose, trace })
 }

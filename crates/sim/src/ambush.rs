@@ -4,8 +4,8 @@
 //! the leader's first commit. These faults wait for such moments. Others interrupt a snapshot
 //! transfer or damage the newest snapshot.
 
-use crate::clock::RIGHT;
-use crate::fault::What;
+use crate::clock::NORMAL_RATE;
+use crate::fault::Action;
 use crate::marks::Mark;
 use crate::member::Crash;
 use crate::queue::Time;
@@ -17,7 +17,7 @@ use crate::world::World;
 
 /// The active triggered faults, identified by their numbers in the schedule.
 #[derive(Debug, Default)]
-pub(crate) struct Ambush {
+pub(crate) struct Triggers {
     /// The fault that crashes new leaders, and the number of leaders that it has crashed.
     pub(crate) elected: Option<(usize, u32)>,
     /// The fault that crashes voters, and its end time.
@@ -32,63 +32,63 @@ impl<W: Workload> World<W> {
     /// Returns the leader with the highest term.
     pub(crate) fn leader(&self) -> Option<usize> {
         let leaders = (0..self.members.len()).filter(|member| self.members[*member].is_leader());
-        leaders.max_by_key(|member| self.watch.seen[*member].term)
+        leaders.max_by_key(|member| self.safety.seen[*member].term)
     }
 
     /// Schedules the crash of a new leader, if such a fault is active.
     pub(crate) fn on_elected(&mut self, member: usize) {
-        let Some((number, struck)) = self.ambush.elected else { return };
-        let What::CrashElected { times, steps, down, salt } = self.schedule.faults[number].what
+        let Some((number, hits)) = self.triggers.elected else { return };
+        let Action::CrashElected { times, steps, down, salt } = self.schedule.faults[number].action
         else {
             return;
         };
-        if self.healing.is_some() || struck == times {
-            self.ambush.elected = None;
+        if self.healing.is_some() || hits == times {
+            self.triggers.elected = None;
             return;
         }
-        self.ambush.elected = Some((number, struck + 1));
-        let mut random = Random::new(u64::from(salt) << 32 | u64::from(struck), 8);
+        self.triggers.elected = Some((number, hits + 1));
+        let mut random = Random::new(u64::from(salt) << 32 | u64::from(hits), 8);
         let steps = u32::try_from(random.below(u64::from(steps) + 1)).expect("it is below 32 bits");
-        let salt = salt.wrapping_add(struck);
+        let salt = salt.wrapping_add(hits);
         let crash = Crash { steps, down: random.between(1, down.max(1)), salt };
         self.members[member].crash_in.get_or_insert(crash);
     }
 
     /// May crash a member that has just sent a vote or a vote request.
     pub(crate) fn on_voted(&mut self, member: usize) {
-        let Some((number, until)) = self.ambush.voters else { return };
+        let Some((number, until)) = self.triggers.voters else { return };
         if self.healing.is_some() || until < self.now {
-            self.ambush.voters = None;
+            self.triggers.voters = None;
         } else if self.random.below(2) == 0 {
             self.marks.hit(Mark::CrashedVoter);
-            self.spring(number, member);
+            self.crash_at_next_step(number, member);
         }
     }
 
     /// May crash a member that persists a new term together with entries.
     pub(crate) fn on_new_term(&mut self, member: usize) {
-        if let Some((number, until)) = self.ambush.voters
+        if let Some((number, until)) = self.triggers.voters
             && self.healing.is_none()
             && self.now <= until
             && self.random.below(2) == 0
         {
-            self.spring(number, member);
+            self.crash_at_next_step(number, member);
         }
     }
 
     /// Makes a member crash at its next step.
-    pub(crate) fn spring(&mut self, number: usize, member: usize) {
-        let What::CrashVoters { down, salt, .. } = self.schedule.faults[number].what else {
+    pub(crate) fn crash_at_next_step(&mut self, number: usize, member: usize) {
+        let Action::CrashVoters { down, salt, .. } = self.schedule.faults[number].action else {
             return;
         };
         let down = self.random.between(1, down.max(1));
-        let salt = salt.wrapping_add(self.members[member].life);
+        let salt = salt.wrapping_add(self.members[member].incarnation);
         self.members[member].crash_in.get_or_insert(Crash { steps: 0, down, salt });
     }
 
     /// May crash the current leader when an isolated former leader reconnects. Their conflicting
     /// logs then compete in an election.
-    pub(crate) fn strike_successor(&mut self, leader: usize) {
+    pub(crate) fn crash_successor(&mut self, leader: usize) {
         let Some(successor) = self.leader().filter(|successor| *successor != leader) else {
             return;
         };
@@ -104,20 +104,20 @@ impl<W: Workload> World<W> {
     pub(crate) fn cut_leader(
         &mut self,
         leader: usize,
-        deaf: bool,
-        dumb: bool,
+        inbound: bool,
+        outbound: bool,
         held_until: Option<Time>,
     ) {
-        if self.is_answered_late(dumb, held_until.is_some()) {
+        if self.is_answered_late(outbound, held_until.is_some()) {
             return self.answer_late(leader);
         }
         for other in (0..self.members.len()).filter(|other| *other != leader) {
             if let Some(until) = held_until {
                 self.network.clog(other, leader, until);
-            } else if deaf {
+            } else if inbound {
                 self.network.cut(other, leader);
             }
-            if dumb {
+            if outbound {
                 self.network.cut(leader, other);
             }
             if self.schedule.settings.cut_is_noticed {
@@ -127,8 +127,8 @@ impl<W: Workload> World<W> {
     }
 
     /// Returns whether an isolated leader receives its lease promises late.
-    fn is_answered_late(&self, dumb: bool, late: bool) -> bool {
-        dumb && late && self.schedule.settings.lease > 0
+    fn is_answered_late(&self, outbound: bool, late: bool) -> bool {
+        outbound && late && self.schedule.settings.lease > 0
     }
 
     /// Delays the lease promises to a leader and drops its later heartbeats. The last promises then
@@ -150,7 +150,7 @@ impl<W: Workload> World<W> {
 
     /// May delay the messages to a leader that has sent `TimeoutNow`. With a lease, that leader
     /// could keep serving reads after it has been replaced.
-    pub(crate) fn on_calling(&mut self, leader: usize) {
+    pub(crate) fn on_timeout_now(&mut self, leader: usize) {
         let Settings { lease, election_timeout, .. } = self.schedule.settings;
         if lease > 0 && self.healing.is_none() && self.random.below(2) == 0 {
             for other in (0..self.members.len()).filter(|other| *other != leader) {
@@ -166,11 +166,11 @@ impl<W: Workload> World<W> {
 
     /// Slows the clock of an isolated leader and speeds up the other clocks, as far as the settings
     /// allow.
-    pub(crate) fn part_clocks(&mut self, leader: usize) {
+    pub(crate) fn skew_clocks(&mut self, leader: usize) {
         let Settings { clock_slowest, clock_fastest, .. } = self.schedule.settings;
         for member in 0..self.members.len() {
             let rate = if member == leader { clock_slowest } else { clock_fastest };
-            if rate != RIGHT {
+            if rate != NORMAL_RATE {
                 self.members[member].clock.run_at(self.now, rate);
                 self.reset_timer(member);
             }
@@ -178,26 +178,33 @@ impl<W: Workload> World<W> {
     }
 
     /// Restores the normal rate of the clocks that `skew_clocks` changed.
-    pub(crate) fn join_clocks(&mut self, leader: usize) {
-        let is_alone = self.schedule.settings.clock_fastest == RIGHT;
-        for member in (0..self.members.len()).filter(|member| !is_alone || *member == leader) {
-            self.members[member].clock.run_at(self.now, RIGHT);
+    pub(crate) fn restore_clocks(&mut self, leader: usize) {
+        let is_leader_only = self.schedule.settings.clock_fastest == NORMAL_RATE;
+        for member in (0..self.members.len()).filter(|member| !is_leader_only || *member == leader)
+        {
+            self.members[member].clock.run_at(self.now, NORMAL_RATE);
             self.reset_timer(member);
         }
     }
 
-    pub(crate) fn mend_leader(&mut self, leader: usize, deaf: bool, dumb: bool, late: bool) {
-        let is_answered_late = self.is_answered_late(dumb, late);
+    pub(crate) fn reconnect_leader(
+        &mut self,
+        leader: usize,
+        inbound: bool,
+        outbound: bool,
+        late: bool,
+    ) {
+        let is_answered_late = self.is_answered_late(outbound, late);
         for other in (0..self.members.len()).filter(|other| *other != leader) {
             if is_answered_late {
                 self.network.slow(other, leader, 0);
                 self.network.end(leader, other, Time::MAX);
             } else {
-                if deaf && !late {
-                    self.mend(other, leader);
+                if inbound && !late {
+                    self.restore_link(other, leader);
                 }
-                if dumb {
-                    self.mend(leader, other);
+                if outbound {
+                    self.restore_link(leader, other);
                 }
             }
         }

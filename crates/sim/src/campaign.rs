@@ -24,7 +24,7 @@ const COMPARED_EVERY: u64 = 256;
 
 /// A range of seeds and the options for running them.
 #[derive(Clone, Copy, Debug)]
-pub struct Campaign {
+pub struct Batch {
     /// The profile that generates the schedules.
     pub profile: Profile,
     /// The first seed.
@@ -47,14 +47,14 @@ pub struct Finished {
     /// The seed.
     pub seed: u64,
     /// The failure, if the seed failed.
-    pub trouble: Option<Trouble>,
+    pub failure: Option<SeedFailure>,
     /// The outcome of the seed's first run.
     pub outcome: Outcome,
 }
 
 /// The reason why a seed failed.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Trouble {
+pub enum SeedFailure {
     /// The run failed.
     Failed(Failure),
     /// Two runs of the seed differed, so they depend on something other than the schedule.
@@ -72,7 +72,7 @@ pub struct Summary {
     /// The number of seeds that were run.
     pub seeds: u64,
     /// The failed seeds, in ascending order.
-    pub failures: Vec<(u64, Trouble)>,
+    pub failures: Vec<(u64, SeedFailure)>,
     /// The total simulated time, in microseconds.
     pub simulated: Time,
     /// The total number of events.
@@ -86,7 +86,7 @@ pub struct Summary {
     pub hash: u64,
 }
 
-impl Campaign {
+impl Batch {
     /// Runs the batch with [`ServerWorkload`].
     ///
     /// Calls `each` on this thread for every finished seed. If `each` breaks, the runs in progress
@@ -101,22 +101,22 @@ impl Campaign {
         workload: &W,
         each: &mut dyn FnMut(&Finished) -> ControlFlow<()>,
     ) -> Summary {
-        let course = Course { next: AtomicU64::new(0), is_over: AtomicBool::new(false) };
+        let shared = Shared { next: AtomicU64::new(0), is_over: AtomicBool::new(false) };
         thread::scope(|scope| {
             let (sender, receiver) = sync_channel(self.jobs.get());
             for _ in 0..self.jobs.get() {
                 let sender = sender.clone();
-                scope.spawn(|| self.work(workload, &course, sender));
+                scope.spawn(|| self.work(workload, &shared, sender));
             }
             drop(sender);
-            self.gather(&course, &receiver, each)
+            self.gather(&shared, &receiver, each)
         })
     }
 
     /// Runs seeds on a worker thread until the batch ends.
-    fn work<W: Workload>(&self, workload: &W, course: &Course, sender: SyncSender<Finished>) {
-        while !course.is_over.load(Ordering::Relaxed) {
-            let number = course.next.fetch_add(1, Ordering::Relaxed);
+    fn work<W: Workload>(&self, workload: &W, shared: &Shared, sender: SyncSender<Finished>) {
+        while !shared.is_over.load(Ordering::Relaxed) {
+            let number = shared.next.fetch_add(1, Ordering::Relaxed);
             if number >= self.seeds || sender.send(self.run_seed(workload, number)).is_err() {
                 return;
             }
@@ -125,15 +125,15 @@ impl Campaign {
 
     fn gather(
         &self,
-        course: &Course,
+        shared: &Shared,
         receiver: &Receiver<Finished>,
         each: &mut dyn FnMut(&Finished) -> ControlFlow<()>,
     ) -> Summary {
         let mut summary = Summary::default();
         for finished in receiver {
-            let is_bad = finished.trouble.is_some();
+            let is_bad = finished.failure.is_some();
             if each(&finished).is_break() || is_bad && !self.keep_going {
-                course.is_over.store(true, Ordering::Relaxed);
+                shared.is_over.store(true, Ordering::Relaxed);
             }
             summary.add(finished);
         }
@@ -143,19 +143,19 @@ impl Campaign {
 
     fn run_seed<W: Workload>(&self, workload: &W, number: u64) -> Finished {
         let seed = self.first.wrapping_add(number);
-        let schedule = Schedule::draw(&self.profile, seed, self.duration);
+        let schedule = Schedule::generate(&self.profile, seed, self.duration);
         let every = if self.twice { COMPARED_EVERY } else { 0 };
         let run = || run_workload(workload, &schedule, None, every);
         let outcome = run();
         let difference = if self.twice { outcome.compare(&run()) } else { None };
-        let trouble = difference.or_else(|| outcome.failure.clone().map(Trouble::Failed));
-        Finished { seed, trouble, outcome }
+        let failure = difference.or_else(|| outcome.failure.clone().map(SeedFailure::Failed));
+        Finished { seed, failure, outcome }
     }
 }
 
 /// The state shared by the workers of a batch.
 #[derive(Debug)]
-struct Course {
+struct Shared {
     /// The number of the next seed, from 0.
     next: AtomicU64,
     /// True if no further seed may start.
@@ -164,13 +164,13 @@ struct Course {
 
 impl Outcome {
     /// Returns a failure if this run differs from another run of the same schedule.
-    fn compare(&self, other: &Self) -> Option<Trouble> {
+    fn compare(&self, other: &Self) -> Option<SeedFailure> {
         if self.hash == other.hash && self.failure == other.failure {
             return None;
         }
         let same = self.hashes.iter().zip(&other.hashes).take_while(|(one, other)| one == other);
         let same = u64::try_from(same.count()).expect("hashes are few");
-        Some(Trouble::NotDeterministic {
+        Some(SeedFailure::NotDeterministic {
             same: same * COMPARED_EVERY,
             runs: [(self.events, self.hash), (other.events, other.hash)],
         })
@@ -179,9 +179,9 @@ impl Outcome {
 
 impl Summary {
     fn add(&mut self, finished: Finished) {
-        let Finished { seed, trouble, outcome } = finished;
+        let Finished { seed, failure, outcome } = finished;
         self.seeds += 1;
-        self.failures.extend(trouble.map(|trouble| (seed, trouble)));
+        self.failures.extend(failure.map(|failure| (seed, failure)));
         self.simulated += outcome.simulated;
         self.events += outcome.events;
         self.operations += outcome.operations;
@@ -197,8 +197,8 @@ mod tests {
     use crate::run::run_traced;
     use crate::violation::Checker;
 
-    fn campaign(jobs: usize) -> Campaign {
-        Campaign {
+    fn batch(jobs: usize) -> Batch {
+        Batch {
             profile: Profile::Standard,
             first: 10,
             seeds: 6,
@@ -210,10 +210,10 @@ mod tests {
     }
 
     #[test]
-    fn a_campaign_does_not_depend_on_who_was_quicker() {
-        let run = |campaign: &Campaign| {
+    fn a_summary_does_not_depend_on_thread_timing() {
+        let run = |batch: &Batch| {
             let mut seeds = Vec::new();
-            let summary = campaign.run(&mut |finished| {
+            let summary = batch.run(&mut |finished| {
                 seeds.push(finished.seed);
                 ControlFlow::Continue(())
             });
@@ -222,19 +222,19 @@ mod tests {
             assert_eq!((summary.seeds, &summary.failures[..]), (6, &[][..]));
             summary
         };
-        let (one, three) = (run(&campaign(1)), run(&campaign(3)));
+        let (one, three) = (run(&batch(1)), run(&batch(3)));
         let sums = |sum: &Summary| (sum.hash, sum.events, sum.operations, sum.simulated);
         assert_eq!(sums(&one), sums(&three));
         assert_eq!(one.marks, three.marks);
-        let twice = run(&Campaign { twice: true, ..campaign(3) });
+        let twice = run(&Batch { twice: true, ..batch(3) });
         assert_eq!(sums(&one), sums(&twice));
     }
 
     #[test]
-    fn the_seeds_may_end_the_numbers() {
-        let campaign = Campaign { first: u64::MAX, seeds: 2, ..campaign(1) };
+    fn seeds_wrap_around() {
+        let batch = Batch { first: u64::MAX, seeds: 2, ..batch(1) };
         let mut seeds = Vec::new();
-        campaign.run(&mut |finished| {
+        batch.run(&mut |finished| {
             seeds.push(finished.seed);
             ControlFlow::Continue(())
         });
@@ -242,43 +242,43 @@ mod tests {
     }
 
     #[test]
-    fn whoever_listens_may_end_it() {
-        let summary = campaign(1).run(&mut |_| ControlFlow::Break(()));
+    fn the_callback_can_stop_a_batch() {
+        let summary = batch(1).run(&mut |_| ControlFlow::Break(()));
         assert!(summary.seeds < 6, "{} seeds", summary.seeds);
     }
 
     #[test]
-    fn a_failure_ends_it_unless_it_shall_go_on() {
+    fn a_failure_stops_a_batch_without_keep_going() {
         let finished = |seed| {
-            let outcome = run_traced(&Schedule::draw(&Profile::Calm, 1, Some(1)), None, 0);
+            let outcome = run_traced(&Schedule::generate(&Profile::Calm, 1, Some(1)), None, 0);
             let message = "made up".to_owned();
             let failure = Failure { checker: Checker::Liveness, message, at: 1, event: 1 };
-            Finished { seed, trouble: Some(Trouble::Failed(failure)), outcome }
+            Finished { seed, failure: Some(SeedFailure::Failed(failure)), outcome }
         };
         for keep_going in [false, true] {
-            let course = Course { next: AtomicU64::new(0), is_over: AtomicBool::new(false) };
+            let shared = Shared { next: AtomicU64::new(0), is_over: AtomicBool::new(false) };
             let (sender, receiver) = sync_channel(2);
             sender.send(finished(9)).expect("the channel has capacity");
             sender.send(finished(3)).expect("the channel has capacity");
             drop(sender);
-            let campaign = Campaign { keep_going, ..campaign(1) };
-            let summary = campaign.gather(&course, &receiver, &mut |_| ControlFlow::Continue(()));
-            assert_eq!(course.is_over.into_inner(), !keep_going);
+            let batch = Batch { keep_going, ..batch(1) };
+            let summary = batch.gather(&shared, &receiver, &mut |_| ControlFlow::Continue(()));
+            assert_eq!(shared.is_over.into_inner(), !keep_going);
             let seeds: Vec<_> = summary.failures.iter().map(|(seed, _)| *seed).collect();
             assert_eq!(seeds, [3, 9], "in order of the seeds");
         }
     }
 
     #[test]
-    fn runs_that_differ_are_told_apart() {
+    fn diverging_runs_are_detected() {
         let run = |duration| {
-            let mut schedule = Schedule::draw(&Profile::Calm, 1, Some(2_000_000));
+            let mut schedule = Schedule::generate(&Profile::Calm, 1, Some(2_000_000));
             schedule.settings.duration = duration;
             run_traced(&schedule, None, COMPARED_EVERY)
         };
         let (one, same, other) = (run(2_000_000), run(2_000_000), run(1_000_000));
         assert_eq!(one.compare(&same), None);
-        let Some(Trouble::NotDeterministic { same, runs }) = one.compare(&other) else {
+        let Some(SeedFailure::NotDeterministic { same, runs }) = one.compare(&other) else {
             panic!("the difference was not detected");
         };
         assert!(same > 0 && same < other.events, "{same} of {} events", other.events);

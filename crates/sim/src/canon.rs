@@ -12,15 +12,15 @@ use quorate_replica::sessions::{Limits, SessionError};
 
 use crate::marks::{Mark, Marks};
 use crate::sessions::{Model, Verdict};
-use crate::violation::demand;
+use crate::violation::ensure;
 
 /// The commands applied by any member, and their results.
 #[derive(Debug)]
-pub(crate) struct Canon<R> {
+pub(crate) struct AppliedLog<R> {
     /// The commands that were applied, by index.
     applied: Vec<Option<Applied>>,
     /// The result of each operation, by operation number.
-    done: Vec<Done<R>>,
+    done: Vec<OperationResult<R>>,
     sessions: Model,
     pub(crate) marks: Marks,
 }
@@ -38,15 +38,15 @@ pub(crate) struct Applied {
 
 /// The result of an operation.
 #[derive(Clone, Debug)]
-struct Done<R> {
+struct OperationResult<R> {
     /// The index at which the operation took effect, or 0.
-    place: u64,
+    index: u64,
     /// The reply at that index, if any member requested it.
     reply: Option<R>,
 }
 
 /// A report that one member has applied a command.
-pub(crate) struct Deed<'a> {
+pub(crate) struct ApplyReport<'a> {
     /// The member's number, starting at 1.
     pub(crate) member: usize,
     pub(crate) command: &'a Command,
@@ -54,11 +54,11 @@ pub(crate) struct Deed<'a> {
     /// True if the command reached the workload's state machine.
     pub(crate) took_effect: bool,
     /// The response, if a client is waiting at this member.
-    pub(crate) told: Option<Result<u64, SessionError>>,
+    pub(crate) response: Option<Result<u64, SessionError>>,
     pub(crate) digest: u64,
 }
 
-impl<R: Clone + Debug + PartialEq> Canon<R> {
+impl<R: Clone + Debug + PartialEq> AppliedLog<R> {
     pub(crate) fn new(limits: Limits) -> Self {
         let (applied, done, marks) = (Vec::new(), Vec::new(), Marks::default());
         Self { applied, done, sessions: Model::new(limits), marks }
@@ -75,18 +75,18 @@ impl<R: Clone + Debug + PartialEq> Canon<R> {
     ) {
         let number = usize::try_from(operation).expect("operations are few");
         if self.done.len() <= number {
-            self.done.resize(number + 1, Done { place: 0, reply: None });
+            self.done.resize(number + 1, OperationResult { index: 0, reply: None });
         }
         let done = &mut self.done[number];
-        let before = std::mem::replace(&mut done.place, index);
-        demand!(
+        let before = std::mem::replace(&mut done.index, index);
+        ensure!(
             before == 0 || before == index,
             AtMostOnce,
             "member {member} applied operation {operation} at {index}; it was already applied at \
              {before}"
         );
         match (&done.reply, reply) {
-            (Some(known), Some(reply)) => demand!(
+            (Some(known), Some(reply)) => ensure!(
                 known == reply,
                 Linearizability,
                 "member {member} computed the reply {reply:?} for operation {operation} at \
@@ -98,42 +98,42 @@ impl<R: Clone + Debug + PartialEq> Canon<R> {
     }
 
     /// Compares an applied command with the other members and with the session model.
-    pub(crate) fn on_applied(&mut self, deed: &Deed<'_>) {
-        let index = deed.command.index.value();
-        let place = usize::try_from(index).expect("indexes are small here");
-        if self.applied.len() <= place {
-            self.applied.resize(place + 1, None);
+    pub(crate) fn on_applied(&mut self, report: &ApplyReport<'_>) {
+        let index = report.command.index.value();
+        let position = usize::try_from(index).expect("indexes are small here");
+        if self.applied.len() <= position {
+            self.applied.resize(position + 1, None);
         }
-        if let Some(known) = &self.applied[place] {
-            demand!(
-                known.body == deed.command.body && known.digest == deed.digest,
+        if let Some(known) = &self.applied[position] {
+            ensure!(
+                known.body == report.command.body && known.digest == report.digest,
                 StateMachineSafety,
                 "member {} applied operation {} at {index} and reached digest {:016x}; another \
                  member applied operation {} and reached {:016x}",
-                deed.member,
-                deed.operation,
-                deed.digest,
+                report.member,
+                report.operation,
+                report.digest,
                 known.operation,
                 known.digest
             );
         } else {
-            let verdict = self.judge(index, deed);
-            self.applied[place] = Some(Applied {
-                operation: deed.operation,
+            let verdict = self.expected_verdict(index, report);
+            self.applied[position] = Some(Applied {
+                operation: report.operation,
                 // Copy the body, because it would keep a much larger buffer alive.
-                body: Bytes::copy_from_slice(&deed.command.body),
+                body: Bytes::copy_from_slice(&report.command.body),
                 verdict,
-                digest: deed.digest,
+                digest: report.digest,
             });
         }
-        let verdict = self.applied[place].as_ref().expect("the entry was just inserted").verdict;
-        check_told(deed, verdict);
+        let verdict = self.applied[position].as_ref().expect("the entry was just inserted").verdict;
+        check_response(report, verdict);
     }
 
     /// Returns the expected verdict for the next command in the log.
-    fn judge(&mut self, index: u64, deed: &Deed<'_>) -> Verdict {
+    fn expected_verdict(&mut self, index: u64, report: &ApplyReport<'_>) -> Verdict {
         let evictions = self.sessions.evictions();
-        let verdict = self.sessions.command(index, &deed.command.body, deed.operation);
+        let verdict = self.sessions.command(index, &report.command.body, report.operation);
         if evictions < self.sessions.evictions() {
             self.marks.hit(Mark::SessionExpired);
         }
@@ -144,8 +144,8 @@ impl<R: Clone + Debug + PartialEq> Canon<R> {
     }
 
     /// Returns the index at which an operation took effect.
-    pub(crate) fn place_of(&self, operation: usize) -> Option<u64> {
-        self.done.get(operation).map(|done| done.place).filter(|place| *place > 0)
+    pub(crate) fn index_of(&self, operation: usize) -> Option<u64> {
+        self.done.get(operation).map(|done| done.index).filter(|index| *index > 0)
     }
 
     /// Returns the reply that an operation produced when it took effect.
@@ -161,25 +161,25 @@ impl<R: Clone + Debug + PartialEq> Canon<R> {
 }
 
 /// Checks that a command's effect and response agree with the verdict of the session model.
-fn check_told(deed: &Deed<'_>, verdict: Verdict) {
-    let Deed { member, command, operation, took_effect, told, digest: _ } = deed;
+fn check_response(report: &ApplyReport<'_>, verdict: Verdict) {
+    let ApplyReport { member, command, operation, took_effect, response, digest: _ } = report;
     let (index, mut expected) = (command.index, (true, Ok(*operation)));
     match verdict {
         Verdict::Applied => {}
         Verdict::Repeated => expected.0 = false,
-        Verdict::Refused(error) => expected = (false, Err(error)),
+        Verdict::Rejected(error) => expected = (false, Err(error)),
     }
-    demand!(
+    ensure!(
         *took_effect == expected.0,
         AtMostOnce,
         "at member {member} operation {operation} at {index} was {}; the session model expects \
          {verdict:?}",
         if *took_effect { "applied" } else { "not applied" }
     );
-    demand!(
-        told.is_none_or(|told| told == expected.1),
+    ensure!(
+        response.is_none_or(|response| response == expected.1),
         AtMostOnce,
-        "member {member} returned {told:?} for operation {operation} at {index}; the session model \
+        "member {member} returned {response:?} for operation {operation} at {index}; the session model \
          expects {verdict:?}"
     );
 }

@@ -8,7 +8,7 @@ use std::ops::ControlFlow;
 use std::path::PathBuf;
 use std::thread::available_parallelism;
 
-use crate::campaign::{Campaign, Summary, Trouble};
+use crate::campaign::{Batch, SeedFailure, Summary};
 use crate::profile::Profile;
 use crate::run::{Failure, run_workload};
 use crate::schedule::Schedule;
@@ -19,7 +19,7 @@ use crate::workload::Workload;
 const SHRINK_BUDGET: u32 = 150;
 
 /// The maximum number of faults listed in a report.
-const FAULTS_TOLD: usize = 12;
+const FAULTS_LISTED: usize = 12;
 
 /// The options of [`check`].
 ///
@@ -28,14 +28,14 @@ const FAULTS_TOLD: usize = 12;
 #[derive(Clone, Debug)]
 #[must_use]
 pub struct Options {
-    campaign: Campaign,
+    batch: Batch,
     trace: Option<PathBuf>,
 }
 
 impl Options {
     /// Returns options that run the seeds 1 to `seeds`.
     pub fn seeds(seeds: u64) -> Self {
-        let campaign = Campaign {
+        let batch = Batch {
             profile: Profile::Standard,
             first: 1,
             seeds,
@@ -44,7 +44,7 @@ impl Options {
             keep_going: false,
             twice: false,
         };
-        Self { campaign, trace: None }
+        Self { batch, trace: None }
     }
 
     /// Returns options that run a single seed.
@@ -54,32 +54,32 @@ impl Options {
 
     /// Sets the first seed.
     pub fn first(mut self, seed: u64) -> Self {
-        self.campaign.first = seed;
+        self.batch.first = seed;
         self
     }
 
     /// Sets the profile, which determines the kinds and the frequency of faults.
     pub fn profile(mut self, profile: Profile) -> Self {
-        self.campaign.profile = profile;
+        self.batch.profile = profile;
         self
     }
 
     /// Sets the duration of the fault phase, in simulated seconds.
     pub fn seconds(mut self, seconds: u64) -> Self {
-        self.campaign.duration = Some(seconds.saturating_mul(1_000_000));
+        self.batch.duration = Some(seconds.saturating_mul(1_000_000));
         self
     }
 
     /// Sets the number of parallel runs. The minimum is one.
     pub fn jobs(mut self, jobs: usize) -> Self {
-        self.campaign.jobs = NonZero::new(jobs).unwrap_or(NonZero::<usize>::MIN);
+        self.batch.jobs = NonZero::new(jobs).unwrap_or(NonZero::<usize>::MIN);
         self
     }
 
     /// Runs each seed twice and requires identical runs. This detects a dependence on a clock or a
     /// hash order, even if no reply changes.
     pub fn twice(mut self) -> Self {
-        self.campaign.twice = true;
+        self.batch.twice = true;
         self
     }
 
@@ -91,7 +91,7 @@ impl Options {
 
     /// Returns Rust code for the options that reproduce `seed`.
     fn again(&self, seed: u64) -> String {
-        let Campaign { profile, duration, twice, .. } = &self.campaign;
+        let Batch { profile, duration, twice, .. } = &self.batch;
         let mut text = format!("Options::seed({seed})");
         if *profile != Profile::Standard {
             let name = profile.name();
@@ -191,23 +191,23 @@ impl Options {
 #[expect(clippy::needless_pass_by_value, reason = "a test has no further use for either")]
 pub fn check<W: Workload>(workload: W, options: Options) -> Summary {
     if let Some(path) = &options.trace {
-        write_trace(&workload, &options.campaign, path);
+        write_trace(&workload, &options.batch, path);
     }
-    let summary = options.campaign.run_workload(&workload, &mut |_| ControlFlow::Continue(()));
-    if let Some((seed, trouble)) = summary.failures.first() {
-        panic!("{}", report(&workload, &options, *seed, trouble));
+    let summary = options.batch.run_workload(&workload, &mut |_| ControlFlow::Continue(()));
+    if let Some((seed, failure)) = summary.failures.first() {
+        panic!("{}", report(&workload, &options, *seed, failure));
     }
     summary
 }
 
 /// Runs the first seed and writes its trace to `path`.
 #[track_caller]
-fn write_trace<W: Workload>(workload: &W, campaign: &Campaign, path: &PathBuf) {
+fn write_trace<W: Workload>(workload: &W, batch: &Batch, path: &PathBuf) {
     let file = match File::create(path) {
         Ok(file) => BufWriter::new(file),
         Err(error) => panic!("cannot write the trace to {}: {error}", path.display()),
     };
-    let schedule = Schedule::draw(&campaign.profile, campaign.first, campaign.duration);
+    let schedule = Schedule::generate(&batch.profile, batch.first, batch.duration);
     let outcome = run_workload(workload, &schedule, Some(Box::new(file)), 0);
     if let Some(error) = outcome.trace_error {
         panic!("the trace in {} is incomplete: {error}", path.display());
@@ -215,17 +215,22 @@ fn write_trace<W: Workload>(workload: &W, campaign: &Campaign, path: &PathBuf) {
 }
 
 /// Returns the report for a failed seed.
-fn report<W: Workload>(workload: &W, options: &Options, seed: u64, trouble: &Trouble) -> String {
+fn report<W: Workload>(
+    workload: &W,
+    options: &Options,
+    seed: u64,
+    failure: &SeedFailure,
+) -> String {
     let again = options.again(seed);
-    match trouble {
-        Trouble::NotDeterministic { same, .. } => format!(
+    match failure {
+        SeedFailure::NotDeterministic { same, .. } => format!(
             "seed {seed} failed: two runs diverged after event {same}, so the code is not \
              deterministic\n  to run it again: {again}"
         ),
-        Trouble::Failed(failure) => {
+        SeedFailure::Failed(failure) => {
             let Failure { checker, message, at, event } = failure;
             let (seconds, micros) = (at / 1_000_000, at % 1_000_000);
-            let left = shrunk(workload, &options.campaign, seed, failure);
+            let left = shrunk(workload, &options.batch, seed, failure);
             format!(
                 "seed {seed} failed: {checker}, after {seconds}.{micros:06} s, at event {event}\n  \
                  {message}\n  to run it again: {again}\n  {left}"
@@ -235,8 +240,8 @@ fn report<W: Workload>(workload: &W, options: &Options, seed: u64, trouble: &Tro
 }
 
 /// Shrinks the schedule of a failed seed and describes the result.
-fn shrunk<W: Workload>(workload: &W, campaign: &Campaign, seed: u64, failure: &Failure) -> String {
-    let schedule = Schedule::draw(&campaign.profile, seed, campaign.duration);
+fn shrunk<W: Workload>(workload: &W, batch: &Batch, seed: u64, failure: &Failure) -> String {
+    let schedule = Schedule::generate(&batch.profile, seed, batch.duration);
     let shrunk = shrink_workload(workload, &schedule, failure, SHRINK_BUDGET, &mut |_| ());
     let Some(left) = shrunk.failure else {
         return "the failure did not recur, so the code is not deterministic".to_owned();
@@ -250,8 +255,8 @@ fn shrunk<W: Workload>(workload: &W, campaign: &Campaign, seed: u64, failure: &F
         schedule.faults.len(),
         left.event
     );
-    for fault in faults.iter().take(FAULTS_TOLD) {
-        write!(text, "\n    at {} us: {:?}", fault.at, fault.what)
+    for fault in faults.iter().take(FAULTS_LISTED) {
+        write!(text, "\n    at {} us: {:?}", fault.at, fault.action)
             .expect("writing to a string succeeds");
     }
     text

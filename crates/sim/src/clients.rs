@@ -13,7 +13,7 @@ use quorate_replica::sessions::{Head, SessionError};
 use crate::queue::Time;
 use crate::random::Random;
 use crate::schedule::Settings;
-use crate::sessions::{Caller, Late, Ticket};
+use crate::sessions::{ClientSessions, RedundantRetry, Ticket};
 use crate::workload::{Operation, Outcome, Reply, Request, Response, Turn, Workload};
 
 /// All clients and their history. The methods for retries are in `requests.rs`.
@@ -22,7 +22,7 @@ pub(crate) struct Clients<W: Workload> {
     pub(crate) clients: Vec<Client>,
     pub(crate) history: Vec<Operation<W>>,
     /// The progress of each operation.
-    pub(crate) open: Vec<Open<W>>,
+    pub(crate) open: Vec<OperationState<W>>,
     attempts: Vec<Attempt<W>>,
     /// The members that clients may contact.
     members: Vec<usize>,
@@ -36,11 +36,11 @@ pub(crate) struct Client {
     pub(crate) random: Random,
     member: usize,
     outstanding: usize,
-    pub(crate) caller: Caller,
+    pub(crate) sessions: ClientSessions,
 }
 
 /// The progress of an operation.
-pub(crate) struct Open<W: Workload> {
+pub(crate) struct OperationState<W: Workload> {
     /// True while the client is waiting.
     pub(crate) is_open: bool,
     /// The operation's identity in its session. An operation without a ticket is sent once.
@@ -48,9 +48,9 @@ pub(crate) struct Open<W: Workload> {
     /// The number of attempts that have been or may still be applied.
     pub(crate) sent: u32,
     /// The time of the next retry.
-    pub(crate) again_at: Time,
+    pub(crate) retry_at: Time,
     /// The state of a redundant retry after the answer.
-    pub(crate) late: Late,
+    pub(crate) late: RedundantRetry,
     /// The term in which it was first proposed.
     pub(crate) first_term: Option<Term>,
     /// The reply that a member sent, even if the client has not received it.
@@ -70,18 +70,18 @@ struct Attempt<W: Workload> {
 pub(crate) enum Answer<W: Workload> {
     Response(Response<Reply<W>, W::Answer>),
     /// The session table rejected the command.
-    Refusal(SessionError),
+    Rejection(SessionError),
 }
 
 /// The effect of an answer on its client.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Arrived {
+pub(crate) enum AnswerStatus {
     /// The client was waiting for the answer.
-    Told,
+    InTime,
     /// The client already had an answer, or had timed out.
     TooLate,
     /// The session table rejected the command.
-    Refused(SessionError),
+    Rejected(SessionError),
 }
 
 impl<W: Workload> Clients<W> {
@@ -89,8 +89,8 @@ impl<W: Workload> Clients<W> {
         let client = |number: usize| {
             let stream = 100 + u64::try_from(number).expect("clients are few");
             let mut random = Random::new(seed, stream);
-            let member = random.place(settings.members);
-            Client { member, random, outstanding: 0, caller: Caller::new(number) }
+            let member = random.index(settings.members);
+            Client { member, random, outstanding: 0, sessions: ClientSessions::new(number) }
         };
         Self {
             workload,
@@ -114,11 +114,11 @@ impl<W: Workload> Clients<W> {
     }
 
     /// Restricts all clients to `members`.
-    pub(crate) fn stay_with(&mut self, members: &[usize]) {
+    pub(crate) fn restrict_to(&mut self, members: &[usize]) {
         self.members = members.to_vec();
         for client in &mut self.clients {
             if !self.members.contains(&client.member) {
-                client.member = self.members[client.random.place(self.members.len())];
+                client.member = self.members[client.random.index(self.members.len())];
             }
         }
     }
@@ -140,17 +140,17 @@ impl<W: Workload> Clients<W> {
         let turn = Turn { random: &mut here.random, client, operation, settings };
         let request = self.workload.next(turn);
         let ticket = match request {
-            Request::Command(_) => here.caller.begin(&mut here.random, settings),
+            Request::Command(_) => here.sessions.begin(&mut here.random, settings),
             Request::Query(_) | Request::LocalQuery(_) => None,
         };
         let outcome = Outcome::Unknown { reply: None };
         self.history.push(Operation { client, invoked: now, request, outcome, index: None });
-        self.open.push(Open {
+        self.open.push(OperationState {
             is_open: true,
             ticket,
             sent: 0,
-            again_at: Time::MAX,
-            late: Late::Never,
+            retry_at: Time::MAX,
+            late: RedundantRetry::Never,
             first_term: None,
             replied: None,
         });
@@ -163,16 +163,16 @@ impl<W: Workload> Clients<W> {
         let client = &mut self.clients[self.history[operation].client];
         let open = &mut self.open[operation];
         let ticket = open.ticket.as_ref();
-        let head = ticket.map(|ticket| client.caller.head(&mut client.random, ticket));
+        let head = ticket.map(|ticket| client.sessions.head(&mut client.random, ticket));
         open.sent += 1;
         self.attempts.push(Attempt { operation, head, answer: None });
         (self.attempts.len() - 1, client.member)
     }
 
     /// Switches an operation's client to a random member, possibly the same one.
-    pub(crate) fn move_on(&mut self, operation: usize) {
+    pub(crate) fn switch_member(&mut self, operation: usize) {
         let client = &mut self.clients[self.history[operation].client];
-        client.member = self.members[client.random.place(self.members.len())];
+        client.member = self.members[client.random.index(self.members.len())];
     }
 
     /// Returns the random generator of an operation's client.
@@ -199,7 +199,7 @@ impl<W: Workload> Clients<W> {
     }
 
     /// Records that a member answered an attempt from the state at `index`.
-    pub(crate) fn leaves(&mut self, attempt: usize, answer: Answer<W>, index: Index) {
+    pub(crate) fn on_answer_sent(&mut self, attempt: usize, answer: Answer<W>, index: Index) {
         let operation = self.attempts[attempt].operation;
         match &answer {
             Answer::Response(Response::Answer(_)) => {
@@ -208,38 +208,38 @@ impl<W: Workload> Clients<W> {
             Answer::Response(Response::Reply(reply)) => {
                 self.open[operation].replied.get_or_insert_with(|| reply.clone());
             }
-            Answer::Refusal(_) => {}
+            Answer::Rejection(_) => {}
         }
         self.attempts[attempt].answer = Some((answer, index));
     }
 
     /// Delivers the answer to an attempt.
-    pub(crate) fn answer(&mut self, now: Time, attempt: usize) -> Arrived {
+    pub(crate) fn answer(&mut self, now: Time, attempt: usize) -> AnswerStatus {
         let Attempt { operation, answer, .. } = &mut self.attempts[attempt];
         let operation = *operation;
         let (answer, index) = answer.take().expect("the answer was sent");
-        self.clients[self.history[operation].client].caller.learn(index);
+        self.clients[self.history[operation].client].sessions.learn(index);
         let response = match answer {
             Answer::Response(response) => response,
-            Answer::Refusal(error) => return Arrived::Refused(error),
+            Answer::Rejection(error) => return AnswerStatus::Rejected(error),
         };
         if !self.close(operation) {
-            return Arrived::TooLate;
+            return AnswerStatus::TooLate;
         }
         if let Response::Reply(_) = response {
             self.commands_answered += 1;
         }
         self.history[operation].outcome = Outcome::Returned { at: now, response };
-        self.workload.told(&self.history[operation]);
-        Arrived::Told
+        self.workload.on_response(&self.history[operation]);
+        AnswerStatus::InTime
     }
 
     /// Records that an operation was certainly not applied, and switches its client to a random
     /// member.
-    pub(crate) fn refuse(&mut self, operation: usize) {
+    pub(crate) fn reject(&mut self, operation: usize) {
         if self.close(operation) {
-            self.history[operation].outcome = Outcome::Refused;
-            self.move_on(operation);
+            self.history[operation].outcome = Outcome::Rejected;
+            self.switch_member(operation);
         }
     }
 
@@ -248,7 +248,7 @@ impl<W: Workload> Clients<W> {
         let waited = self.close(operation);
         if waited {
             self.release(operation);
-            self.move_on(operation);
+            self.switch_member(operation);
         }
         waited
     }
@@ -308,7 +308,7 @@ impl<W: Workload> Clients<W> {
         write!(f, "operation {operation} answered{late}")?;
         match answer {
             Some((Answer::Response(response), _)) => write!(f, " {response:?}"),
-            Some((Answer::Refusal(error), _)) => write!(f, " (attempt {attempt}) {error:?}"),
+            Some((Answer::Rejection(error), _)) => write!(f, " (attempt {attempt}) {error:?}"),
             None => Ok(()),
         }
     }

@@ -10,7 +10,7 @@ use quorate_raft::Instant;
 use crate::queue::Time;
 
 /// The rate of a correct clock, in thousandths.
-pub(crate) const RIGHT: u64 = 1000;
+pub(crate) const NORMAL_RATE: u64 = 1000;
 
 /// The largest backward jump that `heal_without_jump` leaves uncorrected.
 const CAUGHT_UP_MAX: Time = 5_000_000;
@@ -29,11 +29,11 @@ impl Clock {
     pub(crate) const fn new() -> Self {
         // Start far from zero, so that the clock can jump backwards.
         const START: Time = 400 * 24 * 3600 * 1_000_000;
-        Self { at: 0, local: START, rate: RIGHT, latest: START }
+        Self { at: 0, local: START, rate: NORMAL_RATE, latest: START }
     }
 
     fn show(&self, now: Time) -> Time {
-        self.local + (now - self.at) * self.rate / RIGHT
+        self.local + (now - self.at) * self.rate / NORMAL_RATE
     }
 
     /// Returns the clock's reading at the world's time `now`.
@@ -49,7 +49,7 @@ impl Clock {
         if self.show(now) >= deadline {
             return Some(now);
         }
-        let wait = left.checked_mul(RIGHT)?.checked_add(self.rate.saturating_sub(1))?;
+        let wait = left.checked_mul(NORMAL_RATE)?.checked_add(self.rate.saturating_sub(1))?;
         Some(now.max(self.at.checked_add(wait.checked_div(self.rate)?)?))
     }
 
@@ -74,13 +74,13 @@ impl Clock {
         if self.latest.saturating_sub(self.show(now)) > CAUGHT_UP_MAX {
             self.heal(now);
         } else {
-            self.run_at(now, RIGHT);
+            self.run_at(now, NORMAL_RATE);
         }
     }
 
     /// Restores the normal rate and advances the clock to the highest time that it has shown.
     pub(crate) fn heal(&mut self, now: Time) {
-        self.run_at(now, RIGHT);
+        self.run_at(now, NORMAL_RATE);
         self.local = self.latest;
     }
 }
@@ -102,7 +102,7 @@ mod tests {
     }
 
     #[test]
-    fn a_clock_that_stands_keeps_nobody_waiting_but_its_own() {
+    fn a_stopped_clock_never_reaches_a_future_deadline() {
         let mut clock = Clock::new();
         clock.run_at(50, 0);
         let shown = clock.now(50);

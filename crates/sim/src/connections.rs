@@ -3,7 +3,7 @@
 
 use quorate_raft::NodeId;
 
-use crate::network::place;
+use crate::network::slot_of;
 use crate::workload::Workload;
 use crate::world::{Event, World};
 
@@ -18,12 +18,12 @@ impl<W: Workload> World<W> {
     /// Connects two running members that can reach each other, unless they are already connected.
     pub(crate) fn maybe_connect(&mut self, one: usize, other: usize) {
         for (member, peer) in [(one, other), (other, one)] {
-            let life = self.members[peer].life;
-            let is_known = self.members[member].connected.get(&peer) == Some(&life);
+            let incarnation = self.members[peer].incarnation;
+            let is_known = self.members[member].connected.get(&peer) == Some(&incarnation);
             if !is_known && self.can_connect(member, peer) {
                 let at = self.now + self.network.latency() * 2 + self.random.below(1000);
-                let life = self.members[member].life;
-                self.queue.push(at, Event::Connected { member, peer, life });
+                let incarnation = self.members[member].incarnation;
+                self.queue.push(at, Event::Connected { member, peer, incarnation });
             }
         }
     }
@@ -34,36 +34,39 @@ impl<W: Workload> World<W> {
     }
 
     /// Notifies a member of a new connection, which identifies the peer's data directory.
-    pub(crate) fn on_connected(&mut self, member: usize, peer: usize, life: u32) {
-        if self.members[member].life != life || !self.can_connect(member, peer) {
+    pub(crate) fn on_connected(&mut self, member: usize, peer: usize, incarnation: u32) {
+        if self.members[member].incarnation != incarnation || !self.can_connect(member, peer) {
             return;
         }
         let (now, id) = (self.local(member), self.members[peer].id);
-        let peer_life = self.members[peer].life;
+        let peer_incarnation = self.members[peer].incarnation;
         let here = &mut self.members[member];
-        here.connected.insert(peer, peer_life);
+        here.connected.insert(peer, peer_incarnation);
         if let Some(replica) = &mut here.replica {
             replica.connected(now, id);
         }
-        self.settle(member);
+        self.process_effects(member);
     }
 
     /// Notifies a member of a broken connection.
-    pub(crate) fn on_disconnected(&mut self, member: usize, peer: NodeId, life: u32) {
+    pub(crate) fn on_disconnected(&mut self, member: usize, peer: NodeId, incarnation: u32) {
         let now = self.local(member);
         let here = &mut self.members[member];
-        let Some(replica) = here.replica.as_mut().filter(|_| here.life == life) else { return };
+        let Some(replica) = here.replica.as_mut().filter(|_| here.incarnation == incarnation)
+        else {
+            return;
+        };
         replica.disconnected(now, peer);
-        here.connected.remove(&place(peer.value()));
-        self.settle(member);
+        here.connected.remove(&slot_of(peer.value()));
+        self.process_effects(member);
     }
 
     /// Notifies both ends of a broken connection, at random times between `from` and `until`.
     pub(crate) fn disconnect(&mut self, one: usize, other: usize, from: u64, until: u64) {
         for (member, peer) in [(one, other), (other, one)] {
-            let (life, peer) = (self.members[member].life, self.members[peer].id);
+            let (incarnation, peer) = (self.members[member].incarnation, self.members[peer].id);
             let at = from + self.random.below(until - from);
-            self.queue.push(at, Event::Disconnected { member, peer, life });
+            self.queue.push(at, Event::Disconnected { member, peer, incarnation });
         }
     }
 
@@ -73,15 +76,15 @@ impl<W: Workload> World<W> {
         for peer in 0..self.members.len() {
             if peer != member && self.members[peer].is_up() {
                 let at = self.now + self.network.latency() + self.random.below(1000);
-                let life = self.members[peer].life;
-                self.queue.push(at, Event::Disconnected { member: peer, peer: id, life });
+                let incarnation = self.members[peer].incarnation;
+                self.queue.push(at, Event::Disconnected { member: peer, peer: id, incarnation });
             }
         }
     }
 
     /// Removes one cut from a link, and connects members that started in the meantime.
-    pub(crate) fn mend(&mut self, from: usize, to: usize) {
-        self.network.mend(from, to);
+    pub(crate) fn restore_link(&mut self, from: usize, to: usize) {
+        self.network.restore_link(from, to);
         self.maybe_connect(from, to);
     }
 }

@@ -12,17 +12,17 @@ use crate::workload::Workload;
 use crate::world::{Event, World};
 
 /// A short description of an event.
-pub(crate) struct Brief<'a, W: Workload> {
+pub(crate) struct EventSummary<'a, W: Workload> {
     pub(crate) event: &'a Event,
     pub(crate) world: &'a World<W>,
 }
 
-impl<W: Workload> fmt::Display for Brief<'_, W> {
+impl<W: Workload> fmt::Display for EventSummary<'_, W> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self.event {
             Event::Arrive { message, connection } => {
                 let old = if connection.is_none() { " (old)" } else { "" };
-                write!(f, "from m{}{old} {}", message.from, Words(message))
+                write!(f, "from m{}{old} {}", message.from, MessageSummary(message))
             }
             Event::Timer { .. } => f.write_str("timer"),
             Event::Synced { number, .. } => write!(f, "disk job {number} ends"),
@@ -32,33 +32,33 @@ impl<W: Workload> fmt::Display for Brief<'_, W> {
             Event::Disconnected { peer, .. } => write!(f, "connection to m{peer} broke"),
             Event::Continue { .. } => f.write_str("resumes"),
             Event::Fault { number } => {
-                write!(f, "fault {number}: {:?}", self.world.schedule.faults[*number].what)
+                write!(f, "fault {number}: {:?}", self.world.schedule.faults[*number].action)
             }
             Event::FaultEnds { number } => write!(f, "fault {number} ends"),
             Event::Begin { .. } => f.write_str("begins"),
-            Event::Ask { attempt, .. } => self.world.clients.fmt_attempt(*attempt, f),
+            Event::Request { attempt, .. } => self.world.clients.fmt_attempt(*attempt, f),
             Event::Answer { attempt } => self.world.clients.fmt_answer(*attempt, f),
-            Event::Refuse { attempt } => {
+            Event::Reject { attempt } => {
                 let operation = self.world.clients.operation_of(*attempt);
                 write!(f, "operation {operation} rejected (attempt {attempt})")
             }
-            Event::AskAgain { operation } => write!(f, "operation {operation} retry timer"),
+            Event::Retry { operation } => write!(f, "operation {operation} retry timer"),
             Event::GiveUp { operation } => {
                 let open = self.world.clients.is_open(*operation);
                 let what = if open { "timed out" } else { "was answered in time" };
                 write!(f, "operation {operation} {what}")
             }
-            Event::Look { .. } => f.write_str("inspect"),
+            Event::Inspect { .. } => f.write_str("inspect"),
             Event::Heal => f.write_str("a quorum is healed"),
             Event::CheckHealing => f.write_str("liveness check"),
-            Event::TakeAway { .. } => f.write_str("decommissioned"),
+            Event::Decommission { .. } => f.write_str("decommissioned"),
         }
     }
 }
 
-struct Words<'a>(&'a PeerMessage);
+struct MessageSummary<'a>(&'a PeerMessage);
 
-impl fmt::Display for Words<'_> {
+impl fmt::Display for MessageSummary<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self(message) = self;
         match &message.body {
@@ -105,11 +105,11 @@ impl fmt::Display for Words<'_> {
 }
 
 /// A description of a member's state after an event.
-pub(crate) struct State<'a, M: Tested> {
+pub(crate) struct MemberSummary<'a, M: Tested> {
     pub(crate) replica: &'a Replica<MemDisk, Machine<M>>,
 }
 
-impl<M: Tested> fmt::Display for State<'_, M> {
+impl<M: Tested> fmt::Display for MemberSummary<'_, M> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let raft = self.replica.raft();
         let status = raft.status();

@@ -7,8 +7,8 @@
 //! Any disk may be lost or damaged at any time. The world skips the losses that the cluster could
 //! not survive (see `faults/disk_loss.rs`).
 
-use crate::clock::RIGHT;
-use crate::fault::{Fault, What};
+use crate::clock::NORMAL_RATE;
+use crate::fault::{Action, Fault};
 use crate::kind::Kind;
 use crate::leases::{Clocks, draw_lease};
 use crate::profile::Profile;
@@ -16,7 +16,7 @@ use crate::queue::Time;
 use crate::random::{MILLION, Random};
 use crate::schedule::{MEMBERS_MAX, Rates, Schedule, Settings, VERSION, wide};
 use crate::sessions::{BYTES_ENOUGH, SESSIONS_ENOUGH, TOKEN_BYTES_END};
-use crate::wish::Wish;
+use crate::wish::ChangeKind;
 
 const SECOND: Time = 1_000_000;
 const MILLISECOND: Time = 1000;
@@ -29,7 +29,7 @@ const VICTIM_TIME: Time = 20 * SECOND;
 type Intensity = u64;
 
 /// Generates the schedule of `seed`.
-pub(crate) fn draw(profile: &Profile, seed: u64, duration: Option<Time>) -> Schedule {
+pub(crate) fn generate(profile: &Profile, seed: u64, duration: Option<Time>) -> Schedule {
     let mut random = Random::new(seed, 1);
     // These faults use separate streams, so that they do not affect the rest of the schedule.
     let mut of_members = Random::new(seed, 11);
@@ -50,36 +50,36 @@ pub(crate) fn draw(profile: &Profile, seed: u64, duration: Option<Time>) -> Sche
             profile.intensity(*kind, random)
         })
         .collect();
-    let mut draw = Draw {
+    let mut generator = Generator {
         intensities,
         settings: settings(profile, &mut random),
         random,
         faults: Vec::new(),
         clocks: Clocks::Any,
-        first_victim: Random::new(seed, 26).place(MEMBERS_MAX),
+        first_victim: Random::new(seed, 26).index(MEMBERS_MAX),
     };
-    draw.settings.duration = duration.unwrap_or(profile.duration());
-    draw_snapshots(&mut draw.settings, &mut Random::new(seed, 7));
-    if draw.intensity(Kind::Membership) > 0 {
+    generator.settings.duration = duration.unwrap_or(profile.duration());
+    draw_snapshots(&mut generator.settings, &mut Random::new(seed, 7));
+    if generator.intensity(Kind::Membership) > 0 {
         let most = of_members.between(2, 6);
-        draw.settings.spares = usize::try_from(most).expect("small");
+        generator.settings.spares = usize::try_from(most).expect("small");
     }
-    if draw.intensity(Kind::SlowLink) > 0 {
+    if generator.intensity(Kind::SlowLink) > 0 {
         // Small values would not saturate the links.
         let value_bytes = usize::try_from(of_links.magnitude(500, 8_000)).expect("small");
-        draw.settings.value_bytes = draw.settings.value_bytes.max(value_bytes);
+        generator.settings.value_bytes = generator.settings.value_bytes.max(value_bytes);
     }
-    draw_sessions(&mut draw.settings, &mut Random::new(seed, 21));
-    let clocks = draw_lease(profile, &mut draw.settings, &mut Random::new(seed, 22));
-    draw.clocks = clocks;
-    let rates = draw.rates();
+    draw_sessions(&mut generator.settings, &mut Random::new(seed, 21));
+    let clocks = draw_lease(profile, &mut generator.settings, &mut Random::new(seed, 22));
+    generator.clocks = clocks;
+    let rates = generator.rates();
     for kind in Kind::ALL {
-        draw.faults_of(*kind);
+        generator.faults_of(*kind);
     }
-    if draw.intensity(Kind::Late) > 0 {
-        draw.start_late(&mut Random::new(seed, 25));
+    if generator.intensity(Kind::Late) > 0 {
+        generator.start_late(&mut Random::new(seed, 25));
     }
-    let Draw { settings, mut faults, .. } = draw;
+    let Generator { settings, mut faults, .. } = generator;
     faults.sort_by_key(|fault| fault.at);
     Schedule {
         version: VERSION,
@@ -119,7 +119,7 @@ fn settings(profile: &Profile, random: &mut Random) -> Settings {
         death_is_noticed: random.below(4) > 0,
         operations: 25,
         outstanding: usize::try_from(random.magnitude(2, 16)).expect("small"),
-        patience: random.magnitude(election_timeout, 8 * SECOND),
+        request_timeout: random.magnitude(election_timeout, 8 * SECOND),
         keys: u16::try_from(random.magnitude(3, 60)).expect("small"),
         value_bytes: usize::try_from(value_bytes).expect("small"),
         // In a quarter of the runs the limits are reached constantly.
@@ -141,7 +141,7 @@ fn settings(profile: &Profile, random: &mut Random) -> Settings {
         lease: 0,
         clock_drift: 0,
         clock_slowest: 0,
-        clock_fastest: RIGHT,
+        clock_fastest: NORMAL_RATE,
         cut_is_noticed: false,
     }
 }
@@ -168,8 +168,8 @@ fn draw_snapshots(settings: &mut Settings, random: &mut Random) {
 /// expire. Independently, a third of the runs keep few replies.
 fn draw_sessions(settings: &mut Settings, random: &mut Random) {
     settings.sessions = random.between(50, 95);
-    settings.retry =
-        random.magnitude((settings.patience / 32).max(10 * MILLISECOND), settings.patience);
+    settings.retry = random
+        .magnitude((settings.request_timeout / 32).max(10 * MILLISECOND), settings.request_timeout);
     if random.below(3) == 0 {
         settings.sessions_max = random.between(2, 14);
     }
@@ -182,7 +182,7 @@ fn draw_sessions(settings: &mut Settings, random: &mut Random) {
     }
 }
 
-struct Draw {
+struct Generator {
     random: Random,
     intensities: Vec<Intensity>,
     settings: Settings,
@@ -192,9 +192,9 @@ struct Draw {
     first_victim: usize,
 }
 
-impl Draw {
+impl Generator {
     fn intensity(&self, kind: Kind) -> Intensity {
-        self.intensities[kind.place()]
+        self.intensities[kind.position()]
     }
 
     fn rates(&mut self) -> Rates {
@@ -260,10 +260,10 @@ impl Draw {
     fn fault(&mut self, kind: Kind, at: Time, random: &mut Random) {
         let election = self.settings.election_timeout;
         let member =
-            if kind.is_damage() { self.victim(at) } else { 1 + random.place(self.settings.all()) };
+            if kind.is_damage() { self.victim(at) } else { 1 + random.index(self.settings.all()) };
         let lasting = random.magnitude(election / 4, 20 * election);
         let salt = u32::try_from(random.below(1 << 32)).expect("32 bits");
-        let what = match kind {
+        let action = match kind {
             Kind::Loss
             | Kind::Duplicate
             | Kind::Replay
@@ -272,36 +272,36 @@ impl Draw {
             | Kind::Late => return,
             Kind::Clog => {
                 let (from, to) = self.pair(random);
-                What::Clog { from, to, lasting }
+                Action::Clog { from, to, lasting }
             }
             Kind::SlowLink => {
                 self.slow_links(at, 4 * lasting, random);
                 return;
             }
-            Kind::Partition => What::Cut { links: self.partition(random), lasting },
-            Kind::OneWay => What::Cut { links: self.one_way(random), lasting },
-            Kind::Partial => What::Cut { links: self.partial(random), lasting },
+            Kind::Partition => Action::Cut { links: self.partition(random), lasting },
+            Kind::OneWay => Action::Cut { links: self.one_way(random), lasting },
+            Kind::Partial => Action::Cut { links: self.partial(random), lasting },
             Kind::Reset => {
                 let (from, to) = self.pair(random);
-                What::Reset { from, to }
+                Action::Reset { from, to }
             }
             Kind::Crash => {
                 let steps = u32::try_from(random.magnitude(1, 64)).expect("small") - 1;
-                What::Crash { member, steps, down: random.magnitude(1000, 8 * election), salt }
+                Action::Crash { member, steps, down: random.magnitude(1000, 8 * election), salt }
             }
-            Kind::CrashAll => What::CrashAll { down: random.magnitude(1000, 4 * election), salt },
+            Kind::CrashAll => Action::CrashAll { down: random.magnitude(1000, 4 * election), salt },
             Kind::CrashLoop => {
                 for _ in 1..random.between(3, 10) {
                     let (after, steps) = (random.below(6 * election), random.below(16));
                     let steps = u32::try_from(steps).expect("small");
                     let down = random.magnitude(1000, election);
                     let salt = salt.wrapping_add(steps);
-                    let what = What::Crash { member, steps, down, salt };
-                    self.faults.push(Fault { at: at + after, what });
+                    let action = Action::Crash { member, steps, down, salt };
+                    self.faults.push(Fault { at: at + after, action });
                 }
                 return;
             }
-            Kind::CrashElected => What::CrashElected {
+            Kind::CrashElected => Action::CrashElected {
                 times: u32::try_from(random.between(2, 8)).expect("small"),
                 steps: u32::try_from(random.magnitude(1, 100)).expect("small"),
                 down: random.magnitude(1000, 3 * election),
@@ -309,72 +309,78 @@ impl Draw {
             },
             Kind::CrashVoters => {
                 let down = random.magnitude(1000, election);
-                What::CrashVoters { down, lasting: random.magnitude(election, 6 * election), salt }
+                Action::CrashVoters {
+                    down,
+                    lasting: random.magnitude(election, 6 * election),
+                    salt,
+                }
             }
             Kind::CutLeader => {
-                let (deaf, dumb) =
-                    [(true, true), (true, true), (true, false), (false, true)][random.place(4)];
-                let (stopped, late) = (random.below(2) == 0, deaf && random.below(2) == 0);
-                What::CutLeader { deaf, dumb, late, stopped, lasting }
+                let (inbound, outbound) =
+                    [(true, true), (true, true), (true, false), (false, true)][random.index(4)];
+                let (stopped, late) = (random.below(2) == 0, inbound && random.below(2) == 0);
+                Action::CutLeader { inbound, outbound, late, stopped, lasting }
             }
             Kind::CutTransfer | Kind::RotSnapshot if self.settings.snapshot_bytes == 0 => return,
-            Kind::CutTransfer => What::CutTransfer {
+            Kind::CutTransfer => Action::CutTransfer {
                 member,
                 times: u32::try_from(random.between(1, 5)).expect("small"),
                 down: random.magnitude(1000, 4 * election),
                 lasting: 2 * election + lasting,
             },
             Kind::RotSnapshot => {
-                What::RotSnapshot { member, down: random.magnitude(1000, election), salt }
+                Action::RotSnapshot { member, down: random.magnitude(1000, election), salt }
             }
-            Kind::Restart => What::Restart { member, down: random.magnitude(1000, 2 * election) },
+            Kind::Restart => Action::Restart { member, down: random.magnitude(1000, 2 * election) },
             Kind::Transfer => {
                 let lasting = if random.below(2) == 0 { 0 } else { election + lasting / 4 };
-                What::Transfer { to: random.place(self.settings.all() + 1), lasting }
+                Action::Transfer { to: random.index(self.settings.all() + 1), lasting }
             }
-            Kind::Pause => What::Pause { member, lasting },
-            Kind::SyncError => What::SyncError { member, salt },
+            Kind::Pause => Action::Pause { member, lasting },
+            Kind::SyncError => Action::SyncError { member, salt },
             Kind::DiskFull if random.below(4) == 0 => {
                 self.fill_all(at, lasting, random);
                 return;
             }
             Kind::DiskFull => {
                 self.then_crash(member, at, lasting, random);
-                What::DiskFull { member, left: random.magnitude(1, 100_000), lasting }
+                Action::DiskFull { member, left: random.magnitude(1, 100_000), lasting }
             }
-            Kind::SlowDisk => What::SlowDisk { member, factor: random.magnitude(2, 200), lasting },
-            Kind::StalledDisk => What::SlowDisk { member, factor: 0, lasting },
-            Kind::ClockJump => What::ClockJump { member, by: self.clocks.jump(random) },
+            Kind::SlowDisk => {
+                Action::SlowDisk { member, factor: random.magnitude(2, 200), lasting }
+            }
+            Kind::StalledDisk => Action::SlowDisk { member, factor: 0, lasting },
+            Kind::ClockJump => Action::ClockJump { member, by: self.clocks.jump(random) },
             Kind::ClockDrift => {
                 let rate = self.clocks.rate(random);
-                What::ClockRate { member, rate, lasting: lasting * 4 }
+                Action::ClockRate { member, rate, lasting: lasting * 4 }
             }
             Kind::ClockStop if self.clocks != Clocks::Any => return,
-            Kind::ClockStop => What::ClockRate { member, rate: 0, lasting },
+            Kind::ClockStop => Action::ClockRate { member, rate: 0, lasting },
             Kind::Membership => self.change(random),
-            Kind::Wipe => What::Wipe { member, down: random.magnitude(1000, 8 * election) },
-            Kind::Rot => What::Rot { member, salt },
-            Kind::Unreadable => What::Unreadable { member, salt },
-            Kind::Misdirect => What::Misdirect { member, salt },
-            Kind::LostWrite => What::LostWrite { member, salt },
+            Kind::Wipe => Action::Wipe { member, down: random.magnitude(1000, 8 * election) },
+            Kind::Rot => Action::Rot { member, salt },
+            Kind::Unreadable => Action::Unreadable { member, salt },
+            Kind::Misdirect => Action::Misdirect { member, salt },
+            Kind::LostWrite => Action::LostWrite { member, salt },
         };
         if kind.is_damage() {
             self.then_crash(member, at, 10 * SECOND, random);
         }
-        self.faults.push(Fault { at, what });
+        self.faults.push(Fault { at, action });
     }
 
     /// Generates a membership change. In runs with crashes, the leader may crash soon after it
     /// accepts the change.
-    fn change(&self, random: &mut Random) -> What {
+    fn change(&self, random: &mut Random) -> Action {
         let election = self.settings.election_timeout;
         let has_crashes = self.intensity(Kind::Crash) + self.intensity(Kind::CrashElected) > 0;
-        let is_struck = has_crashes && random.below(3) == 0;
-        What::Change {
-            wish: Wish::draw(random),
+        let has_crash = has_crashes && random.below(3) == 0;
+        Action::Change {
+            change: ChangeKind::draw(random),
             of_any: random.below(4) == 0,
             lasting: random.magnitude(election / 2, 16 * election),
-            down: if is_struck { random.magnitude(1000, 4 * election) } else { 0 },
+            down: if has_crash { random.magnitude(1000, 4 * election) } else { 0 },
             salt: u32::try_from(random.below(1 << 32)).expect("32 bits"),
         }
     }
@@ -386,7 +392,8 @@ impl Draw {
         let is_slow = |from, to| only.is_none_or(|only| only == from || only == to);
         for (from, to) in self.links(is_slow) {
             let bandwidth = slowest + random.below(slowest);
-            self.faults.push(Fault { at, what: What::SlowLink { from, to, bandwidth, lasting } });
+            self.faults
+                .push(Fault { at, action: Action::SlowLink { from, to, bandwidth, lasting } });
         }
     }
 
@@ -405,8 +412,8 @@ impl Draw {
             self.faults.iter_mut().for_each(|fault| fault.at += self.settings.quiet);
         }
         for _ in 0..random.between(1, 3) {
-            let member = 1 + random.place(self.settings.members);
-            self.faults.push(Fault { at: 0, what: What::Late { member, down } });
+            let member = 1 + random.index(self.settings.members);
+            self.faults.push(Fault { at: 0, action: Action::Late { member, down } });
         }
     }
 
@@ -415,16 +422,16 @@ impl Draw {
         let Settings { duration, election_timeout, disk, .. } = self.settings;
         let at = random.below(duration / 4 + 1);
         let factor = (random.magnitude(election_timeout / 4, election_timeout * 4) / disk).max(2);
-        let member = 1 + random.place(self.settings.members);
-        let what = What::SlowDisk { member, factor, lasting: duration - at };
-        self.faults.push(Fault { at, what });
+        let member = 1 + random.index(self.settings.members);
+        let action = Action::SlowDisk { member, factor, lasting: duration - at };
+        self.faults.push(Fault { at, action });
     }
 
     /// Fills all disks at the same time.
     fn fill_all(&mut self, at: Time, lasting: Time, random: &mut Random) {
         for member in 1..=self.settings.all() {
-            let what = What::DiskFull { member, left: random.magnitude(1, 10_000), lasting };
-            self.faults.push(Fault { at, what });
+            let action = Action::DiskFull { member, left: random.magnitude(1, 10_000), lasting };
+            self.faults.push(Fault { at, action });
         }
     }
 
@@ -436,14 +443,14 @@ impl Draw {
         }
         let (at, salt) = (at + random.magnitude(1000, within), random.below(1 << 32));
         let salt = u32::try_from(salt).expect("32 bits");
-        let what = What::Crash { member, steps: 0, down: random.magnitude(1000, SECOND), salt };
-        self.faults.push(Fault { at, what });
+        let action = Action::Crash { member, steps: 0, down: random.magnitude(1000, SECOND), salt };
+        self.faults.push(Fault { at, action });
     }
 
     fn pair(&self, random: &mut Random) -> (usize, usize) {
         let members = self.settings.all();
-        let from = 1 + random.place(members);
-        let to = 1 + random.place(members);
+        let from = 1 + random.index(members);
+        let to = 1 + random.index(members);
         (from, to)
     }
 
@@ -456,27 +463,27 @@ impl Draw {
 
     fn partition(&self, random: &mut Random) -> Vec<(usize, usize)> {
         let members = self.settings.all();
-        let first = random.place(members);
-        let place = move |member: usize| (member - 1 + first) % members;
+        let first = random.index(members);
+        let position = move |member: usize| (member - 1 + first) % members;
         match random.below(4) {
             // Isolate one member.
-            0 => self.links(|from, to| (place(from) == 0) != (place(to) == 0)),
+            0 => self.links(|from, to| (position(from) == 0) != (position(to) == 0)),
             // Separate a group of any size from the rest.
             1 => {
-                let size = 1 + random.place(members);
-                self.links(|from, to| (place(from) < size) != (place(to) < size))
+                let size = 1 + random.index(members);
+                self.links(|from, to| (position(from) < size) != (position(to) < size))
             }
             // Connect only neighbours, so that each member reaches a different majority.
             2 => {
                 let reach = members / 4 + 1;
                 self.links(|from, to| {
-                    let apart = (place(from) + members - place(to)) % members;
+                    let apart = (position(from) + members - position(to)) % members;
                     apart.min(members - apart) > reach
                 })
             }
             // Form two groups with one member as a bridge.
             _ => self.links(|from, to| {
-                let (from, to) = (place(from), place(to));
+                let (from, to) = (position(from), position(to));
                 from != 0 && to != 0 && (from <= members / 2) != (to <= members / 2)
             }),
         }
@@ -484,7 +491,7 @@ impl Draw {
 
     fn one_way(&self, random: &mut Random) -> Vec<(usize, usize)> {
         let members = self.settings.all();
-        let (first, size) = (random.place(members), 1 + random.place(members));
+        let (first, size) = (random.index(members), 1 + random.index(members));
         let is_in = move |member: usize| (member - 1 + first) % members < size;
         self.links(|from, to| is_in(from) && !is_in(to))
     }

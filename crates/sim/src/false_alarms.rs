@@ -4,7 +4,7 @@
 //! is alive, neither the term nor the leader may change. A lease must not end early either: the
 //! follower waits until its promise expires.
 
-use crate::fault::{Fault, What};
+use crate::fault::{Action, Fault};
 use crate::kind::Kind;
 use crate::marks::Mark;
 use crate::profile::Profile;
@@ -26,7 +26,7 @@ fn terms(world: &World<StoreWorkload>) -> Vec<u64> {
 }
 
 /// Returns whether a member serves a read without contacting its peers.
-fn reads_alone(world: &mut World<StoreWorkload>, member: usize) -> bool {
+fn reads_by_lease(world: &mut World<StoreWorkload>, member: usize) -> bool {
     let now = world.local(member);
     let replica = world.members[member].replica.as_mut().expect("it runs");
     let ticket = replica.read(now);
@@ -35,9 +35,9 @@ fn reads_alone(world: &mut World<StoreWorkload>, member: usize) -> bool {
 }
 
 #[test]
-fn with_leases_a_false_alarm_ends_none_and_costs_no_term() {
+fn a_false_alarm_ends_neither_lease_nor_term() {
     for seed in 1..=5 {
-        let mut schedule = Schedule::draw(&Profile::Only(Kind::Reset), seed, Some(DURATION));
+        let mut schedule = Schedule::generate(&Profile::Only(Kind::Reset), seed, Some(DURATION));
         lease(&mut schedule);
         let mut world = World::new(StoreWorkload::default(), schedule, None, 0);
         world.run_until(SETTLED);
@@ -56,51 +56,51 @@ fn lease(schedule: &mut Schedule) {
 }
 
 #[test]
-fn a_leader_that_is_given_up_in_haste_is_not_replaced_before_its_lease_is_over() {
-    let mut hasty = 0;
+fn a_disconnected_leader_is_not_replaced_before_its_lease_expires() {
+    let mut early_elections = 0;
     for seed in 1..=8 {
-        let mut schedule = Schedule::draw(&Profile::Calm, seed, Some(DURATION));
+        let mut schedule = Schedule::generate(&Profile::Calm, seed, Some(DURATION));
         lease(&mut schedule);
         schedule.settings.cut_is_noticed = true;
         let (lease, longest) = (schedule.settings.lease, 2 * schedule.settings.election_timeout);
-        let (deaf, dumb, late, stopped) = (true, true, false, false);
-        let what = What::CutLeader { deaf, dumb, late, stopped, lasting: DURATION };
-        schedule.faults.push(Fault { at: SETTLED, what });
+        let (inbound, outbound, late, stopped) = (true, true, false, false);
+        let action = Action::CutLeader { inbound, outbound, late, stopped, lasting: DURATION };
+        schedule.faults.push(Fault { at: SETTLED, action });
         let mut world = World::new(StoreWorkload::default(), schedule, None, 0);
         world.run_until(SETTLED - 1);
         let leader = world.leader().expect("a leader has been elected");
         world.run_until(SETTLED + lease / 4);
-        assert!(reads_alone(&mut world, leader), "seed {seed}: the lease expired too early");
+        assert!(reads_by_lease(&mut world, leader), "seed {seed}: the lease expired too early");
         while world.leader() == Some(leader) {
             assert!(world.now < SETTLED + 3 * longest, "seed {seed}: the leader was not replaced");
             let next = world.now + 200;
             world.run_until(next);
         }
         assert!(SETTLED + lease / 2 < world.now, "seed {seed}: replaced in {lease} us");
-        let is_led = world.members[leader].is_leader();
+        let has_leader = world.members[leader].is_leader();
         assert!(
-            !is_led || !reads_alone(&mut world, leader),
+            !has_leader || !reads_by_lease(&mut world, leader),
             "seed {seed}: two leaders serve reads"
         );
         // No election timer can have expired this early, so the broken connection caused the
         // election.
-        hasty += u64::from(world.now < SETTLED + longest / 2);
+        early_elections += u64::from(world.now < SETTLED + longest / 2);
     }
-    assert!(0 < hasty, "no election started before the timeout");
+    assert!(0 < early_elections, "no election started before the timeout");
 }
 
 #[test]
 fn a_connection_that_breaks_without_a_death_costs_a_pre_vote_and_no_term() {
-    let mut asked = 0;
+    let mut pre_votes = 0;
     for seed in 1..=5 {
-        let schedule = Schedule::draw(&Profile::Only(Kind::Reset), seed, Some(DURATION));
+        let schedule = Schedule::generate(&Profile::Only(Kind::Reset), seed, Some(DURATION));
         let mut world = World::new(StoreWorkload::default(), schedule, None, 0);
         world.run_until(SETTLED);
         let (leader, before) = (world.leader(), terms(&world));
         assert!(leader.is_some(), "seed {seed}: there is no leader");
         world.run_until(DURATION - 1);
         assert_eq!((world.leader(), terms(&world)), (leader, before), "seed {seed}");
-        asked += world.marks.count(Mark::AskedDisconnected);
+        pre_votes += world.marks.count(Mark::PreVoteDisconnected);
     }
-    assert!(0 < asked, "no broken connection caused a pre-vote");
+    assert!(0 < pre_votes, "no broken connection caused a pre-vote");
 }

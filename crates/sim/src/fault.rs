@@ -3,7 +3,7 @@
 use serde::{Deserialize, Serialize};
 
 use crate::queue::Time;
-use crate::wish::Wish;
+use crate::wish::ChangeKind;
 
 /// The upper limit for the numbers in a fault: ten years in microseconds.
 const NUMBER_MAX: u64 = 10 * 365 * 24 * 3600 * 1_000_000;
@@ -18,13 +18,13 @@ pub struct Fault {
     pub at: Time,
     /// The effect of the fault.
     #[serde(flatten)]
-    pub what: What,
+    pub action: Action,
 }
 
 /// The effect of a fault. Members are numbered from 1, and times are in microseconds.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "kind", rename_all = "kebab-case", deny_unknown_fields)]
-pub enum What {
+pub enum Action {
     /// The process crashes after `steps` steps and restarts after `down`.
     Crash {
         /// The affected member.
@@ -67,9 +67,11 @@ pub enum What {
     /// The leader is cut off from all others.
     CutLeader {
         /// If true, messages to the leader are dropped.
-        deaf: bool,
+        #[serde(rename = "deaf")]
+        inbound: bool,
         /// If true, messages from the leader are dropped.
-        dumb: bool,
+        #[serde(rename = "dumb")]
+        outbound: bool,
         /// If true, messages to the leader are held until the fault ends. With leases, each may be
         /// delayed by a fixed time instead.
         late: bool,
@@ -244,7 +246,8 @@ pub enum What {
     /// An operator requests a membership change.
     Change {
         /// The kind of change.
-        wish: Wish,
+        #[serde(rename = "wish")]
+        change: ChangeKind,
         /// If true, the request may be sent to any member instead of the leader.
         of_any: bool,
         /// The time for which a rejected request is retried.
@@ -260,14 +263,14 @@ pub enum What {
 impl Fault {
     /// Validates the fault for a cluster of `members` members.
     pub(crate) fn check(&self, members: usize) -> Result<(), String> {
-        let numbers = [self.at, self.what.time().unwrap_or(0), self.what.other_number()];
+        let numbers = [self.at, self.action.time().unwrap_or(0), self.action.other_number()];
         if let Some(number) = numbers.into_iter().find(|number| *number > NUMBER_MAX) {
             return Err(format!(
                 "the fault at {} has a value that is too large: {number}",
                 self.at
             ));
         }
-        let names = self.what.names();
+        let names = self.action.names();
         match names.into_iter().find(|member| !(1..=members).contains(member)) {
             Some(member) => {
                 Err(format!("the fault at {} names member {member} of {members}", self.at))
@@ -277,7 +280,7 @@ impl Fault {
     }
 }
 
-impl What {
+impl Action {
     /// Returns the members that the fault names. Some faults select a member only when they occur.
     pub(crate) fn names(&self) -> Vec<usize> {
         let mut names = Vec::new();

@@ -8,7 +8,7 @@ use quorate_replica::{Append, Body, PeerMessage};
 
 use crate::marks::Mark;
 use crate::random::mix;
-use crate::violation::demand;
+use crate::violation::ensure;
 use crate::workload::Workload;
 use crate::world::World;
 
@@ -47,7 +47,7 @@ impl<W: Workload> World<W> {
         let before = replica.status();
         replica.receive(now, PeerMessage { from, to: here.id, term, body });
         let after = replica.status();
-        demand!(
+        ensure!(
             before == after,
             Assertion,
             "a forged message changed member {} from {before:?} to {after:?}",
@@ -55,7 +55,7 @@ impl<W: Workload> World<W> {
         );
         self.marks.hit(if is_append { Mark::ForgedAppend } else { Mark::ForgedTerm });
         self.is_forged = true;
-        self.settle(member);
+        self.process_effects(member);
         self.is_forged = false;
     }
 }

@@ -16,18 +16,18 @@ use quorate_log::Room;
 use quorate_raft::{Index, Membership, NodeId};
 use quorate_replica::{Replica, StateMachine};
 
-use crate::fault::{Fault, What};
+use crate::fault::{Action, Fault};
 use crate::marks::Mark;
-use crate::member::{Crash, Fitness};
-use crate::network::place;
+use crate::member::{Crash, Health};
+use crate::network::slot_of;
 use crate::queue::Time;
 use crate::random::Random;
 use crate::real_time;
-use crate::replay::Replay;
-use crate::roll::{has_number, is_quorum, places};
+use crate::replay::Reference;
+use crate::roll::{has_number, is_quorum, slots};
 use crate::schedule::wide;
 use crate::sessions::{Verdict, limits};
-use crate::violation::{Checker, demand, violated};
+use crate::violation::{Checker, ensure, violated};
 use crate::workload::{History, Operation, Outcome, Request, Workload};
 use crate::world::{Event, World};
 
@@ -51,14 +51,14 @@ const WRITES_MIN: u64 = 3;
 pub(crate) struct Healing {
     members: Vec<usize>,
     since: Time,
-    led: Option<Led>,
+    first_leader: Option<FirstLeader>,
     /// The healed members whose disks are still full.
     full: Vec<usize>,
 }
 
 /// The state at the time when the healed members first had a leader.
 #[derive(Clone, Copy, Debug)]
-struct Led {
+struct FirstLeader {
     /// The number of writes answered until then.
     writes: u64,
     /// The time that lagging members need to catch up.
@@ -69,26 +69,28 @@ impl<W: Workload> World<W> {
     /// Starts the healing phase.
     pub(crate) fn heal(&mut self) {
         let members = self.choose_healed();
-        let is_founded = Index::ZERO < self.watch.commit();
+        let is_founded = Index::ZERO < self.safety.commit();
         let all = if is_founded {
-            places(&self.watch.roll.in_force().membership, self.members.len())
+            slots(&self.safety.memberships.last_committed().membership, self.members.len())
         } else {
             members.clone()
         };
         if all.iter().any(|member| !members.contains(member)) {
             self.marks.hit(Mark::HealedMinority);
         }
-        if self.led(&members).is_none() {
+        if self.agreed_leader(&members).is_none() {
             self.marks.hit(Mark::HealedWithoutLeader);
         }
-        if self.watch.roll.open().count() > 1 || self.watch.roll.open().any(Membership::is_joint) {
+        if self.safety.memberships.open().count() > 1
+            || self.safety.memberships.open().any(Membership::is_joint)
+        {
             self.marks.hit(Mark::HealedChanging);
         }
         self.network.heal(&members);
-        self.keep_out(&members);
+        self.isolate_unhealed(&members);
         let serving: Vec<usize> =
             members.iter().copied().filter(|member| all.contains(member)).collect();
-        self.clients.stay_with(&serving);
+        self.clients.restrict_to(&serving);
         let stays_full = |member: &usize| is_founded && self.stays_full(*member);
         let full: Vec<usize> = members.iter().copied().filter(stays_full).collect();
         for member in &members {
@@ -100,8 +102,8 @@ impl<W: Workload> World<W> {
         for one in members.iter().filter(|_| is_announced) {
             for other in members.iter().filter(|other| *other != one) {
                 let at = self.now + self.network.latency() * 2;
-                let life = self.members[*one].life;
-                self.queue.push(at, Event::Connected { member: *one, peer: *other, life });
+                let incarnation = self.members[*one].incarnation;
+                self.queue.push(at, Event::Connected { member: *one, peer: *other, incarnation });
             }
         }
         for one in &members {
@@ -109,7 +111,7 @@ impl<W: Workload> World<W> {
                 self.maybe_connect(*one, *other);
             }
         }
-        self.healing = Some(Healing { members, since: self.now, led: None, full });
+        self.healing = Some(Healing { members, since: self.now, first_leader: None, full });
         self.queue.push(self.now, Event::CheckHealing);
     }
 
@@ -117,20 +119,20 @@ impl<W: Workload> World<W> {
     /// effect.
     fn choose_healed(&mut self) -> Vec<usize> {
         let open = self.open_memberships();
-        let is_founded = Index::ZERO < self.watch.commit();
+        let is_founded = Index::ZERO < self.safety.commit();
         let founders = self.schedule.settings.members;
         let is_member = |member: &usize| {
             let here = &self.members[*member];
             let is_founder = !is_founded && *member < founders;
-            here.fitness != Fitness::Gone
+            here.health != Health::Removed
                 && (is_founder || open.iter().any(|all| has_number(all, here.id)))
         };
         let mut healed: Vec<usize> = (0..self.members.len()).filter(is_member).collect();
         let suffice = |chosen: &[usize]| {
-            let counts = |id| self.keeps_disk(id) && chosen.contains(&place(id.value()));
-            open.iter().all(|all| is_quorum(all, counts))
+            let is_included = |id| self.keeps_disk(id) && chosen.contains(&slot_of(id.value()));
+            open.iter().all(|all| is_quorum(all, is_included))
         };
-        demand!(
+        ensure!(
             suffice(&healed),
             Liveness,
             "the schedule's faults left only members {}, which are not a quorum of {open:?}",
@@ -142,15 +144,15 @@ impl<W: Workload> World<W> {
         }
         let halves = open.iter().flat_map(|all| [all.incoming.len(), all.outgoing.len()]);
         let least = halves.max().map_or(0, |voters| voters / 2 + 1);
-        let extra = random.place(healed.len() - least + 1);
+        let extra = random.index(healed.len() - least + 1);
         while healed.len() > least + extra {
-            let without = |place: usize| [&healed[..place], &healed[place + 1..]].concat();
+            let without = |position: usize| [&healed[..position], &healed[position + 1..]].concat();
             let fewer = (0..healed.len()).map(without).filter(|fewer| suffice(fewer));
             let mut fewer: Vec<Vec<usize>> = fewer.collect();
             if fewer.is_empty() {
                 break;
             }
-            healed = fewer.swap_remove(random.place(fewer.len()));
+            healed = fewer.swap_remove(random.index(fewer.len()));
         }
         healed
     }
@@ -159,18 +161,18 @@ impl<W: Workload> World<W> {
     ///
     /// A degraded leader could otherwise stay in office and serve the majority badly forever. Raft
     /// allows that, so it must not fail the liveness check.
-    fn keep_out(&mut self, members: &[usize]) {
+    fn isolate_unhealed(&mut self, members: &[usize]) {
         for outsider in (0..self.members.len()).filter(|member| !members.contains(member)) {
-            let (is_deaf, is_dumb) = match self.random.below(3) {
+            let (cut_inbound, cut_outbound) = match self.random.below(3) {
                 0 => (true, true),
                 1 => (true, false),
                 _ => (false, true),
             };
             for member in members {
-                if is_deaf {
+                if cut_inbound {
                     self.network.cut(*member, outsider);
                 }
-                if is_dumb {
+                if cut_outbound {
                     self.network.cut(outsider, *member);
                 }
             }
@@ -193,7 +195,7 @@ impl<W: Workload> World<W> {
     }
 
     fn heal_member(&mut self, member: usize, stays_full: bool) {
-        if self.members[member].fitness == Fitness::Damaged {
+        if self.members[member].health == Health::Damaged {
             self.crash(member, Crash { steps: 0, down: 0, salt: 0 });
             self.lose_disk(member);
         }
@@ -218,7 +220,7 @@ impl<W: Workload> World<W> {
             let number = job.number;
             self.queue.push(now + latency, Event::Synced { member, number });
         }
-        for job in &here.shelf {
+        for job in &here.snapshot_jobs {
             let number = job.number;
             self.queue.push(now + latency, Event::SnapshotDone { member, number });
         }
@@ -231,7 +233,7 @@ impl<W: Workload> World<W> {
 
     /// Returns the leader among `members`, and those of them that are in its membership. Returns
     /// `None` if any of those does not follow it, or if the leader is not a voter.
-    fn led(&self, members: &[usize]) -> Option<(usize, Vec<usize>)> {
+    fn agreed_leader(&self, members: &[usize]) -> Option<(usize, Vec<usize>)> {
         let raft = |member: usize| self.members[member].replica.as_ref().map(Replica::raft);
         let leaders = members.iter().copied().filter(|member| self.members[*member].is_leader());
         let leader = leaders.max_by_key(|member| raft(*member).map(|raft| raft.term()))?;
@@ -243,20 +245,23 @@ impl<W: Workload> World<W> {
             raft(member)
                 .is_some_and(|raft| (raft.term(), raft.leader()) == (term, Some(id(leader))))
         };
-        let is_led = membership.is_voter(id(leader)) && here.iter().all(|member| agrees(*member));
-        is_led.then_some((leader, here))
+        let has_leader =
+            membership.is_voter(id(leader)) && here.iter().all(|member| agrees(*member));
+        has_leader.then_some((leader, here))
     }
 
     /// Checks whether the cluster has recovered, and schedules the next check.
     pub(crate) fn check_healing(&mut self) {
-        let Some(Healing { members, since, led, mut full }) = self.healing.take() else { return };
-        let now_led = self.led(&members);
-        let led = led.or_else(|| {
-            let (leader, _) = now_led.as_ref()?;
+        let Some(Healing { members, since, first_leader, mut full }) = self.healing.take() else {
+            return;
+        };
+        let current_leader = self.agreed_leader(&members);
+        let first_leader = first_leader.or_else(|| {
+            let (leader, _) = current_leader.as_ref()?;
             let catch_up = self.catch_up(*leader, &members);
-            Some(Led { writes: self.clients.commands_answered, catch_up })
+            Some(FirstLeader { writes: self.clients.commands_answered, catch_up })
         });
-        if led.is_some() {
+        if first_leader.is_some() {
             if !full.is_empty() && since < self.now {
                 self.marks.hit(Mark::HealedFull);
             }
@@ -264,12 +269,13 @@ impl<W: Workload> World<W> {
                 self.members[member].disk.limit_space(None);
             }
         }
-        let convergence_max = CONVERGENCE_MAX + led.map_or(0, |led| led.catch_up);
+        let convergence_max =
+            CONVERGENCE_MAX + first_leader.map_or(0, |first_leader| first_leader.catch_up);
         let elapsed = self.now - since;
         let longest = self.schedule.settings.election_timeout * 2;
         let is_late = ELECTION_TIMEOUTS_MAX * longest < elapsed;
-        demand!(
-            led.is_some() || !is_late,
+        ensure!(
+            first_leader.is_some() || !is_late,
             Liveness,
             "{}.{:03} s after members {} were healed, they have no leader; an election timeout is \
              at most {longest} us",
@@ -277,19 +283,20 @@ impl<W: Workload> World<W> {
             elapsed / 1000 % 1000,
             names(&members)
         );
-        let writes = led.map_or(0, |led| self.clients.commands_answered - led.writes);
+        let writes = first_leader
+            .map_or(0, |first_leader| self.clients.commands_answered - first_leader.writes);
         let has_clients = self.clients.count() > 0;
-        if led.is_some() && (writes >= WRITES_MIN || !has_clients) {
+        if first_leader.is_some() && (writes >= WRITES_MIN || !has_clients) {
             self.is_closing = true;
         }
         let is_done = self.is_closing
             && self.clients.outstanding() == 0
-            && now_led.is_some_and(|(leader, here)| {
+            && current_leader.is_some_and(|(leader, here)| {
                 self.agree(leader, &here)
-                    && self.are_whole(leader, &members)
+                    && self.have_current_directories(leader, &members)
                     && self.proposals_left(&here) == 0
             });
-        demand!(
+        ensure!(
             is_done || elapsed <= convergence_max,
             Liveness,
             "{} s after members {} were healed, they have not converged: {writes} writes were \
@@ -298,10 +305,10 @@ impl<W: Workload> World<W> {
             names(&members),
             self.clients.outstanding(),
             self.proposals_left(&members),
-            self.places(&members)
+            self.describe_progress(&members)
         );
         self.is_over = is_done;
-        self.healing = Some(Healing { members, since, led, full });
+        self.healing = Some(Healing { members, since, first_leader, full });
         self.queue.push(self.now + 50_000, Event::CheckHealing);
     }
 
@@ -332,15 +339,15 @@ impl<W: Workload> World<W> {
 
     /// Returns whether the membership lists no former data directory of `members`. In runs without
     /// membership changes, all of them must also be voters.
-    fn are_whole(&self, leader: usize, members: &[usize]) -> bool {
+    fn have_current_directories(&self, leader: usize, members: &[usize]) -> bool {
         let Some(replica) = &self.members[leader].replica else { return false };
         let membership = replica.raft().membership();
         let present = |member: usize| self.members[member].id;
         let is_former = |id: NodeId| {
-            let member = place(id.value());
+            let member = slot_of(id.value());
             members.contains(&member) && id != present(member)
         };
-        let is_change = |fault: &Fault| matches!(fault.what, What::Change { .. });
+        let is_change = |fault: &Fault| matches!(fault.action, Action::Change { .. });
         let has_operator = self.schedule.faults.iter().any(is_change);
         !membership.members().any(is_former)
             && (has_operator || members.iter().all(|at| membership.is_voter(present(*at))))
@@ -367,8 +374,8 @@ impl<W: Workload> World<W> {
         replicas.map(|replica| replica.proposals_left()).sum()
     }
 
-    fn places(&self, members: &[usize]) -> String {
-        let place = |member: &usize| {
+    fn describe_progress(&self, members: &[usize]) -> String {
+        let describe = |member: &usize| {
             self.members[*member].replica.as_ref().map_or_else(
                 || "down".to_owned(),
                 |replica| {
@@ -378,7 +385,7 @@ impl<W: Workload> World<W> {
                 },
             )
         };
-        members.iter().map(place).collect::<Vec<_>>().join(", ")
+        members.iter().map(describe).collect::<Vec<_>>().join(", ")
     }
 
     /// Runs the final checks.
@@ -387,14 +394,14 @@ impl<W: Workload> World<W> {
         for member in &members {
             self.check_disk(*member);
         }
-        if let Some((_, members)) = self.led(&members) {
+        if let Some((_, members)) = self.agreed_leader(&members) {
             self.check_acknowledged(&members);
         }
-        let steps: Vec<_> = self.canon.borrow().applied().collect();
+        let steps: Vec<_> = self.applied_log.borrow().applied().collect();
         let mut operations = self.clients.take_history();
         let workload = self.clients.workload();
         let (bounds, seed) = (limits(&self.schedule.settings), self.schedule.seed);
-        Replay::new(workload, &mut operations, &steps, bounds, seed).run();
+        Reference::new(workload, &mut operations, &steps, bounds, seed).run();
         real_time::check(&operations);
         for mark in operations.iter().filter_map(unknown) {
             self.marks.hit(mark);
@@ -403,8 +410,8 @@ impl<W: Workload> World<W> {
         // Retries are not separate commands.
         let effective = steps.iter().filter(|(_, applied)| applied.verdict == Verdict::Applied);
         let applied = effective.map(|(_, applied)| number(applied.operation)).collect();
-        if let Err(what) = workload.check(History { operations, applied }) {
-            violated(Checker::Workload, what);
+        if let Err(message) = workload.check(History { operations, applied }) {
+            violated(Checker::Workload, message);
         }
     }
 
@@ -414,18 +421,18 @@ impl<W: Workload> World<W> {
         let Some(applied) = applied.map(|replica| replica.applied().index.value()).min() else {
             return;
         };
-        let canon = self.canon.borrow();
+        let applied_log = self.applied_log.borrow();
         for (number, operation) in self.clients.history().iter().enumerate() {
             let (Request::Command(_), Outcome::Returned { .. }) =
                 (&operation.request, &operation.outcome)
             else {
                 continue;
             };
-            let place = canon.place_of(number);
-            demand!(
-                place.is_some_and(|place| place <= applied),
+            let position = applied_log.index_of(number);
+            ensure!(
+                position.is_some_and(|position| position <= applied),
                 Durability,
-                "an acknowledged command is lost: operation {number} is at index {place:?}, but \
+                "an acknowledged command is lost: operation {number} is at index {position:?}, but \
                  the quorum has applied up to {applied}"
             );
         }

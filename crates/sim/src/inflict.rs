@@ -2,11 +2,11 @@
 
 use quorate_log::{Fault as DiskFault, MemDisk, OperationKind};
 
-use crate::clock::RIGHT;
-use crate::fault::{Fault, What};
+use crate::clock::NORMAL_RATE;
+use crate::fault::{Action, Fault};
 use crate::marks::Mark;
-use crate::member::{Crash, Fitness};
-use crate::network::place;
+use crate::member::{Crash, Health};
+use crate::network::slot_of;
 use crate::queue::Time;
 use crate::random::Random;
 use crate::workload::Workload;
@@ -18,91 +18,93 @@ const DAY: u64 = 24 * 3600 * 1_000_000;
 impl<W: Workload> World<W> {
     /// Injects a fault of the schedule.
     #[expect(clippy::too_many_lines, reason = "one arm for each kind of fault")]
-    pub(crate) fn inflict(&mut self, number: usize) {
+    pub(crate) fn inject(&mut self, number: usize) {
         if self.healing.is_some() {
             return;
         }
         let now = self.now;
-        match self.schedule.faults[number].what.clone() {
-            What::Crash { member, steps, down, salt } => {
+        match self.schedule.faults[number].action.clone() {
+            Action::Crash { member, steps, down, salt } => {
                 self.crash_soon(member - 1, Crash { steps, down, salt });
             }
-            What::CrashAll { down, salt } => self.crash_all(down, salt),
-            What::CrashElected { .. } => self.ambush.elected = Some((number, 0)),
-            What::CrashVoters { lasting, salt, .. } => {
-                self.ambush.voters = Some((number, now + lasting));
+            Action::CrashAll { down, salt } => self.crash_all(down, salt),
+            Action::CrashElected { .. } => self.triggers.elected = Some((number, 0)),
+            Action::CrashVoters { lasting, salt, .. } => {
+                self.triggers.voters = Some((number, now + lasting));
                 match self.leader() {
                     // The leader resumes after some members have moved to a later term.
                     Some(leader) if salt % 2 == 0 => self.pause(leader, lasting / 2),
-                    Some(leader) => self.spring(number, leader),
+                    Some(leader) => self.crash_at_next_step(number, leader),
                     None => {}
                 }
             }
-            What::CutLeader { deaf, dumb, late, stopped, lasting } => {
+            Action::CutLeader { inbound, outbound, late, stopped, lasting } => {
                 if let Some(leader) = self.leader() {
-                    self.cut_leader(leader, deaf, dumb, late.then_some(now + lasting));
+                    self.cut_leader(leader, inbound, outbound, late.then_some(now + lasting));
                     if stopped {
-                        self.part_clocks(leader);
+                        self.skew_clocks(leader);
                     }
-                    self.ambush.cut.push((number, leader));
+                    self.triggers.cut.push((number, leader));
                     self.ends(number, lasting);
                 }
             }
-            What::CutTransfer { member, lasting, .. } => {
+            Action::CutTransfer { member, lasting, .. } => {
                 self.cut_until_behind(number, member - 1);
                 self.ends(number, lasting);
             }
-            What::RotSnapshot { member, down, salt } => {
+            Action::RotSnapshot { member, down, salt } => {
                 self.crash(member - 1, Crash { steps: 0, down, salt });
                 self.rot_newest_snapshot(member - 1, salt);
             }
-            What::Restart { member, down } => self.stop(member - 1, down),
-            What::Transfer { to, lasting } => {
+            Action::Restart { member, down } => self.stop(member - 1, down),
+            Action::Transfer { to, lasting } => {
                 if lasting > 0 {
                     self.ends(number, lasting);
                 }
                 self.transfer(to, now + lasting);
             }
-            What::Pause { member, lasting } => self.pause(member - 1, lasting),
-            What::Wipe { member, down } => self.on_wipe(number, member - 1, down),
-            What::Late { member, down } => {
+            Action::Pause { member, lasting } => self.pause(member - 1, lasting),
+            Action::Wipe { member, down } => self.on_wipe(number, member - 1, down),
+            Action::Late { member, down } => {
                 let here = &mut self.members[member - 1];
-                if here.life == 0 {
+                if here.incarnation == 0 {
                     here.down_until = here.down_until.max(now + down);
                     self.marks.hit(Mark::StartedLate);
                 }
             }
-            What::Cut { links, lasting } => {
+            Action::Cut { links, lasting } => {
                 for (from, to) in links {
                     self.network.cut(from - 1, to - 1);
                 }
                 self.ends(number, lasting);
             }
-            What::Clog { from, to, lasting } => self.network.clog(from - 1, to - 1, now + lasting),
-            What::SlowLink { from, to, bandwidth, lasting } => {
+            Action::Clog { from, to, lasting } => {
+                self.network.clog(from - 1, to - 1, now + lasting)
+            }
+            Action::SlowLink { from, to, bandwidth, lasting } => {
                 self.network.slow_down(from - 1, to - 1, bandwidth, now + lasting);
             }
-            What::Reset { from, to } => {
+            Action::Reset { from, to } => {
                 if from != to {
                     self.reset(from - 1, to - 1);
                 }
             }
-            What::Rot { member, salt } => self.damage(member - 1, salt, rot),
-            What::Unreadable { member, salt } => self.damage(member - 1, salt, unreadable),
-            What::Misdirect { member, salt } => self.damage(member - 1, salt, misdirect),
-            What::LostWrite { member, salt } => {
+            Action::Rot { member, salt } => self.damage(member - 1, salt, rot),
+            Action::Unreadable { member, salt } => self.damage(member - 1, salt, unreadable),
+            Action::Misdirect { member, salt } => self.damage(member - 1, salt, misdirect),
+            Action::LostWrite { member, salt } => {
                 self.damage(member - 1, salt, |disk, random| {
                     disk.lose_write(random.magnitude(1, 20) - 1)
                 });
             }
-            What::SyncError { member, salt } => self.fail_soon(member - 1, salt),
-            What::DiskFull { member, left, lasting } => {
+            Action::SyncError { member, salt } => self.fail_soon(member - 1, salt),
+            Action::DiskFull { member, left, lasting } => {
                 let here = &mut self.members[member - 1];
                 here.space = Some(left);
                 here.disk.limit_space(here.space);
                 self.ends(number, lasting);
             }
-            What::SlowDisk { member, factor, lasting } => {
+            Action::SlowDisk { member, factor, lasting } => {
                 let here = &mut self.members[member - 1];
                 here.disk_factor = factor;
                 here.disk_until = now + lasting;
@@ -113,8 +115,8 @@ impl<W: Workload> World<W> {
                 }
                 self.ends(number, lasting);
             }
-            What::Change { .. } => self.operate(number),
-            What::ClockJump { member, by } => {
+            Action::Change { .. } => self.run_operator(number),
+            Action::ClockJump { member, by } => {
                 if by < 0 {
                     self.marks.hit(Mark::ClockBack);
                 }
@@ -122,14 +124,14 @@ impl<W: Workload> World<W> {
                     self.marks.hit(Mark::ClockYear);
                 }
                 if self.schedule.settings.lease > 0 {
-                    self.see_time(member - 1);
+                    self.read_clock(member - 1);
                 }
                 self.members[member - 1].clock.jump(now, by);
                 self.reset_timer(member - 1);
             }
-            What::ClockRate { member, rate, lasting } => {
+            Action::ClockRate { member, rate, lasting } => {
                 if rate == 0 && self.members[member - 1].is_leader() {
-                    self.marks.hit(Mark::ClockStoodLeader);
+                    self.marks.hit(Mark::LeaderClockStopped);
                 }
                 self.members[member - 1].clock.run_at(now, rate);
                 self.reset_timer(member - 1);
@@ -151,70 +153,72 @@ impl<W: Workload> World<W> {
     }
 
     /// Ends a fault. Once the healing has begun, faults no longer expire.
-    pub(crate) fn relieve(&mut self, number: usize) {
+    pub(crate) fn end_fault(&mut self, number: usize) {
         if self.healing.is_some() {
             return;
         }
         let now = self.now;
-        match self.schedule.faults[number].what.clone() {
-            What::Cut { links, .. } => {
+        match self.schedule.faults[number].action.clone() {
+            Action::Cut { links, .. } => {
                 for (from, to) in links {
-                    self.mend(from - 1, to - 1);
+                    self.restore_link(from - 1, to - 1);
                 }
             }
-            What::CutLeader { deaf, dumb, late, stopped, .. } => {
-                let place = self.ambush.cut.iter().position(|(cut, _)| *cut == number);
-                if let Some((_, leader)) = place.map(|place| self.ambush.cut.swap_remove(place)) {
-                    self.mend_leader(leader, deaf, dumb, late);
-                    self.strike_successor(leader);
+            Action::CutLeader { inbound, outbound, late, stopped, .. } => {
+                let position = self.triggers.cut.iter().position(|(cut, _)| *cut == number);
+                if let Some((_, leader)) =
+                    position.map(|position| self.triggers.cut.swap_remove(position))
+                {
+                    self.reconnect_leader(leader, inbound, outbound, late);
+                    self.crash_successor(leader);
                     if stopped {
-                        self.join_clocks(leader);
+                        self.restore_clocks(leader);
                     }
                 }
             }
             // The `TimeoutNow` message is no longer held.
-            What::Transfer { .. } => {
+            Action::Transfer { .. } => {
                 if self.random.below(2) == 0 {
                     self.transfer(0, now);
                 }
             }
-            What::DiskFull { member, .. } => {
+            Action::DiskFull { member, .. } => {
                 let here = &mut self.members[member - 1];
                 here.space = None;
                 here.disk.limit_space(None);
             }
-            What::SlowDisk { member, .. } => {
+            Action::SlowDisk { member, .. } => {
                 let factor = self.slowest_factor(member);
                 let here = &mut self.members[member - 1];
                 if here.disk_until <= now {
                     here.disk_factor = factor;
                 }
             }
-            What::ClockRate { member, .. } => {
-                self.members[member - 1].clock.run_at(now, RIGHT);
+            Action::ClockRate { member, .. } => {
+                self.members[member - 1].clock.run_at(now, NORMAL_RATE);
                 self.reset_timer(member - 1);
             }
             // The change was rejected, so retry it.
-            What::Change { .. } => self.operate(number),
-            What::CutTransfer { .. } => self.mend_behind(number),
-            What::Crash { .. }
-            | What::RotSnapshot { .. }
-            | What::CrashAll { .. }
-            | What::CrashElected { .. }
-            | What::CrashVoters { .. }
-            | What::Restart { .. }
-            | What::Pause { .. }
-            | What::Wipe { .. }
-            | What::Late { .. }
-            | What::Clog { .. }
-            | What::SlowLink { .. }
-            | What::Reset { .. }
-            | What::Rot { .. }
-            | What::Unreadable { .. }
-            | What::Misdirect { .. }
-            | What::LostWrite { .. }
-            | What::SyncError { .. }
-            | What::ClockJump { .. } => {}
+            Action::Change { .. } => self.run_operator(number),
+            Action::CutTransfer { .. } => self.end_cut_transfer(number),
+            Action::Crash { .. }
+            | Action::RotSnapshot { .. }
+            | Action::CrashAll { .. }
+            | Action::CrashElected { .. }
+            | Action::CrashVoters { .. }
+            | Action::Restart { .. }
+            | Action::Pause { .. }
+            | Action::Wipe { .. }
+            | Action::Late { .. }
+            | Action::Clog { .. }
+            | Action::SlowLink { .. }
+            | Action::Reset { .. }
+            | Action::Rot { .. }
+            | Action::Unreadable { .. }
+            | Action::Misdirect { .. }
+            | Action::LostWrite { .. }
+            | Action::SyncError { .. }
+            | Action::ClockJump { .. } => {}
         }
     }
 
@@ -222,9 +226,11 @@ impl<W: Workload> World<W> {
     /// in effect when a short one ends.
     fn slowest_factor(&self, member: usize) -> u64 {
         let factor = |fault: &Fault| {
-            let What::SlowDisk { member: other, factor, lasting } = fault.what else { return 1 };
-            let goes_on = (fault.at..fault.at + lasting).contains(&self.now);
-            if other == member && goes_on { factor } else { 1 }
+            let Action::SlowDisk { member: other, factor, lasting } = fault.action else {
+                return 1;
+            };
+            let is_active = (fault.at..fault.at + lasting).contains(&self.now);
+            if other == member && is_active { factor } else { 1 }
         };
         self.schedule.faults.iter().map(factor).fold(1, u64::max)
     }
@@ -260,9 +266,9 @@ impl<W: Workload> World<W> {
         // This fails if no peer is reachable or another transfer is in progress.
         let to = replica.transfer(now, to);
         if let Ok(to) = to {
-            self.network.clog(leader, place(to.value()), held_until);
+            self.network.clog(leader, slot_of(to.value()), held_until);
         }
-        self.settle(leader);
+        self.process_effects(leader);
     }
 
     fn pause(&mut self, member: usize, lasting: Time) {
@@ -279,8 +285,8 @@ impl<W: Workload> World<W> {
     fn damage(&mut self, member: usize, salt: u32, how: impl Fn(&MemDisk, &mut Random)) {
         let may_lose = self.may_lose(member);
         let here = &mut self.members[member];
-        if may_lose && here.fitness != Fitness::Gone {
-            here.fitness = Fitness::Damaged;
+        if may_lose && here.health != Health::Removed {
+            here.health = Health::Damaged;
             here.damages += 1;
             how(&here.disk, &mut Random::new(u64::from(salt), 7));
         }
@@ -288,11 +294,11 @@ impl<W: Workload> World<W> {
 
     /// Makes a member read its clock, so that it can detect a following jump backwards. An
     /// undetected jump would act like drift that exceeds the bound.
-    fn see_time(&mut self, member: usize) {
+    fn read_clock(&mut self, member: usize) {
         let local = self.local(member);
         if let Some(replica) = &mut self.members[member].replica {
             replica.timeout(local);
-            self.settle(member);
+            self.process_effects(member);
         }
     }
 
@@ -304,13 +310,13 @@ impl<W: Workload> World<W> {
 }
 
 /// Returns the name and length of a random non-empty file.
-fn a_file(disk: &MemDisk, random: &mut Random) -> Option<(String, u64)> {
+fn random_file(disk: &MemDisk, random: &mut Random) -> Option<(String, u64)> {
     let files: Vec<_> = disk.files().into_iter().filter(|(_, length)| *length > 0).collect();
-    if files.is_empty() { None } else { Some(files[random.place(files.len())].clone()) }
+    if files.is_empty() { None } else { Some(files[random.index(files.len())].clone()) }
 }
 
 fn rot(disk: &MemDisk, random: &mut Random) {
-    let Some((name, length)) = a_file(disk, random) else { return };
+    let Some((name, length)) = random_file(disk, random) else { return };
     // The end of a file is often space that was never written.
     let length = if random.below(2) == 0 { length } else { length.min(4096) };
     let mask = 1 << random.below(8);
@@ -318,7 +324,7 @@ fn rot(disk: &MemDisk, random: &mut Random) {
 }
 
 fn unreadable(disk: &MemDisk, random: &mut Random) {
-    let Some((name, length)) = a_file(disk, random) else { return };
+    let Some((name, length)) = random_file(disk, random) else { return };
     disk.break_sector(&name, random.below(length.div_ceil(512)));
 }
 
@@ -338,7 +344,7 @@ pub(crate) fn fail(disk: &MemDisk, soon: u64, random: &mut Random) {
         OperationKind::Allocate,
         OperationKind::Create,
     ];
-    let kind = kinds[random.place(kinds.len())];
+    let kind = kinds[random.index(kinds.len())];
     if random.below(4) == 0 {
         disk.fail_always(kind, DiskFault::Io);
     } else {

@@ -7,13 +7,13 @@ use quorate_raft::{
 };
 use quorate_replica::Note;
 
-use crate::fault::{Fault, What};
+use crate::fault::{Action, Fault};
 use crate::marks::Mark;
-use crate::member::{Fitness, setup};
+use crate::member::{Health, setup};
 use crate::schedule::{Rates, Schedule};
-use crate::violation::{Checker, demand, violated};
+use crate::violation::{Checker, ensure, violated};
 use crate::workload::Workload;
-use crate::world::{Event, LOOK_INTERVAL, World};
+use crate::world::{Event, INSPECT_INTERVAL, World};
 
 /// The lag, in entries, above which a member is considered far behind.
 const FAR_BEHIND: u64 = 300;
@@ -37,24 +37,25 @@ impl<W: Workload> World<W> {
             let Note::Installed { point } = note else { return None };
             Some(*point)
         });
-        let changes = self.watch.on_event(member, raft, applied, installed);
+        let changes = self.safety.on_event(member, raft, applied, installed);
         invariants::check_state(raft);
-        let decided = if changes.committed { self.watch.decide_memberships() } else { Vec::new() };
+        let new_memberships =
+            if changes.committed { self.safety.commit_memberships() } else { Vec::new() };
         if changes.committed {
-            self.watch.check_durable(raft.membership(), &decided, &mut self.marks);
+            self.safety.check_durable(raft.membership(), &new_memberships, &mut self.marks);
         }
         self.check_memory(member);
-        self.check_roll(member, events);
-        for key in decided {
-            self.on_members_decided(key);
+        self.check_membership(member, events);
+        for key in new_memberships {
+            self.on_membership_committed(key);
         }
         if changes.of_earlier_term {
             self.marks.hit(Mark::EarlierTermCommitted);
         }
-        if !self.watch.holds(self.members[member].id, applied) {
+        if !self.safety.holds(self.members[member].id, applied) {
             self.marks.hit(Mark::AppliedUnsynced);
         }
-        let behind = self.watch.commit().since(applied);
+        let behind = self.safety.commit().since(applied);
         if behind > FAR_BEHIND {
             self.members[member].is_behind = true;
         } else if behind == 0 && std::mem::take(&mut self.members[member].is_behind) {
@@ -70,11 +71,11 @@ impl<W: Workload> World<W> {
         if !raft.is_leader() {
             return;
         }
-        let term_start = self.watch.start_of(raft.term()).unwrap_or(raft.last().index);
+        let term_start = self.safety.start_of(raft.term()).unwrap_or(raft.last().index);
         let settled = raft.commit().min(raft.durable()).max(term_start);
         let held = raft.last().index.since(settled);
         let proposals = self.schedule.settings.proposals;
-        demand!(
+        ensure!(
             held <= HELD_SHARES * proposals + OWN_ENTRIES,
             Memory,
             "the leader of term {}, member {}, holds {held} entries in memory, although the limit \
@@ -85,8 +86,8 @@ impl<W: Workload> World<W> {
     }
 
     fn on_core_event(&mut self, member: usize, event: &CoreEvent) {
-        if self.trace.is_spoken() {
-            self.trace.say(format_args!(" {event:?}"));
+        if self.trace.is_enabled() {
+            self.trace.append(format_args!(" {event:?}"));
         }
         if let CoreEvent::Truncated { first, .. } = event {
             self.on_truncated(member, *first);
@@ -96,7 +97,7 @@ impl<W: Workload> World<W> {
         }
         // No member is malicious here. An invalid message was either forged by `maybe_forge` or
         // caused by a bug.
-        demand!(
+        ensure!(
             self.is_forged || !matches!(event, CoreEvent::PeerMisbehaved { .. }),
             Assertion,
             "member {} received an invalid message: {event:?}",
@@ -105,7 +106,7 @@ impl<W: Workload> World<W> {
         if let CoreEvent::SteppedDown { cause: StepDownCause::QuorumLost, .. }
         | CoreEvent::BecamePreCandidate { cause: CampaignCause::LeaderSilent { .. }, .. } = event
         {
-            demand!(
+            ensure!(
                 self.healing.is_some() || !self.has_only_slow_links(),
                 Liveness,
                 "member {} lost contact with its peers, although slow links are the only fault: \
@@ -121,18 +122,18 @@ impl<W: Workload> World<W> {
             if replica.is_some_and(|replica| replica.log().room() == Room::Full) {
                 self.marks.hit(Mark::TransferForSpace);
             }
-            self.on_handing_over(member, *to);
+            self.on_leadership_transfer(member, *to);
         }
         if let CoreEvent::BecamePreCandidate { .. } = event {
-            self.on_asking(member);
+            self.on_pre_candidate(member);
         }
         if let CoreEvent::BecameCandidate { .. } = event
-            && self.watch.seen[member].is_candidate
+            && self.safety.seen[member].is_candidate
         {
             self.marks.hit(Mark::CandidateAgain);
         }
         if let CoreEvent::BecameLeader { term } = event {
-            if self.members[member].called == *term {
+            if self.members[member].transfer_term == *term {
                 self.marks.hit(Mark::TransferTaken);
             }
             self.on_elected(member);
@@ -151,7 +152,7 @@ impl<W: Workload> World<W> {
     /// Returns whether slow links are the only fault of the run. Then no leader may be deposed.
     /// Schedules without faults are excluded, because the partition tests add cuts to them later.
     fn has_only_slow_links(&self) -> bool {
-        let is_slow_link = |fault: &Fault| matches!(fault.what, What::SlowLink { .. });
+        let is_slow_link = |fault: &Fault| matches!(fault.action, Action::SlowLink { .. });
         let Schedule { rates, faults, .. } = &self.schedule;
         *rates == Rates::default() && !faults.is_empty() && faults.iter().all(is_slow_link)
     }
@@ -159,12 +160,12 @@ impl<W: Workload> World<W> {
     pub(crate) fn on_truncated(&mut self, member: usize, first: Index) {
         let Some(replica) = &self.members[member].replica else { return };
         let kept = first.previous();
-        if first <= self.watch.seen[member].durable.last.index {
+        if first <= self.safety.seen[member].durable.last.index {
             self.marks.hit(Mark::TruncatedDurable);
         }
         // The entry at `first` has been replaced, but its predecessor is unchanged.
         let kept = EntryId::new(replica.raft().term_at(kept).unwrap_or_default(), kept);
-        self.watch.on_truncated(member, kept);
+        self.safety.on_truncated(member, kept);
         if let Some(job) = &mut self.members[member].job
             && kept.index < job.covers.last.index
         {
@@ -177,7 +178,7 @@ impl<W: Workload> World<W> {
         if !here.readers.is_empty() {
             self.marks.hit(Mark::DeposedWithReads);
         }
-        if self.watch.commit()
+        if self.safety.commit()
             < here.replica.as_ref().map_or(Index::ZERO, |r| r.raft().last().index)
         {
             self.marks.hit(Mark::DeposedWithProposals);
@@ -185,9 +186,9 @@ impl<W: Workload> World<W> {
     }
 
     /// Runs the expensive checks on a member and schedules the next inspection.
-    pub(crate) fn look(&mut self, member: usize) {
+    pub(crate) fn inspect(&mut self, member: usize) {
         self.check_disk(member);
-        self.queue.push(self.now + LOOK_INTERVAL, Event::Look { member });
+        self.queue.push(self.now + INSPECT_INTERVAL, Event::Inspect { member });
     }
 
     /// Checks that a member's disk matches its state in memory.
@@ -195,7 +196,7 @@ impl<W: Workload> World<W> {
         let here = &self.members[member];
         let Some(replica) = &here.replica else { return };
         let log = replica.log();
-        if here.fitness != Fitness::Sound || here.job.is_some() || log.appended() != log.durable() {
+        if here.health != Health::Healthy || here.job.is_some() || log.appended() != log.durable() {
             return;
         }
         let setup = setup(&self.schedule.settings, 0, here.id, 0);
@@ -212,7 +213,7 @@ impl<W: Workload> World<W> {
         self.check_snapshots(member, &disk, found.base().index);
         // The disk may still contain entries that were compacted in memory.
         let starts = starts_of(recovered.base, &recovered.runs, raft.base());
-        demand!(
+        ensure!(
             recovered.hard_state == log.hard_state()
                 && found.last() == raft.last()
                 && found.base().index <= raft.base().index
@@ -247,16 +248,16 @@ fn mark_of(event: &CoreEvent) -> Option<Mark> {
     Some(match event {
         CoreEvent::BecameLeader { .. } => Mark::Elected,
         CoreEvent::BecamePreCandidate { cause, .. } => match cause {
-            CampaignCause::NoLeader => Mark::AskedWithoutLeader,
-            CampaignCause::LeaderSilent { .. } => Mark::AskedSilent,
-            CampaignCause::LeaderDisconnected { .. } => Mark::AskedDisconnected,
+            CampaignCause::NoLeader => Mark::PreVoteNoLeader,
+            CampaignCause::LeaderSilent { .. } => Mark::PreVoteLeaderSilent,
+            CampaignCause::LeaderDisconnected { .. } => Mark::PreVoteDisconnected,
         },
         CoreEvent::BecameCandidate { .. } => Mark::Candidate,
         CoreEvent::TermRaised { .. } => Mark::TermRaised,
         CoreEvent::SteppedDown { cause, .. } => match cause {
             StepDownCause::HigherTerm { .. } => Mark::DeposedByTerm,
             StepDownCause::QuorumLost => Mark::DeposedByQuorum,
-            StepDownCause::NotAVoter => Mark::RetiredAlone,
+            StepDownCause::NotAVoter => Mark::RemovedLeaderSteppedDown,
         },
         CoreEvent::TransferBegan { .. } => Mark::TransferBegan,
         CoreEvent::TransferFailed { .. } => Mark::TransferFailed,
@@ -277,7 +278,7 @@ fn mark_of(event: &CoreEvent) -> Option<Mark> {
             Refusal::VotedFor { .. } | Refusal::NotAFounder => return None,
         },
         CoreEvent::Truncated { .. } => Mark::Truncated,
-        CoreEvent::AppendRefused { .. } => Mark::AppendRefused,
+        CoreEvent::AppendRefused { .. } => Mark::AppendRejected,
         CoreEvent::PeerProbed { cause, .. } => match cause {
             ProbeCause::Rejected { .. } => Mark::ProbedRejected,
             ProbeCause::NoProgress => Mark::ProbedNoProgress,
@@ -288,7 +289,7 @@ fn mark_of(event: &CoreEvent) -> Option<Mark> {
             IgnoreReason::LowerTerm { .. } => Mark::IgnoredLowerTerm,
             IgnoreReason::Stale => Mark::IgnoredStale,
             IgnoreReason::Role => Mark::IgnoredRole,
-            IgnoreReason::NotAMember => Mark::IgnoredStranger,
+            IgnoreReason::NotAMember => Mark::IgnoredNonMember,
             IgnoreReason::TermTooHigh { .. } => return None,
         },
         CoreEvent::SnapshotWanted { .. } => Mark::SnapshotWanted,

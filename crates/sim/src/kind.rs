@@ -90,7 +90,7 @@ impl Kind {
     }
 
     /// Returns the position of this kind in [`Self::ALL`].
-    pub(crate) const fn place(self) -> usize {
+    pub(crate) const fn position(self) -> usize {
         self as usize
     }
 }

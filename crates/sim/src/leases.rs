@@ -5,7 +5,7 @@
 //! bound but never exceed it, so no read may be stale. The profile `lease-drift` exceeds the bound
 //! to show that it is needed.
 
-use crate::clock::RIGHT;
+use crate::clock::NORMAL_RATE;
 use crate::kind::Kind;
 use crate::profile::Profile;
 use crate::random::Random;
@@ -110,15 +110,17 @@ pub(crate) fn draw_lease(
     };
     settings.clock_drift = u32::try_from(drift).expect("small");
     // Even with drift, a promise must expire before the shortest election timeout.
-    let longest = (settings.election_timeout - 1) * RIGHT / (RIGHT + drift) - 1;
+    let longest = (settings.election_timeout - 1) * NORMAL_RATE / (NORMAL_RATE + drift) - 1;
     let shortest = settings.heartbeat + 1;
     settings.lease = random.between(shortest.min(longest), longest);
     if !keeps_bound {
         return Clocks::Any;
     }
     // Round both rates inwards, so that their ratio stays within the bound.
-    let slowest = random.between(RIGHT * RIGHT / (RIGHT + drift) + 1, RIGHT);
-    let fastest = (slowest * (RIGHT + drift) / RIGHT).saturating_sub(1).max(RIGHT);
+    let slowest =
+        random.between(NORMAL_RATE * NORMAL_RATE / (NORMAL_RATE + drift) + 1, NORMAL_RATE);
+    let fastest =
+        (slowest * (NORMAL_RATE + drift) / NORMAL_RATE).saturating_sub(1).max(NORMAL_RATE);
     (settings.clock_slowest, settings.clock_fastest) = (slowest, fastest);
     Clocks::Bound { slowest, fastest }
 }
@@ -126,7 +128,7 @@ pub(crate) fn draw_lease(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::fault::What;
+    use crate::fault::Action;
     use crate::schedule::Schedule;
 
     const SECOND: u64 = 1_000_000;
@@ -136,24 +138,27 @@ mod tests {
         let mut leased = 0;
         for seed in 0..400 {
             for profile in [Profile::Standard, Profile::Leases] {
-                let schedule = Schedule::draw(&profile, seed, Some(60 * SECOND));
+                let schedule = Schedule::generate(&profile, seed, Some(60 * SECOND));
                 if schedule.settings.lease == 0 {
                     continue;
                 }
                 leased += 1;
                 let settings = &schedule.settings;
-                let mut rates = vec![RIGHT, settings.clock_slowest, settings.clock_fastest];
+                let mut rates = vec![NORMAL_RATE, settings.clock_slowest, settings.clock_fastest];
                 for fault in &schedule.faults {
-                    if let What::ClockRate { rate, .. } = &fault.what {
+                    if let Action::ClockRate { rate, .. } = &fault.action {
                         rates.push(*rate);
                     }
-                    let is_wild = matches!(&fault.what, What::ClockJump { by: 0.., .. });
+                    let is_wild = matches!(&fault.action, Action::ClockJump { by: 0.., .. });
                     assert!(!is_wild, "seed {seed}: {fault:?}");
                 }
                 let (slowest, fastest) = (rates.iter().min(), rates.iter().max());
                 let (Some(slowest), Some(fastest)) = (slowest, fastest) else { continue };
                 let drift = u64::from(schedule.settings.clock_drift);
-                assert!(fastest * RIGHT <= slowest * (RIGHT + drift), "seed {seed}: {rates:?}");
+                assert!(
+                    fastest * NORMAL_RATE <= slowest * (NORMAL_RATE + drift),
+                    "seed {seed}: {rates:?}"
+                );
             }
         }
         assert!(400 < leased, "{leased}");

@@ -57,27 +57,27 @@ mod watch;
 mod wish;
 mod world;
 
-pub use campaign::{Campaign, Finished, Summary, Trouble};
+pub use campaign::{Batch, Finished, SeedFailure, Summary};
 pub use check::{Options, check};
-pub use fault::{Fault, What};
+pub use fault::{Action, Fault};
 pub use kind::Kind;
 pub use marks::{Mark, Marks};
 pub use profile::{Profile, UnknownProfile};
 pub use random::Random;
-pub use run::{Failure, Outcome, parted, record, run, run_traced, run_workload};
+pub use run::{Failure, Outcome, divergence, record, run, run_traced, run_workload};
 pub use schedule::{Rates, Recording, Schedule, ScheduleError, Settings};
 pub use server_workload::ServerWorkload;
 pub use shrink::{Progress, SHRINK_BUDGET, Shrunk, shrink};
 pub use store_workload::StoreWorkload;
 pub use violation::Checker;
-pub use wish::Wish;
+pub use wish::ChangeKind;
 pub use workload::{History, Request, Turn, Workload};
 
 impl Schedule {
     /// Generates the schedule of a seed. `duration` overrides the length of the fault phase, in
     /// microseconds.
     #[must_use]
-    pub fn draw(profile: &Profile, seed: u64, duration: Option<u64>) -> Self {
-        draw::draw(profile, seed, duration)
+    pub fn generate(profile: &Profile, seed: u64, duration: Option<u64>) -> Self {
+        draw::generate(profile, seed, duration)
     }
 }

@@ -13,8 +13,8 @@ use quorate_raft::{Index, Membership, NodeId, Term};
 use quorate_replica::Replica;
 
 use crate::marks::Mark;
-use crate::member::{Crash, Fitness};
-use crate::network::place;
+use crate::member::{Crash, Health};
+use crate::network::slot_of;
 use crate::queue::Time;
 use crate::roll::{has_number, is_quorum};
 use crate::schedule::Settings;
@@ -49,13 +49,13 @@ impl<W: Workload> World<W> {
             raft.is_leader() && raft.is_blank() && self.losses.stored.contains(&founding)
         });
         let foundings = foundings.map(|raft| raft.membership().clone());
-        self.watch.roll.open().cloned().chain(foundings).collect()
+        self.safety.memberships.open().cloned().chain(foundings).collect()
     }
 
     /// Returns whether a data directory still exists on an undamaged disk.
     pub(crate) fn keeps_disk(&self, id: NodeId) -> bool {
-        let here = &self.members[place(id.value())];
-        here.id == id && here.fitness == Fitness::Sound
+        let here = &self.members[slot_of(id.value())];
+        here.id == id && here.health == Health::Healthy
     }
 
     /// Returns whether the cluster survives the loss of a member's disk.
@@ -84,7 +84,7 @@ impl<W: Workload> World<W> {
 
     /// Wipes a disk. Some early wipes are postponed to the first founding.
     pub(crate) fn on_wipe(&mut self, number: usize, member: usize, down: Time) {
-        let is_early = self.losses.foundings == 0 && self.watch.commit() == Index::ZERO;
+        let is_early = self.losses.foundings == 0 && self.safety.commit() == Index::ZERO;
         if is_early && self.random.below(2) == 0 {
             self.losses.waiting.push(number);
         } else {
@@ -96,13 +96,13 @@ impl<W: Workload> World<W> {
     fn wipe(&mut self, member: usize, down: Time) {
         let here = &self.members[member];
         // An operator does not restart a removed member on a new disk.
-        let is_wanted = self.watch.commit() == Index::ZERO
-            || self.watch.roll.open().any(|all| has_number(all, here.id));
-        if here.life == 0 || here.fitness == Fitness::Gone || !is_wanted {
+        let is_wanted = self.safety.commit() == Index::ZERO
+            || self.safety.memberships.open().any(|all| has_number(all, here.id));
+        if here.incarnation == 0 || here.health == Health::Removed || !is_wanted {
             return;
         }
         if !self.may_lose(member) {
-            self.trace.say(format_args!(" skipped: too few disks would remain"));
+            self.trace.append(format_args!(" skipped: too few disks would remain"));
             return;
         }
         self.crash(member, Crash { steps: 0, down, salt: 0 });
@@ -113,16 +113,16 @@ impl<W: Workload> World<W> {
     pub(crate) fn lose_disk(&mut self, member: usize) {
         let former = self.members[member].id;
         let is_next = |id: NodeId| id.value() == former.value() && id != former;
-        let in_force = &self.watch.roll.in_force().membership;
-        let is_again =
-            !in_force.is_voter(former) && in_force.incoming.iter().any(|id| is_next(*id));
+        let last_committed = &self.safety.memberships.last_committed().membership;
+        let is_again = !last_committed.is_voter(former)
+            && last_committed.incoming.iter().any(|id| is_next(*id));
         self.marks.hit(Mark::Wiped);
-        if self.watch.commit() == Index::ZERO {
+        if self.safety.commit() == Index::ZERO {
             self.marks.hit(Mark::WipedEarly);
         } else if is_again {
             self.marks.hit(Mark::WipedAgain);
         }
-        self.watch.on_lost(member);
+        self.safety.on_lost(member);
         self.members[member].replace_disk();
     }
 }

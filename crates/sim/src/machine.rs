@@ -14,9 +14,9 @@ use bytes::{BufMut, Bytes, BytesMut};
 use quorate_replica::sessions::{Head, Limits, SessionError, Sessions, plain};
 use quorate_replica::{Command, StateMachine, Wants, WriteOut};
 
-use crate::canon::{Canon, Deed};
+use crate::canon::{AppliedLog, ApplyReport};
 use crate::sessions::Token;
-use crate::violation::demand;
+use crate::violation::ensure;
 
 /// The size of an encoded operation number.
 const NUMBER_BYTES: usize = 8;
@@ -31,24 +31,24 @@ impl<M: StateMachine<Reply: Clone + Debug + PartialEq>> Tested for M {}
 pub(crate) struct Machine<M: Tested> {
     member: usize,
     sessions: Sessions<Inner<M>>,
-    canon: Rc<RefCell<Canon<M::Reply>>>,
+    applied_log: Rc<RefCell<AppliedLog<M::Reply>>>,
     /// The index of the first command applied since the start or the last restore.
     first: Option<u64>,
     /// A reusable buffer for the response to one command.
-    told: Vec<Result<Token, SessionError>>,
+    responses: Vec<Result<Token, SessionError>>,
 }
 
 /// A member's response to a command.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Told {
+pub(crate) struct CommandResponse {
     /// The operation that the reply belongs to, or the session error.
     pub(crate) result: Result<u64, SessionError>,
-    pub(crate) novelty: Novelty,
+    pub(crate) source: ReplySource,
 }
 
 /// The source of a reply.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Novelty {
+pub(crate) enum ReplySource {
     /// The command was applied or rejected just now.
     New,
     /// The command was a retry, and its reply was cached.
@@ -62,12 +62,17 @@ impl<M: Tested> Machine<M> {
         member: usize,
         machine: M,
         limits: Limits,
-        canon: Rc<RefCell<Canon<M::Reply>>>,
+        applied_log: Rc<RefCell<AppliedLog<M::Reply>>>,
     ) -> Self {
-        let inner =
-            Inner { member, machine, canon: Rc::clone(&canon), effects: 0, replies: Vec::new() };
+        let inner = Inner {
+            member,
+            machine,
+            applied_log: Rc::clone(&applied_log),
+            effects: 0,
+            replies: Vec::new(),
+        };
         let sessions = Sessions::with_limits(inner, limits);
-        Self { member, sessions, canon, first: None, told: Vec::new() }
+        Self { member, sessions, applied_log, first: None, responses: Vec::new() }
     }
 
     /// Returns the workload's state machine.
@@ -75,21 +80,21 @@ impl<M: Tested> Machine<M> {
         &self.sessions.machine().machine
     }
 
-    fn novelty(&self, operation: u64, took_effect: bool) -> Novelty {
+    fn source(&self, operation: u64, took_effect: bool) -> ReplySource {
         if took_effect {
-            return Novelty::New;
+            return ReplySource::New;
         }
         let number = usize::try_from(operation).expect("operations are few");
-        if self.canon.borrow().place_of(number) < self.first {
-            Novelty::FromSnapshot
+        if self.applied_log.borrow().index_of(number) < self.first {
+            ReplySource::FromSnapshot
         } else {
-            Novelty::Repeated
+            ReplySource::Repeated
         }
     }
 }
 
 /// Encodes an operation for the log.
-pub(crate) fn command(head: Option<&Head>, operation: u64, body: &Bytes) -> Bytes {
+pub(crate) fn encode_command(head: Option<&Head>, operation: u64, body: &Bytes) -> Bytes {
     let before = if head.is_some() { Head::BYTES_MAX } else { 0 };
     let mut bytes = BytesMut::with_capacity(before + body.len() + NUMBER_BYTES);
     if let Some(head) = head {
@@ -102,47 +107,48 @@ pub(crate) fn command(head: Option<&Head>, operation: u64, body: &Bytes) -> Byte
 }
 
 /// Splits a command into its body and its operation number.
-pub(crate) fn opened(bytes: &Bytes) -> (Bytes, u64) {
+pub(crate) fn split_command(bytes: &Bytes) -> (Bytes, u64) {
     let end = bytes.len().saturating_sub(NUMBER_BYTES);
     let number = bytes.last_chunk().copied();
     (bytes.slice(..end), u64::from_le_bytes(number.unwrap_or_default()))
 }
 
 impl<M: Tested> StateMachine for Machine<M> {
-    type Reply = Told;
+    type Reply = CommandResponse;
 
-    fn apply(&mut self, commands: &[Command], replies: &mut Vec<Told>) {
+    fn apply(&mut self, commands: &[Command], replies: &mut Vec<CommandResponse>) {
         for command in commands {
-            let (_, operation) = opened(&command.body);
+            let (_, operation) = split_command(&command.body);
             let effects = self.sessions.machine().effects;
-            self.sessions.apply(std::slice::from_ref(command), &mut self.told);
+            self.sessions.apply(std::slice::from_ref(command), &mut self.responses);
             let took_effect = effects < self.sessions.machine().effects;
             let is_wanted = command.wants == Wants::Reply;
-            demand!(
-                self.told.len() == usize::from(is_wanted),
+            ensure!(
+                self.responses.len() == usize::from(is_wanted),
                 AtMostOnce,
                 "the state machine of member {} returned {} replies to operation {operation}, \
                  expected {}",
                 self.member,
-                self.told.len(),
+                self.responses.len(),
                 usize::from(is_wanted)
             );
-            let told = self.told.pop().map(|told| told.map(|token| token.operation));
-            self.canon.borrow_mut().on_applied(&Deed {
+            let response =
+                self.responses.pop().map(|response| response.map(|token| token.operation));
+            self.applied_log.borrow_mut().on_applied(&ApplyReport {
                 member: self.member,
                 command,
                 operation,
                 took_effect,
-                told,
+                response,
                 digest: self.sessions.digest(),
             });
             self.first.get_or_insert(command.index.value());
-            if let Some(result) = told {
-                let novelty = match result {
-                    Ok(operation) => self.novelty(operation, took_effect),
-                    Err(_) => Novelty::New,
+            if let Some(result) = response {
+                let source = match result {
+                    Ok(operation) => self.source(operation, took_effect),
+                    Err(_) => ReplySource::New,
                 };
-                replies.push(Told { result, novelty });
+                replies.push(CommandResponse { result, source });
             }
         }
     }
@@ -167,7 +173,7 @@ impl<M: Tested> StateMachine for Machine<M> {
 struct Inner<M: Tested> {
     member: usize,
     machine: M,
-    canon: Rc<RefCell<Canon<M::Reply>>>,
+    applied_log: Rc<RefCell<AppliedLog<M::Reply>>>,
     /// The number of commands that reached `machine`.
     effects: u64,
     /// A reusable buffer for the replies to one command.
@@ -179,12 +185,12 @@ impl<M: Tested> StateMachine for Inner<M> {
 
     fn apply(&mut self, commands: &[Command], replies: &mut Vec<Token>) {
         for command in commands {
-            let (body, operation) = opened(&command.body);
+            let (body, operation) = split_command(&command.body);
             let (index, wants) = (command.index, command.wants);
             self.machine.apply(&[Command { index, body, wants }], &mut self.replies);
             self.effects += 1;
             let wanted = usize::from(wants == Wants::Reply);
-            demand!(
+            ensure!(
                 self.replies.len() == wanted,
                 AtMostOnce,
                 "the state machine of member {} returned {} replies to operation {operation}, \
@@ -193,8 +199,8 @@ impl<M: Tested> StateMachine for Inner<M> {
                 self.replies.len()
             );
             let reply = self.replies.pop();
-            let mut canon = self.canon.borrow_mut();
-            canon.on_effect(self.member, index.value(), operation, reply.as_ref());
+            let mut applied_log = self.applied_log.borrow_mut();
+            applied_log.on_effect(self.member, index.value(), operation, reply.as_ref());
             replies.extend(reply.map(|_| Token { operation }));
         }
     }

@@ -27,16 +27,16 @@ pub(crate) struct Member<M: Tested> {
     /// The process, while it runs.
     pub(crate) replica: Option<Replica<MemDisk, Machine<M>>>,
     /// The number of process starts so far.
-    pub(crate) life: u32,
+    pub(crate) incarnation: u32,
     pub(crate) disk: MemDisk,
-    pub(crate) fitness: Fitness,
+    pub(crate) health: Health,
     /// The number of faults that have damaged the disk.
     pub(crate) damages: u32,
     pub(crate) clock: Clock,
     /// The log write in progress.
     pub(crate) job: Option<Job>,
     /// The snapshot jobs in progress, at most one of each kind.
-    pub(crate) shelf: Vec<ShelfJob>,
+    pub(crate) snapshot_jobs: Vec<PendingSnapshotJob>,
     /// The number of jobs started so far.
     pub(crate) jobs: u64,
     pub(crate) paused_until: Time,
@@ -60,9 +60,9 @@ pub(crate) struct Member<M: Tested> {
     /// The term and sequence number of the last proposal that this incarnation forwarded.
     pub(crate) forwarded: (Term, u64),
     /// The last term in which the member campaigned because of a leadership transfer.
-    pub(crate) called: Term,
+    pub(crate) transfer_term: Term,
     /// True if the newest snapshot is damaged and the previous one is intact.
-    pub(crate) is_older_due: bool,
+    pub(crate) needs_older_snapshot: bool,
     /// The free bytes on the disk, if a fault limits them.
     pub(crate) space: Option<u64>,
     /// The seed for a disk failure at the next start.
@@ -82,13 +82,13 @@ pub(crate) struct Member<M: Tested> {
 
 /// The condition of a member and its disk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Fitness {
+pub(crate) enum Health {
     /// The disk keeps all synced data.
-    Sound,
+    Healthy,
     /// The disk may have lost synced data. If so, opening the log should fail.
     Damaged,
     /// The member was removed and never starts again.
-    Gone,
+    Removed,
 }
 
 /// A log write in progress.
@@ -102,7 +102,7 @@ pub(crate) struct Job {
 
 /// A snapshot job in progress.
 #[derive(Debug)]
-pub(crate) struct ShelfJob {
+pub(crate) struct PendingSnapshotJob {
     pub(crate) job: SnapshotJob<MemDisk>,
     pub(crate) number: u64,
 }
@@ -117,18 +117,18 @@ pub(crate) struct Crash {
 
 impl<M: Tested> Member<M> {
     /// Creates the member for a slot, without starting it.
-    pub(crate) fn new(place: usize) -> Self {
+    pub(crate) fn new(slot: usize) -> Self {
         Self {
-            id: id(place).in_directory(1),
+            id: id(slot).in_directory(1),
             directories: 1,
             replica: None,
-            life: 0,
+            incarnation: 0,
             disk: MemDisk::unrecorded(),
-            fitness: Fitness::Sound,
+            health: Health::Healthy,
             damages: 0,
             clock: Clock::new(),
             job: None,
-            shelf: Vec::new(),
+            snapshot_jobs: Vec::new(),
             jobs: 0,
             paused_until: 0,
             timer_at: None,
@@ -141,8 +141,8 @@ impl<M: Tested> Member<M> {
             local_readers: Vec::new(),
             leased: None,
             forwarded: (Term::ZERO, 0),
-            called: Term::ZERO,
-            is_older_due: false,
+            transfer_term: Term::ZERO,
+            needs_older_snapshot: false,
             space: None,
             fails_next: None,
             is_fresh: true,
@@ -157,7 +157,7 @@ impl<M: Tested> Member<M> {
     pub(crate) fn forget(&mut self) {
         self.replica = None;
         self.job = None;
-        self.shelf.clear();
+        self.snapshot_jobs.clear();
         self.timer_at = None;
         self.crash_in = None;
         self.proposed.clear();
@@ -179,19 +179,19 @@ impl<M: Tested> Member<M> {
     }
 
     /// Records that the damaged log was quarantined and a new log created.
-    pub(crate) fn on_set_aside(&mut self) {
+    pub(crate) fn on_quarantined(&mut self) {
         self.id = self.next_id();
         self.directories += 1;
-        self.fitness = Fitness::Sound;
+        self.health = Health::Healthy;
         self.damages = 0;
     }
 
     /// Switches to a new, empty data directory.
     pub(crate) fn replace_disk(&mut self) {
-        self.on_set_aside();
+        self.on_quarantined();
         self.disk = MemDisk::unrecorded();
         self.fails_next = None;
-        self.is_older_due = false;
+        self.needs_older_snapshot = false;
     }
 
     pub(crate) fn is_up(&self) -> bool {
@@ -218,8 +218,8 @@ fn lease(settings: &Settings) -> Option<LeaseConfig> {
 }
 
 /// Returns the configuration for one incarnation of a member.
-pub(crate) fn setup(settings: &Settings, seed: u64, id: NodeId, life: u32) -> Setup {
-    let random = mix(seed ^ mix(id.value() << 32 | u64::from(life)));
+pub(crate) fn setup(settings: &Settings, seed: u64, id: NodeId, incarnation: u32) -> Setup {
+    let random = mix(seed ^ mix(id.value() << 32 | u64::from(incarnation)));
     let ahead = (settings.segment_bytes / 4).clamp(8 << 10, 64 << 10).min(settings.segment_bytes);
     Setup {
         identity: Identity { cluster: 7, member: id.value(), directory: id.directory() },

@@ -96,18 +96,18 @@ impl Link {
 
 /// A scheduled delivery of a message.
 #[derive(Debug)]
-pub(crate) struct Arrival {
+pub(crate) struct Delivery {
     pub(crate) at: Time,
     pub(crate) message: PeerMessage,
     /// The connection that carries the message, or `None` for a replayed message.
     pub(crate) connection: Option<u32>,
     /// The receiver's incarnation when the message was sent.
-    pub(crate) life: u32,
+    pub(crate) incarnation: u32,
 }
 
 /// The result of sending a message.
 #[derive(Debug)]
-pub(crate) enum Fate {
+pub(crate) enum SendResult {
     /// Any copy that arrives is intact.
     Sent,
     /// The caller must corrupt the message.
@@ -162,7 +162,7 @@ impl Network {
         self.link(from, to).cuts += 1;
     }
 
-    pub(crate) fn mend(&mut self, from: usize, to: usize) {
+    pub(crate) fn restore_link(&mut self, from: usize, to: usize) {
         let link = self.link(from, to);
         link.cuts = link.cuts.saturating_sub(1);
     }
@@ -227,35 +227,40 @@ impl Network {
         &mut self,
         now: Time,
         message: PeerMessage,
-        life: u32,
+        incarnation: u32,
         marks: &mut Marks,
-        arrivals: &mut Vec<Arrival>,
-    ) -> Fate {
-        let (from, to) = (place(message.from.value()), place(message.to.value()));
+        deliveries: &mut Vec<Delivery>,
+    ) -> SendResult {
+        let (from, to) = (slot_of(message.from.value()), slot_of(message.to.value()));
         let mut link = self.links[from * self.members + to].clone();
         if link.is_healed {
             let more = if self.even { 0 } else { self.random.below(link.latency) };
             let at = now + link.latency + more;
-            arrivals.push(Arrival { at, message, connection: Some(link.connection), life });
-            return Fate::Sent;
+            deliveries.push(Delivery {
+                at,
+                message,
+                connection: Some(link.connection),
+                incarnation,
+            });
+            return SendResult::Sent;
         }
-        self.remember(now, &message, life, arrivals);
+        self.remember(now, &message, incarnation, deliveries);
         if link.cuts > 0 || link.ends <= now {
             marks.hit(Mark::CutOff);
-            return Fate::Sent;
+            return SendResult::Sent;
         }
         if self.random.chance(self.rates.loss) {
             marks.hit(Mark::Lost);
-            return Fate::Sent;
+            return SendResult::Sent;
         }
         if self.random.chance(self.rates.damage) {
-            return Fate::Damaged(message);
+            return SendResult::Damaged(message);
         }
         if self.random.chance(self.rates.duplicate) {
-            marks.hit(Mark::Doubled);
+            marks.hit(Mark::Duplicated);
             let at = now + self.travel(&link);
             let (message, connection) = (message.clone(), Some(link.connection));
-            arrivals.push(Arrival { at, message, connection, life });
+            deliveries.push(Delivery { at, message, connection, incarnation });
         }
         let class = message.connection_class();
         let left_at = if now < link.slow_until {
@@ -283,8 +288,8 @@ impl Network {
         carrier.last_arrival = carrier.last_arrival.max(at);
         let connection = Some(link.connection);
         self.links[from * self.members + to] = link;
-        arrivals.push(Arrival { at, message, connection, life });
-        Fate::Sent
+        deliveries.push(Delivery { at, message, connection, incarnation });
+        SendResult::Sent
     }
 
     fn travel(&mut self, link: &Link) -> Time {
@@ -297,19 +302,19 @@ impl Network {
         &mut self,
         now: Time,
         message: &PeerMessage,
-        life: u32,
-        arrivals: &mut Vec<Arrival>,
+        incarnation: u32,
+        deliveries: &mut Vec<Delivery>,
     ) {
         if self.rates.replay == 0 {
             return;
         }
         if self.random.chance(self.rates.replay) && !self.old.is_empty() {
-            let which = self.random.place(self.old.len());
-            let (message, life) = self.old[which].clone();
-            let (from, to) = (place(message.from.value()), place(message.to.value()));
+            let which = self.random.index(self.old.len());
+            let (message, incarnation) = self.old[which].clone();
+            let (from, to) = (slot_of(message.from.value()), slot_of(message.to.value()));
             if !self.links[from * self.members + to].is_healed {
                 let at = now + self.random.exponential(self.latency * 4);
-                arrivals.push(Arrival { at, message, connection: None, life });
+                deliveries.push(Delivery { at, message, connection: None, incarnation });
             }
         }
         // Keep only a sample, so that the kept messages vary in age. Read confirmations are rare,
@@ -319,15 +324,15 @@ impl Network {
             return;
         }
         if self.old.len() < REMEMBERED {
-            self.old.push((message.clone(), life));
+            self.old.push((message.clone(), incarnation));
         } else {
-            self.next_old = self.random.place(REMEMBERED);
-            self.old[self.next_old] = (message.clone(), life);
+            self.next_old = self.random.index(REMEMBERED);
+            self.old[self.next_old] = (message.clone(), incarnation);
         }
     }
 }
 
 /// Returns the slot of a member: its number minus one.
-pub(crate) fn place(id: u64) -> usize {
+pub(crate) fn slot_of(id: u64) -> usize {
     usize::try_from(id - 1).expect("members are few")
 }

@@ -11,12 +11,12 @@ use quorate_replica::{Members, Note, Replica};
 use crate::inflict::fail;
 use crate::machine::Machine;
 use crate::marks::Mark;
-use crate::member::{Crash, Fitness, Job, setup};
+use crate::member::{Crash, Health, Job, setup};
 use crate::queue::Time;
 use crate::random::{Random, mix};
 use crate::sessions::limits;
-use crate::violation::demand;
-use crate::watch::{Durable, Watch};
+use crate::violation::ensure;
+use crate::watch::{Durable, SafetyChecker};
 use crate::workload::Workload;
 use crate::world::{Event, World};
 
@@ -28,47 +28,48 @@ pub(crate) const RESTART: Time = 500_000;
 
 impl<W: Workload> World<W> {
     /// Starts a member's process, unless it is running or was removed.
-    pub(crate) fn start(&mut self, member: usize, life: u32) {
+    pub(crate) fn start(&mut self, member: usize, incarnation: u32) {
         let (now, local) = (self.now, self.local(member));
         let here = &mut self.members[member];
-        if here.is_up() || here.life != life || here.fitness == Fitness::Gone {
+        if here.is_up() || here.incarnation != incarnation || here.health == Health::Removed {
             return;
         }
         if now < here.down_until {
             let until = here.down_until;
-            self.queue.push(until, Event::Start { member, life });
+            self.queue.push(until, Event::Start { member, incarnation });
             return;
         }
-        here.life += 1;
+        here.incarnation += 1;
         self.read_identity(member);
         let here = &mut self.members[member];
-        let mut setup = setup(&self.schedule.settings, self.schedule.seed, here.id, here.life);
+        let mut setup =
+            setup(&self.schedule.settings, self.schedule.seed, here.id, here.incarnation);
         if let Some(joined) = &here.joined {
             setup.founders = Members::default();
             setup.bootstrap = joined.clone();
         }
         let (machine, bounds) =
             (self.clients.workload().machine(), limits(&self.schedule.settings));
-        let machine = Machine::new(member + 1, machine, bounds, Rc::clone(&self.canon));
+        let machine = Machine::new(member + 1, machine, bounds, Rc::clone(&self.applied_log));
         here.disk.limit_space(here.space);
         here.is_fresh = true;
         if let Some(salt) = here.fails_next.take() {
             fail(&here.disk, 3, &mut Random::new(u64::from(salt), 9));
         }
         // Assume that the peers allow the rejoin. The bound in `disk_loss.rs` leaves them a quorum.
-        let next = (here.fitness == Fitness::Damaged).then(|| here.next_id().directory());
-        let mut is_missed = |_: u64, _: &str| next;
+        let next = (here.health == Health::Damaged).then(|| here.next_id().directory());
+        let mut may_rejoin = |_: u64, _: &str| next;
         let disk = here.disk.clone();
-        match Replica::open_or_replace(setup, disk, machine, local, &mut is_missed) {
+        match Replica::open_or_replace(setup, disk, machine, local, &mut may_rejoin) {
             Ok((replica, notes)) => {
                 self.members[member].replica = Some(replica);
                 self.on_started(member, &notes);
             }
-            Err(quorate_replica::OpenError::Log(error)) => self.on_refused(member, &error),
+            Err(quorate_replica::OpenError::Log(error)) => self.on_open_error(member, &error),
             // An undamaged disk had a transient failure.
             Err(
                 quorate_replica::OpenError::Snapshots(_) | quorate_replica::OpenError::Reset { .. },
-            ) if self.members[member].fitness == Fitness::Sound => self.on_open_failed(member),
+            ) if self.members[member].health == Health::Healthy => self.on_open_failed(member),
             Err(error) => self.on_unusable(member, &error.to_string()),
         }
     }
@@ -79,20 +80,20 @@ impl<W: Workload> World<W> {
         if let Ok(Some(found)) = identity(&here.disk)
             && found.directory == here.next_id().directory()
         {
-            self.on_set_aside(member);
+            self.on_quarantined(member);
         }
     }
 
     /// Records that a member quarantined its damaged log and created a new one.
-    fn on_set_aside(&mut self, member: usize) {
-        self.marks.hit(Mark::SetAside);
-        self.watch.on_lost(member);
-        self.members[member].on_set_aside();
+    fn on_quarantined(&mut self, member: usize) {
+        self.marks.hit(Mark::Quarantined);
+        self.safety.on_lost(member);
+        self.members[member].on_quarantined();
     }
 
     fn on_started(&mut self, member: usize, notes: &[Note]) {
         if notes.iter().any(|note| matches!(note, Note::SetAside { .. })) {
-            self.on_set_aside(member);
+            self.on_quarantined(member);
         }
         for note in notes {
             self.on_note(member, note);
@@ -106,26 +107,27 @@ impl<W: Workload> World<W> {
         let raft = replica.raft();
         if raft.commit() > Index::ZERO {
             self.marks.hit(Mark::StartedFromSnapshot);
-            if here.is_older_due {
+            if here.needs_older_snapshot {
                 self.marks.hit(Mark::SnapshotOlder);
             }
         }
         if raft.membership().is_joint() {
             self.marks.hit(Mark::StartedJoint);
         }
-        if self.watch.roll.in_force().removed.contains(&raft.id()) {
+        if self.safety.memberships.last_committed().removed.contains(&raft.id()) {
             self.marks.hit(Mark::StartedRemoved);
         }
-        let durable = self.watch.seen[member].durable;
+        let durable = self.safety.seen[member].durable;
         if durable.last < raft.last() {
             self.marks.hit(Mark::UnsyncedKept);
         }
-        if here.fitness == Fitness::Damaged && !Watch::has(durable, raft) {
+        if here.health == Health::Damaged && !SafetyChecker::has(durable, raft) {
             // Damage to the last write is indistinguishable from a torn write (docs/log-format.md).
             // Only an operator could know the difference. Several faults may have destroyed several
             // writes.
-            demand!(
-                here.damages > 1 || Watch::has(self.watch.seen[member].durable_before, raft),
+            ensure!(
+                here.damages > 1
+                    || SafetyChecker::has(self.safety.seen[member].durable_before, raft),
                 Durability,
                 "member {} starts with a log up to {}, but {} was synced and more than the last \
                  write is missing: damage was mistaken for a torn write",
@@ -139,27 +141,27 @@ impl<W: Workload> World<W> {
             self.start_later(member, RESTART);
             return;
         }
-        self.watch.on_start(member, raft);
+        self.safety.on_start(member, raft);
         // Recovery persists all entries that it accepts.
         let durable = Durable { last: raft.last(), hard_state: replica.log().hard_state() };
-        self.watch.on_synced(member, durable);
+        self.safety.on_synced(member, durable);
         self.connect(member);
         let local = self.local(member);
         let here = &mut self.members[member];
         here.catching_up = here.replica.as_mut().map(|replica| replica.read(local));
-        here.is_older_due = false;
-        self.settle(member);
+        here.needs_older_snapshot = false;
+        self.process_effects(member);
     }
 
     /// Handles a failure to open the log.
-    fn on_refused(&mut self, member: usize, error: &OpenError) {
+    fn on_open_error(&mut self, member: usize, error: &OpenError) {
         let here = &mut self.members[member];
         match error {
             OpenError::Full { .. } => {
                 self.marks.hit(Mark::OpenFull);
                 self.start_later(member, RETRY);
             }
-            OpenError::Io { .. } if here.fitness == Fitness::Sound => self.on_open_failed(member),
+            OpenError::Io { .. } if here.health == Health::Healthy => self.on_open_failed(member),
             OpenError::Io { .. }
             | OpenError::Damaged { .. }
             | OpenError::Foreign { .. }
@@ -178,21 +180,21 @@ impl<W: Workload> World<W> {
     /// Replaces the disk of an unrecoverable data directory, as an operator would.
     fn on_unusable(&mut self, member: usize, error: &str) {
         let here = &mut self.members[member];
-        demand!(
-            here.fitness == Fitness::Damaged,
+        ensure!(
+            here.health == Health::Damaged,
             Durability,
             "member {} cannot start, though its disk is undamaged: {error}",
             member + 1
         );
-        self.marks.hit(Mark::Refused);
-        self.trace.say(format_args!(" unusable: {error}"));
+        self.marks.hit(Mark::DirectoryUnusable);
+        self.trace.append(format_args!(" unusable: {error}"));
         self.lose_disk(member);
         self.start_later(member, RESTART);
     }
 
     pub(crate) fn start_later(&mut self, member: usize, delay: Time) {
-        let life = self.members[member].life;
-        self.queue.push(self.now + delay, Event::Start { member, life });
+        let incarnation = self.members[member].incarnation;
+        self.queue.push(self.now + delay, Event::Start { member, incarnation });
     }
 
     /// Sets a member's timer to its next deadline.
@@ -212,7 +214,7 @@ impl<W: Workload> World<W> {
         self.on_leaving(member);
         self.members[member].forget();
         // The operator repairs the disk before the restart.
-        if self.members[member].fitness == Fitness::Sound {
+        if self.members[member].health == Health::Healthy {
             self.members[member].disk.recover();
         }
         self.after_death(member, down);
@@ -230,13 +232,13 @@ impl<W: Workload> World<W> {
         if here.catching_up.is_some() {
             self.marks.hit(Mark::CrashedStarting);
         }
-        let (job, shelf) = (here.job.take(), std::mem::take(&mut here.shelf));
-        if job.is_some() || !shelf.is_empty() {
+        let (job, snapshot_jobs) = (here.job.take(), std::mem::take(&mut here.snapshot_jobs));
+        if job.is_some() || !snapshot_jobs.is_empty() {
             here.disk.cut_power_after(u64::from(salt % 13));
         }
         // The jobs may complete or fail midway. The member never receives their results.
         if salt.is_multiple_of(2) {
-            for job in shelf {
+            for job in snapshot_jobs {
                 self.marks.hit(Mark::CrashedMidSnapshot);
                 drop(job.job.run());
             }
@@ -254,7 +256,7 @@ impl<W: Workload> World<W> {
             let mut choices = Choices::seeded(mix(u64::from(salt)));
             here.disk = here.disk.crash(&mut choices);
         }
-        if here.fitness == Fitness::Sound {
+        if here.health == Health::Healthy {
             here.disk.recover();
         }
         self.after_death(member, down);
@@ -270,7 +272,7 @@ impl<W: Workload> World<W> {
     fn after_death(&mut self, member: usize, down: Time) {
         let until = self.now + down;
         self.members[member].down_until = until;
-        self.watch.seen[member].is_leader = false;
+        self.safety.seen[member].is_leader = false;
         self.start_later(member, down);
         if self.schedule.settings.death_is_noticed {
             self.break_connections(member);
@@ -283,13 +285,13 @@ impl<W: Workload> World<W> {
     /// Breaks a connection and establishes it again shortly afterwards.
     pub(crate) fn reset(&mut self, one: usize, other: usize) {
         self.network.reset(one, other);
-        self.marks.hit(Mark::ResetUnderWay);
+        self.marks.hit(Mark::ResetInFlight);
         let latency = self.network.latency();
         self.disconnect(one, other, self.now, self.now + latency);
         for (member, peer) in [(one, other), (other, one)] {
-            let life = self.members[member].life;
+            let incarnation = self.members[member].incarnation;
             let at = self.now + latency * 3 + self.random.below(latency);
-            self.queue.push(at, Event::Connected { member, peer, life });
+            self.queue.push(at, Event::Connected { member, peer, incarnation });
         }
     }
 
@@ -308,7 +310,7 @@ impl<W: Workload> World<W> {
         }
         // The log must open again even if closing it fails.
         if replica.into_log().close().is_ok() {
-            self.marks.hit(Mark::RestartedInOrder);
+            self.marks.hit(Mark::RestartedCleanly);
         }
         self.members[member].forget();
         self.after_death(member, down);

@@ -99,7 +99,7 @@ impl Profile {
             | Self::Leases
             | Self::LeaseDrift
             | Self::Only(_) => 5,
-            Self::Mixed => 1 + random.place(7),
+            Self::Mixed => 1 + random.index(7),
         }
     }
 

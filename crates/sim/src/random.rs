@@ -36,7 +36,7 @@ impl Random {
     ///
     /// # Panics
     /// Never panics, because the result is at most `length`.
-    pub fn place(&mut self, length: usize) -> usize {
+    pub fn index(&mut self, length: usize) -> usize {
         let bound = u64::try_from(length).expect("lengths fit into 64 bits");
         usize::try_from(self.below(bound)).expect("it is below a length")
     }
@@ -96,7 +96,7 @@ mod tests {
     }
 
     #[test]
-    fn chances_are_what_they_say() {
+    fn chance_has_the_requested_probability() {
         let mut random = Random::new(1, 3);
         let hits = (0..100_000).filter(|_| random.chance(MILLION / 10)).count();
         assert!((9500..10_500).contains(&hits), "{hits}");

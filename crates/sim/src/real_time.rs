@@ -4,11 +4,11 @@
 //! If one operation returned before another began, it must not be ordered later. Together with the
 //! [`reference`](super::reference) check, this proves linearizability.
 
-use crate::violation::demand;
+use crate::violation::ensure;
 use crate::workload::{Operation, Request, Workload};
 
 /// Returns an operation's position in the order. Commands have even positions and queries odd ones.
-fn place<W: Workload>(operation: &Operation<W>) -> Option<u64> {
+fn position<W: Workload>(operation: &Operation<W>) -> Option<u64> {
     let index = operation.index?;
     Some(match operation.request {
         Request::Command(_) => index * 2,
@@ -21,7 +21,7 @@ pub(crate) fn check<W: Workload>(history: &[Operation<W>]) {
     let mut order: Vec<(u64, usize)> = history
         .iter()
         .enumerate()
-        .filter_map(|(number, operation)| Some((place(operation)?, number)))
+        .filter_map(|(number, operation)| Some((position(operation)?, number)))
         .collect();
     order.sort_unstable();
     // The operation with the latest invocation among the earlier positions.
@@ -30,7 +30,7 @@ pub(crate) fn check<W: Workload>(history: &[Operation<W>]) {
         for (_, number) in group {
             let Some(latest) = latest else { break };
             let (here, before) = (&history[*number], &history[latest]);
-            demand!(
+            ensure!(
                 here.returned().is_none_or(|returned| before.invoked <= returned),
                 Linearizability,
                 "operation {latest}, {:?}, began after operation {number}, {:?}, had returned, but \
@@ -44,8 +44,8 @@ pub(crate) fn check<W: Workload>(history: &[Operation<W>]) {
         for (_, number) in group {
             let is_later = |before: usize| history[before].invoked < history[*number].invoked;
             // A local query may be stale.
-            let counts = !matches!(history[*number].request, Request::LocalQuery(_));
-            if counts && latest.is_none_or(is_later) {
+            let is_linearizable = !matches!(history[*number].request, Request::LocalQuery(_));
+            if is_linearizable && latest.is_none_or(is_later) {
                 latest = Some(*number);
             }
         }
@@ -62,14 +62,15 @@ mod tests {
     use crate::violation::Violation;
     use crate::workload::{Outcome, Response};
 
-    type Asks = fn(history::Request) -> Request<crate::store_workload::Change, history::Request>;
+    type MakeQuery =
+        fn(history::Request) -> Request<crate::store_workload::Change, history::Request>;
 
     /// Returns a query that was answered from the state at `index`.
-    fn read(asks: Asks, invoked: u64, at: u64, index: u64) -> Operation<StoreWorkload> {
+    fn read(make_query: MakeQuery, invoked: u64, at: u64, index: u64) -> Operation<StoreWorkload> {
         let range = history::Request::Range { first: 0, end: 1, at: None, serializable: false };
         let response = Response::Answer(Store::FutureRevision);
         let outcome = Outcome::Returned { at, response };
-        Operation { client: 0, invoked, request: asks(range), outcome, index: Some(index) }
+        Operation { client: 0, invoked, request: make_query(range), outcome, index: Some(index) }
     }
 
     /// Returns a command that was applied at `index`.
@@ -109,8 +110,8 @@ mod tests {
     }
 
     #[test]
-    fn a_question_is_answered_from_no_older_state_than_was_known() {
-        let query: Asks = Request::Query;
+    fn a_query_must_not_be_stale() {
+        let query: MakeQuery = Request::Query;
         assert!(is_good(&[write(1, Some(5), 1), read(query, 6, 9, 1)]));
         assert!(!is_good(&[write(1, Some(5), 1), read(query, 6, 9, 0)]));
         assert!(is_good(&[write(1, Some(7), 1), read(query, 6, 9, 0)]), "they overlap");
@@ -119,15 +120,15 @@ mod tests {
     }
 
     #[test]
-    fn what_a_member_answers_by_itself_may_be_old() {
-        let local: Asks = Request::LocalQuery;
+    fn a_local_query_may_be_stale() {
+        let local: MakeQuery = Request::LocalQuery;
         assert!(is_good(&[write(1, Some(5), 1), read(local, 6, 9, 0)]));
         assert!(is_good(&[read(Request::Query, 1, 5, 3), read(local, 6, 9, 2)]));
         assert!(!is_good(&[read(local, 1, 5, 3), read(Request::Query, 6, 9, 2)]));
     }
 
     #[test]
-    fn what_was_seen_long_before_counts_as_well() {
+    fn distant_operations_are_compared_too() {
         let far = [write(50, None, 1), write(1, None, 2), write(2, None, 3), write(3, Some(9), 4)];
         assert!(!is_good(&far));
     }

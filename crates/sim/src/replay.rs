@@ -13,10 +13,10 @@ use quorate_replica::sessions::{Limits, SessionError, Sessions};
 use quorate_replica::{Command, StateMachine, Wants, WriteOut};
 
 use crate::canon::Applied;
-use crate::machine::{Tested, opened};
+use crate::machine::{Tested, split_command};
 use crate::random::Random;
 use crate::sessions::{Token, Verdict};
-use crate::violation::{Checker, demand, violated};
+use crate::violation::{Checker, ensure, violated};
 use crate::workload::{Operation, Outcome, Reply, Request, Response, Workload};
 
 /// The maximum number of commands in a batch.
@@ -32,33 +32,33 @@ const SNAPSHOT_BYTES: u64 = 2;
 const LAG_MAX: u64 = 8;
 
 /// The reference state machine and the history that it checks.
-pub(crate) struct Replay<'a, W: Workload> {
+pub(crate) struct Reference<'a, W: Workload> {
     workload: &'a W,
     history: &'a mut [Operation<W>],
     /// The commands in log order, with their results at the members.
     steps: &'a [(u64, Applied)],
     limits: Limits,
     /// The answered queries, by descending index.
-    questions: Vec<usize>,
-    machine: Sessions<Alone<W::Machine>>,
+    queries: Vec<usize>,
+    machine: Sessions<Standalone<W::Machine>>,
     /// The digest of the initial state.
     first: u64,
     /// The number of steps applied so far.
     at: usize,
     random: Random,
-    told: Vec<Result<Token, SessionError>>,
-    snapshot: Snapshot,
+    responses: Vec<Result<Token, SessionError>>,
+    snapshot: NextSnapshot,
 }
 
 /// The next snapshot.
-enum Snapshot {
+enum NextSnapshot {
     /// The snapshot is due after this number of steps.
     Due(usize),
     /// The snapshot was created after `at` steps and will be written after `until` steps.
     Taken { at: usize, until: usize, write_out: WriteOut },
 }
 
-impl<'a, W: Workload> Replay<'a, W> {
+impl<'a, W: Workload> Reference<'a, W> {
     pub(crate) fn new(
         workload: &'a W,
         history: &'a mut [Operation<W>],
@@ -66,15 +66,15 @@ impl<'a, W: Workload> Replay<'a, W> {
         limits: Limits,
         seed: u64,
     ) -> Self {
-        let mut questions: Vec<usize> = (0..history.len())
+        let mut queries: Vec<usize> = (0..history.len())
             .filter(|number| match &history[*number].request {
                 Request::Query(_) | Request::LocalQuery(_) => true,
                 Request::Command(_) => false,
             })
             .filter(|number| history[*number].index.is_some())
             .collect();
-        questions.sort_by_key(|number| std::cmp::Reverse(history[*number].index));
-        let machine = Sessions::with_limits(Alone::new(workload.machine()), limits);
+        queries.sort_by_key(|number| std::cmp::Reverse(history[*number].index));
+        let machine = Sessions::with_limits(Standalone::new(workload.machine()), limits);
         let mut random = Random::new(seed, 10);
         Self {
             workload,
@@ -83,11 +83,11 @@ impl<'a, W: Workload> Replay<'a, W> {
             history,
             steps,
             limits,
-            questions,
+            queries,
             at: 0,
-            snapshot: Snapshot::Due(next_snapshot(&mut random, 0, 0)),
+            snapshot: NextSnapshot::Due(next_snapshot(&mut random, 0, 0)),
             random,
-            told: Vec::new(),
+            responses: Vec::new(),
         }
     }
 
@@ -95,7 +95,7 @@ impl<'a, W: Workload> Replay<'a, W> {
     /// not receive.
     pub(crate) fn run(mut self) {
         loop {
-            self.ask();
+            self.check_queries();
             self.maybe_snapshot();
             if self.at == self.steps.len() {
                 return;
@@ -105,10 +105,10 @@ impl<'a, W: Workload> Replay<'a, W> {
     }
 
     /// Checks the queries that were answered from the current state.
-    fn ask(&mut self) {
+    fn check_queries(&mut self) {
         let next = self.steps.get(self.at).map_or(u64::MAX, |(index, _)| *index);
         while let Some(number) =
-            self.questions.pop_if(|number| self.history[*number].index < Some(next))
+            self.queries.pop_if(|number| self.history[*number].index < Some(next))
         {
             let operation = &self.history[number];
             let (Request::Query(query) | Request::LocalQuery(query)) = &operation.request else {
@@ -117,7 +117,7 @@ impl<'a, W: Workload> Replay<'a, W> {
             let expected = self.workload.query(&self.machine.machine().machine, query);
             if let Outcome::Returned { response: Response::Answer(answer), .. } = &operation.outcome
             {
-                demand!(
+                ensure!(
                     *answer == expected,
                     Linearizability,
                     "operation {number}, {query:?}, was answered {answer:?} from the state at {}; \
@@ -132,33 +132,33 @@ impl<'a, W: Workload> Replay<'a, W> {
     fn apply(&mut self) {
         let size = usize::try_from(self.random.magnitude(1, BATCH_MAX)).expect("small");
         let stop = match self.snapshot {
-            Snapshot::Due(at) | Snapshot::Taken { until: at, .. } => at,
+            NextSnapshot::Due(at) | NextSnapshot::Taken { until: at, .. } => at,
         };
         let end = self.steps.len().min(self.at + size).min(stop.max(self.at + 1));
-        let question = self.questions.last().and_then(|number| self.history[*number].index);
+        let query_index = self.queries.last().and_then(|number| self.history[*number].index);
         let steps = &self.steps[self.at..end];
-        let count = steps.partition_point(|(index, _)| question.is_none_or(|at| *index <= at));
+        let count = steps.partition_point(|(index, _)| query_index.is_none_or(|at| *index <= at));
         let steps = &steps[..count.max(1)];
         let commands: Vec<Command> = steps.iter().map(command).collect();
-        self.told.clear();
-        self.machine.apply(&commands, &mut self.told);
-        demand!(
-            self.told.len() == commands.len(),
+        self.responses.clear();
+        self.machine.apply(&commands, &mut self.responses);
+        ensure!(
+            self.responses.len() == commands.len(),
             AtMostOnce,
             "the reference state machine returned {} replies to {} commands that each need one",
-            self.told.len(),
+            self.responses.len(),
             commands.len()
         );
         self.at += steps.len();
-        for ((index, applied), told) in steps.iter().zip(&self.told) {
-            compare_verdict(*index, applied, told);
+        for ((index, applied), response) in steps.iter().zip(&self.responses) {
+            compare_verdict(*index, applied, response);
         }
         for effect in self.machine.machine().effects.take() {
             self.compare(effect);
         }
         let (index, applied) = &steps[steps.len() - 1];
         let digest = self.machine.digest();
-        demand!(
+        ensure!(
             digest == applied.digest,
             StateMachineSafety,
             "at {index} the members reached digest {:016x}; the reference state machine applied \
@@ -185,25 +185,25 @@ impl<'a, W: Workload> Replay<'a, W> {
 
     /// Creates or restores a snapshot, if one is due.
     fn maybe_snapshot(&mut self) {
-        if let Snapshot::Due(at) = self.snapshot
+        if let NextSnapshot::Due(at) = self.snapshot
             && at == self.at
         {
             let lag = usize::try_from(self.random.below(LAG_MAX + 1)).expect("small");
             let until = self.steps.len().min(at + lag);
-            self.snapshot = Snapshot::Taken { at, until, write_out: self.machine.snapshot() };
+            self.snapshot = NextSnapshot::Taken { at, until, write_out: self.machine.snapshot() };
         }
-        let never = Snapshot::Due(usize::MAX);
+        let never = NextSnapshot::Due(usize::MAX);
         self.snapshot = match std::mem::replace(&mut self.snapshot, never) {
-            Snapshot::Taken { at, until, write_out } if until == self.at => {
-                Snapshot::Due(self.go_on_from(at, until, write_out))
+            NextSnapshot::Taken { at, until, write_out } if until == self.at => {
+                NextSnapshot::Due(self.restore_from(at, until, write_out))
             }
-            waiting @ (Snapshot::Due(_) | Snapshot::Taken { .. }) => waiting,
+            waiting @ (NextSnapshot::Due(_) | NextSnapshot::Taken { .. }) => waiting,
         };
     }
 
     /// Writes the snapshot of step `at` and restores it into a new or the existing state machine.
     /// Returns the step of the next snapshot.
-    fn go_on_from(&mut self, at: usize, until: usize, write_out: WriteOut) -> usize {
+    fn restore_from(&mut self, at: usize, until: usize, write_out: WriteOut) -> usize {
         let mut bytes = Vec::new();
         if let Err(error) = write_out(&mut bytes) {
             violated(
@@ -212,20 +212,20 @@ impl<'a, W: Workload> Replay<'a, W> {
             );
         }
         if self.random.below(2) == 0 {
-            let machine = Alone::new(self.workload.machine());
+            let machine = Standalone::new(self.workload.machine());
             self.machine = Sessions::with_limits(machine, self.limits);
         }
         if self.random.below(4) == 0 {
             self.fail_to_restore(&bytes);
         }
-        let mut from = Torn { bytes: &bytes, breaks: false };
+        let mut from = TruncatedReader { bytes: &bytes, breaks: false };
         if let Err(error) = self.machine.restore(&mut from) {
             violated(
                 Checker::StateMachineSafety,
                 format!("cannot restore a snapshot of {} bytes: {error}", bytes.len()),
             );
         }
-        demand!(
+        ensure!(
             from.bytes.is_empty(),
             StateMachineSafety,
             "a snapshot was restored without the last {} of its {} bytes",
@@ -234,7 +234,7 @@ impl<'a, W: Workload> Replay<'a, W> {
         );
         let known = at.checked_sub(1).map_or(self.first, |last| self.steps[last].1.digest);
         let digest = self.machine.digest();
-        demand!(
+        ensure!(
             digest == known,
             StateMachineSafety,
             "a snapshot of the state with digest {known:016x}, written {} commands later and \
@@ -261,9 +261,10 @@ impl<'a, W: Workload> Replay<'a, W> {
             self.random.between(1, length)
         };
         let end = bytes.len() - usize::try_from(from_end).expect("it is a length");
-        let result = self.machine.restore(&mut Torn { bytes: &bytes[..end], breaks: true });
+        let result =
+            self.machine.restore(&mut TruncatedReader { bytes: &bytes[..end], breaks: true });
         let after = self.machine.digest();
-        demand!(
+        ensure!(
             result.is_err() && after == before,
             StateMachineSafety,
             "reading a snapshot failed after {end} of {} bytes: restore must fail and change \
@@ -286,15 +287,15 @@ fn command((index, applied): &(u64, Applied)) -> Command {
 }
 
 /// Checks that the session layer's response depends neither on batching nor on waiting clients.
-fn compare_verdict(index: u64, applied: &Applied, told: &Result<Token, SessionError>) {
+fn compare_verdict(index: u64, applied: &Applied, response: &Result<Token, SessionError>) {
     let expected = match applied.verdict {
         Verdict::Applied | Verdict::Repeated => Ok(Token { operation: applied.operation }),
-        Verdict::Refused(error) => Err(error),
+        Verdict::Rejected(error) => Err(error),
     };
-    demand!(
-        *told == expected,
+    ensure!(
+        *response == expected,
         AtMostOnce,
-        "the reference state machine returned {told:?} for operation {} at {index}; the session \
+        "the reference state machine returned {response:?} for operation {} at {index}; the session \
          model expects {:?}",
         applied.operation,
         applied.verdict
@@ -303,23 +304,23 @@ fn compare_verdict(index: u64, applied: &Applied, told: &Result<Token, SessionEr
 
 /// Compares an operation's recorded reply with the expected `reply`.
 fn compare<W: Workload>(number: usize, here: &mut Operation<W>, index: u64, reply: Reply<W>) {
-    let told = match &here.outcome {
-        Outcome::Returned { response: Response::Reply(told), .. } => Some(told),
+    let response = match &here.outcome {
+        Outcome::Returned { response: Response::Reply(response), .. } => Some(response),
         Outcome::Unknown { reply } => reply.as_ref(),
-        Outcome::Returned { response: Response::Answer(_), .. } | Outcome::Refused => None,
+        Outcome::Returned { response: Response::Answer(_), .. } | Outcome::Rejected => None,
     };
     // Some commands are applied again after an older snapshot is restored.
-    demand!(
+    ensure!(
         here.index.is_none_or(|before| before == index),
         AtMostOnce,
         "the reference state machine applied operation {number} at {index}; it had applied it at \
          {:?}",
         here.index
     );
-    demand!(
-        told.is_none_or(|told| *told == reply),
+    ensure!(
+        response.is_none_or(|response| *response == reply),
         Linearizability,
-        "operation {number}, {:?}, applied at {index}, was answered {told:?}; the reference state \
+        "operation {number}, {:?}, applied at {index}, was answered {response:?}; the reference state \
          machine answers {reply:?}",
         here.request
     );
@@ -327,7 +328,7 @@ fn compare<W: Workload>(number: usize, here: &mut Operation<W>, index: u64, repl
     match &mut here.outcome {
         Outcome::Unknown { reply: unknown } => *unknown = Some(reply),
         Outcome::Returned { .. } => {}
-        Outcome::Refused => violated(
+        Outcome::Rejected => violated(
             Checker::AtMostOnce,
             format!("operation {number} was rejected, but applied at {index}"),
         ),
@@ -335,7 +336,7 @@ fn compare<W: Workload>(number: usize, here: &mut Operation<W>, index: u64, repl
 }
 
 /// The workload's state machine, without a cluster.
-struct Alone<M: Tested> {
+struct Standalone<M: Tested> {
     machine: M,
     /// The effects that have not been compared yet.
     effects: RefCell<Vec<Effect<M::Reply>>>,
@@ -350,22 +351,22 @@ struct Effect<R> {
     reply: R,
 }
 
-impl<M: Tested> Alone<M> {
+impl<M: Tested> Standalone<M> {
     fn new(machine: M) -> Self {
         Self { machine, effects: RefCell::default(), replies: Vec::new() }
     }
 }
 
-impl<M: Tested> StateMachine for Alone<M> {
+impl<M: Tested> StateMachine for Standalone<M> {
     type Reply = Token;
 
     fn apply(&mut self, commands: &[Command], replies: &mut Vec<Token>) {
-        let whole = commands.iter().map(|command| opened(&command.body));
+        let whole = commands.iter().map(|command| split_command(&command.body));
         let (bodies, operations): (Vec<_>, Vec<_>) = whole.unzip();
         let given = |(command, body): (&Command, _)| Command { body, ..command.clone() };
         let given: Vec<Command> = commands.iter().zip(bodies).map(given).collect();
         self.machine.apply(&given, &mut self.replies);
-        demand!(
+        ensure!(
             self.replies.len() == commands.len(),
             AtMostOnce,
             "the reference state machine returned {} replies to {} commands that each need one",
@@ -394,13 +395,13 @@ impl<M: Tested> StateMachine for Alone<M> {
 }
 
 /// A reader of a possibly truncated snapshot.
-struct Torn<'a> {
+struct TruncatedReader<'a> {
     bytes: &'a [u8],
     /// If true, reading past the end returns an error.
     breaks: bool,
 }
 
-impl Read for Torn<'_> {
+impl Read for TruncatedReader<'_> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         if self.bytes.is_empty() && self.breaks && !buffer.is_empty() {
             return Err(io::Error::other("simulated snapshot read error"));

@@ -12,7 +12,7 @@ use quorate_raft::{Index, Membership, NodeId, Raft, Term};
 use quorate_replica::Members;
 
 use crate::member::id;
-use crate::violation::{Checker, demand, violated};
+use crate::violation::{Checker, ensure, violated};
 
 /// The index and term of an entry.
 pub(crate) type Key = (Index, Term);
@@ -27,13 +27,13 @@ pub(crate) struct Entry {
 
 /// A record of every membership that a leader has appended.
 #[derive(Debug)]
-pub(crate) struct Roll {
+pub(crate) struct MembershipChecker {
     /// The memberships of all logs. Uncommitted ones are kept, because a stopped member may still
     /// have them.
     entries: BTreeMap<Key, Entry>,
     /// The committed entries in order, starting with the initial membership.
     committed: Vec<Key>,
-    decided: Index,
+    commit_index: Index,
     /// The number of founders. Other members start with the membership that they received on
     /// joining.
     founders: usize,
@@ -50,16 +50,16 @@ pub(crate) enum Step {
     Other,
 }
 
-impl Roll {
+impl MembershipChecker {
     pub(crate) fn new(first: Members, founders: usize) -> Self {
         let at = (Index::ZERO, Term::ZERO);
         let first = Entry { members: first, before: at };
         let entries = [(at, first)].into();
-        Self { entries, committed: vec![at], decided: Index::ZERO, founders }
+        Self { entries, committed: vec![at], commit_index: Index::ZERO, founders }
     }
 
     /// Returns the checker for a cluster that `founders` have not founded yet.
-    pub(crate) fn before(founders: Members) -> Self {
+    pub(crate) fn before_founding(founders: Members) -> Self {
         let count = founders.membership.incoming.len();
         Self::new(Members { membership: Membership::default(), ..founders }, count)
     }
@@ -68,8 +68,8 @@ impl Roll {
     pub(crate) fn on_founded(&mut self, key: Key, members: &Members) {
         let Membership { incoming, outgoing, learners, .. } = &members.membership;
         let numbers = incoming.iter().map(|id| id.value());
-        let founders = (0..self.founders).map(|place| id(place).value());
-        demand!(
+        let founders = (0..self.founders).map(|slot| id(slot).value());
+        ensure!(
             key.0 == Index::new(1)
                 && numbers.eq(founders)
                 && outgoing.is_empty()
@@ -81,7 +81,7 @@ impl Roll {
             key.0,
             self.founders
         );
-        check_memory(self.in_force(), members, key.0);
+        check_metadata(self.last_committed(), members, key.0);
         let before = (Index::ZERO, Term::ZERO);
         self.entries.insert(key, Entry { members: members.clone(), before });
     }
@@ -91,7 +91,7 @@ impl Roll {
     }
 
     /// Returns the last committed membership.
-    pub(crate) fn in_force(&self) -> &Members {
+    pub(crate) fn last_committed(&self) -> &Members {
         &self.entries[&self.last()].members
     }
 
@@ -106,9 +106,9 @@ impl Roll {
     /// Returns the memberships that may be in effect at an electable member: the last committed one
     /// and all later ones.
     pub(crate) fn open(&self) -> impl Iterator<Item = &Membership> {
-        let undecided = self.entries.range((self.decided.next(), Term::ZERO)..);
-        let undecided = undecided.map(|(_, entry)| &entry.members.membership);
-        std::iter::once(&self.in_force().membership).chain(undecided)
+        let uncommitted = self.entries.range((self.commit_index.next(), Term::ZERO)..);
+        let uncommitted = uncommitted.map(|(_, entry)| &entry.members.membership);
+        std::iter::once(&self.last_committed().membership).chain(uncommitted)
     }
 
     /// Checks and records a membership that a leader appended after the one at `before`. `commit`
@@ -123,14 +123,14 @@ impl Roll {
         let Some(earlier) = self.entries.get(&before) else {
             violated_unknown(before, "a leader builds on");
         };
-        demand!(
+        ensure!(
             before.0 <= commit && self.is_committed(before),
             Membership,
             "the leader of term {term} appends a membership at {index}, though the change at {} is \
              not committed: the commit index is {commit}",
             before.0
         );
-        demand!(
+        ensure!(
             term_start.is_some_and(|start| start <= commit),
             Membership,
             "the leader of term {term} appends a membership at {index} before an entry of its term \
@@ -147,10 +147,10 @@ impl Roll {
                 ),
             );
         };
-        check_memory(&earlier.members, members, index);
+        check_metadata(&earlier.members, members, index);
         let before = Entry { members: members.clone(), before };
         let known = self.entries.entry((index, term)).or_insert(before);
-        demand!(
+        ensure!(
             known.members == *members,
             Membership,
             "the leader of term {term} appends two memberships at {index}"
@@ -178,7 +178,7 @@ impl Roll {
     /// Checks that a member uses the membership at `key`, which is the last one in its log.
     pub(crate) fn check_held(&self, member: usize, key: Key, raft: &Raft, members: &Members) {
         let name = member + 1;
-        demand!(
+        ensure!(
             key.0 == raft.membership_index(),
             Membership,
             "the last membership in the log of member {name} is at {}, but it uses the one at {}",
@@ -189,7 +189,7 @@ impl Roll {
             return;
         }
         let known = &self.entries[&key].members;
-        demand!(
+        ensure!(
             *raft.membership() == known.membership && members == known,
             Membership,
             "member {name} uses {members:?} ({:?} in the core) as the membership at {}, expected \
@@ -205,7 +205,7 @@ impl Roll {
             return;
         }
         let known = &self.entries[&key].members;
-        demand!(
+        ensure!(
             members == known,
             Membership,
             "member {} has applied the members {members:?} at {}; elsewhere they are {known:?}",
@@ -226,11 +226,11 @@ impl Roll {
         commit: Index,
         term_at: impl Fn(Index) -> Term,
     ) -> Vec<Key> {
-        let (first, end) = ((self.decided.next(), Term::ZERO), (commit.next(), Term::ZERO));
-        let decided = self.entries.range(first..end).map(|(key, _)| *key);
-        let new: Vec<Key> = decided.filter(|(index, term)| term_at(*index) == *term).collect();
+        let (first, end) = ((self.commit_index.next(), Term::ZERO), (commit.next(), Term::ZERO));
+        let keys = self.entries.range(first..end).map(|(key, _)| *key);
+        let new: Vec<Key> = keys.filter(|(index, term)| term_at(*index) == *term).collect();
         self.committed.extend_from_slice(&new);
-        self.decided = commit;
+        self.commit_index = commit;
         new
     }
 }
@@ -265,9 +265,9 @@ fn step(before: &Membership, after: &Membership) -> Option<Step> {
 }
 
 /// Checks that every member has a context and that removed members stay removed.
-fn check_memory(before: &Members, after: &Members, index: Index) {
+fn check_metadata(before: &Members, after: &Members, index: Index) {
     let is_back = before.removed.iter().find(|gone| after.membership.is_member(**gone));
-    demand!(
+    ensure!(
         is_back.is_none(),
         Membership,
         "member {is_back:?} is added again at {index}, although it was removed"
@@ -276,13 +276,13 @@ fn check_memory(before: &Members, after: &Members, index: Index) {
         .membership
         .members()
         .find(|id| !after.membership.is_member(*id) && !after.removed.contains(id));
-    demand!(
+    ensure!(
         forgotten.is_none() && before.removed.iter().all(|gone| after.removed.contains(gone)),
         Membership,
         "the members at {index} do not list all removed members: {after:?}, previously {before:?}"
     );
     let unknown = after.membership.members().find(|id| !after.contexts.contains_key(id));
-    demand!(
+    ensure!(
         unknown.is_none(),
         Membership,
         "there is no context for member {unknown:?} at {index}: {after:?}, previously {before:?}"
@@ -303,8 +303,8 @@ pub(crate) fn has_number(membership: &Membership, member: NodeId) -> bool {
 }
 
 /// Returns the slots of the members.
-pub(crate) fn places(membership: &Membership, all: usize) -> Vec<usize> {
-    let is_member = |place: &usize| has_number(membership, id(*place));
+pub(crate) fn slots(membership: &Membership, all: usize) -> Vec<usize> {
+    let is_member = |slot: &usize| has_number(membership, id(*slot));
     (0..all).filter(is_member).collect()
 }
 

@@ -1,4 +1,4 @@
-//! Who the members are, as an event at one of them changed it: the rules of `roll.rs` are looked
+//! Who the members are, as an event at one of them changed it: the rules of `memberships.rs` are looked
 //! after, those who were removed go, and clients hear of the others.
 
 use std::collections::BTreeSet;
@@ -7,10 +7,10 @@ use quorate_raft::{Event as CoreEvent, Index, Membership, NodeId};
 use quorate_replica::Members;
 
 use crate::marks::Mark;
-use crate::member::Fitness;
-use crate::network::place;
+use crate::member::Health;
+use crate::network::slot_of;
 use crate::process::RESTART;
-use crate::roll::{Key, Step, has_number, places};
+use crate::roll::{Key, Step, has_number, slots};
 use crate::workload::Workload;
 use crate::world::{Event, World};
 
@@ -19,7 +19,7 @@ const FOUNDING: Index = Index::new(1);
 
 impl<W: Workload> World<W> {
     /// Checks the membership in a member's log, core and state machine after a step.
-    pub(crate) fn check_roll(&mut self, member: usize, events: &[CoreEvent]) {
+    pub(crate) fn check_membership(&mut self, member: usize, events: &[CoreEvent]) {
         for event in events {
             if let CoreEvent::MembershipChanged { index } = event {
                 self.on_membership(member, *index);
@@ -38,15 +38,15 @@ impl<W: Workload> World<W> {
         if raft.is_leader()
             && raft.membership_index() == FOUNDING
             && raft.term_at(FOUNDING) == Some(raft.term())
-            && self.watch.roll.get(founding).is_none()
+            && self.safety.memberships.get(founding).is_none()
         {
-            self.watch.roll.on_founded(founding, replica.members());
+            self.safety.memberships.on_founded(founding, replica.members());
         }
-        let key = self.watch.roll.key_in(raft);
-        let seen = &mut self.watch.seen[member];
+        let key = self.safety.memberships.key_in(raft);
+        let seen = &mut self.safety.seen[member];
         let before = seen.membership.replace(key);
         if before != Some(key) || key.0 != raft.membership_index() {
-            self.watch.roll.check_held(member, key, raft, replica.members());
+            self.safety.memberships.check_held(member, key, raft, replica.members());
             let is_reset = |event| matches!(event, &CoreEvent::SnapshotInstalled { .. });
             if before.is_some_and(|before| before.0 < key.0) && events.iter().any(is_reset) {
                 self.marks.hit(Mark::MembershipFetched);
@@ -56,10 +56,10 @@ impl<W: Workload> World<W> {
             // The member's state is damaged, and it is waiting for a peer's snapshot.
             return;
         }
-        let key = self.watch.roll.key_at(applied);
-        let seen = &mut self.watch.seen[member];
+        let key = self.safety.memberships.key_at(applied);
+        let seen = &mut self.safety.seen[member];
         if seen.membership_applied.replace(key) != Some(key) {
-            self.watch.roll.check_applied(member, key, replica.members_applied());
+            self.safety.memberships.check_applied(member, key, replica.members_applied());
         }
     }
 
@@ -71,7 +71,7 @@ impl<W: Workload> World<W> {
         if raft.is_blank() {
             return;
         }
-        let before = self.watch.seen[member].membership.unwrap_or_default();
+        let before = self.safety.seen[member].membership.unwrap_or_default();
         let is_undone = raft.base().index < before.0 && raft.term_at(before.0) != Some(before.1);
         if is_undone {
             self.marks.hit(Mark::MembershipUndone);
@@ -80,22 +80,22 @@ impl<W: Workload> World<W> {
             return;
         }
         let term = raft.term();
-        let start = self.watch.start_of(term);
+        let start = self.safety.start_of(term);
         let committed = (raft.commit(), start);
         let members = replica.members().clone();
-        let step = self.watch.roll.on_appended((index, term), before, &members, committed);
-        self.watch.seen[member].membership = Some((index, term));
-        let begun_by = self.watch.roll.get((index, term)).map(|entry| entry.before.1);
+        let step = self.safety.memberships.on_appended((index, term), before, &members, committed);
+        self.safety.seen[member].membership = Some((index, term));
+        let begun_by = self.safety.memberships.get((index, term)).map(|entry| entry.before.1);
         if step == Step::Ended && begun_by != Some(term) {
             self.marks.hit(Mark::EndedByAnother);
         }
     }
 
     /// Handles a committed membership: may stop removed members and redirect the clients.
-    pub(crate) fn on_members_decided(&mut self, key: Key) {
-        let roll = &self.watch.roll;
-        let entry = roll.get(key).expect("it was committed just now");
-        let before = roll.get(entry.before).expect("committed memberships are kept");
+    pub(crate) fn on_membership_committed(&mut self, key: Key) {
+        let memberships = &self.safety.memberships;
+        let entry = memberships.get(key).expect("it was committed just now");
+        let before = memberships.get(entry.before).expect("committed memberships are kept");
         let (after, before) = (entry.members.clone(), before.members.clone());
         if key.0 == FOUNDING {
             return;
@@ -103,21 +103,21 @@ impl<W: Workload> World<W> {
         self.mark_members(key, &before, &after);
         let is_gone = |id: &NodeId| !has_number(&after.membership, *id);
         for gone in before.membership.members().filter(is_gone) {
-            let gone = place(gone.value());
+            let gone = slot_of(gone.value());
             if !self.members[gone].is_up() {
                 self.marks.hit(Mark::RemovedDown);
             }
             // Half of the removed members keep running, possibly with an outdated membership.
             if self.random.below(2) == 0 {
-                let patience = 20 * self.schedule.settings.election_timeout;
-                let at = self.now + self.random.between(1, patience);
-                self.queue.push(at, Event::TakeAway { member: gone });
+                let delay_max = 20 * self.schedule.settings.election_timeout;
+                let at = self.now + self.random.between(1, delay_max);
+                self.queue.push(at, Event::Decommission { member: gone });
             }
         }
         let has_gone = before.membership.members().any(|id| is_gone(&id));
-        let is_told = !has_gone || self.random.below(4) > 0;
-        if is_told && self.healing.is_none() {
-            self.clients.stay_with(&places(&after.membership, self.members.len()));
+        let notify_clients = !has_gone || self.random.below(4) > 0;
+        if notify_clients && self.healing.is_none() {
+            self.clients.restrict_to(&slots(&after.membership, self.members.len()));
         }
     }
 
@@ -138,7 +138,7 @@ impl<W: Workload> World<W> {
         let is_added = |id| !has_number(was, id);
         let is_removed = |id: NodeId| has_number(was, id) && !has_number(&after.membership, id);
         let is_next = |id: &NodeId| !voters.contains(id) && old.contains(&id.value());
-        let leader = self.watch.leader_of(key.1);
+        let leader = self.safety.leader_of(key.1);
         let marks = [
             is_any(Mark::DirectoryReplaced, incoming.iter().any(is_next)),
             is_any(Mark::MemberAdded, after.membership.members().any(is_added)),
@@ -149,7 +149,7 @@ impl<W: Workload> World<W> {
             is_any(Mark::LeaderRemoved, leader.is_some_and(is_removed)),
             is_any(Mark::LoneVoter, incoming.len() == 1),
             is_any(
-                Mark::KnownOtherwise,
+                Mark::ContextChanged,
                 was == &after.membership && before.contexts != after.contexts,
             ),
         ];
@@ -165,24 +165,24 @@ impl<W: Workload> World<W> {
         }
         self.marks.hit(Mark::RemovedLearned);
         if self.random.below(2) == 0 {
-            let patience = 2 * self.schedule.settings.election_timeout;
-            let at = self.now + self.random.between(1, patience);
-            self.queue.push(at, Event::TakeAway { member });
+            let delay_max = 2 * self.schedule.settings.election_timeout;
+            let at = self.now + self.random.between(1, delay_max);
+            self.queue.push(at, Event::Decommission { member });
         }
     }
 
     /// Records the mark for a removed member that requests pre-votes.
-    pub(crate) fn on_asking(&mut self, member: usize) {
-        if self.watch.roll.in_force().removed.contains(&self.members[member].id) {
-            self.marks.hit(Mark::RemovedAsked);
+    pub(crate) fn on_pre_candidate(&mut self, member: usize) {
+        if self.safety.memberships.last_committed().removed.contains(&self.members[member].id) {
+            self.marks.hit(Mark::RemovedPreVote);
         }
     }
 
     /// Stops a removed member permanently.
-    pub(crate) fn take_away(&mut self, member: usize) {
+    pub(crate) fn decommission(&mut self, member: usize) {
         if self.members[member].is_up() {
             self.die(member, RESTART);
         }
-        self.members[member].fitness = Fitness::Gone;
+        self.members[member].health = Health::Removed;
     }
 }

@@ -72,18 +72,18 @@ pub fn run_workload<W: Workload>(
     lines: Option<Box<dyn io::Write>>,
     every: u64,
 ) -> Outcome {
-    listen();
+    install_panic_hook();
     IS_RUNNING.set(true);
     // The code under test does not run before the first event.
     let mut world = World::new(workload.clone(), schedule.clone(), lines, every);
     let result = catch_unwind(AssertUnwindSafe(|| world.run()));
     IS_RUNNING.set(false);
     let failure = result.err().map(|payload| {
-        let (checker, message) = judge(payload.as_ref());
+        let (checker, message) = classify_panic(payload.as_ref());
         Failure { checker, message, at: world.now, event: world.trace.events() }
     });
     if let Some(failure) = &failure {
-        world.trace.say(format_args!(" FAILED {}: {}", failure.checker, failure.message));
+        world.trace.append(format_args!(" FAILED {}: {}", failure.checker, failure.message));
         world.trace.end();
     }
     let outcome = Outcome {
@@ -135,7 +135,7 @@ pub(crate) fn record_workload<W: Workload>(
 
 /// Returns the range of events in which a run diverged from its recording, or `None` if they match.
 #[must_use]
-pub fn parted(recording: &Recording, hashes: &[u64], events: u64) -> Option<(u64, u64)> {
+pub fn divergence(recording: &Recording, hashes: &[u64], events: u64) -> Option<(u64, u64)> {
     let same = recording
         .hashes
         .iter()
@@ -154,18 +154,18 @@ thread_local! {
     /// True while this thread runs a simulation. Panics are then results and are not printed.
     static IS_RUNNING: Cell<bool> = const { Cell::new(false) };
     /// The source location of the last panic.
-    static PLACE: RefCell<String> = const { RefCell::new(String::new()) };
+    static PANIC_LOCATION: RefCell<String> = const { RefCell::new(String::new()) };
 }
 
 /// Installs a panic hook that silences panics inside runs.
-fn listen() {
-    static LISTENING: Once = Once::new();
-    LISTENING.call_once(|| {
+fn install_panic_hook() {
+    static INSTALLED: Once = Once::new();
+    INSTALLED.call_once(|| {
         let before = std::panic::take_hook();
         std::panic::set_hook(Box::new(move |info: &PanicHookInfo<'_>| {
             if IS_RUNNING.get() {
-                let place = info.location().map(ToString::to_string).unwrap_or_default();
-                PLACE.set(place);
+                let location = info.location().map(ToString::to_string).unwrap_or_default();
+                PANIC_LOCATION.set(location);
             } else {
                 before(info);
             }
@@ -173,12 +173,12 @@ fn listen() {
     });
 }
 
-fn judge(payload: &(dyn Any + Send)) -> (Checker, String) {
+fn classify_panic(payload: &(dyn Any + Send)) -> (Checker, String) {
     if let Some(Violation { checker, message }) = payload.downcast_ref() {
         return (*checker, message.clone());
     }
     let text = payload.downcast_ref::<String>().map(String::as_str);
     let text = text.or_else(|| payload.downcast_ref::<&str>().copied());
-    let place = PLACE.take();
-    (Checker::Assertion, format!("{} ({place})", text.unwrap_or("a panic without a message")))
+    let location = PANIC_LOCATION.take();
+    (Checker::Assertion, format!("{} ({location})", text.unwrap_or("a panic without a message")))
 }

@@ -6,7 +6,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::clock::RIGHT;
+use crate::clock::NORMAL_RATE;
 use crate::fault::Fault;
 use crate::member::{id, setup};
 use crate::queue::Time;
@@ -83,7 +83,8 @@ pub struct Settings {
     /// The maximum number of outstanding operations per client.
     pub outstanding: usize,
     /// The time that a client waits for an answer.
-    pub patience: Time,
+    #[serde(rename = "patience")]
+    pub request_timeout: Time,
     /// The number of keys.
     pub keys: u16,
     /// The size of a value.
@@ -243,7 +244,7 @@ impl Schedule {
         in_range("disk", settings.disk, 1, HOUR)?;
         in_range("operations", settings.operations, 1, 1_000_000)?;
         in_range("outstanding", wide(settings.outstanding), 1, 1 << 16)?;
-        in_range("patience", settings.patience, 1000, HOUR)?;
+        in_range("patience", settings.request_timeout, 1000, HOUR)?;
         in_range("value_bytes", wide(settings.value_bytes), 8, 1 << 20)?;
         in_range("append_entries", settings.append_entries, 1, WIDE)?;
         in_range("append_bytes", settings.append_bytes, 1, WIDE)?;
@@ -260,8 +261,8 @@ impl Schedule {
         in_range("session_replies", settings.session_replies, 1, WIDE)?;
         in_range("session_bytes", settings.session_bytes, 1000, WIDE)?;
         in_range("reply_bytes", settings.reply_bytes, 0, WIDE)?;
-        in_range("clock_slowest", settings.clock_slowest, 0, RIGHT)?;
-        in_range("clock_fastest", settings.clock_fastest, RIGHT, 10 * RIGHT)?;
+        in_range("clock_slowest", settings.clock_slowest, 0, NORMAL_RATE)?;
+        in_range("clock_fastest", settings.clock_fastest, NORMAL_RATE, 10 * NORMAL_RATE)?;
         settings.check_lease()?;
         let Rates { loss, duplicate, replay, damage, delay } = self.rates;
         for rate in [loss, duplicate, replay, damage, delay] {

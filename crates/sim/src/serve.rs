@@ -4,9 +4,9 @@ use bytes::Bytes;
 use quorate_raft::ReadTicket;
 
 use crate::clients::Answer;
-use crate::machine::command;
+use crate::machine::encode_command;
 use crate::marks::Mark;
-use crate::violation::demand;
+use crate::violation::ensure;
 use crate::workload::{Request, Response, Workload};
 use crate::world::{Event, World};
 
@@ -18,8 +18,8 @@ impl<W: Workload> World<W> {
         }
         let begun = self.clients.begin(self.now, client, &self.schedule.settings);
         if let Some(operation) = begun {
-            self.ask_first(operation);
-            let end = self.now + self.schedule.settings.patience;
+            self.send_first(operation);
+            let end = self.now + self.schedule.settings.request_timeout;
             self.queue.push(end, Event::GiveUp { operation });
         }
         let next = self.now + self.clients.pause(client);
@@ -27,17 +27,17 @@ impl<W: Workload> World<W> {
     }
 
     /// Handles an attempt that reaches a member.
-    pub(crate) fn ask(&mut self, attempt: usize, member: usize) {
+    pub(crate) fn on_request(&mut self, attempt: usize, member: usize) {
         let local = self.local(member);
         let here = &mut self.members[member];
         let Some(replica) = &mut here.replica else {
-            return self.refuse(attempt);
+            return self.reject(attempt);
         };
         match self.clients.request_of(self.clients.operation_of(attempt)) {
             Request::Command(change) => {
                 let body = change.clone().into();
                 self.propose(attempt, member, &body);
-                self.settle(member);
+                self.process_effects(member);
             }
             Request::LocalQuery(_) if here.catching_up.is_some() => {
                 here.local_readers.push(attempt);
@@ -46,8 +46,8 @@ impl<W: Workload> World<W> {
             Request::Query(_) => {
                 let ticket = replica.read(local);
                 here.readers.push((ticket, attempt));
-                self.settle(member);
-                self.look_for_lease(member, ticket);
+                self.process_effects(member);
+                self.mark_lease_read(member, ticket);
             }
         }
     }
@@ -62,11 +62,11 @@ impl<W: Workload> World<W> {
         }
         let operation = self.clients.operation_of(attempt);
         let number = u64::try_from(operation).expect("operations are few");
-        let bytes = command(self.clients.head_of(attempt), number, body);
+        let bytes = encode_command(self.clients.head_of(attempt), number, body);
         match replica.propose(local, [bytes]) {
             Ok(sequence) => {
                 let before = here.proposed.insert(sequence, attempt);
-                demand!(
+                ensure!(
                     before.is_none(),
                     AtMostOnce,
                     "member {} assigned the sequence {sequence} to two proposals",
@@ -75,43 +75,43 @@ impl<W: Workload> World<W> {
                 let term = replica.raft().term();
                 self.clients.open[operation].first_term.get_or_insert(term);
             }
-            Err(refused) => {
-                self.marks.hit(match refused {
+            Err(rejected) => {
+                self.marks.hit(match rejected {
                     quorate_replica::Refused::Overloaded => Mark::Overloaded,
-                    quorate_replica::Refused::DiskFull => Mark::RefusedFull,
+                    quorate_replica::Refused::DiskFull => Mark::RejectedFull,
                 });
-                self.refuse(attempt);
+                self.reject(attempt);
             }
         }
     }
 
-    fn refuse(&mut self, attempt: usize) {
+    fn reject(&mut self, attempt: usize) {
         let at = self.now + self.network.latency();
-        self.queue.push(at, Event::Refuse { attempt });
+        self.queue.push(at, Event::Reject { attempt });
     }
 
     /// Handles a member's rejection when it reaches the client.
-    pub(crate) fn on_refused_by(&mut self, attempt: usize) {
+    pub(crate) fn on_rejected(&mut self, attempt: usize) {
         let operation = self.clients.operation_of(attempt);
-        if self.clients.may_repeat(operation) {
+        if self.clients.may_retry(operation) {
             self.clients.open[operation].sent -= 1;
             let wait = self.schedule.settings.retry / 2;
             let at = self.now + self.clients.random_of(operation).exponential(wait).max(1);
-            self.ask_again_soon(operation, at);
+            self.maybe_schedule_retry(operation, at);
         } else {
-            self.clients.refuse(operation);
+            self.clients.reject(operation);
         }
     }
 
     /// Records the marks for leases. If a leader with peers serves a read immediately, it has used
     /// its lease.
-    fn look_for_lease(&mut self, member: usize, ticket: ReadTicket) {
+    fn mark_lease_read(&mut self, member: usize, ticket: ReadTicket) {
         let has_others = self.members.len() > 1;
         let here = &mut self.members[member];
         if self.schedule.settings.lease == 0 || !has_others || !here.is_leader() {
             return;
         }
-        let term = self.watch.seen[member].term;
+        let term = self.safety.seen[member].term;
         let waits = here.readers.iter().any(|(waiting, _)| *waiting == ticket);
         if !waits {
             here.leased = Some(term);

@@ -6,8 +6,8 @@ use quorate_raft::{EntryId, Index};
 use quorate_replica::{Note, SnapshotDone, SnapshotJob};
 
 use crate::marks::Mark;
-use crate::member::{Fitness, ShelfJob, setup};
-use crate::violation::{Checker, demand, violated};
+use crate::member::{Health, PendingSnapshotJob, setup};
+use crate::violation::{Checker, ensure, violated};
 use crate::workload::Workload;
 use crate::world::{Event, World};
 
@@ -25,15 +25,15 @@ impl<W: Workload> World<W> {
         let is_long = job.is_long();
         let (long, short) = (self.random.between(1, WRITE_FACTOR), self.random.between(1, 2));
         let here = &mut self.members[member];
-        demand!(
-            here.shelf.iter().all(|other| other.job.is_long() != is_long),
+        ensure!(
+            here.snapshot_jobs.iter().all(|other| other.job.is_long() != is_long),
             Assertion,
             "member {} has two snapshot jobs of the same kind",
             member + 1
         );
         here.jobs += 1;
         let number = here.jobs;
-        here.shelf.push(ShelfJob { job, number });
+        here.snapshot_jobs.push(PendingSnapshotJob { job, number });
         let usual = latency * if is_long { long } else { short };
         let at = match here.disk_factor {
             0 => here.disk_until.max(self.now) + usual,
@@ -46,8 +46,10 @@ impl<W: Workload> World<W> {
     pub(crate) fn on_snapshot_done(&mut self, member: usize, number: u64) {
         let local = self.local(member);
         let here = &mut self.members[member];
-        let Some(place) = here.shelf.iter().position(|job| job.number == number) else { return };
-        let done = here.shelf.remove(place).job.run();
+        let Some(position) = here.snapshot_jobs.iter().position(|job| job.number == number) else {
+            return;
+        };
+        let done = here.snapshot_jobs.remove(position).job.run();
         match &done {
             SnapshotDone::Read { .. } => self.marks.hit(Mark::SnapshotServed),
             SnapshotDone::Begun(Ok(part)) if part.received() > 0 => {
@@ -61,17 +63,17 @@ impl<W: Workload> World<W> {
         }
         let Some(replica) = &mut self.members[member].replica else { return };
         replica.snapshot_done(local, done);
-        self.settle(member);
+        self.process_effects(member);
     }
 
     /// Checks a member's notice and records its coverage mark.
     pub(crate) fn on_note(&mut self, member: usize, note: &Note) {
-        if self.trace.is_spoken() {
-            self.trace.say(format_args!(" ({note})"));
+        if self.trace.is_enabled() {
+            self.trace.append(format_args!(" ({note})"));
         }
         let mark = match note {
             Note::Taken { .. } => {
-                self.maybe_mend_behind();
+                self.maybe_reconnect_lagging();
                 Mark::SnapshotTaken
             }
             Note::Installed { point } => {
@@ -79,15 +81,15 @@ impl<W: Workload> World<W> {
                 if leader.is_some_and(|leader| *point < leader.snapshot_point()) {
                     self.marks.hit(Mark::SnapshotSuperseded);
                 }
-                Mark::SnapshotTakenIn
+                Mark::SnapshotInstalled
             }
             Note::StartedOver { .. } => Mark::TransferStartedOver,
             Note::NotTaken { .. } => Mark::SnapshotNotWritten,
             Note::NotReceived { .. } => Mark::SnapshotNotReceived,
             Note::SnapshotUnusable { .. } => Mark::SnapshotUnusable,
             Note::StateMissing { .. } => {
-                demand!(
-                    self.members[member].fitness != Fitness::Sound,
+                ensure!(
+                    self.members[member].health != Health::Healthy,
                     Durability,
                     "member {} starts without a state, although at most one snapshot was damaged",
                     member + 1
@@ -107,8 +109,8 @@ impl<W: Workload> World<W> {
                 format!("the consistency check failed at member {}: {note}", member + 1),
             ),
             Note::NotUnderstood { .. } | Note::NotRestored { .. } => {
-                demand!(
-                    self.members[member].fitness != Fitness::Sound,
+                ensure!(
+                    self.members[member].health != Health::Healthy,
                     StateMachineSafety,
                     "member {} received a complete snapshot, but cannot use it: {note}",
                     member + 1
@@ -123,7 +125,7 @@ impl<W: Workload> World<W> {
     /// write in progress.
     pub(crate) fn on_reset(&mut self, member: usize, point: EntryId) {
         self.marks.hit(Mark::LogReset);
-        self.watch.on_reset(member, point);
+        self.safety.on_reset(member, point);
         if let Some(job) = &mut self.members[member].job {
             job.covers.last = point;
         }
@@ -138,7 +140,7 @@ impl<W: Workload> World<W> {
             found.into_iter().find(|found| found.file.as_ref().is_ok_and(|f| f.verify().is_ok()))
         });
         let point = newest.map_or(Index::ZERO, |found| found.point.index);
-        demand!(
+        ensure!(
             base <= point,
             Durability,
             "the log of member {id} begins after {base}, but its newest valid snapshot ends at \

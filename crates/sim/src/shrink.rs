@@ -48,7 +48,7 @@ pub struct Shrunk {
 pub const SHRINK_BUDGET: u32 = 400;
 
 /// The number of other seeds with which a large change is tried.
-const THROWS: u64 = 8;
+const SEED_TRIALS: u64 = 8;
 
 /// The number of faults that are also moved earlier with other seeds.
 const MOVED_MAX: usize = 3;
@@ -87,7 +87,7 @@ pub(crate) fn shrink_workload<W: Workload>(
         budget,
         progress,
     };
-    while search.round() || search.with_other_luck() {}
+    while search.round() || search.try_other_seeds() {}
     let is_smallest = !search.is_spent();
     let (schedule, outcome) = record_workload(workload, &search.best);
     Shrunk { schedule, failure: outcome.failure, runs: search.runs, is_smallest }
@@ -126,7 +126,7 @@ impl<W: Workload> Search<'_, W> {
 
     /// Tries large changes with other seeds. Such a change alters the timing, so a timing-dependent
     /// failure may need several attempts to recur.
-    fn with_other_luck(&mut self) -> bool {
+    fn try_other_seeds(&mut self) -> bool {
         let each = [simpler::CLIENTS, simpler::RATES, simpler::SETTINGS].concat();
         let mut candidates = simpler::without_members(&self.best);
         candidates.extend(each.iter().map(|change| {
@@ -139,8 +139,8 @@ impl<W: Workload> Search<'_, W> {
         candidates.extend(first.flat_map(|number| simpler::sooner(&self.best, number)));
         candidates.retain(|candidate| *candidate != self.best);
         candidates.into_iter().any(|candidate| {
-            (1..=THROWS).any(|throw| {
-                let seed = mix(self.first_seed ^ throw);
+            (1..=SEED_TRIALS).any(|trial| {
+                let seed = mix(self.first_seed ^ trial);
                 self.attempt(Schedule { seed, ..candidate.clone() })
             })
         })
@@ -229,11 +229,11 @@ impl<W: Workload> Search<'_, W> {
 /// assertions must also have the same location.
 fn is_same(one: &Failure, other: &Failure) -> bool {
     one.checker == other.checker
-        && (one.checker != Checker::Assertion || place(&one.message) == place(&other.message))
+        && (one.checker != Checker::Assertion || location(&one.message) == location(&other.message))
 }
 
 /// Returns the source location at the end of an assertion's message.
-fn place(message: &str) -> Option<&str> {
-    let (_, place) = message.strip_suffix(')')?.rsplit_once('(')?;
-    place.contains(".rs:").then_some(place)
+fn location(message: &str) -> Option<&str> {
+    let (_, location) = message.strip_suffix(')')?.rsplit_once('(')?;
+    location.contains(".rs:").then_some(location)
 }

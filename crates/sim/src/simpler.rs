@@ -4,7 +4,7 @@
 //! schedules that can be run, and each is smaller than what it was made of in one respect and no
 //! larger in any other, so a search comes to an end.
 
-use crate::fault::{Fault, What};
+use crate::fault::{Action, Fault};
 use crate::queue::Time;
 use crate::schedule::{Rates, Schedule, Settings};
 use crate::sessions::{BYTES_ENOUGH, SESSIONS_ENOUGH};
@@ -118,7 +118,7 @@ pub(crate) fn without_members(schedule: &Schedule) -> Vec<Schedule> {
     let members = schedule.settings.members;
     let mut order: Vec<usize> = (1..=members).collect();
     order.sort_by_key(|member| {
-        let faults = schedule.faults.iter().filter(|fault| fault.what.names().contains(member));
+        let faults = schedule.faults.iter().filter(|fault| fault.action.names().contains(member));
         (faults.count(), usize::MAX - member)
     });
     let sizes = [3, 5].into_iter().filter(|size| *size < members);
@@ -158,19 +158,19 @@ fn remove(schedule: &mut Schedule, gone: usize) {
 /// Removes the faults that name a member, and renumbers the members after it.
 fn forget(schedule: &mut Schedule, gone: usize) {
     for fault in &mut schedule.faults {
-        if let What::Cut { links, .. } = &mut fault.what {
+        if let Action::Cut { links, .. } = &mut fault.action {
             links.retain(|(from, to)| *from != gone && *to != gone);
         }
     }
     schedule.faults.retain(|fault| {
-        if let What::Cut { links, .. } = &fault.what {
+        if let Action::Cut { links, .. } = &fault.action {
             return !links.is_empty();
         }
-        !fault.what.names().contains(&gone)
+        !fault.action.names().contains(&gone)
     });
     let move_up = |member: &mut usize| *member -= usize::from(*member > gone);
     for fault in &mut schedule.faults {
-        fault.what.for_each_name(move_up);
+        fault.action.for_each_name(move_up);
     }
 }
 
@@ -195,30 +195,30 @@ pub(crate) fn sooner(schedule: &Schedule, number: usize) -> Vec<Schedule> {
 /// Returns candidates in which a fault has half of its links, half of its duration, or no crash.
 pub(crate) fn weaker(schedule: &Schedule, number: usize) -> Vec<Schedule> {
     let fault = &schedule.faults[number];
-    let mut weaker: Vec<What> = Vec::new();
-    if let What::Cut { links, lasting } = &fault.what
+    let mut weaker: Vec<Action> = Vec::new();
+    if let Action::Cut { links, lasting } = &fault.action
         && links.len() > 1
     {
         let (some, others) = links.split_at(links.len() / 2);
         for links in [some, others] {
-            weaker.push(What::Cut { links: links.to_vec(), lasting: *lasting });
+            weaker.push(Action::Cut { links: links.to_vec(), lasting: *lasting });
         }
     }
-    if let What::Change { wish, of_any, lasting, down, salt } = fault.what
+    if let Action::Change { change, of_any, lasting, down, salt } = fault.action
         && (of_any || 0 < down)
     {
-        weaker.push(What::Change { wish, of_any: false, lasting, down: 0, salt });
+        weaker.push(Action::Change { change, of_any: false, lasting, down: 0, salt });
     }
-    let mut shorter = fault.what.clone();
+    let mut shorter = fault.action.clone();
     if let Some(time) = shorter.time_mut()
         && *time > schedule.settings.election_timeout / 2
     {
         *time /= 2;
         weaker.push(shorter);
     }
-    let with = |what| {
+    let with = |action| {
         let mut candidate = schedule.clone();
-        candidate.faults[number] = Fault { at: fault.at, what };
+        candidate.faults[number] = Fault { at: fault.at, action };
         candidate
     };
     weaker.into_iter().map(with).collect()
@@ -229,70 +229,70 @@ mod tests {
     use super::*;
     use crate::profile::Profile;
 
-    fn with(faults: impl IntoIterator<Item = What>) -> Schedule {
-        let mut schedule = Schedule::draw(&Profile::Calm, 1, None);
-        let at = |(number, what): (Time, _)| Fault { at: 1_000_000 * (1 + number), what };
+    fn with(faults: impl IntoIterator<Item = Action>) -> Schedule {
+        let mut schedule = Schedule::generate(&Profile::Calm, 1, None);
+        let at = |(number, action): (Time, _)| Fault { at: 1_000_000 * (1 + number), action };
         schedule.faults = (0..).zip(faults).map(at).collect();
         schedule
     }
 
     #[test]
-    fn a_removed_member_is_named_no_more_and_those_behind_it_move_up() {
+    fn removing_a_member_renumbers_the_faults() {
         let links = vec![(1, 2), (2, 3), (3, 5), (5, 1)];
         let mut schedule = with([
-            What::Wipe { member: 2, down: 1 },
-            What::Wipe { member: 5, down: 1 },
-            What::Cut { links, lasting: 7 },
-            What::Cut { links: vec![(2, 4)], lasting: 7 },
-            What::Reset { from: 3, to: 2 },
-            What::Reset { from: 3, to: 1 },
-            What::CrashAll { down: 1, salt: 1 },
+            Action::Wipe { member: 2, down: 1 },
+            Action::Wipe { member: 5, down: 1 },
+            Action::Cut { links, lasting: 7 },
+            Action::Cut { links: vec![(2, 4)], lasting: 7 },
+            Action::Reset { from: 3, to: 2 },
+            Action::Reset { from: 3, to: 1 },
+            Action::CrashAll { down: 1, salt: 1 },
         ]);
         remove(&mut schedule, 2);
         assert_eq!(schedule.settings.members, 4);
-        let left: Vec<_> = schedule.faults.into_iter().map(|fault| fault.what).collect();
+        let left: Vec<_> = schedule.faults.into_iter().map(|fault| fault.action).collect();
         assert_eq!(
             left,
             [
-                What::Wipe { member: 4, down: 1 },
-                What::Cut { links: vec![(2, 4), (4, 1)], lasting: 7 },
-                What::Reset { from: 2, to: 1 },
-                What::CrashAll { down: 1, salt: 1 },
+                Action::Wipe { member: 4, down: 1 },
+                Action::Cut { links: vec![(2, 4), (4, 1)], lasting: 7 },
+                Action::Reset { from: 2, to: 1 },
+                Action::CrashAll { down: 1, salt: 1 },
             ]
         );
     }
 
     #[test]
-    fn without_spares_nobody_names_them_and_all_else_stays() {
+    fn removing_spares_drops_only_their_faults() {
         let mut schedule = with([
-            What::Pause { member: 5, lasting: 1 },
-            What::Pause { member: 6, lasting: 1 },
-            What::Cut { links: vec![(1, 2), (8, 1)], lasting: 7 },
-            What::Pause { member: 8, lasting: 1 },
+            Action::Pause { member: 5, lasting: 1 },
+            Action::Pause { member: 6, lasting: 1 },
+            Action::Cut { links: vec![(1, 2), (8, 1)], lasting: 7 },
+            Action::Pause { member: 8, lasting: 1 },
         ]);
         schedule.settings.spares = 3;
         let fewer = without_spares(&schedule);
         let left = |schedule: &Schedule| (schedule.settings.spares, schedule.faults.len());
         assert_eq!(fewer.iter().map(left).collect::<Vec<_>>(), [(0, 2), (1, 3), (2, 3)]);
-        let cut = What::Cut { links: vec![(1, 2)], lasting: 7 };
-        assert_eq!(fewer[0].faults[1].what, cut);
+        let cut = Action::Cut { links: vec![(1, 2)], lasting: 7 };
+        assert_eq!(fewer[0].faults[1].action, cut);
         assert_eq!(without_spares(&fewer[0]), []);
     }
 
     #[test]
     fn the_members_that_the_fewest_faults_name_go_first() {
-        let schedule = with([1, 3, 5, 5, 1].map(|member| What::Pause { member, lasting: 1 }));
+        let schedule = with([1, 3, 5, 5, 1].map(|member| Action::Pause { member, lasting: 1 }));
         let smaller = without_members(&schedule);
         assert_eq!(smaller.len(), 1);
         let members: Vec<_> =
-            smaller[0].faults.iter().flat_map(|fault| fault.what.names()).collect();
+            smaller[0].faults.iter().flat_map(|fault| fault.action.names()).collect();
         assert_eq!((smaller[0].settings.members, members), (3, vec![1, 2, 3, 3, 1]));
         assert_eq!(without_members(&smaller[0]), []);
     }
 
     #[test]
-    fn what_comes_sooner_keeps_its_order() {
-        let schedule = with([1, 2, 3].map(|member| What::Wipe { member, down: 1 }));
+    fn moved_faults_keep_their_order() {
+        let schedule = with([1, 2, 3].map(|member| Action::Wipe { member, down: 1 }));
         for number in 0..3 {
             for sooner in sooner(&schedule, number) {
                 assert!(sooner.faults.is_sorted_by_key(|fault| fault.at));
@@ -303,9 +303,9 @@ mod tests {
     }
 
     #[test]
-    fn every_step_gives_what_can_be_run_and_ends() {
+    fn every_step_is_valid_and_terminates() {
         for seed in 1..5 {
-            let first = Schedule::draw(&Profile::Storm, seed, Some(10_000_000));
+            let first = Schedule::generate(&Profile::Storm, seed, Some(10_000_000));
             for change in [CLIENTS, RATES, SETTINGS].concat() {
                 let mut schedule = first.clone();
                 let mut times = 0;

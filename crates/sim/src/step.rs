@@ -9,12 +9,12 @@ use quorate_replica::{Body, Effects, PeerMessage};
 use quorate_wire::Route;
 
 use crate::clients::Answer;
-use crate::machine::{Novelty, Told};
+use crate::machine::{CommandResponse, ReplySource};
 use crate::marks::Mark;
-use crate::member::{Fitness, Job};
-use crate::network::{Fate, place};
+use crate::member::{Health, Job};
+use crate::network::{SendResult, slot_of};
 use crate::process::{RESTART, RETRY};
-use crate::violation::{Checker, demand, violated};
+use crate::violation::{Checker, ensure, violated};
 use crate::watch::Durable;
 use crate::workload::{Response, Workload};
 use crate::world::{Event, World};
@@ -34,7 +34,7 @@ impl<W: Workload> World<W> {
     }
 
     /// Collects and executes a member's effects.
-    pub(crate) fn settle(&mut self, member: usize) {
+    pub(crate) fn process_effects(&mut self, member: usize) {
         if self.dies(member) {
             return;
         }
@@ -92,8 +92,8 @@ impl<W: Workload> World<W> {
             self.serve_reads(member, ticket);
         }
         if more {
-            let life = self.members[member].life;
-            self.queue.push(self.now, Event::Continue { member, life });
+            let incarnation = self.members[member].incarnation;
+            self.queue.push(self.now, Event::Continue { member, incarnation });
         }
         self.set_timer(member);
     }
@@ -123,21 +123,23 @@ impl<W: Workload> World<W> {
     }
 
     fn send(&mut self, member: usize, message: PeerMessage) {
-        self.look_at_message(member, &message);
-        let to = place(message.to.value());
+        self.observe_message(member, &message);
+        let to = slot_of(message.to.value());
         let now = self.now;
-        let life = self.members[to].life;
-        let mut arrivals = std::mem::take(&mut self.arrivals);
-        let fate = self.network.send(now, message, life, &mut self.marks, &mut arrivals);
-        for arrival in arrivals.drain(..) {
-            if arrival.life != self.members[place(arrival.message.to.value())].life {
-                self.marks.hit(Mark::ReplayedLife);
+        let incarnation = self.members[to].incarnation;
+        let mut deliveries = std::mem::take(&mut self.deliveries);
+        let result = self.network.send(now, message, incarnation, &mut self.marks, &mut deliveries);
+        for delivery in deliveries.drain(..) {
+            if delivery.incarnation
+                != self.members[slot_of(delivery.message.to.value())].incarnation
+            {
+                self.marks.hit(Mark::ReplayedIncarnation);
             }
-            let (message, connection) = (arrival.message, arrival.connection);
-            self.queue.push(arrival.at, Event::Arrive { message, connection });
+            let (message, connection) = (delivery.message, delivery.connection);
+            self.queue.push(delivery.at, Event::Arrive { message, connection });
         }
-        self.arrivals = arrivals;
-        if let Fate::Damaged(message) = fate {
+        self.deliveries = deliveries;
+        if let SendResult::Damaged(message) = result {
             self.damage_frame(member, to, &message);
         }
     }
@@ -146,7 +148,7 @@ impl<W: Workload> World<W> {
     fn damage_frame(&mut self, from: usize, to: usize, message: &PeerMessage) {
         let mut bytes = quorate_wire::to_bytes(message);
         for _ in 0..self.random.between(1, 3) {
-            let at = self.random.place(bytes.len());
+            let at = self.random.index(bytes.len());
             bytes[at] ^= 1 << self.random.below(8);
         }
         let route = Route { from: message.from, to: message.to };
@@ -155,13 +157,13 @@ impl<W: Workload> World<W> {
             let at = self.now + self.network.latency();
             self.queue.push(at, Event::Arrive { message, connection: None });
         } else {
-            self.marks.hit(Mark::DamageRefused);
+            self.marks.hit(Mark::DamageRejected);
             self.reset(from, to);
         }
     }
 
     /// Reports an outgoing message to the checkers, the triggered faults and the coverage marks.
-    fn look_at_message(&mut self, member: usize, message: &PeerMessage) {
+    fn observe_message(&mut self, member: usize, message: &PeerMessage) {
         let promises_nothing = matches!(
             message.body,
             Body::Raft(Message::HigherTerm | Message::PreVoteReply { .. })
@@ -174,24 +176,24 @@ impl<W: Workload> World<W> {
                 | Body::ProposalsOverloaded
         );
         if !promises_nothing {
-            self.watch.on_spoken(member, message.term);
+            self.safety.on_sent(member, message.term);
         }
         match &message.body {
             Body::Raft(Message::Vote { by_transfer, .. }) => {
                 if *by_transfer {
-                    self.members[member].called = message.term;
+                    self.members[member].transfer_term = message.term;
                 }
-                self.watch.on_vote(message.from, message.term, message.from);
+                self.safety.on_vote(message.from, message.term, message.from);
                 self.on_voted(member);
             }
             Body::Raft(Message::VoteReply { granted: Verdict::Granted }) => {
-                self.watch.on_vote(message.from, message.term, message.to);
+                self.safety.on_vote(message.from, message.term, message.to);
                 self.on_voted(member);
             }
             Body::Raft(Message::AppendAccepted { matched }) if Index::ZERO < *matched => {
                 self.on_stored(member, message);
             }
-            Body::Raft(Message::TimeoutNow) => self.on_calling(member),
+            Body::Raft(Message::TimeoutNow) => self.on_timeout_now(member),
             Body::Proposals(proposals) => {
                 self.marks.hit(Mark::Forwarded);
                 let sent = (message.term, proposals.last);
@@ -202,9 +204,9 @@ impl<W: Workload> World<W> {
                 *before = sent.max(*before);
             }
             Body::ProposalsRefused { .. } => self.marks.hit(Mark::ForwardGap),
-            Body::ProposalsUnwelcome { .. } => self.marks.hit(Mark::Unwelcome),
+            Body::ProposalsUnwelcome { .. } => self.marks.hit(Mark::DiskFullReported),
             Body::SnapshotChunk(chunk) if 0 < chunk.offset => {
-                self.on_transfer(member, place(message.to.value()));
+                self.on_snapshot_part(member, slot_of(message.to.value()));
             }
             Body::Raft(_)
             | Body::Append(_)
@@ -229,8 +231,8 @@ impl<W: Workload> World<W> {
         let here = &mut self.members[member];
         let replica = here.replica.as_ref().expect("a job comes from a process");
         let covers = Durable { last: replica.log().last(), hard_state: replica.log().hard_state() };
-        demand!(here.job.is_none(), Assertion, "member {} has two jobs", member + 1);
-        let before = self.watch.seen[member].durable;
+        ensure!(here.job.is_none(), Assertion, "member {} has two jobs", member + 1);
+        let before = self.safety.seen[member].durable;
         if before.hard_state.term < covers.hard_state.term && before.last < covers.last {
             self.on_new_term(member);
         }
@@ -262,7 +264,7 @@ impl<W: Workload> World<W> {
                 self.on_durable(member, covers);
                 let Some(replica) = &mut self.members[member].replica else { return };
                 replica.synced(local, synced);
-                self.settle(member);
+                self.process_effects(member);
                 if std::mem::take(&mut self.members[member].is_fresh) {
                     self.check_disk(member);
                 }
@@ -274,7 +276,7 @@ impl<W: Workload> World<W> {
             }
             Err(SyncFailure::Failed { file, error }) => {
                 self.marks.hit(Mark::SyncFailed);
-                self.trace.say(format_args!(" failed: {file}: {error}"));
+                self.trace.append(format_args!(" failed: {file}: {error}"));
                 self.die(member, RESTART);
             }
         }
@@ -284,7 +286,7 @@ impl<W: Workload> World<W> {
     pub(crate) fn on_durable(&mut self, member: usize, covers: Durable) {
         let Some(replica) = &self.members[member].replica else { return };
         let held = replica.raft().term_at(covers.last.index);
-        demand!(
+        ensure!(
             held == Some(covers.last.term),
             LogMatching,
             "member {} has synced {}, but holds an entry of term {held:?} there without having \
@@ -292,66 +294,66 @@ impl<W: Workload> World<W> {
             member + 1,
             covers.last
         );
-        self.watch.on_synced(member, covers);
+        self.safety.on_synced(member, covers);
     }
 
     fn on_fatal(&mut self, member: usize, reason: &str) {
-        let fitness = self.members[member].fitness;
-        demand!(
-            fitness != Fitness::Sound || reason.contains("input/output"),
+        let health = self.members[member].health;
+        ensure!(
+            health != Health::Healthy || reason.contains("input/output"),
             Durability,
             "member {} stopped, though its disk is undamaged: {reason}",
             member + 1
         );
         self.marks.hit(Mark::ReadDamaged);
-        self.trace.say(format_args!(" stopped: {reason}"));
+        self.trace.append(format_args!(" stopped: {reason}"));
         self.die(member, RESTART);
     }
 
     /// Sends the reply to an applied proposal to its client.
-    fn reply(&mut self, member: usize, sequence: u64, told: Told) {
+    fn reply(&mut self, member: usize, sequence: u64, response: CommandResponse) {
         let here = &mut self.members[member];
         // Removing the proposal ensures that a second reply is detected.
         let Some(attempt) = here.proposed.remove(&sequence) else {
             violated(
                 Checker::AtMostOnce,
                 format!(
-                    "member {} answers its proposal {sequence}, which is not pending: {told:?}",
+                    "member {} answers its proposal {sequence}, which is not pending: {response:?}",
                     member + 1
                 ),
             );
         };
         let operation = self.clients.operation_of(attempt);
         let number = u64::try_from(operation).expect("operations are few");
-        demand!(
-            told.result.is_err() || told.result == Ok(number),
+        ensure!(
+            response.result.is_err() || response.result == Ok(number),
             AtMostOnce,
-            "member {} answers operation {operation}, its proposal {sequence}, with {told:?}",
+            "member {} answers operation {operation}, its proposal {sequence}, with {response:?}",
             member + 1
         );
-        self.on_novelty(member, operation, told.novelty);
-        let answer = match told.result {
+        self.mark_retry(member, operation, response.source);
+        let answer = match response.result {
             Ok(_) => {
-                let reply = self.canon.borrow().reply_to(operation).cloned();
+                let reply = self.applied_log.borrow().reply_to(operation).cloned();
                 Answer::Response(Response::Reply(reply.expect("the reply was recorded")))
             }
-            Err(error) => Answer::Refusal(error),
+            Err(error) => Answer::Rejection(error),
         };
         self.answer(member, attempt, answer);
     }
 
-    fn on_novelty(&mut self, member: usize, operation: usize, novelty: Novelty) {
-        let is_repeated = match novelty {
-            Novelty::New => false,
-            Novelty::Repeated => true,
-            Novelty::FromSnapshot => {
+    fn mark_retry(&mut self, member: usize, operation: usize, source: ReplySource) {
+        let is_repeated = match source {
+            ReplySource::New => false,
+            ReplySource::Repeated => true,
+            ReplySource::FromSnapshot => {
                 self.marks.hit(Mark::RetryFromSnapshot);
                 true
             }
         };
         if is_repeated {
             self.marks.hit(Mark::RetryAnswered);
-            if self.clients.first_term_of(operation) < self.watch.seen[member].term {
+            if self.clients.first_term_of(operation) < self.safety.seen[member].term {
                 self.marks.hit(Mark::RetryAfterLeader);
             }
         }
@@ -364,7 +366,7 @@ impl<W: Workload> World<W> {
         let unanswered = std::mem::replace(&mut here.proposed, later);
         for attempt in unanswered.into_values() {
             let at = self.now + self.network.latency();
-            self.ask_again_soon(self.clients.operation_of(attempt), at);
+            self.maybe_schedule_retry(self.clients.operation_of(attempt), at);
         }
     }
 
@@ -378,7 +380,7 @@ impl<W: Workload> World<W> {
                 self.marks.hit(mark);
             }
         }
-        self.clients.leaves(attempt, answer, index);
+        self.clients.on_answer_sent(attempt, answer, index);
         let at = self.now + self.network.latency();
         self.queue.push(at, Event::Answer { attempt });
     }

@@ -50,7 +50,7 @@ impl Trace {
     }
 
     /// Appends text to the line of the current event.
-    pub(crate) fn say(&mut self, what: Arguments<'_>) {
+    pub(crate) fn append(&mut self, what: Arguments<'_>) {
         if self.lines.is_some() {
             self.line.write_fmt(what).expect("writing to a string succeeds");
         }
@@ -76,7 +76,7 @@ impl Trace {
     }
 
     /// Returns whether lines are written.
-    pub(crate) fn is_spoken(&self) -> bool {
+    pub(crate) fn is_enabled(&self) -> bool {
         self.lines.is_some()
     }
 

@@ -3,9 +3,9 @@
 
 use quorate_log::{Log, MemDisk, snapshots};
 
-use crate::fault::What;
+use crate::fault::Action;
 use crate::marks::Mark;
-use crate::member::{Crash, Fitness, setup};
+use crate::member::{Crash, Health, setup};
 use crate::random::Random;
 use crate::workload::Workload;
 use crate::world::World;
@@ -19,16 +19,16 @@ pub(crate) struct CutTransfer {
     /// True while the member is cut off, which lasts until it needs a snapshot.
     is_cut: bool,
     /// The number of interruptions so far.
-    struck: u32,
+    hits: u32,
 }
 
 impl<W: Workload> World<W> {
     /// Cuts a member off from all others.
     pub(crate) fn cut_until_behind(&mut self, number: usize, member: usize) {
-        if self.ambush.transfer.is_some() {
+        if self.triggers.transfer.is_some() {
             return;
         }
-        self.ambush.transfer = Some(CutTransfer { number, member, is_cut: true, struck: 0 });
+        self.triggers.transfer = Some(CutTransfer { number, member, is_cut: true, hits: 0 });
         for other in (0..self.members.len()).filter(|other| *other != member) {
             self.network.cut(member, other);
             self.network.cut(other, member);
@@ -36,47 +36,48 @@ impl<W: Workload> World<W> {
     }
 
     /// Reconnects the isolated member once the leader has compacted the entries that it needs.
-    pub(crate) fn maybe_mend_behind(&mut self) {
-        let Some(fault) = self.ambush.transfer.filter(|fault| fault.is_cut) else { return };
+    pub(crate) fn maybe_reconnect_lagging(&mut self) {
+        let Some(fault) = self.triggers.transfer.filter(|fault| fault.is_cut) else { return };
         let raft = |member: usize| self.members[member].replica.as_ref().map(|r| r.raft());
         let base = self.leader().and_then(raft).map(|leader| leader.base().index);
         let last = raft(fault.member).map(|raft| raft.last().index);
         if base > last && last.is_some() {
-            self.mend_links(fault);
+            self.reconnect_lagging(fault);
         }
     }
 
     /// Ends the fault, and reconnects the member if it is still cut off.
-    pub(crate) fn mend_behind(&mut self, number: usize) {
-        let Some(fault) = self.ambush.transfer.filter(|fault| fault.number == number) else {
+    pub(crate) fn end_cut_transfer(&mut self, number: usize) {
+        let Some(fault) = self.triggers.transfer.filter(|fault| fault.number == number) else {
             return;
         };
         if fault.is_cut {
-            self.mend_links(fault);
+            self.reconnect_lagging(fault);
         }
-        self.ambush.transfer = None;
+        self.triggers.transfer = None;
     }
 
-    fn mend_links(&mut self, fault: CutTransfer) {
+    fn reconnect_lagging(&mut self, fault: CutTransfer) {
         for other in (0..self.members.len()).filter(|other| *other != fault.member) {
-            self.mend(fault.member, other);
-            self.mend(other, fault.member);
+            self.restore_link(fault.member, other);
+            self.restore_link(other, fault.member);
         }
-        self.ambush.transfer = Some(CutTransfer { is_cut: false, ..fault });
+        self.triggers.transfer = Some(CutTransfer { is_cut: false, ..fault });
     }
 
     /// May interrupt a snapshot transfer. Called for each part except the first.
-    pub(crate) fn on_transfer(&mut self, sender: usize, receiver: usize) {
-        let Some(fault) = self.ambush.transfer.filter(|fault| fault.member == receiver) else {
+    pub(crate) fn on_snapshot_part(&mut self, sender: usize, receiver: usize) {
+        let Some(fault) = self.triggers.transfer.filter(|fault| fault.member == receiver) else {
             return;
         };
-        let What::CutTransfer { times, down, .. } = self.schedule.faults[fault.number].what else {
+        let Action::CutTransfer { times, down, .. } = self.schedule.faults[fault.number].action
+        else {
             return;
         };
-        if self.healing.is_some() || fault.struck == times || self.random.below(4) > 0 {
+        if self.healing.is_some() || fault.hits == times || self.random.below(4) > 0 {
             return;
         }
-        self.ambush.transfer = Some(CutTransfer { struck: fault.struck + 1, ..fault });
+        self.triggers.transfer = Some(CutTransfer { hits: fault.hits + 1, ..fault });
         self.marks.hit(Mark::TransferBroken);
         let down = self.random.between(1, down.max(1));
         let salt = u32::try_from(self.random.below(1 << 32)).expect("32 bits");
@@ -93,7 +94,7 @@ impl<W: Workload> World<W> {
     /// data is lost, so the member remains healthy.
     pub(crate) fn rot_newest_snapshot(&mut self, member: usize, salt: u32) {
         let here = &self.members[member];
-        if here.is_up() || here.fitness != Fitness::Sound {
+        if here.is_up() || here.health != Health::Healthy {
             return;
         }
         let setup = setup(&self.schedule.settings, 0, here.id, 0);
@@ -108,7 +109,7 @@ impl<W: Workload> World<W> {
             let mut random = Random::new(u64::from(salt), 12);
             let offset = random.below(newest.file_bytes());
             here.disk.rot(newest.name(), offset, 1 << random.below(8));
-            self.members[member].is_older_due = true;
+            self.members[member].needs_older_snapshot = true;
         }
     }
 }

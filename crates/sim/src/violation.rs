@@ -60,11 +60,11 @@ pub(crate) fn violated(checker: Checker, message: String) -> ! {
 }
 
 /// Fails the run unless a condition holds.
-macro_rules! demand {
+macro_rules! ensure {
     ($condition:expr, $checker:ident, $($message:tt)+) => {
         if !$condition {
             $crate::violation::violated($crate::violation::Checker::$checker, format!($($message)+))
         }
     };
 }
-pub(crate) use demand;
+pub(crate) use ensure;

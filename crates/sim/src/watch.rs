@@ -9,9 +9,9 @@ use quorate_raft::{EntryId, HardState, Index, Membership, NodeId, Raft, RoleName
 use quorate_replica::Members;
 
 use crate::marks::{Mark, Marks};
-use crate::network::place;
-use crate::roll::{Key, Roll, is_quorum};
-use crate::violation::demand;
+use crate::network::slot_of;
+use crate::roll::{Key, MembershipChecker, is_quorum};
+use crate::violation::ensure;
 
 /// The state that must survive a member's crash.
 #[derive(Clone, Copy, Debug, Default)]
@@ -22,7 +22,7 @@ pub(crate) struct Durable {
 
 /// The last observed state of a member.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Seen {
+pub(crate) struct Observed {
     /// The member's id with its current data directory. Unset before the first start.
     pub(crate) id: NodeId,
     pub(crate) term: Term,
@@ -38,7 +38,7 @@ pub(crate) struct Seen {
     /// The value of `durable` before the last write.
     pub(crate) durable_before: Durable,
     /// The highest term in which any incarnation has sent a binding message.
-    pub(crate) spoken: Term,
+    pub(crate) sent_term: Term,
     /// The last membership entry in the log, or `None` before the first check.
     pub(crate) membership: Option<Key>,
     /// The last applied membership entry.
@@ -47,8 +47,8 @@ pub(crate) struct Seen {
 
 /// The observed history of the whole cluster.
 #[derive(Debug)]
-pub(crate) struct Watch {
-    pub(crate) seen: Vec<Seen>,
+pub(crate) struct SafetyChecker {
+    pub(crate) seen: Vec<Observed>,
     /// The durable state of lost data directories. Their earlier acknowledgements remain valid.
     lost: BTreeMap<NodeId, Durable>,
     leaders: BTreeMap<Term, NodeId>,
@@ -60,21 +60,21 @@ pub(crate) struct Watch {
     committed_in: Vec<Term>,
     /// The vote of each data directory in each term.
     votes: BTreeMap<(NodeId, Term), NodeId>,
-    pub(crate) roll: Roll,
+    pub(crate) memberships: MembershipChecker,
 }
 
-impl Watch {
+impl SafetyChecker {
     /// Creates the checker. `all` is the number of founders and spare members.
     pub(crate) fn new(founders: Members, all: usize) -> Self {
         Self {
-            seen: vec![Seen::default(); all],
+            seen: vec![Observed::default(); all],
             lost: BTreeMap::new(),
             leaders: BTreeMap::new(),
             starts: BTreeMap::new(),
             committed: Vec::new(),
             committed_in: Vec::new(),
             votes: BTreeMap::new(),
-            roll: Roll::before(founders),
+            memberships: MembershipChecker::before_founding(founders),
         }
     }
 
@@ -97,7 +97,7 @@ impl Watch {
         let durable = self.seen[member].durable;
         let Durable { last, hard_state } = durable;
         let name = member + 1;
-        demand!(
+        ensure!(
             hard_state.term <= raft.term(),
             Durability,
             "member {name} starts in term {}, but term {} was synced",
@@ -105,21 +105,21 @@ impl Watch {
             hard_state.term
         );
         let vote = raft.status().vote;
-        demand!(
+        ensure!(
             hard_state.term < raft.term() || hard_state.vote.is_none() || hard_state.vote == vote,
             Durability,
             "member {name} starts with vote {vote:?} in term {}, but {:?} was synced",
             raft.term(),
             hard_state.vote
         );
-        let spoken = self.seen[member].spoken;
-        demand!(
-            spoken <= raft.term(),
+        let sent_term = self.seen[member].sent_term;
+        ensure!(
+            sent_term <= raft.term(),
             Durability,
-            "member {name} starts in term {}, but has sent messages in term {spoken}",
+            "member {name} starts in term {}, but has sent messages in term {sent_term}",
             raft.term()
         );
-        demand!(
+        ensure!(
             last.index < raft.base().index || raft.term_at(last.index) == Some(last.term),
             Durability,
             "member {name} starts with a log up to {}, but {last} was synced",
@@ -129,27 +129,27 @@ impl Watch {
             self.check_starts(member, raft, 0);
         }
         // A new incarnation's commit index comes only from its snapshot.
-        demand!(
+        ensure!(
             raft.commit() <= self.commit(),
             StateMachineSafety,
             "member {name} starts with a snapshot up to {}; only {} is committed",
             raft.commit(),
             self.commit()
         );
-        self.seen[member] = Seen {
+        self.seen[member] = Observed {
             id: raft.id(),
             term: raft.term(),
             last: raft.last(),
             commit: raft.commit(),
             durable,
-            spoken,
-            ..Seen::default()
+            sent_term,
+            ..Observed::default()
         };
     }
 
     /// Records the loss of a member's disk.
     pub(crate) fn on_lost(&mut self, member: usize) {
-        let Seen { id, durable, .. } = std::mem::take(&mut self.seen[member]);
+        let Observed { id, durable, .. } = std::mem::take(&mut self.seen[member]);
         self.lost.insert(id, durable);
     }
 
@@ -177,15 +177,15 @@ impl Watch {
     }
 
     /// Records that a member sent a message that requires `term` to be durable.
-    pub(crate) fn on_spoken(&mut self, member: usize, term: Term) {
-        let spoken = &mut self.seen[member].spoken;
-        *spoken = term.max(*spoken);
+    pub(crate) fn on_sent(&mut self, member: usize, term: Term) {
+        let sent_term = &mut self.seen[member].sent_term;
+        *sent_term = term.max(*sent_term);
     }
 
     /// Checks and records a vote when it is sent.
     pub(crate) fn on_vote(&mut self, voter: NodeId, term: Term, candidate: NodeId) {
         let before = *self.votes.entry((voter, term)).or_insert(candidate);
-        demand!(
+        ensure!(
             before == candidate,
             OneVote,
             "member {voter} votes for member {candidate} in term {term}; it voted for member \
@@ -212,7 +212,7 @@ impl Watch {
         let (term, commit, last) = (raft.term(), raft.commit(), raft.last());
         let is_founder = raft.is_leader() && raft.is_blank();
         let has_all = || raft.membership().members().all(|voter| self.has_vote(raft, voter));
-        demand!(
+        ensure!(
             !is_founder || has_all(),
             ElectionSafety,
             "member {} founds a cluster in term {term} without the votes of all of {:?}",
@@ -224,19 +224,19 @@ impl Watch {
         let seen = &mut self.seen[member];
         let mut changes = Changes::default();
         let name = member + 1;
-        demand!(
+        ensure!(
             seen.term <= term,
             Monotonicity,
             "the term of member {name} fell from {} to {term}",
             seen.term
         );
-        demand!(
+        ensure!(
             seen.commit <= commit,
             Monotonicity,
             "the commit index of member {name} fell from {} to {commit}",
             seen.commit
         );
-        demand!(
+        ensure!(
             seen.applied <= applied && applied <= commit,
             Monotonicity,
             "member {name} has applied {applied} of {commit}, and had applied {}",
@@ -245,7 +245,7 @@ impl Watch {
         let became_leader = is_leader && (!seen.is_leader || seen.term != term);
         let before = std::mem::replace(&mut seen.last, last);
         let commit_before = std::mem::replace(&mut seen.commit, commit);
-        demand!(
+        ensure!(
             !(seen.is_leader && is_leader && seen.term == term)
                 || raft.term_at(before.index) == Some(before.term),
             LogMatching,
@@ -269,7 +269,7 @@ impl Watch {
         if commit_before < commit {
             // A leader that lost its state may learn the commit index from a snapshot.
             let is_known = commit <= self.commit() && installed.is_some_and(|p| p.index == commit);
-            demand!(
+            ensure!(
                 !is_leader || is_known || raft.term_at(commit) == Some(term),
                 LeaderCompleteness,
                 "the leader of term {term}, member {name}, commits up to {commit} by counting \
@@ -289,12 +289,12 @@ impl Watch {
     fn on_leader(&mut self, member: usize, raft: &Raft) {
         let (name, term) = (member + 1, raft.term());
         let leader = *self.leaders.entry(term).or_insert(raft.id());
-        demand!(
+        ensure!(
             leader == raft.id(),
             ElectionSafety,
             "members {leader} and {name} both lead term {term}"
         );
-        demand!(
+        ensure!(
             is_quorum(raft.membership(), |voter| self.has_vote(raft, voter)),
             ElectionSafety,
             "member {name} leads term {term} without the votes of a quorum of {:?}",
@@ -303,7 +303,7 @@ impl Watch {
         // A leader elected late in an old term need not have entries committed in later terms.
         let count = self.committed_in.partition_point(|committed_in| *committed_in < term);
         let commit = Index::new(u64::try_from(count).expect("lengths fit"));
-        demand!(
+        ensure!(
             commit <= raft.last().index,
             LeaderCompleteness,
             "member {name} leads term {term} with a log up to {}; {commit} is committed",
@@ -312,7 +312,7 @@ impl Watch {
         let base = raft.base().index.value();
         for (at, committed) in (1..).zip(&self.committed[..count]).filter(|(at, _)| base <= *at) {
             let held = raft.term_at(Index::new(at));
-            demand!(
+            ensure!(
                 held == Some(*committed),
                 LeaderCompleteness,
                 "member {name} leads term {term} with an entry of term {held:?} at {at}; one of \
@@ -331,7 +331,7 @@ impl Watch {
             let start = starts[at];
             let before = at.checked_sub(1).map_or(Term::ZERO, |at| starts[at].term);
             let known = *self.starts.entry(start.term).or_insert((start.index, before));
-            demand!(
+            ensure!(
                 known == (start.index, before),
                 LogMatching,
                 "in the log of member {} the entries of term {} begin at {} after term {before}; \
@@ -355,10 +355,10 @@ impl Watch {
         let mut index = from;
         while index < commit {
             index = index.next();
-            let place = usize::try_from(index.value() - 1).expect("indexes are small here");
+            let position = usize::try_from(index.value() - 1).expect("indexes are small here");
             if index < raft.base().index {
-                demand!(
-                    place < self.committed.len(),
+                ensure!(
+                    position < self.committed.len(),
                     StateMachineSafety,
                     "member {name} installed a snapshot up to {}; only {} is committed",
                     raft.base(),
@@ -367,8 +367,8 @@ impl Watch {
                 continue;
             }
             let term = raft.term_at(index).unwrap_or_default();
-            match self.committed.get(place) {
-                Some(committed) => demand!(
+            match self.committed.get(position) {
+                Some(committed) => ensure!(
                     *committed == term,
                     StateMachineSafety,
                     "member {name} commits an entry of term {term} at {index}, but the committed \
@@ -384,7 +384,7 @@ impl Watch {
 
     /// Returns the last durable entry of a data directory, even if the directory was lost since.
     pub(crate) fn durable_last(&self, id: NodeId) -> EntryId {
-        let present = &self.seen[place(id.value())];
+        let present = &self.seen[slot_of(id.value())];
         let lost = || self.lost.get(&id).copied().unwrap_or_default();
         if present.id == id { present.durable.last } else { lost().last }
     }
@@ -392,17 +392,17 @@ impl Watch {
     /// Returns whether the entry at `index` is known to be durable in a data directory.
     pub(crate) fn holds(&self, id: NodeId, index: Index) -> bool {
         let last = self.durable_last(id);
-        let place = usize::try_from(index.value()).expect("indexes are small here");
-        let term = place.checked_sub(1).and_then(|place| self.committed.get(place));
+        let position = usize::try_from(index.value()).expect("indexes are small here");
+        let term = position.checked_sub(1).and_then(|position| self.committed.get(position));
         index <= last.index && term.is_none_or(|term| *term <= last.term)
     }
 
     /// Returns the memberships committed since the last call.
-    pub(crate) fn decide_memberships(&mut self) -> Vec<Key> {
+    pub(crate) fn commit_memberships(&mut self) -> Vec<Key> {
         let (commit, committed) = (self.commit(), &self.committed);
-        self.roll.on_committed(commit, |index| {
-            let place = usize::try_from(index.value() - 1).expect("indexes are small here");
-            committed[place]
+        self.memberships.on_committed(commit, |index| {
+            let position = usize::try_from(index.value() - 1).expect("indexes are small here");
+            committed[position]
         })
     }
 
@@ -420,13 +420,13 @@ impl Watch {
     pub(crate) fn check_durable(
         &self,
         membership: &Membership,
-        decided: &[Key],
+        new_memberships: &[Key],
         marks: &mut Marks,
     ) {
         let commit = self.commit();
         self.check_durable_by(membership, commit);
-        for key in decided {
-            if let Some(entry) = self.roll.get(*key) {
+        for key in new_memberships {
+            if let Some(entry) = self.memberships.get(*key) {
                 self.check_durable_by(&entry.members.membership, key.0);
             }
         }
@@ -437,7 +437,7 @@ impl Watch {
     }
 
     fn check_durable_by(&self, membership: &Membership, index: Index) {
-        demand!(
+        ensure!(
             is_quorum(membership, |id| self.holds(id, index)),
             Durability,
             "entry {index} is committed, but durable on members {:?} only, of {membership:?}",

@@ -19,7 +19,7 @@ const VOTERS_MAX: usize = 7;
 /// A kind of membership change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-pub enum Wish {
+pub enum ChangeKind {
     /// Adds a learner.
     Learner,
     /// Promotes a learner.
@@ -39,7 +39,8 @@ pub enum Wish {
     /// Adds a removed member again, which must be rejected.
     Former,
     /// Adds a non-member directly as a voter, which must be rejected.
-    Stranger,
+    #[serde(rename = "stranger")]
+    NonMember,
 }
 
 /// A requested membership.
@@ -55,7 +56,7 @@ pub(crate) struct Plan {
 
 /// The operator's knowledge about the cluster, apart from the membership.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Known<'a> {
+pub(crate) struct ClusterView<'a> {
     pub(crate) leader: Option<NodeId>,
     /// The nodes that can be added.
     pub(crate) spares: &'a [NodeId],
@@ -66,8 +67,8 @@ pub(crate) struct Known<'a> {
 }
 
 /// Returns a member's context, which contains a fictitious address.
-pub(crate) fn context(member: NodeId, place: u64) -> Bytes {
-    Bytes::from(format!("member {member} at {place}"))
+pub(crate) fn context(member: NodeId, address: u64) -> Bytes {
+    Bytes::from(format!("member {member} at {address}"))
 }
 
 /// Returns the initial members.
@@ -77,9 +78,9 @@ pub(crate) fn founders(members: usize) -> Members {
     Members { contexts, ..Members::from(Membership::of_voters(all)) }
 }
 
-impl Wish {
+impl ChangeKind {
     /// All kinds, repeated according to their weight.
-    const USUAL: &[Self] = &[
+    const WEIGHTED: &[Self] = &[
         Self::Learner,
         Self::Learner,
         Self::Learner,
@@ -97,23 +98,23 @@ impl Wish {
         Self::Several,
         Self::Same,
         Self::Former,
-        Self::Stranger,
+        Self::NonMember,
     ];
 
     /// Returns whether the change must be rejected.
     pub(crate) fn is_forbidden(self) -> bool {
-        matches!(self, Self::Former | Self::Stranger)
+        matches!(self, Self::Former | Self::NonMember)
     }
 
     pub(crate) fn draw(random: &mut Random) -> Self {
-        Self::USUAL[random.place(Self::USUAL.len())]
+        Self::WEIGHTED[random.index(Self::WEIGHTED.len())]
     }
 
     /// Plans the change. Returns `None` if no member is suitable or the result is not allowed.
     pub(crate) fn plan(
         self,
         members: &Members,
-        known: Known<'_>,
+        known: ClusterView<'_>,
         random: &mut Random,
     ) -> Option<Plan> {
         let mut draft = Draft::new(members, known, random);
@@ -122,26 +123,26 @@ impl Wish {
                 draft.add()?;
             }
             Self::Promote => {
-                let learner = draft.a_learner()?;
+                let learner = draft.pick_learner()?;
                 draft.promote(learner);
             }
             Self::Demote => {
-                let voter = draft.a_voter()?;
+                let voter = draft.pick_voter()?;
                 draft.demote(voter);
             }
             Self::Remove => {
-                let member = draft.a_member()?;
+                let member = draft.pick_member()?;
                 draft.remove(member);
             }
             Self::RemoveLeader => {
                 let leader = known.leader.filter(|leader| draft.voters.contains(leader))?;
-                draft.let_go(leader);
+                draft.remove_or_demote(leader);
             }
-            Self::Replace => match draft.a_learner() {
+            Self::Replace => match draft.pick_learner() {
                 Some(learner) => {
-                    let voter = draft.a_voter()?;
+                    let voter = draft.pick_voter()?;
                     draft.promote(learner);
-                    draft.let_go(voter);
+                    draft.remove_or_demote(voter);
                 }
                 None => {
                     draft.add()?;
@@ -150,20 +151,20 @@ impl Wish {
             },
             Self::Several => draft.shuffle(),
             Self::Same => {
-                let member = draft.a_member()?;
-                let place = draft.random.between(1, 9);
-                draft.contexts.insert(member, context(member, place));
+                let member = draft.pick_member()?;
+                let address = draft.random.between(1, 9);
+                draft.contexts.insert(member, context(member, address));
             }
             Self::Former => {
                 let former = draft.pick(&members.removed.iter().copied().collect())?;
                 draft.learners.insert(former);
             }
-            Self::Stranger => {
-                let stranger = draft.add()?;
-                draft.promote(stranger);
+            Self::NonMember => {
+                let non_member = draft.add()?;
+                draft.promote(non_member);
             }
         }
-        draft.leave_replacements();
+        draft.preserve_replacements();
         draft.end(self == Self::Same)
     }
 }
@@ -177,12 +178,12 @@ struct Draft<'a> {
     is_first_step: bool,
     /// The minimum number of remaining voters.
     fewest: usize,
-    known: Known<'a>,
+    known: ClusterView<'a>,
     random: &'a mut Random,
 }
 
 impl<'a> Draft<'a> {
-    fn new(members: &Members, known: Known<'a>, random: &'a mut Random) -> Self {
+    fn new(members: &Members, known: ClusterView<'a>, random: &'a mut Random) -> Self {
         let Membership { incoming, outgoing: _, learners, learners_next } = &members.membership;
         let voters = incoming.clone();
         let learners: BTreeSet<NodeId> = learners.union(learners_next).copied().collect();
@@ -201,21 +202,21 @@ impl<'a> Draft<'a> {
     }
 
     fn pick(&mut self, from: &BTreeSet<NodeId>) -> Option<NodeId> {
-        from.iter().nth(self.random.place(from.len())).copied()
+        from.iter().nth(self.random.index(from.len())).copied()
     }
 
-    fn a_learner(&mut self) -> Option<NodeId> {
+    fn pick_learner(&mut self) -> Option<NodeId> {
         let learners = self.learners.clone();
         self.pick(&learners)
     }
 
     /// Picks a voter, preferring one whose disk is lost.
-    fn a_voter(&mut self) -> Option<NodeId> {
+    fn pick_voter(&mut self) -> Option<NodeId> {
         let voters = self.voters.clone();
         self.lost_of(&voters).or_else(|| self.pick(&voters))
     }
 
-    fn a_member(&mut self) -> Option<NodeId> {
+    fn pick_member(&mut self) -> Option<NodeId> {
         let members = self.voters.union(&self.learners).copied().collect();
         self.lost_of(&members).or_else(|| self.pick(&members))
     }
@@ -227,7 +228,7 @@ impl<'a> Draft<'a> {
 
     /// Adds a spare as a learner.
     fn add(&mut self) -> Option<NodeId> {
-        let spare = self.known.spares.get(self.random.place(self.known.spares.len()))?;
+        let spare = self.known.spares.get(self.random.index(self.known.spares.len()))?;
         self.learners.insert(*spare);
         self.contexts.insert(*spare, context(*spare, 0));
         Some(*spare)
@@ -252,7 +253,7 @@ impl<'a> Draft<'a> {
 
     /// Keeps or removes both data directories of a member whose directory is being replaced. An
     /// operator knows members only by number.
-    fn leave_replacements(&mut self) {
+    fn preserve_replacements(&mut self) {
         let (voters, learners) = &self.before;
         let replaced = |id: &NodeId| learners.iter().find(|next| next.value() == id.value());
         let replaced = voters.iter().filter_map(|voter| Some((*voter, *replaced(voter)?)));
@@ -268,7 +269,7 @@ impl<'a> Draft<'a> {
         }
     }
 
-    fn let_go(&mut self, voter: NodeId) {
+    fn remove_or_demote(&mut self, voter: NodeId) {
         if self.random.below(3) == 0 {
             self.demote(voter);
         } else {
@@ -280,7 +281,7 @@ impl<'a> Draft<'a> {
     /// instead.
     fn shuffle(&mut self) {
         if self.random.below(4) == 0 {
-            let last = self.a_voter();
+            let last = self.pick_voter();
             for voter in self.voters.clone().into_iter().filter(|voter| Some(*voter) != last) {
                 self.demote(voter);
             }
@@ -307,8 +308,8 @@ impl<'a> Draft<'a> {
         let is_changed = before != (voters.clone(), learners.clone());
         let is_few = voters.len() < fewest.min(before.0.len());
         let unreliable = voters.intersection(known.unreliable).count();
-        let is_wise = !voters.is_empty() && voters.len() <= VOTERS_MAX && !is_few;
-        (is_wise && is_changed != is_same && 2 * unreliable < voters.len()).then_some(Plan {
+        let is_allowed = !voters.is_empty() && voters.len() <= VOTERS_MAX && !is_few;
+        (is_allowed && is_changed != is_same && 2 * unreliable < voters.len()).then_some(Plan {
             voters,
             learners,
             contexts,
@@ -322,7 +323,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_asked_for_leaves_a_majority_of_reliable_voters() {
+    fn plans_keep_a_majority_of_reliable_voters() {
         let unreliable: BTreeSet<NodeId> = [0, 1].map(id).into();
         let spares = [5, 6, 7].map(id);
         let mut plans = 0;
@@ -330,26 +331,27 @@ mod tests {
             let mut random = Random::new(seed, 1);
             let mut members = founders(5);
             for _ in 0..20 {
-                let wish = Wish::draw(&mut random);
+                let change = ChangeKind::draw(&mut random);
                 let spares: Vec<NodeId> = spares
                     .into_iter()
                     .filter(|id| !members.membership.is_member(*id))
                     .filter(|id| !members.removed.contains(id))
                     .collect();
-                let known = Known {
+                let known = ClusterView {
                     leader: members.membership.incoming.first().copied(),
                     spares: &spares,
                     lost: &[id(0)],
                     unreliable: &unreliable,
                 };
-                let Some(plan) = wish.plan(&members, known, &mut random) else { continue };
+                let Some(plan) = change.plan(&members, known, &mut random) else { continue };
                 plans += 1;
                 let of_them = plan.voters.intersection(&unreliable).count();
-                assert!(2 * of_them < plan.voters.len(), "{wish:?} {plan:?}");
-                assert!(plan.voters.is_disjoint(&plan.learners), "{wish:?} {plan:?}");
-                let wished = |id: &NodeId| plan.voters.contains(id) || plan.learners.contains(id);
-                assert!(plan.contexts.keys().all(wished), "{wish:?} {plan:?}");
-                if !wish.is_forbidden() {
+                assert!(2 * of_them < plan.voters.len(), "{change:?} {plan:?}");
+                assert!(plan.voters.is_disjoint(&plan.learners), "{change:?} {plan:?}");
+                let is_requested =
+                    |id: &NodeId| plan.voters.contains(id) || plan.learners.contains(id);
+                assert!(plan.contexts.keys().all(is_requested), "{change:?} {plan:?}");
+                if !change.is_forbidden() {
                     members.membership.incoming = plan.voters;
                     members.membership.learners = plan.learners;
                 }

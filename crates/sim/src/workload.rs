@@ -42,7 +42,7 @@ pub trait Workload: Clone + Debug + Sync {
 
     /// Observes a response that a client received. Implement this if requests depend on earlier
     /// responses.
-    fn told(&mut self, _operation: &Operation<Self>) {}
+    fn on_response(&mut self, _operation: &Operation<Self>) {}
 
     /// Checks a run's history against the workload's own rules, for example that no lock had two
     /// holders. The generic checks have already passed (see [`check`](crate::check())).
@@ -133,7 +133,7 @@ pub enum Outcome<W: Workload> {
         reply: Option<Reply<W>>,
     },
     /// The operation was rejected and had no effect.
-    Refused,
+    Rejected,
 }
 
 /// All client operations of a run.
@@ -150,7 +150,7 @@ impl<W: Workload> Operation<W> {
     pub(crate) fn returned(&self) -> Option<u64> {
         match &self.outcome {
             Outcome::Returned { at, .. } => Some(*at),
-            Outcome::Unknown { .. } | Outcome::Refused => None,
+            Outcome::Unknown { .. } | Outcome::Rejected => None,
         }
     }
 }

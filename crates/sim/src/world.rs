@@ -11,22 +11,22 @@ use std::rc::Rc;
 use quorate_raft::{Message, NodeId};
 use quorate_replica::{Body, PeerMessage};
 
-use crate::ambush::Ambush;
-use crate::canon::Canon;
+use crate::ambush::Triggers;
+use crate::canon::AppliedLog;
 use crate::clients::Clients;
-use crate::describe::{Brief, State};
+use crate::describe::{EventSummary, MemberSummary};
 use crate::losses::Losses;
 use crate::marks::{Mark, Marks};
 use crate::member::Member;
-use crate::network::{Arrival, Network, place};
+use crate::network::{Delivery, Network, slot_of};
 use crate::operator::Operator;
 use crate::queue::{Queue, Time};
 use crate::random::Random;
 use crate::schedule::Schedule;
 use crate::sessions::limits;
 use crate::trace::Trace;
-use crate::violation::{Checker, demand, violated};
-use crate::watch::Watch;
+use crate::violation::{Checker, ensure, violated};
+use crate::watch::SafetyChecker;
 use crate::wish::founders;
 use crate::workload::{Reply, Workload};
 
@@ -34,7 +34,7 @@ use crate::workload::{Reply, Workload};
 const MOMENT_EVENTS_MAX: u64 = 200_000;
 
 /// The interval of the expensive checks, in simulated time.
-pub(crate) const LOOK_INTERVAL: Time = 60_000_000;
+pub(crate) const INSPECT_INTERVAL: Time = 60_000_000;
 
 /// The complete state of a simulation.
 ///
@@ -53,18 +53,18 @@ pub(crate) struct World<W: Workload> {
     pub(crate) members: Vec<Member<W::Machine>>,
     pub(crate) clients: Clients<W>,
     pub(crate) network: Network,
-    pub(crate) watch: Watch,
-    pub(crate) canon: Rc<RefCell<Canon<Reply<W>>>>,
+    pub(crate) safety: SafetyChecker,
+    pub(crate) applied_log: Rc<RefCell<AppliedLog<Reply<W>>>>,
     pub(crate) marks: Marks,
     pub(crate) trace: Trace,
     /// The random stream for all purposes that have no stream of their own.
     pub(crate) random: Random,
-    pub(crate) arrivals: Vec<Arrival>,
+    pub(crate) deliveries: Vec<Delivery>,
     /// True while a member handles a forged message.
     pub(crate) is_forged: bool,
     /// The state of the healing phase, once it has begun.
     pub(crate) healing: Option<crate::heal::Healing>,
-    pub(crate) ambush: Ambush,
+    pub(crate) triggers: Triggers,
     pub(crate) operator: Operator,
     pub(crate) losses: Losses,
     pub(crate) is_over: bool,
@@ -84,13 +84,13 @@ pub(crate) enum Event {
     /// A snapshot job completes.
     SnapshotDone { member: usize, number: u64 },
     /// A process starts.
-    Start { member: usize, life: u32 },
+    Start { member: usize, incarnation: u32 },
     /// A member learns that a connection was made.
-    Connected { member: usize, peer: usize, life: u32 },
+    Connected { member: usize, peer: usize, incarnation: u32 },
     /// A member learns that a connection broke.
-    Disconnected { member: usize, peer: NodeId, life: u32 },
+    Disconnected { member: usize, peer: NodeId, incarnation: u32 },
     /// A member resumes work that it had deferred.
-    Continue { member: usize, life: u32 },
+    Continue { member: usize, incarnation: u32 },
     /// A fault of the schedule starts.
     Fault { number: usize },
     /// A fault of the schedule ends.
@@ -98,23 +98,23 @@ pub(crate) enum Event {
     /// A client begins its next operation.
     Begin { client: usize },
     /// An attempt at an operation reaches a member.
-    Ask { attempt: usize, member: usize },
+    Request { attempt: usize, member: usize },
     /// An answer reaches its client.
     Answer { attempt: usize },
     /// A rejection reaches its client.
-    Refuse { attempt: usize },
+    Reject { attempt: usize },
     /// A client's retry may be due.
-    AskAgain { operation: usize },
+    Retry { operation: usize },
     /// A client's request times out.
     GiveUp { operation: usize },
     /// The expensive checks run on a member.
-    Look { member: usize },
+    Inspect { member: usize },
     /// The fault phase ends and at least a quorum is healed.
     Heal,
     /// The liveness checker tests whether the cluster has recovered.
     CheckHealing,
     /// A removed member stops permanently.
-    TakeAway { member: usize },
+    Decommission { member: usize },
 }
 
 impl<W: Workload> World<W> {
@@ -133,15 +133,15 @@ impl<W: Workload> World<W> {
             members: (0..all).map(Member::new).collect(),
             clients: Clients::new(workload, settings, seed),
             network: Network::new(settings, schedule.rates, seed),
-            watch: Watch::new(founders(settings.members), all),
-            canon: Rc::new(RefCell::new(Canon::new(limits(settings)))),
+            safety: SafetyChecker::new(founders(settings.members), all),
+            applied_log: Rc::new(RefCell::new(AppliedLog::new(limits(settings)))),
             marks: Marks::default(),
             trace: Trace::new(lines, every),
             random: Random::new(seed, 4),
-            arrivals: Vec::new(),
+            deliveries: Vec::new(),
             is_forged: false,
             healing: None,
-            ambush: Ambush::default(),
+            triggers: Triggers::default(),
             operator: Operator::default(),
             losses: Losses::default(),
             is_over: false,
@@ -156,8 +156,8 @@ impl<W: Workload> World<W> {
     pub(crate) fn take_marks(&mut self) -> Marks {
         let mut marks = std::mem::take(&mut self.marks);
         // A state machine that panicked may still hold the borrow.
-        if let Ok(canon) = self.canon.try_borrow() {
-            marks.merge(&canon.marks);
+        if let Ok(applied_log) = self.applied_log.try_borrow() {
+            marks.merge(&applied_log.marks);
         }
         marks
     }
@@ -168,10 +168,10 @@ impl<W: Workload> World<W> {
             // Spare members start when they are added.
             if member < self.schedule.settings.members {
                 let at = self.random.between(1, 20_000);
-                self.queue.push(at, Event::Start { member, life: 0 });
+                self.queue.push(at, Event::Start { member, incarnation: 0 });
             }
-            let first = self.random.below(LOOK_INTERVAL);
-            self.queue.push(first, Event::Look { member });
+            let first = self.random.below(INSPECT_INTERVAL);
+            self.queue.push(first, Event::Inspect { member });
         }
         for client in 0..self.clients.count() {
             let at = self.schedule.settings.quiet + self.clients.pause(client);
@@ -204,22 +204,22 @@ impl<W: Workload> World<W> {
                 return;
             }
             events = if at == moment { events + 1 } else { 0 };
-            demand!(
+            ensure!(
                 events < MOMENT_EVENTS_MAX,
                 Liveness,
                 "{events} events occurred without time advancing"
             );
             moment = at;
             self.now = at;
-            self.happen(event);
+            self.process_event(event);
         }
     }
 
-    fn happen(&mut self, event: Event) {
+    fn process_event(&mut self, event: Event) {
         let Some(event) = self.postpone(event) else { return };
-        if let Event::Look { member } = event {
+        if let Event::Inspect { member } = event {
             // An inspection changes nothing, so it is not part of the trace.
-            self.look(member);
+            self.inspect(member);
             return;
         }
         self.begin(&event);
@@ -227,9 +227,9 @@ impl<W: Workload> World<W> {
         if let Some(member) = member {
             self.on_waking(member);
         }
-        self.carry_out(event);
+        self.dispatch(event);
         if let Some(member) = member {
-            self.note(member);
+            self.trace_state(member);
         }
         self.trace.end();
     }
@@ -238,7 +238,7 @@ impl<W: Workload> World<W> {
     fn postpone(&mut self, event: Event) -> Option<Event> {
         let Some(member) = event.member() else { return Some(event) };
         let until = self.members[member].paused_until;
-        if until <= self.now || matches!(event, Event::Start { .. } | Event::Look { .. }) {
+        if until <= self.now || matches!(event, Event::Start { .. } | Event::Inspect { .. }) {
             return Some(event);
         }
         if let Event::Timer { .. } = event {
@@ -256,53 +256,57 @@ impl<W: Workload> World<W> {
         if std::mem::take(&mut self.members[member].paused_until) == 0 {
             return;
         }
-        let term = self.watch.seen[member].term;
-        let is_deposed = self.watch.seen.iter().any(|seen| seen.is_leader && term < seen.term);
+        let term = self.safety.seen[member].term;
+        let is_deposed = self.safety.seen.iter().any(|seen| seen.is_leader && term < seen.term);
         if self.members[member].is_leader() && is_deposed {
             self.marks.hit(Mark::WokeDeposed);
         }
     }
 
-    fn carry_out(&mut self, event: Event) {
+    fn dispatch(&mut self, event: Event) {
         match event {
             Event::Arrive { message, connection } => self.arrive(message, connection),
             Event::Timer { member } => self.on_timer(member),
             Event::Synced { member, number } => self.on_synced(member, number),
             Event::SnapshotDone { member, number } => self.on_snapshot_done(member, number),
-            Event::Start { member, life } => self.start(member, life),
-            Event::Connected { member, peer, life } => self.on_connected(member, peer, life),
-            Event::Disconnected { member, peer, life } => self.on_disconnected(member, peer, life),
-            Event::Continue { member, life } => {
-                if self.members[member].life == life {
-                    self.settle(member);
+            Event::Start { member, incarnation } => self.start(member, incarnation),
+            Event::Connected { member, peer, incarnation } => {
+                self.on_connected(member, peer, incarnation)
+            }
+            Event::Disconnected { member, peer, incarnation } => {
+                self.on_disconnected(member, peer, incarnation)
+            }
+            Event::Continue { member, incarnation } => {
+                if self.members[member].incarnation == incarnation {
+                    self.process_effects(member);
                 }
             }
-            Event::Fault { number } => self.inflict(number),
-            Event::FaultEnds { number } => self.relieve(number),
+            Event::Fault { number } => self.inject(number),
+            Event::FaultEnds { number } => self.end_fault(number),
             Event::Begin { client } => self.begin_operation(client),
-            Event::Ask { attempt, member } => self.ask(attempt, member),
+            Event::Request { attempt, member } => self.on_request(attempt, member),
             Event::Answer { attempt } => self.on_answer(attempt),
-            Event::Refuse { attempt } => self.on_refused_by(attempt),
-            Event::AskAgain { operation } => self.ask_again(operation),
+            Event::Reject { attempt } => self.on_rejected(attempt),
+            Event::Retry { operation } => self.on_retry_timer(operation),
             Event::GiveUp { operation } => {
                 if self.clients.give_up(operation) {
                     self.marks.hit(Mark::ClientGaveUp);
                 }
             }
-            Event::Look { .. } => unreachable!("inspections are handled by the caller"),
+            Event::Inspect { .. } => unreachable!("inspections are handled by the caller"),
             Event::Heal => self.heal(),
             Event::CheckHealing => self.check_healing(),
-            Event::TakeAway { member } => self.take_away(member),
+            Event::Decommission { member } => self.decommission(member),
         }
     }
 
     fn arrive(&mut self, message: PeerMessage, connection: Option<u32>) {
-        let (from, to) = (place(message.from.value()), place(message.to.value()));
+        let (from, to) = (slot_of(message.from.value()), slot_of(message.to.value()));
         if !self.network.arrives(from, to, connection) {
             self.marks.hit(Mark::CutOff);
             return;
         }
-        if connection.is_none() && message.term < self.watch.seen[to].term {
+        if connection.is_none() && message.term < self.safety.seen[to].term {
             self.marks.hit(Mark::ReplayedTerm);
         }
         if connection.is_none() && self.healing.is_none() {
@@ -318,7 +322,7 @@ impl<W: Workload> World<W> {
         }
         let Some(replica) = &mut here.replica else { return };
         replica.receive(now, message);
-        self.settle(to);
+        self.process_effects(to);
     }
 
     fn on_timer(&mut self, member: usize) {
@@ -330,7 +334,7 @@ impl<W: Workload> World<W> {
         let Some(replica) = &mut self.members[member].replica else { return };
         if replica.deadline() <= now {
             replica.timeout(now);
-            self.settle(member);
+            self.process_effects(member);
         } else {
             self.set_timer(member);
         }
@@ -345,13 +349,13 @@ impl<W: Workload> World<W> {
     fn begin(&mut self, event: &Event) {
         let member = event.member();
         let number = member.map_or(0, |member| member + 1);
-        if self.trace.is_spoken() {
+        if self.trace.is_enabled() {
             let who = match (member, event) {
                 (Some(_), _) => format!("m{number}"),
                 (None, Event::Begin { client }) => format!("c{}", client + 1),
                 (None, _) => "-".to_owned(),
             };
-            let what = Brief { event, world: self };
+            let what = EventSummary { event, world: self };
             self.trace_line(&who, &what.to_string());
         } else {
             self.trace.begin(self.now, "", format_args!(""));
@@ -364,15 +368,15 @@ impl<W: Workload> World<W> {
     }
 
     /// Adds a member's state to the trace.
-    fn note(&mut self, member: usize) {
+    fn trace_state(&mut self, member: usize) {
         let Some(replica) = &self.members[member].replica else { return };
         let (raft, applied) = (replica.raft(), replica.applied());
         self.trace.add(raft.term().value() << 2 | crate::describe::role_code(raft.role()));
         self.trace.add(raft.last().index.value() << 32 | raft.commit().value());
         self.trace.add(applied.index.value() << 32 | raft.membership_index().value());
-        if self.trace.is_spoken() {
-            let state = State { replica }.to_string();
-            self.trace.say(format_args!(" | {state}"));
+        if self.trace.is_enabled() {
+            let state = MemberSummary { replica }.to_string();
+            self.trace.append(format_args!(" | {state}"));
         }
     }
 }
@@ -380,16 +384,16 @@ impl<W: Workload> World<W> {
 /// Returns whether a message is addressed to the data directory `id`. During a founding, vote
 /// requests are addressed by member number only.
 fn reaches(message: &PeerMessage, id: NodeId) -> bool {
-    let is_question =
+    let is_vote_request =
         matches!(message.body, Body::Raft(Message::PreVote { .. } | Message::Vote { .. }));
-    message.to == id || is_question && message.to.directory() == 0
+    message.to == id || is_vote_request && message.to.directory() == 0
 }
 
 impl Event {
     /// Returns the member at which the event occurs, if any.
     pub(crate) fn member(&self) -> Option<usize> {
         match self {
-            Self::Arrive { message, .. } => Some(place(message.to.value())),
+            Self::Arrive { message, .. } => Some(slot_of(message.to.value())),
             Self::Timer { member }
             | Self::Synced { member, .. }
             | Self::SnapshotDone { member, .. }
@@ -397,15 +401,15 @@ impl Event {
             | Self::Connected { member, .. }
             | Self::Disconnected { member, .. }
             | Self::Continue { member, .. }
-            | Self::Ask { member, .. }
-            | Self::TakeAway { member }
-            | Self::Look { member } => Some(*member),
+            | Self::Request { member, .. }
+            | Self::Decommission { member }
+            | Self::Inspect { member } => Some(*member),
             Self::Fault { .. }
             | Self::FaultEnds { .. }
             | Self::Begin { .. }
             | Self::Answer { .. }
-            | Self::Refuse { .. }
-            | Self::AskAgain { .. }
+            | Self::Reject { .. }
+            | Self::Retry { .. }
             | Self::GiveUp { .. }
             | Self::Heal
             | Self::CheckHealing => None,
@@ -425,16 +429,16 @@ impl Event {
             Self::Fault { .. } => 8,
             Self::FaultEnds { .. } => 9,
             Self::Begin { .. } => 10,
-            Self::Ask { .. } => 11,
+            Self::Request { .. } => 11,
             Self::Answer { .. } => 12,
-            Self::Refuse { .. } => 13,
+            Self::Reject { .. } => 13,
             Self::GiveUp { .. } => 14,
-            Self::Look { .. } => 15,
+            Self::Inspect { .. } => 15,
             Self::Heal => 16,
             Self::CheckHealing => 17,
             Self::SnapshotDone { .. } => 18,
-            Self::TakeAway { .. } => 19,
-            Self::AskAgain { .. } => 20,
+            Self::Decommission { .. } => 19,
+            Self::Retry { .. } => 20,
         }
     }
 }

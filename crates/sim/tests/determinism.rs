@@ -15,7 +15,7 @@ use std::sync::{Arc, Mutex};
 use std::thread;
 
 use quorate_sim::{
-    Fault, Outcome, Profile, Schedule, ScheduleError, What, parted, record, run, run_traced,
+    Action, Fault, Outcome, Profile, Schedule, ScheduleError, divergence, record, run, run_traced,
 };
 
 const SECOND: u64 = 1_000_000;
@@ -29,12 +29,12 @@ fn schedules() -> impl Iterator<Item = Schedule> {
     profiles.into_iter().zip(1..).flat_map(|(name, number)| {
         let profile = Profile::from_str(name).expect("a profile");
         [number, 0x8000_0000_0000_0000 + number]
-            .map(|seed| Schedule::draw(&profile, seed, Some(3 * SECOND)))
+            .map(|seed| Schedule::generate(&profile, seed, Some(3 * SECOND)))
     })
 }
 
 /// Returns the comparable parts of an outcome.
-fn told(outcome: &Outcome) -> impl PartialEq + std::fmt::Debug + use<> {
+fn fingerprint(outcome: &Outcome) -> impl PartialEq + std::fmt::Debug + use<> {
     let Outcome { failure, hash, events, simulated, operations, marks, trace_error, hashes } =
         outcome;
     assert!(trace_error.is_none(), "{trace_error:?}");
@@ -48,22 +48,30 @@ fn the_same_schedule_gives_the_same_run() {
         let name = format!("{}, seed {}", schedule.profile, schedule.seed);
         assert!(first.events > EVERY && !first.hashes.is_empty(), "{name}: nothing happened");
         let again = run_traced(&schedule, None, EVERY);
-        assert_eq!(told(&first), told(&again), "{name}, again");
+        assert_eq!(fingerprint(&first), fingerprint(&again), "{name}, again");
         let elsewhere = {
             let schedule = schedule.clone();
-            thread::spawn(move || told(&run_traced(&schedule, None, EVERY)))
+            thread::spawn(move || fingerprint(&run_traced(&schedule, None, EVERY)))
         };
-        assert_eq!(told(&first), elsewhere.join().expect("it runs"), "{name}, another thread");
+        assert_eq!(
+            fingerprint(&first),
+            elsewhere.join().expect("it runs"),
+            "{name}, another thread"
+        );
     }
 }
 
 #[test]
-fn a_schedule_is_drawn_from_its_seed_alone() {
+fn a_schedule_depends_only_on_its_seed() {
     let (first, second): (Vec<_>, Vec<_>) = (schedules().collect(), schedules().collect());
     assert_eq!(first, second);
     let hashes: Vec<u64> = first.iter().map(|schedule| run(schedule).hash).collect();
-    for (place, hash) in hashes.iter().enumerate() {
-        assert!(!hashes[..place].contains(hash), "two schedules, one run: {:?}", first[place]);
+    for (position, hash) in hashes.iter().enumerate() {
+        assert!(
+            !hashes[..position].contains(hash),
+            "two schedules, one run: {:?}",
+            first[position]
+        );
     }
 }
 
@@ -75,8 +83,8 @@ fn a_schedule_survives_being_written_and_read() {
         assert_eq!(schedule, read);
         assert_eq!(text, read.to_text());
         assert_eq!(
-            told(&run_traced(&schedule, None, EVERY)),
-            told(&run_traced(&read, None, EVERY))
+            fingerprint(&run_traced(&schedule, None, EVERY)),
+            fingerprint(&run_traced(&read, None, EVERY))
         );
     }
 }
@@ -97,36 +105,42 @@ impl io::Write for Lines {
 }
 
 #[test]
-fn to_write_the_lines_of_a_run_changes_nothing() {
+fn tracing_does_not_change_a_run() {
     for schedule in schedules() {
         let silent = run_traced(&schedule, None, EVERY);
         let lines = Lines::default();
-        let spoken = run_traced(&schedule, Some(Box::new(lines.clone())), EVERY);
-        assert_eq!(told(&silent), told(&spoken), "{} {}", schedule.profile, schedule.seed);
+        let traced = run_traced(&schedule, Some(Box::new(lines.clone())), EVERY);
+        assert_eq!(
+            fingerprint(&silent),
+            fingerprint(&traced),
+            "{} {}",
+            schedule.profile,
+            schedule.seed
+        );
         let written = lines.0.lock().expect("the lock is not poisoned");
         let count = written.split_inclusive(|byte| *byte == b'\n').count();
-        assert_eq!(u64::try_from(count), Ok(spoken.events), "a line for each event");
+        assert_eq!(u64::try_from(count), Ok(traced.events), "a line for each event");
     }
 }
 
 #[test]
 fn a_recording_recognises_its_run_and_no_other() {
-    let schedule = Schedule::draw(&Profile::Standard, 5, Some(3 * SECOND));
+    let schedule = Schedule::generate(&Profile::Standard, 5, Some(3 * SECOND));
     let (recorded, outcome) = record(&schedule);
     let recording = recorded.recording.clone().expect("it was recorded");
     assert_eq!(recording.events, outcome.events);
     let read = Schedule::parse(&recorded.to_text()).expect("it can be read");
     assert_eq!(read, recorded);
     let again = run_traced(&read, None, recording.every);
-    assert_eq!(parted(&recording, &again.hashes, again.events), None);
+    assert_eq!(divergence(&recording, &again.hashes, again.events), None);
 
     // This run differs in its second half.
     let mut other = schedule.clone();
     let half = outcome.simulated / 2;
     other.faults.retain(|fault| fault.at < half);
-    other.faults.push(Fault { at: half, what: What::Reset { from: 1, to: 2 } });
+    other.faults.push(Fault { at: half, action: Action::Reset { from: 1, to: 2 } });
     let other = run_traced(&other, None, recording.every);
-    let (from, to) = parted(&recording, &other.hashes, other.events).expect("the runs differ");
+    let (from, to) = divergence(&recording, &other.hashes, other.events).expect("the runs differ");
     let middle = again.hashes.iter().zip(&other.hashes).position(|(one, other)| one != other);
     let middle = u64::try_from(middle.expect("the runs diverge")).expect("small");
     assert_eq!((from, to), (middle * recording.every + 1, (middle + 1) * recording.every));
@@ -134,7 +148,7 @@ fn a_recording_recognises_its_run_and_no_other() {
 }
 
 fn text() -> String {
-    Schedule::draw(&Profile::Storm, 3, Some(SECOND)).to_text()
+    Schedule::generate(&Profile::Storm, 3, Some(SECOND)).to_text()
 }
 
 /// Returns the text of a schedule with `before` replaced by `after`.
@@ -145,7 +159,7 @@ fn with(before: &str, after: &str) -> String {
 }
 
 #[test]
-fn a_schedule_of_another_version_is_refused() {
+fn an_unsupported_version_is_rejected() {
     for found in [0, 1, -1, i64::MAX] {
         // The rest of the file is irrelevant.
         for text in [with("version = 6", &format!("version = {found}")), format!("version={found}")]
@@ -156,7 +170,7 @@ fn a_schedule_of_another_version_is_refused() {
 }
 
 #[test]
-fn a_damaged_schedule_is_refused() {
+fn a_damaged_schedule_is_rejected() {
     let whole = text();
     let line = |name: &str| {
         let line = whole.lines().find(|line| line.starts_with(name)).expect("a line");
@@ -199,55 +213,59 @@ fn a_damaged_schedule_is_refused() {
 }
 
 #[test]
-fn what_cannot_be_run_is_refused() {
-    fn refused(change: impl Fn(&mut Schedule)) -> String {
-        let mut schedule = Schedule::draw(&Profile::Calm, 3, Some(SECOND));
+fn invalid_values_are_rejected() {
+    fn rejected(change: impl Fn(&mut Schedule)) -> String {
+        let mut schedule = Schedule::generate(&Profile::Calm, 3, Some(SECOND));
         change(&mut schedule);
         match Schedule::parse(&schedule.to_text()) {
-            Err(ScheduleError::Impossible(what)) => what,
+            Err(ScheduleError::Impossible(reason)) => reason,
             other => panic!("{other:?}"),
         }
     }
-    assert!(refused(|s| s.settings.members = 0).starts_with("settings.members is 0"));
-    assert!(refused(|s| s.settings.members = 8).starts_with("settings.members is 8"));
-    assert!(refused(|s| s.settings.spares = 9).starts_with("settings.spares is 9"));
-    assert!(refused(|s| s.settings.clients = 1000).starts_with("settings.clients is 1000"));
-    assert!(refused(|s| s.settings.keys = 1).starts_with("settings.keys is 1"));
-    assert!(refused(|s| s.settings.duration = 0).starts_with("settings.duration is 0"));
-    assert!(refused(|s| s.settings.operations = 0).starts_with("settings.operations is 0"));
-    assert!(refused(|s| s.settings.outstanding = 0).starts_with("settings.outstanding is 0"));
-    assert!(refused(|s| s.settings.value_bytes = 7).starts_with("settings.value_bytes is 7"));
-    let late = refused(|s| s.settings.heartbeat = s.settings.election_timeout);
+    assert!(rejected(|s| s.settings.members = 0).starts_with("settings.members is 0"));
+    assert!(rejected(|s| s.settings.members = 8).starts_with("settings.members is 8"));
+    assert!(rejected(|s| s.settings.spares = 9).starts_with("settings.spares is 9"));
+    assert!(rejected(|s| s.settings.clients = 1000).starts_with("settings.clients is 1000"));
+    assert!(rejected(|s| s.settings.keys = 1).starts_with("settings.keys is 1"));
+    assert!(rejected(|s| s.settings.duration = 0).starts_with("settings.duration is 0"));
+    assert!(rejected(|s| s.settings.operations = 0).starts_with("settings.operations is 0"));
+    assert!(rejected(|s| s.settings.outstanding = 0).starts_with("settings.outstanding is 0"));
+    assert!(rejected(|s| s.settings.value_bytes = 7).starts_with("settings.value_bytes is 7"));
+    let late = rejected(|s| s.settings.heartbeat = s.settings.election_timeout);
     assert!(late.starts_with("settings.heartbeat is"), "{late}");
-    assert!(refused(|s| s.rates.replay = 1_000_001).starts_with("a rate is 1000001"));
+    assert!(rejected(|s| s.rates.replay = 1_000_001).starts_with("a rate is 1000001"));
     for member in [0, 6] {
         let all = [
-            What::Crash { member, steps: 0, down: 1, salt: 0 },
-            What::Restart { member, down: 1 },
-            What::Pause { member, lasting: 1 },
-            What::Wipe { member, down: 1 },
-            What::Late { member, down: 1 },
-            What::Cut { links: vec![(1, 2), (member, 2)], lasting: 1 },
-            What::Cut { links: vec![(1, 2), (2, member)], lasting: 1 },
-            What::Clog { from: member, to: 1, lasting: 1 },
-            What::Clog { from: 1, to: member, lasting: 1 },
-            What::SlowLink { from: member, to: 1, bandwidth: 1, lasting: 1 },
-            What::SlowLink { from: 1, to: member, bandwidth: 1, lasting: 1 },
-            What::Reset { from: member, to: 1 },
-            What::Reset { from: 1, to: member },
-            What::Rot { member, salt: 0 },
-            What::Unreadable { member, salt: 0 },
-            What::Misdirect { member, salt: 0 },
-            What::LostWrite { member, salt: 0 },
-            What::SyncError { member, salt: 0 },
-            What::DiskFull { member, left: 0, lasting: 1 },
-            What::SlowDisk { member, factor: 0, lasting: 1 },
-            What::ClockJump { member, by: 1 },
-            What::ClockRate { member, rate: 0, lasting: 1 },
+            Action::Crash { member, steps: 0, down: 1, salt: 0 },
+            Action::Restart { member, down: 1 },
+            Action::Pause { member, lasting: 1 },
+            Action::Wipe { member, down: 1 },
+            Action::Late { member, down: 1 },
+            Action::Cut { links: vec![(1, 2), (member, 2)], lasting: 1 },
+            Action::Cut { links: vec![(1, 2), (2, member)], lasting: 1 },
+            Action::Clog { from: member, to: 1, lasting: 1 },
+            Action::Clog { from: 1, to: member, lasting: 1 },
+            Action::SlowLink { from: member, to: 1, bandwidth: 1, lasting: 1 },
+            Action::SlowLink { from: 1, to: member, bandwidth: 1, lasting: 1 },
+            Action::Reset { from: member, to: 1 },
+            Action::Reset { from: 1, to: member },
+            Action::Rot { member, salt: 0 },
+            Action::Unreadable { member, salt: 0 },
+            Action::Misdirect { member, salt: 0 },
+            Action::LostWrite { member, salt: 0 },
+            Action::SyncError { member, salt: 0 },
+            Action::DiskFull { member, left: 0, lasting: 1 },
+            Action::SlowDisk { member, factor: 0, lasting: 1 },
+            Action::ClockJump { member, by: 1 },
+            Action::ClockRate { member, rate: 0, lasting: 1 },
         ];
-        for what in all {
-            let said = refused(|s| s.faults.push(Fault { at: 77, what: what.clone() }));
-            assert_eq!(said, format!("the fault at 77 names member {member} of 5"), "{what:?}");
+        for action in all {
+            let message = rejected(|s| s.faults.push(Fault { at: 77, action: action.clone() }));
+            assert_eq!(
+                message,
+                format!("the fault at 77 names member {member} of 5"),
+                "{action:?}"
+            );
         }
     }
 }

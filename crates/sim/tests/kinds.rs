@@ -16,7 +16,7 @@ const RUNS: usize = 2;
 
 /// Returns the first seeds of a profile whose schedules contain a fault.
 fn seeds(profile: Profile) -> impl Iterator<Item = (u64, Schedule)> {
-    let draw = move |seed| (seed, Schedule::draw(&profile, seed, Some(SECONDS * SECOND)));
+    let draw = move |seed| (seed, Schedule::generate(&profile, seed, Some(SECONDS * SECOND)));
     let has_faults =
         |schedule: &Schedule| !schedule.faults.is_empty() || schedule.rates != Rates::default();
     (1..1000).map(draw).filter(move |(_, schedule)| has_faults(schedule)).take(RUNS)
@@ -44,7 +44,7 @@ fn every_kind_has_schedules_with_faults() {
 }
 
 #[test]
-fn no_kind_by_itself_breaks_anything_nor_all_together() {
+fn the_cluster_survives_each_kind_and_all_together() {
     let profiles = Kind::ALL.iter().map(|kind| Profile::Only(*kind)).chain([Profile::Storm]);
     let runs =
         Mutex::new(profiles.flat_map(|profile| {

@@ -12,14 +12,14 @@ const DRIFT_SEEDS: u64 = 30;
 
 fn outcomes(profile: Profile, seeds: u64) -> impl Iterator<Item = (u64, Outcome)> {
     (1..=seeds).map(move |seed| {
-        let schedule = Schedule::draw(&profile, seed, Some(20 * SECOND));
+        let schedule = Schedule::generate(&profile, seed, Some(20 * SECOND));
         assert!(0 < schedule.settings.lease, "leaders have leases");
         (seed, run(&schedule))
     })
 }
 
 #[test]
-fn nobody_reads_anything_stale_while_clocks_keep_to_the_bound() {
+fn bounded_drift_causes_no_stale_read() {
     let mut marks = Marks::default();
     for (seed, outcome) in outcomes(Profile::Leases, BOUND_SEEDS) {
         assert_eq!(outcome.failure, None, "seed {seed}");
@@ -32,7 +32,7 @@ fn nobody_reads_anything_stale_while_clocks_keep_to_the_bound() {
 }
 
 #[test]
-fn clocks_beyond_the_bound_lead_to_a_stale_read() {
+fn excessive_drift_causes_a_stale_read() {
     let failure = outcomes(Profile::LeaseDrift, DRIFT_SEEDS)
         .find_map(|(_, outcome)| outcome.failure)
         .expect("a read was stale, or the bound would not be needed");

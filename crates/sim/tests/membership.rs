@@ -1,11 +1,11 @@
 //! Tests of membership changes, and of replacing lost or damaged data directories.
 
-use quorate_sim::{Mark, Marks, Profile, Rates, Schedule, What, run};
+use quorate_sim::{Action, Mark, Marks, Profile, Rates, Schedule, run};
 
 const SECOND: u64 = 1_000_000;
 
 fn changes(schedule: &Schedule) -> usize {
-    schedule.faults.iter().filter(|fault| matches!(fault.what, What::Change { .. })).count()
+    schedule.faults.iter().filter(|fault| matches!(fault.action, Action::Change { .. })).count()
 }
 
 /// Runs schedules that must all pass, and returns their marks.
@@ -19,7 +19,7 @@ fn met(schedules: impl Iterator<Item = Schedule>) -> Marks {
     marks
 }
 
-fn demand(marks: &Marks, wanted: &[Mark]) {
+fn ensure(marks: &Marks, wanted: &[Mark]) {
     let missing: Vec<_> = wanted.iter().filter(|mark| marks.count(**mark) == 0).collect();
     assert!(missing.is_empty(), "never: {missing:?}");
 }
@@ -27,7 +27,7 @@ fn demand(marks: &Marks, wanted: &[Mark]) {
 #[test]
 fn four_in_ten_standard_schedules_change_the_members() {
     for duration in [None, Some(10 * SECOND)] {
-        let draw = |seed| Schedule::draw(&Profile::Standard, seed, duration);
+        let draw = |seed| Schedule::generate(&Profile::Standard, seed, duration);
         let with = (1..=1000).map(draw).filter(|schedule| changes(schedule) > 0);
         let (mut count, mut beside) = (0, 0);
         for schedule in with {
@@ -44,8 +44,8 @@ fn four_in_ten_standard_schedules_change_the_members() {
 #[test]
 fn a_cluster_without_other_faults_takes_the_usual_changes() {
     let profile: Profile = "membership".parse().expect("a profile");
-    let marks = met((21..=30).map(|seed| Schedule::draw(&profile, seed, Some(10 * SECOND))));
-    demand(
+    let marks = met((21..=30).map(|seed| Schedule::generate(&profile, seed, Some(10 * SECOND))));
+    ensure(
         &marks,
         &[
             Mark::MemberAdded,
@@ -54,14 +54,14 @@ fn a_cluster_without_other_faults_takes_the_usual_changes() {
             Mark::Removed,
             Mark::LeaderRemoved,
             Mark::RemovedLearned,
-            Mark::ChangeUnderWay,
+            Mark::ChangeInProgress,
         ],
     );
 }
 
 #[test]
 fn members_change_under_all_other_faults() {
-    let draw = |seed| Schedule::draw(&Profile::Standard, seed, Some(6 * SECOND));
+    let draw = |seed| Schedule::generate(&Profile::Standard, seed, Some(6 * SECOND));
     let marks = met((1..).map(draw).filter(|schedule| changes(schedule) > 1).take(10));
-    demand(&marks, &[Mark::MemberAdded, Mark::Promoted, Mark::ChangeUnderWay]);
+    ensure(&marks, &[Mark::MemberAdded, Mark::Promoted, Mark::ChangeInProgress]);
 }

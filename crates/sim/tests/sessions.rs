@@ -5,10 +5,10 @@ use quorate_sim::{Mark, Marks, Profile, Schedule, run};
 const SECOND: u64 = 1_000_000;
 
 #[test]
-fn requests_that_are_sent_again_are_done_once() {
+fn retried_requests_are_applied_once() {
     let mut marks = Marks::default();
     for seed in 1..=40 {
-        let schedule = Schedule::draw(&Profile::Standard, seed, Some(6 * SECOND));
+        let schedule = Schedule::generate(&Profile::Standard, seed, Some(6 * SECOND));
         assert!(0 < schedule.settings.sessions, "clients have sessions");
         let outcome = run(&schedule);
         assert_eq!(outcome.failure, None, "seed {seed}");
@@ -22,7 +22,7 @@ fn requests_that_are_sent_again_are_done_once() {
         Mark::DuplicateFiltered,
         Mark::SentTwice,
         Mark::SessionExpired,
-        Mark::ExpiredRefused,
+        Mark::ExpiredRejected,
         Mark::WentBack,
         Mark::NumberReused,
         Mark::SessionFull,
@@ -33,8 +33,8 @@ fn requests_that_are_sent_again_are_done_once() {
 }
 
 #[test]
-fn a_run_without_sessions_asks_each_command_once() {
-    let mut schedule = Schedule::draw(&Profile::Standard, 3, Some(6 * SECOND));
+fn a_run_without_sessions_has_no_retries() {
+    let mut schedule = Schedule::generate(&Profile::Standard, 3, Some(6 * SECOND));
     schedule.settings.sessions = 0;
     let outcome = run(&schedule);
     assert_eq!(outcome.failure, None);

@@ -1,7 +1,9 @@
 //! Tests shrinking on runs that must fail. An isolated leader with a stopped clock serves stale
 //! reads from its lease.
 
-use quorate_sim::{Checker, Failure, Fault, Profile, Progress, Rates, Schedule, What, run, shrink};
+use quorate_sim::{
+    Action, Checker, Failure, Fault, Profile, Progress, Rates, Schedule, run, shrink,
+};
 
 const SECOND: u64 = 1_000_000;
 
@@ -10,24 +12,24 @@ const BUDGET: u32 = 120;
 
 /// Returns a short schedule with many faults, one of which causes stale reads.
 fn stale(seed: u64) -> Schedule {
-    let mut schedule = Schedule::draw(&Profile::LeaseDrift, seed, Some(10 * SECOND));
+    let mut schedule = Schedule::generate(&Profile::LeaseDrift, seed, Some(10 * SECOND));
     schedule.rates = Rates::default();
     let fault = |number: u64| {
         let member = |number: u64| usize::try_from(number % 5).expect("small") + 1;
         let (one, other) = (member(number), member(number / 5 * 2));
-        let what = match number % 5 {
-            0 => What::Reset { from: one, to: other },
-            1 => What::Pause { member: other, lasting: SECOND / 5 },
-            2 => What::Restart { member: other, down: SECOND / 10 },
-            3 => What::Cut { links: vec![(other, one)], lasting: SECOND / 2 },
-            _ => What::SyncError { member: other, salt: 1 },
+        let action = match number % 5 {
+            0 => Action::Reset { from: one, to: other },
+            1 => Action::Pause { member: other, lasting: SECOND / 5 },
+            2 => Action::Restart { member: other, down: SECOND / 10 },
+            3 => Action::Cut { links: vec![(other, one)], lasting: SECOND / 2 },
+            _ => Action::SyncError { member: other, salt: 1 },
         };
-        Fault { at: SECOND + number * SECOND / 4, what }
+        Fault { at: SECOND + number * SECOND / 4, action }
     };
     schedule.faults = (0..32).map(fault).collect();
-    let (deaf, dumb, late, stopped) = (true, true, false, true);
-    let what = What::CutLeader { deaf, dumb, late, stopped, lasting: 10 * SECOND };
-    schedule.faults.push(Fault { at: 4 * SECOND, what });
+    let (inbound, outbound, late, stopped) = (true, true, false, true);
+    let action = Action::CutLeader { inbound, outbound, late, stopped, lasting: 10 * SECOND };
+    schedule.faults.push(Fault { at: 4 * SECOND, action });
     schedule.faults.sort_by_key(|fault| fault.at);
     schedule
 }
@@ -41,7 +43,7 @@ fn failing() -> impl Iterator<Item = (Schedule, Failure)> {
 }
 
 #[test]
-fn what_is_left_is_small_and_fails_in_the_same_way() {
+fn a_shrunk_schedule_is_small_and_fails_in_the_same_way() {
     for (schedule, failure) in failing().take(2) {
         let mut last = None;
         let shrunk = shrink(&schedule, &failure, BUDGET, &mut |at| last = Some(*at));
@@ -77,7 +79,7 @@ fn the_search_is_deterministic_and_keeps_to_its_budget() {
 }
 
 #[test]
-fn a_failure_that_does_not_come_again_is_not_shrunk() {
+fn an_irreproducible_failure_is_not_shrunk() {
     let mut schedule = stale(1);
     schedule.faults.clear();
     let (_, failure) = failing().next().expect("the iterator is infinite");

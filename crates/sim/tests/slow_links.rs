@@ -9,7 +9,7 @@ const SECOND: u64 = 1_000_000;
 fn a_healthy_leader_keeps_its_leadership_on_slow_links() {
     let mut marks = Marks::default();
     for seed in 1..=8 {
-        let schedule = Schedule::draw(&Profile::Only(Kind::SlowLink), seed, Some(20 * SECOND));
+        let schedule = Schedule::generate(&Profile::Only(Kind::SlowLink), seed, Some(20 * SECOND));
         let outcome = run(&schedule);
         assert_eq!(outcome.failure, None, "seed {seed}");
         marks.merge(&outcome.marks);

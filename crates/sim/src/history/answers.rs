@@ -1,7 +1,7 @@
 //! Checks every answer against a naive model at the answer's revision.
 
 use super::key_space::KeySpace;
-use super::order::{Order, Part, Step};
+use super::order::{Order, Relation, Step};
 use super::{Anomaly, Key, Outcome, Pair, Request, Response};
 
 /// Replays the history in order and compares the answers. Compactions are checked in
@@ -9,20 +9,20 @@ use super::{Anomaly, Key, Outcome, Pair, Request, Response};
 pub(super) fn check(order: &Order<'_>) -> Result<(), Anomaly> {
     let mut model = KeySpace::new();
     for step in &order.steps {
-        let asked = order.at(step);
-        let expected = model.answer(&asked.request);
-        let what = match &asked.outcome {
+        let recorded = order.at(step);
+        let expected = model.answer(&recorded.request);
+        let message = match &recorded.outcome {
             Outcome::Returned { response, .. } if *response == expected => continue,
             Outcome::Returned { response, .. } => {
                 Difference { order, step, model: &model }.describe(response, &expected)
             }
             Outcome::Unknown { .. } if model.revision() == step.revision => continue,
-            Outcome::Unknown { .. } | Outcome::Refused => {
+            Outcome::Unknown { .. } | Outcome::Rejected => {
                 "it created the revision, though it had nothing to change".to_owned()
             }
         };
-        let what = format!("{} at revision {}: {what}", asked.request, step.revision);
-        return Err(Anomaly::new(step.operation, what));
+        let message = format!("{} at revision {}: {message}", recorded.request, step.revision);
+        return Err(Anomaly::new(step.operation, message));
     }
     Ok(())
 }
@@ -60,8 +60,10 @@ impl Difference<'_> {
         let equal = seen.iter().zip(expected).take_while(|(seen, expected)| seen == expected);
         let equal = equal.count();
         match (seen.get(equal), expected.get(equal)) {
-            (Some(seen), Some(expected)) if seen.key > expected.key => self.missed(expected.key),
-            (None, Some(expected)) => self.missed(expected.key),
+            (Some(seen), Some(expected)) if seen.key > expected.key => {
+                self.describe_missing(expected.key)
+            }
+            (None, Some(expected)) => self.describe_missing(expected.key),
             (Some(seen), _) if self.pair(seen.key) == Some(seen) => {
                 format!("it saw {seen}, which was not requested")
             }
@@ -70,16 +72,16 @@ impl Difference<'_> {
         }
     }
 
-    fn missed(&self, key: Key) -> String {
+    fn describe_missing(&self, key: Key) -> String {
         format!("it missed key {key}, but {}", self.state(key))
     }
 
     /// Returns the revision at which the request reads its keys.
     fn revision(&self) -> i64 {
-        match (self.step.part, &self.order.at(self.step).request) {
-            (Part::Makes, _) => self.step.revision - 1,
-            (Part::Sees, Request::Range { at: Some(at @ 1..), .. }) => *at,
-            (Part::Sees, _) => self.step.revision,
+        match (self.step.relation, &self.order.at(self.step).request) {
+            (Relation::Creates, _) => self.step.revision - 1,
+            (Relation::Observes, Request::Range { at: Some(at @ 1..), .. }) => *at,
+            (Relation::Observes, _) => self.step.revision,
         }
     }
 
@@ -92,7 +94,7 @@ impl Difference<'_> {
         let Some(changed) = self.model.changed(key, self.revision()) else {
             return format!("key {key} had never been put by then");
         };
-        let by = match self.order.maker(changed) {
+        let by = match self.order.creator(changed) {
             Some(operation) => format!("by operation {operation}"),
             None => "by no known operation".to_owned(),
         };

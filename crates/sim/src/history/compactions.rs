@@ -7,7 +7,7 @@
 //! A `Compacted` error proves that the compacted revision had reached some bound. Each such error
 //! needs a compaction that could have run by then, possibly one with an unknown outcome.
 
-use super::order::{Order, Part};
+use super::order::{Order, Relation};
 use super::real_time::{Earliest, Latest};
 use super::{Anomaly, Outcome, Request};
 
@@ -16,14 +16,14 @@ use super::{Anomaly, Outcome, Request};
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct Below {
     bound: i64,
-    deed: Deed,
+    access: Access,
     /// The revision of the answer.
     revision: i64,
     operation: usize,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-enum Deed {
+enum Access {
     Read,
     /// A compaction to `bound`.
     Compaction,
@@ -50,21 +50,21 @@ pub(super) fn check(order: &Order<'_>, earliest: &Earliest) -> Result<(), Anomal
             *this = Reached { bound: this.bound, ..next };
         }
     }
-    order.compacted.iter().try_for_each(|&told| is_reached(order, &reached, told))
+    order.compacted.iter().try_for_each(|&fact| is_reached(order, &reached, fact))
 }
 
 fn below(order: &Order<'_>) -> Vec<Below> {
-    let seen = order.steps.iter().filter(|step| step.part == Part::Sees);
+    let seen = order.steps.iter().filter(|step| step.relation == Relation::Observes);
     let below = seen.filter_map(|step| {
-        let (bound, deed) = match order.at(step).request {
-            Request::Range { at: Some(at @ 1..), .. } => (at.saturating_add(1), Deed::Read),
-            Request::Compact { revision } => (revision, Deed::Compaction),
+        let (bound, access) = match order.at(step).request {
+            Request::Range { at: Some(at @ 1..), .. } => (at.saturating_add(1), Access::Read),
+            Request::Compact { revision } => (revision, Access::Compaction),
             Request::Range { .. }
             | Request::Put { .. }
             | Request::Delete { .. }
             | Request::Swap { .. } => return None,
         };
-        Some(Below { bound, deed, revision: step.revision, operation: step.operation })
+        Some(Below { bound, access, revision: step.revision, operation: step.operation })
     });
     let mut below: Vec<_> = below.collect();
     below.sort_unstable();
@@ -77,15 +77,15 @@ fn known(order: &Order<'_>, earliest: &Earliest, below: &[Below]) -> Result<Vec<
     let mut latest = None;
     let mut highest: Option<&Below> = None;
     for this in below {
-        let asked = &order.history[this.operation];
-        if !asked.is_serializable() {
+        let recorded = &order.history[this.operation];
+        if !recorded.is_serializable() {
             let at = earliest.of(this.revision).unwrap_or(0);
-            Latest::raise(&mut latest, asked.invoked.max(at), this.operation);
+            Latest::raise(&mut latest, recorded.invoked.max(at), this.operation);
         }
         if highest.is_none_or(|highest| highest.revision < this.revision) {
             highest = Some(this);
         }
-        if this.deed == Deed::Read {
+        if this.access == Access::Read {
             continue;
         }
         let (Some(highest), Some(latest)) = (highest, latest) else { continue };
@@ -95,7 +95,7 @@ fn known(order: &Order<'_>, earliest: &Earliest, below: &[Below]) -> Result<Vec<
         if this.revision < highest.revision {
             return Err(out_of_order(order, highest.operation, this.operation));
         }
-        if asked.returned().is_some_and(|returned| returned < latest.invoked) {
+        if recorded.returned().is_some_and(|returned| returned < latest.invoked) {
             return Err(out_of_order(order, latest.operation, this.operation));
         }
         let Below { bound, operation, .. } = *this;
@@ -111,21 +111,21 @@ fn unknown(order: &Order<'_>, earliest: &Earliest, below: &[Below]) -> Vec<Reach
     let before: Vec<_> = below
         .iter()
         .map(|this| {
-            let asked = &order.history[this.operation];
-            if !asked.is_serializable() {
+            let recorded = &order.history[this.operation];
+            if !recorded.is_serializable() {
                 let at = earliest.of(this.revision).unwrap_or(0);
-                latest = latest.max(asked.invoked).max(at);
+                latest = latest.max(recorded.invoked).max(at);
             }
             latest
         })
         .collect();
-    let unknown = order.history.iter().enumerate().filter_map(|(operation, asked)| {
-        let Request::Compact { revision: bound } = asked.request else { return None };
-        let Outcome::Unknown { .. } = asked.outcome else { return None };
+    let unknown = order.history.iter().enumerate().filter_map(|(operation, recorded)| {
+        let Request::Compact { revision: bound } = recorded.request else { return None };
+        let Outcome::Unknown { .. } = recorded.outcome else { return None };
         let count = below.partition_point(|below| below.bound <= bound);
         let before = before[..count].last().copied().unwrap_or(0);
         // A compaction to a revision that never existed had no effect.
-        let earliest = earliest.of(bound)?.max(before).max(asked.invoked);
+        let earliest = earliest.of(bound)?.max(before).max(recorded.invoked);
         Some(Reached { bound, earliest, operation })
     });
     unknown.collect()
@@ -137,8 +137,8 @@ fn is_reached(
     reached: &[Reached],
     (bound, operation): (i64, usize),
 ) -> Result<(), Anomaly> {
-    let asked = &order.history[operation];
-    let Some(returned) = asked.returned() else { return Ok(()) };
+    let recorded = &order.history[operation];
+    let Some(returned) = recorded.returned() else { return Ok(()) };
     let first = reached.get(reached.partition_point(|reached| reached.bound < bound));
     // Even a new store rejects a compaction to a negative revision.
     if bound < 0 || first.is_some_and(|first| first.earliest <= returned) {
@@ -151,29 +151,32 @@ fn is_reached(
         ),
         None => format!("no compaction reached revision {bound} or above"),
     };
-    let what = format!(
+    let message = format!(
         "{} returned Compacted at {returned}, but no compaction preceded it: {first}",
-        asked.request,
+        recorded.request,
     );
-    Err(Anomaly::new(operation, what))
+    Err(Anomaly::new(operation, message))
 }
 
 /// Returns the anomaly for an operation that an earlier compaction should have made fail.
 fn out_of_order(order: &Order<'_>, operation: usize, compaction: usize) -> Anomaly {
     let describe = |operation: usize| {
-        let asked = &order.history[operation];
-        match &asked.outcome {
+        let recorded = &order.history[operation];
+        match &recorded.outcome {
             Outcome::Returned { at, response } => {
                 let revision = response.revision().unwrap_or(0);
-                format!("{} at revision {revision}, from {} to {at}", asked.request, asked.invoked)
+                format!(
+                    "{} at revision {revision}, from {} to {at}",
+                    recorded.request, recorded.invoked
+                )
             }
-            Outcome::Unknown { .. } | Outcome::Refused => asked.request.to_string(),
+            Outcome::Unknown { .. } | Outcome::Rejected => recorded.request.to_string(),
         }
     };
-    let what = format!(
+    let message = format!(
         "{}, succeeded, though operation {compaction} had compacted that before: {}",
         describe(operation),
         describe(compaction),
     );
-    Anomaly::new(operation, what)
+    Anomaly::new(operation, message)
 }

@@ -169,7 +169,7 @@ pub enum Outcome {
         effect: Option<i64>,
     },
     /// The operation was rejected before it was proposed, so it had no effect.
-    Refused,
+    Rejected,
 }
 
 /// One operation of a client.
@@ -192,7 +192,7 @@ pub struct Anomaly {
     pub operation: usize,
     /// A one-line description of the actual result, the expected result, and the conflicting
     /// operation.
-    pub what: String,
+    pub message: String,
 }
 
 /// Checks a history of any length, using the revisions in its answers as the order.
@@ -218,7 +218,7 @@ impl Operation {
     fn returned(&self) -> Option<u64> {
         match self.outcome {
             Outcome::Returned { at, .. } => Some(at),
-            Outcome::Unknown { .. } | Outcome::Refused => None,
+            Outcome::Unknown { .. } | Outcome::Rejected => None,
         }
     }
 
@@ -258,7 +258,7 @@ impl Response {
 }
 
 impl Anomaly {
-    fn new(operation: usize, what: String) -> Self {
-        Self { operation, what }
+    fn new(operation: usize, message: String) -> Self {
+        Self { operation, message }
     }
 }

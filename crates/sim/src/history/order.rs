@@ -23,24 +23,24 @@ pub(super) struct Order<'h> {
 pub(super) struct Step {
     /// The revision that the operation created or observed.
     pub(super) revision: i64,
-    pub(super) part: Part,
+    pub(super) relation: Relation,
     /// The operation's index in the history.
     pub(super) operation: usize,
 }
 
 /// The relation of an operation to its revision.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Part {
+pub(super) enum Relation {
     /// The operation created the revision.
-    Makes,
+    Creates,
     /// The operation ran while the revision was current.
-    Sees,
+    Observes,
 }
 
 /// The fact that an outcome proves about the store.
-enum Told {
-    Makes(i64),
-    Sees(i64),
+enum Fact {
+    Creates(i64),
+    Observes(i64),
     Future(i64),
     Compacted(i64),
     Nothing,
@@ -55,14 +55,14 @@ impl<'h> Order<'h> {
     pub(super) fn new(history: &'h [Operation]) -> Result<Self, Anomaly> {
         let (mut makes, mut sees) = (Vec::new(), Vec::new());
         let (mut future, mut compacted) = (Vec::new(), Vec::new());
-        for (operation, asked) in history.iter().enumerate() {
-            let place = |revision, part| Step { revision, part, operation };
-            match told(asked).map_err(|what| Anomaly::new(operation, what))? {
-                Told::Makes(revision) => makes.push(place(revision, Part::Makes)),
-                Told::Sees(revision) => sees.push(place(revision, Part::Sees)),
-                Told::Future(revision) => future.push((revision, operation)),
-                Told::Compacted(revision) => compacted.push((revision, operation)),
-                Told::Nothing => {}
+        for (operation, recorded) in history.iter().enumerate() {
+            let position = |revision, relation| Step { revision, relation, operation };
+            match fact_of(recorded).map_err(|message| Anomaly::new(operation, message))? {
+                Fact::Creates(revision) => makes.push(position(revision, Relation::Creates)),
+                Fact::Observes(revision) => sees.push(position(revision, Relation::Observes)),
+                Fact::Future(revision) => future.push((revision, operation)),
+                Fact::Compacted(revision) => compacted.push((revision, operation)),
+                Fact::Nothing => {}
             }
         }
         makes.sort_unstable();
@@ -82,49 +82,52 @@ impl<'h> Order<'h> {
     }
 
     /// Returns the operation that created a revision.
-    pub(super) fn maker(&self, revision: i64) -> Option<usize> {
+    pub(super) fn creator(&self, revision: i64) -> Option<usize> {
         let at = self.steps.partition_point(|step| step.revision < revision);
         let step = self.steps.get(at)?;
-        (step.revision == revision && step.part == Part::Makes).then_some(step.operation)
+        (step.revision == revision && step.relation == Relation::Creates).then_some(step.operation)
     }
 }
 
 /// Returns the fact that an operation's outcome proves, or an error if the outcome is impossible.
-fn told(operation: &Operation) -> Result<Told, String> {
+fn fact_of(operation: &Operation) -> Result<Fact, String> {
     let Operation { request, invoked, outcome, .. } = operation;
     if let Some(returned) = operation.returned().filter(|returned| returned < invoked) {
         return Err(format!(
             "{request} returned at {returned}, before it was invoked at {invoked}"
         ));
     }
-    let told = match outcome {
-        Outcome::Returned { response, .. } => told_by_response(request, response),
-        Outcome::Unknown { effect: None } | Outcome::Refused => Some(Told::Nothing),
+    let fact = match outcome {
+        Outcome::Returned { response, .. } => fact_of_response(request, response),
+        Outcome::Unknown { effect: None } | Outcome::Rejected => Some(Fact::Nothing),
         Outcome::Unknown { effect: Some(effect) } => match request {
             Request::Put { .. } | Request::Delete { .. } | Request::Swap { .. } => {
-                Some(Told::Makes(*effect))
+                Some(Fact::Creates(*effect))
             }
             Request::Range { .. } | Request::Compact { .. } => None,
         },
     };
-    let is_possible = match told {
+    let is_possible = match fact {
         // The store starts at revision 1, which no write creates.
-        Some(Told::Makes(revision) | Told::Future(revision)) => revision > 1,
-        Some(Told::Sees(revision)) => revision > 0,
-        Some(Told::Compacted(_) | Told::Nothing) => true,
+        Some(Fact::Creates(revision) | Fact::Future(revision)) => revision > 1,
+        Some(Fact::Observes(revision)) => revision > 0,
+        Some(Fact::Compacted(_) | Fact::Nothing) => true,
         None => false,
     };
-    told.filter(|_| is_possible).ok_or_else(|| format!("{request} cannot result in {outcome:?}"))
+    fact.filter(|_| is_possible).ok_or_else(|| format!("{request} cannot result in {outcome:?}"))
 }
 
 /// Returns the fact that a response proves, or `None` if it does not fit the request.
-fn told_by_response(request: &Request, response: &Response) -> Option<Told> {
-    let made =
-        |made: bool, revision| if made { Told::Makes(revision) } else { Told::Sees(revision) };
+fn fact_of_response(request: &Request, response: &Response) -> Option<Fact> {
+    let made = |made: bool, revision| {
+        if made { Fact::Creates(revision) } else { Fact::Observes(revision) }
+    };
     match (request, response) {
-        (Request::Put { .. }, Response::Put { revision, .. }) => Some(Told::Makes(*revision)),
+        (Request::Put { .. }, Response::Put { revision, .. }) => Some(Fact::Creates(*revision)),
         (Request::Range { .. }, Response::Range { revision, .. })
-        | (Request::Compact { .. }, Response::Compact { revision }) => Some(Told::Sees(*revision)),
+        | (Request::Compact { .. }, Response::Compact { revision }) => {
+            Some(Fact::Observes(*revision))
+        }
         (Request::Delete { .. }, Response::Delete { revision, deleted }) => {
             Some(made(!deleted.is_empty(), *revision))
         }
@@ -133,12 +136,12 @@ fn told_by_response(request: &Request, response: &Response) -> Option<Told> {
         }
         // A read at exactly the compacted revision succeeds, but a compaction to it fails.
         (Request::Range { at: Some(at @ 1..), .. }, Response::Compacted) => {
-            Some(Told::Compacted(at.saturating_add(1)))
+            Some(Fact::Compacted(at.saturating_add(1)))
         }
-        (Request::Compact { revision }, Response::Compacted) => Some(Told::Compacted(*revision)),
+        (Request::Compact { revision }, Response::Compacted) => Some(Fact::Compacted(*revision)),
         (Request::Range { at: Some(revision), .. }, Response::FutureRevision)
         | (Request::Compact { revision }, Response::FutureRevision) => {
-            Some(Told::Future(*revision))
+            Some(Fact::Future(*revision))
         }
         (_, _) => None,
     }
@@ -148,34 +151,35 @@ fn told_by_response(request: &Request, response: &Response) -> Option<Told> {
 fn last_without_gap(history: &[Operation], makes: &[Step]) -> Result<i64, Anomaly> {
     for pair in makes.windows(2) {
         if pair[0].revision == pair[1].revision {
-            let what = format!(
+            let message = format!(
                 "{} created revision {}, which operation {} also created ({})",
                 history[pair[1].operation].request,
                 pair[1].revision,
                 pair[0].operation,
                 history[pair[0].operation].request,
             );
-            return Err(Anomaly::new(pair[1].operation, what));
+            return Err(Anomaly::new(pair[1].operation, message));
         }
     }
     let last = (2..).zip(makes).take_while(|(next, make)| make.revision == *next).last();
     let last = last.map_or(1, |(revision, _)| revision);
     // Report the lowest answer after the gap, because it is closest to the cause.
-    let beyond = history.iter().enumerate().filter_map(|(operation, asked)| match &asked.outcome {
-        Outcome::Returned { response, .. } => {
-            response.revision().filter(|&seen| seen > last).map(|seen| (seen, operation))
-        }
-        Outcome::Unknown { .. } | Outcome::Refused => None,
-    });
-    match beyond.min() {
+    let after_gap =
+        history.iter().enumerate().filter_map(|(operation, recorded)| match &recorded.outcome {
+            Outcome::Returned { response, .. } => {
+                response.revision().filter(|&seen| seen > last).map(|seen| (seen, operation))
+            }
+            Outcome::Unknown { .. } | Outcome::Rejected => None,
+        });
+    match after_gap.min() {
         None => Ok(last),
         Some((seen, operation)) => {
-            let what = format!(
+            let message = format!(
                 "{} was answered at revision {seen}, but no write created revision {}",
                 history[operation].request,
                 last + 1,
             );
-            Err(Anomaly::new(operation, what))
+            Err(Anomaly::new(operation, message))
         }
     }
 }

@@ -23,7 +23,7 @@ fn cut(operation: &Operation, end: Option<u64>) -> Option<Operation> {
             let outcome = Outcome::Unknown { effect: effect(response) };
             (!is_read).then(|| Operation { outcome, ..operation.clone() })
         }
-        Outcome::Returned { .. } | Outcome::Unknown { .. } | Outcome::Refused => {
+        Outcome::Returned { .. } | Outcome::Unknown { .. } | Outcome::Rejected => {
             Some(operation.clone())
         }
     }

@@ -4,7 +4,7 @@
 //! through the order and tracks the latest invocation so far. An operation that returned before
 //! that invocation is out of order.
 
-use super::order::{Order, Part, Step};
+use super::order::{Order, Relation, Step};
 use super::{Anomaly, Operation};
 
 /// The operation with the latest invocation so far.
@@ -52,22 +52,22 @@ pub(super) fn check(order: &Order<'_>) -> Result<Earliest, Anomaly> {
                 Latest::raise(&mut latest, order.history[operation].invoked, operation);
             }
         }
-        for step in steps.iter().filter(|step| step.part == Part::Makes) {
-            let asked = order.at(step);
+        for step in steps.iter().filter(|step| step.relation == Relation::Creates) {
+            let recorded = order.at(step);
             is_after(order, step, latest)?;
-            Latest::raise(&mut latest, asked.invoked, step.operation);
-            Latest::raise(&mut latest_write, asked.invoked, step.operation);
+            Latest::raise(&mut latest, recorded.invoked, step.operation);
+            Latest::raise(&mut latest_write, recorded.invoked, step.operation);
             earliest.push(latest.map_or(0, |latest| latest.invoked));
         }
         // Operations between two writes may be in any order.
         let mut latest_here = latest;
-        for step in steps.iter().filter(|step| step.part == Part::Sees) {
-            let asked = order.at(step);
-            if asked.is_serializable() {
+        for step in steps.iter().filter(|step| step.relation == Relation::Observes) {
+            let recorded = order.at(step);
+            if recorded.is_serializable() {
                 is_after(order, step, latest_write)?;
             } else {
                 is_after(order, step, latest)?;
-                Latest::raise(&mut latest_here, asked.invoked, step.operation);
+                Latest::raise(&mut latest_here, recorded.invoked, step.operation);
             }
         }
         latest = latest_here;
@@ -83,15 +83,19 @@ fn is_after(order: &Order<'_>, step: &Step, latest: Option<Latest>) -> Result<()
         return Ok(());
     }
     let Operation { request, invoked, .. } = &order.history[latest.operation];
-    let place = match order.steps.iter().find(|step| step.operation == latest.operation) {
-        Some(Step { revision, part: Part::Makes, .. }) => format!("created revision {revision}"),
-        Some(Step { revision, part: Part::Sees, .. }) => format!("answered at revision {revision}"),
+    let position = match order.steps.iter().find(|step| step.operation == latest.operation) {
+        Some(Step { revision, relation: Relation::Creates, .. }) => {
+            format!("created revision {revision}")
+        }
+        Some(Step { revision, relation: Relation::Observes, .. }) => {
+            format!("answered at revision {revision}")
+        }
         None => "returned FutureRevision".to_owned(),
     };
-    let what = format!(
-        "{request} {place}, though it was invoked at {invoked}, after operation {} ({}) had \
+    let message = format!(
+        "{request} {position}, though it was invoked at {invoked}, after operation {} ({}) had \
          returned revision {} at {returned}",
         step.operation, after.request, step.revision,
     );
-    Err(Anomaly::new(latest.operation, what))
+    Err(Anomaly::new(latest.operation, message))
 }

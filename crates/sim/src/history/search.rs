@@ -39,7 +39,7 @@ pub fn search(history: &[Operation], budget: u64) -> Verdict {
     let answered = entries.iter().enumerate().filter(|(_, entry)| entry.answer.is_some());
     let answered = answered.fold(0, |set, (at, _)| set | bit(at));
     let mut search = Search { entries, answered, tried: BTreeMap::new(), budget };
-    search.go_on(0, State::new())
+    search.explore(0, State::new())
 }
 
 /// An operation included in the search.
@@ -56,7 +56,7 @@ impl<'h> Entry<'h> {
         let answer = match outcome {
             Outcome::Returned { at, response } => Some((*at, response)),
             Outcome::Unknown { .. } => None,
-            Outcome::Refused => return None,
+            Outcome::Rejected => return None,
         };
         let takes_part = match request {
             Request::Range { serializable, .. } => answer.is_some() && !serializable,
@@ -97,7 +97,7 @@ enum Step {
 
 impl Search<'_> {
     /// Searches for an order of the remaining operations, after those in `done` produced `state`.
-    fn go_on(&mut self, mut done: u64, state: State) -> Verdict {
+    fn explore(&mut self, mut done: u64, state: State) -> Verdict {
         let mut ways = Vec::new();
         // Run operations that change nothing as early as possible, which excludes no valid order.
         // That may enable other operations, so repeat.
@@ -123,7 +123,7 @@ impl Search<'_> {
             return Verdict::NotLinearizable;
         }
         for (at, next) in ways {
-            match self.go_on(done | bit(at), next) {
+            match self.explore(done | bit(at), next) {
                 Verdict::NotLinearizable => {}
                 found @ (Verdict::Linearizable | Verdict::OutOfBudget) => return found,
             }

@@ -23,7 +23,7 @@ fn is_bad(history: &[Operation], operation: usize, part: &str) {
 fn is_bad_by_revision(history: &[Operation], operation: usize, part: &str) {
     let anomaly = by_revision(history).expect_err("it is bad");
     assert_eq!(anomaly.operation, operation, "{anomaly}");
-    assert!(anomaly.what.contains(part), "{part:?} is not in {anomaly}");
+    assert!(anomaly.message.contains(part), "{part:?} is not in {anomaly}");
 }
 
 fn answered(invoked: u64, at: u64, request: Request, response: Response) -> Operation {
@@ -74,7 +74,7 @@ fn compact(invoked: u64, at: u64, to: i64, revision: i64) -> Operation {
     answered(invoked, at, Request::Compact { revision: to }, Response::Compact { revision })
 }
 
-fn refused(invoked: u64, at: u64, old: i64, error: Response) -> Operation {
+fn rejected(invoked: u64, at: u64, old: i64, error: Response) -> Operation {
     answered(invoked, at, read_of(9, Some(old)), error)
 }
 
@@ -111,7 +111,7 @@ fn answers_are_those_of_the_model() {
 }
 
 #[test]
-fn swaps_go_by_what_was_there() {
+fn swaps_depend_on_the_previous_pair() {
     let request = Request::Swap { key: 1, expected: 2, value: 7, also: Some(2) };
     let swap = |revision, succeeded, found| {
         let response = Response::Swap { revision, succeeded, found };
@@ -161,7 +161,7 @@ fn serializable_reads_may_be_old_but_not_ahead() {
 }
 
 #[test]
-fn unknown_writes_stand_where_the_log_has_them() {
+fn unknown_writes_are_ordered_as_in_the_log() {
     let seen = read(4, 5, 1, 2, &[pair(1, 2)]);
     is_good(&[unknown(5, put_of(1), Some(2)), seen.clone()]);
     is_bad(&[unknown(6, put_of(1), Some(2)), seen.clone()], 0, "created revision 2, though");
@@ -170,16 +170,16 @@ fn unknown_writes_stand_where_the_log_has_them() {
     is_bad_by_revision(&[nothing], 0, "though it had nothing to change");
     is_bad_by_revision(&[unknown(0, read_of(1, None), Some(2))], 0, "cannot result in");
     is_good(&[unknown(0, put_of(1), None), read(4, 5, 1, 1, &[])]);
-    let refused = Operation { outcome: Outcome::Refused, ..put(0, 1, 1, 2) };
-    is_bad(&[refused, read(4, 5, 1, 2, &[pair(1, 2)])], 1, "no write created revision 2");
+    let rejected = Operation { outcome: Outcome::Rejected, ..put(0, 1, 1, 2) };
+    is_bad(&[rejected, read(4, 5, 1, 2, &[pair(1, 2)])], 1, "no write created revision 2");
 }
 
 #[test]
 fn a_future_revision_is_not_made_yet() {
-    let history = |invoked| [put(0, 5, 1, 2), refused(invoked, 9, 2, Response::FutureRevision)];
+    let history = |invoked| [put(0, 5, 1, 2), rejected(invoked, 9, 2, Response::FutureRevision)];
     is_good(&history(5));
     is_bad(&history(6), 1, "returned FutureRevision, though it was invoked at 6");
-    is_bad(&[refused(0, 1, 1, Response::FutureRevision)], 0, "cannot result in");
+    is_bad(&[rejected(0, 1, 1, Response::FutureRevision)], 0, "cannot result in");
 }
 
 #[test]
@@ -205,17 +205,17 @@ fn compactions_end_reads_and_go_forward() {
 }
 
 #[test]
-fn whatever_is_compacted_was_compacted_by_somebody() {
+fn a_compacted_error_needs_a_compaction() {
     let puts = [put(0, 1, 1, 2), put(0, 9, 2, 3)];
     let with = |more: &[Operation]| [&puts[..], more].concat();
-    let told = refused(2, 5, 1, Response::Compacted);
-    is_good(&with(&[told.clone(), compact(5, 9, 2, 3)]));
-    is_bad(&with(&[told.clone(), compact(6, 9, 2, 3)]), 2, "could have run at 6");
-    is_good(&with(&[told.clone(), unknown(5, Request::Compact { revision: 2 }, None)]));
+    let error = rejected(2, 5, 1, Response::Compacted);
+    is_good(&with(&[error.clone(), compact(5, 9, 2, 3)]));
+    is_bad(&with(&[error.clone(), compact(6, 9, 2, 3)]), 2, "could have run at 6");
+    is_good(&with(&[error.clone(), unknown(5, Request::Compact { revision: 2 }, None)]));
     let late = unknown(6, Request::Compact { revision: 2 }, None);
-    is_bad(&with(&[told.clone(), late]), 2, "could have run at 6 at the earliest");
+    is_bad(&with(&[error.clone(), late]), 2, "could have run at 6 at the earliest");
     let early = unknown(0, Request::Compact { revision: 1 }, None);
-    is_bad(&with(&[told, early]), 2, "no compaction reached revision 2 or above");
+    is_bad(&with(&[error, early]), 2, "no compaction reached revision 2 or above");
     // A second compaction to the same revision fails.
     let again = answered(4, 5, Request::Compact { revision: 2 }, Response::Compacted);
     is_good(&with(&[compact(2, 5, 2, 3), again.clone()]));
@@ -226,20 +226,20 @@ fn whatever_is_compacted_was_compacted_by_somebody() {
 
 /// A compaction cannot explain an error if one of its predecessors was invoked too late.
 #[test]
-fn a_compaction_waits_for_what_comes_before_it() {
-    let told = || refused(2, 5, 1, Response::Compacted);
+fn a_compaction_follows_its_predecessors() {
+    let error = || rejected(2, 5, 1, Response::Compacted);
     let wanted = || unknown(0, Request::Compact { revision: 2 }, None);
     let first = || put(0, 1, 1, 2);
     // The compaction was answered at a revision that was created later.
-    let history = |invoked| [first(), put(invoked, 9, 2, 3), compact(0, 9, 2, 3), told()];
+    let history = |invoked| [first(), put(invoked, 9, 2, 3), compact(0, 9, 2, 3), error()];
     is_good(&history(5));
     is_bad(&history(6), 3, "operation 2 (compaction to revision 2) could have run at 6");
     // The compaction's target revision was created later.
-    let history = |invoked| [put(invoked, 9, 1, 2), wanted(), told()];
+    let history = |invoked| [put(invoked, 9, 1, 2), wanted(), error()];
     is_good(&history(5));
     is_bad(&history(6), 2, "operation 1 (compaction to revision 2) could have run at 6");
     // A read that must precede the compaction was answered at a revision that was created later.
-    let history = |invoked, read| [first(), put(invoked, 9, 2, 3), wanted(), told(), read];
+    let history = |invoked, read| [first(), put(invoked, 9, 2, 3), wanted(), error(), read];
     is_good(&history(5, old_read(0, 9, 1, 3)));
     is_bad(&history(6, old_read(0, 9, 1, 3)), 3, "operation 2 (compaction to revision 2) could");
     is_good(&history(6, old_read(0, 9, 2, 3)));
@@ -247,7 +247,7 @@ fn a_compaction_waits_for_what_comes_before_it() {
 }
 
 #[test]
-fn a_beginning_knows_nothing_of_what_comes_later() {
+fn a_prefix_omits_later_responses() {
     let history = [put(4, 5, 2, 3), put(0, 3, 1, 2), read(3, 5, 1, 2, &[pair(1, 2)])];
     let all = prefix(&history, 3);
     assert_eq!(all, [history[1].clone(), history[2].clone(), history[0].clone()]);

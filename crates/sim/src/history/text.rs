@@ -33,6 +33,6 @@ impl fmt::Display for Request {
 
 impl fmt::Display for Anomaly {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "operation {}: {}", self.operation, self.what)
+        write!(f, "operation {}: {}", self.operation, self.message)
     }
 }

@@ -26,8 +26,8 @@ impl Digraph {
         let mut digraph = Self { members, arcs: 0 };
         for word in text.split_whitespace() {
             let (one, other) = word.split_once(['-', '>']).expect("two members and a link");
-            let place = |name: &str| name.parse::<usize>().expect("a member's number") - 1;
-            let (one, other) = (place(one), place(other));
+            let slot = |name: &str| name.parse::<usize>().expect("a member's number") - 1;
+            let (one, other) = (slot(one), slot(other));
             digraph.open(one, other);
             if word.contains('-') {
                 digraph.open(other, one);
@@ -92,7 +92,7 @@ impl Digraph {
 
     /// Returns a representative that is equal for all isomorphic digraphs.
     pub(super) fn class(self) -> Self {
-        let all = orders(self.members);
+        let all = permutations(self.members);
         all.iter().map(|names| self.renamed(names)).min().expect("there are orders")
     }
 
@@ -119,14 +119,14 @@ impl fmt::Display for Digraph {
 }
 
 /// Returns all permutations of `0..count`.
-pub(super) fn orders(count: usize) -> Vec<Vec<usize>> {
+pub(super) fn permutations(count: usize) -> Vec<Vec<usize>> {
     let Some(fewer) = count.checked_sub(1) else { return vec![Vec::new()] };
     let insert = |order: Vec<usize>| {
-        (0..count).map(move |place| {
+        (0..count).map(move |slot| {
             let mut order = order.clone();
-            order.insert(place, fewer);
+            order.insert(slot, fewer);
             order
         })
     };
-    orders(fewer).into_iter().flat_map(insert).collect()
+    permutations(fewer).into_iter().flat_map(insert).collect()
 }

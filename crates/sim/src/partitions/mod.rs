@@ -24,7 +24,7 @@ mod named;
 
 use std::collections::BTreeSet;
 
-use case::{Case, Manner, Seen, TIMEOUT};
+use case::{Case, Conditions, Observations, TIMEOUT};
 use digraph::Digraph;
 
 use crate::queue::Time;
@@ -58,52 +58,60 @@ fn three_members_have_sixteen_digraphs_up_to_renaming() {
 }
 
 #[test]
-fn what_must_not_be_is_refused() {
-    let judge = |links: &str, seen: Seen| {
+fn forbidden_observations_are_rejected() {
+    let check = |links: &str, seen: Observations| {
         let digraph = Digraph::parse(3, links);
         assert_eq!(digraph.to_string(), links);
         let case = Case {
             name: String::new(),
-            unrest: Vec::new(),
+            preceding: Vec::new(),
             digraph,
-            manner: Manner::Near,
+            conditions: Conditions::Near,
             seed: 0,
             lasting: SHORT,
         };
-        case.judge(&seen)
+        case.check(&seen)
     };
-    let good = Seen { is_led: true, is_electable: true, committed: SHORT, ..Seen::default() };
-    assert_eq!(judge("1-2 3>1", good.clone()), Ok(()));
+    let good = Observations {
+        has_leader: true,
+        is_electable: true,
+        committed: SHORT,
+        ..Observations::default()
+    };
+    assert_eq!(check("1-2 3>1", good.clone()), Ok(()));
     let bad = [
-        Seen { is_led: false, ..good.clone() },
-        Seen { is_led: false, is_electable: false, ..good.clone() },
-        Seen { leaderless: 11 * TIMEOUT, ..good.clone() },
-        Seen { terms_after: 1, ..good.clone() },
-        Seen { committed: 1, ..good.clone() },
+        Observations { has_leader: false, ..good.clone() },
+        Observations { has_leader: false, is_electable: false, ..good.clone() },
+        Observations { leaderless: 11 * TIMEOUT, ..good.clone() },
+        Observations { terms_after: 1, ..good.clone() },
+        Observations { committed: 1, ..good.clone() },
     ];
     for seen in bad {
-        assert!(judge("1>3 2-3", seen.clone()).is_err(), "{seen:?}");
+        assert!(check("1>3 2-3", seen.clone()).is_err(), "{seen:?}");
     }
-    for seen in [Seen { leaderless: 1, ..good.clone() }, Seen { terms_before: 1, ..good.clone() }] {
-        assert_eq!(judge("1>3 2-3", seen.clone()), Ok(()));
-        assert!(judge("1-2 3>1", seen.clone()).is_err(), "{seen:?}");
+    for seen in [
+        Observations { leaderless: 1, ..good.clone() },
+        Observations { terms_before: 1, ..good.clone() },
+    ] {
+        assert_eq!(check("1>3 2-3", seen.clone()), Ok(()));
+        assert!(check("1-2 3>1", seen.clone()).is_err(), "{seen:?}");
     }
-    let nobody = Seen::default();
-    assert_eq!(judge("1>2 2>3 3>1", nobody.clone()), Ok(()));
-    let rising = Seen { terms_after: 1, ..nobody };
+    let nobody = Observations::default();
+    assert_eq!(check("1>2 2>3 3>1", nobody.clone()), Ok(()));
+    let rising = Observations { terms_after: 1, ..nobody };
     for seen in [good, rising] {
-        assert!(judge("1>2 2>3 3>1", seen.clone()).is_err(), "{seen:?}");
+        assert!(check("1>2 2>3 3>1", seen.clone()).is_err(), "{seen:?}");
     }
 }
 
 #[test]
 fn all_partitions_of_three() {
     let cases = all_of_three().zip(0..).flat_map(|(digraph, number)| {
-        Manner::ALL.map(|manner| Case {
+        Conditions::ALL.map(|conditions| Case {
             name: "three".to_owned(),
-            unrest: Vec::new(),
+            preceding: Vec::new(),
             digraph,
-            manner,
+            conditions,
             seed: number,
             lasting: SHORT,
         })
@@ -117,12 +125,19 @@ fn a_sample_of_the_partitions_of_five() {
     let cases = (0..count.unwrap_or(200)).map(|number| {
         let mut random = Random::new(number, 9);
         let digraph = draw(&mut random);
-        let unrest = match number % 3 {
+        let preceding = match number % 3 {
             0 => vec![(draw(&mut random), random.below(6 * TIMEOUT))],
             _ => Vec::new(),
         };
-        let manner = Manner::ALL[random.place(Manner::ALL.len())];
-        Case { name: "five".to_owned(), unrest, digraph, manner, seed: number, lasting: SHORT }
+        let conditions = Conditions::ALL[random.index(Conditions::ALL.len())];
+        Case {
+            name: "five".to_owned(),
+            preceding,
+            digraph,
+            conditions,
+            seed: number,
+            lasting: SHORT,
+        }
     });
     try_all("five", cases);
 }
@@ -133,7 +148,7 @@ fn draw(random: &mut Random) -> Digraph {
     const MEMBERS: usize = 5;
     let density = MILLION / 10 * u32::try_from(random.between(1, 9)).expect("small");
     let is_symmetric = random.below(2) == 0;
-    let planted = random.place(2 * MEMBERS);
+    let planted = random.index(2 * MEMBERS);
     let mut links = Vec::new();
     Digraph::of(MEMBERS, |from, to| {
         let is_planted = |member: usize| (member + planted) % MEMBERS < 3;
@@ -152,13 +167,14 @@ fn draw(random: &mut Random) -> Digraph {
 #[test]
 fn partitions_with_a_name() {
     let cases = named::ALL.iter().zip(0..).flat_map(|(named, number)| {
-        Manner::ALL.map(|manner| (named.case(manner, number, SHORT), named.is_led(manner)))
+        Conditions::ALL
+            .map(|conditions| (named.case(conditions, number, SHORT), named.has_leader(conditions)))
     });
     let mut wrong = Vec::new();
-    for (case, is_led) in cases {
+    for (case, has_leader) in cases {
         match case.run() {
-            Ok(seen) if seen.is_led == is_led => {}
-            Ok(seen) => wrong.push(format!("{case}\nexpected has_leader = {is_led}: {seen:?}")),
+            Ok(seen) if seen.has_leader == has_leader => {}
+            Ok(seen) => wrong.push(format!("{case}\nexpected has_leader = {has_leader}: {seen:?}")),
             Err(failure) => wrong.push(failure),
         }
     }
@@ -168,8 +184,10 @@ fn partitions_with_a_name() {
 #[test]
 fn partitions_of_ten_minutes() {
     let named = named::ALL.iter().filter(|named| named.is_long).zip(1000..);
-    let manners = Manner::ALL.into_iter().cycle();
-    let cases = named.zip(manners).map(|((named, seed), manner)| named.case(manner, seed, LONG));
+    let all_conditions = Conditions::ALL.into_iter().cycle();
+    let cases = named
+        .zip(all_conditions)
+        .map(|((named, seed), conditions)| named.case(conditions, seed, LONG));
     try_all("ten minutes", cases);
 }
 
@@ -183,7 +201,7 @@ fn try_all(name: &str, cases: impl Iterator<Item = Case>) {
             Err(failure) => failures.push(failure),
         }
     }
-    summary.tell(name);
+    summary.print(name);
     let count = failures.len();
     assert!(failures.is_empty(), "{count} partitions failed:\n{}", failures.join("\n"));
 }
@@ -206,7 +224,7 @@ struct Summary {
 }
 
 impl Summary {
-    fn add(&mut self, case: &Case, seen: &Seen) {
+    fn add(&mut self, case: &Case, seen: &Observations) {
         self.cases += 1;
         if case.digraph.has_quorum() {
             self.promised += 1;
@@ -214,7 +232,7 @@ impl Summary {
             self.committed.push(seen.committed);
         } else if case.digraph.has_hub() {
             self.possible += 1;
-            self.possible_led += usize::from(seen.is_led);
+            self.possible_led += usize::from(seen.has_leader);
         }
         self.terms_before.push(seen.terms_before);
         self.terms_after.push(seen.terms_after);
@@ -222,7 +240,7 @@ impl Summary {
     }
 
     /// Prints the statistics to the test output.
-    fn tell(&mut self, name: &str) {
+    fn print(&mut self, name: &str) {
         eprintln!(
             "{name}: {} cases; {} with a connected majority; {} of {} others with a hub had a \
              leader",

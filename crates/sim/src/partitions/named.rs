@@ -3,7 +3,7 @@
 //! Member 1 leads when the links are cut. `1-2` is a two-way link, and `1>2` leads only from 1 to
 //! 2.
 
-use super::case::{Case, Manner};
+use super::case::{Case, Conditions};
 use super::digraph::Digraph;
 use crate::queue::Time;
 
@@ -15,13 +15,13 @@ pub(super) struct Named {
     before: Option<&'static str>,
     links: &'static str,
     /// True if the cluster must have a leader at the end.
-    is_led: bool,
+    has_leader: bool,
     /// True if the partition is also tested for ten minutes.
     pub(super) is_long: bool,
 }
 
-const fn named(name: &'static str, members: usize, links: &'static str, is_led: bool) -> Named {
-    Named { name, members, before: None, links, is_led, is_long: false }
+const fn named(name: &'static str, members: usize, links: &'static str, has_leader: bool) -> Named {
+    Named { name, members, before: None, links, has_leader, is_long: false }
 }
 
 /// Adds a partition to the ten-minute test.
@@ -92,17 +92,17 @@ pub(super) const ALL: &[Named] = &[
 impl Named {
     /// Returns whether the cluster must have a leader at the end. With idle clients, no member can
     /// lack entries.
-    pub(super) fn is_led(&self, manner: Manner) -> bool {
-        self.is_led || self.before.is_some() && matches!(manner, Manner::Quiet)
+    pub(super) fn has_leader(&self, conditions: Conditions) -> bool {
+        self.has_leader || self.before.is_some() && matches!(conditions, Conditions::Quiet)
     }
 
-    pub(super) fn case(&self, manner: Manner, seed: u64, lasting: Time) -> Case {
+    pub(super) fn case(&self, conditions: Conditions, seed: u64, lasting: Time) -> Case {
         let before = self.before.map(|links| Digraph::parse(self.members, links));
         Case {
             name: self.name.to_owned(),
-            unrest: before.map(|digraph| (digraph, 1_000_000)).into_iter().collect(),
+            preceding: before.map(|digraph| (digraph, 1_000_000)).into_iter().collect(),
             digraph: Digraph::parse(self.members, self.links),
-            manner,
+            conditions,
             seed,
             lasting,
         }

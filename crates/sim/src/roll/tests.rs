@@ -2,8 +2,8 @@ use super::*;
 use crate::violation::Violation;
 use crate::wish::{context, founders};
 
-fn ids(places: &[usize]) -> BTreeSet<NodeId> {
-    places.iter().map(|place| id(*place)).collect()
+fn ids(slots: &[usize]) -> BTreeSet<NodeId> {
+    slots.iter().map(|slot| id(*slot)).collect()
 }
 
 /// Returns the successor of `before` with a new membership.
@@ -33,11 +33,11 @@ const LEADS: (Index, Option<Index>) = (Index::new(4), Some(Index::new(3)));
 /// Returns the checker's result for appending `membership` after `before`.
 fn seen(before: Membership, membership: Membership) -> Result<Step, String> {
     let before = Members { removed: Vec::new(), ..then(&founders(5), before) };
-    let mut roll = Roll::new(before.clone(), 5);
-    refusal(move || roll.on_appended(AT, FIRST, &then(&before, membership), LEADS))
+    let mut memberships = MembershipChecker::new(before.clone(), 5);
+    rejection(move || memberships.on_appended(AT, FIRST, &then(&before, membership), LEADS))
 }
 
-fn refusal<T>(act: impl FnOnce() -> T) -> Result<T, String> {
+fn rejection<T>(act: impl FnOnce() -> T) -> Result<T, String> {
     let result = std::panic::catch_unwind(std::panic::AssertUnwindSafe(act));
     result.map_err(|payload| match payload.downcast::<Violation>() {
         Ok(violation) => violation.message,
@@ -57,7 +57,7 @@ fn the_steps_of_a_joint_change_are_known() {
 }
 
 #[test]
-fn a_step_whose_quorums_need_not_meet_those_before_is_refused() {
+fn a_step_without_overlapping_quorums_is_rejected() {
     let before = with_learners(&[0, 1, 2], &[3, 4]);
     let mut begun = joint(&[0, 1, 3], &[0, 1, 2]);
     begun.learners_next = ids(&[2]);
@@ -74,36 +74,37 @@ fn a_step_whose_quorums_need_not_meet_those_before_is_refused() {
         (before, Membership { outgoing: ids(&[0, 1, 2]), ..Membership::default() }),
     ];
     for (before, after) in bad {
-        let said = seen(before, after.clone()).expect_err("it must be rejected");
-        assert!(said.contains("that is not a valid transition"), "{after:?}: {said}");
+        let message = seen(before, after.clone()).expect_err("it must be rejected");
+        assert!(message.contains("that is not a valid transition"), "{after:?}: {message}");
     }
 }
 
 #[test]
 fn a_change_waits_for_the_one_before_and_for_its_term() {
-    let append = |roll: &mut Roll, at, before, leads| {
-        let members = roll.get(FIRST).expect("it is the first").members.clone();
-        refusal(|| roll.on_appended(at, before, &members, leads))
+    let append = |memberships: &mut MembershipChecker, at, before, leads| {
+        let members = memberships.get(FIRST).expect("it is the first").members.clone();
+        rejection(|| memberships.on_appended(at, before, &members, leads))
     };
-    let mut roll = Roll::new(founders(3), 3);
-    assert_eq!(append(&mut roll, AT, FIRST, LEADS), Ok(Step::Other));
+    let mut memberships = MembershipChecker::new(founders(3), 3);
+    assert_eq!(append(&mut memberships, AT, FIRST, LEADS), Ok(Step::Other));
     let next = (Index::new(6), Term::new(2));
-    let said = append(&mut roll, next, AT, LEADS).expect_err("4 is committed, not 5");
-    assert!(said.contains("is not committed: the commit index is 4"), "{said}");
+    let message = append(&mut memberships, next, AT, LEADS).expect_err("4 is committed, not 5");
+    assert!(message.contains("is not committed: the commit index is 4"), "{message}");
     let early = (Index::new(4), Some(Index::new(5)));
-    let said = append(&mut roll, next, FIRST, early).expect_err("its term begins at 5");
-    assert!(said.contains("before an entry of its term"), "{said}");
+    let message = append(&mut memberships, next, FIRST, early).expect_err("its term begins at 5");
+    assert!(message.contains("before an entry of its term"), "{message}");
     let unknown = (Index::new(3), Term::new(1));
-    let said = append(&mut roll, next, unknown, LEADS).expect_err("no leader appended it");
-    assert!(said.contains("which no leader appended"), "{said}");
+    let message =
+        append(&mut memberships, next, unknown, LEADS).expect_err("no leader appended it");
+    assert!(message.contains("which no leader appended"), "{message}");
 }
 
 #[test]
-fn who_was_removed_is_remembered_and_the_others_are_known() {
+fn removed_members_and_contexts_must_be_kept() {
     let before = founders(3);
     let append = |members: &Members| {
-        let mut roll = Roll::new(before.clone(), 3);
-        refusal(|| roll.on_appended(AT, FIRST, members, LEADS))
+        let mut memberships = MembershipChecker::new(before.clone(), 3);
+        rejection(|| memberships.on_appended(AT, FIRST, members, LEADS))
     };
     let good = then(&before, joint(&[0, 1], &[0, 1, 2]));
     assert_eq!(append(&good), Ok(Step::Begun));
@@ -113,35 +114,37 @@ fn who_was_removed_is_remembered_and_the_others_are_known() {
     let mut first = then(&before, with_learners(&[0, 1, 2], &[3]));
     first.membership.learners.clear();
     first.removed.push(id(3));
-    let mut roll = Roll::new(first.clone(), 3);
+    let mut memberships = MembershipChecker::new(first.clone(), 3);
     let mut bad = then(&first, with_learners(&[0, 1, 2], &[3]));
-    let said = refusal(|| roll.on_appended(AT, FIRST, &bad, LEADS)).expect_err("it is back");
-    assert!(said.contains("it was removed"), "{said}");
+    let message =
+        rejection(|| memberships.on_appended(AT, FIRST, &bad, LEADS)).expect_err("it is back");
+    assert!(message.contains("it was removed"), "{message}");
     bad = first.clone();
     bad.removed.clear();
-    let said = refusal(|| roll.on_appended(AT, FIRST, &bad, LEADS)).expect_err("it is forgotten");
-    assert!(said.contains("do not list all removed members"), "{said}");
+    let message =
+        rejection(|| memberships.on_appended(AT, FIRST, &bad, LEADS)).expect_err("it is forgotten");
+    assert!(message.contains("do not list all removed members"), "{message}");
 }
 
 #[test]
-fn what_is_committed_counts_and_what_is_not_may() {
-    let mut roll = Roll::new(founders(3), 3);
+fn uncommitted_memberships_may_be_in_effect() {
+    let mut memberships = MembershipChecker::new(founders(3), 3);
     let learner = then(&founders(3), with_learners(&[0, 1, 2], &[3]));
-    roll.on_appended(AT, FIRST, &learner, LEADS);
+    memberships.on_appended(AT, FIRST, &learner, LEADS);
     let other = then(&founders(3), with_learners(&[0, 1, 2], &[4]));
-    roll.on_appended((AT.0, Term::new(3)), FIRST, &other, LEADS);
-    assert_eq!((roll.open().count(), roll.in_force()), (3, &founders(3)));
-    assert_eq!(roll.on_committed(AT.0, |_| AT.1), [AT]);
-    assert_eq!((roll.open().count(), roll.in_force()), (1, &learner));
-    assert_eq!((roll.key_at(AT.0.previous()), roll.key_at(AT.0)), (FIRST, AT));
-    assert_eq!(roll.on_committed(Index::new(9), |_| AT.1), []);
+    memberships.on_appended((AT.0, Term::new(3)), FIRST, &other, LEADS);
+    assert_eq!((memberships.open().count(), memberships.last_committed()), (3, &founders(3)));
+    assert_eq!(memberships.on_committed(AT.0, |_| AT.1), [AT]);
+    assert_eq!((memberships.open().count(), memberships.last_committed()), (1, &learner));
+    assert_eq!((memberships.key_at(AT.0.previous()), memberships.key_at(AT.0)), (FIRST, AT));
+    assert_eq!(memberships.on_committed(Index::new(9), |_| AT.1), []);
 }
 
 #[test]
 fn a_quorum_is_a_majority_of_each_half() {
     let both = joint(&[0, 1, 2], &[2, 3, 4]);
-    let is_of = |places: &[usize]| {
-        let of = ids(places);
+    let is_of = |slots: &[usize]| {
+        let of = ids(slots);
         is_quorum(&both, |id| of.contains(&id))
     };
     assert!(is_of(&[1, 2, 3]));

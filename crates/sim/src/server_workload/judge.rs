@@ -17,41 +17,48 @@ use super::topics::{Answer, Query};
 
 /// An operation on topics.
 #[derive(Clone, Debug)]
-pub(super) struct Deed {
+pub(super) struct TopicOperation {
     pub(super) invoked: u64,
     /// The time of the response, if one arrived.
     pub(super) returned: Option<u64>,
     /// The log index of a command, or the applied index at which a query was answered.
     pub(super) index: Option<u64>,
-    pub(super) what: What,
+    pub(super) exchange: Exchange,
 }
 
 #[derive(Clone, Debug)]
-pub(super) enum What {
+pub(super) enum Exchange {
     /// A command and its reply, if known.
     Command(Command, Option<Reply>),
     /// A query and its answer, if known.
-    Question(Query, Option<Answer>),
+    Query(Query, Option<Answer>),
 }
 
 /// Checks a history. An error describes the violation in one line.
-pub(super) fn judge(deeds: &[Deed]) -> Result<(), String> {
-    Ledger::default().judge(deeds)?;
-    let mut order: Vec<_> = deeds.iter().filter_map(|deed| Some((deed.place()?, deed))).collect();
-    order.sort_by_key(|(place, _)| *place);
+pub(super) fn check(operations: &[TopicOperation]) -> Result<(), String> {
+    Ledger::default().check(operations)?;
+    let mut order: Vec<_> = operations
+        .iter()
+        .filter_map(|operation| Some((operation.position()?, operation)))
+        .collect();
+    order.sort_by_key(|(position, _)| *position);
     let mut model = Model::default();
-    for (_, deed) in order {
-        model.compare(deed)?;
+    for (_, operation) in order {
+        model.compare(operation)?;
     }
-    let never = deeds.iter().find(|deed| deed.returned.is_some() && deed.index.is_none());
-    never.map_or(Ok(()), |deed| Err(format!("{:?} was answered but never applied", deed.what)))
+    let never = operations
+        .iter()
+        .find(|operation| operation.returned.is_some() && operation.index.is_none());
+    never.map_or(Ok(()), |operation| {
+        Err(format!("{:?} was answered but never applied", operation.exchange))
+    })
 }
 
-impl Deed {
+impl TopicOperation {
     /// Returns the operation's position in log order.
-    fn place(&self) -> Option<(u64, bool)> {
-        let is_question = matches!(self.what, What::Question(..));
-        self.index.map(|index| (index, is_question))
+    fn position(&self) -> Option<(u64, bool)> {
+        let is_query = matches!(self.exchange, Exchange::Query(..));
+        self.index.map(|index| (index, is_query))
     }
 }
 
@@ -59,43 +66,48 @@ impl Deed {
 #[derive(Debug, Default)]
 struct Ledger {
     /// The invocation time of each message's append.
-    brought: BTreeMap<Bytes, u64>,
-    given: BTreeMap<Bytes, usize>,
+    appended: BTreeMap<Bytes, u64>,
+    delivered: BTreeMap<Bytes, usize>,
 }
 
 impl Ledger {
-    fn judge(&mut self, deeds: &[Deed]) -> Result<(), String> {
-        for deed in deeds {
-            if let What::Command(Command::Append(append), _) = &deed.what {
+    fn check(&mut self, operations: &[TopicOperation]) -> Result<(), String> {
+        for operation in operations {
+            if let Exchange::Command(Command::Append(append), _) = &operation.exchange {
                 for message in &append.messages {
-                    self.brought.insert(message.clone(), deed.invoked);
+                    self.appended.insert(message.clone(), operation.invoked);
                 }
             }
         }
-        for (number, deed) in deeds.iter().enumerate() {
-            let What::Command(_, Some(Reply::Take(Ok(taken)) | Reply::TakeWait(Ok(taken)))) =
-                &deed.what
+        for (number, operation) in operations.iter().enumerate() {
+            let Exchange::Command(_, Some(Reply::Take(Ok(taken)) | Reply::TakeWait(Ok(taken)))) =
+                &operation.exchange
             else {
                 continue;
             };
             for message in &taken.messages {
-                self.give(number, deed, message)?;
+                self.deliver(number, operation, message)?;
             }
         }
         Ok(())
     }
 
-    fn give(&mut self, number: usize, deed: &Deed, message: &Message) -> Result<(), String> {
-        let what = describe(message);
-        let Some(brought) = self.brought.get(&message.body) else {
-            return Err(format!("{what} was taken but never appended"));
+    fn deliver(
+        &mut self,
+        number: usize,
+        operation: &TopicOperation,
+        message: &Message,
+    ) -> Result<(), String> {
+        let label = describe(message);
+        let Some(appended) = self.appended.get(&message.body) else {
+            return Err(format!("{label} was taken but never appended"));
         };
-        if deed.returned.is_some_and(|returned| returned < *brought) {
-            return Err(format!("{what} was taken before it was appended"));
+        if operation.returned.is_some_and(|returned| returned < *appended) {
+            return Err(format!("{label} was taken before it was appended"));
         }
-        match self.given.insert(message.body.clone(), number) {
+        match self.delivered.insert(message.body.clone(), number) {
             None => Ok(()),
-            Some(before) => Err(format!("{what} was taken twice, by {before} and {number}")),
+            Some(before) => Err(format!("{label} was taken twice, by {before} and {number}")),
         }
     }
 }
@@ -118,26 +130,26 @@ struct Model {
 }
 
 impl Model {
-    fn compare(&mut self, deed: &Deed) -> Result<(), String> {
-        match &deed.what {
-            What::Command(command, reply) => {
+    fn compare(&mut self, operation: &TopicOperation) -> Result<(), String> {
+        match &operation.exchange {
+            Exchange::Command(command, reply) => {
                 let expected = self.apply(command);
                 match reply {
                     Some(reply) if *reply != expected => Err(format!(
                         "{command:?} at {:?} was answered {reply:?}; the model expects \
                          {expected:?}",
-                        deed.index
+                        operation.index
                     )),
                     Some(_) | None => Ok(()),
                 }
             }
-            What::Question(query, answer) => {
-                let expected = self.ask(query);
+            Exchange::Query(query, answer) => {
+                let expected = self.query(query);
                 match answer {
                     Some(answer) if *answer != expected => Err(format!(
                         "{query:?} after {:?} was answered {answer:?}; the model expects \
                          {expected:?}",
-                        deed.index
+                        operation.index
                     )),
                     Some(_) | None => Ok(()),
                 }
@@ -195,7 +207,7 @@ impl Model {
         Ok(self.find(name)?.2.iter().take(max).cloned().collect())
     }
 
-    fn ask(&mut self, query: &Query) -> Answer {
+    fn query(&mut self, query: &Query) -> Answer {
         match query {
             Query::Topics => {
                 let topic =
@@ -225,23 +237,23 @@ mod tests {
     use super::*;
 
     /// Returns a command that is applied at index `at` and overlaps no other.
-    fn done(at: u64, command: Command, reply: Reply) -> Deed {
-        let what = What::Command(command, Some(reply));
-        Deed { invoked: at * 10, returned: Some(at * 10 + 5), index: Some(at), what }
+    fn done(at: u64, command: Command, reply: Reply) -> TopicOperation {
+        let exchange = Exchange::Command(command, Some(reply));
+        TopicOperation { invoked: at * 10, returned: Some(at * 10 + 5), index: Some(at), exchange }
     }
 
-    fn create(at: u64) -> Deed {
+    fn create(at: u64) -> TopicOperation {
         let command = Command::CreateTopic(CreateTopicRequest { topic: "t".into() });
         done(at, command, Reply::CreateTopic(Ok(CreateTopicResponse { created: 1 })))
     }
 
-    fn append(at: u64, first_id: u64, messages: &[&'static str]) -> Deed {
+    fn append(at: u64, first_id: u64, messages: &[&'static str]) -> TopicOperation {
         let messages = messages.iter().map(|message| (*message).into()).collect();
         let command = Command::Append(AppendRequest { topic: "t".into(), messages });
         done(at, command, Reply::Append(Ok(AppendResponse { first_id })))
     }
 
-    fn take(at: u64, max: u32, messages: &[(u64, &'static str)]) -> Deed {
+    fn take(at: u64, max: u32, messages: &[(u64, &'static str)]) -> TopicOperation {
         let message = |(id, body): &(u64, &'static str)| Message { id: *id, body: (*body).into() };
         let messages = messages.iter().map(message).collect();
         let command = Command::Take(TakeRequest { topic: "t".into(), max });
@@ -249,18 +261,18 @@ mod tests {
     }
 
     #[track_caller]
-    fn is_wrong(deeds: &[Deed], part: &str) {
-        let error = judge(deeds).expect_err("it is wrong");
+    fn is_wrong(operations: &[TopicOperation], part: &str) {
+        let error = check(operations).expect_err("it is wrong");
         assert!(error.contains(part), "{error}");
     }
 
     #[test]
-    fn what_is_right_is_found_right() {
+    fn a_valid_history_is_accepted() {
         let mut unknown = take(4, 1, &[]);
         unknown.returned = None;
-        unknown.what =
-            What::Command(Command::Take(TakeRequest { topic: "t".into(), max: 1 }), None);
-        let deeds = [
+        unknown.exchange =
+            Exchange::Command(Command::Take(TakeRequest { topic: "t".into(), max: 1 }), None);
+        let operations = [
             create(1),
             append(2, 1, &["a", "b", "c"]),
             take(3, 1, &[(1, "a")]),
@@ -268,36 +280,36 @@ mod tests {
             take(5, 9, &[(3, "c")]),
             take(6, 1, &[]),
         ];
-        assert_eq!(judge(&deeds), Ok(()));
+        assert_eq!(check(&operations), Ok(()));
     }
 
     #[test]
     fn a_message_that_is_taken_twice_is_seen_without_the_log() {
-        let mut deeds =
+        let mut operations =
             [create(1), append(2, 1, &["a"]), take(3, 1, &[(1, "a")]), take(4, 1, &[(1, "a")])];
-        is_wrong(&deeds, "taken twice, by 2 and 3");
-        deeds[3].index = None;
-        is_wrong(&deeds, "taken twice, by 2 and 3");
+        is_wrong(&operations, "taken twice, by 2 and 3");
+        operations[3].index = None;
+        is_wrong(&operations, "taken twice, by 2 and 3");
     }
 
     #[test]
-    fn what_nobody_brought_or_not_yet_is_seen_without_the_log() {
+    fn a_take_without_an_earlier_append_is_detected() {
         is_wrong(&[create(1), take(2, 1, &[(1, "x")])], "never appended");
         let early = [create(1), take(2, 1, &[(1, "a")]), append(3, 1, &["a"])];
         is_wrong(&early, "before it was appended");
     }
 
     #[test]
-    fn what_is_lost_or_out_of_order_is_seen() {
-        let brought = || [create(1), append(2, 1, &["a", "b"])].to_vec();
-        let with = |taken: &[Deed]| [brought(), taken.to_vec()].concat();
+    fn lost_and_reordered_messages_are_detected() {
+        let appended = || [create(1), append(2, 1, &["a", "b"])].to_vec();
+        let with = |taken: &[TopicOperation]| [appended(), taken.to_vec()].concat();
         is_wrong(&with(&[take(3, 1, &[(2, "b")])]), "the model expects");
         is_wrong(&with(&[take(3, 2, &[(1, "b"), (2, "a")])]), "the model expects");
         is_wrong(&with(&[take(3, 1, &[])]), "the model expects");
         is_wrong(&[create(1), append(2, 2, &["a"])], "the model expects");
         let (query, answer) = (Query::Topics, Some(Answer::Topics(vec![])));
-        let what = What::Question(query, answer);
-        let list = Deed { invoked: 30, returned: Some(35), index: Some(2), what };
+        let exchange = Exchange::Query(query, answer);
+        let list = TopicOperation { invoked: 30, returned: Some(35), index: Some(2), exchange };
         is_wrong(&with(&[list]), "Topics after Some(2) was answered");
         let mut never = take(3, 1, &[(1, "a")]);
         never.index = None;

@@ -6,7 +6,7 @@ use quorate_queue::{MAGIC, Topics, is_command, load};
 use quorate_replica::{Command, StateMachine, Wants, WriteOut};
 
 use super::topics::{Answer, Query};
-use crate::store_workload::{StoreMachine, Told};
+use crate::store_workload::{StoreMachine, StoreReply};
 
 /// The combined state machine. The first byte of a command selects the store or the topics.
 #[derive(Debug)]
@@ -19,7 +19,7 @@ pub struct ServerMachine {
 #[derive(Clone, Debug, PartialEq)]
 pub enum Reply {
     /// A reply from the store.
-    Store(Told),
+    Store(StoreReply),
     /// A reply from the topics.
     Topics(quorate_queue::Reply),
 }
@@ -30,7 +30,7 @@ impl ServerMachine {
     }
 
     /// Answers a query about topics from the current state.
-    pub(super) fn ask(&self, query: &Query) -> Answer {
+    pub(super) fn query(&self, query: &Query) -> Answer {
         let reader = self.topics.reader();
         match query {
             Query::Topics => Answer::Topics(reader.topics()),
@@ -52,9 +52,9 @@ impl StateMachine for ServerMachine {
                 };
                 replies.extend(self.topics.apply(&command.body, wants).map(Reply::Topics));
             } else {
-                let mut told = Vec::new();
-                self.store.apply(std::slice::from_ref(command), &mut told);
-                replies.extend(told.into_iter().map(Reply::Store));
+                let mut store_replies = Vec::new();
+                self.store.apply(std::slice::from_ref(command), &mut store_replies);
+                replies.extend(store_replies.into_iter().map(Reply::Store));
             }
         }
     }

@@ -15,7 +15,7 @@ use crate::random::Random;
 use crate::store_workload::{Change, StoreWorkload};
 use crate::workload::{History, Operation, Outcome, Request, Response, Turn, Workload};
 
-use judge::{Deed, What};
+use judge::{Exchange, TopicOperation};
 use machine::{Reply, ServerMachine};
 
 /// The server's state machine and its clients.
@@ -95,20 +95,20 @@ impl Workload for ServerWorkload {
     fn query(&self, machine: &ServerMachine, query: &Query) -> Answer {
         match query {
             Query::Store(query) => Answer::Store(self.store.query(&machine.store, query)),
-            Query::Topics(query) => Answer::Topics(machine.ask(query)),
+            Query::Topics(query) => Answer::Topics(machine.query(query)),
         }
     }
 
-    fn told(&mut self, operation: &Operation<Self>) {
+    fn on_response(&mut self, operation: &Operation<Self>) {
         if let Some(operation) = of_store(operation) {
-            self.store.told(&operation);
+            self.store.on_response(&operation);
         }
     }
 
     fn check(&self, history: History<Self>) -> Result<(), String> {
         let History { operations, applied } = history;
-        let deeds: Vec<_> = operations.iter().filter_map(of_topics).collect();
-        judge::judge(&deeds)?;
+        let topic_operations: Vec<_> = operations.iter().filter_map(of_topics).collect();
+        judge::check(&topic_operations)?;
         let operations = operations.iter().filter_map(of_store).collect();
         // These numbers refer to the unfiltered history, and the store's check does not need them.
         drop(applied);
@@ -140,11 +140,11 @@ fn of_store(operation: &Operation<ServerWorkload>) -> Option<Operation<StoreWork
             Outcome::Returned { at: *at, response: response_of_store(response)? }
         }
         Outcome::Unknown { reply: None } => Outcome::Unknown { reply: None },
-        Outcome::Unknown { reply: Some(Reply::Store(told)) } => {
-            Outcome::Unknown { reply: Some(told.clone()) }
+        Outcome::Unknown { reply: Some(Reply::Store(reply)) } => {
+            Outcome::Unknown { reply: Some(reply.clone()) }
         }
         Outcome::Unknown { reply: Some(Reply::Topics(_)) } => return None,
-        Outcome::Refused => Outcome::Refused,
+        Outcome::Rejected => Outcome::Rejected,
     };
     let request = request_of_store(&operation.request)?;
     let Operation { client, invoked, index, .. } = *operation;
@@ -169,14 +169,14 @@ type ResponseOfStore =
 
 fn response_of_store(response: &Response<Reply, Answer>) -> Option<ResponseOfStore> {
     match response {
-        Response::Reply(Reply::Store(told)) => Some(Response::Reply(told.clone())),
+        Response::Reply(Reply::Store(reply)) => Some(Response::Reply(reply.clone())),
         Response::Answer(Answer::Store(answer)) => Some(Response::Answer(answer.clone())),
         Response::Reply(Reply::Topics(_)) | Response::Answer(Answer::Topics(_)) => None,
     }
 }
 
 /// Converts an operation on topics. Returns `None` for other operations and for rejected ones.
-fn of_topics(operation: &Operation<ServerWorkload>) -> Option<Deed> {
+fn of_topics(operation: &Operation<ServerWorkload>) -> Option<TopicOperation> {
     let (reply, answer) = match &operation.outcome {
         Outcome::Returned { response: Response::Reply(Reply::Topics(reply)), .. }
         | Outcome::Unknown { reply: Some(Reply::Topics(reply)) } => (Some(reply.clone()), None),
@@ -184,17 +184,17 @@ fn of_topics(operation: &Operation<ServerWorkload>) -> Option<Deed> {
             (None, Some(answer.clone()))
         }
         Outcome::Unknown { reply: None } => (None, None),
-        Outcome::Returned { .. } | Outcome::Unknown { .. } | Outcome::Refused => return None,
+        Outcome::Returned { .. } | Outcome::Unknown { .. } | Outcome::Rejected => return None,
     };
-    let what = match &operation.request {
-        Request::Command(Command::Topics(command)) => What::Command(command.clone(), reply),
+    let exchange = match &operation.request {
+        Request::Command(Command::Topics(command)) => Exchange::Command(command.clone(), reply),
         Request::Query(Query::Topics(query)) | Request::LocalQuery(Query::Topics(query)) => {
-            What::Question(query.clone(), answer)
+            Exchange::Query(query.clone(), answer)
         }
         Request::Command(Command::Store(_))
         | Request::Query(Query::Store(_))
         | Request::LocalQuery(Query::Store(_)) => return None,
     };
     let (invoked, returned, index) = (operation.invoked, operation.returned(), operation.index);
-    Some(Deed { invoked, returned, index, what })
+    Some(TopicOperation { invoked, returned, index, exchange })
 }

@@ -56,7 +56,7 @@ pub(super) fn next(turn: Turn<'_>) -> Request<Command, Query> {
         8..10 => Request::Command(Command::DeleteTopic(DeleteTopicRequest { topic })),
         10..46 => {
             let count = random.between(1, BATCH_MAX);
-            let message = |place| message(operation, place, settings.value_bytes);
+            let message = |position| message(operation, position, settings.value_bytes);
             let messages = (0..count).map(message).collect();
             Request::Command(Command::Append(AppendRequest { topic, messages }))
         }
@@ -71,10 +71,10 @@ pub(super) fn next(turn: Turn<'_>) -> Request<Command, Query> {
 }
 
 /// Returns a message that is unique to an operation and a position in its batch.
-fn message(operation: u64, place: u64, length: usize) -> Bytes {
+fn message(operation: u64, position: u64, length: usize) -> Bytes {
     let mut bytes = BytesMut::with_capacity(length.max(16));
     bytes.put_u64_le(operation);
-    bytes.put_u64_le(place);
+    bytes.put_u64_le(position);
     bytes.resize(length.max(16), 0x5a);
     bytes.freeze()
 }

@@ -3,10 +3,10 @@
 use quorate_raft::Term;
 use quorate_replica::sessions::SessionError;
 
-use crate::clients::{Arrived, Clients};
+use crate::clients::{AnswerStatus, Clients};
 use crate::marks::Mark;
 use crate::queue::Time;
-use crate::violation::demand;
+use crate::violation::ensure;
 use crate::workload::{Outcome, Request, Workload};
 use crate::world::{Event, World};
 
@@ -15,7 +15,7 @@ const LATE_MAX: Time = 20_000_000;
 
 /// The state of a redundant retry, which is sent after the request was answered.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Late {
+pub(crate) enum RedundantRetry {
     /// No retry is planned.
     Never,
     /// A retry is scheduled. If it is pinned, the client does not acknowledge the reply before it.
@@ -29,7 +29,7 @@ impl<W: Workload> Clients<W> {
     pub(crate) fn release(&mut self, operation: usize) {
         let client = &mut self.clients[self.history[operation].client];
         if let Some(ticket) = &self.open[operation].ticket {
-            client.caller.release(ticket);
+            client.sessions.release(ticket);
         }
     }
 
@@ -39,86 +39,86 @@ impl<W: Workload> Clients<W> {
     }
 
     /// Returns whether an operation belongs to a session and may be retried.
-    pub(crate) fn may_repeat(&self, operation: usize) -> bool {
+    pub(crate) fn may_retry(&self, operation: usize) -> bool {
         self.open[operation].ticket.is_some_and(|ticket| !ticket.is_reuse)
     }
 
     /// Handles the answer to a session's request. Returns the time of a redundant retry, if one is
     /// planned.
-    fn on_told(&mut self, now: Time, operation: usize) -> Option<Time> {
+    fn on_answered(&mut self, now: Time, operation: usize) -> Option<Time> {
         let ticket = self.open[operation].ticket?;
         let client = &mut self.clients[self.history[operation].client];
-        client.caller.on_answered(&ticket);
+        client.sessions.on_answered(&ticket);
         let late = match client.random.below(100) {
-            0 if !ticket.is_reuse => Late::Due { is_pinned: true },
+            0 if !ticket.is_reuse => RedundantRetry::Due { is_pinned: true },
             // A deliberate client error: acknowledge the reply, then request it again.
-            1..4 if !ticket.is_reuse => Late::Due { is_pinned: false },
-            _ => Late::Never,
+            1..4 if !ticket.is_reuse => RedundantRetry::Due { is_pinned: false },
+            _ => RedundantRetry::Never,
         };
         let at = now + client.random.magnitude(1000, LATE_MAX);
-        if late != (Late::Due { is_pinned: true }) {
-            client.caller.release(&ticket);
+        if late != (RedundantRetry::Due { is_pinned: true }) {
+            client.sessions.release(&ticket);
         }
         let open = &mut self.open[operation];
         open.late = late;
-        open.again_at = at;
-        (late != Late::Never).then_some(at)
+        open.retry_at = at;
+        (late != RedundantRetry::Never).then_some(at)
     }
 }
 
 impl<W: Workload> World<W> {
     /// Sends the first attempt of an operation.
-    pub(crate) fn ask_first(&mut self, operation: usize) {
+    pub(crate) fn send_first(&mut self, operation: usize) {
         self.send_attempt(operation);
-        if !self.clients.may_repeat(operation) {
+        if !self.clients.may_retry(operation) {
             return;
         }
         if self.clients.random_of(operation).below(20) == 0 {
             self.marks.hit(Mark::SentTwice);
-            self.clients.move_on(operation);
+            self.clients.switch_member(operation);
             self.send_attempt(operation);
         }
-        self.ask_again_at(operation, self.now + self.schedule.settings.retry);
+        self.schedule_retry(operation, self.now + self.schedule.settings.retry);
     }
 
     fn send_attempt(&mut self, operation: usize) {
         let (attempt, member) = self.clients.send(operation);
         let at = self.now + self.network.latency();
-        self.queue.push(at, Event::Ask { attempt, member });
+        self.queue.push(at, Event::Request { attempt, member });
     }
 
     /// Schedules the retry of an operation, replacing any earlier schedule.
-    fn ask_again_at(&mut self, operation: usize, at: Time) {
-        self.clients.open[operation].again_at = at;
-        self.queue.push(at, Event::AskAgain { operation });
+    fn schedule_retry(&mut self, operation: usize, at: Time) {
+        self.clients.open[operation].retry_at = at;
+        self.queue.push(at, Event::Retry { operation });
     }
 
     /// Schedules a retry after the client has learned that an attempt will not be answered.
-    pub(crate) fn ask_again_soon(&mut self, operation: usize, at: Time) {
-        if self.clients.may_repeat(operation) && self.clients.is_open(operation) {
-            self.ask_again_at(operation, at);
+    pub(crate) fn maybe_schedule_retry(&mut self, operation: usize, at: Time) {
+        if self.clients.may_retry(operation) && self.clients.is_open(operation) {
+            self.schedule_retry(operation, at);
         }
     }
 
     /// Retries an operation, if a retry is due.
-    pub(crate) fn ask_again(&mut self, operation: usize) {
+    pub(crate) fn on_retry_timer(&mut self, operation: usize) {
         let open = &mut self.clients.open[operation];
-        if self.now < open.again_at {
+        if self.now < open.retry_at {
             return;
         }
         match open.late {
-            Late::Never if open.is_open => {
-                self.clients.move_on(operation);
+            RedundantRetry::Never if open.is_open => {
+                self.clients.switch_member(operation);
                 self.send_attempt(operation);
-                self.ask_again_at(operation, self.now + self.schedule.settings.retry);
+                self.schedule_retry(operation, self.now + self.schedule.settings.retry);
             }
-            Late::Due { is_pinned } if !self.is_closing => {
-                open.late = Late::Sent { is_pinned };
+            RedundantRetry::Due { is_pinned } if !self.is_closing => {
+                open.late = RedundantRetry::Sent { is_pinned };
                 self.send_attempt(operation);
-                self.ask_again_at(operation, self.now + self.schedule.settings.patience);
+                self.schedule_retry(operation, self.now + self.schedule.settings.request_timeout);
             }
-            Late::Sent { is_pinned: true } => self.clients.release(operation),
-            Late::Never | Late::Due { .. } | Late::Sent { .. } => {}
+            RedundantRetry::Sent { is_pinned: true } => self.clients.release(operation),
+            RedundantRetry::Never | RedundantRetry::Due { .. } | RedundantRetry::Sent { .. } => {}
         }
     }
 
@@ -126,30 +126,30 @@ impl<W: Workload> World<W> {
     pub(crate) fn on_answer(&mut self, attempt: usize) {
         let operation = self.clients.operation_of(attempt);
         match self.clients.answer(self.now, attempt) {
-            Arrived::Told => {
-                if let Some(at) = self.clients.on_told(self.now, operation) {
-                    self.queue.push(at, Event::AskAgain { operation });
+            AnswerStatus::InTime => {
+                if let Some(at) = self.clients.on_answered(self.now, operation) {
+                    self.queue.push(at, Event::Retry { operation });
                 }
             }
-            Arrived::TooLate => {
+            AnswerStatus::TooLate => {
                 self.marks.hit(Mark::AnswerTooLate);
-                if let Late::Sent { .. } = self.clients.open[operation].late {
+                if let RedundantRetry::Sent { .. } = self.clients.open[operation].late {
                     self.marks.hit(Mark::RetryLong);
                 }
             }
-            Arrived::Refused(error) => self.on_refusal(operation, error),
+            AnswerStatus::Rejected(error) => self.on_session_error(operation, error),
         }
     }
 
     /// Handles an attempt that the session table rejected. Other attempts of the operation may
     /// still have been applied.
-    fn on_refusal(&mut self, operation: usize, error: SessionError) {
+    fn on_session_error(&mut self, operation: usize, error: SessionError) {
         let Some(ticket) = self.clients.open[operation].ticket else { return };
-        self.check_refusal(operation, error);
+        self.check_session_error(operation, error);
         let is_open = self.clients.is_open(operation);
         let is_only = self.clients.open[operation].sent == 1;
         match error {
-            SessionError::Expired { .. } => self.marks.hit(Mark::ExpiredRefused),
+            SessionError::Expired { .. } => self.marks.hit(Mark::ExpiredRejected),
             SessionError::WentBack { .. } => self.marks.hit(Mark::WentBack),
             SessionError::Reused { .. } => self.marks.hit(Mark::NumberReused),
             SessionError::Full => self.marks.hit(Mark::SessionFull),
@@ -161,7 +161,7 @@ impl<W: Workload> World<W> {
         }
         if ticket.is_reuse {
             // This was the only attempt, so the operation was certainly not applied.
-            return self.clients.refuse(operation);
+            return self.clients.reject(operation);
         }
         match error {
             SessionError::Expired { at } if is_only => {
@@ -185,32 +185,32 @@ impl<W: Workload> World<W> {
 
     /// Checks the guarantees that a session error makes to the client. The session rules themselves
     /// are checked when the command is applied.
-    fn check_refusal(&self, operation: usize, error: SessionError) {
+    fn check_session_error(&self, operation: usize, error: SessionError) {
         let Clients { clients, history, open, .. } = &self.clients;
         let (here, open) = (&history[operation], &open[operation]);
         let Some(ticket) = &open.ticket else { return };
-        let place = self.canon.borrow().place_of(operation);
+        let index = self.applied_log.borrow().index_of(operation);
         let is_right = match error {
             // If this was the only attempt, the operation must not have been applied.
-            SessionError::Expired { .. } => open.sent > 1 || place.is_none(),
-            SessionError::WentBack { .. } => clients[here.client].caller.has_acknowledged(ticket),
+            SessionError::Expired { .. } => open.sent > 1 || index.is_none(),
+            SessionError::WentBack { .. } => clients[here.client].sessions.has_acknowledged(ticket),
             // The other request with this sequence number was applied first.
             SessionError::Reused { .. } => {
                 ticket.is_reuse || matches!(here.outcome, Outcome::Returned { .. })
             }
             SessionError::Full => true,
-            SessionError::ReplyTooLarge { .. } => place.is_some(),
+            SessionError::ReplyTooLarge { .. } => index.is_some(),
             SessionError::Malformed => false,
         };
-        demand!(
+        ensure!(
             is_right,
             AtMostOnce,
             "operation {operation}, {:?}, was rejected with {error:?}; it was sent {} times, and \
-             took effect at {place:?}",
+             took effect at {index:?}",
             here.request,
             open.sent
         );
-        demand!(
+        ensure!(
             matches!(here.request, Request::Command(_)),
             AtMostOnce,
             "operation {operation} is not a command, but was rejected by a session: {error:?}"

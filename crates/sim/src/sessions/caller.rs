@@ -11,7 +11,7 @@ use crate::schedule::Settings;
 
 /// The sessions of one client.
 #[derive(Debug)]
-pub(crate) struct Caller {
+pub(crate) struct ClientSessions {
     client: usize,
     /// The sessions in creation order.
     sessions: Vec<Session>,
@@ -50,7 +50,7 @@ pub(crate) struct Ticket {
     pub(crate) is_reuse: bool,
 }
 
-impl Caller {
+impl ClientSessions {
     pub(crate) fn new(client: usize) -> Self {
         Self { client, sessions: Vec::new(), current: 0, known: 0, keys: 0 }
     }
@@ -62,10 +62,10 @@ impl Caller {
         }
         match random.below(100) {
             // Simulate a restarted program.
-            0..3 => self.take_name(),
+            0..3 => self.open_session(),
             // Simulate a program that was idle for a long time.
-            3..5 if !self.sessions.is_empty() => self.current = random.place(self.sessions.len()),
-            0..100 if self.sessions.is_empty() => self.take_name(),
+            3..5 if !self.sessions.is_empty() => self.current = random.index(self.sessions.len()),
+            0..100 if self.sessions.is_empty() => self.open_session(),
             _ => {}
         }
         if random.below(12) == 0 {
@@ -95,7 +95,7 @@ impl Caller {
         scattered(1 << 64 | self.keys << 32 | client)
     }
 
-    fn take_name(&mut self) {
+    fn open_session(&mut self) {
         let (client, number) = (self.client, self.sessions.len());
         // The order of ids must differ from the order of creation.
         let id = u128::try_from(client + 100 * number).expect("they are few");

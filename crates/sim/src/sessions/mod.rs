@@ -14,8 +14,8 @@ use quorate_replica::sessions::{Limits, SavedReply};
 
 use crate::schedule::Settings;
 
-pub(crate) use asking::Late;
-pub(crate) use caller::{Caller, Ticket};
+pub(crate) use asking::RedundantRetry;
+pub(crate) use caller::{ClientSessions, Ticket};
 pub(crate) use model::{Model, Verdict};
 
 /// A session limit that no run reaches.

@@ -18,18 +18,18 @@ pub(crate) enum Verdict {
     /// The command is a retry and receives the original reply.
     Repeated,
     /// The command is not applied.
-    Refused(SessionError),
+    Rejected(SessionError),
 }
 
 /// A naive session table.
 #[derive(Debug)]
 pub(crate) struct Model {
     limits: Limits,
-    sessions: BTreeMap<u128, Known>,
+    sessions: BTreeMap<u128, Session>,
     /// The clients, by the index at which each was last used.
     used: BTreeMap<u64, u128>,
     /// The highest index at which an evicted session was used.
-    forgotten: u64,
+    evicted_index: u64,
     evictions: u64,
     /// The accounted size of all replies.
     bytes: u64,
@@ -47,18 +47,18 @@ struct Keys {
 
 /// The state of one session.
 #[derive(Debug)]
-struct Known {
+struct Session {
     used: u64,
     acknowledged: u64,
     floor: u64,
-    replies: BTreeMap<u64, Kept>,
+    replies: BTreeMap<u64, CachedReply>,
     /// The accounted size of `replies`.
     bytes: u64,
 }
 
 /// One request that was applied.
 #[derive(Debug)]
-struct Kept {
+struct CachedReply {
     operation: u64,
     /// The accounted size of the reply.
     bytes: u64,
@@ -80,7 +80,7 @@ impl Model {
             limits,
             sessions: BTreeMap::new(),
             used: BTreeMap::new(),
-            forgotten: 0,
+            evicted_index: 0,
             evictions: 0,
             bytes: 0,
             keys: Keys::default(),
@@ -98,45 +98,50 @@ impl Model {
         if head.sequence == 0 {
             return self.keys.command(&self.limits, head.client, operation);
         }
-        match self.judge(index, &head, operation) {
+        match self.expected_verdict(index, &head, operation) {
             Ok(Verdict::Applied) => {
                 self.keep(&head, operation);
                 Verdict::Applied
             }
             Ok(verdict) => verdict,
-            Err(error) => Verdict::Refused(error),
+            Err(error) => Verdict::Rejected(error),
         }
     }
 
-    fn judge(&mut self, index: u64, head: &Head, operation: u64) -> Result<Verdict, SessionError> {
+    fn expected_verdict(
+        &mut self,
+        index: u64,
+        head: &Head,
+        operation: u64,
+    ) -> Result<Verdict, SessionError> {
         let expired = SessionError::Expired { at: Index::new(index) };
         let is_before = |point: u64| head.since.is_some_and(|since| since < point);
         if !self.sessions.contains_key(&head.client) {
-            if is_before(self.forgotten) {
+            if is_before(self.evicted_index) {
                 return Err(expired);
             }
-            let floor = self.forgotten;
+            let floor = self.evicted_index;
             while self.limits.sessions_max <= count(self.sessions.len()) {
-                self.forget_oldest();
+                self.evict_oldest();
             }
             let acknowledged = head.acknowledged;
             let replies = BTreeMap::new();
-            let known = Known { used: index, acknowledged, floor, replies, bytes: 0 };
+            let session = Session { used: index, acknowledged, floor, replies, bytes: 0 };
             self.used.insert(index, head.client);
-            self.sessions.insert(head.client, known);
+            self.sessions.insert(head.client, session);
             return Ok(Verdict::Applied);
         }
-        let known = self.sessions.get_mut(&head.client).expect("the session exists");
-        self.used.remove(&known.used);
+        let session = self.sessions.get_mut(&head.client).expect("the session exists");
+        self.used.remove(&session.used);
         self.used.insert(index, head.client);
-        known.used = index;
-        known.acknowledged = known.acknowledged.max(head.acknowledged);
-        let (sequence, acknowledged) = (head.sequence, known.acknowledged);
-        self.bytes -= known.release();
+        session.used = index;
+        session.acknowledged = session.acknowledged.max(head.acknowledged);
+        let (sequence, acknowledged) = (head.sequence, session.acknowledged);
+        self.bytes -= session.release();
         if sequence <= acknowledged {
             return Err(SessionError::WentBack { sequence, acknowledged });
         }
-        if let Some(kept) = known.replies.get(&sequence) {
+        if let Some(kept) = session.replies.get(&sequence) {
             // Two requests are equal if they have the same operation number.
             return match (kept.operation == operation, kept.is_too_large) {
                 (false, _) => Err(SessionError::Reused { sequence }),
@@ -144,11 +149,11 @@ impl Model {
                 (true, false) => Ok(Verdict::Repeated),
             };
         }
-        if is_before(known.floor) {
+        if is_before(session.floor) {
             return Err(expired);
         }
-        let is_full = self.limits.client_replies_max <= count(known.replies.len())
-            || self.limits.client_bytes_max <= known.bytes;
+        let is_full = self.limits.client_replies_max <= count(session.replies.len())
+            || self.limits.client_bytes_max <= session.bytes;
         if is_full { Err(SessionError::Full) } else { Ok(Verdict::Applied) }
     }
 
@@ -157,22 +162,22 @@ impl Model {
         let length = count(Token { operation }.saved_len());
         let is_too_large = self.limits.reply_bytes_max < length;
         let bytes = Limits::REPLY_OVERHEAD + if is_too_large { 0 } else { length };
-        let known = self.sessions.get_mut(&head.client).expect("it has its session");
-        known.replies.insert(head.sequence, Kept { operation, bytes, is_too_large });
-        known.bytes += bytes;
+        let session = self.sessions.get_mut(&head.client).expect("it has its session");
+        session.replies.insert(head.sequence, CachedReply { operation, bytes, is_too_large });
+        session.bytes += bytes;
         self.bytes += bytes;
         while self.limits.bytes_max < self.bytes && self.sessions.len() > 1 {
-            self.forget_oldest();
+            self.evict_oldest();
         }
     }
 
     /// Evicts the least recently used session.
-    fn forget_oldest(&mut self) {
+    fn evict_oldest(&mut self) {
         let (used, client) = self.used.pop_first().expect("there are sessions");
-        let known = self.sessions.remove(&client).expect("both maps contain every session");
-        self.forgotten = self.forgotten.max(used);
+        let session = self.sessions.remove(&client).expect("both maps contain every session");
+        self.evicted_index = self.evicted_index.max(used);
         self.evictions += 1;
-        self.bytes -= known.bytes;
+        self.bytes -= session.bytes;
     }
 }
 
@@ -180,8 +185,8 @@ impl Keys {
     fn command(&mut self, limits: &Limits, key: u128, operation: u64) -> Verdict {
         if let Some((first, reply)) = self.requests.get(&key) {
             return match (*first == operation, self.replies[*reply]) {
-                (false, _) => Verdict::Refused(SessionError::Reused { sequence: 1 }),
-                (true, None) => Verdict::Refused(SessionError::ReplyTooLarge { sequence: 1 }),
+                (false, _) => Verdict::Rejected(SessionError::Reused { sequence: 1 }),
+                (true, None) => Verdict::Rejected(SessionError::ReplyTooLarge { sequence: 1 }),
                 (true, Some(_)) => Verdict::Repeated,
             };
         }
@@ -196,7 +201,7 @@ impl Keys {
     }
 }
 
-impl Known {
+impl Session {
     /// Drops the acknowledged replies and returns their accounted size.
     fn release(&mut self) -> u64 {
         let later = self.replies.split_off(&(self.acknowledged + 1));
@@ -260,7 +265,7 @@ mod tests {
     }
 
     #[test]
-    fn what_production_writes_is_read() {
+    fn production_headers_are_parsed() {
         let body = command(u128::MAX - 5, 1 << 60, 300, Some(77));
         let (sequence, acknowledged) = (1 << 60, 300);
         let expected = Head { client: u128::MAX - 5, sequence, acknowledged, since: Some(77) };
@@ -269,16 +274,16 @@ mod tests {
     }
 
     #[test]
-    fn a_request_is_applied_once_and_refused_when_that_is_not_known() {
+    fn a_request_is_applied_once_and_rejected_after_eviction() {
         let mut model = Model::new(limits());
         assert_eq!(model.command(1, &command(1, 1, 0, Some(0)), 10), Verdict::Applied);
         assert_eq!(model.command(2, &command(1, 1, 0, Some(0)), 10), Verdict::Repeated);
-        let reused = Verdict::Refused(SessionError::Reused { sequence: 1 });
+        let reused = Verdict::Rejected(SessionError::Reused { sequence: 1 });
         assert_eq!(model.command(3, &command(1, 1, 0, Some(0)), 11), reused);
         assert_eq!(model.command(4, &command(2, 1, 0, Some(0)), 12), Verdict::Applied);
         assert_eq!(model.command(5, &command(3, 1, 0, Some(0)), 13), Verdict::Applied);
         assert_eq!(model.evictions(), 1, "of client 1, last used at 3");
-        let expired = |at| Verdict::Refused(SessionError::Expired { at: Index::new(at) });
+        let expired = |at| Verdict::Rejected(SessionError::Expired { at: Index::new(at) });
         assert_eq!(model.command(6, &command(1, 1, 0, Some(0)), 10), expired(6));
         // A recreated session knows nothing about requests from before its eviction.
         assert_eq!(model.command(7, &command(1, 2, 0, Some(6)), 14), Verdict::Applied);
@@ -293,26 +298,26 @@ mod tests {
         assert_eq!(model.command(1, &command(7), 1), Verdict::Applied);
         assert_eq!(model.command(2, &command(8), 2), Verdict::Applied);
         assert_eq!(model.command(3, &command(7), 1), Verdict::Repeated);
-        let reused = Verdict::Refused(SessionError::Reused { sequence: 1 });
+        let reused = Verdict::Rejected(SessionError::Reused { sequence: 1 });
         assert_eq!(model.command(4, &command(7), 4), reused);
         assert_eq!(model.command(5, &command(9), 3), Verdict::Applied);
-        let lost = Verdict::Refused(SessionError::ReplyTooLarge { sequence: 1 });
+        let lost = Verdict::Rejected(SessionError::ReplyTooLarge { sequence: 1 });
         assert_eq!(model.command(6, &command(7), 1), lost);
         assert_eq!(model.command(7, &command(8), 2), lost);
         assert_eq!(model.command(8, &command(9), 3), Verdict::Repeated);
     }
 
     #[test]
-    fn what_is_acknowledged_goes_back_and_what_is_not_takes_room() {
+    fn acknowledgements_free_space_and_forbid_retries() {
         let mut model = Model::new(limits());
         for sequence in 1..=2 {
             let body = command(1, sequence, 0, None);
             assert_eq!(model.command(sequence, &body, sequence), Verdict::Applied);
         }
-        let full = Verdict::Refused(SessionError::Full);
+        let full = Verdict::Rejected(SessionError::Full);
         assert_eq!(model.command(3, &command(1, 3, 0, None), 3), full);
         assert_eq!(model.command(4, &command(1, 3, 1, None), 3), Verdict::Applied);
         let back = SessionError::WentBack { sequence: 1, acknowledged: 1 };
-        assert_eq!(model.command(5, &command(1, 1, 0, None), 1), Verdict::Refused(back));
+        assert_eq!(model.command(5, &command(1, 1, 0, None), 1), Verdict::Rejected(back));
     }
 }

@@ -7,7 +7,7 @@ use quorate_store::Store;
 
 use super::translate;
 use crate::history::{Request, Response};
-use crate::violation::{Checker, demand, violated};
+use crate::violation::{Checker, ensure, violated};
 
 /// The store as a state machine.
 #[derive(Debug)]
@@ -18,7 +18,7 @@ pub struct StoreMachine {
 
 /// The store's reply to a command.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Told {
+pub struct StoreReply {
     /// The answer to the client.
     pub(super) response: Response,
     /// The revision that the command created, if any.
@@ -34,19 +34,19 @@ impl StoreMachine {
     /// Answers a read from the current state.
     pub(super) fn read(&self, request: &Request) -> Response {
         let answer = self.store.reader().range(&translate::to_range(request));
-        told(translate::of_range(answer))
+        expect_valid(translate::of_range(answer))
     }
 }
 
 /// Returns the response, or fails the run if no correct store could have produced it.
-fn told(response: Result<Response, String>) -> Response {
+fn expect_valid(response: Result<Response, String>) -> Response {
     response.unwrap_or_else(|what| violated(Checker::Linearizability, what))
 }
 
 impl StateMachine for StoreMachine {
-    type Reply = Told;
+    type Reply = StoreReply;
 
-    fn apply(&mut self, commands: &[Command], replies: &mut Vec<Told>) {
+    fn apply(&mut self, commands: &[Command], replies: &mut Vec<StoreReply>) {
         for command in commands {
             let wants = match command.wants {
                 Wants::Reply => quorate_store::Wants::Reply,
@@ -54,7 +54,7 @@ impl StateMachine for StoreMachine {
             };
             let reply = self.store.apply(&command.body, wants);
             let revision = self.store.status().revision;
-            demand!(
+            ensure!(
                 self.revision <= revision,
                 Monotonicity,
                 "the revision of a store fell from {} to {revision}",
@@ -62,9 +62,10 @@ impl StateMachine for StoreMachine {
             );
             let made = (self.revision < revision).then_some(revision);
             self.revision = revision;
-            replies.extend(
-                reply.map(|reply| Told { response: told(translate::of_reply(reply)), made }),
-            );
+            replies.extend(reply.map(|reply| StoreReply {
+                response: expect_valid(translate::of_reply(reply)),
+                made,
+            }));
         }
     }
 

@@ -12,10 +12,10 @@ use bytes::Bytes;
 use crate::history::{self, Key, Verdict, by_revision, prefix, search};
 use crate::marks::Mark;
 use crate::random::{MILLION, Random};
-use crate::violation::{Checker, demand, violated};
+use crate::violation::{Checker, ensure, violated};
 use crate::workload::{History, Operation, Outcome, Request, Response, Turn, Workload};
 
-pub(crate) use machine::{StoreMachine, Told};
+pub(crate) use machine::{StoreMachine, StoreReply};
 
 /// The length of the history prefix that the search checks.
 const SEARCHED: usize = 40;
@@ -87,20 +87,20 @@ impl Workload for StoreWorkload {
         machine.read(query)
     }
 
-    fn told(&mut self, operation: &Operation<Self>) {
+    fn on_response(&mut self, operation: &Operation<Self>) {
         if let Outcome::Returned { response, .. } = &operation.outcome {
-            self.learn(asked(&operation.request), answered(response));
+            self.learn(history_request(&operation.request), history_response(response));
         }
     }
 
     fn check(&self, history: History<Self>) -> Result<(), String> {
-        let history: Vec<_> = history.operations.into_iter().map(as_told).collect();
+        let history: Vec<_> = history.operations.into_iter().map(history_operation).collect();
         if let Err(anomaly) = by_revision(&history) {
-            violated(Checker::Linearizability, anomaly.what);
+            violated(Checker::Linearizability, anomaly.message);
         }
         // Also check a prefix with the search, which does not derive the order from revisions.
         let beginning = prefix(&history, SEARCHED);
-        demand!(
+        ensure!(
             search(&beginning, SEARCH_STEPS) != Verdict::NotLinearizable,
             Linearizability,
             "the search finds no order for the first {SEARCHED} operations"
@@ -111,10 +111,10 @@ impl Workload for StoreWorkload {
     fn mark(
         &self,
         request: &Request<Change, history::Request>,
-        response: &Response<Told, history::Response>,
+        response: &Response<StoreReply, history::Response>,
     ) -> Option<Mark> {
         use history::{Request, Response};
-        match (asked(request), answered(response)) {
+        match (history_request(request), history_response(response)) {
             (_, Response::Compacted) => Some(Mark::AnsweredCompacted),
             (_, Response::FutureRevision) => Some(Mark::AnsweredFuture),
             (_, Response::Swap { succeeded: true, .. }) => Some(Mark::Swapped),
@@ -211,22 +211,22 @@ impl StoreWorkload {
     }
 }
 
-fn asked(request: &Request<Change, history::Request>) -> &history::Request {
+fn history_request(request: &Request<Change, history::Request>) -> &history::Request {
     match request {
         Request::Command(change) => &change.request,
         Request::Query(query) | Request::LocalQuery(query) => query,
     }
 }
 
-fn answered(response: &Response<Told, history::Response>) -> &history::Response {
+fn history_response(response: &Response<StoreReply, history::Response>) -> &history::Response {
     match response {
-        Response::Reply(told) => &told.response,
+        Response::Reply(reply) => &reply.response,
         Response::Answer(answer) => answer,
     }
 }
 
 /// Converts an operation for the history checkers.
-fn as_told(operation: Operation<StoreWorkload>) -> history::Operation {
+fn history_operation(operation: Operation<StoreWorkload>) -> history::Operation {
     let Operation { client, invoked, request, outcome, index: _ } = operation;
     let request = match request {
         Request::Command(change) => change.request,
@@ -235,15 +235,15 @@ fn as_told(operation: Operation<StoreWorkload>) -> history::Operation {
     let outcome = match outcome {
         Outcome::Returned { at, response } => {
             let response = match response {
-                Response::Reply(told) => told.response,
+                Response::Reply(reply) => reply.response,
                 Response::Answer(answer) => answer,
             };
             history::Outcome::Returned { at, response }
         }
         Outcome::Unknown { reply } => {
-            history::Outcome::Unknown { effect: reply.and_then(|told| told.made) }
+            history::Outcome::Unknown { effect: reply.and_then(|reply| reply.made) }
         }
-        Outcome::Refused => history::Outcome::Refused,
+        Outcome::Rejected => history::Outcome::Rejected,
     };
     let client = u32::try_from(client).expect("clients are few");
     history::Operation { client, invoked, request, outcome }

@@ -79,21 +79,21 @@ pub(crate) fn made(response: &Response) -> Option<i64> {
 pub(crate) fn returned(operation: &Operation) -> Option<u64> {
     match operation.outcome {
         Outcome::Returned { at, .. } => Some(at),
-        Outcome::Unknown { .. } | Outcome::Refused => None,
+        Outcome::Unknown { .. } | Outcome::Rejected => None,
     }
 }
 
 pub(crate) fn response(operation: &Operation) -> Option<&Response> {
     match &operation.outcome {
         Outcome::Returned { response, .. } => Some(response),
-        Outcome::Unknown { .. } | Outcome::Refused => None,
+        Outcome::Unknown { .. } | Outcome::Rejected => None,
     }
 }
 
 pub(crate) fn response_mut(operation: &mut Operation) -> Option<&mut Response> {
     match &mut operation.outcome {
         Outcome::Returned { response, .. } => Some(response),
-        Outcome::Unknown { .. } | Outcome::Refused => None,
+        Outcome::Unknown { .. } | Outcome::Rejected => None,
     }
 }
 
@@ -128,7 +128,7 @@ pub(crate) fn makes(operation: &Operation) -> Option<i64> {
 pub(crate) fn effect(operation: &Operation) -> Option<i64> {
     match operation.outcome {
         Outcome::Unknown { effect } => effect,
-        Outcome::Returned { .. } | Outcome::Refused => None,
+        Outcome::Returned { .. } | Outcome::Rejected => None,
     }
 }
 

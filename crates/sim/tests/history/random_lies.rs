@@ -11,56 +11,59 @@ use crate::operations::{
     revision_mut, seen,
 };
 use crate::random::Random;
-use crate::truth::{Kinds, Plan, Truth};
+use crate::truth::{Kinds, Plan, ValidHistory};
 
 /// The search accepts every history that `by_revision` accepts. Without unknown writes and
 /// serializable reads, they agree exactly. Otherwise `by_revision` is stricter, because it uses the
 /// logged effects and checks serializable reads.
 #[test]
-fn both_checkers_agree_on_random_lies() {
-    let (mut accepted, mut refused, mut refused_by_revision) = (0, 0, 0);
+fn both_checkers_agree_on_random_corruptions() {
+    let (mut accepted, mut rejected, mut rejected_by_revision) = (0, 0, 0);
     for seed in 0..8_000 {
         let mut random = Random(seed);
         let kinds = if seed % 2 == 0 { Kinds::Certain } else { Kinds::All };
         let plan = Plan { kinds, ..Plan::small(&mut random) };
-        let truth = Truth::new(&plan, &mut random);
-        let mut lie = truth.operations.clone();
+        let valid = ValidHistory::new(&plan, &mut random);
+        let mut corrupted = valid.operations.clone();
         for _ in 0..=random.below(3) {
-            mutate(&mut lie, &truth, &mut random);
+            mutate(&mut corrupted, &valid, &mut random);
         }
-        let is_certain = lie.iter().all(|operation| {
+        let is_certain = corrupted.iter().all(|operation| {
             let is_compaction = matches!(operation.request, Request::Compact { .. });
             let is_unknown = matches!(operation.outcome, Outcome::Unknown { .. });
             (is_compaction || !is_unknown) && !is_serializable(operation)
         });
-        let text = || format!("seed {seed}: {:?} {}", by_revision(&lie), Shown(&lie));
-        match (by_revision(&lie), search(&lie, BUDGET)) {
+        let text = || format!("seed {seed}: {:?} {}", by_revision(&corrupted), Shown(&corrupted));
+        match (by_revision(&corrupted), search(&corrupted, BUDGET)) {
             (_, Verdict::OutOfBudget) => panic!("a small history took too long, {}", text()),
             (Ok(()), Verdict::Linearizable) => accepted += 1,
-            (Err(_), Verdict::NotLinearizable) => refused += 1,
+            (Err(_), Verdict::NotLinearizable) => rejected += 1,
             (Err(_), Verdict::Linearizable) => {
                 assert!(!is_certain, "only rejected by revision, {}", text());
-                refused_by_revision += 1;
+                rejected_by_revision += 1;
             }
             (Ok(()), Verdict::NotLinearizable) => panic!("only rejected by search, {}", text()),
         }
     }
-    println!("{accepted} accepted, {refused} rejected, {refused_by_revision} by revision alone");
-    assert!(accepted > 500 && refused > 500, "{accepted} accepted, {refused} rejected");
-    assert!(refused_by_revision * 5 < refused, "{refused_by_revision} rejected by revision alone");
+    println!("{accepted} accepted, {rejected} rejected, {rejected_by_revision} by revision alone");
+    assert!(accepted > 500 && rejected > 500, "{accepted} accepted, {rejected} rejected");
+    assert!(
+        rejected_by_revision * 5 < rejected,
+        "{rejected_by_revision} rejected by revision alone"
+    );
 }
 
 /// Makes a random change, which usually invalidates the history.
-fn mutate(history: &mut [Operation], truth: &Truth, random: &mut Random) {
+fn mutate(history: &mut [Operation], valid: &ValidHistory, random: &mut Random) {
     let at = random.index(history.len());
     match random.below(10) {
         0 => change_invocation(&mut history[at], random),
         1 => change_return(&mut history[at], random),
         2 => change_outcome(&mut history[at], random),
         3 => change_request(&mut history[at], random),
-        4 => change_pairs(&mut history[at], truth, random),
+        4 => change_pairs(&mut history[at], valid, random),
         5 => change_revision(&mut history[at], random),
-        6 => change_verdict(&mut history[at], truth, random),
+        6 => change_verdict(&mut history[at], valid, random),
         7 => {
             let other = random.index(history.len());
             if let (Some(one), Some(another)) = (response(&history[at]), response(&history[other]))
@@ -75,12 +78,12 @@ fn mutate(history: &mut [Operation], truth: &Truth, random: &mut Random) {
         _ => {
             let Some(read) = any(history, random, is_range) else { return };
             let seen = seen(&history[read]).unwrap();
-            let last = truth.behind.revision();
+            let last = valid.uncompacted.revision();
             let now = random.between((seen - 3).max(1), (seen + 3).min(last));
             if let Request::Range { at: Some(at), .. } = &mut history[read].request {
                 *at = (*at).min(now);
             }
-            let answer = truth.answer(&history[read].request, now);
+            let answer = valid.answer(&history[read].request, now);
             *response_mut(&mut history[read]).unwrap() = answer;
         }
     }
@@ -108,7 +111,7 @@ fn change_return(operation: &mut Operation, random: &mut Random) {
 fn change_outcome(operation: &mut Operation, random: &mut Random) {
     let effect = makes(operation).or_else(|| effect(operation));
     operation.outcome = match random.below(4) {
-        0 => Outcome::Refused,
+        0 => Outcome::Rejected,
         1 => Outcome::Unknown { effect: None },
         _ => Outcome::Unknown { effect: effect.map(|effect| effect + random.between(-1, 1)) },
     };
@@ -125,10 +128,10 @@ fn change_request(operation: &mut Operation, random: &mut Random) {
     }
 }
 
-fn change_pairs(operation: &mut Operation, truth: &Truth, random: &mut Random) {
+fn change_pairs(operation: &mut Operation, valid: &ValidHistory, random: &mut Random) {
     let by = random.between(-1, 1);
-    let key = random.key(truth.keys);
-    let other = truth.pair(key, random.between(1, truth.behind.revision()));
+    let key = random.key(valid.keys);
+    let other = valid.pair(key, random.between(1, valid.uncompacted.revision()));
     let change = |pair: &mut Pair, random: &mut Random| match random.below(5) {
         0 => pair.key ^= 1,
         1 => pair.value ^= 1,
@@ -167,15 +170,15 @@ fn change_revision(operation: &mut Operation, random: &mut Random) {
 }
 
 /// Turns a success into an error, or the reverse.
-fn change_verdict(operation: &mut Operation, truth: &Truth, random: &mut Random) {
-    let revision = random.between(1, truth.behind.revision());
+fn change_verdict(operation: &mut Operation, valid: &ValidHistory, random: &mut Random) {
+    let revision = random.between(1, valid.uncompacted.revision());
     let error = random.percent(50);
     let error = if error { Response::Compacted } else { Response::FutureRevision };
     let answer = match (&operation.request, response(operation)) {
         (Request::Range { at: Some(_), .. }, Some(Response::Range { .. }))
         | (Request::Compact { .. }, Some(Response::Compact { .. })) => error,
         (Request::Range { at: Some(at), .. }, Some(_)) => {
-            truth.answer(&operation.request, revision.max(*at))
+            valid.answer(&operation.request, revision.max(*at))
         }
         (Request::Compact { .. }, Some(_)) => Response::Compact { revision },
         (Request::Swap { .. }, Some(Response::Swap { succeeded, revision, found })) => {

@@ -10,9 +10,9 @@ use quorate_sim::history::{Key, Pair, Request, Response};
 use quorate_store::{Command, Error, Reply, Store, Wants};
 
 /// A store that executes the requests of a history.
-pub(crate) struct Teller(Store);
+pub(crate) struct StoreAdapter(Store);
 
-impl Teller {
+impl StoreAdapter {
     pub(crate) fn new() -> Self {
         Self(Store::new())
     }
@@ -62,7 +62,7 @@ impl Teller {
             Reply::Compact(Ok(reply)) => {
                 Response::Compact { revision: reply.header.unwrap().revision }
             }
-            Reply::Compact(Err(error)) => refusal(error),
+            Reply::Compact(Err(error)) => rejection(error),
             Reply::Malformed(error) => panic!("{error}"),
         }
     }
@@ -79,12 +79,12 @@ impl Teller {
                 revision: reply.header.unwrap().revision,
                 pairs: reply.kvs.iter().map(pair).collect(),
             },
-            Err(error) => refusal(error),
+            Err(error) => rejection(error),
         }
     }
 }
 
-fn refusal(error: Error) -> Response {
+fn rejection(error: Error) -> Response {
     if error == Error::Compacted {
         return Response::Compacted;
     }

@@ -7,15 +7,15 @@ use quorate_sim::history::{
 use crate::BUDGET;
 use crate::operations::{Shown, made, pairs_of};
 use crate::random::Random;
-use crate::teller::Teller;
+use crate::teller::StoreAdapter;
 
 #[test]
 fn true_histories_are_accepted() {
     for seed in 0..3_000 {
         let mut random = Random(seed);
         let plan = Plan::small(&mut random);
-        let truth = Truth::new(&plan, &mut random);
-        check_true(&truth.operations, &format!("seed {seed}"));
+        let valid = ValidHistory::new(&plan, &mut random);
+        check_valid(&valid.operations, &format!("seed {seed}"));
     }
 }
 
@@ -24,17 +24,17 @@ fn prefixes_of_true_histories_are_accepted() {
     for seed in 0..40 {
         let mut random = Random(seed);
         let plan = Plan { operations: 300, ..Plan::small(&mut random) };
-        let truth = Truth::new(&plan, &mut random);
+        let valid = ValidHistory::new(&plan, &mut random);
         for operations in (0..60).step_by(3) {
-            let cut = prefix(&truth.operations, operations);
+            let cut = prefix(&valid.operations, operations);
             assert!(cut.len() <= operations, "seed {seed}");
-            check_true(&cut, &format!("seed {seed}, {operations} operations"));
+            check_valid(&cut, &format!("seed {seed}, {operations} operations"));
         }
         for operations in (60..=300).step_by(20) {
-            let cut = prefix(&truth.operations, operations);
+            let cut = prefix(&valid.operations, operations);
             assert_eq!(by_revision(&cut), Ok(()), "seed {seed}, {operations} operations");
         }
-        assert_eq!(prefix(&truth.operations, 300).len(), truth.operations.len());
+        assert_eq!(prefix(&valid.operations, 300).len(), valid.operations.len());
     }
 }
 
@@ -42,11 +42,11 @@ fn prefixes_of_true_histories_are_accepted() {
 fn long_true_histories_are_accepted() {
     let plan =
         Plan { operations: 10_000, clients: 12, keys: 200, compactions: 8, kinds: Kinds::All };
-    let truth = Truth::new(&plan, &mut Random(1));
-    assert_eq!(by_revision(&truth.operations), Ok(()));
+    let valid = ValidHistory::new(&plan, &mut Random(1));
+    assert_eq!(by_revision(&valid.operations), Ok(()));
 }
 
-fn check_true(operations: &[Operation], what: &str) {
+fn check_valid(operations: &[Operation], what: &str) {
     let text = || format!("{what}: {}", Shown(operations));
     assert_eq!(by_revision(operations), Ok(()), "{}", text());
     assert_eq!(search(operations, BUDGET), Verdict::Linearizable, "{}", text());
@@ -82,20 +82,20 @@ impl Plan {
 }
 
 /// A valid history and an uncompacted copy of its store.
-pub(crate) struct Truth {
+pub(crate) struct ValidHistory {
     pub(crate) operations: Vec<Operation>,
-    pub(crate) behind: Teller,
+    pub(crate) uncompacted: StoreAdapter,
     pub(crate) keys: Key,
 }
 
-impl Truth {
+impl ValidHistory {
     pub(crate) fn new(plan: &Plan, random: &mut Random) -> Self {
         let mut cluster = Cluster {
             now: 0,
             operations: Vec::new(),
-            leader: Teller::new(),
-            behind: Teller::new(),
-            follower: Teller::new(),
+            leader: StoreAdapter::new(),
+            uncompacted: StoreAdapter::new(),
+            follower: StoreAdapter::new(),
             log: Vec::new(),
             followed: 0,
             clients: (0..plan.clients).map(|_| Client::Idle).collect(),
@@ -106,13 +106,13 @@ impl Truth {
         {
             cluster.step(plan, random);
         }
-        Self { operations: cluster.operations, behind: cluster.behind, keys: plan.keys }
+        Self { operations: cluster.operations, uncompacted: cluster.uncompacted, keys: plan.keys }
     }
 
     /// Returns the pairs at the existing revision closest to `at`.
     pub(crate) fn pairs(&self, first: Key, end: Key, at: i64) -> Vec<Pair> {
-        let at = at.clamp(1, self.behind.revision());
-        pairs_of(&self.behind.read(first, end, Some(at))).to_vec()
+        let at = at.clamp(1, self.uncompacted.revision());
+        pairs_of(&self.uncompacted.read(first, end, Some(at))).to_vec()
     }
 
     pub(crate) fn pair(&self, key: Key, at: i64) -> Option<Pair> {
@@ -130,19 +130,19 @@ impl Truth {
 enum Client {
     Idle,
     /// The client waits for its operation to be executed.
-    Waits(usize),
+    Waiting(usize),
     /// The operation was executed, and its response is in transit.
-    Hears(usize, Response),
+    Executed(usize, Response),
 }
 
 struct Cluster {
     now: u64,
     operations: Vec<Operation>,
-    leader: Teller,
+    leader: StoreAdapter,
     /// A copy that is never compacted.
-    behind: Teller,
+    uncompacted: StoreAdapter,
     /// A lagging copy that serves serializable reads.
-    follower: Teller,
+    follower: StoreAdapter,
     log: Vec<Request>,
     followed: usize,
     clients: Vec<Client>,
@@ -168,7 +168,7 @@ impl Cluster {
         let client = std::mem::replace(&mut self.clients[at], Client::Idle);
         let gives_up = match client {
             Client::Idle => false,
-            Client::Waits(operation) | Client::Hears(operation, _) => {
+            Client::Waiting(operation) | Client::Executed(operation, _) => {
                 let request = &self.operations[operation].request;
                 let may_be_unknown = matches!(request, Request::Compact { .. });
                 (plan.kinds == Kinds::All || may_be_unknown) && random.percent(8)
@@ -179,12 +179,12 @@ impl Cluster {
                 self.invoke(at, plan, random)
             }
             Client::Idle => Client::Idle,
-            Client::Waits(operation) if gives_up => {
+            Client::Waiting(operation) if gives_up => {
                 self.given_up.push(operation);
                 Client::Idle
             }
-            Client::Waits(operation) => Client::Hears(operation, self.done(operation, random)),
-            Client::Hears(operation, response) => {
+            Client::Waiting(operation) => Client::Executed(operation, self.done(operation, random)),
+            Client::Executed(operation, response) => {
                 self.operations[operation].outcome = if gives_up {
                     Outcome::Unknown { effect: made(&response) }
                 } else {
@@ -202,10 +202,10 @@ impl Cluster {
         let outcome = Outcome::Unknown { effect: None };
         self.operations.push(Operation { client, invoked: self.now, request, outcome });
         if random.percent(4) {
-            self.operations[operation].outcome = Outcome::Refused;
+            self.operations[operation].outcome = Outcome::Rejected;
             return Client::Idle;
         }
-        Client::Waits(operation)
+        Client::Waiting(operation)
     }
 
     fn request(&self, plan: &Plan, random: &mut Random) -> Request {
@@ -231,7 +231,7 @@ impl Cluster {
             }
             65..78 => Request::Delete { first, end },
             _ => {
-                let now = self.behind.read(key, key + 1, None);
+                let now = self.uncompacted.read(key, key + 1, None);
                 let now = pairs_of(&now).first().map_or(0, |pair| pair.modified);
                 let expected = if random.percent(60) { now } else { random.between(0, revision) };
                 let also = random.percent(40).then(|| (key + 1 + random.key(2)) % (plan.keys + 3));
@@ -249,7 +249,7 @@ impl Cluster {
             return if lags { &mut self.follower } else { &mut self.leader }.answer(request);
         }
         if !matches!(request, Request::Compact { .. }) {
-            self.behind.answer(request);
+            self.uncompacted.answer(request);
         }
         self.log.push(request.clone());
         self.leader.answer(request)

@@ -22,55 +22,55 @@ pub(crate) enum Bug {
 
 /// A client's command.
 #[derive(Clone, Copy, Debug)]
-pub(crate) enum Ask {
+pub(crate) enum LockCommand {
     Acquire { lock: u8, client: u8 },
     Release { lock: u8, client: u8 },
 }
 
-impl From<Ask> for Bytes {
-    fn from(ask: Ask) -> Self {
-        Self::copy_from_slice(&match ask {
-            Ask::Acquire { lock, client } => [0, lock, client],
-            Ask::Release { lock, client } => [1, lock, client],
+impl From<LockCommand> for Bytes {
+    fn from(command: LockCommand) -> Self {
+        Self::copy_from_slice(&match command {
+            LockCommand::Acquire { lock, client } => [0, lock, client],
+            LockCommand::Release { lock, client } => [1, lock, client],
         })
     }
 }
 
 /// The queue of a lock. The first client holds the lock.
-type Line = VecDeque<u8>;
+type Queue = VecDeque<u8>;
 
 #[derive(Debug, Default)]
 pub(crate) struct Locks {
     bug: Bug,
-    lines: BTreeMap<u8, Line>,
+    queues: BTreeMap<u8, Queue>,
 }
 
 impl Locks {
     fn apply_one(&mut self, body: &[u8]) -> Option<u8> {
         let &[what, lock, client] = body else { return None };
-        let line = self.lines.entry(lock).or_default();
-        if what == 0 && !line.contains(&client) {
-            line.push_back(client);
-        } else if what == 1 && line.front() == Some(&client) {
-            line.pop_front();
+        let queue = self.queues.entry(lock).or_default();
+        if what == 0 && !queue.contains(&client) {
+            queue.push_back(client);
+        } else if what == 1 && queue.front() == Some(&client) {
+            queue.pop_front();
             if self.bug == Bug::HashOrder {
                 // Simulate waiters that are kept in a hash set.
                 let hashes = RandomState::new();
-                line.make_contiguous().sort_by_key(|client| hashes.hash_one(client));
+                queue.make_contiguous().sort_by_key(|client| hashes.hash_one(client));
             }
         }
-        if self.bug == Bug::TwoHolders && line.len() > 2 {
+        if self.bug == Bug::TwoHolders && queue.len() > 2 {
             return Some(client);
         }
-        line.front().copied()
+        queue.front().copied()
     }
 
     fn bytes(&self) -> Vec<u8> {
-        let of = |(lock, line): (&u8, &Line)| {
-            let length = u8::try_from(line.len()).expect("a line is short");
-            [*lock, length].into_iter().chain(line.iter().copied()).collect::<Vec<_>>()
+        let of = |(lock, queue): (&u8, &Queue)| {
+            let length = u8::try_from(queue.len()).expect("a line is short");
+            [*lock, length].into_iter().chain(queue.iter().copied()).collect::<Vec<_>>()
         };
-        self.lines.iter().flat_map(of).collect()
+        self.queues.iter().flat_map(of).collect()
     }
 }
 
@@ -95,15 +95,15 @@ impl StateMachine for Locks {
     fn restore(&mut self, from: &mut dyn Read) -> io::Result<()> {
         let mut bytes = Vec::new();
         from.read_to_end(&mut bytes)?;
-        let mut lines = BTreeMap::new();
+        let mut queues = BTreeMap::new();
         let mut rest = &bytes[..];
         while let [lock, length, behind @ ..] = rest {
             let length = usize::from(*length);
-            let line = behind.get(..length).ok_or(io::ErrorKind::InvalidData)?;
-            lines.insert(*lock, line.iter().copied().collect());
+            let queue = behind.get(..length).ok_or(io::ErrorKind::InvalidData)?;
+            queues.insert(*lock, queue.iter().copied().collect());
             rest = &behind[length..];
         }
-        self.lines = lines;
+        self.queues = queues;
         Ok(())
     }
 
@@ -121,7 +121,7 @@ pub(crate) struct Locking {
 
 impl Workload for Locking {
     type Machine = Locks;
-    type Command = Ask;
+    type Command = LockCommand;
     type Query = u8;
     type Answer = Option<u8>;
 
@@ -129,18 +129,18 @@ impl Workload for Locking {
         Locks { bug: self.bug, ..Locks::default() }
     }
 
-    fn next(&mut self, turn: Turn<'_>) -> Request<Ask, u8> {
+    fn next(&mut self, turn: Turn<'_>) -> Request<LockCommand, u8> {
         let lock = u8::try_from(turn.random.below(LOCKS)).expect("small");
         let client = u8::try_from(turn.client).expect("clients are few");
         match turn.random.below(5) {
-            0 | 1 => Request::Command(Ask::Acquire { lock, client }),
-            2 | 3 => Request::Command(Ask::Release { lock, client }),
+            0 | 1 => Request::Command(LockCommand::Acquire { lock, client }),
+            2 | 3 => Request::Command(LockCommand::Release { lock, client }),
             _ => Request::Query(lock),
         }
     }
 
     fn query(&self, machine: &Locks, lock: &u8) -> Option<u8> {
-        machine.lines.get(lock)?.front().copied()
+        machine.queues.get(lock)?.front().copied()
     }
 
     /// Checks that a lock changes its holder only after a release.
@@ -148,21 +148,22 @@ impl Workload for Locking {
         let mut holders: BTreeMap<u8, u8> = BTreeMap::new();
         for number in history.applied {
             let operation = &history.operations[number];
-            let Request::Command(ask) = operation.request else { continue };
+            let Request::Command(command) = operation.request else { continue };
             let holder: Reply<Self> = match operation.outcome {
                 Outcome::Returned { response: Response::Reply(holder), .. }
                 | Outcome::Unknown { reply: Some(holder) } => holder,
-                Outcome::Returned { .. } | Outcome::Unknown { .. } | Outcome::Refused => continue,
+                Outcome::Returned { .. } | Outcome::Unknown { .. } | Outcome::Rejected => continue,
             };
-            let (Ask::Acquire { lock, .. } | Ask::Release { lock, .. }) = ask;
+            let (LockCommand::Acquire { lock, .. } | LockCommand::Release { lock, .. }) = command;
             let before = holders.get(&lock).copied();
-            let releases = matches!(ask, Ask::Release { client, .. } if before == Some(client));
+            let releases =
+                matches!(command, LockCommand::Release { client, .. } if before == Some(client));
             if let (Some(before), Some(now)) = (before, holder)
                 && before != now
                 && !releases
             {
                 return Err(format!(
-                    "operation {number}, {ask:?}: client {now} holds lock {lock}, and client \
+                    "operation {number}, {command:?}: client {now} holds lock {lock}, and client \
                      {before} did not release it"
                 ));
             }

@@ -7,35 +7,39 @@ use crate::operations::{
     revision_mut, seen,
 };
 use crate::random::Random;
-use crate::truth::Truth;
+use crate::truth::ValidHistory;
 
-use super::{Lie, lie};
+use super::{Corruption, visible};
 
-pub(crate) const LIES: &[Lie] = &[
-    lie("a value was never written", unknown_value),
-    lie("a version continues after a delete", version_goes_on),
-    lie("a write is lost", lost_write),
-    lie("a write is applied twice", write_twice),
-    lie("a rejected write is applied", refused_write),
-    lie("two writes at one revision", one_revision),
-    lie("a wrong previous pair", wrong_previous),
-    lie("a swap sees its own write", swap_sees_itself),
-    lie("a swap succeeds wrongly", swap_succeeds),
-    lie("a swap fails wrongly", swap_fails),
-    lie("a delete lists too much", deleted_too_much),
-    lie("a delete lists too little", deleted_too_little),
-    lie("a delete finds nothing", deleted_nothing),
-    lie("the answer of another operation", other_answer),
+pub(crate) const CORRUPTIONS: &[Corruption] = &[
+    visible("a value was never written", unknown_value),
+    visible("a version continues after a delete", version_continues),
+    visible("a write is lost", lost_write),
+    visible("a write is applied twice", write_twice),
+    visible("a rejected write is applied", rejected_write),
+    visible("two writes at one revision", one_revision),
+    visible("a wrong previous pair", wrong_previous),
+    visible("a swap sees its own write", swap_sees_itself),
+    visible("a swap succeeds wrongly", swap_succeeds),
+    visible("a swap fails wrongly", swap_fails),
+    visible("a delete lists too much", deleted_too_much),
+    visible("a delete lists too little", deleted_too_little),
+    visible("a delete finds nothing", deleted_nothing),
+    visible("the answer of another operation", other_answer),
 ];
 
-fn unknown_value(history: &mut [Operation], _: &Truth, random: &mut Random) -> Option<()> {
+fn unknown_value(history: &mut [Operation], _: &ValidHistory, random: &mut Random) -> Option<()> {
     any_pair(history, random, |_| true)?.value = 1_000_000;
     Some(())
 }
 
-fn version_goes_on(history: &mut [Operation], truth: &Truth, random: &mut Random) -> Option<()> {
+fn version_continues(
+    history: &mut [Operation],
+    valid: &ValidHistory,
+    random: &mut Random,
+) -> Option<()> {
     let before =
-        |pair: &Pair| (1..pair.created).rev().find_map(|revision| truth.pair(pair.key, revision));
+        |pair: &Pair| (1..pair.created).rev().find_map(|revision| valid.pair(pair.key, revision));
     let pair = any_pair(history, random, |pair| before(pair).is_some())?;
     let before = before(pair)?;
     pair.created = before.created;
@@ -43,27 +47,27 @@ fn version_goes_on(history: &mut [Operation], truth: &Truth, random: &mut Random
     Some(())
 }
 
-fn lost_write(history: &mut [Operation], _: &Truth, random: &mut Random) -> Option<()> {
+fn lost_write(history: &mut [Operation], _: &ValidHistory, random: &mut Random) -> Option<()> {
     let lost = any(history, random, |write| is_counted_on(write, history))?;
     let at = seen(&history[lost])?;
     renumber(history, |revision| if revision > at { revision - 1 } else { revision });
     Some(())
 }
 
-fn write_twice(history: &mut [Operation], _: &Truth, random: &mut Random) -> Option<()> {
+fn write_twice(history: &mut [Operation], _: &ValidHistory, random: &mut Random) -> Option<()> {
     let twice = any(history, random, |write| is_counted_on(write, history))?;
     let at = seen(&history[twice])?;
     renumber(history, |revision| if revision > at { revision + 1 } else { revision });
     Some(())
 }
 
-fn refused_write(history: &mut [Operation], _: &Truth, random: &mut Random) -> Option<()> {
-    let refused = any(history, random, |write| is_counted_on(write, history))?;
-    history[refused].outcome = Outcome::Refused;
+fn rejected_write(history: &mut [Operation], _: &ValidHistory, random: &mut Random) -> Option<()> {
+    let rejected = any(history, random, |write| is_counted_on(write, history))?;
+    history[rejected].outcome = Outcome::Rejected;
     Some(())
 }
 
-fn one_revision(history: &mut [Operation], _: &Truth, random: &mut Random) -> Option<()> {
+fn one_revision(history: &mut [Operation], _: &ValidHistory, random: &mut Random) -> Option<()> {
     let (first, second) = any_two(history, random, |first, second| {
         makes(first).is_some() && makes(second).is_some()
     })?;
@@ -72,7 +76,7 @@ fn one_revision(history: &mut [Operation], _: &Truth, random: &mut Random) -> Op
     Some(())
 }
 
-fn wrong_previous(history: &mut [Operation], _: &Truth, random: &mut Random) -> Option<()> {
+fn wrong_previous(history: &mut [Operation], _: &ValidHistory, random: &mut Random) -> Option<()> {
     let is_put = |put: &Operation| matches!(response(put), Some(Response::Put { .. }));
     let put = any(history, random, is_put)?;
     let Operation { request: Request::Put { key, value }, .. } = history[put] else { return None };
@@ -90,22 +94,26 @@ fn wrong_previous(history: &mut [Operation], _: &Truth, random: &mut Random) -> 
     Some(())
 }
 
-fn swap_sees_itself(history: &mut [Operation], truth: &Truth, random: &mut Random) -> Option<()> {
+fn swap_sees_itself(
+    history: &mut [Operation],
+    valid: &ValidHistory,
+    random: &mut Random,
+) -> Option<()> {
     let swap = any_swap(history, random, true)?;
     let revision = seen(&history[swap])?;
     let Request::Swap { key, .. } = history[swap].request else { return None };
-    let found = truth.pair(key, revision);
+    let found = valid.pair(key, revision);
     answer_with(&mut history[swap], Response::Swap { revision, succeeded: false, found })
 }
 
-fn swap_succeeds(history: &mut [Operation], _: &Truth, random: &mut Random) -> Option<()> {
+fn swap_succeeds(history: &mut [Operation], _: &ValidHistory, random: &mut Random) -> Option<()> {
     let swap = any_swap(history, random, true)?;
     let Request::Swap { expected, .. } = &mut history[swap].request else { return None };
     *expected += 1;
     Some(())
 }
 
-fn swap_fails(history: &mut [Operation], _: &Truth, random: &mut Random) -> Option<()> {
+fn swap_fails(history: &mut [Operation], _: &ValidHistory, random: &mut Random) -> Option<()> {
     let swap = any_swap(history, random, false)?;
     let modified = pairs_of(response(&history[swap])?).first().map_or(0, |pair| pair.modified);
     let Request::Swap { expected, .. } = &mut history[swap].request else { return None };
@@ -113,7 +121,11 @@ fn swap_fails(history: &mut [Operation], _: &Truth, random: &mut Random) -> Opti
     Some(())
 }
 
-fn deleted_too_much(history: &mut [Operation], _: &Truth, random: &mut Random) -> Option<()> {
+fn deleted_too_much(
+    history: &mut [Operation],
+    _: &ValidHistory,
+    random: &mut Random,
+) -> Option<()> {
     let delete = any_delete(history, random, 1)?;
     let Request::Delete { end, .. } = history[delete].request else { return None };
     let deleted = list_mut(&mut history[delete])?;
@@ -122,20 +134,24 @@ fn deleted_too_much(history: &mut [Operation], _: &Truth, random: &mut Random) -
     Some(())
 }
 
-fn deleted_too_little(history: &mut [Operation], _: &Truth, random: &mut Random) -> Option<()> {
+fn deleted_too_little(
+    history: &mut [Operation],
+    _: &ValidHistory,
+    random: &mut Random,
+) -> Option<()> {
     let delete = any_delete(history, random, 2)?;
     let deleted = list_mut(&mut history[delete])?;
     deleted.remove(random.index(deleted.len()));
     Some(())
 }
 
-fn deleted_nothing(history: &mut [Operation], _: &Truth, random: &mut Random) -> Option<()> {
+fn deleted_nothing(history: &mut [Operation], _: &ValidHistory, random: &mut Random) -> Option<()> {
     let delete = any_delete(history, random, 1)?;
     let revision = seen(&history[delete])? - 1;
     answer_with(&mut history[delete], Response::Delete { revision, deleted: Vec::new() })
 }
 
-fn other_answer(history: &mut [Operation], _: &Truth, random: &mut Random) -> Option<()> {
+fn other_answer(history: &mut [Operation], _: &ValidHistory, random: &mut Random) -> Option<()> {
     let kind = |operation: &Operation| response(operation).map(std::mem::discriminant);
     let (first, second) = any_two(history, random, |first, second| {
         let is_put = matches!(second.request, Request::Put { .. });
