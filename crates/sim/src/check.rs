@@ -8,11 +8,11 @@ use std::ops::ControlFlow;
 use std::path::PathBuf;
 use std::thread::available_parallelism;
 
-use crate::campaign::{Batch, SeedFailure, Summary};
-use crate::profile::Profile;
-use crate::run::{Failure, run_workload};
+use crate::runner::batch::{Batch, SeedFailure, Summary};
+use crate::runner::shrink::shrink_workload;
+use crate::runner::{Failure, run_workload};
 use crate::schedule::Schedule;
-use crate::shrink::shrink_workload;
+use crate::schedule::profile::Profile;
 use crate::workload::Workload;
 
 /// The maximum number of runs used to shrink a schedule.

@@ -3,8 +3,8 @@
 
 use quorate_raft::NodeId;
 
-use crate::network::slot_of;
 use crate::workload::Workload;
+use crate::world::network::slot_of;
 use crate::world::{Event, World};
 
 impl<W: Workload> World<W> {

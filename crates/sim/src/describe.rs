@@ -7,8 +7,8 @@ use quorate_log::MemDisk;
 use quorate_raft::{Index, Membership, NodeId, RoleName};
 use quorate_replica::{Body, PeerMessage, Replica, StateMachine};
 
-use crate::machine::{Machine, Tested};
 use crate::workload::Workload;
+use crate::world::state_machine::{Machine, Tested};
 use crate::world::{Event, World};
 
 /// A short description of an event.

@@ -6,9 +6,9 @@
 use quorate_raft::{EntryId, Index, Message, NodeId, Term};
 use quorate_replica::{Append, Body, PeerMessage};
 
-use crate::marks::Mark;
-use crate::random::mix;
-use crate::violation::ensure;
+use crate::checkers::ensure;
+use crate::runner::marks::Mark;
+use crate::schedule::random::mix;
 use crate::workload::Workload;
 use crate::world::World;
 

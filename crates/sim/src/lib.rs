@@ -2,82 +2,48 @@
 //!
 //! To test your own state machine, implement [`Workload`] and call [`check()`].
 
-pub mod history;
 pub mod workload;
 
-mod ambush;
-mod campaign;
-mod canon;
 mod check;
+mod checkers;
 mod clients;
-mod clock;
 mod connections;
 mod describe;
-mod draw;
-#[cfg(test)]
-mod false_alarms;
-mod fault;
+mod faults;
 mod forge;
-mod heal;
-mod inflict;
-mod inspect;
 mod kind;
-mod leases;
-mod losses;
-mod machine;
-mod marks;
-mod member;
 mod named;
-mod network;
-mod operator;
-#[cfg(test)]
-mod partitions;
-mod process;
-mod profile;
 mod queue;
-mod random;
-mod real_time;
-mod replay;
-mod roll;
 mod rollcall;
-mod run;
+mod runner;
 mod schedule;
-mod serve;
-mod server_workload;
-mod sessions;
-mod shelf;
-mod shrink;
 mod simpler;
-mod step;
-mod store_workload;
-mod trace;
 mod transfers;
-mod violation;
-mod watch;
 mod wish;
+mod workloads;
 mod world;
 
-pub use campaign::{Batch, Finished, SeedFailure, Summary};
 pub use check::{Options, check};
-pub use fault::{Action, Fault};
+pub use checkers::{Checker, history};
 pub use kind::Kind;
-pub use marks::{Mark, Marks};
-pub use profile::{Profile, UnknownProfile};
-pub use random::Random;
-pub use run::{Failure, Outcome, divergence, record, run, run_traced, run_workload};
+pub use runner::batch::{Batch, Finished, SeedFailure, Summary};
+pub use runner::marks::{Mark, Marks};
+pub use runner::shrink::{Progress, SHRINK_BUDGET, Shrunk, shrink};
+pub use runner::{Failure, Outcome, divergence, record, run, run_traced, run_workload};
+pub use schedule::fault::{Action, Fault};
+pub use schedule::profile::{Profile, UnknownProfile};
+pub use schedule::random::Random;
 pub use schedule::{Rates, Recording, Schedule, ScheduleError, Settings};
-pub use server_workload::ServerWorkload;
-pub use shrink::{Progress, SHRINK_BUDGET, Shrunk, shrink};
-pub use store_workload::StoreWorkload;
-pub use violation::Checker;
 pub use wish::ChangeKind;
 pub use workload::{History, Request, Turn, Workload};
+pub use workloads::server::ServerWorkload;
+pub use workloads::store::StoreWorkload;
 
 impl Schedule {
     /// Generates the schedule of a seed. `duration` overrides the length of the fault phase, in
     /// microseconds.
     #[must_use]
     pub fn generate(profile: &Profile, seed: u64, duration: Option<u64>) -> Self {
-        draw::generate(profile, seed, duration)
+        schedule::generate::generate(profile, seed, duration)
     }
 }

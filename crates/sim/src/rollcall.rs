@@ -6,12 +6,12 @@ use std::collections::BTreeSet;
 use quorate_raft::{Event as CoreEvent, Index, Membership, NodeId};
 use quorate_replica::Members;
 
-use crate::marks::Mark;
-use crate::member::Health;
-use crate::network::slot_of;
-use crate::process::RESTART;
-use crate::roll::{Key, Step, has_number, slots};
+use crate::checkers::membership::{Key, Step, has_number, slots};
+use crate::runner::marks::Mark;
 use crate::workload::Workload;
+use crate::world::member::Health;
+use crate::world::network::slot_of;
+use crate::world::process::RESTART;
 use crate::world::{Event, World};
 
 /// The index of the founding entry.

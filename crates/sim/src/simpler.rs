@@ -4,10 +4,10 @@
 //! schedules that can be run, and each is smaller than what it was made of in one respect and no
 //! larger in any other, so a search comes to an end.
 
-use crate::fault::{Action, Fault};
+use crate::clients::sessions::{BYTES_ENOUGH, SESSIONS_ENOUGH};
 use crate::queue::Time;
+use crate::schedule::fault::{Action, Fault};
 use crate::schedule::{Rates, Schedule, Settings};
-use crate::sessions::{BYTES_ENOUGH, SESSIONS_ENOUGH};
 
 /// Changes that reduce the client load.
 pub(crate) const CLIENTS: &[fn(&mut Schedule)] = &[
@@ -227,7 +227,7 @@ pub(crate) fn weaker(schedule: &Schedule, number: usize) -> Vec<Schedule> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::profile::Profile;
+    use crate::schedule::profile::Profile;
 
     fn with(faults: impl IntoIterator<Item = Action>) -> Schedule {
         let mut schedule = Schedule::generate(&Profile::Calm, 1, None);

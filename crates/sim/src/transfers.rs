@@ -3,12 +3,12 @@
 
 use quorate_log::{Log, MemDisk, snapshots};
 
-use crate::fault::Action;
-use crate::marks::Mark;
-use crate::member::{Crash, Health, setup};
-use crate::random::Random;
+use crate::runner::marks::Mark;
+use crate::schedule::fault::Action;
+use crate::schedule::random::Random;
 use crate::workload::Workload;
 use crate::world::World;
+use crate::world::member::{Crash, Health, setup};
 
 /// The state of a fault that interrupts snapshot transfers to a member.
 #[derive(Clone, Copy, Debug)]

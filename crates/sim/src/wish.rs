@@ -10,8 +10,8 @@ use quorate_raft::{Membership, NodeId};
 use quorate_replica::Members;
 use serde::{Deserialize, Serialize};
 
-use crate::member::id;
-use crate::random::Random;
+use crate::schedule::random::Random;
+use crate::world::member::id;
 
 /// The maximum number of voters that the operator requests.
 const VOTERS_MAX: usize = 7;

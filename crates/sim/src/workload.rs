@@ -9,9 +9,9 @@ use std::fmt::Debug;
 use bytes::Bytes;
 use quorate_replica::StateMachine;
 
-use crate::marks::Mark;
-use crate::random::Random;
+use crate::runner::marks::Mark;
 use crate::schedule::Settings;
+use crate::schedule::random::Random;
 
 /// A state machine and the behaviour of its clients. See [`check`](crate::check()) for an example.
 ///

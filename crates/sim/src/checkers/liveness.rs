@@ -1,0 +1,454 @@
+//! The liveness check at the end of a run: the faults are healed and the cluster must recover.
+//!
+//! Healed members have working disks, correct clocks and open links to each other. Half of the runs
+//! heal all members, and the others heal a random quorum. The remaining members keep their faults.
+//! If nothing is committed yet, all founders are healed, because founding needs them all.
+//!
+//! The healed members must then meet these conditions:
+//!
+//! - They elect a leader within ten election timeouts. A full disk stays full until then, because
+//!   it has space reserved for votes.
+//! - They serve writes and converge within a minute. If the settings allow few entries per round
+//!   trip, lagging members get extra time.
+//! - A member that lost its disk is in the membership again, with its new data directory.
+
+use quorate_log::Room;
+use quorate_raft::{Index, Membership, NodeId};
+use quorate_replica::{Replica, StateMachine};
+
+use crate::checkers::membership::{has_number, is_quorum, slots};
+use crate::checkers::real_time;
+use crate::checkers::reference::Reference;
+use crate::checkers::sessions::Verdict;
+use crate::checkers::{Checker, ensure, violated};
+use crate::clients::sessions::limits;
+use crate::queue::Time;
+use crate::runner::marks::Mark;
+use crate::schedule::fault::{Action, Fault};
+use crate::schedule::random::Random;
+use crate::schedule::wide;
+use crate::workload::{History, Operation, Outcome, Request, Workload};
+use crate::world::member::{Crash, Health};
+use crate::world::network::slot_of;
+use crate::world::{Event, World};
+
+/// The time within which the healed members must converge.
+const CONVERGENCE_MAX: Time = 60_000_000;
+
+/// The approximate size of a command without its value.
+const COMMAND_BYTES: u64 = 48;
+
+/// The time limit for electing a leader, in maximum election timeouts.
+const ELECTION_TIMEOUTS_MAX: Time = 10;
+
+/// The smallest segment size at which the space reserved for votes lasts for an election.
+const VOTES_SEGMENT_BYTES: u64 = 16 << 10;
+
+/// The number of writes that must be served before the clients stop.
+const WRITES_MIN: u64 = 3;
+
+/// The state of the healing phase.
+#[derive(Debug)]
+pub(crate) struct Healing {
+    members: Vec<usize>,
+    since: Time,
+    first_leader: Option<FirstLeader>,
+    /// The healed members whose disks are still full.
+    full: Vec<usize>,
+}
+
+/// The state at the time when the healed members first had a leader.
+#[derive(Clone, Copy, Debug)]
+struct FirstLeader {
+    /// The number of writes answered until then.
+    writes: u64,
+    /// The time that lagging members need to catch up.
+    catch_up: Time,
+}
+
+impl<W: Workload> World<W> {
+    /// Starts the healing phase.
+    pub(crate) fn heal(&mut self) {
+        let members = self.choose_healed();
+        let is_founded = Index::ZERO < self.safety.commit();
+        let all = if is_founded {
+            slots(&self.safety.memberships.last_committed().membership, self.members.len())
+        } else {
+            members.clone()
+        };
+        if all.iter().any(|member| !members.contains(member)) {
+            self.marks.hit(Mark::HealedMinority);
+        }
+        if self.agreed_leader(&members).is_none() {
+            self.marks.hit(Mark::HealedWithoutLeader);
+        }
+        if self.safety.memberships.open().count() > 1
+            || self.safety.memberships.open().any(Membership::is_joint)
+        {
+            self.marks.hit(Mark::HealedChanging);
+        }
+        self.network.heal(&members);
+        self.isolate_unhealed(&members);
+        let serving: Vec<usize> =
+            members.iter().copied().filter(|member| all.contains(member)).collect();
+        self.clients.restrict_to(&serving);
+        let stays_full = |member: &usize| is_founded && self.stays_full(*member);
+        let full: Vec<usize> = members.iter().copied().filter(stays_full).collect();
+        for member in &members {
+            self.heal_member(*member, full.contains(member));
+        }
+        // The connections may never have broken. In that case no member is notified, and the
+        // cluster must still recover.
+        let is_announced = self.random.below(2) == 0;
+        for one in members.iter().filter(|_| is_announced) {
+            for other in members.iter().filter(|other| *other != one) {
+                let at = self.now + self.network.latency() * 2;
+                let incarnation = self.members[*one].incarnation;
+                self.queue.push(at, Event::Connected { member: *one, peer: *other, incarnation });
+            }
+        }
+        for one in &members {
+            for other in members.iter().filter(|other| *other != one) {
+                self.maybe_connect(*one, *other);
+            }
+        }
+        self.healing = Some(Healing { members, since: self.now, first_leader: None, full });
+        self.queue.push(self.now, Event::CheckHealing);
+    }
+
+    /// Returns all members, or a set that is a quorum of every membership that may still be in
+    /// effect.
+    fn choose_healed(&mut self) -> Vec<usize> {
+        let open = self.open_memberships();
+        let is_founded = Index::ZERO < self.safety.commit();
+        let founders = self.schedule.settings.members;
+        let is_member = |member: &usize| {
+            let here = &self.members[*member];
+            let is_founder = !is_founded && *member < founders;
+            here.health != Health::Removed
+                && (is_founder || open.iter().any(|all| has_number(all, here.id)))
+        };
+        let mut healed: Vec<usize> = (0..self.members.len()).filter(is_member).collect();
+        let suffice = |chosen: &[usize]| {
+            let is_included = |id| self.keeps_disk(id) && chosen.contains(&slot_of(id.value()));
+            open.iter().all(|all| is_quorum(all, is_included))
+        };
+        ensure!(
+            suffice(&healed),
+            Liveness,
+            "the schedule's faults left only members {}, which are not a quorum of {open:?}",
+            names(&healed)
+        );
+        let mut random = Random::new(self.schedule.seed, 13);
+        if !is_founded || random.below(2) == 0 {
+            return healed;
+        }
+        let halves = open.iter().flat_map(|all| [all.incoming.len(), all.outgoing.len()]);
+        let least = halves.max().map_or(0, |voters| voters / 2 + 1);
+        let extra = random.index(healed.len() - least + 1);
+        while healed.len() > least + extra {
+            let without = |position: usize| [&healed[..position], &healed[position + 1..]].concat();
+            let fewer = (0..healed.len()).map(without).filter(|fewer| suffice(fewer));
+            let mut fewer: Vec<Vec<usize>> = fewer.collect();
+            if fewer.is_empty() {
+                break;
+            }
+            healed = fewer.swap_remove(random.index(fewer.len()));
+        }
+        healed
+    }
+
+    /// Cuts off the unhealed members in one direction or both.
+    ///
+    /// A degraded leader could otherwise stay in office and serve the majority badly forever. Raft
+    /// allows that, so it must not fail the liveness check.
+    fn isolate_unhealed(&mut self, members: &[usize]) {
+        for outsider in (0..self.members.len()).filter(|member| !members.contains(member)) {
+            let (cut_inbound, cut_outbound) = match self.random.below(3) {
+                0 => (true, true),
+                1 => (true, false),
+                _ => (false, true),
+            };
+            for member in members {
+                if cut_inbound {
+                    self.network.cut(*member, outsider);
+                }
+                if cut_outbound {
+                    self.network.cut(outsider, *member);
+                }
+            }
+        }
+    }
+
+    /// Returns whether a member's disk is full while its reserve for votes is intact. Entries
+    /// received before the member noticed the full disk may have used that reserve.
+    fn stays_full(&self, member: usize) -> bool {
+        let here = &self.members[member];
+        let Some(replica) = &here.replica else { return false };
+        if self.schedule.settings.segment_bytes < VOTES_SEGMENT_BYTES {
+            return false;
+        }
+        let log = replica.log();
+        here.space.is_some()
+            && here.job.is_none()
+            && log.room() == Room::Full
+            && log.has_room_for([])
+    }
+
+    fn heal_member(&mut self, member: usize, stays_full: bool) {
+        if self.members[member].health == Health::Damaged {
+            self.crash(member, Crash { steps: 0, down: 0, salt: 0 });
+            self.lose_disk(member);
+        }
+        let (now, latency) = (self.now, self.schedule.settings.disk);
+        let here = &mut self.members[member];
+        here.disk.recover();
+        here.disk_factor = 1;
+        here.space = None;
+        if stays_full {
+            here.disk.limit_space(Some(0));
+        }
+        here.fails_next = None;
+        here.crash_in = None;
+        if self.schedule.settings.lease > 0 {
+            here.clock.heal_without_jump(now);
+        } else {
+            here.clock.heal(now);
+        }
+        here.paused_until = 0;
+        here.down_until = 0;
+        if let Some(job) = &here.job {
+            let number = job.number;
+            self.queue.push(now + latency, Event::Synced { member, number });
+        }
+        for job in &here.snapshot_jobs {
+            let number = job.number;
+            self.queue.push(now + latency, Event::SnapshotDone { member, number });
+        }
+        if here.is_up() {
+            self.reset_timer(member);
+        } else {
+            self.start_later(member, 1000);
+        }
+    }
+
+    /// Returns the leader among `members`, and those of them that are in its membership. Returns
+    /// `None` if any of those does not follow it, or if the leader is not a voter.
+    fn agreed_leader(&self, members: &[usize]) -> Option<(usize, Vec<usize>)> {
+        let raft = |member: usize| self.members[member].replica.as_ref().map(Replica::raft);
+        let leaders = members.iter().copied().filter(|member| self.members[*member].is_leader());
+        let leader = leaders.max_by_key(|member| raft(*member).map(|raft| raft.term()))?;
+        let (term, membership) = (raft(leader)?.term(), raft(leader)?.membership());
+        let id = |member: usize| self.members[member].id;
+        let here = members.iter().copied().filter(|member| membership.is_member(id(*member)));
+        let here: Vec<usize> = here.collect();
+        let agrees = |member: usize| {
+            raft(member)
+                .is_some_and(|raft| (raft.term(), raft.leader()) == (term, Some(id(leader))))
+        };
+        let has_leader =
+            membership.is_voter(id(leader)) && here.iter().all(|member| agrees(*member));
+        has_leader.then_some((leader, here))
+    }
+
+    /// Checks whether the cluster has recovered, and schedules the next check.
+    pub(crate) fn check_healing(&mut self) {
+        let Some(Healing { members, since, first_leader, mut full }) = self.healing.take() else {
+            return;
+        };
+        let current_leader = self.agreed_leader(&members);
+        let first_leader = first_leader.or_else(|| {
+            let (leader, _) = current_leader.as_ref()?;
+            let catch_up = self.catch_up(*leader, &members);
+            Some(FirstLeader { writes: self.clients.commands_answered, catch_up })
+        });
+        if first_leader.is_some() {
+            if !full.is_empty() && since < self.now {
+                self.marks.hit(Mark::HealedFull);
+            }
+            for member in full.drain(..) {
+                self.members[member].disk.limit_space(None);
+            }
+        }
+        let convergence_max =
+            CONVERGENCE_MAX + first_leader.map_or(0, |first_leader| first_leader.catch_up);
+        let elapsed = self.now - since;
+        let longest = self.schedule.settings.election_timeout * 2;
+        let is_late = ELECTION_TIMEOUTS_MAX * longest < elapsed;
+        ensure!(
+            first_leader.is_some() || !is_late,
+            Liveness,
+            "{}.{:03} s after members {} were healed, they have no leader; an election timeout is \
+             at most {longest} us",
+            elapsed / 1_000_000,
+            elapsed / 1000 % 1000,
+            names(&members)
+        );
+        let writes = first_leader
+            .map_or(0, |first_leader| self.clients.commands_answered - first_leader.writes);
+        let has_clients = self.clients.count() > 0;
+        if first_leader.is_some() && (writes >= WRITES_MIN || !has_clients) {
+            self.is_closing = true;
+        }
+        let is_done = self.is_closing
+            && self.clients.outstanding() == 0
+            && current_leader.is_some_and(|(leader, here)| {
+                self.agree(leader, &here)
+                    && self.have_current_directories(leader, &members)
+                    && self.proposals_left(&here) == 0
+            });
+        ensure!(
+            is_done || elapsed <= convergence_max,
+            Liveness,
+            "{} s after members {} were healed, they have not converged: {writes} writes were \
+             answered since the election, {} operations and {} proposals are pending; members: {}",
+            elapsed / 1_000_000,
+            names(&members),
+            self.clients.outstanding(),
+            self.proposals_left(&members),
+            self.describe_progress(&members)
+        );
+        self.is_over = is_done;
+        self.healing = Some(Healing { members, since, first_leader, full });
+        self.queue.push(self.now + 50_000, Event::CheckHealing);
+    }
+
+    /// Returns the time that `members` need to catch up.
+    ///
+    /// Their times are added, because only one data directory is replaced at a time. With the
+    /// tightest limits, each entry and each snapshot part costs a round trip.
+    fn catch_up(&self, leader: usize, members: &[usize]) -> Time {
+        let settings = &self.schedule.settings;
+        let last = |member: usize| {
+            let replica = self.members[member].replica.as_ref();
+            replica.map_or(0, |replica| replica.raft().last().index.value())
+        };
+        let behind = members.iter().map(|member| last(leader).saturating_sub(last(*member)));
+        let entry_bytes = wide(settings.value_bytes) + COMMAND_BYTES;
+        let at_once = (settings.append_bytes / entry_bytes).clamp(1, settings.append_entries);
+        let round_trip = 2 * (settings.latency + settings.jitter) + settings.disk;
+        let here = &self.members[leader];
+        let base = here.replica.as_ref().map_or(0, |replica| replica.raft().base().index.value());
+        let needs_snapshot = members.iter().any(|member| last(*member) < base);
+        let files = here.disk.files().into_iter().filter(|(name, _)| name.ends_with(".snap"));
+        let snapshot_bytes = files.map(|(_, bytes)| bytes).max().filter(|_| needs_snapshot);
+        // A transfer may restart once.
+        let parts = 2 * snapshot_bytes.unwrap_or(0) / settings.part_bytes;
+        // Double the time, because the jitter is only a mean and the leader has other work.
+        2 * round_trip * (behind.sum::<u64>() / at_once + parts)
+    }
+
+    /// Returns whether the membership lists no former data directory of `members`. In runs without
+    /// membership changes, all of them must also be voters.
+    fn have_current_directories(&self, leader: usize, members: &[usize]) -> bool {
+        let Some(replica) = &self.members[leader].replica else { return false };
+        let membership = replica.raft().membership();
+        let present = |member: usize| self.members[member].id;
+        let is_former = |id: NodeId| {
+            let member = slot_of(id.value());
+            members.contains(&member) && id != present(member)
+        };
+        let is_change = |fault: &Fault| matches!(fault.action, Action::Change { .. });
+        let has_operator = self.schedule.faults.iter().any(is_change);
+        !membership.members().any(is_former)
+            && (has_operator || members.iter().all(|at| membership.is_voter(present(*at))))
+    }
+
+    /// Returns whether `members` have applied the same complete log, with no membership change
+    /// pending.
+    fn agree(&self, leader: usize, members: &[usize]) -> bool {
+        let state = |member: usize| {
+            let replica = self.members[member].replica.as_ref()?;
+            let (last, applied) = (replica.raft().last(), replica.applied());
+            let known = (replica.members(), replica.members_applied());
+            let is_settled = last == applied && !replica.raft().is_change_pending();
+            is_settled.then(|| (last, replica.machine().digest(), known))
+        };
+        let first = state(leader);
+        first.is_some() && members.iter().all(|member| state(*member) == first)
+    }
+
+    /// Returns the number of unanswered proposals at `members`. A proposal must eventually
+    /// complete, even if its client has timed out.
+    fn proposals_left(&self, members: &[usize]) -> u64 {
+        let replicas = members.iter().filter_map(|member| self.members[*member].replica.as_ref());
+        replicas.map(|replica| replica.proposals_left()).sum()
+    }
+
+    fn describe_progress(&self, members: &[usize]) -> String {
+        let describe = |member: &usize| {
+            self.members[*member].replica.as_ref().map_or_else(
+                || "down".to_owned(),
+                |replica| {
+                    let (applied, raft) = (replica.applied(), replica.raft());
+                    let since = raft.membership_index();
+                    format!("applied {applied} of {} with membership index {since}", raft.last())
+                },
+            )
+        };
+        members.iter().map(describe).collect::<Vec<_>>().join(", ")
+    }
+
+    /// Runs the final checks.
+    pub(crate) fn finish(&mut self) {
+        let Some(Healing { members, .. }) = self.healing.take() else { return };
+        for member in &members {
+            self.check_disk(*member);
+        }
+        if let Some((_, members)) = self.agreed_leader(&members) {
+            self.check_acknowledged(&members);
+        }
+        let steps: Vec<_> = self.applied_log.borrow().applied().collect();
+        let mut operations = self.clients.take_history();
+        let workload = self.clients.workload();
+        let (bounds, seed) = (limits(&self.schedule.settings), self.schedule.seed);
+        Reference::new(workload, &mut operations, &steps, bounds, seed).run();
+        real_time::check(&operations);
+        for mark in operations.iter().filter_map(unknown) {
+            self.marks.hit(mark);
+        }
+        let number = |operation| usize::try_from(operation).expect("operations are few");
+        // Retries are not separate commands.
+        let effective = steps.iter().filter(|(_, applied)| applied.verdict == Verdict::Applied);
+        let applied = effective.map(|(_, applied)| number(applied.operation)).collect();
+        if let Err(message) = workload.check(History { operations, applied }) {
+            violated(Checker::Workload, message);
+        }
+    }
+
+    /// Checks that the quorum has applied every acknowledged command.
+    fn check_acknowledged(&self, members: &[usize]) {
+        let applied = members.iter().filter_map(|member| self.members[*member].replica.as_ref());
+        let Some(applied) = applied.map(|replica| replica.applied().index.value()).min() else {
+            return;
+        };
+        let applied_log = self.applied_log.borrow();
+        for (number, operation) in self.clients.history().iter().enumerate() {
+            let (Request::Command(_), Outcome::Returned { .. }) =
+                (&operation.request, &operation.outcome)
+            else {
+                continue;
+            };
+            let position = applied_log.index_of(number);
+            ensure!(
+                position.is_some_and(|position| position <= applied),
+                Durability,
+                "an acknowledged command is lost: operation {number} is at index {position:?}, but \
+                 the quorum has applied up to {applied}"
+            );
+        }
+    }
+}
+
+/// Returns the mark for a command whose outcome is unknown to its client.
+fn unknown<W: Workload>(operation: &Operation<W>) -> Option<Mark> {
+    match (&operation.request, &operation.outcome) {
+        (Request::Command(_), Outcome::Unknown { reply: Some(_) }) => Some(Mark::UnknownDone),
+        (Request::Command(_), Outcome::Unknown { reply: None }) => Some(Mark::UnknownNotDone),
+        (Request::Command(_) | Request::Query(_) | Request::LocalQuery(_), _) => None,
+    }
+}
+
+fn names(members: &[usize]) -> String {
+    members.iter().map(|member| (member + 1).to_string()).collect::<Vec<_>>().join(", ")
+}

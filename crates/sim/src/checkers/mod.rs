@@ -1,0 +1,80 @@
+//! The checkers, and the violations with which they fail a run.
+
+pub(crate) mod applied_log;
+pub mod history;
+pub(crate) mod liveness;
+pub(crate) mod membership;
+mod per_step;
+pub(crate) mod real_time;
+pub(crate) mod reference;
+pub(crate) mod safety;
+pub(crate) mod sessions;
+
+use std::fmt;
+
+use crate::named::named;
+
+named! {
+    /// A property that is checked in every run.
+    pub enum Checker {
+        /// at most one leader is elected in a term, and by a quorum of the voters (§5.2)
+        ElectionSafety = "election safety",
+        /// entries of the same index and term have the same entries before them (§5.3)
+        LogMatching = "log matching",
+        /// a leader has all committed entries (§5.4)
+        LeaderCompleteness = "leader completeness",
+        /// all members apply the same command at each index and reach the same state (§5.4.3)
+        StateMachineSafety = "state machine safety",
+        /// committed entries are synced on a majority, and synced data survives a crash
+        Durability = "durability",
+        /// term, commit index, applied index and revision never decrease
+        Monotonicity = "monotonicity",
+        /// a member votes at most once per term, even across restarts (§5.2)
+        OneVote = "one vote",
+        /// a member's disk matches its state in memory
+        DiskEqualsMemory = "disk equals memory",
+        /// clients receive the answers of a single state machine, in real-time order
+        Linearizability = "linearizability",
+        /// a command is applied at most once, and only its proposer receives the reply
+        AtMostOnce = "at most once",
+        /// the history passes the workload's own checks
+        Workload = "workload",
+        /// a connected, running quorum elects a leader, serves requests and converges
+        Liveness = "liveness",
+        /// members agree on each membership, changes occur one at a time, and consecutive quorums
+        /// overlap (§6)
+        Membership = "membership",
+        /// a leader limits the entries that it holds in memory
+        Memory = "memory",
+        /// the assertions in the code under test and the invariants of the core hold
+        Assertion = "assertion",
+    }
+}
+
+impl fmt::Display for Checker {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(self.name())
+    }
+}
+
+/// The panic payload with which a checker fails a run.
+#[derive(Clone, Debug)]
+pub(crate) struct Violation {
+    pub(crate) checker: Checker,
+    pub(crate) message: String,
+}
+
+/// Fails the run.
+pub(crate) fn violated(checker: Checker, message: String) -> ! {
+    std::panic::panic_any(Violation { checker, message })
+}
+
+/// Fails the run unless a condition holds.
+macro_rules! ensure {
+    ($condition:expr, $checker:ident, $($message:tt)+) => {
+        if !$condition {
+            $crate::checkers::violated($crate::checkers::Checker::$checker, format!($($message)+))
+        }
+    };
+}
+pub(crate) use ensure;

@@ -1,0 +1,456 @@
+//! Checks the cluster's safety properties after every event.
+//!
+//! The checker observes each member directly and never trusts one member's view of another. Its
+//! state is indexed by term and by log index, so each event costs only a few comparisons.
+
+use std::collections::BTreeMap;
+
+use quorate_raft::{EntryId, HardState, Index, Membership, NodeId, Raft, RoleName, Term};
+use quorate_replica::Members;
+
+use crate::checkers::ensure;
+use crate::checkers::membership::{Key, MembershipChecker, is_quorum};
+use crate::runner::marks::{Mark, Marks};
+use crate::world::network::slot_of;
+
+/// The state that must survive a member's crash.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Durable {
+    pub(crate) last: EntryId,
+    pub(crate) hard_state: HardState,
+}
+
+/// The last observed state of a member.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Observed {
+    /// The member's id with its current data directory. Unset before the first start.
+    pub(crate) id: NodeId,
+    pub(crate) term: Term,
+    pub(crate) commit: Index,
+    pub(crate) applied: Index,
+    pub(crate) last: EntryId,
+    /// True if the member leads a founded cluster.
+    pub(crate) is_leader: bool,
+    /// True if the member is a candidate, or a pre-candidate after a failed election.
+    pub(crate) is_candidate: bool,
+    /// The state that was synced and has not been truncated since.
+    pub(crate) durable: Durable,
+    /// The value of `durable` before the last write.
+    pub(crate) durable_before: Durable,
+    /// The highest term in which any incarnation has sent a binding message.
+    pub(crate) sent_term: Term,
+    /// The last membership entry in the log, or `None` before the first check.
+    pub(crate) membership: Option<Key>,
+    /// The last applied membership entry.
+    pub(crate) membership_applied: Option<Key>,
+}
+
+/// The observed history of the whole cluster.
+#[derive(Debug)]
+pub(crate) struct SafetyChecker {
+    pub(crate) seen: Vec<Observed>,
+    /// The durable state of lost data directories. Their earlier acknowledgements remain valid.
+    lost: BTreeMap<NodeId, Durable>,
+    leaders: BTreeMap<Term, NodeId>,
+    /// The first index of each term, and the term of the preceding entry.
+    starts: BTreeMap<Term, (Index, Term)>,
+    /// The terms of the committed entries, starting at index 1.
+    committed: Vec<Term>,
+    /// The terms in which those entries were committed.
+    committed_in: Vec<Term>,
+    /// The vote of each data directory in each term.
+    votes: BTreeMap<(NodeId, Term), NodeId>,
+    pub(crate) memberships: MembershipChecker,
+}
+
+impl SafetyChecker {
+    /// Creates the checker. `all` is the number of founders and spare members.
+    pub(crate) fn new(founders: Members, all: usize) -> Self {
+        Self {
+            seen: vec![Observed::default(); all],
+            lost: BTreeMap::new(),
+            leaders: BTreeMap::new(),
+            starts: BTreeMap::new(),
+            committed: Vec::new(),
+            committed_in: Vec::new(),
+            votes: BTreeMap::new(),
+            memberships: MembershipChecker::before_founding(founders),
+        }
+    }
+
+    /// Returns the highest commit index that any member has reached.
+    pub(crate) fn commit(&self) -> Index {
+        Index::new(u64::try_from(self.committed.len()).expect("lengths fit"))
+    }
+
+    /// Returns whether a starting member still has the state `durable`.
+    pub(crate) fn has(durable: Durable, raft: &Raft) -> bool {
+        let Durable { last, hard_state } = durable;
+        // Compacted entries are covered by a snapshot.
+        (last.index < raft.base().index || raft.term_at(last.index) == Some(last.term))
+            && hard_state.term <= raft.term()
+            && (hard_state.term < raft.term() || hard_state.vote == raft.status().vote)
+    }
+
+    /// Checks that a starting member has recovered its durable state.
+    pub(crate) fn on_start(&mut self, member: usize, raft: &Raft) {
+        let durable = self.seen[member].durable;
+        let Durable { last, hard_state } = durable;
+        let name = member + 1;
+        ensure!(
+            hard_state.term <= raft.term(),
+            Durability,
+            "member {name} starts in term {}, but term {} was synced",
+            raft.term(),
+            hard_state.term
+        );
+        let vote = raft.status().vote;
+        ensure!(
+            hard_state.term < raft.term() || hard_state.vote.is_none() || hard_state.vote == vote,
+            Durability,
+            "member {name} starts with vote {vote:?} in term {}, but {:?} was synced",
+            raft.term(),
+            hard_state.vote
+        );
+        let sent_term = self.seen[member].sent_term;
+        ensure!(
+            sent_term <= raft.term(),
+            Durability,
+            "member {name} starts in term {}, but has sent messages in term {sent_term}",
+            raft.term()
+        );
+        ensure!(
+            last.index < raft.base().index || raft.term_at(last.index) == Some(last.term),
+            Durability,
+            "member {name} starts with a log up to {}, but {last} was synced",
+            raft.last()
+        );
+        if !raft.is_blank() {
+            self.check_starts(member, raft, 0);
+        }
+        // A new incarnation's commit index comes only from its snapshot.
+        ensure!(
+            raft.commit() <= self.commit(),
+            StateMachineSafety,
+            "member {name} starts with a snapshot up to {}; only {} is committed",
+            raft.commit(),
+            self.commit()
+        );
+        self.seen[member] = Observed {
+            id: raft.id(),
+            term: raft.term(),
+            last: raft.last(),
+            commit: raft.commit(),
+            durable,
+            sent_term,
+            ..Observed::default()
+        };
+    }
+
+    /// Records the loss of a member's disk.
+    pub(crate) fn on_lost(&mut self, member: usize) {
+        let Observed { id, durable, .. } = std::mem::take(&mut self.seen[member]);
+        self.lost.insert(id, durable);
+    }
+
+    /// Records that a durable snapshot up to `point` replaced a member's log.
+    pub(crate) fn on_reset(&mut self, member: usize, point: EntryId) {
+        let seen = &mut self.seen[member];
+        seen.durable.last = point;
+        seen.durable_before.last = point;
+    }
+
+    /// Records a successful log write.
+    pub(crate) fn on_synced(&mut self, member: usize, durable: Durable) {
+        let before = std::mem::replace(&mut self.seen[member].durable, durable);
+        self.seen[member].durable_before = before;
+    }
+
+    /// Records that a member truncated its log after `kept`.
+    pub(crate) fn on_truncated(&mut self, member: usize, kept: EntryId) {
+        let seen = &mut self.seen[member];
+        for durable in [&mut seen.durable, &mut seen.durable_before] {
+            if kept.index < durable.last.index {
+                durable.last = kept;
+            }
+        }
+    }
+
+    /// Records that a member sent a message that requires `term` to be durable.
+    pub(crate) fn on_sent(&mut self, member: usize, term: Term) {
+        let sent_term = &mut self.seen[member].sent_term;
+        *sent_term = term.max(*sent_term);
+    }
+
+    /// Checks and records a vote when it is sent.
+    pub(crate) fn on_vote(&mut self, voter: NodeId, term: Term, candidate: NodeId) {
+        let before = *self.votes.entry((voter, term)).or_insert(candidate);
+        ensure!(
+            before == candidate,
+            OneVote,
+            "member {voter} votes for member {candidate} in term {term}; it voted for member \
+             {before}"
+        );
+    }
+
+    /// Returns whether `voter` voted for `candidate` in its term. The candidate's own vote is
+    /// assumed, because a sole voter sends no messages.
+    fn has_vote(&self, candidate: &Raft, voter: NodeId) -> bool {
+        let own = candidate.id();
+        voter == own || self.votes.get(&(voter, candidate.term())) == Some(&own)
+    }
+
+    /// Checks a member after an event. `installed` is the snapshot that the event installed, if
+    /// any.
+    pub(crate) fn on_event(
+        &mut self,
+        member: usize,
+        raft: &Raft,
+        applied: Index,
+        installed: Option<EntryId>,
+    ) -> Changes {
+        let (term, commit, last) = (raft.term(), raft.commit(), raft.last());
+        let is_founder = raft.is_leader() && raft.is_blank();
+        let has_all = || raft.membership().members().all(|voter| self.has_vote(raft, voter));
+        ensure!(
+            !is_founder || has_all(),
+            ElectionSafety,
+            "member {} founds a cluster in term {term} without the votes of all of {:?}",
+            member + 1,
+            raft.membership()
+        );
+        // Until a cluster is founded, all disks may be lost, and the votes with them.
+        let is_leader = raft.is_leader() && !raft.is_blank();
+        let seen = &mut self.seen[member];
+        let mut changes = Changes::default();
+        let name = member + 1;
+        ensure!(
+            seen.term <= term,
+            Monotonicity,
+            "the term of member {name} fell from {} to {term}",
+            seen.term
+        );
+        ensure!(
+            seen.commit <= commit,
+            Monotonicity,
+            "the commit index of member {name} fell from {} to {commit}",
+            seen.commit
+        );
+        ensure!(
+            seen.applied <= applied && applied <= commit,
+            Monotonicity,
+            "member {name} has applied {applied} of {commit}, and had applied {}",
+            seen.applied
+        );
+        let became_leader = is_leader && (!seen.is_leader || seen.term != term);
+        let before = std::mem::replace(&mut seen.last, last);
+        let commit_before = std::mem::replace(&mut seen.commit, commit);
+        ensure!(
+            !(seen.is_leader && is_leader && seen.term == term)
+                || raft.term_at(before.index) == Some(before.term),
+            LogMatching,
+            "the leader of term {term}, member {name}, removed or replaced its own entry {before}"
+        );
+        seen.term = term;
+        seen.applied = applied;
+        seen.is_leader = is_leader;
+        seen.is_candidate = match raft.role() {
+            RoleName::Candidate => true,
+            RoleName::PreCandidate => seen.is_candidate,
+            RoleName::Follower | RoleName::Leader => false,
+        };
+        if became_leader {
+            self.on_leader(member, raft);
+        }
+        if last != before && !raft.is_blank() {
+            let is_longer = raft.term_at(before.index) == Some(before.term);
+            self.check_starts(member, raft, if is_longer { before.index.value() } else { 0 });
+        }
+        if commit_before < commit {
+            // A leader that lost its state may learn the commit index from a snapshot.
+            let is_known = commit <= self.commit() && installed.is_some_and(|p| p.index == commit);
+            ensure!(
+                !is_leader || is_known || raft.term_at(commit) == Some(term),
+                LeaderCompleteness,
+                "the leader of term {term}, member {name}, commits up to {commit} by counting \
+                 replicas of an entry of term {:?} (§5.4.2)",
+                raft.term_at(commit)
+            );
+            let known = self.commit();
+            self.on_commit(member, raft, commit_before);
+            changes.committed = known < commit;
+            let first = raft.term_at(known.next()).unwrap_or_default();
+            changes.of_earlier_term = changes.committed && is_leader && first < term;
+        }
+        changes
+    }
+
+    /// Checks election safety and leader completeness.
+    fn on_leader(&mut self, member: usize, raft: &Raft) {
+        let (name, term) = (member + 1, raft.term());
+        let leader = *self.leaders.entry(term).or_insert(raft.id());
+        ensure!(
+            leader == raft.id(),
+            ElectionSafety,
+            "members {leader} and {name} both lead term {term}"
+        );
+        ensure!(
+            is_quorum(raft.membership(), |voter| self.has_vote(raft, voter)),
+            ElectionSafety,
+            "member {name} leads term {term} without the votes of a quorum of {:?}",
+            raft.membership()
+        );
+        // A leader elected late in an old term need not have entries committed in later terms.
+        let count = self.committed_in.partition_point(|committed_in| *committed_in < term);
+        let commit = Index::new(u64::try_from(count).expect("lengths fit"));
+        ensure!(
+            commit <= raft.last().index,
+            LeaderCompleteness,
+            "member {name} leads term {term} with a log up to {}; {commit} is committed",
+            raft.last()
+        );
+        let base = raft.base().index.value();
+        for (at, committed) in (1..).zip(&self.committed[..count]).filter(|(at, _)| base <= *at) {
+            let held = raft.term_at(Index::new(at));
+            ensure!(
+                held == Some(*committed),
+                LeaderCompleteness,
+                "member {name} leads term {term} with an entry of term {held:?} at {at}; one of \
+                 term {committed} is committed there"
+            );
+        }
+    }
+
+    /// Checks log matching. One leader writes all entries of a term consecutively. In every log,
+    /// they must therefore start at the same index and follow the same term.
+    fn check_starts(&mut self, member: usize, raft: &Raft, checked: u64) {
+        let starts = raft.term_starts();
+        // After a compaction, the start of the log's first term is unknown.
+        let first = usize::from(raft.base().index > Index::ZERO);
+        for at in (first..starts.len()).rev() {
+            let start = starts[at];
+            let before = at.checked_sub(1).map_or(Term::ZERO, |at| starts[at].term);
+            let known = *self.starts.entry(start.term).or_insert((start.index, before));
+            ensure!(
+                known == (start.index, before),
+                LogMatching,
+                "in the log of member {} the entries of term {} begin at {} after term {before}; \
+                 elsewhere they begin at {} after term {}",
+                member + 1,
+                start.term,
+                start.index,
+                known.0,
+                known.1
+            );
+            if start.index.value() <= checked {
+                break;
+            }
+        }
+    }
+
+    /// Checks state machine safety by comparing the terms of committed entries.
+    fn on_commit(&mut self, member: usize, raft: &Raft, from: Index) {
+        let name = member + 1;
+        let commit = raft.commit();
+        let mut index = from;
+        while index < commit {
+            index = index.next();
+            let position = usize::try_from(index.value() - 1).expect("indexes are small here");
+            if index < raft.base().index {
+                ensure!(
+                    position < self.committed.len(),
+                    StateMachineSafety,
+                    "member {name} installed a snapshot up to {}; only {} is committed",
+                    raft.base(),
+                    self.commit()
+                );
+                continue;
+            }
+            let term = raft.term_at(index).unwrap_or_default();
+            match self.committed.get(position) {
+                Some(committed) => ensure!(
+                    *committed == term,
+                    StateMachineSafety,
+                    "member {name} commits an entry of term {term} at {index}, but the committed \
+                     entry has term {committed}"
+                ),
+                None => {
+                    self.committed.push(term);
+                    self.committed_in.push(raft.term());
+                }
+            }
+        }
+    }
+
+    /// Returns the last durable entry of a data directory, even if the directory was lost since.
+    pub(crate) fn durable_last(&self, id: NodeId) -> EntryId {
+        let present = &self.seen[slot_of(id.value())];
+        let lost = || self.lost.get(&id).copied().unwrap_or_default();
+        if present.id == id { present.durable.last } else { lost().last }
+    }
+
+    /// Returns whether the entry at `index` is known to be durable in a data directory.
+    pub(crate) fn holds(&self, id: NodeId, index: Index) -> bool {
+        let last = self.durable_last(id);
+        let position = usize::try_from(index.value()).expect("indexes are small here");
+        let term = position.checked_sub(1).and_then(|position| self.committed.get(position));
+        index <= last.index && term.is_none_or(|term| *term <= last.term)
+    }
+
+    /// Returns the memberships committed since the last call.
+    pub(crate) fn commit_memberships(&mut self) -> Vec<Key> {
+        let (commit, committed) = (self.commit(), &self.committed);
+        self.memberships.on_committed(commit, |index| {
+            let position = usize::try_from(index.value() - 1).expect("indexes are small here");
+            committed[position]
+        })
+    }
+
+    pub(crate) fn leader_of(&self, term: Term) -> Option<NodeId> {
+        self.leaders.get(&term).copied()
+    }
+
+    /// Returns the first index of a term, if the term has entries.
+    pub(crate) fn start_of(&self, term: Term) -> Option<Index> {
+        self.starts.get(&term).map(|(index, _)| *index)
+    }
+
+    /// Checks that the last committed entry is durable on a quorum of `membership`. Each newly
+    /// committed membership entry must also be durable on a quorum of its own voters.
+    pub(crate) fn check_durable(
+        &self,
+        membership: &Membership,
+        new_memberships: &[Key],
+        marks: &mut Marks,
+    ) {
+        let commit = self.commit();
+        self.check_durable_by(membership, commit);
+        for key in new_memberships {
+            if let Some(entry) = self.memberships.get(*key) {
+                self.check_durable_by(&entry.members.membership, key.0);
+            }
+        }
+        let leader = self.seen.iter().find(|seen| seen.is_leader);
+        if leader.is_some_and(|leader| !self.holds(leader.id, commit)) {
+            marks.hit(Mark::CommittedByOthers);
+        }
+    }
+
+    fn check_durable_by(&self, membership: &Membership, index: Index) {
+        ensure!(
+            is_quorum(membership, |id| self.holds(id, index)),
+            Durability,
+            "entry {index} is committed, but durable on members {:?} only, of {membership:?}",
+            membership.members().filter(|id| self.holds(*id, index)).collect::<Vec<_>>()
+        );
+    }
+}
+
+/// The effect of an event on the cluster.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Changes {
+    /// True if the cluster's commit index advanced.
+    pub(crate) committed: bool,
+    /// True if the first newly committed entry is from a term before the leader's.
+    pub(crate) of_earlier_term: bool,
+}

@@ -1,0 +1,128 @@
+//! Disk losses, and the bound on the losses that the cluster must survive.
+//!
+//! Any member may lose its disk at any time. It restarts with a new data directory, which the
+//! leader substitutes for the lost one.
+//!
+//! **Bound.** In every membership that may still be in effect, a majority of the voters keep their
+//! disks. A damaged disk is treated as lost. All disks may be lost until a follower has stored a
+//! founding entry.
+
+use std::collections::BTreeSet;
+
+use quorate_raft::{Index, Membership, NodeId, Term};
+use quorate_replica::Replica;
+
+use crate::checkers::membership::{has_number, is_quorum};
+use crate::queue::Time;
+use crate::runner::marks::Mark;
+use crate::schedule::Settings;
+use crate::workload::Workload;
+use crate::world::member::{Crash, Health};
+use crate::world::network::slot_of;
+use crate::world::{Event, World};
+
+/// The state that bounds disk losses before the cluster is founded.
+#[derive(Debug, Default)]
+pub(crate) struct Losses {
+    /// The foundings whose entry a follower has stored, by leader and term.
+    stored: BTreeSet<(NodeId, Term)>,
+    /// The faults that wait for the first founding, to interrupt it.
+    waiting: Vec<usize>,
+    /// The number of times that a member was elected to found the cluster.
+    foundings: u32,
+}
+
+impl Losses {
+    /// Records that a follower acknowledged the founding entry of `leader`.
+    pub(crate) fn on_founding_stored(&mut self, leader: NodeId, term: Term) {
+        self.stored.insert((leader, term));
+    }
+}
+
+impl<W: Workload> World<W> {
+    /// Returns the memberships that may still be in effect, including those of foundings in
+    /// progress.
+    pub(crate) fn open_memberships(&self) -> Vec<Membership> {
+        let rafts = self.members.iter().filter_map(|member| member.replica.as_ref());
+        let foundings = rafts.map(Replica::raft).filter(|raft| {
+            let founding = (raft.id(), raft.term());
+            raft.is_leader() && raft.is_blank() && self.losses.stored.contains(&founding)
+        });
+        let foundings = foundings.map(|raft| raft.membership().clone());
+        self.safety.memberships.open().cloned().chain(foundings).collect()
+    }
+
+    /// Returns whether a data directory still exists on an undamaged disk.
+    pub(crate) fn keeps_disk(&self, id: NodeId) -> bool {
+        let here = &self.members[slot_of(id.value())];
+        here.id == id && here.health == Health::Healthy
+    }
+
+    /// Returns whether the cluster survives the loss of a member's disk.
+    pub(crate) fn may_lose(&self, member: usize) -> bool {
+        let own = self.members[member].id;
+        self.open_memberships().iter().all(|membership| {
+            !membership.is_voter(own)
+                || is_quorum(membership, |id| id != own && self.keeps_disk(id))
+        })
+    }
+
+    /// Handles the election of a founding leader, whose founding entry replaces any earlier one.
+    pub(crate) fn on_founding(&mut self, member: usize) {
+        self.on_truncated(member, Index::new(1));
+        self.losses.foundings += 1;
+        if self.losses.foundings > 1 {
+            self.marks.hit(Mark::FoundedAgain);
+        }
+        // A founding lasts about one round trip and one write.
+        let Settings { latency, jitter, disk, .. } = self.schedule.settings;
+        for number in std::mem::take(&mut self.losses.waiting) {
+            let at = self.now + self.random.below(3 * (latency + jitter) + disk);
+            self.queue.push(at, Event::Fault { number });
+        }
+    }
+
+    /// Wipes a disk. Some early wipes are postponed to the first founding.
+    pub(crate) fn on_wipe(&mut self, number: usize, member: usize, down: Time) {
+        let is_early = self.losses.foundings == 0 && self.safety.commit() == Index::ZERO;
+        if is_early && self.random.below(2) == 0 {
+            self.losses.waiting.push(number);
+        } else {
+            self.wipe(member, down);
+        }
+    }
+
+    /// Crashes a member and empties its disk, if the cluster can survive that.
+    fn wipe(&mut self, member: usize, down: Time) {
+        let here = &self.members[member];
+        // An operator does not restart a removed member on a new disk.
+        let is_wanted = self.safety.commit() == Index::ZERO
+            || self.safety.memberships.open().any(|all| has_number(all, here.id));
+        if here.incarnation == 0 || here.health == Health::Removed || !is_wanted {
+            return;
+        }
+        if !self.may_lose(member) {
+            self.trace.append(format_args!(" skipped: too few disks would remain"));
+            return;
+        }
+        self.crash(member, Crash { steps: 0, down, salt: 0 });
+        self.lose_disk(member);
+    }
+
+    /// Replaces the data directory of a stopped member with an empty one.
+    pub(crate) fn lose_disk(&mut self, member: usize) {
+        let former = self.members[member].id;
+        let is_next = |id: NodeId| id.value() == former.value() && id != former;
+        let last_committed = &self.safety.memberships.last_committed().membership;
+        let is_again = !last_committed.is_voter(former)
+            && last_committed.incoming.iter().any(|id| is_next(*id));
+        self.marks.hit(Mark::Wiped);
+        if self.safety.commit() == Index::ZERO {
+            self.marks.hit(Mark::WipedEarly);
+        } else if is_again {
+            self.marks.hit(Mark::WipedAgain);
+        }
+        self.safety.on_lost(member);
+        self.members[member].replace_disk();
+    }
+}

@@ -1,0 +1,212 @@
+//! Faults that are triggered by an event, or that select their target when they occur.
+//!
+//! A crash at a random time seldom falls between a vote and its sync, or between an election and
+//! the leader's first commit. These faults wait for such moments. Others interrupt a snapshot
+//! transfer or damage the newest snapshot.
+
+use crate::queue::Time;
+use crate::runner::marks::Mark;
+use crate::schedule::Settings;
+use crate::schedule::fault::Action;
+use crate::schedule::random::Random;
+use crate::transfers::CutTransfer;
+use crate::workload::Workload;
+use crate::world::World;
+use crate::world::member::Crash;
+use crate::world::time::NORMAL_RATE;
+
+/// The active triggered faults, identified by their numbers in the schedule.
+#[derive(Debug, Default)]
+pub(crate) struct Triggers {
+    /// The fault that crashes new leaders, and the number of leaders that it has crashed.
+    pub(crate) elected: Option<(usize, u32)>,
+    /// The fault that crashes voters, and its end time.
+    pub(crate) voters: Option<(usize, Time)>,
+    /// The faults that isolate a leader, each with that leader's slot.
+    pub(crate) cut: Vec<(usize, usize)>,
+    /// The fault that interrupts snapshot transfers.
+    pub(crate) transfer: Option<CutTransfer>,
+}
+
+impl<W: Workload> World<W> {
+    /// Returns the leader with the highest term.
+    pub(crate) fn leader(&self) -> Option<usize> {
+        let leaders = (0..self.members.len()).filter(|member| self.members[*member].is_leader());
+        leaders.max_by_key(|member| self.safety.seen[*member].term)
+    }
+
+    /// Schedules the crash of a new leader, if such a fault is active.
+    pub(crate) fn on_elected(&mut self, member: usize) {
+        let Some((number, hits)) = self.triggers.elected else { return };
+        let Action::CrashElected { times, steps, down, salt } = self.schedule.faults[number].action
+        else {
+            return;
+        };
+        if self.healing.is_some() || hits == times {
+            self.triggers.elected = None;
+            return;
+        }
+        self.triggers.elected = Some((number, hits + 1));
+        let mut random = Random::new(u64::from(salt) << 32 | u64::from(hits), 8);
+        let steps = u32::try_from(random.below(u64::from(steps) + 1)).expect("it is below 32 bits");
+        let salt = salt.wrapping_add(hits);
+        let crash = Crash { steps, down: random.between(1, down.max(1)), salt };
+        self.members[member].crash_in.get_or_insert(crash);
+    }
+
+    /// May crash a member that has just sent a vote or a vote request.
+    pub(crate) fn on_voted(&mut self, member: usize) {
+        let Some((number, until)) = self.triggers.voters else { return };
+        if self.healing.is_some() || until < self.now {
+            self.triggers.voters = None;
+        } else if self.random.below(2) == 0 {
+            self.marks.hit(Mark::CrashedVoter);
+            self.crash_at_next_step(number, member);
+        }
+    }
+
+    /// May crash a member that persists a new term together with entries.
+    pub(crate) fn on_new_term(&mut self, member: usize) {
+        if let Some((number, until)) = self.triggers.voters
+            && self.healing.is_none()
+            && self.now <= until
+            && self.random.below(2) == 0
+        {
+            self.crash_at_next_step(number, member);
+        }
+    }
+
+    /// Makes a member crash at its next step.
+    pub(crate) fn crash_at_next_step(&mut self, number: usize, member: usize) {
+        let Action::CrashVoters { down, salt, .. } = self.schedule.faults[number].action else {
+            return;
+        };
+        let down = self.random.between(1, down.max(1));
+        let salt = salt.wrapping_add(self.members[member].incarnation);
+        self.members[member].crash_in.get_or_insert(Crash { steps: 0, down, salt });
+    }
+
+    /// May crash the current leader when an isolated former leader reconnects. Their conflicting
+    /// logs then compete in an election.
+    pub(crate) fn crash_successor(&mut self, leader: usize) {
+        let Some(successor) = self.leader().filter(|successor| *successor != leader) else {
+            return;
+        };
+        if self.random.below(2) == 0 {
+            let down = self.random.between(1, 4 * self.schedule.settings.election_timeout);
+            let salt = u32::try_from(self.random.below(1 << 32)).expect("32 bits");
+            self.crash(successor, Crash { steps: 0, down, salt });
+        }
+    }
+
+    /// Cuts a leader's inbound links, outbound links, or both. If `held_until` is set, inbound
+    /// messages are delayed until then instead, and arrive outdated.
+    pub(crate) fn cut_leader(
+        &mut self,
+        leader: usize,
+        inbound: bool,
+        outbound: bool,
+        held_until: Option<Time>,
+    ) {
+        if self.is_answered_late(outbound, held_until.is_some()) {
+            return self.answer_late(leader);
+        }
+        for other in (0..self.members.len()).filter(|other| *other != leader) {
+            if let Some(until) = held_until {
+                self.network.clog(other, leader, until);
+            } else if inbound {
+                self.network.cut(other, leader);
+            }
+            if outbound {
+                self.network.cut(leader, other);
+            }
+            if self.schedule.settings.cut_is_noticed {
+                self.notice_cut(leader, other, self.now);
+            }
+        }
+    }
+
+    /// Returns whether an isolated leader receives its lease promises late.
+    fn is_answered_late(&self, outbound: bool, late: bool) -> bool {
+        outbound && late && self.schedule.settings.lease > 0
+    }
+
+    /// Delays the lease promises to a leader and drops its later heartbeats. The last promises then
+    /// arrive close to their expiry, or after it.
+    fn answer_late(&mut self, leader: usize) {
+        let Settings { election_timeout, heartbeat, .. } = self.schedule.settings;
+        // The leader must receive some reply in time, or it would step down.
+        let most = election_timeout.saturating_sub(2 * heartbeat);
+        let lag = self.random.between(most.min(election_timeout / 4), most);
+        let end = self.now + 2 * heartbeat;
+        for other in (0..self.members.len()).filter(|other| *other != leader) {
+            self.network.slow(other, leader, lag);
+            self.network.end(leader, other, end);
+            if self.schedule.settings.cut_is_noticed {
+                self.notice_cut(leader, other, end);
+            }
+        }
+    }
+
+    /// May delay the messages to a leader that has sent `TimeoutNow`. With a lease, that leader
+    /// could keep serving reads after it has been replaced.
+    pub(crate) fn on_timeout_now(&mut self, leader: usize) {
+        let Settings { lease, election_timeout, .. } = self.schedule.settings;
+        if lease > 0 && self.healing.is_none() && self.random.below(2) == 0 {
+            for other in (0..self.members.len()).filter(|other| *other != leader) {
+                self.network.clog(other, leader, self.now + election_timeout);
+            }
+        }
+    }
+
+    /// Reports a broken connection to both ends of a cut link, although both processes are alive.
+    fn notice_cut(&mut self, one: usize, other: usize, then: Time) {
+        self.disconnect(one, other, then, then + 2 * self.network.latency());
+    }
+
+    /// Slows the clock of an isolated leader and speeds up the other clocks, as far as the settings
+    /// allow.
+    pub(crate) fn skew_clocks(&mut self, leader: usize) {
+        let Settings { clock_slowest, clock_fastest, .. } = self.schedule.settings;
+        for member in 0..self.members.len() {
+            let rate = if member == leader { clock_slowest } else { clock_fastest };
+            if rate != NORMAL_RATE {
+                self.members[member].clock.run_at(self.now, rate);
+                self.reset_timer(member);
+            }
+        }
+    }
+
+    /// Restores the normal rate of the clocks that `skew_clocks` changed.
+    pub(crate) fn restore_clocks(&mut self, leader: usize) {
+        let is_leader_only = self.schedule.settings.clock_fastest == NORMAL_RATE;
+        for member in (0..self.members.len()).filter(|member| !is_leader_only || *member == leader)
+        {
+            self.members[member].clock.run_at(self.now, NORMAL_RATE);
+            self.reset_timer(member);
+        }
+    }
+
+    pub(crate) fn reconnect_leader(
+        &mut self,
+        leader: usize,
+        inbound: bool,
+        outbound: bool,
+        late: bool,
+    ) {
+        let is_answered_late = self.is_answered_late(outbound, late);
+        for other in (0..self.members.len()).filter(|other| *other != leader) {
+            if is_answered_late {
+                self.network.slow(other, leader, 0);
+                self.network.end(leader, other, Time::MAX);
+            } else {
+                if inbound && !late {
+                    self.restore_link(other, leader);
+                }
+                if outbound {
+                    self.restore_link(leader, other);
+                }
+            }
+        }
+    }
+}

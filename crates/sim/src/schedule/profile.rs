@@ -1,0 +1,137 @@
+//! Profiles, which control the generation of schedules.
+
+use std::str::FromStr;
+
+use crate::kind::Kind;
+use crate::queue::Time;
+use crate::schedule::leases;
+use crate::schedule::random::Random;
+
+const SECOND: Time = 1_000_000;
+
+/// A family of schedules.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Profile {
+    /// Five members, four clients, and a random mix of faults. Every release must pass this
+    /// profile.
+    Standard,
+    /// Like `Standard`, but with one to seven members.
+    Mixed,
+    /// No faults at all.
+    Calm,
+    /// All kinds of faults at their maximum frequency.
+    Storm,
+    /// Leaders serve reads from leases and are frequently cut off or replaced. Clocks drift up to
+    /// the configured bound.
+    Leases,
+    /// Like `Leases`, but clocks exceed the bound. The resulting stale reads show that the bound is
+    /// needed.
+    LeaseDrift,
+    /// One kind of fault at its maximum frequency.
+    Only(Kind),
+}
+
+/// The error for an unknown profile name.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("unknown profile {0:?}; the profiles are {known}", known = Profile::names().join(", "))]
+pub struct UnknownProfile(String);
+
+impl Profile {
+    /// Returns the names of all profiles.
+    #[must_use]
+    pub fn names() -> Vec<&'static str> {
+        let kinds = Kind::ALL.iter().map(|kind| kind.name());
+        ["standard", "mixed", "calm", "storm", "leases", "lease-drift"]
+            .into_iter()
+            .chain(kinds)
+            .collect()
+    }
+
+    /// Returns the name of the profile.
+    #[must_use]
+    pub fn name(&self) -> String {
+        match self {
+            Self::Standard => "standard".to_owned(),
+            Self::Mixed => "mixed".to_owned(),
+            Self::Calm => "calm".to_owned(),
+            Self::Storm => "storm".to_owned(),
+            Self::Leases => "leases".to_owned(),
+            Self::LeaseDrift => "lease-drift".to_owned(),
+            Self::Only(kind) => kind.name().to_owned(),
+        }
+    }
+
+    /// Returns the frequency of a fault kind for one run, from 0 to 100.
+    pub(crate) fn intensity(&self, kind: Kind, random: &mut Random) -> u64 {
+        match self {
+            // If membership changes are enabled, even a short run has several.
+            Self::Standard | Self::Mixed if kind == Kind::Membership => {
+                if random.below(100) < 45 {
+                    random.between(40, 100)
+                } else {
+                    0
+                }
+            }
+            Self::Standard | Self::Mixed => {
+                // Damage is rare, because a damaged disk limits other disk losses until it is
+                // replaced.
+                let is_rare = kind.is_damage() || kind == Kind::Late;
+                match random.below(20) {
+                    0..10 => 0,
+                    10..16 if is_rare => 0,
+                    10..19 => random.magnitude(1, 50),
+                    _ => 100,
+                }
+            }
+            Self::Calm => 0,
+            Self::Storm => 100,
+            Self::Leases | Self::LeaseDrift => leases::intensity(kind, random),
+            Self::Only(only) if *only == kind => 100,
+            Self::Only(_) => 0,
+        }
+    }
+
+    pub(crate) fn members(&self, random: &mut Random) -> usize {
+        match self {
+            Self::Standard
+            | Self::Calm
+            | Self::Storm
+            | Self::Leases
+            | Self::LeaseDrift
+            | Self::Only(_) => 5,
+            Self::Mixed => 1 + random.index(7),
+        }
+    }
+
+    /// Returns the default duration of the fault phase.
+    pub(crate) fn duration(&self) -> Time {
+        match self {
+            Self::Standard
+            | Self::Mixed
+            | Self::Calm
+            | Self::Storm
+            | Self::Leases
+            | Self::LeaseDrift
+            | Self::Only(_) => 60 * SECOND,
+        }
+    }
+}
+
+impl FromStr for Profile {
+    type Err = UnknownProfile;
+
+    fn from_str(name: &str) -> Result<Self, UnknownProfile> {
+        match name {
+            "standard" => Ok(Self::Standard),
+            "mixed" => Ok(Self::Mixed),
+            "calm" => Ok(Self::Calm),
+            "storm" => Ok(Self::Storm),
+            "leases" => Ok(Self::Leases),
+            "lease-drift" => Ok(Self::LeaseDrift),
+            _ => match name.parse() {
+                Ok(kind) => Ok(Self::Only(kind)),
+                Err(()) => Err(UnknownProfile(name.to_owned())),
+            },
+        }
+    }
+}

@@ -1,0 +1,4 @@
+//! The built-in workloads.
+
+pub(crate) mod server;
+pub(crate) mod store;

@@ -1,0 +1,86 @@
+//! The store and the topics as one state machine, as in a server.
+
+use std::io::{self, Read};
+
+use quorate_queue::{MAGIC, Topics, is_command, load};
+use quorate_replica::{Command, StateMachine, Wants, WriteOut};
+
+use super::topics::{Answer, Query};
+use crate::workloads::store::{StoreMachine, StoreReply};
+
+/// The combined state machine. The first byte of a command selects the store or the topics.
+#[derive(Debug)]
+pub struct ServerMachine {
+    pub(super) store: StoreMachine,
+    topics: Topics,
+}
+
+/// The reply to a command.
+#[derive(Clone, Debug, PartialEq)]
+pub enum Reply {
+    /// A reply from the store.
+    Store(StoreReply),
+    /// A reply from the topics.
+    Topics(quorate_queue::Reply),
+}
+
+impl ServerMachine {
+    pub(super) fn new(store: StoreMachine) -> Self {
+        Self { store, topics: Topics::new() }
+    }
+
+    /// Answers a query about topics from the current state.
+    pub(super) fn query(&self, query: &Query) -> Answer {
+        let reader = self.topics.reader();
+        match query {
+            Query::Topics => Answer::Topics(reader.topics()),
+            Query::Length { topic } => Answer::Length(reader.length(topic)),
+            Query::Peek { topic, max } => Answer::Peek(reader.peek(topic, *max)),
+        }
+    }
+}
+
+impl StateMachine for ServerMachine {
+    type Reply = Reply;
+
+    fn apply(&mut self, commands: &[Command], replies: &mut Vec<Reply>) {
+        for command in commands {
+            if is_command(&command.body) {
+                let wants = match command.wants {
+                    Wants::Reply => quorate_queue::Wants::Reply,
+                    Wants::Nothing => quorate_queue::Wants::Nothing,
+                };
+                replies.extend(self.topics.apply(&command.body, wants).map(Reply::Topics));
+            } else {
+                let mut store_replies = Vec::new();
+                self.store.apply(std::slice::from_ref(command), &mut store_replies);
+                replies.extend(store_replies.into_iter().map(Reply::Store));
+            }
+        }
+    }
+
+    /// Writes the topics first, because the store reads to the end of the snapshot.
+    fn snapshot(&self) -> WriteOut {
+        let (topics, store) = (self.topics.snapshot(), self.store.snapshot());
+        Box::new(move |out| {
+            topics.write_to(out)?;
+            store(out)
+        })
+    }
+
+    fn restore(&mut self, from: &mut dyn Read) -> io::Result<()> {
+        let mut magic = [0; MAGIC.len()];
+        from.read_exact(&mut magic)?;
+        if magic != MAGIC {
+            return Err(io::Error::new(io::ErrorKind::InvalidData, "not a snapshot of topics"));
+        }
+        let topics = load(from)?;
+        self.store.restore(from)?;
+        self.topics.replace(topics);
+        Ok(())
+    }
+
+    fn digest(&self) -> u64 {
+        self.store.digest() ^ self.topics.state_hash()
+    }
+}

@@ -1,0 +1,86 @@
+//! Adapts the store to the request and response types of the history checkers.
+
+use std::io::{self, Read};
+
+use quorate_replica::{Command, StateMachine, Wants, WriteOut};
+use quorate_store::Store;
+
+use super::translate;
+use crate::checkers::{Checker, ensure, violated};
+use crate::history::{Request, Response};
+
+/// The store as a state machine.
+#[derive(Debug)]
+pub struct StoreMachine {
+    store: Store,
+    revision: i64,
+}
+
+/// The store's reply to a command.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct StoreReply {
+    /// The answer to the client.
+    pub(super) response: Response,
+    /// The revision that the command created, if any.
+    pub(super) made: Option<i64>,
+}
+
+impl StoreMachine {
+    pub(super) fn new() -> Self {
+        let store = Store::new();
+        Self { revision: store.status().revision, store }
+    }
+
+    /// Answers a read from the current state.
+    pub(super) fn read(&self, request: &Request) -> Response {
+        let answer = self.store.reader().range(&translate::to_range(request));
+        expect_valid(translate::of_range(answer))
+    }
+}
+
+/// Returns the response, or fails the run if no correct store could have produced it.
+fn expect_valid(response: Result<Response, String>) -> Response {
+    response.unwrap_or_else(|what| violated(Checker::Linearizability, what))
+}
+
+impl StateMachine for StoreMachine {
+    type Reply = StoreReply;
+
+    fn apply(&mut self, commands: &[Command], replies: &mut Vec<StoreReply>) {
+        for command in commands {
+            let wants = match command.wants {
+                Wants::Reply => quorate_store::Wants::Reply,
+                Wants::Nothing => quorate_store::Wants::Nothing,
+            };
+            let reply = self.store.apply(&command.body, wants);
+            let revision = self.store.status().revision;
+            ensure!(
+                self.revision <= revision,
+                Monotonicity,
+                "the revision of a store fell from {} to {revision}",
+                self.revision
+            );
+            let made = (self.revision < revision).then_some(revision);
+            self.revision = revision;
+            replies.extend(reply.map(|reply| StoreReply {
+                response: expect_valid(translate::of_reply(reply)),
+                made,
+            }));
+        }
+    }
+
+    fn snapshot(&self) -> WriteOut {
+        let store = self.store.snapshot();
+        Box::new(move |out| store.write_to(out))
+    }
+
+    fn restore(&mut self, from: &mut dyn Read) -> io::Result<()> {
+        self.store.restore(from).map_err(io::Error::from)?;
+        self.revision = self.store.status().revision;
+        Ok(())
+    }
+
+    fn digest(&self) -> u64 {
+        self.store.state_hash()
+    }
+}

@@ -1,0 +1,261 @@
+//! The state and the configuration of a simulated member.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use quorate_log::{Identity, MemDisk, Options, SyncJob};
+use quorate_raft::{Config, LeaseConfig, NodeId, ReadTicket, Term};
+use quorate_replica::{CheckPolicy, Members, Replica, Setup, SnapshotJob, SnapshotPolicy};
+
+use crate::checkers::safety::Durable;
+use crate::queue::Time;
+use crate::schedule::Settings;
+use crate::schedule::random::mix;
+use crate::wish::founders;
+use crate::world::state_machine::{Machine, Tested};
+use crate::world::time::Clock;
+
+/// An upper bound on the ids of data directories.
+const DIRECTORY_MAX: u64 = 1 << 20;
+
+/// A member's process and the state that survives its restarts.
+pub(crate) struct Member<M: Tested> {
+    /// The member's number and current data directory.
+    pub(crate) id: NodeId,
+    /// The number of data directories used so far.
+    directories: u64,
+    /// The process, while it runs.
+    pub(crate) replica: Option<Replica<MemDisk, Machine<M>>>,
+    /// The number of process starts so far.
+    pub(crate) incarnation: u32,
+    pub(crate) disk: MemDisk,
+    pub(crate) health: Health,
+    /// The number of faults that have damaged the disk.
+    pub(crate) damages: u32,
+    pub(crate) clock: Clock,
+    /// The log write in progress.
+    pub(crate) job: Option<Job>,
+    /// The snapshot jobs in progress, at most one of each kind.
+    pub(crate) snapshot_jobs: Vec<PendingSnapshotJob>,
+    /// The number of jobs started so far.
+    pub(crate) jobs: u64,
+    pub(crate) paused_until: Time,
+    pub(crate) timer_at: Option<Time>,
+    /// A pending crash.
+    pub(crate) crash_in: Option<Crash>,
+    /// The disk's slowdown factor, or 0 if the disk is stalled.
+    pub(crate) disk_factor: u64,
+    /// The time at which a stalled disk resumes.
+    pub(crate) disk_until: Time,
+    /// The attempts that wait for a proposal of this incarnation, by sequence number.
+    pub(crate) proposed: BTreeMap<u64, usize>,
+    /// The attempts that wait for a linearizable read, in ticket order.
+    pub(crate) readers: Vec<(ReadTicket, usize)>,
+    /// The read that completes when this incarnation has caught up. `None` afterwards.
+    pub(crate) catching_up: Option<ReadTicket>,
+    /// The attempts at serializable reads that wait for `catching_up`.
+    pub(crate) local_readers: Vec<usize>,
+    /// The term of the last read served from a lease.
+    pub(crate) leased: Option<Term>,
+    /// The term and sequence number of the last proposal that this incarnation forwarded.
+    pub(crate) forwarded: (Term, u64),
+    /// The last term in which the member campaigned because of a leadership transfer.
+    pub(crate) transfer_term: Term,
+    /// True if the newest snapshot is damaged and the previous one is intact.
+    pub(crate) needs_older_snapshot: bool,
+    /// The free bytes on the disk, if a fault limits them.
+    pub(crate) space: Option<u64>,
+    /// The seed for a disk failure at the next start.
+    pub(crate) fails_next: Option<u32>,
+    /// True until the first write after a start. The disk is checked then, because that write
+    /// exposes the leftovers of a crash.
+    pub(crate) is_fresh: bool,
+    /// True if the member has fallen far behind.
+    pub(crate) is_behind: bool,
+    /// The earliest time of the next start.
+    pub(crate) down_until: Time,
+    /// The membership that the member received when it joined. `None` for founders.
+    pub(crate) joined: Option<Members>,
+    /// The incarnation of each connected peer, by slot.
+    pub(crate) connected: BTreeMap<usize, u32>,
+}
+
+/// The condition of a member and its disk.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Health {
+    /// The disk keeps all synced data.
+    Healthy,
+    /// The disk may have lost synced data. If so, opening the log should fail.
+    Damaged,
+    /// The member was removed and never starts again.
+    Removed,
+}
+
+/// A log write in progress.
+#[derive(Debug)]
+pub(crate) struct Job {
+    pub(crate) job: SyncJob<MemDisk>,
+    pub(crate) number: u64,
+    /// The state that is durable once the write succeeds.
+    pub(crate) covers: Durable,
+}
+
+/// A snapshot job in progress.
+#[derive(Debug)]
+pub(crate) struct PendingSnapshotJob {
+    pub(crate) job: SnapshotJob<MemDisk>,
+    pub(crate) number: u64,
+}
+
+/// A pending crash.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Crash {
+    pub(crate) steps: u32,
+    pub(crate) down: Time,
+    pub(crate) salt: u32,
+}
+
+impl<M: Tested> Member<M> {
+    /// Creates the member for a slot, without starting it.
+    pub(crate) fn new(slot: usize) -> Self {
+        Self {
+            id: id(slot).in_directory(1),
+            directories: 1,
+            replica: None,
+            incarnation: 0,
+            disk: MemDisk::unrecorded(),
+            health: Health::Healthy,
+            damages: 0,
+            clock: Clock::new(),
+            job: None,
+            snapshot_jobs: Vec::new(),
+            jobs: 0,
+            paused_until: 0,
+            timer_at: None,
+            crash_in: None,
+            disk_factor: 1,
+            disk_until: 0,
+            proposed: BTreeMap::new(),
+            readers: Vec::new(),
+            catching_up: None,
+            local_readers: Vec::new(),
+            leased: None,
+            forwarded: (Term::ZERO, 0),
+            transfer_term: Term::ZERO,
+            needs_older_snapshot: false,
+            space: None,
+            fails_next: None,
+            is_fresh: true,
+            is_behind: false,
+            down_until: 0,
+            joined: None,
+            connected: BTreeMap::new(),
+        }
+    }
+
+    /// Discards the in-memory state of the process.
+    pub(crate) fn forget(&mut self) {
+        self.replica = None;
+        self.job = None;
+        self.snapshot_jobs.clear();
+        self.timer_at = None;
+        self.crash_in = None;
+        self.proposed.clear();
+        self.readers.clear();
+        self.catching_up = None;
+        self.local_readers.clear();
+        self.leased = None;
+        self.paused_until = 0;
+        self.forwarded = (Term::ZERO, 0);
+        self.connected.clear();
+    }
+
+    /// Returns this member's id with its next data directory. The new id may be lower, because ids
+    /// are random in production.
+    pub(crate) fn next_id(&self) -> NodeId {
+        let number = self.directories + 1;
+        let directory = if number.is_multiple_of(2) { DIRECTORY_MAX - number } else { number };
+        self.id.in_directory(directory)
+    }
+
+    /// Records that the damaged log was quarantined and a new log created.
+    pub(crate) fn on_quarantined(&mut self) {
+        self.id = self.next_id();
+        self.directories += 1;
+        self.health = Health::Healthy;
+        self.damages = 0;
+    }
+
+    /// Switches to a new, empty data directory.
+    pub(crate) fn replace_disk(&mut self) {
+        self.on_quarantined();
+        self.disk = MemDisk::unrecorded();
+        self.fails_next = None;
+        self.needs_older_snapshot = false;
+    }
+
+    pub(crate) fn is_up(&self) -> bool {
+        self.replica.is_some()
+    }
+
+    /// Returns whether the member considers itself the leader.
+    pub(crate) fn is_leader(&self) -> bool {
+        self.replica.as_ref().is_some_and(|replica| replica.raft().is_leader())
+    }
+}
+
+/// Returns the id of the member in a slot, without a data directory.
+pub(crate) fn id(member: usize) -> NodeId {
+    NodeId::new(u64::try_from(member).expect("members are few") + 1)
+}
+
+/// Returns the lease configuration, if leases are enabled.
+fn lease(settings: &Settings) -> Option<LeaseConfig> {
+    (settings.lease > 0).then_some(LeaseConfig {
+        duration: Duration::from_micros(settings.lease),
+        clock_drift_max: settings.clock_drift,
+    })
+}
+
+/// Returns the configuration for one incarnation of a member.
+pub(crate) fn setup(settings: &Settings, seed: u64, id: NodeId, incarnation: u32) -> Setup {
+    let random = mix(seed ^ mix(id.value() << 32 | u64::from(incarnation)));
+    let ahead = (settings.segment_bytes / 4).clamp(8 << 10, 64 << 10).min(settings.segment_bytes);
+    Setup {
+        identity: Identity { cluster: 7, member: id.value(), directory: id.directory() },
+        raft: Config {
+            id,
+            election_timeout_min: Duration::from_micros(settings.election_timeout),
+            election_timeout_max: Duration::from_micros(settings.election_timeout * 2),
+            heartbeat_interval: Duration::from_micros(settings.heartbeat),
+            append_bytes_max: settings.append_bytes,
+            append_entries_max: settings.append_entries,
+            inflight_appends_max: settings.inflight,
+            inflight_bytes_max: settings.append_bytes.saturating_mul(4),
+            lease: lease(settings),
+            seed: random,
+        },
+        log: Options {
+            segment_bytes: settings.segment_bytes,
+            cache_bytes: settings.cache_bytes,
+            ahead_bytes: ahead,
+            reserve_bytes: ahead / 2,
+        },
+        snapshots: SnapshotPolicy {
+            log_bytes: if settings.snapshot_bytes == 0 {
+                u64::MAX
+            } else {
+                settings.snapshot_bytes
+            },
+            trailing_bytes: settings.trailing_bytes,
+            part_bytes: usize::try_from(settings.part_bytes).expect("it is at most 2^30"),
+        },
+        checks: CheckPolicy { entries: 30, bytes: 16 << 10 },
+        founders: founders(settings.members),
+        bootstrap: Members::default(),
+        force_new_cluster: false,
+        origin: mix(random),
+        proposals_max: settings.proposals,
+        proposal_bytes_max: 1 << 24,
+    }
+}

@@ -1,0 +1,338 @@
+//! The simulated links and connections between members.
+//!
+//! A link leads from one member to another. A message may be lost, duplicated, delayed, damaged or
+//! held back, and an old message may arrive again. The schedule determines whether messages stay in
+//! order. Real connections preserve the order, but correctness must not depend on it.
+//!
+//! A slow link has a limited bandwidth, which its two connections share. Large messages queue on
+//! the data connection, and small control messages bypass them.
+
+use quorate_raft::Message;
+use quorate_replica::{Body, ConnectionClass, PeerMessage};
+
+use crate::queue::Time;
+use crate::runner::marks::{Mark, Marks};
+use crate::schedule::random::Random;
+use crate::schedule::{Rates, Settings};
+
+/// The number of old messages kept for replay.
+const REMEMBERED: usize = 128;
+
+const SECOND: Time = 1_000_000;
+
+/// The factor by which a delayed message is slower.
+const DELAY_FACTOR: u64 = 40;
+
+#[derive(Debug)]
+pub(crate) struct Network {
+    members: usize,
+    links: Vec<Link>,
+    rates: Rates,
+    latency: Time,
+    jitter: Time,
+    even: bool,
+    in_order: bool,
+    random: Random,
+    /// Messages kept for replay, each with its receiver's incarnation when it was sent.
+    old: Vec<(PeerMessage, u32)>,
+    next_old: usize,
+}
+
+#[derive(Clone, Debug)]
+struct Link {
+    /// The number of faults that currently cut the link.
+    cuts: u32,
+    clogged_until: Time,
+    /// The extra delay for new messages.
+    lag: Time,
+    /// The time from which new messages are dropped.
+    ends: Time,
+    /// The bandwidth in bytes per second, until `slow_until`.
+    bandwidth: u64,
+    slow_until: Time,
+    control: Connection,
+    data: Connection,
+    /// The number of resets. Messages sent before a reset never arrive.
+    connection: u32,
+    /// True if faults no longer affect the link.
+    is_healed: bool,
+    latency: Time,
+}
+
+/// One of the two connections on a link.
+#[derive(Clone, Copy, Debug, Default)]
+struct Connection {
+    /// The time at which all queued messages have been transmitted.
+    free_at: Time,
+    /// The latest arrival time of any message sent so far.
+    last_arrival: Time,
+}
+
+impl Link {
+    /// Transmits `bytes` bytes over a slow link, and returns the completion time.
+    fn transmit(
+        &mut self,
+        now: Time,
+        bytes: u64,
+        class: ConnectionClass,
+        marks: &mut Marks,
+    ) -> Time {
+        let duration = bytes * SECOND / self.bandwidth.max(1);
+        self.data.free_at = self.data.free_at.max(now);
+        if class == ConnectionClass::Data && now < self.data.free_at {
+            marks.hit(Mark::Queued);
+        }
+        // Control messages also delay the data connection.
+        self.data.free_at += duration;
+        match class {
+            ConnectionClass::Control => {
+                self.control.free_at = self.control.free_at.max(now) + duration;
+                self.control.free_at
+            }
+            ConnectionClass::Data => self.data.free_at,
+        }
+    }
+}
+
+/// A scheduled delivery of a message.
+#[derive(Debug)]
+pub(crate) struct Delivery {
+    pub(crate) at: Time,
+    pub(crate) message: PeerMessage,
+    /// The connection that carries the message, or `None` for a replayed message.
+    pub(crate) connection: Option<u32>,
+    /// The receiver's incarnation when the message was sent.
+    pub(crate) incarnation: u32,
+}
+
+/// The result of sending a message.
+#[derive(Debug)]
+pub(crate) enum SendResult {
+    /// Any copy that arrives is intact.
+    Sent,
+    /// The caller must corrupt the message.
+    Damaged(PeerMessage),
+}
+
+impl Network {
+    pub(crate) fn new(settings: &Settings, rates: Rates, seed: u64) -> Self {
+        let mut random = Random::new(seed, 3);
+        let latency = settings.latency;
+        let link = |latency| Link {
+            cuts: 0,
+            clogged_until: 0,
+            lag: 0,
+            ends: Time::MAX,
+            bandwidth: 0,
+            slow_until: 0,
+            control: Connection::default(),
+            data: Connection::default(),
+            connection: 0,
+            is_healed: false,
+            latency,
+        };
+        let links = (0..settings.all() * settings.all())
+            .map(|_| link(if settings.even { latency } else { latency + random.below(latency) }))
+            .collect();
+        Self {
+            members: settings.all(),
+            links,
+            rates,
+            latency,
+            jitter: settings.jitter,
+            even: settings.even,
+            in_order: settings.in_order,
+            random,
+            old: Vec::new(),
+            next_old: 0,
+        }
+    }
+
+    fn link(&mut self, from: usize, to: usize) -> &mut Link {
+        &mut self.links[from * self.members + to]
+    }
+
+    /// Returns the base latency.
+    pub(crate) fn latency(&self) -> Time {
+        self.latency
+    }
+
+    /// Adds a cut to a link.
+    pub(crate) fn cut(&mut self, from: usize, to: usize) {
+        self.link(from, to).cuts += 1;
+    }
+
+    pub(crate) fn restore_link(&mut self, from: usize, to: usize) {
+        let link = self.link(from, to);
+        link.cuts = link.cuts.saturating_sub(1);
+    }
+
+    pub(crate) fn clog(&mut self, from: usize, to: usize, until: Time) {
+        let link = self.link(from, to);
+        link.clogged_until = link.clogged_until.max(until);
+    }
+
+    /// Limits a link to `bandwidth` bytes per second until `until`.
+    pub(crate) fn slow_down(&mut self, from: usize, to: usize, bandwidth: u64, until: Time) {
+        let link = self.link(from, to);
+        (link.bandwidth, link.slow_until) = (bandwidth, until);
+    }
+
+    /// Adds `lag` to the latency of a link.
+    pub(crate) fn slow(&mut self, from: usize, to: usize, lag: Time) {
+        self.link(from, to).lag = lag;
+    }
+
+    /// Drops all messages sent at or after `at`.
+    pub(crate) fn end(&mut self, from: usize, to: usize, at: Time) {
+        self.link(from, to).ends = at;
+    }
+
+    /// Breaks the connection in both directions.
+    pub(crate) fn reset(&mut self, one: usize, other: usize) {
+        for (from, to) in [(one, other), (other, one)] {
+            let link = self.link(from, to);
+            link.connection += 1;
+            // Queued messages are lost.
+            (link.control, link.data) = (Connection::default(), Connection::default());
+        }
+    }
+
+    /// Disables all faults on the links between `members`.
+    pub(crate) fn heal(&mut self, members: &[usize]) {
+        for from in members {
+            for to in members {
+                let link = self.link(*from, *to);
+                link.cuts = 0;
+                link.clogged_until = 0;
+                link.is_healed = true;
+            }
+        }
+    }
+
+    /// Returns whether a link has no cuts.
+    pub(crate) fn is_open(&self, from: usize, to: usize) -> bool {
+        self.links[from * self.members + to].cuts == 0
+    }
+
+    /// Returns whether a message is delivered. A cut stops replayed messages, but not messages
+    /// already in transit.
+    pub(crate) fn arrives(&self, from: usize, to: usize, connection: Option<u32>) -> bool {
+        let link = &self.links[from * self.members + to];
+        connection.map_or(link.cuts == 0, |connection| connection == link.connection)
+    }
+
+    /// Sends a message and appends the resulting deliveries to `deliveries`.
+    pub(crate) fn send(
+        &mut self,
+        now: Time,
+        message: PeerMessage,
+        incarnation: u32,
+        marks: &mut Marks,
+        deliveries: &mut Vec<Delivery>,
+    ) -> SendResult {
+        let (from, to) = (slot_of(message.from.value()), slot_of(message.to.value()));
+        let mut link = self.links[from * self.members + to].clone();
+        if link.is_healed {
+            let more = if self.even { 0 } else { self.random.below(link.latency) };
+            let at = now + link.latency + more;
+            deliveries.push(Delivery {
+                at,
+                message,
+                connection: Some(link.connection),
+                incarnation,
+            });
+            return SendResult::Sent;
+        }
+        self.remember(now, &message, incarnation, deliveries);
+        if link.cuts > 0 || link.ends <= now {
+            marks.hit(Mark::CutOff);
+            return SendResult::Sent;
+        }
+        if self.random.chance(self.rates.loss) {
+            marks.hit(Mark::Lost);
+            return SendResult::Sent;
+        }
+        if self.random.chance(self.rates.damage) {
+            return SendResult::Damaged(message);
+        }
+        if self.random.chance(self.rates.duplicate) {
+            marks.hit(Mark::Duplicated);
+            let at = now + self.travel(&link);
+            let (message, connection) = (message.clone(), Some(link.connection));
+            deliveries.push(Delivery { at, message, connection, incarnation });
+        }
+        let class = message.connection_class();
+        let left_at = if now < link.slow_until {
+            let bytes = u64::try_from(quorate_wire::to_bytes(&message).len()).expect("small");
+            link.transmit(now, bytes, class, marks)
+        } else {
+            now
+        };
+        let mut at = left_at + self.travel(&link) + link.lag;
+        if now < link.clogged_until {
+            at = at.max(link.clogged_until);
+            marks.hit(Mark::Clogged);
+        }
+        let carrier = match class {
+            ConnectionClass::Control => &mut link.control,
+            ConnectionClass::Data => &mut link.data,
+        };
+        if at < carrier.last_arrival {
+            if self.in_order {
+                at = carrier.last_arrival;
+            } else {
+                marks.hit(Mark::Overtaken);
+            }
+        }
+        carrier.last_arrival = carrier.last_arrival.max(at);
+        let connection = Some(link.connection);
+        self.links[from * self.members + to] = link;
+        deliveries.push(Delivery { at, message, connection, incarnation });
+        SendResult::Sent
+    }
+
+    fn travel(&mut self, link: &Link) -> Time {
+        let time = link.latency + self.random.exponential(self.jitter);
+        if self.random.chance(self.rates.delay) { time * DELAY_FACTOR } else { time }
+    }
+
+    /// May keep a message for replay, and may replay an older one.
+    fn remember(
+        &mut self,
+        now: Time,
+        message: &PeerMessage,
+        incarnation: u32,
+        deliveries: &mut Vec<Delivery>,
+    ) {
+        if self.rates.replay == 0 {
+            return;
+        }
+        if self.random.chance(self.rates.replay) && !self.old.is_empty() {
+            let which = self.random.index(self.old.len());
+            let (message, incarnation) = self.old[which].clone();
+            let (from, to) = (slot_of(message.from.value()), slot_of(message.to.value()));
+            if !self.links[from * self.members + to].is_healed {
+                let at = now + self.random.exponential(self.latency * 4);
+                deliveries.push(Delivery { at, message, connection: None, incarnation });
+            }
+        }
+        // Keep only a sample, so that the kept messages vary in age. Read confirmations are rare,
+        // so keep more of them.
+        let is_rare = matches!(message.body, Body::Raft(Message::ReadIndexReply { .. }));
+        if self.random.below(if is_rare { 2 } else { 8 }) > 0 {
+            return;
+        }
+        if self.old.len() < REMEMBERED {
+            self.old.push((message.clone(), incarnation));
+        } else {
+            self.next_old = self.random.index(REMEMBERED);
+            self.old[self.next_old] = (message.clone(), incarnation);
+        }
+    }
+}
+
+/// Returns the slot of a member: its number minus one.
+pub(crate) fn slot_of(id: u64) -> usize {
+    usize::try_from(id - 1).expect("members are few")
+}

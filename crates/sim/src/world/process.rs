@@ -1,0 +1,318 @@
+//! Starts, stops and crashes the processes of members.
+//!
+//! A crash may interrupt a disk write and leave any state that a real disk could leave.
+
+use std::rc::Rc;
+
+use quorate_log::{Choices, OpenError, identity};
+use quorate_raft::Index;
+use quorate_replica::{Members, Note, Replica};
+
+use crate::checkers::ensure;
+use crate::checkers::safety::{Durable, SafetyChecker};
+use crate::clients::sessions::limits;
+use crate::faults::fail;
+use crate::queue::Time;
+use crate::runner::marks::Mark;
+use crate::schedule::random::{Random, mix};
+use crate::workload::Workload;
+use crate::world::member::{Crash, Health, Job, setup};
+use crate::world::state_machine::Machine;
+use crate::world::{Event, World};
+
+/// The delay before retrying a write to a full disk, or a failed start.
+pub(crate) const RETRY: Time = 200_000;
+
+/// The delay before restarting a process after a disk failure.
+pub(crate) const RESTART: Time = 500_000;
+
+impl<W: Workload> World<W> {
+    /// Starts a member's process, unless it is running or was removed.
+    pub(crate) fn start(&mut self, member: usize, incarnation: u32) {
+        let (now, local) = (self.now, self.local(member));
+        let here = &mut self.members[member];
+        if here.is_up() || here.incarnation != incarnation || here.health == Health::Removed {
+            return;
+        }
+        if now < here.down_until {
+            let until = here.down_until;
+            self.queue.push(until, Event::Start { member, incarnation });
+            return;
+        }
+        here.incarnation += 1;
+        self.read_identity(member);
+        let here = &mut self.members[member];
+        let mut setup =
+            setup(&self.schedule.settings, self.schedule.seed, here.id, here.incarnation);
+        if let Some(joined) = &here.joined {
+            setup.founders = Members::default();
+            setup.bootstrap = joined.clone();
+        }
+        let (machine, bounds) =
+            (self.clients.workload().machine(), limits(&self.schedule.settings));
+        let machine = Machine::new(member + 1, machine, bounds, Rc::clone(&self.applied_log));
+        here.disk.limit_space(here.space);
+        here.is_fresh = true;
+        if let Some(salt) = here.fails_next.take() {
+            fail(&here.disk, 3, &mut Random::new(u64::from(salt), 9));
+        }
+        // Assume that the peers allow the rejoin. The bound in `disk_loss.rs` leaves them a quorum.
+        let next = (here.health == Health::Damaged).then(|| here.next_id().directory());
+        let mut may_rejoin = |_: u64, _: &str| next;
+        let disk = here.disk.clone();
+        match Replica::open_or_replace(setup, disk, machine, local, &mut may_rejoin) {
+            Ok((replica, notes)) => {
+                self.members[member].replica = Some(replica);
+                self.on_started(member, &notes);
+            }
+            Err(quorate_replica::OpenError::Log(error)) => self.on_open_error(member, &error),
+            // An undamaged disk had a transient failure.
+            Err(
+                quorate_replica::OpenError::Snapshots(_) | quorate_replica::OpenError::Reset { .. },
+            ) if self.members[member].health == Health::Healthy => self.on_open_failed(member),
+            Err(error) => self.on_unusable(member, &error.to_string()),
+        }
+    }
+
+    /// Detects whether the previous incarnation replaced a damaged log before it stopped.
+    fn read_identity(&mut self, member: usize) {
+        let here = &self.members[member];
+        if let Ok(Some(found)) = identity(&here.disk)
+            && found.directory == here.next_id().directory()
+        {
+            self.on_quarantined(member);
+        }
+    }
+
+    /// Records that a member quarantined its damaged log and created a new one.
+    fn on_quarantined(&mut self, member: usize) {
+        self.marks.hit(Mark::Quarantined);
+        self.safety.on_lost(member);
+        self.members[member].on_quarantined();
+    }
+
+    fn on_started(&mut self, member: usize, notes: &[Note]) {
+        if notes.iter().any(|note| matches!(note, Note::SetAside { .. })) {
+            self.on_quarantined(member);
+        }
+        for note in notes {
+            self.on_note(member, note);
+        }
+        let here = &self.members[member];
+        let segments = here.disk.files().iter().filter(|(name, _)| name.ends_with(".seg")).count();
+        if segments > 2 {
+            self.marks.hit(Mark::ManySegments);
+        }
+        let replica = here.replica.as_ref().expect("it was started just now");
+        let raft = replica.raft();
+        if raft.commit() > Index::ZERO {
+            self.marks.hit(Mark::StartedFromSnapshot);
+            if here.needs_older_snapshot {
+                self.marks.hit(Mark::SnapshotOlder);
+            }
+        }
+        if raft.membership().is_joint() {
+            self.marks.hit(Mark::StartedJoint);
+        }
+        if self.safety.memberships.last_committed().removed.contains(&raft.id()) {
+            self.marks.hit(Mark::StartedRemoved);
+        }
+        let durable = self.safety.seen[member].durable;
+        if durable.last < raft.last() {
+            self.marks.hit(Mark::UnsyncedKept);
+        }
+        if here.health == Health::Damaged && !SafetyChecker::has(durable, raft) {
+            // Damage to the last write is indistinguishable from a torn write (docs/log-format.md).
+            // Only an operator could know the difference. Several faults may have destroyed several
+            // writes.
+            ensure!(
+                here.damages > 1
+                    || SafetyChecker::has(self.safety.seen[member].durable_before, raft),
+                Durability,
+                "member {} starts with a log up to {}, but {} was synced and more than the last \
+                 write is missing: damage was mistaken for a torn write",
+                member + 1,
+                raft.last(),
+                durable.last
+            );
+            self.marks.hit(Mark::NotNoticeable);
+            self.members[member].forget();
+            self.lose_disk(member);
+            self.start_later(member, RESTART);
+            return;
+        }
+        self.safety.on_start(member, raft);
+        // Recovery persists all entries that it accepts.
+        let durable = Durable { last: raft.last(), hard_state: replica.log().hard_state() };
+        self.safety.on_synced(member, durable);
+        self.connect(member);
+        let local = self.local(member);
+        let here = &mut self.members[member];
+        here.catching_up = here.replica.as_mut().map(|replica| replica.read(local));
+        here.needs_older_snapshot = false;
+        self.process_effects(member);
+    }
+
+    /// Handles a failure to open the log.
+    fn on_open_error(&mut self, member: usize, error: &OpenError) {
+        let here = &mut self.members[member];
+        match error {
+            OpenError::Full { .. } => {
+                self.marks.hit(Mark::OpenFull);
+                self.start_later(member, RETRY);
+            }
+            OpenError::Io { .. } if here.health == Health::Healthy => self.on_open_failed(member),
+            OpenError::Io { .. }
+            | OpenError::Damaged { .. }
+            | OpenError::Foreign { .. }
+            | OpenError::Newer { .. }
+            | OpenError::Locked { .. } => self.on_unusable(member, &error.to_string()),
+        }
+    }
+
+    fn on_open_failed(&mut self, member: usize) {
+        self.marks.hit(Mark::OpenFailed);
+        // The disk is repaired before the next attempt.
+        self.members[member].disk.recover();
+        self.start_later(member, RETRY);
+    }
+
+    /// Replaces the disk of an unrecoverable data directory, as an operator would.
+    fn on_unusable(&mut self, member: usize, error: &str) {
+        let here = &mut self.members[member];
+        ensure!(
+            here.health == Health::Damaged,
+            Durability,
+            "member {} cannot start, though its disk is undamaged: {error}",
+            member + 1
+        );
+        self.marks.hit(Mark::DirectoryUnusable);
+        self.trace.append(format_args!(" unusable: {error}"));
+        self.lose_disk(member);
+        self.start_later(member, RESTART);
+    }
+
+    pub(crate) fn start_later(&mut self, member: usize, delay: Time) {
+        let incarnation = self.members[member].incarnation;
+        self.queue.push(self.now + delay, Event::Start { member, incarnation });
+    }
+
+    /// Sets a member's timer to its next deadline.
+    pub(crate) fn set_timer(&mut self, member: usize) {
+        let now = self.now;
+        let here = &mut self.members[member];
+        let Some(replica) = &here.replica else { return };
+        let Some(at) = here.clock.when(now, replica.deadline()) else { return };
+        if here.timer_at.is_none_or(|set| at < set) {
+            here.timer_at = Some(at);
+            self.queue.push(at, Event::Timer { member });
+        }
+    }
+
+    /// Ends a process without a power loss, so that its unsynced writes survive.
+    pub(crate) fn die(&mut self, member: usize, down: Time) {
+        self.on_leaving(member);
+        self.members[member].forget();
+        // The operator repairs the disk before the restart.
+        if self.members[member].health == Health::Healthy {
+            self.members[member].disk.recover();
+        }
+        self.after_death(member, down);
+    }
+
+    /// Crashes a process or its whole host.
+    pub(crate) fn crash(&mut self, member: usize, crash: Crash) {
+        let Crash { down, salt, steps: _ } = crash;
+        if !self.members[member].is_up() {
+            return;
+        }
+        self.marks.hit(Mark::Crashed);
+        self.on_leaving(member);
+        let here = &mut self.members[member];
+        if here.catching_up.is_some() {
+            self.marks.hit(Mark::CrashedStarting);
+        }
+        let (job, snapshot_jobs) = (here.job.take(), std::mem::take(&mut here.snapshot_jobs));
+        if job.is_some() || !snapshot_jobs.is_empty() {
+            here.disk.cut_power_after(u64::from(salt % 13));
+        }
+        // The jobs may complete or fail midway. The member never receives their results.
+        if salt.is_multiple_of(2) {
+            for job in snapshot_jobs {
+                self.marks.hit(Mark::CrashedMidSnapshot);
+                drop(job.job.run());
+            }
+        }
+        if let Some(Job { job, .. }) = job {
+            self.marks.hit(Mark::CrashedMidJob);
+            drop(job.run());
+        }
+        here.forget();
+        if salt.is_multiple_of(4) {
+            // Only the process was killed, so the operating system still has its unsynced writes.
+            self.marks.hit(Mark::Killed);
+            here.disk = here.disk.fork();
+        } else {
+            let mut choices = Choices::seeded(mix(u64::from(salt)));
+            here.disk = here.disk.crash(&mut choices);
+        }
+        if here.health == Health::Healthy {
+            here.disk.recover();
+        }
+        self.after_death(member, down);
+    }
+
+    /// Records the coverage marks for a process that is about to end.
+    fn on_leaving(&mut self, member: usize) {
+        if self.members[member].is_leader() {
+            self.marks.hit(Mark::CrashedLeader);
+        }
+    }
+
+    fn after_death(&mut self, member: usize, down: Time) {
+        let until = self.now + down;
+        self.members[member].down_until = until;
+        self.safety.seen[member].is_leader = false;
+        self.start_later(member, down);
+        if self.schedule.settings.death_is_noticed {
+            self.break_connections(member);
+        }
+        if self.members.iter().all(|member| !member.is_up()) {
+            self.marks.hit(Mark::AllDown);
+        }
+    }
+
+    /// Breaks a connection and establishes it again shortly afterwards.
+    pub(crate) fn reset(&mut self, one: usize, other: usize) {
+        self.network.reset(one, other);
+        self.marks.hit(Mark::ResetInFlight);
+        let latency = self.network.latency();
+        self.disconnect(one, other, self.now, self.now + latency);
+        for (member, peer) in [(one, other), (other, one)] {
+            let incarnation = self.members[member].incarnation;
+            let at = self.now + latency * 3 + self.random.below(latency);
+            self.queue.push(at, Event::Connected { member, peer, incarnation });
+        }
+    }
+
+    /// Shuts a process down cleanly.
+    pub(crate) fn stop(&mut self, member: usize, down: Time) {
+        let local = self.local(member);
+        let here = &mut self.members[member];
+        let Some(mut replica) = here.replica.take() else { return };
+        if let Some(Job { job, covers, .. }) = here.job.take()
+            && let Ok(synced) = job.run()
+        {
+            replica.synced(local, synced);
+            here.replica = Some(replica);
+            self.on_durable(member, covers);
+            replica = self.members[member].replica.take().expect("the replica was just stored");
+        }
+        // The log must open again even if closing it fails.
+        if replica.into_log().close().is_ok() {
+            self.marks.hit(Mark::RestartedCleanly);
+        }
+        self.members[member].forget();
+        self.after_death(member, down);
+    }
+}

@@ -1,0 +1,150 @@
+//! Snapshot I/O. Jobs use simulated time and the same disk as the log, and a crash may interrupt
+//! them.
+
+use quorate_log::{Disk, snapshots};
+use quorate_raft::{EntryId, Index};
+use quorate_replica::{Note, SnapshotDone, SnapshotJob};
+
+use crate::checkers::{Checker, ensure, violated};
+use crate::runner::marks::Mark;
+use crate::workload::Workload;
+use crate::world::member::{Health, PendingSnapshotJob, setup};
+use crate::world::{Event, World};
+
+/// The maximum time to write a snapshot, in multiples of one log write.
+const WRITE_FACTOR: u64 = 20;
+
+impl<W: Workload> World<W> {
+    /// Starts a snapshot job on a member's disk.
+    pub(crate) fn begin_snapshot_job(
+        &mut self,
+        member: usize,
+        job: SnapshotJob<quorate_log::MemDisk>,
+    ) {
+        let latency = self.schedule.settings.disk;
+        let is_long = job.is_long();
+        let (long, short) = (self.random.between(1, WRITE_FACTOR), self.random.between(1, 2));
+        let here = &mut self.members[member];
+        ensure!(
+            here.snapshot_jobs.iter().all(|other| other.job.is_long() != is_long),
+            Assertion,
+            "member {} has two snapshot jobs of the same kind",
+            member + 1
+        );
+        here.jobs += 1;
+        let number = here.jobs;
+        here.snapshot_jobs.push(PendingSnapshotJob { job, number });
+        let usual = latency * if is_long { long } else { short };
+        let at = match here.disk_factor {
+            0 => here.disk_until.max(self.now) + usual,
+            factor => self.now + usual * factor,
+        };
+        self.queue.push(at, Event::SnapshotDone { member, number });
+    }
+
+    /// Completes a snapshot job.
+    pub(crate) fn on_snapshot_done(&mut self, member: usize, number: u64) {
+        let local = self.local(member);
+        let here = &mut self.members[member];
+        let Some(position) = here.snapshot_jobs.iter().position(|job| job.number == number) else {
+            return;
+        };
+        let done = here.snapshot_jobs.remove(position).job.run();
+        match &done {
+            SnapshotDone::Read { .. } => self.marks.hit(Mark::SnapshotServed),
+            SnapshotDone::Begun(Ok(part)) if part.received() > 0 => {
+                self.marks.hit(Mark::SnapshotResumed);
+            }
+            SnapshotDone::Written(_)
+            | SnapshotDone::Begun(_)
+            | SnapshotDone::Taken(_)
+            | SnapshotDone::Finished(_)
+            | SnapshotDone::Pruned(_) => {}
+        }
+        let Some(replica) = &mut self.members[member].replica else { return };
+        replica.snapshot_done(local, done);
+        self.process_effects(member);
+    }
+
+    /// Checks a member's notice and records its coverage mark.
+    pub(crate) fn on_note(&mut self, member: usize, note: &Note) {
+        if self.trace.is_enabled() {
+            self.trace.append(format_args!(" ({note})"));
+        }
+        let mark = match note {
+            Note::Taken { .. } => {
+                self.maybe_reconnect_lagging();
+                Mark::SnapshotTaken
+            }
+            Note::Installed { point } => {
+                let leader = self.leader().and_then(|at| self.members[at].replica.as_ref());
+                if leader.is_some_and(|leader| *point < leader.snapshot_point()) {
+                    self.marks.hit(Mark::SnapshotSuperseded);
+                }
+                Mark::SnapshotInstalled
+            }
+            Note::StartedOver { .. } => Mark::TransferStartedOver,
+            Note::NotTaken { .. } => Mark::SnapshotNotWritten,
+            Note::NotReceived { .. } => Mark::SnapshotNotReceived,
+            Note::SnapshotUnusable { .. } => Mark::SnapshotUnusable,
+            Note::StateMissing { .. } => {
+                ensure!(
+                    self.members[member].health != Health::Healthy,
+                    Durability,
+                    "member {} starts without a state, although at most one snapshot was damaged",
+                    member + 1
+                );
+                Mark::StateMissing
+            }
+            Note::SlowDisk { .. } => Mark::TransferForSpeed,
+            Note::Log(quorate_log::Note::TornTail { .. }) => Mark::TornTail,
+            Note::Replaced { .. }
+            | Note::NotServed { .. }
+            | Note::NotPruned { .. }
+            | Note::SetAside { .. }
+            | Note::Alone { .. }
+            | Note::AloneBefore => return,
+            Note::Differ { .. } => violated(
+                Checker::StateMachineSafety,
+                format!("the consistency check failed at member {}: {note}", member + 1),
+            ),
+            Note::NotUnderstood { .. } | Note::NotRestored { .. } => {
+                ensure!(
+                    self.members[member].health != Health::Healthy,
+                    StateMachineSafety,
+                    "member {} received a complete snapshot, but cannot use it: {note}",
+                    member + 1
+                );
+                return;
+            }
+        };
+        self.marks.hit(mark);
+    }
+
+    /// Records that a snapshot replaced a member's log. The snapshot is durable and supersedes any
+    /// write in progress.
+    pub(crate) fn on_reset(&mut self, member: usize, point: EntryId) {
+        self.marks.hit(Mark::LogReset);
+        self.safety.on_reset(member, point);
+        if let Some(job) = &mut self.members[member].job {
+            job.covers.last = point;
+        }
+    }
+
+    /// Checks that `disk` has a valid snapshot that covers the log up to `base`.
+    pub(crate) fn check_snapshots(&self, member: usize, disk: &impl Disk, base: Index) {
+        let id = self.members[member].id;
+        let identity = setup(&self.schedule.settings, 0, id, 0).identity;
+        let found = snapshots(disk, identity);
+        let newest = found.ok().and_then(|found| {
+            found.into_iter().find(|found| found.file.as_ref().is_ok_and(|f| f.verify().is_ok()))
+        });
+        let point = newest.map_or(Index::ZERO, |found| found.point.index);
+        ensure!(
+            base <= point,
+            Durability,
+            "the log of member {id} begins after {base}, but its newest valid snapshot ends at \
+             {point}"
+        );
+    }
+}

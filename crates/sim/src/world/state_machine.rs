@@ -1,0 +1,219 @@
+//! The wrapper in which a simulated member runs the state machine under test.
+//!
+//! A command in the log consists of an optional session header, the workload's command, and an
+//! 8-byte operation number. The number makes each operation unique, so a duplicate is always
+//! detected. The session layer is the production code. The inner state machine receives only the
+//! workload's command.
+
+use std::cell::RefCell;
+use std::fmt::Debug;
+use std::io::{self, Read};
+use std::rc::Rc;
+
+use bytes::{BufMut, Bytes, BytesMut};
+use quorate_replica::sessions::{Head, Limits, SessionError, Sessions, plain};
+use quorate_replica::{Command, StateMachine, Wants, WriteOut};
+
+use crate::checkers::applied_log::{AppliedLog, ApplyReport};
+use crate::checkers::ensure;
+use crate::clients::sessions::Token;
+
+/// The size of an encoded operation number.
+const NUMBER_BYTES: usize = 8;
+
+/// A state machine whose replies can be compared.
+pub(crate) trait Tested: StateMachine<Reply: Clone + Debug + PartialEq> {}
+
+impl<M: StateMachine<Reply: Clone + Debug + PartialEq>> Tested for M {}
+
+/// The state machine of one incarnation of a member.
+#[derive(Debug)]
+pub(crate) struct Machine<M: Tested> {
+    member: usize,
+    sessions: Sessions<Inner<M>>,
+    applied_log: Rc<RefCell<AppliedLog<M::Reply>>>,
+    /// The index of the first command applied since the start or the last restore.
+    first: Option<u64>,
+    /// A reusable buffer for the response to one command.
+    responses: Vec<Result<Token, SessionError>>,
+}
+
+/// A member's response to a command.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct CommandResponse {
+    /// The operation that the reply belongs to, or the session error.
+    pub(crate) result: Result<u64, SessionError>,
+    pub(crate) source: ReplySource,
+}
+
+/// The source of a reply.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum ReplySource {
+    /// The command was applied or rejected just now.
+    New,
+    /// The command was a retry, and its reply was cached.
+    Repeated,
+    /// The command was a retry, and its cached reply came from a snapshot.
+    FromSnapshot,
+}
+
+impl<M: Tested> Machine<M> {
+    pub(crate) fn new(
+        member: usize,
+        machine: M,
+        limits: Limits,
+        applied_log: Rc<RefCell<AppliedLog<M::Reply>>>,
+    ) -> Self {
+        let inner = Inner {
+            member,
+            machine,
+            applied_log: Rc::clone(&applied_log),
+            effects: 0,
+            replies: Vec::new(),
+        };
+        let sessions = Sessions::with_limits(inner, limits);
+        Self { member, sessions, applied_log, first: None, responses: Vec::new() }
+    }
+
+    /// Returns the workload's state machine.
+    pub(crate) fn inner(&self) -> &M {
+        &self.sessions.machine().machine
+    }
+
+    fn source(&self, operation: u64, took_effect: bool) -> ReplySource {
+        if took_effect {
+            return ReplySource::New;
+        }
+        let number = usize::try_from(operation).expect("operations are few");
+        if self.applied_log.borrow().index_of(number) < self.first {
+            ReplySource::FromSnapshot
+        } else {
+            ReplySource::Repeated
+        }
+    }
+}
+
+/// Encodes an operation for the log.
+pub(crate) fn encode_command(head: Option<&Head>, operation: u64, body: &Bytes) -> Bytes {
+    let before = if head.is_some() { Head::BYTES_MAX } else { 0 };
+    let mut bytes = BytesMut::with_capacity(before + body.len() + NUMBER_BYTES);
+    if let Some(head) = head {
+        head.put(&mut bytes);
+    }
+    bytes.extend_from_slice(body);
+    bytes.put_u64_le(operation);
+    let bytes = bytes.freeze();
+    if head.is_some() { bytes } else { plain(bytes) }
+}
+
+/// Splits a command into its body and its operation number.
+pub(crate) fn split_command(bytes: &Bytes) -> (Bytes, u64) {
+    let end = bytes.len().saturating_sub(NUMBER_BYTES);
+    let number = bytes.last_chunk().copied();
+    (bytes.slice(..end), u64::from_le_bytes(number.unwrap_or_default()))
+}
+
+impl<M: Tested> StateMachine for Machine<M> {
+    type Reply = CommandResponse;
+
+    fn apply(&mut self, commands: &[Command], replies: &mut Vec<CommandResponse>) {
+        for command in commands {
+            let (_, operation) = split_command(&command.body);
+            let effects = self.sessions.machine().effects;
+            self.sessions.apply(std::slice::from_ref(command), &mut self.responses);
+            let took_effect = effects < self.sessions.machine().effects;
+            let is_wanted = command.wants == Wants::Reply;
+            ensure!(
+                self.responses.len() == usize::from(is_wanted),
+                AtMostOnce,
+                "the state machine of member {} returned {} replies to operation {operation}, \
+                 expected {}",
+                self.member,
+                self.responses.len(),
+                usize::from(is_wanted)
+            );
+            let response =
+                self.responses.pop().map(|response| response.map(|token| token.operation));
+            self.applied_log.borrow_mut().on_applied(&ApplyReport {
+                member: self.member,
+                command,
+                operation,
+                took_effect,
+                response,
+                digest: self.sessions.digest(),
+            });
+            self.first.get_or_insert(command.index.value());
+            if let Some(result) = response {
+                let source = match result {
+                    Ok(operation) => self.source(operation, took_effect),
+                    Err(_) => ReplySource::New,
+                };
+                replies.push(CommandResponse { result, source });
+            }
+        }
+    }
+
+    fn snapshot(&self) -> WriteOut {
+        self.sessions.snapshot()
+    }
+
+    fn restore(&mut self, from: &mut dyn Read) -> io::Result<()> {
+        self.sessions.restore(from)?;
+        self.first = None;
+        Ok(())
+    }
+
+    fn digest(&self) -> u64 {
+        self.sessions.digest()
+    }
+}
+
+/// The state machine inside the session layer.
+#[derive(Debug)]
+struct Inner<M: Tested> {
+    member: usize,
+    machine: M,
+    applied_log: Rc<RefCell<AppliedLog<M::Reply>>>,
+    /// The number of commands that reached `machine`.
+    effects: u64,
+    /// A reusable buffer for the replies to one command.
+    replies: Vec<M::Reply>,
+}
+
+impl<M: Tested> StateMachine for Inner<M> {
+    type Reply = Token;
+
+    fn apply(&mut self, commands: &[Command], replies: &mut Vec<Token>) {
+        for command in commands {
+            let (body, operation) = split_command(&command.body);
+            let (index, wants) = (command.index, command.wants);
+            self.machine.apply(&[Command { index, body, wants }], &mut self.replies);
+            self.effects += 1;
+            let wanted = usize::from(wants == Wants::Reply);
+            ensure!(
+                self.replies.len() == wanted,
+                AtMostOnce,
+                "the state machine of member {} returned {} replies to operation {operation}, \
+                 expected {wanted}",
+                self.member,
+                self.replies.len()
+            );
+            let reply = self.replies.pop();
+            let mut applied_log = self.applied_log.borrow_mut();
+            applied_log.on_effect(self.member, index.value(), operation, reply.as_ref());
+            replies.extend(reply.map(|_| Token { operation }));
+        }
+    }
+
+    fn snapshot(&self) -> WriteOut {
+        self.machine.snapshot()
+    }
+
+    fn restore(&mut self, from: &mut dyn Read) -> io::Result<()> {
+        self.machine.restore(from)
+    }
+
+    fn digest(&self) -> u64 {
+        self.machine.digest()
+    }
+}

@@ -1,0 +1,387 @@
+//! Executes the effects of a member's input: disk writes, messages and replies.
+//!
+//! A process may crash between any two steps, for example after an input, between two messages, or
+//! between two replies.
+
+use quorate_log::{MemDisk, SyncFailure};
+use quorate_raft::{Index, Message, Verdict};
+use quorate_replica::{Body, Effects, PeerMessage};
+use quorate_wire::Route;
+
+use crate::checkers::safety::Durable;
+use crate::checkers::{Checker, ensure, violated};
+use crate::clients::Answer;
+use crate::runner::marks::Mark;
+use crate::workload::{Response, Workload};
+use crate::world::member::{Health, Job};
+use crate::world::network::{SendResult, slot_of};
+use crate::world::process::{RESTART, RETRY};
+use crate::world::state_machine::{CommandResponse, ReplySource};
+use crate::world::{Event, World};
+
+impl<W: Workload> World<W> {
+    /// Advances a pending crash by one step. Returns true if the member crashes now.
+    pub(crate) fn dies(&mut self, member: usize) -> bool {
+        let Some(crash) = &mut self.members[member].crash_in else { return false };
+        if let Some(left) = crash.steps.checked_sub(1) {
+            crash.steps = left;
+            return false;
+        }
+        let crash = *crash;
+        self.marks.hit(Mark::CrashedMidSteps);
+        self.crash(member, crash);
+        true
+    }
+
+    /// Collects and executes a member's effects.
+    pub(crate) fn process_effects(&mut self, member: usize) {
+        if self.dies(member) {
+            return;
+        }
+        let local = self.local(member);
+        let Some(replica) = &mut self.members[member].replica else { return };
+        let effects = match replica.effects(local) {
+            Ok(effects) => effects,
+            Err(fatal) => return self.on_fatal(member, &fatal.to_string()),
+        };
+        self.check(member, &effects.events, &effects.notes);
+        let Effects {
+            messages,
+            job,
+            snapshot_jobs,
+            unanswered,
+            replies,
+            reads,
+            events: _,
+            notes,
+            more,
+        } = effects;
+        for note in &notes {
+            self.on_note(member, note);
+        }
+        if let Some(job) = job {
+            self.begin_job(member, job);
+        }
+        for job in snapshot_jobs {
+            self.begin_snapshot_job(member, job);
+        }
+        for message in messages {
+            if self.dies(member) {
+                return;
+            }
+            self.send(member, message);
+        }
+        if self.dies(member) {
+            return;
+        }
+        for peer in 0..self.members.len() {
+            if peer != member && !self.replicate(member, peer) {
+                return;
+            }
+        }
+        for (sequence, reply) in replies {
+            if self.dies(member) {
+                return;
+            }
+            self.reply(member, sequence, reply);
+        }
+        if let Some(through) = unanswered {
+            self.on_unanswered(member, through);
+        }
+        if let Some(ticket) = reads {
+            self.serve_reads(member, ticket);
+        }
+        if more {
+            let incarnation = self.members[member].incarnation;
+            self.queue.push(self.now, Event::Continue { member, incarnation });
+        }
+        self.set_timer(member);
+    }
+
+    /// Sends a peer all appends that flow control allows. Returns false if the member crashed.
+    fn replicate(&mut self, member: usize, peer: usize) -> bool {
+        loop {
+            let (local, id) = (self.local(member), self.members[peer].id);
+            let Some(replica) = &mut self.members[member].replica else { return false };
+            if !replica.raft().is_leader() {
+                return true;
+            }
+            match replica.pull(local, id) {
+                Ok(Some(message)) => {
+                    if self.dies(member) {
+                        return false;
+                    }
+                    self.send(member, message);
+                }
+                Ok(None) => return true,
+                Err(fatal) => {
+                    self.on_fatal(member, &fatal.to_string());
+                    return false;
+                }
+            }
+        }
+    }
+
+    fn send(&mut self, member: usize, message: PeerMessage) {
+        self.observe_message(member, &message);
+        let to = slot_of(message.to.value());
+        let now = self.now;
+        let incarnation = self.members[to].incarnation;
+        let mut deliveries = std::mem::take(&mut self.deliveries);
+        let result = self.network.send(now, message, incarnation, &mut self.marks, &mut deliveries);
+        for delivery in deliveries.drain(..) {
+            if delivery.incarnation
+                != self.members[slot_of(delivery.message.to.value())].incarnation
+            {
+                self.marks.hit(Mark::ReplayedIncarnation);
+            }
+            let (message, connection) = (delivery.message, delivery.connection);
+            self.queue.push(delivery.at, Event::Arrive { message, connection });
+        }
+        self.deliveries = deliveries;
+        if let SendResult::Damaged(message) = result {
+            self.damage_frame(member, to, &message);
+        }
+    }
+
+    /// Corrupts a message in transit, using the production code to encode and decode its frame.
+    fn damage_frame(&mut self, from: usize, to: usize, message: &PeerMessage) {
+        let mut bytes = quorate_wire::to_bytes(message);
+        for _ in 0..self.random.between(1, 3) {
+            let at = self.random.index(bytes.len());
+            bytes[at] ^= 1 << self.random.below(8);
+        }
+        let route = Route { from: message.from, to: message.to };
+        if let Ok(message) = quorate_wire::from_bytes(route, &bytes) {
+            // The decoder accepted the frame, so deliver the result.
+            let at = self.now + self.network.latency();
+            self.queue.push(at, Event::Arrive { message, connection: None });
+        } else {
+            self.marks.hit(Mark::DamageRejected);
+            self.reset(from, to);
+        }
+    }
+
+    /// Reports an outgoing message to the checkers, the triggered faults and the coverage marks.
+    fn observe_message(&mut self, member: usize, message: &PeerMessage) {
+        let promises_nothing = matches!(
+            message.body,
+            Body::Raft(Message::HigherTerm | Message::PreVoteReply { .. })
+                | Body::Proposals(_)
+                | Body::ProposalsRefused { .. }
+                | Body::ProposalsUnwelcome { .. }
+                | Body::SnapshotRequest { .. }
+                | Body::SnapshotChunk(_)
+                | Body::Digest { .. }
+                | Body::ProposalsOverloaded
+        );
+        if !promises_nothing {
+            self.safety.on_sent(member, message.term);
+        }
+        match &message.body {
+            Body::Raft(Message::Vote { by_transfer, .. }) => {
+                if *by_transfer {
+                    self.members[member].transfer_term = message.term;
+                }
+                self.safety.on_vote(message.from, message.term, message.from);
+                self.on_voted(member);
+            }
+            Body::Raft(Message::VoteReply { granted: Verdict::Granted }) => {
+                self.safety.on_vote(message.from, message.term, message.to);
+                self.on_voted(member);
+            }
+            Body::Raft(Message::AppendAccepted { matched }) if Index::ZERO < *matched => {
+                self.on_stored(member, message);
+            }
+            Body::Raft(Message::TimeoutNow) => self.on_timeout_now(member),
+            Body::Proposals(proposals) => {
+                self.marks.hit(Mark::Forwarded);
+                let sent = (message.term, proposals.last);
+                let before = &mut self.members[member].forwarded;
+                if sent <= *before {
+                    self.marks.hit(Mark::ForwardedAgain);
+                }
+                *before = sent.max(*before);
+            }
+            Body::ProposalsRefused { .. } => self.marks.hit(Mark::ForwardGap),
+            Body::ProposalsUnwelcome { .. } => self.marks.hit(Mark::DiskFullReported),
+            Body::SnapshotChunk(chunk) if 0 < chunk.offset => {
+                self.on_snapshot_part(member, slot_of(message.to.value()));
+            }
+            Body::Raft(_)
+            | Body::Append(_)
+            | Body::ProposalsOverloaded
+            | Body::SnapshotRequest { .. }
+            | Body::SnapshotChunk(_)
+            | Body::Digest { .. } => {}
+        }
+    }
+
+    /// Records an acknowledgement, if it is for a founding entry.
+    fn on_stored(&mut self, member: usize, message: &PeerMessage) {
+        let replica = self.members[member].replica.as_ref();
+        if replica.is_some_and(|replica| replica.raft().is_blank()) {
+            self.losses.on_founding_stored(message.to, message.term);
+        }
+    }
+
+    /// Starts a log write on a member's disk.
+    fn begin_job(&mut self, member: usize, job: quorate_log::SyncJob<MemDisk>) {
+        let latency = self.schedule.settings.disk;
+        let here = &mut self.members[member];
+        let replica = here.replica.as_ref().expect("a job comes from a process");
+        let covers = Durable { last: replica.log().last(), hard_state: replica.log().hard_state() };
+        ensure!(here.job.is_none(), Assertion, "member {} has two jobs", member + 1);
+        let before = self.safety.seen[member].durable;
+        if before.hard_state.term < covers.hard_state.term && before.last < covers.last {
+            self.on_new_term(member);
+        }
+        let here = &mut self.members[member];
+        here.jobs += 1;
+        let number = here.jobs;
+        here.job = Some(Job { job, number, covers });
+        let usual = if self.schedule.settings.even {
+            latency
+        } else {
+            latency / 2 + self.random.exponential(latency / 2)
+        };
+        let at = match here.disk_factor {
+            0 => here.disk_until.max(self.now) + usual,
+            factor => self.now + usual * factor,
+        };
+        self.queue.push(at, Event::Synced { member, number });
+    }
+
+    /// Completes a log write.
+    pub(crate) fn on_synced(&mut self, member: usize, number: u64) {
+        let local = self.local(member);
+        let here = &mut self.members[member];
+        let Some(Job { job, number, covers }) = here.job.take_if(|job| job.number == number) else {
+            return;
+        };
+        match job.run() {
+            Ok(synced) => {
+                self.on_durable(member, covers);
+                let Some(replica) = &mut self.members[member].replica else { return };
+                replica.synced(local, synced);
+                self.process_effects(member);
+                if std::mem::take(&mut self.members[member].is_fresh) {
+                    self.check_disk(member);
+                }
+            }
+            Err(SyncFailure::Full { job, .. }) => {
+                self.marks.hit(Mark::JobFull);
+                here.job = Some(Job { job: *job, number, covers });
+                self.queue.push(self.now + RETRY, Event::Synced { member, number });
+            }
+            Err(SyncFailure::Failed { file, error }) => {
+                self.marks.hit(Mark::SyncFailed);
+                self.trace.append(format_args!(" failed: {file}: {error}"));
+                self.die(member, RESTART);
+            }
+        }
+    }
+
+    /// Records that the state covered by a log write is durable.
+    pub(crate) fn on_durable(&mut self, member: usize, covers: Durable) {
+        let Some(replica) = &self.members[member].replica else { return };
+        let held = replica.raft().term_at(covers.last.index);
+        ensure!(
+            held == Some(covers.last.term),
+            LogMatching,
+            "member {} has synced {}, but holds an entry of term {held:?} there without having \
+             truncated",
+            member + 1,
+            covers.last
+        );
+        self.safety.on_synced(member, covers);
+    }
+
+    fn on_fatal(&mut self, member: usize, reason: &str) {
+        let health = self.members[member].health;
+        ensure!(
+            health != Health::Healthy || reason.contains("input/output"),
+            Durability,
+            "member {} stopped, though its disk is undamaged: {reason}",
+            member + 1
+        );
+        self.marks.hit(Mark::ReadDamaged);
+        self.trace.append(format_args!(" stopped: {reason}"));
+        self.die(member, RESTART);
+    }
+
+    /// Sends the reply to an applied proposal to its client.
+    fn reply(&mut self, member: usize, sequence: u64, response: CommandResponse) {
+        let here = &mut self.members[member];
+        // Removing the proposal ensures that a second reply is detected.
+        let Some(attempt) = here.proposed.remove(&sequence) else {
+            violated(
+                Checker::AtMostOnce,
+                format!(
+                    "member {} answers its proposal {sequence}, which is not pending: {response:?}",
+                    member + 1
+                ),
+            );
+        };
+        let operation = self.clients.operation_of(attempt);
+        let number = u64::try_from(operation).expect("operations are few");
+        ensure!(
+            response.result.is_err() || response.result == Ok(number),
+            AtMostOnce,
+            "member {} answers operation {operation}, its proposal {sequence}, with {response:?}",
+            member + 1
+        );
+        self.mark_retry(member, operation, response.source);
+        let answer = match response.result {
+            Ok(_) => {
+                let reply = self.applied_log.borrow().reply_to(operation).cloned();
+                Answer::Response(Response::Reply(reply.expect("the reply was recorded")))
+            }
+            Err(error) => Answer::Rejection(error),
+        };
+        self.answer(member, attempt, answer);
+    }
+
+    fn mark_retry(&mut self, member: usize, operation: usize, source: ReplySource) {
+        let is_repeated = match source {
+            ReplySource::New => false,
+            ReplySource::Repeated => true,
+            ReplySource::FromSnapshot => {
+                self.marks.hit(Mark::RetryFromSnapshot);
+                true
+            }
+        };
+        if is_repeated {
+            self.marks.hit(Mark::RetryAnswered);
+            if self.clients.first_term_of(operation) < self.safety.seen[member].term {
+                self.marks.hit(Mark::RetryAfterLeader);
+            }
+        }
+    }
+
+    /// Notifies clients that the proposals up to sequence `through` have an unknown outcome.
+    fn on_unanswered(&mut self, member: usize, through: u64) {
+        let here = &mut self.members[member];
+        let later = here.proposed.split_off(&(through + 1));
+        let unanswered = std::mem::replace(&mut here.proposed, later);
+        for attempt in unanswered.into_values() {
+            let at = self.now + self.network.latency();
+            self.maybe_schedule_retry(self.clients.operation_of(attempt), at);
+        }
+    }
+
+    /// Sends the answer to an attempt.
+    pub(crate) fn answer(&mut self, member: usize, attempt: usize, answer: Answer<W>) {
+        let Some(replica) = &self.members[member].replica else { return };
+        let index = replica.applied().index;
+        if let Answer::Response(response) = &answer {
+            let request = self.clients.request_of(self.clients.operation_of(attempt));
+            if let Some(mark) = self.clients.workload().mark(request, response) {
+                self.marks.hit(mark);
+            }
+        }
+        self.clients.on_answer_sent(attempt, answer, index);
+        let at = self.now + self.network.latency();
+        self.queue.push(at, Event::Answer { attempt });
+    }
+}

@@ -1,0 +1,106 @@
+//! Tests of connections that break while the leader is alive.
+//!
+//! A follower that loses its connection to the leader requests pre-votes immediately. If the leader
+//! is alive, neither the term nor the leader may change. A lease must not end early either: the
+//! follower waits until its promise expires.
+
+use crate::kind::Kind;
+use crate::runner::marks::Mark;
+use crate::schedule::Schedule;
+use crate::schedule::fault::{Action, Fault};
+use crate::schedule::profile::Profile;
+use crate::workloads::store::StoreWorkload;
+use crate::world::World;
+
+const SECOND: u64 = 1_000_000;
+
+/// The time by which a leader is certainly elected.
+const SETTLED: u64 = 5 * SECOND;
+
+/// The length of the period during which connections break.
+const DURATION: u64 = 60 * SECOND;
+
+fn terms(world: &World<StoreWorkload>) -> Vec<u64> {
+    let replicas = world.members.iter().filter_map(|member| member.replica.as_ref());
+    replicas.map(|replica| replica.raft().term().value()).collect()
+}
+
+/// Returns whether a member serves a read without contacting its peers.
+fn reads_by_lease(world: &mut World<StoreWorkload>, member: usize) -> bool {
+    let now = world.local(member);
+    let replica = world.members[member].replica.as_mut().expect("it runs");
+    let ticket = replica.read(now);
+    let effects = replica.effects(now).expect("the disk is healthy");
+    effects.reads.is_some_and(|through| ticket <= through)
+}
+
+#[test]
+fn a_false_alarm_ends_neither_lease_nor_term() {
+    for seed in 1..=5 {
+        let mut schedule = Schedule::generate(&Profile::Only(Kind::Reset), seed, Some(DURATION));
+        lease(&mut schedule);
+        let mut world = World::new(StoreWorkload::default(), schedule, None, 0);
+        world.run_until(SETTLED);
+        let (leader, before) = (world.leader(), terms(&world));
+        assert!(leader.is_some(), "seed {seed}: there is no leader");
+        world.run_until(DURATION - 1);
+        assert_eq!((world.leader(), terms(&world)), (leader, before), "seed {seed}");
+        assert!(0 < world.marks.count(Mark::ReadByLease), "seed {seed}");
+    }
+}
+
+/// Enables leases that last for half an election timeout.
+fn lease(schedule: &mut Schedule) {
+    let settings = &mut schedule.settings;
+    (settings.lease, settings.clock_drift) = (settings.election_timeout / 2, 100);
+}
+
+#[test]
+fn a_disconnected_leader_is_not_replaced_before_its_lease_expires() {
+    let mut early_elections = 0;
+    for seed in 1..=8 {
+        let mut schedule = Schedule::generate(&Profile::Calm, seed, Some(DURATION));
+        lease(&mut schedule);
+        schedule.settings.cut_is_noticed = true;
+        let (lease, longest) = (schedule.settings.lease, 2 * schedule.settings.election_timeout);
+        let (inbound, outbound, late, stopped) = (true, true, false, false);
+        let action = Action::CutLeader { inbound, outbound, late, stopped, lasting: DURATION };
+        schedule.faults.push(Fault { at: SETTLED, action });
+        let mut world = World::new(StoreWorkload::default(), schedule, None, 0);
+        world.run_until(SETTLED - 1);
+        let leader = world.leader().expect("a leader has been elected");
+        world.run_until(SETTLED + lease / 4);
+        assert!(reads_by_lease(&mut world, leader), "seed {seed}: the lease expired too early");
+        while world.leader() == Some(leader) {
+            assert!(world.now < SETTLED + 3 * longest, "seed {seed}: the leader was not replaced");
+            let next = world.now + 200;
+            world.run_until(next);
+        }
+        assert!(SETTLED + lease / 2 < world.now, "seed {seed}: replaced in {lease} us");
+        let has_leader = world.members[leader].is_leader();
+        assert!(
+            !has_leader || !reads_by_lease(&mut world, leader),
+            "seed {seed}: two leaders serve reads"
+        );
+        // No election timer can have expired this early, so the broken connection caused the
+        // election.
+        early_elections += u64::from(world.now < SETTLED + longest / 2);
+    }
+    assert!(0 < early_elections, "no election started before the timeout");
+}
+
+#[test]
+fn a_connection_that_breaks_without_a_death_costs_a_pre_vote_and_no_term() {
+    let mut pre_votes = 0;
+    for seed in 1..=5 {
+        let schedule = Schedule::generate(&Profile::Only(Kind::Reset), seed, Some(DURATION));
+        let mut world = World::new(StoreWorkload::default(), schedule, None, 0);
+        world.run_until(SETTLED);
+        let (leader, before) = (world.leader(), terms(&world));
+        assert!(leader.is_some(), "seed {seed}: there is no leader");
+        world.run_until(DURATION - 1);
+        assert_eq!((world.leader(), terms(&world)), (leader, before), "seed {seed}");
+        pre_votes += world.marks.count(Mark::PreVoteDisconnected);
+    }
+    assert!(0 < pre_votes, "no broken connection caused a pre-vote");
+}
