@@ -179,7 +179,7 @@ fn check_response(report: &ApplyReport<'_>, verdict: Verdict) {
     ensure!(
         response.is_none_or(|response| response == expected.1),
         AtMostOnce,
-        "member {member} returned {response:?} for operation {operation} at {index}; the session model \
-         expects {verdict:?}"
+        "member {member} returned {response:?} for operation {operation} at {index}; the session \
+         model expects {verdict:?}"
     );
 }

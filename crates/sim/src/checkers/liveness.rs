@@ -17,12 +17,10 @@ use quorate_raft::{Index, Membership, NodeId};
 use quorate_replica::{Replica, StateMachine};
 
 use crate::checkers::membership::{has_number, is_quorum, slots};
-use crate::checkers::real_time;
 use crate::checkers::reference::Reference;
 use crate::checkers::sessions::Verdict;
-use crate::checkers::{Checker, ensure, violated};
+use crate::checkers::{Checker, ensure, real_time, violated};
 use crate::clients::sessions::limits;
-use crate::queue::Time;
 use crate::runner::marks::Mark;
 use crate::schedule::fault::{Action, Fault};
 use crate::schedule::random::Random;
@@ -30,6 +28,7 @@ use crate::schedule::wide;
 use crate::workload::{History, Operation, Outcome, Request, Workload};
 use crate::world::member::{Crash, Health};
 use crate::world::network::slot_of;
+use crate::world::time::Time;
 use crate::world::{Event, World};
 
 /// The time within which the healed members must converge.

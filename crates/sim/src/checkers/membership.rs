@@ -8,11 +8,16 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use quorate_raft::{Index, Membership, NodeId, Raft, Term};
+use quorate_raft::{Event as CoreEvent, Index, Membership, NodeId, Raft, Term};
 use quorate_replica::Members;
 
 use crate::checkers::{Checker, ensure, violated};
-use crate::world::member::id;
+use crate::runner::marks::Mark;
+use crate::workload::Workload;
+use crate::world::member::{Health, id};
+use crate::world::network::slot_of;
+use crate::world::process::RESTART;
+use crate::world::{Event, World};
 
 /// The index and term of an entry.
 pub(crate) type Key = (Index, Term);
@@ -308,5 +313,334 @@ pub(crate) fn slots(membership: &Membership, all: usize) -> Vec<usize> {
     (0..all).filter(is_member).collect()
 }
 
+/// The index of the founding entry.
+const FOUNDING: Index = Index::new(1);
+
+impl<W: Workload> World<W> {
+    /// Checks the membership in a member's log, core and state machine after a step.
+    pub(crate) fn check_membership(&mut self, member: usize, events: &[CoreEvent]) {
+        for event in events {
+            if let CoreEvent::MembershipChanged { index } = event {
+                self.on_membership(member, *index);
+            }
+            if let CoreEvent::Removed { .. } = event {
+                self.on_removed(member);
+            }
+        }
+        let Some(replica) = &self.members[member].replica else { return };
+        let (raft, applied) = (replica.raft(), replica.applied().index);
+        if raft.is_blank() {
+            // The member belongs to no cluster yet.
+            return;
+        }
+        let founding = (FOUNDING, raft.term());
+        if raft.is_leader()
+            && raft.membership_index() == FOUNDING
+            && raft.term_at(FOUNDING) == Some(raft.term())
+            && self.safety.memberships.get(founding).is_none()
+        {
+            self.safety.memberships.on_founded(founding, replica.members());
+        }
+        let key = self.safety.memberships.key_in(raft);
+        let seen = &mut self.safety.seen[member];
+        let before = seen.membership.replace(key);
+        if before != Some(key) || key.0 != raft.membership_index() {
+            self.safety.memberships.check_held(member, key, raft, replica.members());
+            let is_reset = |event| matches!(event, &CoreEvent::SnapshotInstalled { .. });
+            if before.is_some_and(|before| before.0 < key.0) && events.iter().any(is_reset) {
+                self.marks.hit(Mark::MembershipFetched);
+            }
+        }
+        if applied < raft.base().index {
+            // The member's state is damaged, and it is waiting for a peer's snapshot.
+            return;
+        }
+        let key = self.safety.memberships.key_at(applied);
+        let seen = &mut self.safety.seen[member];
+        if seen.membership_applied.replace(key) != Some(key) {
+            self.safety.memberships.check_applied(member, key, replica.members_applied());
+        }
+    }
+
+    /// Handles a change of a member's effective membership, for example by an append or a
+    /// truncation.
+    fn on_membership(&mut self, member: usize, index: Index) {
+        let Some(replica) = &self.members[member].replica else { return };
+        let raft = replica.raft();
+        if raft.is_blank() {
+            return;
+        }
+        let before = self.safety.seen[member].membership.unwrap_or_default();
+        let is_undone = raft.base().index < before.0 && raft.term_at(before.0) != Some(before.1);
+        if is_undone {
+            self.marks.hit(Mark::MembershipUndone);
+        }
+        if !raft.is_leader() || raft.term_at(index) != Some(raft.term()) {
+            return;
+        }
+        let term = raft.term();
+        let start = self.safety.start_of(term);
+        let committed = (raft.commit(), start);
+        let members = replica.members().clone();
+        let step = self.safety.memberships.on_appended((index, term), before, &members, committed);
+        self.safety.seen[member].membership = Some((index, term));
+        let begun_by = self.safety.memberships.get((index, term)).map(|entry| entry.before.1);
+        if step == Step::Ended && begun_by != Some(term) {
+            self.marks.hit(Mark::EndedByAnother);
+        }
+    }
+
+    /// Handles a committed membership: may stop removed members and redirect the clients.
+    pub(crate) fn on_membership_committed(&mut self, key: Key) {
+        let memberships = &self.safety.memberships;
+        let entry = memberships.get(key).expect("it was committed just now");
+        let before = memberships.get(entry.before).expect("committed memberships are kept");
+        let (after, before) = (entry.members.clone(), before.members.clone());
+        if key.0 == FOUNDING {
+            return;
+        }
+        self.mark_members(key, &before, &after);
+        let is_gone = |id: &NodeId| !has_number(&after.membership, *id);
+        for gone in before.membership.members().filter(is_gone) {
+            let gone = slot_of(gone.value());
+            if !self.members[gone].is_up() {
+                self.marks.hit(Mark::RemovedDown);
+            }
+            // Half of the removed members keep running, possibly with an outdated membership.
+            if self.random.below(2) == 0 {
+                let delay_max = 20 * self.schedule.settings.election_timeout;
+                let at = self.now + self.random.between(1, delay_max);
+                self.queue.push(at, Event::Decommission { member: gone });
+            }
+        }
+        let has_gone = before.membership.members().any(|id| is_gone(&id));
+        let notify_clients = !has_gone || self.random.below(4) > 0;
+        if notify_clients && self.healing.is_none() {
+            self.clients.restrict_to(&slots(&after.membership, self.members.len()));
+        }
+    }
+
+    fn mark_members(&mut self, key: Key, before: &Members, after: &Members) {
+        let Membership { incoming, outgoing, .. } = &after.membership;
+        if !outgoing.is_empty() {
+            return;
+        }
+        let was = &before.membership;
+        let voters = if was.outgoing.is_empty() { &was.incoming } else { &was.outgoing };
+        let is_any = |mark, is: bool| is.then_some(mark);
+        // Compare by number, so that a new data directory is not treated as a new member.
+        let numbers =
+            |ids: &BTreeSet<NodeId>| -> BTreeSet<u64> { ids.iter().map(|id| id.value()).collect() };
+        let (old, new) = (numbers(voters), numbers(incoming));
+        let promoted = new.difference(&old).count();
+        let demoted = old.intersection(&numbers(&after.membership.learners)).count();
+        let is_added = |id| !has_number(was, id);
+        let is_removed = |id: NodeId| has_number(was, id) && !has_number(&after.membership, id);
+        let is_next = |id: &NodeId| !voters.contains(id) && old.contains(&id.value());
+        let leader = self.safety.leader_of(key.1);
+        let marks = [
+            is_any(Mark::DirectoryReplaced, incoming.iter().any(is_next)),
+            is_any(Mark::MemberAdded, after.membership.members().any(is_added)),
+            is_any(Mark::Promoted, promoted > 0),
+            is_any(Mark::Demoted, demoted > 0),
+            is_any(Mark::Removed, was.members().any(is_removed)),
+            is_any(Mark::Replaced, promoted > 0 && old.difference(&new).count() > 0),
+            is_any(Mark::LeaderRemoved, leader.is_some_and(is_removed)),
+            is_any(Mark::LoneVoter, incoming.len() == 1),
+            is_any(
+                Mark::ContextChanged,
+                was == &after.membership && before.contexts != after.contexts,
+            ),
+        ];
+        marks.into_iter().flatten().for_each(|mark| self.marks.hit(mark));
+    }
+
+    /// Handles a member that has learned of its removal. In production it would always stop, but
+    /// here it may keep running.
+    fn on_removed(&mut self, member: usize) {
+        let Some(replica) = &self.members[member].replica else { return };
+        if !replica.members().removed.contains(&replica.raft().id()) {
+            return;
+        }
+        self.marks.hit(Mark::RemovedLearned);
+        if self.random.below(2) == 0 {
+            let delay_max = 2 * self.schedule.settings.election_timeout;
+            let at = self.now + self.random.between(1, delay_max);
+            self.queue.push(at, Event::Decommission { member });
+        }
+    }
+
+    /// Records the mark for a removed member that requests pre-votes.
+    pub(crate) fn on_pre_candidate(&mut self, member: usize) {
+        if self.safety.memberships.last_committed().removed.contains(&self.members[member].id) {
+            self.marks.hit(Mark::RemovedPreVote);
+        }
+    }
+
+    /// Stops a removed member permanently.
+    pub(crate) fn decommission(&mut self, member: usize) {
+        if self.members[member].is_up() {
+            self.die(member, RESTART);
+        }
+        self.members[member].health = Health::Removed;
+    }
+}
+
 #[cfg(test)]
-mod tests;
+mod tests {
+    use super::*;
+    use crate::checkers::Violation;
+    use crate::faults::membership::{context, founders};
+
+    fn ids(slots: &[usize]) -> BTreeSet<NodeId> {
+        slots.iter().map(|slot| id(*slot)).collect()
+    }
+
+    /// Returns the successor of `before` with a new membership.
+    fn then(before: &Members, membership: Membership) -> Members {
+        let all: BTreeSet<NodeId> = membership.members().collect();
+        let contexts = all.iter().map(|id| (*id, context(*id, 0))).collect();
+        let gone = before.membership.members().filter(|id| !all.contains(id));
+        let removed = before.removed.iter().copied().chain(gone).collect();
+        Members { membership, contexts, removed, fork: None }
+    }
+
+    fn joint(incoming: &[usize], outgoing: &[usize]) -> Membership {
+        Membership { incoming: ids(incoming), outgoing: ids(outgoing), ..Membership::default() }
+    }
+
+    fn with_learners(voters: &[usize], learners: &[usize]) -> Membership {
+        let (incoming, learners) = (ids(voters), ids(learners));
+        Membership { incoming, learners, ..Membership::default() }
+    }
+
+    const AT: Key = (Index::new(5), Term::new(2));
+    const FIRST: Key = (Index::ZERO, Term::ZERO);
+
+    /// A leader with commit index 4 whose term starts at index 3.
+    const LEADS: (Index, Option<Index>) = (Index::new(4), Some(Index::new(3)));
+
+    /// Returns the checker's result for appending `membership` after `before`.
+    fn seen(before: Membership, membership: Membership) -> Result<Step, String> {
+        let before = Members { removed: Vec::new(), ..then(&founders(5), before) };
+        let mut memberships = MembershipChecker::new(before.clone(), 5);
+        rejection(move || memberships.on_appended(AT, FIRST, &then(&before, membership), LEADS))
+    }
+
+    fn rejection<T>(act: impl FnOnce() -> T) -> Result<T, String> {
+        let result = std::panic::catch_unwind(std::panic::AssertUnwindSafe(act));
+        result.map_err(|payload| match payload.downcast::<Violation>() {
+            Ok(violation) => violation.message,
+            Err(_) => "another panic".to_owned(),
+        })
+    }
+
+    #[test]
+    fn the_steps_of_a_joint_change_are_known() {
+        let before = with_learners(&[0, 1, 2], &[3]);
+        let mut begun = joint(&[0, 1, 3], &[0, 1, 2]);
+        begun.learners_next = ids(&[2]);
+        assert_eq!(seen(before.clone(), begun.clone()), Ok(Step::Begun));
+        assert_eq!(seen(begun, with_learners(&[0, 1, 3], &[2])), Ok(Step::Ended));
+        assert_eq!(seen(before.clone(), with_learners(&[0, 1, 2], &[3, 4])), Ok(Step::Other));
+        assert_eq!(seen(before.clone(), before), Ok(Step::Other));
+    }
+
+    #[test]
+    fn a_step_without_overlapping_quorums_is_rejected() {
+        let before = with_learners(&[0, 1, 2], &[3, 4]);
+        let mut begun = joint(&[0, 1, 3], &[0, 1, 2]);
+        begun.learners_next = ids(&[2]);
+        let bad = [
+            // The outgoing half is missing or wrong, or a new voter was not a learner.
+            (before.clone(), with_learners(&[0, 3, 4], &[])),
+            (before.clone(), joint(&[0, 1, 3], &[0, 1])),
+            (before.clone(), joint(&[0, 1, 2, 5], &[0, 1, 2])),
+            // The change ends with the wrong voters, drops a learner, or begins again.
+            (begun.clone(), with_learners(&[0, 1, 2], &[])),
+            (begun.clone(), with_learners(&[0, 1, 3], &[])),
+            (begun, joint(&[0, 1], &[0, 1, 3])),
+            // No voter remains.
+            (before, Membership { outgoing: ids(&[0, 1, 2]), ..Membership::default() }),
+        ];
+        for (before, after) in bad {
+            let message = seen(before, after.clone()).expect_err("it must be rejected");
+            assert!(message.contains("that is not a valid transition"), "{after:?}: {message}");
+        }
+    }
+
+    #[test]
+    fn a_change_waits_for_the_one_before_and_for_its_term() {
+        let append = |memberships: &mut MembershipChecker, at, before, leads| {
+            let members = memberships.get(FIRST).expect("it is the first").members.clone();
+            rejection(|| memberships.on_appended(at, before, &members, leads))
+        };
+        let mut memberships = MembershipChecker::new(founders(3), 3);
+        assert_eq!(append(&mut memberships, AT, FIRST, LEADS), Ok(Step::Other));
+        let next = (Index::new(6), Term::new(2));
+        let message = append(&mut memberships, next, AT, LEADS).expect_err("4 is committed, not 5");
+        assert!(message.contains("is not committed: the commit index is 4"), "{message}");
+        let early = (Index::new(4), Some(Index::new(5)));
+        let message =
+            append(&mut memberships, next, FIRST, early).expect_err("its term begins at 5");
+        assert!(message.contains("before an entry of its term"), "{message}");
+        let unknown = (Index::new(3), Term::new(1));
+        let message =
+            append(&mut memberships, next, unknown, LEADS).expect_err("no leader appended it");
+        assert!(message.contains("which no leader appended"), "{message}");
+    }
+
+    #[test]
+    fn removed_members_and_contexts_must_be_kept() {
+        let before = founders(3);
+        let append = |members: &Members| {
+            let mut memberships = MembershipChecker::new(before.clone(), 3);
+            rejection(|| memberships.on_appended(AT, FIRST, members, LEADS))
+        };
+        let good = then(&before, joint(&[0, 1], &[0, 1, 2]));
+        assert_eq!(append(&good), Ok(Step::Begun));
+        let mut bad = good.clone();
+        bad.contexts.clear();
+        assert!(append(&bad).expect_err("no contexts").contains("there is no context for member"));
+        let mut first = then(&before, with_learners(&[0, 1, 2], &[3]));
+        first.membership.learners.clear();
+        first.removed.push(id(3));
+        let mut memberships = MembershipChecker::new(first.clone(), 3);
+        let mut bad = then(&first, with_learners(&[0, 1, 2], &[3]));
+        let message =
+            rejection(|| memberships.on_appended(AT, FIRST, &bad, LEADS)).expect_err("it is back");
+        assert!(message.contains("it was removed"), "{message}");
+        bad = first.clone();
+        bad.removed.clear();
+        let message = rejection(|| memberships.on_appended(AT, FIRST, &bad, LEADS))
+            .expect_err("it is forgotten");
+        assert!(message.contains("do not list all removed members"), "{message}");
+    }
+
+    #[test]
+    fn uncommitted_memberships_may_be_in_effect() {
+        let mut memberships = MembershipChecker::new(founders(3), 3);
+        let learner = then(&founders(3), with_learners(&[0, 1, 2], &[3]));
+        memberships.on_appended(AT, FIRST, &learner, LEADS);
+        let other = then(&founders(3), with_learners(&[0, 1, 2], &[4]));
+        memberships.on_appended((AT.0, Term::new(3)), FIRST, &other, LEADS);
+        assert_eq!((memberships.open().count(), memberships.last_committed()), (3, &founders(3)));
+        assert_eq!(memberships.on_committed(AT.0, |_| AT.1), [AT]);
+        assert_eq!((memberships.open().count(), memberships.last_committed()), (1, &learner));
+        assert_eq!((memberships.key_at(AT.0.previous()), memberships.key_at(AT.0)), (FIRST, AT));
+        assert_eq!(memberships.on_committed(Index::new(9), |_| AT.1), []);
+    }
+
+    #[test]
+    fn a_quorum_is_a_majority_of_each_half() {
+        let both = joint(&[0, 1, 2], &[2, 3, 4]);
+        let is_of = |slots: &[usize]| {
+            let of = ids(slots);
+            is_quorum(&both, |id| of.contains(&id))
+        };
+        assert!(is_of(&[1, 2, 3]));
+        assert!(!is_of(&[0, 1, 2]) && !is_of(&[2, 3, 4]) && !is_of(&[0, 1, 3]));
+        let even = with_learners(&[0, 1, 2, 3], &[4]);
+        assert!(!is_quorum(&even, |member| id(1) < member), "half, and a learner");
+    }
+}

@@ -12,7 +12,7 @@ pub(crate) mod sessions;
 
 use std::fmt;
 
-use crate::named::named;
+use crate::runner::trace::named;
 
 named! {
     /// A property that is checked in every run.

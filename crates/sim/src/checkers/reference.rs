@@ -44,7 +44,7 @@ pub(crate) struct Reference<'a, W: Workload> {
     machine: Sessions<Standalone<W::Machine>>,
     /// The digest of the initial state.
     first: u64,
-    /// The number of steps applied so far.
+    /// The number of steps applied.
     at: usize,
     random: Random,
     responses: Vec<Result<Token, SessionError>>,
@@ -296,8 +296,8 @@ fn compare_verdict(index: u64, applied: &Applied, response: &Result<Token, Sessi
     ensure!(
         *response == expected,
         AtMostOnce,
-        "the reference state machine returned {response:?} for operation {} at {index}; the session \
-         model expects {:?}",
+        "the reference state machine returned {response:?} for operation {} at {index}; the \
+         session model expects {:?}",
         applied.operation,
         applied.verdict
     );
@@ -321,8 +321,8 @@ fn compare<W: Workload>(number: usize, here: &mut Operation<W>, index: u64, repl
     ensure!(
         response.is_none_or(|response| *response == reply),
         Linearizability,
-        "operation {number}, {:?}, applied at {index}, was answered {response:?}; the reference state \
-         machine answers {reply:?}",
+        "operation {number}, {:?}, applied at {index}, was answered {response:?}; the reference \
+         state machine answers {reply:?}",
         here.request
     );
     here.index = Some(index);

@@ -87,7 +87,7 @@ impl Model {
         }
     }
 
-    /// Returns the number of sessions evicted so far.
+    /// Returns the number of sessions evicted.
     pub(crate) fn evictions(&self) -> u64 {
         self.evictions
     }

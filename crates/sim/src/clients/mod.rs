@@ -13,11 +13,12 @@ use std::fmt;
 use quorate_raft::{Index, Term};
 use quorate_replica::sessions::{Head, SessionError};
 
-use crate::clients::sessions::{ClientSessions, RedundantRetry, Ticket};
-use crate::queue::Time;
+use crate::clients::requests::RedundantRetry;
+use crate::clients::sessions::{ClientSessions, Ticket};
 use crate::schedule::Settings;
 use crate::schedule::random::Random;
 use crate::workload::{Operation, Outcome, Reply, Request, Response, Turn, Workload};
+use crate::world::time::Time;
 
 /// All clients and their history. The methods for retries are in `requests.rs`.
 pub(crate) struct Clients<W: Workload> {

@@ -1,14 +1,72 @@
 //! The path of a client request: sending, proposing or reading, answering, and retrying.
 
 use bytes::Bytes;
-use quorate_raft::ReadTicket;
+use quorate_raft::{ReadTicket, Term};
+use quorate_replica::sessions::SessionError;
 
 use crate::checkers::ensure;
-use crate::clients::Answer;
+use crate::clients::{Answer, AnswerStatus, Clients};
 use crate::runner::marks::Mark;
-use crate::workload::{Request, Response, Workload};
+use crate::workload::{Outcome, Request, Response, Workload};
 use crate::world::state_machine::encode_command;
+use crate::world::time::Time;
 use crate::world::{Event, World};
+
+/// The maximum time between an answer and a redundant retry.
+const LATE_MAX: Time = 20_000_000;
+
+/// The state of a redundant retry, which is sent after the request was answered.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum RedundantRetry {
+    /// No retry is planned.
+    Never,
+    /// A retry is scheduled. If it is pinned, the client does not acknowledge the reply before it.
+    Due { is_pinned: bool },
+    /// The retry was sent.
+    Sent { is_pinned: bool },
+}
+
+impl<W: Workload> Clients<W> {
+    /// Allows the client to acknowledge an operation's reply.
+    pub(crate) fn release(&mut self, operation: usize) {
+        let client = &mut self.clients[self.history[operation].client];
+        if let Some(ticket) = &self.open[operation].ticket {
+            client.sessions.release(ticket);
+        }
+    }
+
+    /// Returns the term in which an operation was first proposed.
+    pub(crate) fn first_term_of(&self, operation: usize) -> Term {
+        self.open[operation].first_term.unwrap_or_default()
+    }
+
+    /// Returns whether an operation belongs to a session and may be retried.
+    pub(crate) fn may_retry(&self, operation: usize) -> bool {
+        self.open[operation].ticket.is_some_and(|ticket| !ticket.is_reuse)
+    }
+
+    /// Handles the answer to a session's request. Returns the time of a redundant retry, if one is
+    /// planned.
+    fn on_answered(&mut self, now: Time, operation: usize) -> Option<Time> {
+        let ticket = self.open[operation].ticket?;
+        let client = &mut self.clients[self.history[operation].client];
+        client.sessions.on_answered(&ticket);
+        let late = match client.random.below(100) {
+            0 if !ticket.is_reuse => RedundantRetry::Due { is_pinned: true },
+            // A deliberate client error: acknowledge the reply, then request it again.
+            1..4 if !ticket.is_reuse => RedundantRetry::Due { is_pinned: false },
+            _ => RedundantRetry::Never,
+        };
+        let at = now + client.random.magnitude(1000, LATE_MAX);
+        if late != (RedundantRetry::Due { is_pinned: true }) {
+            client.sessions.release(&ticket);
+        }
+        let open = &mut self.open[operation];
+        open.late = late;
+        open.retry_at = at;
+        (late != RedundantRetry::Never).then_some(at)
+    }
+}
 
 impl<W: Workload> World<W> {
     /// Starts a client's operation and schedules its next one.
@@ -152,5 +210,155 @@ impl<W: Workload> World<W> {
         };
         let answer = self.clients.workload().query(replica.machine().inner(), query);
         self.answer(member, attempt, Answer::Response(Response::Answer(answer)));
+    }
+
+    /// Sends the first attempt of an operation.
+    pub(crate) fn send_first(&mut self, operation: usize) {
+        self.send_attempt(operation);
+        if !self.clients.may_retry(operation) {
+            return;
+        }
+        if self.clients.random_of(operation).below(20) == 0 {
+            self.marks.hit(Mark::SentTwice);
+            self.clients.switch_member(operation);
+            self.send_attempt(operation);
+        }
+        self.schedule_retry(operation, self.now + self.schedule.settings.retry);
+    }
+
+    fn send_attempt(&mut self, operation: usize) {
+        let (attempt, member) = self.clients.send(operation);
+        let at = self.now + self.network.latency();
+        self.queue.push(at, Event::Request { attempt, member });
+    }
+
+    /// Schedules the retry of an operation, replacing any earlier schedule.
+    fn schedule_retry(&mut self, operation: usize, at: Time) {
+        self.clients.open[operation].retry_at = at;
+        self.queue.push(at, Event::Retry { operation });
+    }
+
+    /// Schedules a retry after the client has learned that an attempt will not be answered.
+    pub(crate) fn maybe_schedule_retry(&mut self, operation: usize, at: Time) {
+        if self.clients.may_retry(operation) && self.clients.is_open(operation) {
+            self.schedule_retry(operation, at);
+        }
+    }
+
+    /// Retries an operation, if a retry is due.
+    pub(crate) fn on_retry_timer(&mut self, operation: usize) {
+        let open = &mut self.clients.open[operation];
+        if self.now < open.retry_at {
+            return;
+        }
+        match open.late {
+            RedundantRetry::Never if open.is_open => {
+                self.clients.switch_member(operation);
+                self.send_attempt(operation);
+                self.schedule_retry(operation, self.now + self.schedule.settings.retry);
+            }
+            RedundantRetry::Due { is_pinned } if !self.is_closing => {
+                open.late = RedundantRetry::Sent { is_pinned };
+                self.send_attempt(operation);
+                self.schedule_retry(operation, self.now + self.schedule.settings.request_timeout);
+            }
+            RedundantRetry::Sent { is_pinned: true } => self.clients.release(operation),
+            RedundantRetry::Never | RedundantRetry::Due { .. } | RedundantRetry::Sent { .. } => {}
+        }
+    }
+
+    /// Delivers the answer to an attempt.
+    pub(crate) fn on_answer(&mut self, attempt: usize) {
+        let operation = self.clients.operation_of(attempt);
+        match self.clients.answer(self.now, attempt) {
+            AnswerStatus::InTime => {
+                if let Some(at) = self.clients.on_answered(self.now, operation) {
+                    self.queue.push(at, Event::Retry { operation });
+                }
+            }
+            AnswerStatus::TooLate => {
+                self.marks.hit(Mark::AnswerTooLate);
+                if let RedundantRetry::Sent { .. } = self.clients.open[operation].late {
+                    self.marks.hit(Mark::RetryLong);
+                }
+            }
+            AnswerStatus::Rejected(error) => self.on_session_error(operation, error),
+        }
+    }
+
+    /// Handles an attempt that the session table rejected. Other attempts of the operation may
+    /// still have been applied.
+    fn on_session_error(&mut self, operation: usize, error: SessionError) {
+        let Some(ticket) = self.clients.open[operation].ticket else { return };
+        self.check_session_error(operation, error);
+        let is_open = self.clients.is_open(operation);
+        let is_only = self.clients.open[operation].sent == 1;
+        match error {
+            SessionError::Expired { .. } => self.marks.hit(Mark::ExpiredRejected),
+            SessionError::WentBack { .. } => self.marks.hit(Mark::WentBack),
+            SessionError::Reused { .. } => self.marks.hit(Mark::NumberReused),
+            SessionError::Full => self.marks.hit(Mark::SessionFull),
+            SessionError::ReplyTooLarge { .. } => self.marks.hit(Mark::ReplyTooLarge),
+            SessionError::Malformed => {}
+        }
+        if !is_open {
+            return;
+        }
+        if ticket.is_reuse {
+            // This was the only attempt, so the operation was certainly not applied.
+            return self.clients.reject(operation);
+        }
+        match error {
+            SessionError::Expired { at } if is_only => {
+                self.marks.hit(Mark::ExpiredRenewed);
+                let open = &mut self.clients.open[operation];
+                open.sent = 0;
+                open.ticket.as_mut().expect("the operation has a ticket").renew(at);
+                self.send_attempt(operation);
+            }
+            // Acknowledgements may free space before the next attempt.
+            SessionError::Full => self.clients.open[operation].sent -= 1,
+            SessionError::Expired { .. }
+            | SessionError::ReplyTooLarge { .. }
+            | SessionError::WentBack { .. }
+            | SessionError::Reused { .. }
+            | SessionError::Malformed => {
+                self.clients.give_up(operation);
+            }
+        }
+    }
+
+    /// Checks the guarantees that a session error makes to the client. The session rules themselves
+    /// are checked when the command is applied.
+    fn check_session_error(&self, operation: usize, error: SessionError) {
+        let Clients { clients, history, open, .. } = &self.clients;
+        let (here, open) = (&history[operation], &open[operation]);
+        let Some(ticket) = &open.ticket else { return };
+        let index = self.applied_log.borrow().index_of(operation);
+        let is_right = match error {
+            // If this was the only attempt, the operation must not have been applied.
+            SessionError::Expired { .. } => open.sent > 1 || index.is_none(),
+            SessionError::WentBack { .. } => clients[here.client].sessions.has_acknowledged(ticket),
+            // The other request with this sequence number was applied first.
+            SessionError::Reused { .. } => {
+                ticket.is_reuse || matches!(here.outcome, Outcome::Returned { .. })
+            }
+            SessionError::Full => true,
+            SessionError::ReplyTooLarge { .. } => index.is_some(),
+            SessionError::Malformed => false,
+        };
+        ensure!(
+            is_right,
+            AtMostOnce,
+            "operation {operation}, {:?}, was rejected with {error:?}; it was sent {} times, and \
+             took effect at {index:?}",
+            here.request,
+            open.sent
+        );
+        ensure!(
+            matches!(here.request, Request::Command(_)),
+            AtMostOnce,
+            "operation {operation} is not a command, but was rejected by a session: {error:?}"
+        );
     }
 }

@@ -6,15 +6,13 @@
 //! mistakes that the protocol must detect. `checkers/sessions.rs` predicts the result of each
 //! command.
 
-mod asking;
-mod caller;
+use std::collections::BTreeSet;
 
-use quorate_replica::sessions::{Limits, SavedReply};
+use quorate_raft::Index;
+use quorate_replica::sessions::{ClientId, Head, Limits, SavedReply};
 
 use crate::schedule::Settings;
-
-pub(crate) use asking::RedundantRetry;
-pub(crate) use caller::{ClientSessions, Ticket};
+use crate::schedule::random::Random;
 
 /// A session limit that no run reaches.
 pub(crate) const SESSIONS_ENOUGH: u64 = 10_000;
@@ -78,5 +76,158 @@ impl SavedReply for Token {
     fn load(bytes: &[u8]) -> Option<Self> {
         let token = Self { operation: u64::from_le_bytes(*bytes.first_chunk()?) };
         (bytes.len() == token.length()).then_some(token)
+    }
+}
+
+/// The sessions of one client.
+#[derive(Debug)]
+pub(crate) struct ClientSessions {
+    client: usize,
+    /// The sessions in creation order.
+    sessions: Vec<Session>,
+    /// The session used for new requests.
+    current: usize,
+    /// The highest log index that the client has received.
+    known: u64,
+    /// The number of requests sent with an idempotency key.
+    keys: u128,
+}
+
+/// The client's state for one session.
+#[derive(Debug)]
+struct Session {
+    id: ClientId,
+    /// The highest sequence number assigned.
+    last: u64,
+    /// The highest sequence number acknowledged.
+    acknowledged: u64,
+    /// The sequence numbers that await a reply or a retry.
+    open: BTreeSet<u64>,
+    /// The sequence number of a request that is known to be applied.
+    answered: Option<u64>,
+}
+
+/// A request's identity in its session, shared by all its attempts.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Ticket {
+    session: usize,
+    sequence: u64,
+    since: Option<u64>,
+    /// The idempotency key, if the request uses one instead of a sequence number.
+    key: Option<ClientId>,
+    /// True if the request deliberately reuses a sequence number, which must be detected. Such a
+    /// request is never retried, so its outcome is unambiguous.
+    pub(crate) is_reuse: bool,
+}
+
+impl ClientSessions {
+    pub(crate) fn new(client: usize) -> Self {
+        Self { client, sessions: Vec::new(), current: 0, known: 0, keys: 0 }
+    }
+
+    /// Returns the ticket for a new request, or `None` if the request uses no session.
+    pub(crate) fn begin(&mut self, random: &mut Random, settings: &Settings) -> Option<Ticket> {
+        if random.below(100) >= settings.sessions {
+            return None;
+        }
+        match random.below(100) {
+            // Simulate a restarted program.
+            0..3 => self.open_session(),
+            // Simulate a program that was idle for a long time.
+            3..5 if !self.sessions.is_empty() => self.current = random.index(self.sessions.len()),
+            0..100 if self.sessions.is_empty() => self.open_session(),
+            _ => {}
+        }
+        if random.below(12) == 0 {
+            let (session, key) = (self.current, Some(self.draw_key()));
+            return Some(Ticket { session, sequence: 0, since: None, key, is_reuse: false });
+        }
+        // Without `since`, the guarantee holds only until the table evicts the session.
+        let is_bound = may_forget(settings) || random.below(4) > 0;
+        let since = is_bound.then_some(self.known);
+        let session = &mut self.sessions[self.current];
+        if let Some(sequence) = session.answered
+            && random.below(60) == 0
+        {
+            let session = self.current;
+            return Some(Ticket { session, sequence, since, key: None, is_reuse: true });
+        }
+        session.last += 1 + u64::from(random.below(8) == 0);
+        session.open.insert(session.last);
+        let (session, sequence) = (self.current, session.last);
+        Some(Ticket { session, sequence, since, key: None, is_reuse: false })
+    }
+
+    /// Returns a key that differs from all other keys and session ids.
+    fn draw_key(&mut self) -> ClientId {
+        self.keys += 1;
+        let client = u128::try_from(self.client).expect("clients are few");
+        scattered(1 << 64 | self.keys << 32 | client)
+    }
+
+    fn open_session(&mut self) {
+        let (client, number) = (self.client, self.sessions.len());
+        // The order of ids must differ from the order of creation.
+        let id = u128::try_from(client + 100 * number).expect("they are few");
+        let id = scattered(id);
+        let (open, answered) = (BTreeSet::new(), None);
+        self.sessions.push(Session { id, last: 0, acknowledged: 0, open, answered });
+        self.current = number;
+    }
+
+    /// Returns the session header for a new attempt.
+    pub(crate) fn head(&mut self, random: &mut Random, ticket: &Ticket) -> Head {
+        if let Some(key) = ticket.key {
+            return Head::of_key(key);
+        }
+        let session = &mut self.sessions[ticket.session];
+        let through = session.open.first().map_or(session.last, |first| first - 1);
+        // Some requests acknowledge less than they could.
+        let through = if random.below(4) == 0 { session.acknowledged } else { through };
+        let acknowledged = through.min(ticket.sequence - 1);
+        session.acknowledged = session.acknowledged.max(acknowledged);
+        Head {
+            client: session.id,
+            sequence: ticket.sequence,
+            acknowledged,
+            since: ticket.since.map(Index::new),
+        }
+    }
+
+    /// Returns whether the client has acknowledged the reply to a request.
+    pub(crate) fn has_acknowledged(&self, ticket: &Ticket) -> bool {
+        ticket.sequence <= self.sessions[ticket.session].acknowledged
+    }
+
+    /// Allows the reply to a request to be acknowledged.
+    pub(crate) fn release(&mut self, ticket: &Ticket) {
+        if !ticket.is_reuse {
+            self.sessions[ticket.session].open.remove(&ticket.sequence);
+        }
+    }
+
+    /// Records that a request was applied.
+    pub(crate) fn on_answered(&mut self, ticket: &Ticket) {
+        if ticket.key.is_none() {
+            self.sessions[ticket.session].answered = Some(ticket.sequence);
+        }
+    }
+
+    /// Records a log index received from a member.
+    pub(crate) fn learn(&mut self, index: Index) {
+        self.known = self.known.max(index.value());
+    }
+}
+
+/// Maps a number to a unique id, without preserving the order.
+fn scattered(number: u128) -> ClientId {
+    ClientId::new(number.wrapping_mul(0x9e37_79b9_7f4a_7c15_f39c_c060_5ced_c835))
+}
+
+impl Ticket {
+    /// Renews a ticket whose only attempt was rejected as expired at index `at`. The request was
+    /// certainly not applied up to that index.
+    pub(crate) fn renew(&mut self, at: Index) {
+        self.since = Some(at.value());
     }
 }

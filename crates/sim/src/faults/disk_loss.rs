@@ -13,12 +13,12 @@ use quorate_raft::{Index, Membership, NodeId, Term};
 use quorate_replica::Replica;
 
 use crate::checkers::membership::{has_number, is_quorum};
-use crate::queue::Time;
 use crate::runner::marks::Mark;
 use crate::schedule::Settings;
 use crate::workload::Workload;
 use crate::world::member::{Crash, Health};
 use crate::world::network::slot_of;
+use crate::world::time::Time;
 use crate::world::{Event, World};
 
 /// The state that bounds disk losses before the cluster is founded.

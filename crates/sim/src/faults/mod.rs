@@ -5,19 +5,24 @@ pub(crate) mod membership;
 pub(crate) mod triggered;
 
 use quorate_log::{Fault as DiskFault, MemDisk, OperationKind};
+use quorate_raft::{EntryId, Index, Message, NodeId, Term};
+use quorate_replica::{Append, Body, PeerMessage};
 
-use crate::queue::Time;
+use crate::checkers::ensure;
 use crate::runner::marks::Mark;
 use crate::schedule::fault::{Action, Fault};
-use crate::schedule::random::Random;
+use crate::schedule::random::{Random, mix};
 use crate::workload::Workload;
 use crate::world::member::{Crash, Health};
 use crate::world::network::slot_of;
-use crate::world::time::NORMAL_RATE;
+use crate::world::time::{NORMAL_RATE, Time};
 use crate::world::{Event, World};
 
 /// One day. Drift cannot explain a larger clock jump.
 const DAY: u64 = 24 * 3600 * 1_000_000;
+
+/// The amount by which a forged term exceeds the receiver's term.
+const LEAP: u64 = 1 << 40;
 
 impl<W: Workload> World<W> {
     /// Injects a fault of the schedule.
@@ -310,6 +315,49 @@ impl<W: Workload> World<W> {
     pub(crate) fn reset_timer(&mut self, member: usize) {
         self.members[member].timer_at = None;
         self.set_timer(member);
+    }
+
+    /// Occasionally delivers a message forged in the name of `from`, which must have no effect.
+    ///
+    /// Members do not authenticate each other yet, so anyone on the network can send such a
+    /// message. It has either an extremely high term or an append that contradicts committed
+    /// entries.
+    pub(crate) fn maybe_forge(&mut self, member: usize, from: NodeId) {
+        let is_append = match mix(self.now) % 8 {
+            0 => true,
+            1 => false,
+            _ => return,
+        };
+        let now = self.local(member);
+        let here = &mut self.members[member];
+        let Some(replica) = &mut here.replica else { return };
+        let raft = replica.raft();
+        let (commit, last) = (raft.commit(), raft.last());
+        if commit == Index::ZERO {
+            return;
+        }
+        let (term, body) = if is_append {
+            // No entry in the receiver's log has this term.
+            let term = raft.term().next();
+            let previous = EntryId::new(term, commit);
+            (term, Body::Append(Append { previous, blocks: Vec::new(), commit }))
+        } else {
+            let term = Term::new(raft.term().value() + LEAP);
+            (term, Body::Raft(Message::Vote { last, by_transfer: true }))
+        };
+        let before = replica.status();
+        replica.receive(now, PeerMessage { from, to: here.id, term, body });
+        let after = replica.status();
+        ensure!(
+            before == after,
+            Assertion,
+            "a forged message changed member {} from {before:?} to {after:?}",
+            member + 1
+        );
+        self.marks.hit(if is_append { Mark::ForgedAppend } else { Mark::ForgedTerm });
+        self.is_forged = true;
+        self.process_effects(member);
+        self.is_forged = false;
     }
 }
 

@@ -10,7 +10,6 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
 use std::thread;
 
-use crate::queue::Time;
 use crate::runner::marks::Marks;
 use crate::runner::{Failure, Outcome, run_workload};
 use crate::schedule::Schedule;
@@ -18,6 +17,7 @@ use crate::schedule::profile::Profile;
 use crate::schedule::random::mix;
 use crate::workload::Workload;
 use crate::workloads::server::ServerWorkload;
+use crate::world::time::Time;
 
 /// The number of events between the hashes used to compare two runs.
 const COMPARED_EVERY: u64 = 256;
@@ -61,7 +61,7 @@ pub enum SeedFailure {
     NotDeterministic {
         /// The runs were the same up to this event.
         same: u64,
-        /// The event count and the final hash of each run.
+        /// The number of events and the final hash of each run.
         runs: [(u64, u64); 2],
     },
 }

@@ -12,12 +12,12 @@ use std::panic::{AssertUnwindSafe, PanicHookInfo, catch_unwind};
 use std::sync::Once;
 
 use crate::checkers::{Checker, Violation};
-use crate::queue::Time;
 use crate::runner::marks::Marks;
 use crate::schedule::{Recording, Schedule};
 use crate::workload::Workload;
 use crate::workloads::server::ServerWorkload;
 use crate::world::World;
+use crate::world::time::Time;
 
 /// The outcome of a run.
 #[derive(Debug)]

@@ -8,15 +8,13 @@
 //! not survive (see `faults/disk_loss.rs`).
 
 use crate::clients::sessions::{BYTES_ENOUGH, SESSIONS_ENOUGH, TOKEN_BYTES_END};
-use crate::kind::Kind;
-use crate::queue::Time;
-use crate::schedule::fault::{Action, Fault};
+use crate::faults::membership::ChangeKind;
+use crate::schedule::fault::{Action, Fault, Kind};
 use crate::schedule::leases::{Clocks, draw_lease};
 use crate::schedule::profile::Profile;
 use crate::schedule::random::{MILLION, Random};
 use crate::schedule::{MEMBERS_MAX, Rates, Schedule, Settings, VERSION, wide};
-use crate::wish::ChangeKind;
-use crate::world::time::NORMAL_RATE;
+use crate::world::time::{NORMAL_RATE, Time};
 
 const SECOND: Time = 1_000_000;
 const MILLISECOND: Time = 1000;

@@ -5,18 +5,18 @@
 //! shrinking can remove them. Message faults are determined by rates and the seed.
 
 pub(crate) mod fault;
-pub(crate) mod generate;
+mod generate;
 pub(crate) mod leases;
 pub(crate) mod profile;
 pub(crate) mod random;
 
 use serde::{Deserialize, Serialize};
 
-use crate::queue::Time;
 use crate::schedule::fault::Fault;
+use crate::schedule::profile::Profile;
 use crate::schedule::random::MILLION;
 use crate::world::member::{id, setup};
-use crate::world::time::NORMAL_RATE;
+use crate::world::time::{NORMAL_RATE, Time};
 
 /// The version of the format. Increase it if an old file would produce a different run.
 pub(crate) const VERSION: u32 = 6;
@@ -190,6 +190,13 @@ pub enum ScheduleError {
 }
 
 impl Schedule {
+    /// Generates the schedule of a seed. `duration` overrides the length of the fault phase, in
+    /// microseconds.
+    #[must_use]
+    pub fn generate(profile: &Profile, seed: u64, duration: Option<u64>) -> Self {
+        generate::generate(profile, seed, duration)
+    }
+
     /// Parses and validates a schedule.
     ///
     /// # Errors

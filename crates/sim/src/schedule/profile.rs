@@ -2,10 +2,10 @@
 
 use std::str::FromStr;
 
-use crate::kind::Kind;
-use crate::queue::Time;
+use crate::schedule::fault::Kind;
 use crate::schedule::leases;
 use crate::schedule::random::Random;
+use crate::world::time::Time;
 
 const SECOND: Time = 1_000_000;
 

@@ -8,12 +8,11 @@ use quorate_raft::{Config, LeaseConfig, NodeId, ReadTicket, Term};
 use quorate_replica::{CheckPolicy, Members, Replica, Setup, SnapshotJob, SnapshotPolicy};
 
 use crate::checkers::safety::Durable;
-use crate::queue::Time;
+use crate::faults::membership::founders;
 use crate::schedule::Settings;
 use crate::schedule::random::mix;
-use crate::wish::founders;
 use crate::world::state_machine::{Machine, Tested};
-use crate::world::time::Clock;
+use crate::world::time::{Clock, Time};
 
 /// An upper bound on the ids of data directories.
 const DIRECTORY_MAX: u64 = 1 << 20;
@@ -22,11 +21,11 @@ const DIRECTORY_MAX: u64 = 1 << 20;
 pub(crate) struct Member<M: Tested> {
     /// The member's number and current data directory.
     pub(crate) id: NodeId,
-    /// The number of data directories used so far.
+    /// The number of data directories used.
     directories: u64,
     /// The process, while it runs.
     pub(crate) replica: Option<Replica<MemDisk, Machine<M>>>,
-    /// The number of process starts so far.
+    /// The number of process starts.
     pub(crate) incarnation: u32,
     pub(crate) disk: MemDisk,
     pub(crate) health: Health,
@@ -37,7 +36,7 @@ pub(crate) struct Member<M: Tested> {
     pub(crate) job: Option<Job>,
     /// The snapshot jobs in progress, at most one of each kind.
     pub(crate) snapshot_jobs: Vec<PendingSnapshotJob>,
-    /// The number of jobs started so far.
+    /// The number of jobs started.
     pub(crate) jobs: u64,
     pub(crate) paused_until: Time,
     pub(crate) timer_at: Option<Time>,

@@ -26,19 +26,17 @@ use crate::checkers::safety::SafetyChecker;
 use crate::checkers::{Checker, ensure, violated};
 use crate::clients::Clients;
 use crate::clients::sessions::limits;
-use crate::describe::{EventSummary, MemberSummary};
 use crate::faults::disk_loss::Losses;
-use crate::faults::membership::Operator;
+use crate::faults::membership::{Operator, founders};
 use crate::faults::triggered::Triggers;
-use crate::queue::{Queue, Time};
 use crate::runner::marks::{Mark, Marks};
-use crate::runner::trace::Trace;
+use crate::runner::trace::{EventSummary, MemberSummary, Trace};
 use crate::schedule::Schedule;
 use crate::schedule::random::Random;
-use crate::wish::founders;
 use crate::workload::{Reply, Workload};
 use crate::world::member::Member;
 use crate::world::network::{Delivery, Network, slot_of};
+use crate::world::time::{Queue, Time};
 
 /// The number of events at a single instant that indicates a livelock.
 const MOMENT_EVENTS_MAX: u64 = 200_000;
@@ -381,7 +379,7 @@ impl<W: Workload> World<W> {
     fn trace_state(&mut self, member: usize) {
         let Some(replica) = &self.members[member].replica else { return };
         let (raft, applied) = (replica.raft(), replica.applied());
-        self.trace.add(raft.term().value() << 2 | crate::describe::role_code(raft.role()));
+        self.trace.add(raft.term().value() << 2 | crate::runner::trace::role_code(raft.role()));
         self.trace.add(raft.last().index.value() << 32 | raft.commit().value());
         self.trace.add(applied.index.value() << 32 | raft.membership_index().value());
         if self.trace.is_enabled() {

@@ -12,12 +12,12 @@ use crate::checkers::ensure;
 use crate::checkers::safety::{Durable, SafetyChecker};
 use crate::clients::sessions::limits;
 use crate::faults::fail;
-use crate::queue::Time;
 use crate::runner::marks::Mark;
 use crate::schedule::random::{Random, mix};
 use crate::workload::Workload;
 use crate::world::member::{Crash, Health, Job, setup};
 use crate::world::state_machine::Machine;
+use crate::world::time::Time;
 use crate::world::{Event, World};
 
 /// The delay before retrying a write to a full disk, or a failed start.

@@ -18,7 +18,7 @@ use quorate_sim::{
     Action, Fault, Outcome, Profile, Schedule, ScheduleError, divergence, record, run, run_traced,
 };
 
-const SECOND: u64 = 1_000_000;
+use crate::SECOND;
 
 /// The number of events between recorded hashes.
 const EVERY: u64 = 100;

@@ -4,9 +4,9 @@ use std::num::NonZero;
 use std::sync::Mutex;
 use std::thread;
 
-use quorate_sim::{Kind, Profile, Rates, Schedule, run};
+use quorate_sim::{Action, Fault, Kind, Mark, Marks, Profile, Rates, Schedule, run};
 
-const SECOND: u64 = 1_000_000;
+use crate::SECOND;
 
 /// The duration of the fault phase, in seconds.
 const SECONDS: u64 = 12;
@@ -68,4 +68,37 @@ fn the_cluster_survives_each_kind_and_all_together() {
     let mut failures = failures.into_inner().expect("the lock is not poisoned");
     failures.sort();
     assert!(failures.is_empty(), "{} runs failed:\n{}", failures.len(), failures.join("\n"));
+}
+
+/// Thousands of entries are replicated one at a time. That lasts longer than a minute, but is not a
+/// liveness failure.
+#[test]
+fn a_lagging_member_has_time_to_catch_up() {
+    let mut longest = 0;
+    for seed in 1..=3 {
+        let mut schedule = Schedule::generate(&Profile::Calm, seed, Some(150 * SECOND));
+        let settings = &mut schedule.settings;
+        (settings.members, settings.snapshot_bytes) = (3, 0);
+        (settings.append_entries, settings.inflight, settings.proposals) = (1, 1, 10);
+        (settings.latency, settings.jitter, settings.disk) = (4_000, 500, 2_000);
+        let action = Action::Restart { member: 3, down: 148 * SECOND };
+        schedule.faults = vec![Fault { at: 2 * SECOND, action }];
+        let outcome = run(&schedule);
+        assert_eq!(outcome.failure, None, "seed {seed}");
+        longest = longest.max(outcome.simulated - 150 * SECOND);
+    }
+    assert!(longest > 65 * SECOND, "{longest} us were enough");
+}
+
+/// Large entries need longer than an election timeout on these links.
+#[test]
+fn a_healthy_leader_keeps_its_leadership_on_slow_links() {
+    let mut marks = Marks::default();
+    for seed in 1..=8 {
+        let schedule = Schedule::generate(&Profile::Only(Kind::SlowLink), seed, Some(20 * SECOND));
+        let outcome = run(&schedule);
+        assert_eq!(outcome.failure, None, "seed {seed}");
+        marks.merge(&outcome.marks);
+    }
+    assert!(0 < marks.count(Mark::Queued), "no link was so busy that entries waited");
 }

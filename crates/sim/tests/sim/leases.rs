@@ -2,7 +2,7 @@
 
 use quorate_sim::{Checker, Mark, Marks, Outcome, Profile, Schedule, run};
 
-const SECOND: u64 = 1_000_000;
+use crate::SECOND;
 
 /// The number of runs with bounded drift.
 const BOUND_SEEDS: u64 = 8;

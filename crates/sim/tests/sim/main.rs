@@ -2,12 +2,11 @@
 
 mod determinism;
 mod faults;
-mod healing;
 mod history;
 mod leases;
 mod membership;
 mod own_machine;
 mod sessions;
 mod shrink;
-mod slow_links;
-mod wiped;
+
+const SECOND: u64 = 1_000_000;

@@ -1,15 +1,15 @@
 //! Tests of membership changes, and of replacing lost or damaged data directories.
 
-use quorate_sim::{Action, Mark, Marks, Profile, Rates, Schedule, run};
+use quorate_sim::{Action, Fault, Mark, Marks, Profile, Rates, Schedule, run};
 
-const SECOND: u64 = 1_000_000;
+use crate::SECOND;
 
 fn changes(schedule: &Schedule) -> usize {
     schedule.faults.iter().filter(|fault| matches!(fault.action, Action::Change { .. })).count()
 }
 
 /// Runs schedules that must all pass, and returns their marks.
-fn met(schedules: impl Iterator<Item = Schedule>) -> Marks {
+fn run_all(schedules: impl Iterator<Item = Schedule>) -> Marks {
     let mut marks = Marks::default();
     for schedule in schedules {
         let outcome = run(&schedule);
@@ -44,7 +44,8 @@ fn four_in_ten_standard_schedules_change_the_members() {
 #[test]
 fn a_cluster_without_other_faults_takes_the_usual_changes() {
     let profile: Profile = "membership".parse().expect("a profile");
-    let marks = met((21..=30).map(|seed| Schedule::generate(&profile, seed, Some(10 * SECOND))));
+    let marks =
+        run_all((21..=30).map(|seed| Schedule::generate(&profile, seed, Some(10 * SECOND))));
     ensure(
         &marks,
         &[
@@ -62,6 +63,58 @@ fn a_cluster_without_other_faults_takes_the_usual_changes() {
 #[test]
 fn members_change_under_all_other_faults() {
     let draw = |seed| Schedule::generate(&Profile::Standard, seed, Some(6 * SECOND));
-    let marks = met((1..).map(draw).filter(|schedule| changes(schedule) > 1).take(10));
+    let marks = run_all((1..).map(draw).filter(|schedule| changes(schedule) > 1).take(10));
     ensure(&marks, &[Mark::MemberAdded, Mark::Promoted, Mark::ChangeInProgress]);
+}
+
+/// Returns a schedule with restarts, in which three members lose their data in turn. There is time
+/// to replace each data directory before the next loss.
+fn one_after_the_other(seed: u64, lose: impl Fn(usize) -> Vec<Action>) -> Schedule {
+    let mut schedule = Schedule::generate(&Profile::Calm, seed, Some(20 * SECOND));
+    let members = schedule.settings.members;
+    let member = |number: u64| usize::try_from(number).expect("small") % members + 1;
+    let losses = (0..3).flat_map(|number| {
+        let action = lose(member(seed + number)).into_iter();
+        action.map(move |action| Fault { at: (3 + 5 * number) * SECOND, action })
+    });
+    let restarts = (0..6).map(|number| {
+        let action = Action::Restart { member: member(seed / 3 + number), down: SECOND / 5 };
+        Fault { at: (2 + 3 * number) * SECOND, action }
+    });
+    schedule.faults = losses.chain(restarts).collect();
+    schedule.faults.sort_by_key(|fault| fault.at);
+    schedule
+}
+
+#[test]
+fn lost_disks_are_replaced_one_after_the_other() {
+    let wipe = |member| vec![Action::Wipe { member, down: SECOND / 10 }];
+    let marks = run_all((1..=4).map(|seed| one_after_the_other(seed, wipe)));
+    assert_eq!(marks.count(Mark::Wiped), 12);
+    assert!(8 <= marks.count(Mark::DirectoryReplaced), "the others are replaced in the healing");
+}
+
+#[test]
+fn damaged_logs_are_quarantined_and_replaced() {
+    let damage = |member| {
+        let rot = (0..8).map(|salt| Action::Rot { member, salt });
+        rot.chain([Action::Restart { member, down: SECOND / 10 }]).collect()
+    };
+    let marks = run_all((1..=8).map(|seed| one_after_the_other(seed, damage)));
+    assert!(5 < marks.count(Mark::Quarantined), "{} logs", marks.count(Mark::Quarantined));
+}
+
+/// All disks are lost while the founders wait for a late member.
+#[test]
+fn a_cluster_is_founded_after_all_disks_were_lost() {
+    let late = |seed: u64| {
+        let mut schedule = Schedule::generate(&Profile::Calm, seed, Some(20 * SECOND));
+        let late = Action::Late { member: 5, down: 10 * SECOND };
+        let wipe = |member| Fault { at: 5 * SECOND, action: Action::Wipe { member, down: SECOND } };
+        schedule.faults = vec![Fault { at: 0, action: late }];
+        schedule.faults.extend((1..=4).map(wipe));
+        schedule
+    };
+    let marks = run_all((1..=4).map(late));
+    assert_eq!(marks.count(Mark::WipedEarly), 16);
 }

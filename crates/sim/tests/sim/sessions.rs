@@ -2,7 +2,7 @@
 
 use quorate_sim::{Mark, Marks, Profile, Schedule, run};
 
-const SECOND: u64 = 1_000_000;
+use crate::SECOND;
 
 #[test]
 fn retried_requests_are_applied_once() {

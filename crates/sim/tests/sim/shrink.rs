@@ -5,7 +5,7 @@ use quorate_sim::{
     Action, Checker, Failure, Fault, Profile, Progress, Rates, Schedule, run, shrink,
 };
 
-const SECOND: u64 = 1_000_000;
+use crate::SECOND;
 
 /// The budget for shrinking, deliberately lower than the default.
 const BUDGET: u32 = 120;

@@ -28,17 +28,16 @@ mod answers;
 mod compactions;
 mod key_space;
 mod order;
-mod prefix;
 mod real_time;
 mod search;
 mod state;
 #[cfg(test)]
 mod tests;
-mod text;
+
+use std::fmt;
 
 use order::Order;
 
-pub use prefix::prefix;
 pub use search::{Verdict, search};
 
 /// A key, as a number. Its encoding as bytes preserves the order.
@@ -260,5 +259,80 @@ impl Response {
 impl Anomaly {
     fn new(operation: usize, message: String) -> Self {
         Self { operation, message }
+    }
+}
+
+/// Returns at most the first `operations` operations, in order of invocation.
+///
+/// The history is cut at the invocation of the next operation. Writes that had not returned by then
+/// become unknown, and such reads are dropped. Dropped operations cannot have affected any
+/// remaining answer, so a prefix of a valid history is valid.
+pub fn prefix(history: &[Operation], operations: usize) -> Vec<Operation> {
+    let mut sorted: Vec<&Operation> = history.iter().collect();
+    sorted.sort_by_key(|operation| operation.invoked);
+    let end = sorted.get(operations).map(|next| next.invoked);
+    sorted.truncate(operations);
+    sorted.into_iter().filter_map(|operation| cut(operation, end)).collect()
+}
+
+/// Returns the state of an operation just before `end`.
+fn cut(operation: &Operation, end: Option<u64>) -> Option<Operation> {
+    match &operation.outcome {
+        Outcome::Returned { at, response } if end.is_some_and(|end| end <= *at) => {
+            let is_read = matches!(operation.request, Request::Range { .. });
+            let outcome = Outcome::Unknown { effect: effect(response) };
+            (!is_read).then(|| Operation { outcome, ..operation.clone() })
+        }
+        Outcome::Returned { .. } | Outcome::Unknown { .. } | Outcome::Rejected => {
+            Some(operation.clone())
+        }
+    }
+}
+
+/// Returns the revision that an answered operation created.
+fn effect(response: &Response) -> Option<i64> {
+    match *response {
+        Response::Put { revision, .. } | Response::Swap { revision, succeeded: true, .. } => {
+            Some(revision)
+        }
+        Response::Delete { revision, ref deleted } => (!deleted.is_empty()).then_some(revision),
+        Response::Swap { succeeded: false, .. }
+        | Response::Range { .. }
+        | Response::Compact { .. }
+        | Response::Compacted
+        | Response::FutureRevision => None,
+    }
+}
+
+impl fmt::Display for Pair {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Self { key, value, created, modified, version } = self;
+        write!(f, "{key}={value} (created {created}, modified {modified}, version {version})")
+    }
+}
+
+impl fmt::Display for Request {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Put { key, value } => write!(f, "put {key}={value}"),
+            Self::Range { first, end, at, serializable } => {
+                let kind = if *serializable { "serializable read" } else { "read" };
+                write!(f, "{kind} of {first}..{end}")?;
+                at.map_or(Ok(()), |at| write!(f, " as of revision {at}"))
+            }
+            Self::Delete { first, end } => write!(f, "delete {first}..{end}"),
+            Self::Swap { key, expected, value, also } => {
+                write!(f, "swap {key}={value}")?;
+                also.map_or(Ok(()), |also| write!(f, " and {also}={value}"))?;
+                write!(f, " if {key} was modified at revision {expected}")
+            }
+            Self::Compact { revision } => write!(f, "compaction to revision {revision}"),
+        }
+    }
+}
+
+impl fmt::Display for Anomaly {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "operation {}: {}", self.operation, self.message)
     }
 }

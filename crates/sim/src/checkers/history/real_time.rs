@@ -1,13 +1,13 @@
 //! Checks that the order of revisions agrees with real time.
 //!
 //! If one operation returned before another was invoked, it must be ordered first. The check walks
-//! through the order and tracks the latest invocation so far. An operation that returned before
+//! through the order and tracks the latest invocation seen. An operation that returned before
 //! that invocation is out of order.
 
 use super::order::{Order, Relation, Step};
 use super::{Anomaly, Operation};
 
-/// The operation with the latest invocation so far.
+/// The operation with the latest invocation seen.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Latest {
     pub(super) invoked: u64,

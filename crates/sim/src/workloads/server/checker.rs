@@ -122,7 +122,7 @@ fn describe(message: &Message) -> String {
 }
 
 /// A naive model of the topics in creation order. Each has its creation number, name, remaining
-/// messages and total message count.
+/// messages and last message id.
 #[derive(Debug, Default)]
 struct Model {
     made: u64,

@@ -4,10 +4,9 @@
 //! is alive, neither the term nor the leader may change. A lease must not end early either: the
 //! follower waits until its promise expires.
 
-use crate::kind::Kind;
 use crate::runner::marks::Mark;
 use crate::schedule::Schedule;
-use crate::schedule::fault::{Action, Fault};
+use crate::schedule::fault::{Action, Fault, Kind};
 use crate::schedule::profile::Profile;
 use crate::workloads::store::StoreWorkload;
 use crate::world::World;

@@ -7,12 +7,12 @@ use quorate_replica::StateMachine;
 
 use super::digraph::Digraph;
 use crate::checkers::Violation;
-use crate::queue::Time;
 use crate::schedule::fault::{Action, Fault};
 use crate::schedule::profile::Profile;
 use crate::schedule::random::Random;
 use crate::schedule::{Schedule, Settings};
 use crate::workloads::store::StoreWorkload;
+use crate::world::time::Time;
 use crate::world::{Event, World};
 
 /// The longest election timeout, which is the unit of time in these tests.

@@ -27,8 +27,8 @@ use std::collections::BTreeSet;
 use case::{Case, Conditions, Observations, TIMEOUT};
 use digraph::Digraph;
 
-use crate::queue::Time;
 use crate::schedule::random::{MILLION, Random};
+use crate::world::time::Time;
 
 /// The length of a short observation, in election timeouts.
 const SHORT: Time = 40;

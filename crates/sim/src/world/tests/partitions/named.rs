@@ -5,7 +5,7 @@
 
 use super::case::{Case, Conditions};
 use super::digraph::Digraph;
-use crate::queue::Time;
+use crate::world::time::Time;
 
 /// A partition and its expected result.
 pub(super) struct Named {
