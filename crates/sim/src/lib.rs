@@ -1,81 +1,29 @@
-//! Runs members in a simulated hostile world, from one seed.
+//! A deterministic simulator that tests a cluster under faults generated from a seed.
+//!
+//! To test your own state machine, implement [`Workload`] and call [`check()`].
 
-pub mod history;
 pub mod workload;
 
-mod ambush;
-mod campaign;
-mod canon;
 mod check;
+mod checkers;
 mod clients;
-mod clock;
-mod connections;
-mod describe;
-mod draw;
-#[cfg(test)]
-mod false_alarms;
-mod fault;
-mod forge;
-mod heal;
-mod inflict;
-mod inspect;
-mod kind;
-mod leases;
-mod losses;
-mod machine;
-mod marks;
-mod member;
-mod named;
-mod network;
-mod operator;
-#[cfg(test)]
-mod partitions;
-mod process;
-mod profile;
-mod queue;
-mod random;
-mod real_time;
-mod replay;
-mod roll;
-mod rollcall;
-mod run;
+mod faults;
+mod runner;
 mod schedule;
-mod serve;
-mod server_workload;
-mod sessions;
-mod shelf;
-mod shrink;
-mod simpler;
-mod step;
-mod store_workload;
-mod trace;
-mod transfers;
-mod violation;
-mod watch;
-mod wish;
+mod workloads;
 mod world;
 
-pub use campaign::{Campaign, Finished, Summary, Trouble};
 pub use check::{Options, check};
-pub use fault::{Fault, What};
-pub use kind::Kind;
-pub use marks::{Mark, Marks};
-pub use profile::{Profile, UnknownProfile};
-pub use random::Random;
-pub use run::{Failure, Outcome, parted, record, run, run_traced, run_workload};
+pub use checkers::{Checker, history};
+pub use faults::membership::ChangeKind;
+pub use runner::batch::{Batch, Finished, SeedFailure, Summary};
+pub use runner::marks::{Mark, Marks};
+pub use runner::shrink::{Progress, SHRINK_BUDGET, Shrunk, shrink};
+pub use runner::{Failure, Outcome, divergence, record, run, run_traced, run_workload};
+pub use schedule::fault::{Action, Fault, Kind};
+pub use schedule::profile::{Profile, UnknownProfile};
+pub use schedule::random::Random;
 pub use schedule::{Rates, Recording, Schedule, ScheduleError, Settings};
-pub use server_workload::ServerWorkload;
-pub use shrink::{Progress, SHRINK_BUDGET, Shrunk, shrink};
-pub use store_workload::StoreWorkload;
-pub use violation::Checker;
-pub use wish::Wish;
 pub use workload::{History, Request, Turn, Workload};
-
-impl Schedule {
-    /// The schedule of a seed. It lasts as long as its profile says, unless `duration` (in
-    /// microseconds) says otherwise.
-    #[must_use]
-    pub fn draw(profile: &Profile, seed: u64, duration: Option<u64>) -> Self {
-        draw::draw(profile, seed, duration)
-    }
-}
+pub use workloads::server::ServerWorkload;
+pub use workloads::store::StoreWorkload;

@@ -161,7 +161,7 @@ fn wrong_usage_is_explained_with_status_2() {
     let with = |more: &[&str], texts: &[&str]| {
         is_unusable(&[&["sim", "run"], more].concat(), texts);
     };
-    with(&["--profile", "none"], &["there is no profile \"none\"", "standard, mixed", "crash-all"]);
+    with(&["--profile", "none"], &["unknown profile \"none\"", "standard, mixed", "crash-all"]);
     for seed in ["x", "-3", "18446744073709551616", "0xg", ""] {
         with(
             &["--seed", seed],
@@ -215,14 +215,14 @@ fn schedules_that_cannot_be_run_are_rejected_with_status_2() {
         assert_eq!(valid.matches(from).count(), 1, "{from} in:\n{valid}");
         valid.replace(from, to).into_bytes()
     };
-    replay(&edited("version = 6\n", "version = 99\n"), &["is of version 99", "draw it anew"]);
-    replay(b"version = 99\nwhatever = 1\n", &["is of version 99"]);
+    replay(&edited("version = 6\n", "version = 99\n"), &["has version 99", "generate it again"]);
+    replay(b"version = 99\nwhatever = 1\n", &["has version 99"]);
     replay(&edited("version = 6\n", ""), &["the schedule is damaged", "missing field `version`"]);
     replay(b"", &["the schedule is damaged"]);
     replay(&valid.as_bytes()[..valid.len() / 3], &["the schedule is damaged"]);
     replay(&edited("[rates]", "[rats]"), &["the schedule is damaged", "unknown field `rats`"]);
     replay(&edited("seed = \"0x1\"", "seed = 1"), &["the schedule is damaged"]);
-    replay(&edited("members = 5", "members = 50"), &["settings.members is 50; it may be 1 to 7"]);
+    replay(&edited("members = 5", "members = 50"), &["settings.members is 50; it must be from 1 to 7"]);
     replay(b"\xff\xfe", &["cannot be read"]);
     let missing = directory.path().join("missing.toml").display().to_string();
     is_unusable(&["sim", "replay", &missing], &[&missing, "cannot be read: No such file"]);

@@ -1,0 +1,248 @@
+//! Coverage marks.
+//!
+//! A simulator tests only the situations that it reaches. Each mark names a rare situation. A batch
+//! records how often each one occurred, and lists those that never did.
+
+macro_rules! marks {
+    ($($mark:ident = $name:literal,)*) => {
+        /// A situation that a large batch of seeds should reach.
+        #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+        pub enum Mark {
+            $(
+                #[doc = $name]
+                $mark,
+            )*
+        }
+
+        impl Mark {
+            /// All marks.
+            pub const ALL: &[Self] = &[$(Self::$mark,)*];
+
+            /// Returns a one-line description.
+            #[must_use]
+            pub const fn name(self) -> &'static str {
+                match self {
+                    $(Self::$mark => $name,)*
+                }
+            }
+        }
+    };
+}
+
+marks! {
+    // Elections.
+    Elected = "a leader was elected",
+    PreVoteNoLeader = "pre-votes were asked for without a known leader",
+    PreVoteLeaderSilent = "pre-votes were asked for since the leader was silent",
+    PreVoteDisconnected = "pre-votes were asked for since the connection to the leader broke",
+    PreVoteGranted = "a pre-vote was granted",
+    PreVoteLeaderAlive = "a pre-vote was refused since the leader lives",
+    PreVoteLogBehind = "a pre-vote was refused since the log is behind",
+    PreVoteTermBehind = "a pre-vote was refused since the term is behind",
+    Candidate = "a member stood for election",
+    CandidateAgain = "a member stood for election again, without a result",
+    VoteGranted = "a vote was granted",
+    VoteLeaderAlive = "a vote was refused since the leader lives",
+    VoteTaken = "a vote was refused since it was given to another",
+    VoteLogBehind = "a vote was refused since the log is behind",
+    TermRaised = "a message raised a term",
+    DeposedByTerm = "a leader was deposed by a higher term",
+    DeposedByQuorum = "a leader gave up since it heard no quorum",
+    DeposedWithReads = "a leader was deposed while reads were pending",
+    DeposedWithProposals = "a leader was deposed while its clients' proposals were pending",
+    TransferBegan = "a leader began to hand its leadership over",
+    TransferTaken = "a member that the leader had called took over",
+    TransferForSpace = "a leader without space handed over to a member that had some",
+    TransferForSpeed = "a leader with a slow disk handed over to a member with a faster one",
+    TransferFailed = "a member that the leader had called did not take over in time",
+    TransferHeld = "a proposal waited while the leadership was handed over",
+    TwoLeaders = "a deposed leader did not know it yet while the next one led",
+    // Replication.
+    Truncated = "a follower truncated",
+    TruncatedDurable = "a follower truncated what was durable",
+    AppendRejected = "an append was refused",
+    ProbedRejected = "a leader probed a peer after a refusal",
+    ProbedNoProgress = "a leader probed a peer that made no progress",
+    ProbedConnection = "a leader probed a peer after its connection broke",
+    Replicates = "a leader found where a peer's log agrees",
+    IgnoredLowerTerm = "a message of an earlier term was ignored",
+    IgnoredStale = "an answer to a question no longer open was ignored",
+    IgnoredRole = "a message that the role has no use for was ignored",
+    EarlierTermCommitted = "an entry of an earlier term was committed by one of the leader's own",
+    CommittedByOthers = "an entry was committed before the leader's own disk had it",
+    AppliedUnsynced = "a member applied an entry before its own disk had it",
+    CaughtUp = "a member that was far behind was brought up to date",
+    // Proposals and reads.
+    Forwarded = "a follower forwarded proposals",
+    ForwardedAgain = "forwarded proposals were sent again",
+    ForwardGap = "a leader refused forwarded proposals since some before them were missing",
+    DiskFullReported = "a member said that proposals find no space",
+    Overloaded = "a proposal was refused since too many waited",
+    RejectedFull = "a proposal was refused since the disk was full",
+    ReadAtLeader = "a linearizable read was served at the leader",
+    ReadAtFollower = "a linearizable read was served at a follower",
+    ReadStale = "a serializable read was served from an older state",
+    ReadHistory = "a read of an earlier revision was served",
+    AnsweredCompacted = "a read or a compaction came too late: compacted",
+    AnsweredFuture = "a read or a compaction came too early: a future revision",
+    Swapped = "a compare-and-set succeeded",
+    SwapFailed = "a compare-and-set failed",
+    DeletedNothing = "a deletion found nothing",
+    ClientGaveUp = "a client gave up waiting",
+    UnknownDone = "a write whose client gave up was done",
+    UnknownNotDone = "a write whose client gave up was never done",
+    AnswerTooLate = "an answer came after its client had given up",
+    // Sessions and leases.
+    RetryAnswered = "a retry was answered with the first reply",
+    RetryAfterLeader = "a retry was answered with the first reply by a later leader",
+    RetryFromSnapshot = "a retry was answered from a restored snapshot",
+    RetryLong = "a request was sent again long after it was answered",
+    DuplicateFiltered = "a duplicate was applied at two indices and took effect once",
+    SentTwice = "a request was sent to two members at once",
+    SessionExpired = "a session expired",
+    ExpiredRejected = "a request of an expired session was refused",
+    ExpiredRenewed = "a request of an expired session was sent as a new one, for it was the first",
+    WentBack = "a number went back",
+    NumberReused = "a number of another request was refused",
+    SessionFull = "a request was refused since its session was full",
+    ReplyTooLarge = "a retry was told that the reply was too large to keep",
+    ReadByLease = "a read was answered by a lease",
+    LeaseRanOut = "a lease ran out while reads waited",
+    Promised = "an election waited for a promise to a lease",
+    // Processes.
+    Crashed = "a member crashed",
+    CrashedMidJob = "a member crashed in the middle of a write to its disk",
+    CrashedMidSteps = "a member crashed between two steps of its work",
+    CrashedStarting = "a member crashed before it had caught up after its start",
+    CrashedLeader = "a leader crashed",
+    CrashedVoter = "a member crashed right after it voted",
+    Killed = "a process was killed and its disk kept what was not synced",
+    AllDown = "all members were down at once",
+    RestartedCleanly = "a member was stopped in order and started again",
+    PausedLeader = "a leader stood still",
+    WokeDeposed = "a leader that stood still woke up in an earlier term than the others",
+    StartedLate = "a member started later than the others for the first time",
+    // Data directories.
+    FoundedAgain = "a founding was interrupted, and repeated",
+    Wiped = "a member lost its disk",
+    WipedEarly = "a member lost its disk before the cluster was founded",
+    WipedAgain = "a member lost its disk again before it had its vote back",
+    Quarantined = "a damaged log was set aside, and another begun",
+    DirectoryReplaced = "the next data directory of a member got the vote of the lost one",
+    ForFormerDirectory = "a message for a lost data directory arrived, and was not delivered",
+    // Disks.
+    TornTail = "recovery met a torn record",
+    ManySegments = "recovery read a log of several segments",
+    UnsyncedKept = "recovery found more than was known to be durable",
+    SyncFailed = "a failed sync stopped a member",
+    JobFull = "a job waited for space on a full disk",
+    OpenFull = "a member could not start since its disk was full",
+    OpenFailed = "a member could not start since its disk failed",
+    DirectoryUnusable = "a data directory was refused, and replaced by an empty one",
+    ReadDamaged = "a running member met damage on its disk and stopped",
+    NotNoticeable = "damage was done that no log can notice",
+    Stalled = "a disk did nothing for a while",
+    SlowForLong = "one disk was many times slower than the others for most of a run",
+    // Snapshots.
+    SnapshotTaken = "a member took a snapshot",
+    SnapshotWanted = "a follower was told that its log ends before its leader's begins",
+    SnapshotServed = "a part of a snapshot was read for another member",
+    SnapshotResumed = "a snapshot of which a part was received before was gone on with",
+    SnapshotInstalled = "another member's snapshot took the place of a state",
+    LogReset = "another member's snapshot took the place of a log",
+    StartedFromSnapshot = "a member started from a snapshot",
+    SnapshotNotWritten = "a snapshot could not be written",
+    SnapshotNotReceived = "a snapshot was not received",
+    SnapshotUnusable = "a damaged snapshot was found at a start",
+    SnapshotOlder = "a member started from the snapshot before a damaged one",
+    SnapshotSuperseded = "a snapshot was taken in while its sender had a newer one",
+    TransferBroken = "the transfer of a snapshot was interrupted in the middle",
+    TransferStartedOver = "the transfer of a snapshot started over",
+    StateMissing = "a member started without a state, to fetch that of another",
+    CrashedMidSnapshot = "a member crashed while it worked on a snapshot",
+    // Members.
+    MemberAdded = "a member was added",
+    Promoted = "a learner was promoted",
+    Demoted = "a voter was demoted",
+    Replaced = "a voter was replaced in one change",
+    Removed = "a member was removed",
+    LeaderRemoved = "a leader removed itself",
+    RemovedLeaderSteppedDown = "a leader without a vote stepped down, as nobody took over",
+    LoneVoter = "a change left one voter",
+    ContextChanged = "something else was known about a member, and the members stayed",
+    EndedByAnother = "a change was begun and ended by different leaders",
+    MembershipUndone = "a membership entry was truncated",
+    ChangeInProgress = "a change was refused for one in progress",
+    ChangeTooEarly = "a change was refused since the leader's term had just begun",
+    ChangeTransferring = "a change was refused while the leadership was handed over",
+    ChangeUnexpected = "a change was refused since it was meant for other members",
+    ChangeOfFormer = "a change was refused since a removed member would come back",
+    ChangeOfNonMember = "a vote was refused to who was no learner",
+    PromotedLagging = "a vote was refused to a learner that had not caught up",
+    PromotedSilent = "a vote was refused to a learner that was not heard",
+    ChangeUnreachable = "a change was refused since too few of the new voters were heard",
+    ChangeFull = "a change was refused since a disk was full",
+    CrashedChanging = "a member crashed moments after it had taken a change",
+    StartedJoint = "a member started in a joint membership",
+    StartedRemoved = "a member started that was removed meanwhile",
+    MembershipFetched = "a membership came with a snapshot",
+    RemovedDown = "a member was removed while it was down",
+    RemovedLearned = "a member learned that it was removed",
+    RemovedPreVote = "a removed member asked for pre-votes",
+    IgnoredNonMember = "a message of a member that the leader does not know was ignored",
+    HealedChanging = "a change was under way when the healing began",
+    // Network and clocks.
+    Lost = "a message was lost",
+    CutOff = "a message did not come through a cut link",
+    Duplicated = "a message arrived twice",
+    ForgedAppend = "an append that nobody sent contradicted what is committed",
+    ForgedTerm = "a vote that nobody asked for had a term far above all others",
+    ReplayedTerm = "an old message of an earlier term arrived again",
+    ReplayedIncarnation = "an old message to an earlier life of its receiver arrived again",
+    Overtaken = "a message overtook another",
+    DamageRejected = "a damaged frame was refused",
+    Clogged = "a clogged link let go of what it held",
+    Queued = "entries waited for others on a slow link",
+    ResetInFlight = "a connection broke with messages on their way",
+    ClockBack = "a clock jumped backwards",
+    ClockYear = "a clock jumped by more than a day",
+    LeaderClockStopped = "the clock of a leader stood still",
+    // Healing.
+    HealedMinority = "the healing left members out",
+    HealedFull = "a leader was elected though a disk of the quorum was full",
+    HealedWithoutLeader = "there was no leader when the healing began",
+}
+
+/// The number of hits for each mark.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Marks(Vec<u64>);
+
+impl Default for Marks {
+    fn default() -> Self {
+        Self(vec![0; Mark::ALL.len()])
+    }
+}
+
+impl Marks {
+    pub(crate) fn hit(&mut self, mark: Mark) {
+        self.0[mark as usize] += 1;
+    }
+
+    /// Adds the hits of another run.
+    pub fn merge(&mut self, other: &Self) {
+        for (here, there) in self.0.iter_mut().zip(&other.0) {
+            *here += there;
+        }
+    }
+
+    /// Returns the number of hits for `mark`.
+    #[must_use]
+    pub fn count(&self, mark: Mark) -> u64 {
+        self.0[mark as usize]
+    }
+
+    /// Returns the marks that were never hit.
+    pub fn missing(&self) -> impl Iterator<Item = Mark> + '_ {
+        Mark::ALL.iter().copied().filter(|mark| self.count(*mark) == 0)
+    }
+}

@@ -1,0 +1,509 @@
+//! The faults of a schedule, and their kinds.
+
+use std::fmt;
+use std::str::FromStr;
+
+use serde::{Deserialize, Serialize};
+
+use crate::faults::membership::ChangeKind;
+use crate::runner::trace::named;
+use crate::world::time::Time;
+
+/// The upper limit for the numbers in a fault: ten years in microseconds.
+const NUMBER_MAX: u64 = 10 * 365 * 24 * 3600 * 1_000_000;
+
+/// The upper limit for a disk's slowdown factor and a clock's rate.
+const SCALE_MAX: u64 = 1_000_000;
+
+/// A scheduled fault.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Fault {
+    /// The time of the fault, in microseconds since the start of the run.
+    pub at: Time,
+    /// The effect of the fault.
+    #[serde(flatten)]
+    pub action: Action,
+}
+
+/// The effect of a fault. Members are numbered from 1, and times are in microseconds.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(tag = "kind", rename_all = "kebab-case", deny_unknown_fields)]
+pub enum Action {
+    /// The process crashes after `steps` steps and restarts after `down`.
+    Crash {
+        /// The affected member.
+        member: usize,
+        /// The number of steps before the crash.
+        steps: u32,
+        /// The downtime.
+        down: Time,
+        /// The seed that selects the unsynced writes that survive.
+        salt: u32,
+    },
+    /// All processes crash.
+    CrashAll {
+        /// The maximum downtime.
+        down: Time,
+        /// The seed for the surviving writes and the restart times.
+        salt: u32,
+    },
+    /// The next leaders crash shortly after their election.
+    CrashElected {
+        /// The number of leaders that crash.
+        times: u32,
+        /// The maximum number of steps before each crash.
+        steps: u32,
+        /// The maximum downtime.
+        down: Time,
+        /// The seed for the surviving writes, the steps and the downtimes.
+        salt: u32,
+    },
+    /// The leader crashes or pauses. In the following election, some members crash right after
+    /// voting.
+    CrashVoters {
+        /// The maximum downtime.
+        down: Time,
+        /// The duration.
+        lasting: Time,
+        /// The seed for the surviving writes. If it is even, the leader pauses.
+        salt: u32,
+    },
+    /// The leader is cut off from all others.
+    CutLeader {
+        /// If true, messages to the leader are dropped.
+        #[serde(rename = "deaf")]
+        inbound: bool,
+        /// If true, messages from the leader are dropped.
+        #[serde(rename = "dumb")]
+        outbound: bool,
+        /// If true, messages to the leader are held until the fault ends. With leases, each may be
+        /// delayed by a fixed time instead.
+        late: bool,
+        /// If true, the leader's clock runs at the rate `clock_slowest`, which may be 0.
+        stopped: bool,
+        /// The duration.
+        lasting: Time,
+    },
+    /// A member is cut off until it needs a snapshot. Snapshot transfers to that member are then
+    /// interrupted.
+    CutTransfer {
+        /// The affected member.
+        member: usize,
+        /// The maximum number of interruptions.
+        times: u32,
+        /// The maximum duration of one interruption.
+        down: Time,
+        /// The total duration of the cut and the interruptions.
+        lasting: Time,
+    },
+    /// The process shuts down cleanly and restarts.
+    Restart {
+        /// The affected member.
+        member: usize,
+        /// The downtime.
+        down: Time,
+    },
+    /// The leader starts a leadership transfer. With leases, the following messages to it are often
+    /// delayed.
+    Transfer {
+        /// The target, or 0 to let the leader choose.
+        to: usize,
+        /// The time for which the leader's messages to the target are held, including `TimeoutNow`.
+        /// Another transfer often follows.
+        lasting: Time,
+    },
+    /// The process pauses.
+    Pause {
+        /// The affected member.
+        member: usize,
+        /// The duration.
+        lasting: Time,
+    },
+    /// The first start of the process is delayed.
+    Late {
+        /// The affected member.
+        member: usize,
+        /// The delay.
+        down: Time,
+    },
+    /// The process crashes, loses its disk, and restarts with a new data directory. The fault is
+    /// skipped if too few disks would remain.
+    Wipe {
+        /// The affected member.
+        member: usize,
+        /// The downtime.
+        down: Time,
+    },
+    /// Links drop all messages.
+    Cut {
+        /// The links, as pairs of sender and receiver.
+        links: Vec<(usize, usize)>,
+        /// The duration.
+        lasting: Time,
+    },
+    /// A link holds all messages until the fault ends.
+    Clog {
+        /// The sender.
+        from: usize,
+        /// The receiver.
+        to: usize,
+        /// The duration.
+        lasting: Time,
+    },
+    /// A link has a low bandwidth.
+    SlowLink {
+        /// The sender.
+        from: usize,
+        /// The receiver.
+        to: usize,
+        /// The bandwidth in bytes per second.
+        bandwidth: u64,
+        /// The duration.
+        lasting: Time,
+    },
+    /// The connection between two members breaks and is established again.
+    Reset {
+        /// One end.
+        from: usize,
+        /// The other end.
+        to: usize,
+    },
+    /// A byte on the disk changes.
+    Rot {
+        /// The affected member.
+        member: usize,
+        /// The seed that selects the byte.
+        salt: u32,
+    },
+    /// The process crashes. If the member can recover from an older snapshot, a byte of its newest
+    /// snapshot changes.
+    RotSnapshot {
+        /// The affected member.
+        member: usize,
+        /// The downtime.
+        down: Time,
+        /// The seed that selects the byte and the surviving writes.
+        salt: u32,
+    },
+    /// A sector of the disk cannot be read.
+    Unreadable {
+        /// The affected member.
+        member: usize,
+        /// The seed that selects the sector.
+        salt: u32,
+    },
+    /// A write lands at the wrong offset.
+    Misdirect {
+        /// The affected member.
+        member: usize,
+        /// The seed that selects the write and the offset.
+        salt: u32,
+    },
+    /// A write never reaches the disk, though it was synced.
+    LostWrite {
+        /// The affected member.
+        member: usize,
+        /// The seed that selects the write.
+        salt: u32,
+    },
+    /// The disk fails, either once or until the process restarts.
+    SyncError {
+        /// The affected member.
+        member: usize,
+        /// The seed that selects the operation and the failure mode.
+        salt: u32,
+    },
+    /// The disk is almost full.
+    DiskFull {
+        /// The affected member.
+        member: usize,
+        /// The free space in bytes.
+        left: u64,
+        /// The duration.
+        lasting: Time,
+    },
+    /// The disk is slow.
+    SlowDisk {
+        /// The affected member.
+        member: usize,
+        /// The slowdown factor. With 0, the disk stalls.
+        factor: u64,
+        /// The duration.
+        lasting: Time,
+    },
+    /// The clock jumps.
+    ClockJump {
+        /// The affected member.
+        member: usize,
+        /// The offset, which is negative for a jump backwards.
+        by: i64,
+    },
+    /// The clock runs at the wrong rate.
+    ClockRate {
+        /// The affected member.
+        member: usize,
+        /// The rate in thousandths. With 0, the clock stops.
+        rate: u64,
+        /// The duration.
+        lasting: Time,
+    },
+    /// An operator requests a membership change.
+    Change {
+        /// The kind of change.
+        #[serde(rename = "wish")]
+        change: ChangeKind,
+        /// If true, the request may be sent to any member instead of the leader.
+        of_any: bool,
+        /// The time for which a rejected request is retried.
+        lasting: Time,
+        /// The downtime of the member that crashes right after the change is accepted. With 0, no
+        /// member crashes.
+        down: Time,
+        /// The seed that selects the affected members.
+        salt: u32,
+    },
+}
+
+impl Fault {
+    /// Validates the fault for a cluster of `members` members.
+    pub(crate) fn check(&self, members: usize) -> Result<(), String> {
+        let numbers = [self.at, self.action.time().unwrap_or(0), self.action.other_number()];
+        if let Some(number) = numbers.into_iter().find(|number| *number > NUMBER_MAX) {
+            return Err(format!(
+                "the fault at {} has a value that is too large: {number}",
+                self.at
+            ));
+        }
+        let names = self.action.names();
+        match names.into_iter().find(|member| !(1..=members).contains(member)) {
+            Some(member) => {
+                Err(format!("the fault at {} names member {member} of {members}", self.at))
+            }
+            None => Ok(()),
+        }
+    }
+}
+
+impl Action {
+    /// Returns the members that the fault names. Some faults select a member only when they occur.
+    pub(crate) fn names(&self) -> Vec<usize> {
+        let mut names = Vec::new();
+        self.clone().for_each_name(|member| names.push(*member));
+        names
+    }
+
+    /// Calls `act` with each member that the fault names.
+    pub(crate) fn for_each_name(&mut self, mut act: impl FnMut(&mut usize)) {
+        match self {
+            Self::CrashAll { .. }
+            | Self::CrashElected { .. }
+            | Self::CrashVoters { .. }
+            | Self::CutLeader { .. }
+            | Self::Change { .. }
+            | Self::Transfer { to: 0, .. } => {}
+            Self::Transfer { to, .. } => act(to),
+            Self::Crash { member, .. }
+            | Self::CutTransfer { member, .. }
+            | Self::Restart { member, .. }
+            | Self::Pause { member, .. }
+            | Self::Wipe { member, .. }
+            | Self::Late { member, .. }
+            | Self::Rot { member, .. }
+            | Self::RotSnapshot { member, .. }
+            | Self::Unreadable { member, .. }
+            | Self::Misdirect { member, .. }
+            | Self::LostWrite { member, .. }
+            | Self::SyncError { member, .. }
+            | Self::DiskFull { member, .. }
+            | Self::SlowDisk { member, .. }
+            | Self::ClockJump { member, .. }
+            | Self::ClockRate { member, .. } => act(member),
+            Self::Clog { from, to, .. }
+            | Self::SlowLink { from, to, .. }
+            | Self::Reset { from, to } => {
+                act(from);
+                act(to);
+            }
+            Self::Cut { links, .. } => {
+                for (from, to) in links {
+                    act(from);
+                    act(to);
+                }
+            }
+        }
+    }
+
+    /// Returns the duration, or `None` for an instantaneous fault.
+    pub(crate) fn time(&self) -> Option<Time> {
+        self.clone().time_mut().copied()
+    }
+
+    pub(crate) fn time_mut(&mut self) -> Option<&mut Time> {
+        match self {
+            Self::Crash { down: time, .. }
+            | Self::CrashAll { down: time, .. }
+            | Self::CrashElected { down: time, .. }
+            | Self::CrashVoters { lasting: time, .. }
+            | Self::CutLeader { lasting: time, .. }
+            | Self::CutTransfer { lasting: time, .. }
+            | Self::RotSnapshot { down: time, .. }
+            | Self::Transfer { lasting: time, .. }
+            | Self::Restart { down: time, .. }
+            | Self::Wipe { down: time, .. }
+            | Self::Late { down: time, .. }
+            | Self::Pause { lasting: time, .. }
+            | Self::Cut { lasting: time, .. }
+            | Self::Clog { lasting: time, .. }
+            | Self::SlowLink { lasting: time, .. }
+            | Self::DiskFull { lasting: time, .. }
+            | Self::SlowDisk { lasting: time, .. }
+            | Self::Change { lasting: time, .. }
+            | Self::ClockRate { lasting: time, .. } => Some(time),
+            Self::Reset { .. }
+            | Self::Rot { .. }
+            | Self::Unreadable { .. }
+            | Self::Misdirect { .. }
+            | Self::LostWrite { .. }
+            | Self::SyncError { .. }
+            | Self::ClockJump { .. } => None,
+        }
+    }
+
+    /// Returns the other number that must not exceed `NUMBER_MAX`. Factors are scaled so that
+    /// `SCALE_MAX` corresponds to that limit.
+    fn other_number(&self) -> u64 {
+        match self {
+            Self::CrashVoters { down, .. }
+            | Self::CutTransfer { down, .. }
+            | Self::Change { down, .. } => *down,
+            Self::SlowDisk { factor: scale, .. } | Self::ClockRate { rate: scale, .. } => {
+                scale.saturating_mul(NUMBER_MAX / SCALE_MAX)
+            }
+            Self::ClockJump { by, .. } => by.unsigned_abs(),
+            Self::SlowLink { bandwidth, .. } => *bandwidth,
+            Self::Crash { .. }
+            | Self::CrashAll { .. }
+            | Self::CrashElected { .. }
+            | Self::CutLeader { .. }
+            | Self::Restart { .. }
+            | Self::Transfer { .. }
+            | Self::Pause { .. }
+            | Self::Cut { .. }
+            | Self::Clog { .. }
+            | Self::DiskFull { .. }
+            | Self::Wipe { .. }
+            | Self::Late { .. }
+            | Self::Reset { .. }
+            | Self::Rot { .. }
+            | Self::RotSnapshot { .. }
+            | Self::Unreadable { .. }
+            | Self::Misdirect { .. }
+            | Self::LostWrite { .. }
+            | Self::SyncError { .. } => 0,
+        }
+    }
+}
+
+named! {
+    /// A kind of fault. Each run sets the frequency of each kind separately.
+    pub enum Kind {
+        /// messages between members are lost
+        Loss = "loss",
+        /// messages between members arrive twice
+        Duplicate = "duplicate",
+        /// old messages arrive again, even after restarts and elections
+        Replay = "replay",
+        /// messages are delayed at random and reordered
+        Jitter = "jitter",
+        /// bits flip in transit, so a frame fails its checksum and the connection breaks
+        Damage = "damage",
+        /// a link holds all messages for a while, then delivers them at once
+        Clog = "clog",
+        /// links have a low bandwidth, and clients write large values
+        SlowLink = "slow-link",
+        /// the members split into groups that cannot reach each other
+        Partition = "partition",
+        /// some members can receive messages but cannot send any
+        OneWay = "one-way",
+        /// single links are cut, in one direction or both
+        Partial = "partial",
+        /// the leader is cut off in one direction or both, often with its clock stopped
+        CutLeader = "cut-leader",
+        /// connections break and reconnect, and messages in transit are lost
+        Reset = "reset",
+        /// a member crashes at any step and loses unsynced writes
+        Crash = "crash",
+        /// all members crash at once
+        CrashAll = "crash-all",
+        /// a member crashes repeatedly, shortly after each start
+        CrashLoop = "crash-loop",
+        /// several leaders in a row crash shortly after their election
+        CrashElected = "crash-elected",
+        /// the leader crashes or pauses, then voters and candidates crash
+        CrashVoters = "crash-voters",
+        /// a member shuts down cleanly and restarts
+        Restart = "restart",
+        /// a leader transfers its leadership, and its message to the target may be delayed
+        Transfer = "transfer",
+        /// a member pauses while its clock keeps running
+        Pause = "pause",
+        /// a member loses its disk and restarts with a new data directory
+        Wipe = "wipe",
+        /// the first start of some members is delayed by seconds or hours
+        Late = "late",
+        /// a byte on a disk changes
+        Rot = "rot",
+        /// a sector of a disk cannot be read
+        Unreadable = "unreadable",
+        /// a write lands at the wrong offset in its file
+        Misdirect = "misdirect",
+        /// a write is acknowledged and synced, but never reaches the disk
+        LostWrite = "lost-write",
+        /// a sync or a write fails
+        SyncError = "sync-error",
+        /// a disk has no space left
+        DiskFull = "disk-full",
+        /// a disk is many times slower
+        SlowDisk = "slow-disk",
+        /// a disk stalls for a while
+        StalledDisk = "stalled-disk",
+        /// a clock jumps, up to a year, forwards or backwards
+        ClockJump = "clock-jump",
+        /// a clock runs at half to double speed
+        ClockDrift = "clock-drift",
+        /// a clock stops
+        ClockStop = "clock-stop",
+        /// members are added, promoted, demoted, replaced and removed, including the leader
+        Membership = "membership",
+        /// a member is cut off until it needs a snapshot, whose transfer is interrupted
+        CutTransfer = "cut-transfer",
+        /// a member crashes, and its newest snapshot is damaged while the previous one is intact
+        RotSnapshot = "rot-snapshot",
+    }
+}
+
+impl Kind {
+    /// Returns whether this kind can destroy synced data.
+    pub(crate) const fn is_damage(self) -> bool {
+        matches!(self, Self::Rot | Self::Unreadable | Self::Misdirect | Self::LostWrite)
+    }
+
+    /// Returns the position of this kind in [`Self::ALL`].
+    pub(crate) const fn position(self) -> usize {
+        self as usize
+    }
+}
+
+impl fmt::Display for Kind {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(self.name())
+    }
+}
+
+impl FromStr for Kind {
+    type Err = ();
+
+    fn from_str(name: &str) -> Result<Self, ()> {
+        Self::ALL.iter().copied().find(|kind| kind.name() == name).ok_or(())
+    }
+}

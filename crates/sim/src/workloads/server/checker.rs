@@ -1,0 +1,318 @@
+//! Checks that topics lose no message, deliver none twice, and preserve the order.
+//!
+//! There are two independent checks. A [`Ledger`] compares the appended messages with the delivered
+//! ones, without trusting the log or the state machine. A naive [`Model`] applies the commands in
+//! log order and must produce the same replies and answers.
+
+use std::collections::{BTreeMap, VecDeque};
+
+use bytes::Bytes;
+use quorate_proto::v1::{
+    AppendRequest, AppendResponse, CreateTopicResponse, DeleteTopicResponse, Message, TakeRequest,
+    TakeResponse, Topic,
+};
+use quorate_queue::{Command, Error, Reply};
+
+use super::topics::{Answer, Query};
+
+/// An operation on topics.
+#[derive(Clone, Debug)]
+pub(super) struct TopicOperation {
+    pub(super) invoked: u64,
+    /// The time of the response, if one arrived.
+    pub(super) returned: Option<u64>,
+    /// The log index of a command, or the applied index at which a query was answered.
+    pub(super) index: Option<u64>,
+    pub(super) exchange: Exchange,
+}
+
+#[derive(Clone, Debug)]
+pub(super) enum Exchange {
+    /// A command and its reply, if known.
+    Command(Command, Option<Reply>),
+    /// A query and its answer, if known.
+    Query(Query, Option<Answer>),
+}
+
+/// Checks a history. An error describes the violation in one line.
+pub(super) fn check(operations: &[TopicOperation]) -> Result<(), String> {
+    Ledger::default().check(operations)?;
+    let mut order: Vec<_> = operations
+        .iter()
+        .filter_map(|operation| Some((operation.position()?, operation)))
+        .collect();
+    order.sort_by_key(|(position, _)| *position);
+    let mut model = Model::default();
+    for (_, operation) in order {
+        model.compare(operation)?;
+    }
+    let never = operations
+        .iter()
+        .find(|operation| operation.returned.is_some() && operation.index.is_none());
+    never.map_or(Ok(()), |operation| {
+        Err(format!("{:?} was answered but never applied", operation.exchange))
+    })
+}
+
+impl TopicOperation {
+    /// Returns the operation's position in log order.
+    fn position(&self) -> Option<(u64, bool)> {
+        let is_query = matches!(self.exchange, Exchange::Query(..));
+        self.index.map(|index| (index, is_query))
+    }
+}
+
+/// The appended and the delivered messages.
+#[derive(Debug, Default)]
+struct Ledger {
+    /// The invocation time of each message's append.
+    appended: BTreeMap<Bytes, u64>,
+    delivered: BTreeMap<Bytes, usize>,
+}
+
+impl Ledger {
+    fn check(&mut self, operations: &[TopicOperation]) -> Result<(), String> {
+        for operation in operations {
+            if let Exchange::Command(Command::Append(append), _) = &operation.exchange {
+                for message in &append.messages {
+                    self.appended.insert(message.clone(), operation.invoked);
+                }
+            }
+        }
+        for (number, operation) in operations.iter().enumerate() {
+            let Exchange::Command(_, Some(Reply::Take(Ok(taken)) | Reply::TakeWait(Ok(taken)))) =
+                &operation.exchange
+            else {
+                continue;
+            };
+            for message in &taken.messages {
+                self.deliver(number, operation, message)?;
+            }
+        }
+        Ok(())
+    }
+
+    fn deliver(
+        &mut self,
+        number: usize,
+        operation: &TopicOperation,
+        message: &Message,
+    ) -> Result<(), String> {
+        let label = describe(message);
+        let Some(appended) = self.appended.get(&message.body) else {
+            return Err(format!("{label} was taken but never appended"));
+        };
+        if operation.returned.is_some_and(|returned| returned < *appended) {
+            return Err(format!("{label} was taken before it was appended"));
+        }
+        match self.delivered.insert(message.body.clone(), number) {
+            None => Ok(()),
+            Some(before) => Err(format!("{label} was taken twice, by {before} and {number}")),
+        }
+    }
+}
+
+/// Describes a message by the operation that appended it.
+fn describe(message: &Message) -> String {
+    let number = |at: usize| {
+        let bytes = message.body.get(at..at + 8).and_then(|bytes| bytes.first_chunk::<8>());
+        bytes.map_or(u64::MAX, |bytes| u64::from_le_bytes(*bytes))
+    };
+    format!("message {} (of operation {}, position {})", message.id, number(0), number(8))
+}
+
+/// A naive model of the topics in creation order. Each has its creation number, name, remaining
+/// messages and last message id.
+#[derive(Debug, Default)]
+struct Model {
+    made: u64,
+    topics: Vec<(u64, String, VecDeque<Message>, u64)>,
+}
+
+impl Model {
+    fn compare(&mut self, operation: &TopicOperation) -> Result<(), String> {
+        match &operation.exchange {
+            Exchange::Command(command, reply) => {
+                let expected = self.apply(command);
+                match reply {
+                    Some(reply) if *reply != expected => Err(format!(
+                        "{command:?} at {:?} was answered {reply:?}; the model expects \
+                         {expected:?}",
+                        operation.index
+                    )),
+                    Some(_) | None => Ok(()),
+                }
+            }
+            Exchange::Query(query, answer) => {
+                let expected = self.query(query);
+                match answer {
+                    Some(answer) if *answer != expected => Err(format!(
+                        "{query:?} after {:?} was answered {answer:?}; the model expects \
+                         {expected:?}",
+                        operation.index
+                    )),
+                    Some(_) | None => Ok(()),
+                }
+            }
+        }
+    }
+
+    fn apply(&mut self, command: &Command) -> Reply {
+        match command {
+            Command::CreateTopic(request) => Reply::CreateTopic(self.create(&request.topic)),
+            Command::DeleteTopic(request) => Reply::DeleteTopic(self.delete(&request.topic)),
+            Command::Append(request) => Reply::Append(self.append(request)),
+            Command::Take(request) => Reply::Take(self.take(request)),
+            Command::TakeWait(request) => Reply::TakeWait(self.take(request)),
+        }
+    }
+
+    fn find(&mut self, name: &str) -> Result<&mut (u64, String, VecDeque<Message>, u64), Error> {
+        self.topics.iter_mut().find(|topic| topic.1 == name).ok_or(Error::NotFound)
+    }
+
+    fn create(&mut self, name: &str) -> Result<CreateTopicResponse, Error> {
+        if self.find(name).is_ok() {
+            return Err(Error::Exists);
+        }
+        self.made += 1;
+        self.topics.push((self.made, name.to_owned(), VecDeque::new(), 0));
+        Ok(CreateTopicResponse { created: self.made })
+    }
+
+    fn delete(&mut self, name: &str) -> Result<DeleteTopicResponse, Error> {
+        let deleted = number(self.find(name)?.2.len());
+        self.topics.retain(|topic| topic.1 != name);
+        Ok(DeleteTopicResponse { deleted })
+    }
+
+    fn append(&mut self, request: &AppendRequest) -> Result<AppendResponse, Error> {
+        let (_, _, messages, ever) = self.find(&request.topic)?;
+        let first_id = *ever + 1;
+        for body in &request.messages {
+            *ever += 1;
+            messages.push_back(Message { id: *ever, body: body.clone() });
+        }
+        Ok(AppendResponse { first_id })
+    }
+
+    fn take(&mut self, request: &TakeRequest) -> Result<TakeResponse, Error> {
+        let messages = self.peek(&request.topic, request.max)?;
+        self.find(&request.topic)?.2.drain(..messages.len());
+        Ok(TakeResponse { messages })
+    }
+
+    fn peek(&mut self, name: &str, max: u32) -> Result<Vec<Message>, Error> {
+        let max = usize::try_from(max).unwrap_or(usize::MAX).max(1);
+        Ok(self.find(name)?.2.iter().take(max).cloned().collect())
+    }
+
+    fn query(&mut self, query: &Query) -> Answer {
+        match query {
+            Query::Topics => {
+                let topic =
+                    |(created, name, messages, _): &(u64, String, VecDeque<Message>, u64)| {
+                        let bytes = messages.iter().map(|message| number(message.body.len())).sum();
+                        let (name, length) = (name.clone(), number(messages.len()));
+                        Topic { name, created: *created, length, bytes }
+                    };
+                Answer::Topics(self.topics.iter().map(topic).collect())
+            }
+            Query::Length { topic } => {
+                Answer::Length(self.find(topic).map(|topic| number(topic.2.len())))
+            }
+            Query::Peek { topic, max } => Answer::Peek(self.peek(topic, *max)),
+        }
+    }
+}
+
+fn number(length: usize) -> u64 {
+    u64::try_from(length).expect("a length fits")
+}
+
+#[cfg(test)]
+mod tests {
+    use quorate_proto::v1::CreateTopicRequest;
+
+    use super::*;
+
+    /// Returns a command that is applied at index `at` and overlaps no other.
+    fn done(at: u64, command: Command, reply: Reply) -> TopicOperation {
+        let exchange = Exchange::Command(command, Some(reply));
+        TopicOperation { invoked: at * 10, returned: Some(at * 10 + 5), index: Some(at), exchange }
+    }
+
+    fn create(at: u64) -> TopicOperation {
+        let command = Command::CreateTopic(CreateTopicRequest { topic: "t".into() });
+        done(at, command, Reply::CreateTopic(Ok(CreateTopicResponse { created: 1 })))
+    }
+
+    fn append(at: u64, first_id: u64, messages: &[&'static str]) -> TopicOperation {
+        let messages = messages.iter().map(|message| (*message).into()).collect();
+        let command = Command::Append(AppendRequest { topic: "t".into(), messages });
+        done(at, command, Reply::Append(Ok(AppendResponse { first_id })))
+    }
+
+    fn take(at: u64, max: u32, messages: &[(u64, &'static str)]) -> TopicOperation {
+        let message = |(id, body): &(u64, &'static str)| Message { id: *id, body: (*body).into() };
+        let messages = messages.iter().map(message).collect();
+        let command = Command::Take(TakeRequest { topic: "t".into(), max });
+        done(at, command, Reply::Take(Ok(TakeResponse { messages })))
+    }
+
+    #[track_caller]
+    fn is_wrong(operations: &[TopicOperation], part: &str) {
+        let error = check(operations).expect_err("it is wrong");
+        assert!(error.contains(part), "{error}");
+    }
+
+    #[test]
+    fn a_valid_history_is_accepted() {
+        let mut unknown = take(4, 1, &[]);
+        unknown.returned = None;
+        unknown.exchange =
+            Exchange::Command(Command::Take(TakeRequest { topic: "t".into(), max: 1 }), None);
+        let operations = [
+            create(1),
+            append(2, 1, &["a", "b", "c"]),
+            take(3, 1, &[(1, "a")]),
+            unknown,
+            take(5, 9, &[(3, "c")]),
+            take(6, 1, &[]),
+        ];
+        assert_eq!(check(&operations), Ok(()));
+    }
+
+    #[test]
+    fn a_message_that_is_taken_twice_is_seen_without_the_log() {
+        let mut operations =
+            [create(1), append(2, 1, &["a"]), take(3, 1, &[(1, "a")]), take(4, 1, &[(1, "a")])];
+        is_wrong(&operations, "taken twice, by 2 and 3");
+        operations[3].index = None;
+        is_wrong(&operations, "taken twice, by 2 and 3");
+    }
+
+    #[test]
+    fn a_take_without_an_earlier_append_is_detected() {
+        is_wrong(&[create(1), take(2, 1, &[(1, "x")])], "never appended");
+        let early = [create(1), take(2, 1, &[(1, "a")]), append(3, 1, &["a"])];
+        is_wrong(&early, "before it was appended");
+    }
+
+    #[test]
+    fn lost_and_reordered_messages_are_detected() {
+        let appended = || [create(1), append(2, 1, &["a", "b"])].to_vec();
+        let with = |taken: &[TopicOperation]| [appended(), taken.to_vec()].concat();
+        is_wrong(&with(&[take(3, 1, &[(2, "b")])]), "the model expects");
+        is_wrong(&with(&[take(3, 2, &[(1, "b"), (2, "a")])]), "the model expects");
+        is_wrong(&with(&[take(3, 1, &[])]), "the model expects");
+        is_wrong(&[create(1), append(2, 2, &["a"])], "the model expects");
+        let (query, answer) = (Query::Topics, Some(Answer::Topics(vec![])));
+        let exchange = Exchange::Query(query, answer);
+        let list = TopicOperation { invoked: 30, returned: Some(35), index: Some(2), exchange };
+        is_wrong(&with(&[list]), "Topics after Some(2) was answered");
+        let mut never = take(3, 1, &[(1, "a")]);
+        never.index = None;
+        is_wrong(&with(&[never]), "was answered but never applied");
+    }
+}

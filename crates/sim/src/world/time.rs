@@ -1,0 +1,190 @@
+//! Simulated time: the event queue and the clocks of the members.
+//!
+//! The world's time passes evenly. A member's clock may run slow or fast, stop, or jump in either
+//! direction. The core must remain safe in all these cases.
+
+use std::cmp::Reverse;
+use std::collections::BinaryHeap;
+use std::time::Duration;
+
+use quorate_raft::Instant;
+
+/// Simulated time in microseconds since the run began.
+pub(crate) type Time = u64;
+
+/// A queue of events, ordered by time and then by insertion.
+#[derive(Debug)]
+pub(crate) struct Queue<E> {
+    order: BinaryHeap<Reverse<(Time, u64, usize)>>,
+    events: Vec<Option<E>>,
+    free: Vec<usize>,
+    pushed: u64,
+}
+
+impl<E> Queue<E> {
+    pub(crate) fn new() -> Self {
+        Self { order: BinaryHeap::new(), events: Vec::new(), free: Vec::new(), pushed: 0 }
+    }
+
+    /// Schedules `event` at `time`.
+    pub(crate) fn push(&mut self, time: Time, event: E) {
+        let slot = match self.free.pop() {
+            Some(slot) => {
+                self.events[slot] = Some(event);
+                slot
+            }
+            None => {
+                self.events.push(Some(event));
+                self.events.len() - 1
+            }
+        };
+        self.order.push(Reverse((time, self.pushed, slot)));
+        self.pushed += 1;
+    }
+
+    /// Removes and returns the next event.
+    pub(crate) fn pop(&mut self) -> Option<(Time, E)> {
+        let Reverse((time, _, slot)) = self.order.pop()?;
+        self.free.push(slot);
+        let event = self.events[slot].take().expect("a slot in the order is filled");
+        Some((time, event))
+    }
+}
+
+/// The rate of a correct clock, in thousandths.
+pub(crate) const NORMAL_RATE: u64 = 1000;
+
+/// The largest backward jump that `heal_without_jump` leaves uncorrected.
+const CAUGHT_UP_MAX: Time = 5_000_000;
+
+/// A clock that shows `local` at the world's time `at`, and then advances at `rate` thousandths.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Clock {
+    at: Time,
+    local: Time,
+    rate: u64,
+    /// The highest time that the clock has shown.
+    latest: Time,
+}
+
+impl Clock {
+    pub(crate) const fn new() -> Self {
+        // Start far from zero, so that the clock can jump backwards.
+        const START: Time = 400 * 24 * 3600 * 1_000_000;
+        Self { at: 0, local: START, rate: NORMAL_RATE, latest: START }
+    }
+
+    fn show(&self, now: Time) -> Time {
+        self.local + (now - self.at) * self.rate / NORMAL_RATE
+    }
+
+    /// Returns the clock's reading at the world's time `now`.
+    pub(crate) fn now(&self, now: Time) -> Instant {
+        Instant::new(Duration::from_micros(self.show(now)))
+    }
+
+    /// Returns the world's time at which the clock reaches `deadline`, but not before `now`.
+    /// Returns `None` if it never will.
+    pub(crate) fn when(&self, now: Time, deadline: Instant) -> Option<Time> {
+        let deadline = u64::try_from(deadline.since_origin().as_nanos().div_ceil(1000)).ok()?;
+        let left = deadline.saturating_sub(self.local);
+        if self.show(now) >= deadline {
+            return Some(now);
+        }
+        let wait = left.checked_mul(NORMAL_RATE)?.checked_add(self.rate.saturating_sub(1))?;
+        Some(now.max(self.at.checked_add(wait.checked_div(self.rate)?)?))
+    }
+
+    /// Moves the clock by `by` microseconds, saturating at zero.
+    pub(crate) fn jump(&mut self, now: Time, by: i64) {
+        self.run_at(now, self.rate);
+        self.local = self.local.saturating_add_signed(by);
+        self.latest = self.latest.max(self.local);
+    }
+
+    /// Changes the rate of the clock.
+    pub(crate) fn run_at(&mut self, now: Time, rate: u64) {
+        self.local = self.show(now);
+        self.latest = self.latest.max(self.local);
+        self.at = now;
+        self.rate = rate;
+    }
+
+    /// Restores the normal rate without a jump, which would break leases. The clock still jumps if
+    /// it went back by more than `CAUGHT_UP_MAX`.
+    pub(crate) fn heal_without_jump(&mut self, now: Time) {
+        if self.latest.saturating_sub(self.show(now)) > CAUGHT_UP_MAX {
+            self.heal(now);
+        } else {
+            self.run_at(now, NORMAL_RATE);
+        }
+    }
+
+    /// Restores the normal rate and advances the clock to the highest time that it has shown.
+    pub(crate) fn heal(&mut self, now: Time) {
+        self.run_at(now, NORMAL_RATE);
+        self.local = self.latest;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_deadline_comes_when_the_clock_shows_it() {
+        let mut clock = Clock::new();
+        for rate in [500, 1000, 1999, 3] {
+            clock.run_at(1_000_000, rate);
+            let deadline = clock.now(1_000_000).after(Duration::from_millis(7));
+            let at = clock.when(1_000_000, deadline).expect("the clock runs");
+            assert!(clock.now(at) >= deadline, "{rate}");
+            assert!(clock.now(at - 1) < deadline, "{rate}");
+        }
+    }
+
+    #[test]
+    fn a_stopped_clock_never_reaches_a_future_deadline() {
+        let mut clock = Clock::new();
+        clock.run_at(50, 0);
+        let shown = clock.now(50);
+        assert_eq!(clock.now(9_999_999), shown);
+        assert_eq!(clock.when(100, shown.after(Duration::from_micros(1))), None);
+        assert_eq!(clock.when(100, shown), Some(100));
+        assert_eq!(clock.when(100, Instant::NEVER), None);
+    }
+
+    #[test]
+    fn a_healed_clock_shows_nothing_twice() {
+        let mut clock = Clock::new();
+        clock.jump(10, 5_000_000);
+        let shown = clock.now(20);
+        clock.jump(20, -9_000_000);
+        assert!(clock.now(20) < shown);
+        clock.heal(30);
+        assert!(clock.now(30) >= shown);
+    }
+
+    #[test]
+    fn a_clock_that_others_rely_on_is_healed_without_a_jump() {
+        let mut clock = Clock::new();
+        clock.jump(10, -1_000_000);
+        clock.run_at(10, 500);
+        let shown = clock.now(30);
+        clock.heal_without_jump(30);
+        assert_eq!(clock.now(30), shown);
+        assert_eq!(clock.now(40), shown.after(Duration::from_micros(10)));
+    }
+
+    #[test]
+    fn events_come_by_time_then_by_arrival() {
+        let mut queue = Queue::new();
+        for (time, event) in [(5, "c"), (1, "a"), (5, "d"), (1, "b")] {
+            queue.push(time, event);
+        }
+        let order: Vec<_> = std::iter::from_fn(|| queue.pop()).collect();
+        assert_eq!(order, [(1, "a"), (1, "b"), (5, "c"), (5, "d")]);
+        queue.push(9, "e");
+        assert_eq!(queue.events.len(), 4, "slots are used again");
+    }
+}

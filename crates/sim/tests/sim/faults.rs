@@ -1,0 +1,104 @@
+//! Runs each kind of fault separately and all kinds together, and tests slow replication.
+
+use std::num::NonZero;
+use std::sync::Mutex;
+use std::thread;
+
+use quorate_sim::{Action, Fault, Kind, Mark, Marks, Profile, Rates, Schedule, run};
+
+use crate::SECOND;
+
+/// The duration of the fault phase, in seconds.
+const SECONDS: u64 = 12;
+
+/// The number of runs for each profile.
+const RUNS: usize = 2;
+
+/// Returns the first seeds of a profile whose schedules contain a fault.
+fn seeds(profile: Profile) -> impl Iterator<Item = (u64, Schedule)> {
+    let draw = move |seed| (seed, Schedule::generate(&profile, seed, Some(SECONDS * SECOND)));
+    let has_faults =
+        |schedule: &Schedule| !schedule.faults.is_empty() || schedule.rates != Rates::default();
+    (1..1000).map(draw).filter(move |(_, schedule)| has_faults(schedule)).take(RUNS)
+}
+
+/// Runs a schedule and returns a report if it fails.
+fn failure(profile: Profile, seed: u64, schedule: &Schedule) -> Option<String> {
+    let outcome = run(schedule);
+    let failure = outcome.failure?;
+    let (seconds, micros) = (failure.at / SECOND, failure.at % SECOND);
+    let name = profile.name();
+    Some(format!(
+        "{name}, seed {seed}: {} at {seconds}.{micros:06} s, event {}: {}\n  again: cargo run \
+         --profile mutants -p quorate-sim --example hunt -- --profile {name} --first {seed} \
+         --seeds 1 --seconds {SECONDS}",
+        failure.checker, failure.event, failure.message
+    ))
+}
+
+#[test]
+fn every_kind_has_schedules_with_faults() {
+    for kind in Kind::ALL {
+        assert_eq!(seeds(Profile::Only(*kind)).count(), RUNS, "{kind}");
+    }
+}
+
+#[test]
+fn the_cluster_survives_each_kind_and_all_together() {
+    let profiles = Kind::ALL.iter().map(|kind| Profile::Only(*kind)).chain([Profile::Storm]);
+    let runs =
+        Mutex::new(profiles.flat_map(|profile| {
+            seeds(profile).map(move |(seed, schedule)| (profile, seed, schedule))
+        }));
+    let failures = Mutex::new(Vec::new());
+    let work = || {
+        loop {
+            let next = runs.lock().expect("the lock is not poisoned").next();
+            let Some((profile, seed, schedule)) = next else { return };
+            if let Some(failure) = failure(profile, seed, &schedule) {
+                failures.lock().expect("the lock is not poisoned").push(failure);
+            }
+        }
+    };
+    thread::scope(|scope| {
+        for _ in 0..thread::available_parallelism().map_or(1, NonZero::get) {
+            scope.spawn(work);
+        }
+    });
+    let mut failures = failures.into_inner().expect("the lock is not poisoned");
+    failures.sort();
+    assert!(failures.is_empty(), "{} runs failed:\n{}", failures.len(), failures.join("\n"));
+}
+
+/// Thousands of entries are replicated one at a time. That lasts longer than a minute, but is not a
+/// liveness failure.
+#[test]
+fn a_lagging_member_has_time_to_catch_up() {
+    let mut longest = 0;
+    for seed in 1..=3 {
+        let mut schedule = Schedule::generate(&Profile::Calm, seed, Some(150 * SECOND));
+        let settings = &mut schedule.settings;
+        (settings.members, settings.snapshot_bytes) = (3, 0);
+        (settings.append_entries, settings.inflight, settings.proposals) = (1, 1, 10);
+        (settings.latency, settings.jitter, settings.disk) = (4_000, 500, 2_000);
+        let action = Action::Restart { member: 3, down: 148 * SECOND };
+        schedule.faults = vec![Fault { at: 2 * SECOND, action }];
+        let outcome = run(&schedule);
+        assert_eq!(outcome.failure, None, "seed {seed}");
+        longest = longest.max(outcome.simulated - 150 * SECOND);
+    }
+    assert!(longest > 65 * SECOND, "{longest} us were enough");
+}
+
+/// Large entries need longer than an election timeout on these links.
+#[test]
+fn a_healthy_leader_keeps_its_leadership_on_slow_links() {
+    let mut marks = Marks::default();
+    for seed in 1..=8 {
+        let schedule = Schedule::generate(&Profile::Only(Kind::SlowLink), seed, Some(20 * SECOND));
+        let outcome = run(&schedule);
+        assert_eq!(outcome.failure, None, "seed {seed}");
+        marks.merge(&outcome.marks);
+    }
+    assert!(0 < marks.count(Mark::Queued), "no link was so busy that entries waited");
+}

@@ -1,0 +1,12 @@
+//! The integration tests of the simulator.
+
+mod determinism;
+mod faults;
+mod history;
+mod leases;
+mod membership;
+mod own_machine;
+mod sessions;
+mod shrink;
+
+const SECOND: u64 = 1_000_000;
