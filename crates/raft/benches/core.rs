@@ -1,9 +1,8 @@
-//! How many entries three members commit in a second, in one thread and in memory.
+//! Measures the entries per second that three members commit, in one thread and in memory.
 //!
-//! The bench carries no payload, touches no disk and no network: writes count as durable at once,
-//! and messages move from one outbox to the next inbox. What it measures is the arithmetic of
-//! consensus alone, which must never be what a cluster waits for. A constant number of proposals is
-//! outstanding; as many as were committed are proposed anew.
+//! There are no payloads, disks or networks: writes are durable immediately, and messages are
+//! passed directly. This isolates the cost of consensus, which must never be the bottleneck. The
+//! number of outstanding proposals is constant.
 //!
 //! `cargo bench -p quorate-raft`
 #![expect(clippy::print_stdout, reason = "a bench prints its figures")]
@@ -15,10 +14,10 @@ use quorate_raft::{
     Restored, Sizes,
 };
 
-/// How long a variant runs.
+/// The duration of each variant.
 const RUN: Duration = Duration::from_secs(2);
 
-/// Entries of a hundred bytes, as far as the limits are concerned.
+/// Reports a size of 100 bytes for every entry.
 struct HundredBytes;
 
 impl Sizes for HundredBytes {
@@ -60,7 +59,7 @@ impl Cluster {
                 memberships: vec![(Index::ZERO, Membership::of_voters(ids.iter().copied()))],
                 founders: Membership::default(),
             };
-            Raft::new(config, restored, Instant::default()).expect("the settings are sound")
+            Raft::new(config, restored, Instant::default()).expect("the settings are valid")
         });
         Self {
             members: members.collect(),
@@ -71,7 +70,7 @@ impl Cluster {
         }
     }
 
-    /// The place of the leader, after an election.
+    /// Elects a leader and returns its position.
     fn elect(&mut self) -> usize {
         loop {
             if let Some(leader) = self.members.iter().position(Raft::is_leader) {
@@ -89,7 +88,7 @@ impl Cluster {
         }
     }
 
-    /// Takes what a member has to do; the disk is infinitely fast.
+    /// Processes a member's output, with an infinitely fast disk.
     fn drain(&mut self, place: usize) {
         let member = &mut self.members[place];
         while member.has_ready() {
@@ -108,7 +107,7 @@ impl Cluster {
         }
     }
 
-    /// Delivers all that is under way; answers come with the next call.
+    /// Delivers all messages in flight. The next call delivers the replies.
     fn deliver(&mut self) {
         let mut moving = core::mem::take(&mut self.moving);
         core::mem::swap(&mut moving, &mut self.network);
@@ -140,7 +139,7 @@ fn run(name: &str, outstanding: u64, batch_max: u64) {
                 let proposed = cluster.members[leader].propose(cluster.now, batch);
                 assert!(proposed.is_ok(), "the leader stays");
                 room -= batch;
-                // A caller that hands over single batches sends them singly too.
+                // Send each batch separately, as a caller that proposes them separately would.
                 if batch_max < outstanding {
                     cluster.drain(leader);
                 }

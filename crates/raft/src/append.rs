@@ -14,10 +14,14 @@ use crate::trail::Trail;
 use crate::types::{EntryId, Index, Term};
 
 impl Follower {
-    /// Entries from the leader followed, in valid form.
+    /// Handles a validated AppendEntries from the current leader (§5.3).
+    ///
+    /// The follower acknowledges and commits only the entries that *this* message verifies. Later
+    /// entries in its log may still conflict with the leader's.
     pub(crate) fn on_append(&mut self, core: &mut Core, append: &Append) {
         let (previous, base) = (append.previous, core.trail.base());
-        // What is up to the base is committed, so the leader's is the same.
+        // Figure 2, AppendEntries 2: reject unless the log has `previous` (prevLogIndex,
+        // prevLogTerm). Entries before the base are committed, so they match the leader's.
         if base.index <= previous.index && core.trail.term_at(previous.index) != Some(previous.term)
         {
             self.refuse(core, previous);
@@ -31,7 +35,7 @@ impl Follower {
             }
             core.splice(append, first);
         }
-        assert!(last <= core.trail.last_index(), "all entries of the message are here now");
+        assert!(last <= core.trail.last_index(), "the log now has all entries of the append");
         core.commit_to(append.commit.min(last));
         if core.commit <= last {
             self.following_mut().is_disputed = false;
@@ -39,20 +43,20 @@ impl Follower {
         self.acknowledge(core, last);
     }
 
-    /// The entry before the new ones is not here.
+    /// Rejects an append because the log does not contain `previous`.
     fn refuse(&self, core: &mut Core, previous: EntryId) {
         let hint = core.trail.last_at_or_below(previous.index, previous.term);
         let hint = hint.expect("the leader's terms do not fall below that of a committed entry");
-        assert!(hint != previous, "a refused entry is not its own hint");
+        assert!(hint != previous, "the hint differs from the rejected entry");
         core.emit(Event::AppendRefused { previous, hint });
-        let leader = self.leader().expect("an append comes from the leader followed");
+        let leader = self.leader().expect("an append comes from the current leader");
         core.send(leader, Message::AppendRejected { refused: previous.index, hint });
     }
 }
 
 impl Trail {
-    /// Returns the index of an entry up to `settled` that the log of the append's sender cannot
-    /// have. Entries before the base are not compared.
+    /// Returns the index of an entry up to `settled` that the sender of `append` cannot have.
+    /// Entries before the base are not compared.
     pub(crate) fn contradicted_by(&self, append: &Append, settled: Index) -> Option<Index> {
         if self.is_contradicted_by(append.previous, settled) {
             return Some(settled.min(append.previous.index));
@@ -65,8 +69,8 @@ impl Trail {
         first.filter(|first| *first <= settled)
     }
 
-    /// Returns whether a log with `entry` lacks one of the entries up to `settled`. The terms of a
-    /// log never fall, so an entry behind `settled` shows the least that its log has there.
+    /// Returns whether a log that contains `entry` must lack one of the entries up to `settled`.
+    /// Terms never decrease along a log, so a later entry bounds the terms of all earlier ones.
     pub(crate) fn is_contradicted_by(&self, entry: EntryId, settled: Index) -> bool {
         if settled < entry.index {
             entry.term < self.entry(settled).term
@@ -76,7 +80,7 @@ impl Trail {
     }
 }
 
-/// Whether an append of a leader of `term` has a possible form.
+/// Checks that an append from the leader of `term` is well-formed.
 pub(crate) fn check(term: Term, append: &Append) -> Result<(), Misbehaviour> {
     check_entry(term, append.previous)?;
     check_number(append.commit.value())?;
@@ -104,7 +108,7 @@ pub(crate) fn check(term: Term, append: &Append) -> Result<(), Misbehaviour> {
     Ok(())
 }
 
-/// Whether an entry can be in the log of a member of `term`.
+/// Checks that the log of a member in `term` can contain `entry`.
 pub(crate) fn check_entry(term: Term, entry: EntryId) -> Result<(), Misbehaviour> {
     check_number(entry.index.value())?;
     if term < entry.term {
@@ -116,7 +120,7 @@ pub(crate) fn check_entry(term: Term, entry: EntryId) -> Result<(), Misbehaviour
     Ok(())
 }
 
-/// Whether a number is in the range that any run of any length stays in.
+/// Checks that a term or an index does not exceed [`NUMBER_MAX`].
 pub(crate) const fn check_number(number: u64) -> Result<(), Misbehaviour> {
     if NUMBER_MAX < number { Err(Misbehaviour::NumberTooLarge) } else { Ok(()) }
 }

@@ -1,4 +1,4 @@
-//! The two steps of an election: asking whether it could succeed, and standing for it.
+//! The two phases of an election: the pre-vote and the vote.
 
 use alloc::collections::BTreeMap;
 
@@ -9,46 +9,45 @@ use crate::message::{Message, Verdict};
 use crate::raft::Transition;
 use crate::types::{Instant, NodeId, Term};
 
-/// A member that asks for pre-votes (thesis 9.6). Nothing about it is durable and nobody's term
-/// rises, so asking too often is harmless.
+/// A member that requests pre-votes (thesis 9.6). A pre-vote persists nothing and raises no term,
+/// so frequent attempts are harmless.
 #[derive(Clone, Debug)]
 pub(crate) struct PreCandidate {
-    /// Which others would vote for it, by seat, and when they said so. A grant means that the voter
-    /// heard no leader just then, so it is worth nothing after `election_timeout_min`: else grants
-    /// of moments far apart would make a quorum that was never without a leader.
+    /// The time of each granted pre-vote, by [`Core::voter_id`]. A grant only shows that the voter
+    /// had no leader at that time, so it expires after `election_timeout_min`. Otherwise grants
+    /// from different times could form a quorum that was never without a leader.
     granted: BTreeMap<NodeId, Instant>,
-    /// When to ask again.
+    /// The time of the next retry.
     due: Instant,
-    /// How many rounds in a row brought no answer, the present one included. Reset by an answer and
-    /// by a new connection.
+    /// The number of consecutive rounds without a reply, including the current one. A reply or a
+    /// new connection resets it.
     unanswered: u32,
-    /// The leader that it followed in this term and what is owed to it, in case it is heard again.
+    /// The follower state of this term, kept in case the leader makes contact again.
     pub(crate) following: Option<Following>,
 }
 
-/// A member that stands for election (§5.2).
+/// A member that requests votes (§5.2).
 #[derive(Clone, Debug)]
 pub(crate) struct Candidate {
-    /// Who voted for it, by seat ([`Core::seat`]). Itself among them as soon as its own vote is
-    /// durable, and not before.
+    /// The members that granted their vote, by [`Core::voter_id`]. The candidate is added once its
+    /// own vote is durable.
     pub(crate) granted: BTreeMap<NodeId, NodeId>,
-    /// When to give up and ask for pre-votes again, if its own vote is durable by then.
+    /// The time at which the election times out.
     due: Instant,
-    /// Who wished this election.
     called: Called,
 }
 
-/// Who wished an election.
+/// The trigger of an election.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Called {
-    /// The candidate, which heard no leader.
+    /// The candidate's election timer expired.
     ByItself,
-    /// The leader, which hands over to the candidate.
+    /// The leader is transferring leadership to the candidate.
     ByLeader,
 }
 
 impl PreCandidate {
-    /// Begins to ask, having followed a leader in this term or not.
+    /// Starts the first round of pre-vote requests.
     pub(crate) fn new(core: &mut Core, following: Option<Following>) -> Self {
         let due = core.draw_pre_vote_due(0);
         let pre_candidate = Self { granted: BTreeMap::new(), due, unanswered: 1, following };
@@ -56,8 +55,8 @@ impl PreCandidate {
         pre_candidate
     }
 
-    /// Whether the election could succeed. Pre-votes need no disk, so its own counts at once,
-    /// unless it has promised a leader not to stand.
+    /// Returns [`Transition::Campaign`] if a quorum granted pre-votes and no lease promise is in
+    /// effect. The member's own pre-vote needs no disk write, so it is included immediately.
     pub(crate) fn wish(&self, core: &Core) -> Transition {
         if core.is_promised() {
             return Transition::Stay;
@@ -69,12 +68,12 @@ impl PreCandidate {
         }
     }
 
-    /// When to ask again.
+    /// Returns the time of the next retry.
     pub(crate) const fn deadline(&self) -> Instant {
         self.due
     }
 
-    /// Time has passed: asks again those who did not agree.
+    /// Resends the request to the voters that have not granted it, if a retry is due.
     pub(crate) fn on_timeout(&mut self, core: &mut Core) -> Transition {
         if core.now < self.due {
             return Transition::Stay;
@@ -88,13 +87,13 @@ impl PreCandidate {
         self.wish(core)
     }
 
-    /// A connection was made: asks again soon, if it hurries.
+    /// Brings the next retry forward if fast elections are in effect.
     pub(crate) fn on_connected(&mut self, core: &mut Core) {
         self.unanswered = 0;
         self.due = self.due.min(draw_connected_due(core));
     }
 
-    /// An answer came.
+    /// Records a reply and tallies the pre-votes.
     pub(crate) fn on_pre_vote_reply(
         &mut self,
         core: &mut Core,
@@ -116,7 +115,7 @@ impl PreCandidate {
         }
     }
 
-    /// Whether `id` agreed lately enough.
+    /// Returns whether `id` granted a pre-vote that has not expired.
     fn is_granted(&self, core: &Core, id: NodeId) -> bool {
         let lifetime = core.config.election_timeout_min;
         self.granted.get(&id).is_some_and(|&at| core.now.since(at) < lifetime)
@@ -133,17 +132,17 @@ impl PreCandidate {
 }
 
 impl Candidate {
-    /// A candidacy whose vote for itself is on its way to the disk; nobody is asked yet.
+    /// Creates a candidate. It requests no votes until its own vote is durable.
     pub(crate) fn new(core: &mut Core, called: Called) -> Self {
         Self { granted: BTreeMap::new(), due: core.draw_candidacy_due(), called }
     }
 
-    /// Whether its own vote is durable. Nobody is asked before.
     fn is_standing(&self, core: &Core) -> bool {
         self.granted.contains_key(&core.seat(core.id()))
     }
 
-    /// Whether the election is won: by a quorum of durable votes, its own among them.
+    /// Figure 2, Candidates: become leader with votes from a majority. The candidate's own vote
+    /// must be durable too.
     fn wish(&self, core: &Core) -> Transition {
         if self.is_standing(core) && core.elects(|id| self.granted.contains_key(&id)) {
             Transition::Lead
@@ -152,14 +151,16 @@ impl Candidate {
         }
     }
 
-    /// When to give up.
+    /// Returns the time at which the election times out.
     pub(crate) const fn deadline(&self) -> Instant {
         self.due
     }
 
-    /// Time has passed: the votes were split or lost. A new try begins with pre-votes. But as long
-    /// as its own vote is on the way to the disk, nobody was asked. To give up then would put one
-    /// more vote in the disk's queue: on a slow disk the term would rise for ever.
+    /// Figure 2, Candidates: if the election timeout elapses, start a new election.
+    ///
+    /// The new election starts with pre-votes. A candidate whose own vote is not durable yet keeps
+    /// waiting. Otherwise each retry would queue another write, and on a slow disk the term would
+    /// increase without bound.
     pub(crate) fn on_timeout(&mut self, core: &mut Core) -> Transition {
         if core.now < self.due {
             return Transition::Stay;
@@ -174,15 +175,15 @@ impl Candidate {
         Transition::PreCampaign(CampaignCause::NoLeader)
     }
 
-    /// Its own vote may have become durable; then it asks the others, with the last entry that is
-    /// durable too.
+    /// Figure 2, Candidates: send RequestVote to all other voters. The requests wait until the
+    /// candidate's own vote is durable.
     pub(crate) fn on_persisted(&mut self, core: &mut Core) -> Transition {
         if !core.is_hard_state_durable() || self.is_standing(core) {
             return Transition::Stay;
         }
         self.granted.insert(core.seat(core.id()), core.id());
         assert_eq!(core.hard_state.vote, Some(core.id()), "a candidate votes for itself");
-        // The others' time to answer begins now: what this disk took is not on their account.
+        // Restart the timer, so that the local disk write does not shorten the time to reply.
         self.due = core.draw_candidacy_due();
         for peer in other_voters(core) {
             self.ask(core, peer);
@@ -190,7 +191,7 @@ impl Candidate {
         self.wish(core)
     }
 
-    /// A connection to a voter was made: what was sent before is lost.
+    /// Resends the vote request on a new connection, because the earlier request may be lost.
     pub(crate) fn on_connected(&self, core: &mut Core, peer: NodeId) {
         let seat = core.seat(peer);
         let is_asked = self.is_standing(core) && core.electorate().is_voter(seat);
@@ -199,7 +200,7 @@ impl Candidate {
         }
     }
 
-    /// An answer of this term came.
+    /// Records a reply from the current term and tallies the votes.
     pub(crate) fn on_vote_reply(
         &mut self,
         core: &mut Core,
@@ -208,7 +209,7 @@ impl Candidate {
     ) -> Transition {
         match granted {
             Verdict::Refused => Transition::Stay,
-            // Nobody can vote before being asked, and asking waits for the own vote.
+            // No request has been sent yet, so a correct peer cannot have granted its vote.
             Verdict::Granted if !self.is_standing(core) => {
                 let what = Misbehaviour::GrantImpossible;
                 core.emit(Event::PeerMisbehaved { peer: from, what });
@@ -228,7 +229,7 @@ impl Candidate {
     }
 }
 
-/// Returns those whose votes elect this member, but for itself.
+/// Returns the electorate without this member.
 pub(crate) fn other_voters(core: &Core) -> alloc::vec::Vec<NodeId> {
     let electorate = core.electorate();
     let voters = electorate.incoming.union(&electorate.outgoing);

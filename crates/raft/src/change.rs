@@ -1,17 +1,17 @@
-//! Changes of membership while serving (§6, thesis 4), by joint consensus alone.
+//! Online membership changes by joint consensus (§6, thesis 4).
 //!
-//! A change of voters takes two entries: one that makes the membership joint, and one that ends the
-//! change, which the leader appends by itself once the first is committed. Whoever leads then does
-//! so, be it another by now; it knows from its log. A change that leaves the voters as they are
-//! takes one entry.
+//! A change of voters needs two entries: the joint membership and the final one. Once the joint
+//! entry is committed, the leader appends the final entry automatically. A new leader finds an
+//! unfinished change in its log and completes it. A change that keeps the same voters needs only
+//! one entry.
 //!
 //! Invariants:
 //!
-//! - The leader has one uncommitted membership entry at most, and none before an entry of its term
-//!   is committed.
-//! - Its peers are the other members, and those removed a moment ago.
-//! - Who is no voter for the leader gets only what is committed. So a log that is longer than that
-//!   of everyone who can be elected is that of a voter, who can be elected itself.
+//! - The leader appends a membership entry only after the previous one and an entry of its own term
+//!   are committed.
+//! - The leader's peers are the other members and recently removed members.
+//! - Non-voters receive only committed entries. Their logs can therefore never be longer than the
+//!   log of every electable voter.
 
 use alloc::collections::BTreeSet;
 
@@ -25,31 +25,30 @@ use crate::ready::{Proposed, Standing};
 use crate::target::{ChangeError, Target};
 use crate::types::{EntryId, Index, Instant, NodeId};
 
-/// How many committed entries a learner may lack to be made a voter: it has them in a moment, and
-/// holds up no commit until then.
+/// The maximum number of committed entries that a learner may lack when it is promoted. A learner
+/// within this limit catches up quickly enough not to delay commits.
 const CATCH_UP_MAX: u64 = 4096;
 
-/// A peer that is no member any more.
+/// A removed member that still receives entries, so that it learns of its removal.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Departure {
     /// The entry that removed it.
     index: Index,
-    /// When it gets no more entries, whether it knows of its removal or not; `NEVER` as long as the
-    /// removal is not committed.
+    /// The time at which replication to the peer stops, or `NEVER` until the removal is committed.
     until: Instant,
 }
 
 impl Raft {
-    /// Begins to change the membership, if this member leads and the change can be carried through.
-    /// The new membership counts from now on. If its voters are others, the change ends by itself
-    /// with a second entry; until then [`Raft::is_change_pending`].
+    /// Starts a membership change on the leader. The new membership is in effect immediately. If
+    /// the voters change, a second entry completes the change automatically; see
+    /// [`Raft::is_change_pending`].
     ///
-    /// A member becomes a voter only after it was a learner and has caught up. A leader that is no
-    /// voter of the new membership leads until the change is committed, and hands over then.
+    /// Only a learner that has caught up can become a voter. A leader that loses its vote keeps
+    /// leading until the change is committed, and then transfers leadership.
     ///
     /// # Errors
     ///
-    /// What speaks against the change; nothing has changed then.
+    /// Returns the reason if the change is rejected. The membership is then unchanged.
     pub fn change_membership(
         &mut self,
         now: Instant,
@@ -64,27 +63,25 @@ impl Raft {
         }
     }
 
-    /// The membership that the entry at `index` brought, if there is one: the payload of that entry
-    /// tells it.
+    /// Returns the membership stored at `index`, if that is a membership entry.
     #[must_use]
     pub fn membership_at(&self, index: Index) -> Option<&Membership> {
         self.core.memberships.at(index)
     }
 
-    /// The entry of the membership that counts.
+    /// Returns the log index of the current membership.
     #[must_use]
     pub fn membership_index(&self) -> Index {
         self.core.memberships.current_index()
     }
 
-    /// Whether a change of membership has not ended: the membership is joint, or not committed as
-    /// far as this member knows.
+    /// Returns whether the current membership is joint, or is not known to be committed.
     #[must_use]
     pub fn is_change_pending(&self) -> bool {
         self.commit() < self.membership_index() || self.membership().is_joint()
     }
 
-    /// What this member is by the membership that counts here.
+    /// Returns whether this node is a voter, a learner or a non-member in the current membership.
     #[must_use]
     pub fn standing(&self) -> Standing {
         if self.core.is_voter() {
@@ -96,9 +93,9 @@ impl Raft {
         }
     }
 
-    /// Those that messages may be for: the other members, and at a leader those that it removed a
-    /// moment ago and that are still to learn of it. Before the founding, also the other founders
-    /// by their numbers.
+    /// Returns the nodes that this member sends messages to. These are the other members and, on a
+    /// leader, recently removed members. A member with a blank log also returns the other founders,
+    /// without data directory ids.
     pub fn peers(&self) -> impl Iterator<Item = NodeId> + '_ {
         let departures = match &self.role {
             Role::Leader(leader) => Some(&leader.departures),
@@ -125,7 +122,7 @@ impl Leader {
         Ok(Proposed { first: self.append_membership(core, next) })
     }
 
-    /// Whether any change may begin now.
+    /// Checks that the leader may start a change now.
     fn check_moment(&self, core: &Core, target: &Target) -> Result<(), ChangeError> {
         if let Some(to) = self.transferring() {
             return Err(ChangeError::Transferring { to });
@@ -133,8 +130,8 @@ impl Leader {
         if self.is_retired(core) {
             return Err(ChangeError::NotLeader { leader: None });
         }
-        // Else the entry of an earlier change may be in a log elsewhere, which could still be
-        // committed: two changes that know nothing of each other need not have a voter in common.
+        // Until then, another log may hold an earlier change that could still be committed. The
+        // quorums of two independent changes need not overlap.
         if core.commit < self.term_start {
             return Err(ChangeError::TermNotCommitted);
         }
@@ -150,7 +147,7 @@ impl Leader {
         }
     }
 
-    /// Whether the change can be carried through with those who would vote.
+    /// Checks that the new voters have caught up and that a quorum of `next` is reachable.
     fn check_reach(&self, core: &Core, next: &Membership) -> Result<(), ChangeError> {
         let now = core.membership();
         for &member in next.incoming.difference(&now.incoming) {
@@ -162,8 +159,7 @@ impl Leader {
             if !is_heard(core, peer) {
                 return Err(ChangeError::Silent { member });
             }
-            // Something of this very term must have been acknowledged: the log before it is there
-            // then, and so is the entry that made it a learner.
+            // The learner must have acknowledged an entry of this term and the entry that added it.
             let least = self.term_start.max(core.memberships.current_index());
             let missing = core.commit.since(peer.matched);
             if peer.matched < least || CATCH_UP_MAX < missing {
@@ -177,19 +173,19 @@ impl Leader {
         if is_reached { Ok(()) } else { Err(ChangeError::QuorumUnreachable) }
     }
 
-    /// Appends a membership, which counts from now on.
+    /// Appends a membership, which is in effect immediately.
     fn append_membership(&mut self, core: &mut Core, membership: Membership) -> EntryId {
         let entry = core.append_membership(membership);
         self.take_up_members(core, entry.index);
         self.let_go_of_strangers(core, entry.index);
-        // What was decided by the old quorum may be decided by the new one, if that is smaller.
+        // A smaller quorum may already be enough for pending entries and reads.
         self.maybe_commit(core);
         self.maybe_finish_round(core);
         self.maybe_begin_round(core);
         entry
     }
 
-    /// Those who are members since the entry at `index` become peers, and learn at once who leads.
+    /// Starts tracking the members that the entry at `index` added, and sends each a heartbeat.
     fn take_up_members(&mut self, core: &mut Core, index: Index) {
         let others = core.membership().members().filter(|&id| id != core.id());
         let new: BTreeSet<NodeId> = others.filter(|&id| self.place(id).is_none()).collect();
@@ -205,7 +201,7 @@ impl Leader {
         self.departures.retain(|&id, _| !core.membership().is_member(id));
     }
 
-    /// Those who are members no more since the entry at `index` stay peers until they know.
+    /// Marks the peers that the entry at `index` removed. They remain peers until they learn of it.
     fn let_go_of_strangers(&mut self, core: &Core, index: Index) {
         for peer in &self.peers {
             if !core.membership().is_member(peer.id) {
@@ -215,7 +211,7 @@ impl Leader {
         }
     }
 
-    /// Forgets those who were removed and know it, or do not answer.
+    /// Drops the removed peers that have learned of their removal or have timed out.
     pub(crate) fn forget_departed(&mut self, core: &Core) {
         if self.departures.is_empty() {
             return;
@@ -226,7 +222,7 @@ impl Leader {
                 departure.until = core.now.after(patience);
             }
             let place = peers.iter().position(|peer| peer.id == id);
-            let place = place.expect("who departs is still a peer");
+            let place = place.expect("a removed peer is still tracked");
             let knows = departure.index <= peers[place].commit_told.min(peers[place].matched);
             let stays = !knows && core.now < departure.until;
             if !stays {
@@ -236,19 +232,19 @@ impl Leader {
         });
     }
 
-    /// The last entry that a peer may get: of those who have no vote, the last committed one. Their
-    /// log never holds more than it must, so that it is never the longest: nobody could be elected
-    /// then, if its vote were needed by those who know it as a voter.
+    /// Returns the last index that may be sent to a peer. Non-voters receive only committed
+    /// entries. Otherwise a non-voter could have the longest log and refuse every candidate that
+    /// needs its vote.
     pub(crate) fn last_for(&self, core: &Core, id: NodeId) -> Index {
         if core.membership().is_voter(id) { core.trail.last_index() } else { core.commit }
     }
 
-    /// What is due when the membership that counts is committed: a joint one is left; a leader
-    /// without a vote has done its work.
+    /// Continues a change once the current membership is committed. A joint membership is followed
+    /// by the final one, and a leader without a vote starts to step down.
     pub(crate) fn maybe_end_change(&mut self, core: &mut Core) {
         let index = core.memberships.current_index();
-        // Committed by an earlier leader, for all that is known: the entry to come is of this term
-        // and must not be committed before one that proves it (§5.4.2).
+        // An earlier leader may have committed the membership. The next membership entry must still
+        // wait until an entry of this term is committed (§5.4.2).
         let is_committed = self.term_start <= core.commit && index <= core.commit;
         if !is_committed || self.transfer.is_some() {
             return;
@@ -261,14 +257,13 @@ impl Leader {
         }
     }
 
-    /// Whether this leader has no vote by a committed membership. It leads, but for nothing more
-    /// than that another takes over.
+    /// Returns whether a committed membership has removed this leader from the voters.
     pub(crate) fn is_retired(&self, core: &Core) -> bool {
         !core.is_voter() && core.memberships.current_index() <= core.commit
     }
 
-    /// All is done: the peers learn what is committed, and the best of them takes over. If nobody
-    /// can, this leader steps down when it looks at the clock next.
+    /// Sends the commit index to the peers and transfers leadership to the most up-to-date voter.
+    /// Without a successor, the leader steps down at its next timeout.
     fn retire(&mut self, core: &mut Core) {
         for place in 0..self.peers.len() {
             let peer = &self.peers[place];
@@ -281,7 +276,7 @@ impl Leader {
         }
     }
 
-    /// When time matters next to a change.
+    /// Returns the next deadline for stepping down or for dropping a removed peer.
     pub(crate) fn change_deadline(&self, core: &Core) -> Instant {
         if self.is_retired(core) && self.transfer.is_none() {
             return core.now;
@@ -291,8 +286,8 @@ impl Leader {
     }
 }
 
-/// Whether a peer acknowledged something in this term and was heard within an election timeout. The
-/// first, because a new leader counts its peers as heard.
+/// Returns whether a peer acknowledged an entry in this term and was active within an election
+/// timeout. `heard_at` is not enough, because a new leader initializes it to the current time.
 fn is_heard(core: &Core, peer: &Progress) -> bool {
     Index::ZERO < peer.matched && core.now.since(peer.heard_at) < core.config.election_timeout_min
 }

@@ -1,5 +1,4 @@
-//! What a member has in every role: identity, term and vote, the log's shape, the way to the disk,
-//! and the outbox. Roles get it as `&mut Core` beside their own data.
+//! The state that all roles share: term and vote, log terms, pending writes and the outbox.
 
 use alloc::vec::Vec;
 use core::time::Duration;
@@ -16,110 +15,104 @@ use crate::rng::Rng;
 use crate::trail::Trail;
 use crate::types::{EntryId, Index, Instant, NodeId, Term};
 
-/// Messages that wait for their term to be durable, at most; beyond, the oldest is lost, as any
-/// message may be.
+/// The maximum number of messages that wait for their term to become durable. On overflow the
+/// oldest message is dropped, which Raft tolerates like any message loss.
 const HELD_MESSAGES_MAX: usize = 64;
 
-/// How many candidacies a member in a hurry may lose before it takes its time. So that a network
-/// slower than the hurry still elects a leader.
+/// The number of candidacies after which a member falls back to normal election timeouts. The
+/// fallback ensures that a slow network still elects a leader.
 const EAGER_CANDIDACIES_MAX: u32 = 8;
 
-/// The part of a member that does not depend on its role.
+/// The part of a member that does not depend on its role. Role handlers receive it as `&mut Core`.
+///
+/// More methods are in `election/` (timers, founding, term jumps) and `reads/lease.rs` (promises).
 #[derive(Clone, Debug)]
 pub(crate) struct Core {
-    /// The settings.
     pub(crate) config: Config,
-    /// The latest time that an input brought; never falls. Changed by [`Core::advance`] alone.
+    /// The latest time passed by the caller. Only [`Core::advance`] changes it, never backwards.
     pub(crate) now: Instant,
-    /// Where time stood when an input last brought an earlier one.
+    /// The value of `now` when the caller's clock was last seen to be behind it.
     pub(crate) time_fell_at: Option<Instant>,
-    /// What this member owes to a leader's lease, whatever its role.
+    /// The lease promise made to a leader. It survives role changes.
     pub(crate) promise: Promise,
-    /// Term and vote, perhaps not durable yet. Changed by [`Core::set_hard_state`] alone.
+    /// The term and vote, which may not be durable yet. Only [`Core::set_hard_state`] changes them.
     pub(crate) hard_state: HardState,
-    /// The terms of the log's entries, durable or not.
+    /// The terms of all log entries, durable or not (`log[]` in Figure 2).
     pub(crate) trail: Trail,
-    /// The memberships of the log's entries; the last one counts.
+    /// The memberships in the log. The last one is in effect.
     pub(crate) memberships: Memberships,
-    /// The members that found the cluster, by their numbers; empty if this one founds none.
+    /// The founders, without data directory ids. Empty if this member is not founding a cluster.
     pub(crate) founders: Membership,
-    /// The writes under way, and what is durable.
+    /// The writes in flight and the durable position.
     pub(crate) durable: Durable,
-    /// The last index known to be committed. Never falls; not durable, since a quorum is.
+    /// The highest index known to be committed (commitIndex in Figure 2). It never decreases while
+    /// the member runs, and it is not persisted.
     pub(crate) commit: Index,
-    /// Whether this member hurries to find a leader.
     pub(crate) pace: Pace,
-    /// When a time was last drawn: the beginning of what a timer that runs is to wait for. For
-    /// displays only.
+    /// The time at which the election timer was last set. Only status reports use it.
     pub(crate) timer_set_at: Instant,
-    /// The replies of the voters about terms far above the own one.
     pub(crate) far: FarTerms,
-    /// The reads that wait at this member.
     pub(crate) reads: LocalReads,
-    /// What the next `Ready` will carry besides the write.
     pub(crate) outbox: Outbox,
-    /// The generator of all that is random here.
     pub(crate) rng: Rng,
 }
 
-/// How soon a member without a leader tries again.
+/// The retry policy of a member that has no leader.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Pace {
-    /// Within a heartbeat interval or so: it heard no leader in this life, or its connection to the
-    /// leader broke. Set at the start and by a broken connection.
+    /// Retry after about a heartbeat interval, with exponential backoff. This applies after startup
+    /// and after the connection to the leader breaks.
     Eager {
-        /// How many candidacies may still be lost at this pace.
+        /// The number of candidacies left before the policy becomes `Normal`.
         candidacies_left: u32,
     },
-    /// After an election timeout, as in the paper. Set by hearing a leader.
+    /// Retry after an election timeout, as in the paper. This applies once a leader is known.
     Patient,
 }
 
 impl Pace {
-    /// In a hurry.
+    /// The fast policy with all its candidacies left.
     pub(crate) const EAGER: Self = Self::Eager { candidacies_left: EAGER_CANDIDACIES_MAX };
 }
 
-/// What waits to be handed out.
+/// The contents of the next `Ready`, except for the write.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Outbox {
-    /// Messages that may leave.
+    /// Messages that are ready to send.
     pub(crate) messages: Vec<Envelope>,
-    /// Messages of the present term that wait for it to be durable. Dropped when the term changes.
+    /// Messages that wait for the current term to become durable. A term change drops them.
     pub(crate) held: Vec<Envelope>,
     /// Confirmed reads.
     pub(crate) reads: Vec<ReadReady>,
-    /// A snapshot is needed.
     pub(crate) wanted: Option<WantedSnapshot>,
-    /// Events.
     pub(crate) events: Vec<Event>,
 }
 
 impl Core {
-    /// This member.
     pub(crate) const fn id(&self) -> NodeId {
         self.config.id
     }
 
-    /// The current term.
     pub(crate) const fn term(&self) -> Term {
         self.hard_state.term
     }
 
-    /// The membership that counts: the last one in the log, committed or not (§6).
+    /// Returns the current membership: the last one in the log, committed or not (§6).
     pub(crate) fn membership(&self) -> &Membership {
         self.memberships.current()
     }
 
-    /// Whether this member is a voter by its own log.
+    /// Returns whether this member is a voter according to its own log.
     pub(crate) fn is_voter(&self) -> bool {
         self.membership().is_voter(self.id())
     }
 
-    /// Whether this member may stand for election: voters only, by its own log. And one whose vote
-    /// is taken by an entry that is not known to be committed (thesis 4.2.2): if it led until then,
-    /// its log may be the longest of all and its vote be needed, so that nobody but itself can be
-    /// elected. It does not count itself. Who has a blank log may only found a cluster.
+    /// Returns whether this member may start an election. A member with a blank log may only
+    /// campaign to found a cluster.
+    ///
+    /// Voters may campaign. So may a former voter whose removal is not known to be committed
+    /// (thesis 4.2.2). It may have the longest log and be the only electable member. Its own vote
+    /// is not part of the quorum.
     pub(crate) fn can_campaign(&self) -> bool {
         if self.is_blank() {
             return !self.founders.incoming.is_empty();
@@ -128,27 +121,27 @@ impl Core {
         self.is_voter() || (self.commit < self.memberships.current_index() && was_voter())
     }
 
-    /// Returns the last entry that a candidate names: the last durable one, since only that
-    /// survives a crash. Who founds a cluster names none.
+    /// Returns the last entry to advertise in a vote request. This is the last durable entry,
+    /// because later ones may not survive a crash. A blank log advertises no entry.
     pub(crate) fn durable_last(&self) -> EntryId {
         if self.is_blank() { EntryId::ZERO } else { self.trail.entry(self.durable.index()) }
     }
 
-    /// Whether the current term and vote are durable.
+    /// Returns whether the current term and vote are durable.
     pub(crate) fn is_hard_state_durable(&self) -> bool {
         self.durable.hard_state() == self.hard_state
     }
 
-    /// Whether messages of the current term may leave.
+    /// Returns whether the current term is durable, so that its messages may be sent.
     pub(crate) fn is_term_durable(&self) -> bool {
         self.durable.term() == self.term()
     }
 
-    /// Changes term or vote; the next write carries both, in one record.
+    /// Changes the term or the vote. The next write persists both in one record.
     pub(crate) fn set_hard_state(&mut self, hard_state: HardState) {
-        assert!(self.term() <= hard_state.term, "the term never falls");
+        assert!(self.term() <= hard_state.term, "the term never decreases");
         if hard_state.term == self.term() {
-            assert!(self.hard_state.vote.is_none(), "a vote is given once in a term");
+            assert!(self.hard_state.vote.is_none(), "a member votes once per term");
         } else {
             self.outbox.held.clear();
         }
@@ -156,7 +149,7 @@ impl Core {
         self.durable.stage_hard_state(hard_state);
     }
 
-    /// Appends entries of this member's own term: it leads.
+    /// Appends entries of the current term to the leader's log.
     pub(crate) fn append_own(&mut self, count: u64, source: Source) -> EntryId {
         let first = EntryId::new(self.term(), self.trail.last_index().next());
         self.durable.stage_entries(&self.trail, first.index, source);
@@ -164,7 +157,7 @@ impl Core {
         first
     }
 
-    /// Appends a membership as an entry of this member's own term; it counts from now on.
+    /// Appends a membership entry to the leader's log. The membership is in effect immediately.
     pub(crate) fn append_membership(&mut self, membership: Membership) -> EntryId {
         let entry = self.append_own(1, Source::Membership(membership.clone()));
         self.memberships.append(entry.index, membership);
@@ -172,10 +165,10 @@ impl Core {
         entry
     }
 
-    /// Replaces whatever the log holds from `first` on by the entries of `append` from there on.
+    /// Deletes the log's entries from `first` on, and appends those of `append` from that index on.
     pub(crate) fn splice(&mut self, append: &Append, first: Index) {
         assert!(self.commit < first, "committed entries are never replaced");
-        assert!(append.previous.index < first, "the entries follow those that agree");
+        assert!(append.previous.index < first, "new entries follow the matching prefix");
         self.durable.stage_entries(&self.trail, first, Source::Received);
         self.trail.truncate(first.previous());
         let mut is_membership_changed = first <= self.memberships.current_index();
@@ -200,7 +193,7 @@ impl Core {
         assert_eq!(self.trail.last_index(), append.last(), "the log ends with the new entries");
     }
 
-    /// Entries up to `index` are committed, as far as they are new.
+    /// Advances `commit_index` to `index`, unless it is already higher.
     pub(crate) fn commit_to(&mut self, index: Index) {
         assert!(index <= self.trail.last_index(), "only entries of the log can be committed");
         let before = self.commit;
@@ -210,7 +203,7 @@ impl Core {
         }
     }
 
-    /// Says which memberships after `before` are committed now.
+    /// Emits events for the newly committed memberships after `before`.
     fn announce_memberships(&mut self, before: Index) {
         for (index, is_removed) in self.memberships.removals(before, self.commit, self.id()) {
             self.emit(Event::MembershipCommitted { index });
@@ -220,7 +213,7 @@ impl Core {
         }
     }
 
-    /// Sends a message of the current term. Nothing of a term leaves before the term is durable.
+    /// Sends a message, or holds it until the current term is durable.
     pub(crate) fn send(&mut self, to: NodeId, message: Message) {
         let envelope = self.envelope(to, message);
         if self.is_term_durable() {
@@ -233,39 +226,37 @@ impl Core {
         self.outbox.held.push(envelope);
     }
 
-    /// Sends a message that promises nothing and so need not wait for the disk: an answer about
-    /// terms or pre-votes.
+    /// Sends a message without waiting for the disk. Only `HigherTerm` and pre-vote replies may use
+    /// this, because they make no promise.
     pub(crate) fn send_at_once(&mut self, to: NodeId, message: Message) {
         let envelope = self.envelope(to, message);
         self.outbox.messages.push(envelope);
     }
 
-    /// Lets the messages go that waited for the term, once it is durable.
+    /// Sends the held messages if the current term is durable.
     pub(crate) fn release_held(&mut self) {
         if self.is_term_durable() {
             self.outbox.messages.append(&mut self.outbox.held);
         }
     }
 
-    /// A message from this member in its current term.
+    /// Wraps a message with this member's id and current term.
     pub(crate) const fn envelope(&self, to: NodeId, message: Message) -> Envelope {
         Envelope { from: self.id(), to, term: self.term(), message }
     }
 
-    /// Notes what happened.
     pub(crate) fn emit(&mut self, event: Event) {
         self.outbox.events.push(event);
     }
 
-    /// The time of the next election timeout, drawn anew (§5.2).
+    /// Returns a randomized election deadline (§5.2).
     pub(crate) fn draw_election_due(&mut self) -> Instant {
         let (min, max) = (self.config.election_timeout_min, self.config.election_timeout_max);
         self.draw_due(min, max)
     }
 
-    /// When to ask for pre-votes again, if the round just begun does not succeed. In a hurry, the
-    /// wait doubles with each round in a row that was `unanswered`, so that a member without peers
-    /// does not go on asking all of them every moment.
+    /// Returns the time at which to retry a pre-vote round. With fast elections, the delay doubles
+    /// for each `unanswered` round, so that an isolated member does not flood its peers.
     pub(crate) fn draw_pre_vote_due(&mut self, unanswered: u32) -> Instant {
         match self.pace {
             Pace::Eager { .. } => {
@@ -277,9 +268,9 @@ impl Core {
         }
     }
 
-    /// When to try again, if the election just begun, or just voted in, has no winner. In a hurry,
-    /// the wait doubles with each candidacy of this member, the present one included: perhaps the
-    /// network is slower than the hurry, and then it is the haste itself that loses elections.
+    /// Returns the time at which to retry if the current election has no winner. With fast
+    /// elections, the delay doubles with each candidacy, because short timeouts may be the reason
+    /// that elections fail.
     pub(crate) fn draw_candidacy_due(&mut self) -> Instant {
         match self.pace {
             Pace::Eager { candidacies_left } => {
@@ -293,7 +284,7 @@ impl Core {
         }
     }
 
-    /// One more candidacy begins: a member does not hurry for ever.
+    /// Uses up one fast candidacy.
     pub(crate) const fn count_candidacy(&mut self) {
         self.pace = match self.pace {
             Pace::Eager { candidacies_left: 0 | 1 } | Pace::Patient => Pace::Patient,
@@ -303,7 +294,7 @@ impl Core {
         };
     }
 
-    /// A random point between `least` and `most` from now.
+    /// Returns a random deadline between `least` and `most` from now.
     pub(crate) fn draw_due(&mut self, least: Duration, most: Duration) -> Instant {
         let delay = self.rng.between(least, most);
         self.timer_set_at = self.now;
@@ -311,7 +302,7 @@ impl Core {
     }
 }
 
-/// `duration`, doubled so many times.
+/// Returns `duration` multiplied by two to the power of `times`.
 const fn doubled(duration: Duration, times: u32) -> Duration {
     duration.saturating_mul(2_u32.saturating_pow(times))
 }

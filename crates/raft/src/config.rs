@@ -1,7 +1,6 @@
-//! What a configuration and a restored state must satisfy, and the errors that say what does not.
+//! The configuration and the restored state of a member, and their validation.
 //!
-//! Both come from outside (a file, a disk), so nothing here panics: each error names its cause and
-//! how to mend it.
+//! Both come from outside the process, so invalid values return errors and never panic.
 
 use core::fmt;
 use core::time::Duration;
@@ -13,14 +12,14 @@ use crate::ready::{Config, Restored};
 use crate::trail::Trail;
 use crate::types::{EntryId, Index, Term};
 
-/// The largest number that a term, an index or a count may have. Far from overflow, so that sums of
-/// a few of them stay in range; what comes from a peer or a disk is checked against it.
+/// The largest valid term, index or number of entries. Values from peers and disks are checked
+/// against it. It is small enough that adding a few such values cannot overflow.
 pub const NUMBER_MAX: u64 = 1 << 62;
 
-/// The longest election timeout that makes sense: a guard against a wrong unit.
+/// The longest allowed election timeout. The limit catches values in the wrong unit.
 const ELECTION_TIMEOUT_LIMIT: Duration = Duration::from_hours(1);
 
-/// Why a configuration cannot work.
+/// An invalid configuration.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ConfigError {
     /// `heartbeat_interval` is zero.
@@ -29,7 +28,7 @@ pub enum ConfigError {
     HeartbeatTooLong {
         /// The interval.
         heartbeat_interval: Duration,
-        /// What it must stay below.
+        /// The exclusive upper bound.
         election_timeout_min: Duration,
     },
     /// `election_timeout_max` is below `election_timeout_min`.
@@ -48,14 +47,14 @@ pub enum ConfigError {
     LeaseTooShort {
         /// The duration.
         duration: Duration,
-        /// What it must exceed.
+        /// The exclusive lower bound.
         heartbeat_interval: Duration,
     },
-    /// What a voter promises for a lease is not below `election_timeout_min`.
+    /// The promise that a voter makes for a lease is not shorter than `election_timeout_min`.
     LeaseTooLong {
-        /// The promise: the lease's `duration` and the drift on top.
+        /// The length of the promise: the lease's `duration` plus the clock drift.
         support: Duration,
-        /// What it must stay below.
+        /// The exclusive upper bound.
         election_timeout_min: Duration,
     },
     /// The lease's `clock_drift_max` is above 1000 thousandths.
@@ -95,19 +94,19 @@ impl fmt::Display for ConfigError {
             Self::LeaseTooShort { duration, heartbeat_interval } => write!(
                 f,
                 "the lease's duration {duration:?} is not above heartbeat_interval \
-                 {heartbeat_interval:?}, so it would end before it is renewed; set it to several \
-                 of those"
+                 {heartbeat_interval:?}, so it would expire before it is renewed; set it to \
+                 several heartbeat intervals"
             ),
             Self::LeaseTooLong { support, election_timeout_min } => write!(
                 f,
-                "the lease's duration with the clock drift on top is {support:?}, not below \
+                "the lease's duration plus the clock drift is {support:?}, not below \
                  election_timeout_min {election_timeout_min:?}, so voters would still be bound \
                  when an election is due; lower it, or raise election_timeout_min"
             ),
             Self::ClockDriftTooLarge { clock_drift_max } => write!(
                 f,
                 "the lease's clock_drift_max is {clock_drift_max} thousandths, above \
-                 {CLOCK_DRIFT_LIMIT}; leases are not for such clocks: turn them off"
+                 {CLOCK_DRIFT_LIMIT}; disable leases if clocks drift this much"
             ),
             Self::LimitZero { setting } => {
                 write!(f, "{setting} is zero, so nothing could be replicated; set it to 1 or more")
@@ -119,11 +118,11 @@ impl fmt::Display for ConfigError {
 impl core::error::Error for ConfigError {}
 
 impl Config {
-    /// Whether these settings can work together.
+    /// Validates the settings.
     ///
     /// # Errors
     ///
-    /// The first rule that does not hold.
+    /// Returns the first rule that is violated.
     pub fn check(&self) -> Result<(), ConfigError> {
         if self.heartbeat_interval.is_zero() {
             return Err(ConfigError::HeartbeatZero);
@@ -157,8 +156,8 @@ impl Config {
         zero.map_or(Ok(()), |(setting, _)| Err(ConfigError::LimitZero { setting }))
     }
 
-    /// A lease is renewed before it ends; and who promised its support is free again when its own
-    /// election timeout comes, so that leases hold up no election but a hasty one.
+    /// Checks that heartbeats renew a lease before it expires, and that a promise ends before the
+    /// voter's election timeout. Leases then delay only fast elections.
     fn check_lease(&self) -> Result<(), ConfigError> {
         let Some(lease) = &self.lease else { return Ok(()) };
         let LeaseConfig { duration, clock_drift_max } = *lease;
@@ -177,14 +176,14 @@ impl Config {
     }
 }
 
-/// Why a member cannot start from what its log held.
+/// An invalid configuration or restored state that prevents a member from starting.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RestoreError {
-    /// The configuration cannot work.
+    /// The configuration is invalid.
     Config(ConfigError),
     /// A run without entries.
     RunEmpty {
-        /// Where it stands.
+        /// The index at which the run starts.
         at: Index,
     },
     /// The term of an entry is zero or below that of the entry before.
@@ -194,46 +193,46 @@ pub enum RestoreError {
         /// Its term.
         term: Term,
     },
-    /// A term, an index or a count beyond every possible one.
+    /// A term or an index exceeds [`NUMBER_MAX`].
     NumberTooLarge,
-    /// The log holds an entry of a term that the hard state does not know of.
+    /// The last entry has a higher term than the hard state.
     TermMissing {
         /// The durable term.
         term: Term,
         /// The term of the last entry.
         last: Term,
     },
-    /// There is no membership, or none that counts where the log begins.
+    /// No membership is in effect at the start of the log.
     MembershipMissing,
-    /// What is known to be committed lies before the log's beginning or beyond its end.
+    /// The commit index is outside the log.
     CommitMisplaced {
         /// The index.
         at: Index,
     },
-    /// The memberships are not in order, or lie beyond the log.
+    /// A membership is out of order or past the end of the log.
     MembershipMisplaced {
-        /// The index of the one concerned.
+        /// The index of the membership.
         at: Index,
     },
-    /// A membership without voters, or in which someone is voter and learner.
+    /// A membership has no voters, or lists a member as both voter and learner.
     MembershipInvalid {
-        /// The index of the one concerned.
+        /// The index of the membership.
         at: Index,
     },
 }
 
 impl fmt::Display for RestoreError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        const MEND: &str = "restore this member's log from a backup, or remove the member and add \
-                            it anew";
+        const MEND: &str =
+            "restore this member's log from a backup, or remove the member and add it again";
         match self {
             Self::Config(error) => error.fmt(f),
-            Self::RunEmpty { at } => write!(f, "the log names a run of no entries at {at}; {MEND}"),
+            Self::RunEmpty { at } => write!(f, "the log has an empty run at index {at}; {MEND}"),
             Self::TermsFall { at, term } => {
-                write!(f, "the log's terms fall to {term} at index {at}; {MEND}")
+                write!(f, "the log's term decreases to {term} at index {at}; {MEND}")
             }
             Self::NumberTooLarge => {
-                write!(f, "the log holds a term or index beyond {NUMBER_MAX}; {MEND}")
+                write!(f, "the log holds a term or index above {NUMBER_MAX}; {MEND}")
             }
             Self::TermMissing { term, last } => write!(
                 f,
@@ -242,7 +241,7 @@ impl fmt::Display for RestoreError {
             ),
             Self::MembershipMissing => write!(
                 f,
-                "the log has no membership to begin with; name the cluster's first members"
+                "the log has no initial membership; specify the cluster's initial members"
             ),
             Self::CommitMisplaced { at } => write!(
                 f,
@@ -250,12 +249,12 @@ impl fmt::Display for RestoreError {
                  {MEND}"
             ),
             Self::MembershipMisplaced { at } => {
-                write!(f, "the membership of index {at} is out of order or beyond the log; {MEND}")
+                write!(f, "the membership at index {at} is out of order or not in the log; {MEND}")
             }
             Self::MembershipInvalid { at } => write!(
                 f,
-                "the membership of index {at} has no voters, or has a member as voter and learner \
-                 at once; name each member once, and at least one voter"
+                "the membership at index {at} has no voters, or lists a member as both voter and \
+                 learner; list each member once, with at least one voter"
             ),
         }
     }
@@ -269,7 +268,7 @@ impl From<ConfigError> for RestoreError {
     }
 }
 
-/// Checks a restored state and gives its trail. Past this point the core trusts it.
+/// Validates a restored state and returns its log terms.
 pub(crate) fn check_restored(restored: &Restored) -> Result<Trail, RestoreError> {
     let trail = check_runs(restored.base, &restored.runs)?;
     if restored.commit < trail.base().index || trail.last_index() < restored.commit {
@@ -318,7 +317,7 @@ fn check_memberships(restored: &Restored, trail: &Trail) -> Result<(), RestoreEr
         if earlier.is_some_and(|earlier| *at <= earlier) || trail.last_index() < *at {
             return Err(RestoreError::MembershipMisplaced { at: *at });
         }
-        // The initial one may be empty: a founding entry is to follow.
+        // The initial membership is empty if the log starts with a founding entry.
         let is_blank = *at == Index::ZERO && *membership == Membership::default();
         if !is_blank && !membership.is_valid() {
             return Err(RestoreError::MembershipInvalid { at: *at });

@@ -15,28 +15,36 @@ use crate::progress::Sent;
 use crate::ready::Config;
 use crate::types::Instant;
 
-/// The window of a new connection, and the smallest one.
+/// The initial and minimum window size.
 const WINDOW_BYTES_MIN: u64 = 64 * 1024;
 
-/// The largest append whose acknowledgement measures the latency alone.
+/// The largest append whose round-trip time is used as a latency sample.
 const SMALL_BYTES_MAX: u64 = 16 * 1024;
 
-/// The window grows at most to so many times the bytes that one acknowledgement covers.
+/// The limit on window growth, as a multiple of the bytes that one acknowledgement covers.
 const GROWTH_MAX: u64 = 4;
 
-/// The window is filled with so many appends, so that the link stays busy between two of them.
+/// The number of appends that fill the window. Several are needed to keep the link busy.
 const APPENDS_PER_WINDOW: u64 = 4;
 
-/// The congestion window of one peer.
+/// The limit on the bytes in flight to one peer.
+///
+/// A slow link buffers all data that it cannot deliver yet. The window therefore tracks the bytes
+/// that the peer acknowledges in about half an election timeout. It starts small, grows with timely
+/// acknowledgements and shrinks with late ones. On a fast link it reaches
+/// [`Config::inflight_bytes_max`] within a few round trips.
+///
+/// The measurement includes the peer's disk. A disk with high latency would look like a slow link,
+/// although it could accept larger writes. The window therefore covers at least twice the latency
+/// of a small append.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct CongestionWindow {
     bytes: u64,
-    /// The time until the last small append was acknowledged that had no other in front of it.
+    /// The round-trip time of the last small append that was sent with no other bytes in flight.
     latency: Duration,
 }
 
 impl CongestionWindow {
-    /// The window of a connection that has acknowledged nothing.
     pub(crate) const fn new() -> Self {
         Self { bytes: WINDOW_BYTES_MIN, latency: Duration::ZERO }
     }
@@ -61,8 +69,8 @@ impl CongestionWindow {
             self.latency = elapsed;
         }
         let target = (config.election_timeout_min / 2).max(self.latency * 2);
-        // As many bytes as this peer would have acknowledged in the target time. If a part of the
-        // time was latency, it would have been more, so the estimate is never too high.
+        // Estimate the bytes that the peer can acknowledge in the target time. The elapsed time
+        // includes latency, so the estimate is conservative.
         let measured = u128::from(sent.in_flight) * target.as_nanos() / elapsed.as_nanos();
         let measured = u64::try_from(measured).unwrap_or(u64::MAX);
         let least = if elapsed <= target { self.bytes } else { self.bytes / 2 };
@@ -96,8 +104,8 @@ mod tests {
         }
     }
 
-    /// Sends `rounds` full windows, each after a small append that travels alone. `duration` says
-    /// when so many bytes are acknowledged.
+    /// Sends `rounds` full windows, each after a single small append. `duration` returns the
+    /// round-trip time for a number of bytes.
     fn window_after(rounds: u32, duration: impl Fn(u64) -> Duration) -> u64 {
         let (mut window, config) = (CongestionWindow::new(), config());
         for _ in 0..rounds {

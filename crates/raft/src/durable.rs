@@ -1,14 +1,13 @@
-//! What is on its way to the disk, and what has arrived.
+//! The writes in flight and the durable position of the log.
 //!
-//! All that must be durable, hard state and entries, goes through one ordered sequence of writes,
-//! and the disk confirms a prefix of it. So there is one durable position, and every promise
-//! compares with it. Two rules make it trustworthy:
+//! Hard state and entries share one ordered sequence of writes, and the disk confirms a prefix of
+//! it. Votes and acknowledgements therefore wait for a single durable position. Two rules apply:
 //!
-//! - A truncation clips every earlier write to below the cut. When an index is written twice, the
-//!   confirmation of the first write says nothing about the second (the ABA of asynchronous
-//!   writes).
-//! - A write carries entries of one source, so that the shell knows where their payloads are. When
-//!   entries of another source come before the write was handed out, the write is sealed as it is.
+//! - A truncation limits every earlier write to the entries before the truncation point. If an
+//!   index is written twice, confirming the first write does not confirm the second (the ABA
+//!   problem).
+//! - All entries of a write have the same source, so that the caller can find their payloads.
+//!   Entries from another source seal the staged write and start a new one.
 
 use alloc::collections::VecDeque;
 
@@ -21,7 +20,7 @@ use crate::types::{EntryId, Index, Term};
 pub(crate) struct Durable {
     /// The last hard state that is durable.
     hard_state: HardState,
-    /// The last entry that is durable, of the log as it is now. Falls only when that log is cut.
+    /// The last durable index of the current log. It decreases only if entries are deleted.
     index: Index,
     /// A hard state that the next write will carry.
     staged_hard_state: Option<HardState>,
@@ -29,11 +28,11 @@ pub(crate) struct Durable {
     staged_reset: Option<EntryId>,
     /// The entries that the next write will carry: from here to the end of the log.
     staged_entries: Option<Staged>,
-    /// Writes that are complete and wait to be handed out.
+    /// Complete writes that no `Ready` has returned yet.
     sealed: VecDeque<Write>,
     /// Every sealed write that is not known to be durable, in the order of the receipts.
     pending: VecDeque<Pending>,
-    /// The newest receipt that was handed out; 0 before the first.
+    /// The newest receipt that a `Ready` has returned, or 0.
     handed_out: u64,
     /// The newest receipt of a sealed write.
     newest: u64,
@@ -46,17 +45,17 @@ struct Staged {
     source: Source,
 }
 
-/// A write under way.
+/// A write in flight.
 #[derive(Clone, Copy, Debug)]
 struct Pending {
     receipt: Receipt,
     hard_state: Option<HardState>,
-    /// The last entry of the present log that is durable with this write; clipped by truncations.
+    /// The last index of the current log that this write makes durable. Truncations lower it.
     covers: Option<Index>,
 }
 
 impl Durable {
-    /// What a member finds on its disk is durable.
+    /// Starts from the state found on disk, which is durable.
     pub(crate) const fn new(hard_state: HardState, last: Index) -> Self {
         Self {
             hard_state,
@@ -71,31 +70,28 @@ impl Durable {
         }
     }
 
-    /// The last durable entry of the present log.
     pub(crate) const fn index(&self) -> Index {
         self.index
     }
 
-    /// The last durable term. Nothing of a later term may leave this member.
     pub(crate) const fn term(&self) -> Term {
         self.hard_state.term
     }
 
-    /// The last durable hard state.
     pub(crate) const fn hard_state(&self) -> HardState {
         self.hard_state
     }
 
-    /// The next write will carry `hard_state`.
+    /// Adds `hard_state` to the next write.
     pub(crate) const fn stage_hard_state(&mut self, hard_state: HardState) {
         self.staged_hard_state = Some(hard_state);
     }
 
-    /// Entries of `source` are about to replace whatever `trail` holds from `first` on. Called
-    /// *before* the trail changes.
+    /// Stages entries that replace the log from `first` on. Call this *before* changing
+    /// `log_terms`.
     pub(crate) fn stage_entries(&mut self, trail: &Trail, first: Index, source: Source) {
         assert!(first <= trail.last_index().next(), "entries follow the log without a gap");
-        // Each membership has a payload of its own, and so a write of its own.
+        // Each membership has its own payload, so it needs its own write.
         let is_alone = matches!(source, Source::Membership(_));
         if self.staged_entries.as_ref().is_some_and(|staged| is_alone || staged.source != source) {
             self.seal(trail);
@@ -111,9 +107,11 @@ impl Durable {
         self.staged_entries = Some(Staged { first, source });
     }
 
-    /// The log is about to lose what `trail` holds, and to go on after `point`. Called *before* the
-    /// trail changes. Everything up to `point` is durable at once, since the snapshot is: a member
-    /// that starts again takes up from the snapshot, whether the log says so already or not.
+    /// Stages a reset that discards the log and restarts it after `point`. Call this *before*
+    /// changing `log_terms`.
+    ///
+    /// `point` is durable immediately, because the snapshot is. After a crash, the member resumes
+    /// from the snapshot even if the reset was not written.
     pub(crate) fn reset(&mut self, trail: &Trail, point: EntryId) {
         if self.staged_entries.is_some() {
             self.seal(trail);
@@ -125,7 +123,7 @@ impl Durable {
         self.staged_reset = Some(point);
     }
 
-    /// Whether a write waits to be handed out.
+    /// Returns whether [`Self::take_write`] would return a write.
     pub(crate) fn has_write(&self) -> bool {
         self.staged_hard_state.is_some()
             || self.staged_reset.is_some()
@@ -133,7 +131,7 @@ impl Durable {
             || !self.sealed.is_empty()
     }
 
-    /// Hands out the next write.
+    /// Returns the next write to persist.
     pub(crate) fn take_write(&mut self, trail: &Trail) -> Option<Write> {
         if self.sealed.is_empty() {
             self.seal(trail);
@@ -144,8 +142,8 @@ impl Durable {
         Some(write)
     }
 
-    /// The disk confirms the write of `receipt` and all before it. Returns whether a write became
-    /// durable that was handed out, and not known to be durable.
+    /// Marks the write of `receipt` and all earlier writes as durable. Returns `false` if the
+    /// receipt is unknown or a duplicate.
     pub(crate) fn persisted(&mut self, receipt: Receipt) -> bool {
         if self.handed_out < receipt.0 {
             return false;
@@ -153,7 +151,10 @@ impl Durable {
         let mut is_news = false;
         while let Some(pending) = self.pending.pop_front_if(|pending| pending.receipt <= receipt) {
             if let Some(hard_state) = pending.hard_state {
-                assert!(self.hard_state.term <= hard_state.term, "the durable term never falls");
+                assert!(
+                    self.hard_state.term <= hard_state.term,
+                    "the durable term never decreases"
+                );
                 self.hard_state = hard_state;
             }
             if let Some(covers) = pending.covers {
@@ -198,7 +199,7 @@ mod tests {
         Index::new(index)
     }
 
-    /// A trail with its writes: what the core keeps together.
+    /// The log terms and pending writes, paired as in the core.
     struct Log {
         trail: Trail,
         durable: Durable,

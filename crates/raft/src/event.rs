@@ -1,98 +1,98 @@
-//! What happened inside the core, for people, counters and transcripts. The core does not log.
+//! Events for logs, metrics and transcripts. The core itself does not log.
 //!
-//! An event is emitted where there was a choice, and names the reason. The busy path (appends and
-//! their acks, heartbeats, commits) emits none: the status tells its state.
+//! Each event reports a decision and its reason. The hot path (appends, acknowledgements,
+//! heartbeats, commits) emits no events; the status reports its progress.
 
 use crate::types::{EntryId, Index, NodeId, Term};
 
-/// An event, with its reason where there is a choice.
+/// A decision or state change in the core.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Event {
-    /// This member leads from now on.
+    /// This member became leader.
     BecameLeader {
         /// The term it leads.
         term: Term,
     },
-    /// This member follows, with or without a known leader.
+    /// This member became a follower, with or without a known leader.
     BecameFollower {
         /// The term.
         term: Term,
         /// The leader, once known.
         leader: Option<NodeId>,
     },
-    /// This member asks whether an election could succeed.
+    /// This member started a pre-vote.
     BecamePreCandidate {
-        /// Its term, which asking does not change.
+        /// The current term, which a pre-vote does not change.
         term: Term,
-        /// Why it asks.
+        /// The reason.
         cause: CampaignCause,
     },
-    /// This member stands for election.
+    /// This member started an election.
     BecameCandidate {
-        /// The term it stands for.
+        /// The term of the election.
         term: Term,
     },
-    /// A message showed a higher term, which is this member's from now on.
+    /// This member adopted a higher term from a message.
     TermRaised {
-        /// Whose message.
+        /// The sender.
         from: NodeId,
         /// The new term.
         term: Term,
     },
-    /// This member no longer leads.
+    /// This member stepped down as leader.
     SteppedDown {
         /// The term it led.
         term: Term,
-        /// Why.
+        /// The reason.
         cause: StepDownCause,
     },
-    /// This member hands its leadership over, and proposes nothing meanwhile.
+    /// A leadership transfer started. Proposals are rejected until it ends.
     TransferBegan {
-        /// To whom.
+        /// The successor.
         to: NodeId,
     },
-    /// The other did not take over in time; this member goes on leading.
+    /// A leadership transfer was aborted. This member remains leader.
     TransferFailed {
-        /// Who.
+        /// The intended successor.
         to: NodeId,
     },
-    /// A vote was given; it leaves when it is durable.
+    /// A vote was granted. The reply is sent once the vote is durable.
     VoteGranted {
-        /// To whom.
+        /// The candidate.
         candidate: NodeId,
-        /// In which term.
+        /// The term of the election.
         term: Term,
     },
     /// A vote was refused.
     VoteRefused {
-        /// To whom.
+        /// The candidate.
         candidate: NodeId,
-        /// Why.
+        /// The reason.
         reason: Refusal,
     },
-    /// A pre-vote was given; it binds to nothing.
+    /// A pre-vote was granted. It does not bind the voter.
     PreVoteGranted {
-        /// To whom.
+        /// The candidate.
         candidate: NodeId,
     },
     /// A pre-vote was refused.
     PreVoteRefused {
-        /// To whom.
+        /// The candidate.
         candidate: NodeId,
-        /// Why.
+        /// The reason.
         reason: Refusal,
     },
-    /// Entries that the leader does not have were removed; they were never committed.
+    /// Uncommitted entries were deleted because they conflict with the leader's log.
     Truncated {
         /// The first entry removed.
         first: Index,
         /// The last entry removed.
         last: EntryId,
     },
-    /// Another membership counts from now on, committed or not: its entry was appended, or that of
-    /// a later one was removed. [`crate::Raft::membership`] is the membership.
+    /// A different membership is in effect, because a membership entry was appended or truncated.
+    /// It may be uncommitted. [`crate::Raft::membership`] returns it.
     MembershipChanged {
-        /// The entry of the membership that counts now.
+        /// The index of the membership now in effect.
         index: Index,
     },
     /// A membership is known to be committed: it will not be undone.
@@ -100,72 +100,71 @@ pub enum Event {
         /// Its entry.
         index: Index,
     },
-    /// By a committed membership, this member is none any more. What a shell makes of it is its
-    /// business: a member that catches up learns of all that is long past, and may have been added
-    /// again since.
+    /// A committed membership removed this member. The caller decides whether to shut down. A
+    /// member that is catching up also sees old removals, and may have been added again since.
     Removed {
         /// The entry of that membership.
         index: Index,
     },
-    /// An append was refused: the log here lacks the entry before the new ones.
+    /// An append was rejected because this log lacks the entry before the new ones.
     AppendRefused {
-        /// That entry.
+        /// The missing entry.
         previous: EntryId,
-        /// Where the logs may agree at best.
+        /// The last entry at which the logs may match.
         hint: EntryId,
     },
-    /// The leader's log begins after what is missing here: a snapshot is needed.
+    /// This member needs a snapshot, because the leader has compacted entries that it lacks.
     SnapshotWanted {
         /// The leader.
         from: NodeId,
-        /// The entry that it must reach.
+        /// The entry that the snapshot must include.
         last: EntryId,
     },
-    /// A snapshot took the place of the log.
+    /// A snapshot replaced the log.
     SnapshotInstalled {
-        /// The last entry that it stands for.
+        /// The last entry included in the snapshot.
         point: EntryId,
-        /// The last entry of the log that is gone.
+        /// The last entry of the discarded log.
         last: EntryId,
     },
-    /// The leader looks for the place where a peer's log agrees with its own.
+    /// The leader started probing for the last index at which a peer's log matches its own.
     PeerProbed {
         /// The peer.
         peer: NodeId,
         /// The next entry to try.
         next: Index,
-        /// Why.
+        /// The reason.
         cause: ProbeCause,
     },
-    /// The leader knows where a peer's log agrees and sends without waiting.
+    /// The leader found a peer's match index and started pipelining appends.
     PeerReplicates {
         /// The peer.
         peer: NodeId,
-        /// The last entry known to agree.
+        /// The highest index known to match.
         matched: Index,
     },
-    /// A message changed nothing.
+    /// A message was ignored.
     MessageIgnored {
-        /// Whose message.
+        /// The sender.
         from: NodeId,
-        /// Why.
+        /// The reason.
         reason: IgnoreReason,
     },
-    /// A message that no correct member sends was dropped.
+    /// A message that violates the protocol was dropped.
     PeerMisbehaved {
-        /// Whose message.
+        /// The sender.
         peer: NodeId,
-        /// What was wrong with it.
+        /// The violation.
         what: Misbehaviour,
     },
 }
 
-/// Why a member asks for pre-votes.
+/// The reason that a member started a pre-vote.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum CampaignCause {
-    /// It knows no leader of its term.
+    /// No leader is known in the current term.
     NoLeader,
-    /// The leader was not heard for an election timeout.
+    /// The leader was silent for an election timeout.
     LeaderSilent {
         /// The leader.
         leader: NodeId,
@@ -177,55 +176,55 @@ pub enum CampaignCause {
     },
 }
 
-/// Why a leader stepped down.
+/// The reason that a leader stepped down.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum StepDownCause {
-    /// Someone has a higher term.
+    /// A peer has a higher term.
     HigherTerm {
-        /// Who.
+        /// The peer.
         from: NodeId,
     },
-    /// No quorum was heard for the shortest election timeout (thesis 6.2).
+    /// No quorum responded within the minimum election timeout (thesis 6.2).
     QuorumLost,
-    /// By a committed membership it has no vote, and nobody took over in time.
+    /// A committed membership removed the leader's vote, and no leadership transfer succeeded.
     NotAVoter,
 }
 
-/// Why a vote or pre-vote was refused.
+/// The reason that a vote or pre-vote was refused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Refusal {
-    /// The leader was heard a moment ago (thesis 4.2.3).
+    /// This member heard from the leader recently (thesis 4.2.3).
     LeaderAlive {
         /// The leader.
         leader: NodeId,
     },
-    /// This member has promised not to help another for a while: leases are on.
+    /// A lease promise forbids voting for another member.
     Promised {
-        /// Whom it promised that; unknown after a restart.
+        /// The leader that received the promise. It is unknown after a restart.
         leader: Option<NodeId>,
     },
-    /// The vote of this term went to another.
+    /// This member already voted for another candidate in this term.
     VotedFor {
-        /// The other.
+        /// The candidate that received the vote.
         candidate: NodeId,
     },
     /// The candidate's log is behind (§5.4.1).
     LogBehind {
         /// The candidate's last entry.
         theirs: EntryId,
-        /// The last entry here.
+        /// This member's last entry.
         ours: EntryId,
     },
-    /// The candidate wants to found a cluster that this member is not to found.
+    /// The candidate is founding a cluster but is not in this member's list of founders.
     NotAFounder,
-    /// The term asked for is over already.
+    /// The candidate's term is lower than this member's.
     TermBehind {
-        /// The term here.
+        /// This member's term.
         ours: Term,
     },
 }
 
-/// Why a leader probes a peer.
+/// The reason that a leader probes a peer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ProbeCause {
     /// The peer lacks the entry before those sent.
@@ -233,78 +232,79 @@ pub enum ProbeCause {
         /// That entry's index.
         refused: Index,
     },
-    /// Appends are under way, but the peer made no progress for long: they are lost.
+    /// Appends are in flight, but the peer has stopped acknowledging them. They may be lost.
     NoProgress,
-    /// The connection to the peer broke or was made anew.
+    /// The connection to the peer broke or was established.
     Connection,
 }
 
-/// Why a message changed nothing.
+/// The reason that a message was ignored.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum IgnoreReason {
-    /// It is of an earlier term.
+    /// The message is from an earlier term.
     LowerTerm {
         /// That term.
         term: Term,
     },
-    /// It answers a question that is no longer open.
+    /// The message replies to a request that is no longer pending.
     Stale,
-    /// The sender is not a member as far as this one knows.
+    /// The sender is not a known member.
     NotAMember,
-    /// This member's role has no use for it.
+    /// The message does not apply to this member's role.
     Role,
-    /// Its term is far above the one here, and no quorum has confirmed that term (`far.rs`).
+    /// The message's term is implausibly high, and no quorum has confirmed it.
     TermTooHigh {
         /// That term.
         term: Term,
     },
 }
 
-/// What no correct peer sends.
+/// A protocol violation by a peer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Misbehaviour {
     /// The message is not for this member, or claims to come from it.
     Misrouted,
-    /// A term, index, count or round beyond every possible one.
+    /// A term or an index exceeds [`crate::NUMBER_MAX`].
     NumberTooLarge,
-    /// Something but a pre-vote in term zero, in which nobody leads and nobody stands for election.
+    /// A message in term zero that is not a pre-vote or its reply. Term zero has no leader or
+    /// candidate.
     TermZero,
     /// A run without entries.
     RunEmpty,
-    /// The terms of the entries fall.
+    /// The terms of the entries decrease.
     TermsFall,
     /// An entry or a log position of a term above the sender's.
     TermAboveSender,
     /// A position with an index but no term, or a term but no index.
     PositionImpossible,
-    /// A membership that is not among the entries, out of order, or impossible in itself.
+    /// A membership is invalid, out of order, or outside the appended entries.
     MembershipInvalid,
-    /// A hint that leaves nothing to refuse.
+    /// The hint of a rejection contradicts the rejection.
     HintImpossible,
-    /// A commit index beyond what this member ever acknowledged.
+    /// A heartbeat's commit index is past the end of this member's log.
     CommitBeyondLog,
-    /// A round that was never begun.
+    /// A reply to a read round that never started.
     RoundUnknown,
     /// An answer to a heartbeat that was never sent.
     HeartbeatUnknown,
-    /// A pre-vote granted for a term that the voter is beyond.
+    /// A vote or pre-vote grant that the sender cannot have made.
     GrantImpossible,
-    /// A leader's log that lacks an entry which is committed here, or which the same leader sent
-    /// before.
+    /// The leader's log conflicts with a committed entry, or with an entry that the same leader
+    /// sent earlier.
     CommittedContradicted {
         /// The index of the entry.
         index: Index,
     },
-    /// A second leader of the present term.
+    /// A second leader in the current term.
     SecondLeader {
-        /// The first one.
+        /// The known leader.
         leader: NodeId,
     },
 }
 
 impl Misbehaviour {
-    /// Returns whether no correct member of a safe cluster sends this. Then the message was forged,
-    /// or two histories of the cluster exist. Checkers treat it as a violation of safety.
+    /// Returns whether the message must be forged or come from a diverged history of the cluster.
+    /// Checkers treat such a message as a safety violation.
     #[must_use]
     pub const fn is_proof_of_lost_safety(self) -> bool {
         matches!(self, Self::CommittedContradicted { .. } | Self::SecondLeader { .. })

@@ -1,16 +1,16 @@
-//! Terms that are far above the own one.
+//! Protection against implausibly large term jumps.
 //!
-//! A term near the largest possible one would end all elections, and no restart lowers it. So a
-//! member ignores a message whose term is more than [`TERM_LEAP_MAX`] above its own. No run of
-//! elections leads there while a member is away.
+//! A term near the maximum would prevent all future elections, and a restart cannot lower it. A
+//! member therefore ignores messages whose term is more than [`TERM_JUMP_MAX`] above its own.
+//! Normal elections cannot create such a gap.
 //!
-//! Still a cluster may have such a term, and a new member must be able to join it. So the member
-//! asks the voters with a pre-vote, which changes nothing at them. It adopts the term that a quorum
-//! of them replies with. Its own term is not part of that quorum.
+//! A new member must still be able to join a cluster that has reached such a term. It queries the
+//! voters' terms with a pre-vote, which does not change their state. It adopts the term that a
+//! quorum of other voters confirms.
 //!
-//! One message can still raise the term of a member by nearly as much. If that member then stands
-//! for election, its new term must not be too far for the others. So a member that grants a
-//! pre-vote for a term more than half as far away adopts that term.
+//! One message can still raise a member's term by up to the limit. If that member then campaigns,
+//! the others must be able to accept its next term. A voter therefore adopts the candidate's term
+//! when it grants a pre-vote across more than half the limit.
 
 use alloc::collections::BTreeMap;
 
@@ -21,21 +21,21 @@ use crate::quorum;
 use crate::raft::Raft;
 use crate::types::{Instant, NodeId, Term};
 
-/// The largest step that one message may raise the term by: 136 years of an election each second.
+/// The largest term increase that one message may cause: one election per second for 136 years.
 const TERM_LEAP_MAX: u64 = 1 << 32;
 
-/// The replies of the voters about their terms.
+/// The state of a query for the voters' terms.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct FarTerms {
-    /// The terms far above the own one, by voter. A term never falls, so an answer stays true.
+    /// The high terms reported by each voter. Terms never decrease, so the replies do not expire.
     answers: BTreeMap<NodeId, Term>,
-    /// The time of the last question.
+    /// The time of the last query.
     asked_at: Option<Instant>,
 }
 
 impl Raft {
-    /// Returns whether a message of this term may be looked at, and adopts a far term that a quorum
-    /// has confirmed.
+    /// Returns whether a message's term is plausible. Adopts a very high term once a quorum has
+    /// confirmed it.
     pub(crate) fn is_credible(&mut self, from: NodeId, term: Term, message: &Message) -> bool {
         if !self.core.is_far(term) {
             return true;
@@ -65,12 +65,12 @@ impl Core {
         self.term().value().saturating_add(TERM_LEAP_MAX) < term.value()
     }
 
-    /// Returns whether a term is so high that the next terms may be far above the own one.
+    /// Returns whether `term` is more than half of [`TERM_JUMP_MAX`] above the current term.
     pub(crate) fn is_leap(&self, term: Term) -> bool {
         self.term().value().saturating_add(TERM_LEAP_MAX / 2) < term.value()
     }
 
-    /// Asks the other voters for their terms, once in a heartbeat interval at most.
+    /// Queries the terms of the other voters, at most once per heartbeat interval.
     fn ask_for_terms(&mut self) {
         let interval = self.config.heartbeat_interval;
         if self.far.asked_at.is_some_and(|asked_at| self.now.since(asked_at) < interval) {

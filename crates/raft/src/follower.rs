@@ -1,8 +1,7 @@
-//! The follower: it obeys the leader of its term, or waits for one.
+//! The follower: accepts entries, snapshots and heartbeats from the leader, or waits for a leader.
 //!
-//! Its promises (a vote given, entries taken) are kept here as what is *owed* and are paid when the
-//! disk has confirmed what they depend on. When term, vote or leader change, the follower is a new
-//! one, and so what the old one owed is never said.
+//! Vote replies and acknowledgements stay pending here until their writes are durable. A change of
+//! term or leader creates a new [`Follower`], which discards the stale replies.
 
 use core::time::Duration;
 
@@ -12,52 +11,50 @@ use crate::message::{Message, ReadTicket, Verdict};
 use crate::raft::Transition;
 use crate::types::{Index, Instant, NodeId};
 
-/// A member that follows.
+/// The state of a follower. All its methods are in this file.
 #[derive(Clone, Debug)]
 pub(crate) struct Follower {
-    /// The leader of the current term, once it was heard.
+    /// The state for the leader of the current term, once one is known.
     pub(crate) following: Option<Following>,
-    /// When to ask for an election; `NEVER` for a member without a vote.
+    /// The election deadline, or `NEVER` if this member cannot campaign.
     pub(crate) election_due: Instant,
-    /// The candidate that got this member's vote, which is not durable yet.
+    /// The candidate to reply to once the vote for it is durable.
     pub(crate) vote_owed: Option<NodeId>,
-    /// Why the next campaign will begin, when there was no leader in this term.
+    /// The cause to report for the next campaign if this term has had no leader.
     pub(crate) cause: CampaignCause,
 }
 
-/// What a follower knows of its leader. Reset when the leader or the term changes.
+/// The follower's state for one leader in one term.
 #[derive(Clone, Debug)]
 pub(crate) struct Following {
-    /// Who leads.
     pub(crate) leader: NodeId,
-    /// When the leader was last heard.
+    /// The time of the leader's last message.
     heard_at: Instant,
-    /// Whether the connection to it broke since.
     link: Link,
-    /// The last entry that this leader's messages verified: the logs agree up to there, and neither
-    /// changes there while the term lasts. Never falls.
+    /// The highest index known to match the leader's log. Neither log changes up to this index
+    /// during the term.
     pub(crate) verified: Index,
-    /// The last entry of the appends that were not fully acknowledged, since the disk was busy.
+    /// The highest verified index whose acknowledgement is waiting for the disk.
     pub(crate) owed: Option<Index>,
     /// The last entry acknowledged.
     acked: Index,
-    /// The read request under way.
+    /// The ReadIndex request in flight.
     asked: Option<Asked>,
-    /// An append in its name contradicted what is committed here. No read is served on its word
-    /// until it shows that the logs agree up to the commit index.
+    /// True after a message from this leader conflicted with a committed entry. Its ReadIndex
+    /// replies are ignored until it shows that the logs match up to the commit index.
     pub(crate) is_disputed: bool,
 }
 
-/// The connection to the leader, as far as is known.
+/// The known state of the connection to the leader.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Link {
-    /// No bad news since the leader was heard.
+    /// No disconnect was reported since the leader's last message.
     Up,
-    /// It broke: the leader may be dead.
+    /// The connection broke, so the leader may have crashed.
     Broken,
 }
 
-/// A read request under way.
+/// A ReadIndex request in flight.
 #[derive(Clone, Copy, Debug)]
 struct Asked {
     ticket: ReadTicket,
@@ -65,7 +62,6 @@ struct Asked {
 }
 
 impl Follower {
-    /// A follower of `leader`, or of nobody yet.
     pub(crate) fn new(leader: Option<NodeId>, now: Instant, election_due: Instant) -> Self {
         let following = leader.map(|leader| Following {
             leader,
@@ -80,46 +76,46 @@ impl Follower {
         Self { following, election_due, vote_owed: None, cause: CampaignCause::NoLeader }
     }
 
-    /// This follower, which has just begun to follow the leader of `earlier` again, in the same
-    /// term: what was verified is so still, and what was owed is to be paid.
+    /// Restores the verified index and the pending acknowledgement after a pre-candidate returns to
+    /// the same leader in the same term.
     pub(crate) fn resume(&mut self, core: &mut Core, earlier: &Following) {
-        let following = self.following.as_mut().expect("a leader is followed again");
+        let following = self.following.as_mut().expect("the leader is known");
         assert_eq!(following.leader, earlier.leader, "two leaders in term {}", core.term());
         following.verified = earlier.verified;
         following.owed = earlier.owed;
         following.acked = earlier.acked;
         following.is_disputed = earlier.is_disputed;
-        // The disk may have been done while there was nobody to tell.
+        // A write may have completed while this member was a pre-candidate.
         self.on_persisted(core);
     }
 
-    /// The leader followed, in whose name the caller acts.
+    /// Returns the state for the current leader, which must be known.
     pub(crate) fn following_mut(&mut self) -> &mut Following {
-        self.following.as_mut().expect("the caller follows the leader heard")
+        self.following.as_mut().expect("the leader is known")
     }
 
-    /// The leader, if known.
+    /// Returns the leader, if known.
     pub(crate) fn leader(&self) -> Option<NodeId> {
         self.following.as_ref().map(|following| following.leader)
     }
 
-    /// The leader, if it was heard so lately that this member helps nobody to replace it
-    /// (thesis 4.2.3). Its own broken connection frees a member from that, though not from what it
-    /// has promised.
+    /// Returns the leader if it was active within the minimum election timeout and is still
+    /// connected. The follower then refuses votes to other members (thesis 4.2.3).
     pub(crate) fn living_leader(&self, core: &Core) -> Option<NodeId> {
         let following = self.following.as_ref()?;
         let is_recent = core.now.since(following.heard_at) < core.config.election_timeout_min;
         (is_recent && following.link == Link::Up).then_some(following.leader)
     }
 
-    /// When time matters next to this follower.
+    /// Returns the election deadline or the next ReadIndex retry, whichever is earlier.
     pub(crate) fn deadline(&self, core: &Core) -> Instant {
         let asked = self.following.as_ref().and_then(|following| following.asked);
         let read_due = asked.map(|asked| asked.at.after(core.config.heartbeat_interval));
         read_due.map_or(self.election_due, |due| due.min(self.election_due))
     }
 
-    /// Time has passed.
+    /// Figure 2, Followers: if the election timeout elapses, start an election. The election starts
+    /// with pre-votes.
     pub(crate) fn on_timeout(&mut self, core: &mut Core) -> Transition {
         self.maybe_ask_read_index(core);
         if core.now < self.election_due {
@@ -130,13 +126,13 @@ impl Follower {
             return Transition::Stay;
         }
         if self.vote_owed.is_some() {
-            // The candidate waits for this vote, or has won without it and will be heard soon. To
-            // campaign now would end the term before the vote was ever told.
+            // The candidate is waiting for this vote, or has won without it. Campaigning now would
+            // end the term before the vote is sent.
             self.election_due = core.draw_candidacy_due();
             return Transition::Stay;
         }
         if core.is_promised() {
-            // A leader may count on this member's standing aside.
+            // A leader's lease may depend on this member not campaigning.
             self.election_due = core.draw_promise_over();
             return Transition::Stay;
         }
@@ -147,7 +143,7 @@ impl Follower {
         Transition::PreCampaign(cause)
     }
 
-    /// A sign of life of the leader, which the caller made sure is followed.
+    /// Resets the election timer after a message from the current leader.
     pub(crate) fn on_leader_heard(&mut self, core: &mut Core) {
         core.pace = Pace::Patient;
         self.election_due =
@@ -158,7 +154,7 @@ impl Follower {
         self.maybe_ask_read_index(core);
     }
 
-    /// The leader's heartbeat (its commit index is not beyond what this member acknowledged).
+    /// Advances the commit index and replies to the heartbeat.
     pub(crate) fn on_heartbeat(
         &mut self,
         core: &mut Core,
@@ -166,14 +162,14 @@ impl Follower {
         round: u64,
         sent_at: Instant,
     ) {
-        let leader = self.leader().expect("a heartbeat comes from the leader followed");
+        let leader = self.leader().expect("a heartbeat comes from the current leader");
         if core.trail.last_index() < commit {
             let what = Misbehaviour::CommitBeyondLog;
             core.emit(Event::PeerMisbehaved { peer: leader, what });
             return;
         }
-        // The leader cuts the index to what this member has acknowledged as durable in this term,
-        // so the entries up to there equal the leader's, even if this life did not verify them.
+        // The leader caps this index at the follower's `match_index`. The logs therefore match up
+        // to it, even if the follower has restarted since.
         if core.commit <= commit {
             self.following_mut().is_disputed = false;
         }
@@ -182,12 +178,14 @@ impl Follower {
         core.send(leader, Message::HeartbeatReply { round, sent_at, support });
     }
 
-    /// Something became durable: pays what is owed.
+    /// Sends the pending vote reply and acknowledgement once their writes are durable.
+    ///
+    /// Figure 2, State: update stable storage before responding.
     pub(crate) fn on_persisted(&mut self, core: &mut Core) {
         if let Some(candidate) = self.vote_owed
             && core.is_hard_state_durable()
         {
-            assert_eq!(core.hard_state.vote, Some(candidate), "the vote owed is the vote given");
+            assert_eq!(core.hard_state.vote, Some(candidate), "the pending vote is recorded");
             self.vote_owed = None;
             core.send(candidate, Message::VoteReply { granted: Verdict::Granted });
         }
@@ -206,7 +204,7 @@ impl Follower {
         core.send(following.leader, Message::AppendAccepted { matched });
     }
 
-    /// The entries up to `last` were verified: acknowledges them, now or when they are durable.
+    /// Acknowledges the verified entries up to `last`, now or once they are durable.
     pub(crate) fn acknowledge(&mut self, core: &mut Core, last: Index) {
         let following = self.following_mut();
         following.verified = following.verified.max(last);
@@ -218,8 +216,8 @@ impl Follower {
         }
     }
 
-    /// The connection to `peer` broke. If it leads, it may be dead: this member asks soon, and
-    /// supports others who ask.
+    /// Handles a broken connection. If `peer` is the leader, it may have crashed, so this member
+    /// campaigns soon and stops refusing other candidates.
     pub(crate) fn on_disconnected(&mut self, core: &mut Core, peer: NodeId) {
         let Some(following) = &mut self.following else { return };
         if following.leader != peer || following.link == Link::Broken {
@@ -233,14 +231,15 @@ impl Follower {
         }
     }
 
-    /// A connection was made: one who never heard a leader need not wait for the next try.
+    /// Brings the election forward if no leader is known and fast elections are in effect.
     pub(crate) fn on_connected(&mut self, core: &mut Core) {
         if self.following.is_none() && core.can_campaign() {
             self.election_due = self.election_due.min(draw_connected_due(core));
         }
     }
 
-    /// Asks the leader for a read index, if reads wait and no younger request is under way.
+    /// Requests a read index from the leader if reads are waiting and no recent request is in
+    /// flight.
     pub(crate) fn maybe_ask_read_index(&mut self, core: &mut Core) {
         let Some(following) = &mut self.following else { return };
         let Some(ticket) = core.reads.waiting() else { return };
@@ -252,7 +251,7 @@ impl Follower {
         core.send(following.leader, Message::ReadIndex { ticket });
     }
 
-    /// The leader confirmed the reads up to `ticket`.
+    /// Confirms the reads up to `ticket`.
     pub(crate) fn on_read_index_reply(
         &mut self,
         core: &mut Core,
@@ -261,7 +260,7 @@ impl Follower {
     ) {
         let Some(following) = &mut self.following else { return };
         let leader = following.leader;
-        // Served already, or the answer to an earlier life of this member.
+        // Ignore duplicates, replies to an earlier incarnation, and replies from a disputed leader.
         if !core.reads.is_waiting(ticket) || following.is_disputed {
             let reason = IgnoreReason::Stale;
             core.emit(Event::MessageIgnored { from: leader, reason });
@@ -275,7 +274,7 @@ impl Follower {
     }
 }
 
-/// When a member without a leader tries again after a connection was made: soon, if it hurries.
+/// Returns the election deadline after a new connection, or `NEVER` without fast elections.
 pub(crate) fn draw_connected_due(core: &mut Core) -> Instant {
     match core.pace {
         Pace::Eager { .. } => core.draw_due(Duration::ZERO, core.config.heartbeat_interval / 4),

@@ -1,18 +1,19 @@
-//! How a cluster begins: its members found it together.
+//! Founding a cluster, which requires all initial members.
 //!
-//! A log is *blank* while it holds nothing, or only the founding entry. A majority of blank logs
-//! decides nothing: the others may have data that these have lost with their disks.
+//! A log is *blank* while it is empty or holds only the founding entry. A majority of blank logs is
+//! not enough to start a cluster. Those members may have lost their disks while the others still
+//! have data.
 //!
-//! - A member with a blank log asks all founders for their votes. It knows their numbers, and not
-//!   their data directories. A founder votes by the usual rule of terms, and only if its own log is
-//!   blank, too.
-//! - With the votes of all, the candidate replaces its log by the founding entry: a membership of
-//!   exactly the directories that voted.
-//! - When all of them have stored this entry, the leader appends the first entry of its term. From
-//!   then on majorities decide, as in any cluster.
+//! - A member with a blank log requests votes from all founders. It knows their numbers but not
+//!   their data directories. A founder applies the usual term rules, and votes only if its own log
+//!   is blank too.
+//! - With all votes, the candidate replaces its log with the founding entry. This entry is a
+//!   membership of exactly the data directories that voted.
+//! - Once all founders have stored this entry, the leader appends the first entry of its term. From
+//!   then on, a majority is enough.
 //!
-//! If a founder is lost before that, the others begin again. Docs/raft.md, *Founding and lost data
-//! directories*, shows why less is not enough.
+//! If a founder is lost before that, the others start over. See *Founding and lost data
+//! directories* in `docs/raft.md` for the reasons.
 
 use crate::common::Core;
 use crate::event::Event;
@@ -21,30 +22,31 @@ use crate::quorum;
 use crate::ready::Source;
 use crate::types::{Index, NodeId};
 
-/// The place of the founding entry.
+/// The index of the founding entry.
 const FOUNDING: Index = Index::new(1);
 
 impl Core {
-    /// Returns whether the log is blank. A log whose beginning is known to be committed is not, nor
-    /// is one of a cluster that began without a founding entry.
+    /// Returns whether the log is blank. A log is never blank if it has a committed entry, or if
+    /// its cluster started without a founding entry.
     pub(crate) fn is_blank(&self) -> bool {
         self.commit == Index::ZERO
             && self.trail.last_index() <= FOUNDING
             && self.memberships.is_founded_by_entry()
     }
 
-    /// Returns those whose votes elect this member: the voters, or if its log is blank, the
-    /// founders.
+    /// Returns the members that vote in this member's elections: the founders if the log is blank,
+    /// otherwise the current membership.
     pub(crate) fn electorate(&self) -> &Membership {
         if self.is_blank() { &self.founders } else { self.membership() }
     }
 
-    /// Returns the place of a member in the electorate, which knows only the numbers of founders.
+    /// Returns the id under which the electorate lists a member. Founders are listed without a data
+    /// directory.
     pub(crate) fn seat(&self, id: NodeId) -> NodeId {
         if self.is_blank() { NodeId::new(id.value()) } else { id }
     }
 
-    /// Returns whether the votes of these seats elect this member.
+    /// Returns whether the members for which `has_voted` is true elect this member.
     pub(crate) fn elects(&self, has_voted: impl Fn(NodeId) -> bool) -> bool {
         if self.is_blank() {
             !self.founders.incoming.is_empty() && self.founders.members().all(has_voted)
@@ -53,7 +55,7 @@ impl Core {
         }
     }
 
-    /// Returns the largest value that a quorum has reached. As long as the log is blank, that takes
+    /// Returns the largest value that a quorum has reached. While the log is blank, the quorum is
     /// all members.
     pub(crate) fn reached<T: Ord + Copy>(&self, value: impl Fn(NodeId) -> T) -> Option<T> {
         if self.is_blank() {
@@ -63,8 +65,8 @@ impl Core {
         }
     }
 
-    /// A member of the cluster called. If it is no founder, the cluster was founded long ago, and
-    /// this member waits for its leader.
+    /// Aborts the founding after a message from a member that is not a founder. Such a member
+    /// proves that the cluster already exists, so this member waits for its leader.
     pub(crate) fn hear_founded(&mut self, from: NodeId) {
         if self.is_blank() && !self.founders.is_voter(self.seat(from)) {
             self.founders = Membership::default();

@@ -1,14 +1,12 @@
-//! Snapshots, as far as the core knows them: as a point of the log up to which everything is
-//! committed and kept elsewhere (§7, thesis 5).
+//! Snapshot installation and log compaction (§7, thesis 5).
 //!
-//! The core never sees a snapshot. A leader whose log begins after what a peer lacks tells it so,
-//! once a heartbeat interval ([`crate::Message::InstallSnapshot`]); nothing of the transfer is the
-//! leader's business. The peer's shell fetches a snapshot that covers enough, from whomever it
-//! likes, and when that is durable, calls [`Raft::install`]. The peer never acknowledges a snapshot
-//! as such: it answers the leader's next word about the point that it then has.
+//! The core knows only the last entry of a snapshot, never its data. If a peer needs compacted
+//! entries, the leader sends it [`crate::Message::InstallSnapshot`] once per heartbeat interval.
+//! The peer's caller fetches a snapshot from any member, persists it, and calls [`Raft::install`].
+//! The peer then acknowledges the leader's next `InstallSnapshot` like an empty append.
 //!
-//! What must hold: nothing committed is ever replaced, so an older snapshot changes nothing; a log
-//! that has the point's entry keeps what comes after it, since it may have been acknowledged.
+//! Committed entries are never replaced, so an older snapshot has no effect. If the log contains
+//! the snapshot's last entry, later entries are kept, because they may have been acknowledged.
 
 use alloc::vec;
 
@@ -23,26 +21,26 @@ use crate::raft::{Raft, Role};
 use crate::ready::WantedSnapshot;
 use crate::types::{EntryId, Index, Instant};
 
-/// What became of a snapshot.
+/// The result of [`Raft::install`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Installed {
-    /// Everything up to it was known to be committed already; nothing changed. Or its term is not
-    /// durable here yet: the leader will say again that it is needed.
+    /// The snapshot was ignored, for example because its entries are already committed or its term
+    /// is not durable yet. The leader repeats its message if a snapshot is still needed.
     Nothing,
-    /// The log has its last entry: everything up to there is committed, the rest stays.
+    /// The log contains the snapshot's last entry. It was kept and committed up to that entry.
     Kept,
-    /// Whatever the log held is gone, and it goes on after the snapshot. The write that comes out
-    /// of [`Raft::ready`] says so.
+    /// The log was discarded and restarts after the snapshot. [`Raft::ready`] returns a write with
+    /// the reset.
     Reset,
 }
 
 impl Raft {
-    /// A snapshot of all entries up to `point` is durable here, and the state machine is what it
-    /// says if the answer is not [`Installed::Nothing`]. `membership` is the one that counted at
-    /// `point`, with the index of its entry.
+    /// Installs a durable snapshot of all entries up to `point`. `membership` is the membership in
+    /// effect at `point`, with its index. Unless the result is [`Installed::Nothing`], the caller
+    /// must use the snapshot's state.
     ///
     /// # Panics
-    /// If the membership is of a later entry, or impossible in itself: the shell checks it.
+    /// Panics if the membership is invalid or its index is after `point`.
     pub fn install(
         &mut self,
         now: Instant,
@@ -50,8 +48,8 @@ impl Raft {
         membership: (Index, Membership),
     ) -> Installed {
         self.advance(now);
-        assert!(membership.0 <= point.index, "a snapshot's membership is of an entry up to it");
-        assert!(membership.1.is_valid(), "a snapshot's membership is one");
+        assert!(membership.0 <= point.index, "a snapshot includes its membership entry");
+        assert!(membership.1.is_valid(), "a snapshot's membership is valid");
         if !self.would_install(point) {
             return Installed::Nothing;
         }
@@ -70,7 +68,7 @@ impl Raft {
         Installed::Reset
     }
 
-    /// A follower has a timer for elections if it may stand in one.
+    /// Starts or stops a follower's election timer, depending on whether it may campaign.
     pub(crate) fn follow_membership(&mut self) {
         let core = &mut self.core;
         let Role::Follower(follower) = &mut self.role else { return };
@@ -81,27 +79,27 @@ impl Raft {
         }
     }
 
-    /// Whether a snapshot of `point` would change anything: the shell asks before it replaces the
-    /// state machine.
+    /// Returns whether installing a snapshot at `point` would have an effect. Call this before
+    /// replacing the state machine.
     #[must_use]
     pub fn would_install(&self, point: EntryId) -> bool {
         let core = &self.core;
-        // A leader has every committed entry (§5.4), so a snapshot of others is wrong.
+        // A leader has every committed entry (§5.4), so a snapshot of other entries is invalid.
         let may_have_it = !self.is_leader() || core.trail.term_at(point.index) == Some(point.term);
-        // No entry counts as durable before its term is.
+        // An entry must not become durable before its term does.
         core.commit < point.index && point.term <= core.durable.term() && may_have_it
     }
 
-    /// The log forgets the entries up to `base`, which are applied and in a durable snapshot.
+    /// Discards the entries up to `base`. They must be applied and included in a durable snapshot.
     ///
     /// # Panics
-    /// If they are not committed, or `base` is no entry of the log: a bug of the caller.
+    /// Panics if `base` is not committed or is not an entry of the log.
     pub fn compact(&mut self, base: EntryId) {
         let core = &mut self.core;
         if base.index <= core.trail.base().index {
             return;
         }
-        assert!(base.index <= core.commit, "only what is committed is compacted");
+        assert!(base.index <= core.commit, "only committed entries are compacted");
         core.trail.compact(base);
         core.memberships.compact(base.index);
         self.follow_membership();
@@ -109,7 +107,7 @@ impl Raft {
 }
 
 impl Core {
-    /// The membership of a snapshot takes the place of all that the log knew.
+    /// Replaces the membership history with the membership of a snapshot.
     fn reset_membership(&mut self, (index, membership): (Index, Membership)) {
         let was_member = self.membership().is_member(self.id());
         let is_other = self.memberships.current_index() != index;
@@ -125,7 +123,7 @@ impl Core {
 }
 
 impl Leader {
-    /// Tells a peer that the log begins after what it lacks, unless it was told a moment ago.
+    /// Returns an `InstallSnapshot` message for a peer, at most once per heartbeat interval.
     pub(crate) fn offer_snapshot(&mut self, core: &Core, place: usize) -> Option<Envelope> {
         let peer = &mut self.peers[place];
         if let Flow::Snapshot { told_at } = peer.flow
@@ -141,16 +139,17 @@ impl Leader {
 }
 
 impl Follower {
-    /// The leader's log begins after `last`. If that entry is here, the leader can go on from it.
+    /// Returns the index to acknowledge if this member already has `last`, the base of the leader's
+    /// log. Otherwise requests a snapshot from the caller.
     pub(crate) fn on_install_snapshot(&self, core: &mut Core, last: EntryId) -> Option<Index> {
         let own = core.trail.term_at(last.index);
         if last.index <= core.commit || own == Some(last.term) {
             core.commit_to(last.index);
             return Some(last.index);
         }
-        // What is fetched is of the leader's term at most, which must be durable to install it.
+        // The snapshot may end in the leader's term, which must be durable before installation.
         if core.is_term_durable() {
-            let from = self.leader().expect("a snapshot is offered by the leader followed");
+            let from = self.leader().expect("a snapshot offer comes from the current leader");
             core.emit(Event::SnapshotWanted { from, last });
             core.outbox.wanted = Some(WantedSnapshot { from, last });
         }

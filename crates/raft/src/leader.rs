@@ -1,6 +1,4 @@
-//! The leader: commits, keeps its followers, confirms reads, and steps down when it is alone.
-//! How entries get to the followers is in `replicate.rs`, how another takes over in `transfer.rs`,
-//! and how the members change in `change.rs`.
+//! The leader: commits entries, sends heartbeats, and steps down if it loses its quorum.
 
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
@@ -19,30 +17,36 @@ use crate::ready::Source;
 use crate::transfer::Transfer;
 use crate::types::{Index, Instant, NodeId};
 
-/// A member that leads.
+/// The state of a leader.
+///
+/// More methods are in:
+/// - `replication/mod.rs`: sending entries and handling the replies
+/// - `reads/mod.rs` and `reads/lease.rs`: confirming reads
+/// - `membership/change.rs`: membership changes
+/// - `election/transfer.rs`: leadership transfer
 #[derive(Clone, Debug)]
 pub(crate) struct Leader {
-    /// The other members, and those that were removed a moment ago, ordered by id.
+    /// The other members and recently removed members, ordered by id.
     pub(crate) peers: Vec<Progress>,
-    /// The empty entry with which the term began. Only entries from here on are committed by
-    /// counting (§5.4.2).
+    /// The index of the term's first, empty entry. Earlier entries are never committed by counting
+    /// replicas (§5.4.2).
     pub(crate) term_start: Index,
     /// The rounds that confirm reads.
     pub(crate) rounds: Rounds,
-    /// The leadership is being handed over.
+    /// The leadership transfer in progress.
     pub(crate) transfer: Option<Transfer>,
-    /// Who of `peers` is no member any more, and still gets entries until it knows.
+    /// The subset of `peers` that has been removed from the membership.
     pub(crate) departures: BTreeMap<NodeId, Departure>,
-    /// Whether it may use leases.
     pub(crate) lease_use: LeaseUse,
 }
 
 impl Leader {
-    /// Begins a term: an empty entry, so that everything before it can be committed (§8), and a
-    /// sign of life to all.
+    /// Starts a term with an empty entry, so that earlier entries can be committed (§8).
     ///
-    /// Who founds the cluster has placed the founding entry, which nobody else has. The empty entry
-    /// follows when all have stored that.
+    /// Figure 2, Leaders: upon election, send initial heartbeats to all peers.
+    ///
+    /// A leader that is founding a cluster appends the empty entry later, once all founders have
+    /// stored the founding entry.
     pub(crate) fn new(core: &mut Core) -> Self {
         let (now, term_start) = (core.now, core.trail.last_index().next());
         let last = if core.is_blank() { Index::ZERO } else { term_start.previous() };
@@ -73,7 +77,8 @@ impl Leader {
         leader
     }
 
-    /// When time matters next: a heartbeat, or the end of a silent quorum.
+    /// Returns the earliest deadline of heartbeats, check-quorum, a transfer and a membership
+    /// change.
     pub(crate) fn deadline(&self, core: &Core) -> Instant {
         let heartbeats = self.peers.iter().map(|peer| self.heartbeat_due(core, peer));
         let quorum_due = self.quorum_heard_at(core).after(core.config.election_timeout_min);
@@ -82,7 +87,9 @@ impl Leader {
         heartbeats.fold(quorum_due.min(transfer_due).min(change_due), Instant::min)
     }
 
-    /// Time has passed.
+    /// Checks the quorum and handles the other deadlines that are due.
+    ///
+    /// Figure 2, Leaders: repeat heartbeats during idle periods.
     pub(crate) fn on_timeout(&mut self, core: &mut Core) -> Transition {
         if core.config.election_timeout_min <= core.now.since(self.quorum_heard_at(core)) {
             let cause = StepDownCause::QuorumLost;
@@ -104,7 +111,7 @@ impl Leader {
         Transition::Stay
     }
 
-    /// A message that only leaders get.
+    /// Handles a reply or a ReadIndex request from a peer.
     pub(crate) fn on_message(&mut self, core: &mut Core, from: NodeId, message: &Message) {
         let Some(place) = self.place(from) else {
             core.emit(Event::MessageIgnored { from, reason: IgnoreReason::NotAMember });
@@ -124,20 +131,20 @@ impl Leader {
         self.forget_departed(core);
     }
 
-    /// Reads of this member wait.
+    /// Queues this member's reads for confirmation.
     pub(crate) fn on_local_read(&mut self, core: &mut Core, ticket: ReadTicket) {
         self.rounds.join_local(ticket);
         self.maybe_begin_round(core);
     }
 
-    /// The connection to a peer broke: what is under way to it is lost.
+    /// Probes the peer again, because the appends in flight to it are lost.
     pub(crate) fn on_disconnected(&mut self, core: &mut Core, peer: NodeId) {
         if let Some(place) = self.place(peer) {
             self.probe_afresh(core, place);
         }
     }
 
-    /// A connection to a peer was made: it learns at once who leads.
+    /// Probes a newly connected peer and sends it a heartbeat immediately.
     pub(crate) fn on_connected(&mut self, core: &mut Core, peer: NodeId) {
         if let Some(place) = self.place(peer) {
             self.probe_afresh(core, place);
@@ -145,8 +152,11 @@ impl Leader {
         }
     }
 
-    /// Commits what a quorum has made durable, this member's own disk among it or not (§5.4.2).
-    /// When all members have stored the founding entry, the term begins in earnest.
+    /// Figure 2, Leaders: advance `commit_index` to the highest `match_index` of a majority, if
+    /// that entry is from the current term (§5.3, §5.4.2).
+    ///
+    /// The leader's own share is its durable index. During founding, this appends the term's first
+    /// entry once all members have stored the founding entry.
     pub(crate) fn maybe_commit(&mut self, core: &mut Core) {
         let own = core.durable.index();
         let matched = core.reached(|id| match self.place(id) {
@@ -175,8 +185,7 @@ impl Leader {
         self.maybe_end_change(core);
     }
 
-    /// Tells a peer the commit index at once, if no append is going to: nothing is under way to it
-    /// and nothing waits to be sent.
+    /// Sends the commit index in a heartbeat if the peer is idle, because no append will carry it.
     pub(crate) fn maybe_tell_commit(&mut self, core: &mut Core, place: usize) {
         let peer = &self.peers[place];
         let last = self.last_for(core, peer.id);
@@ -185,9 +194,9 @@ impl Leader {
         }
     }
 
-    /// Begins a round of reads, if one is due and the term has a committed entry: until then the
-    /// commit index may miss what an earlier leader has acknowledged (§8). With a lease no round is
-    /// needed, not even for those that wait for one under way.
+    /// Starts a round if reads are waiting and an entry of this term is committed. Until then, the
+    /// commit index may miss writes that an earlier leader acknowledged (§8). With a lease, all
+    /// waiting reads are confirmed without a round.
     pub(crate) fn maybe_begin_round(&mut self, core: &mut Core) {
         if self.rounds.has_readers() && self.term_start <= core.commit && self.has_lease(core) {
             let readers = self.rounds.take_readers();
@@ -206,7 +215,7 @@ impl Leader {
         }
     }
 
-    /// Ends the round under way, if a quorum has answered it.
+    /// Confirms the reads of the current round if a quorum has replied to it.
     pub(crate) fn maybe_finish_round(&mut self, core: &mut Core) {
         if !self.rounds.is_under_way() {
             return;
@@ -223,7 +232,7 @@ impl Leader {
         self.confirm(core, index, readers);
     }
 
-    /// The reads may be served from `index` on.
+    /// Notifies the readers that they may serve their reads once `index` is applied.
     fn confirm(&mut self, core: &mut Core, index: Index, readers: Readers) {
         if let Some(ticket) = readers.local {
             core.reads.confirm(ticket, index, &mut core.outbox);
@@ -258,7 +267,7 @@ impl Leader {
         self.maybe_probe_behind_appends(core, place);
     }
 
-    /// Sends a heartbeat. Its commit index stays within what the peer is known to hold.
+    /// Sends a heartbeat, with the commit index capped at the peer's `match_index`.
     pub(crate) fn send_heartbeat(&mut self, core: &mut Core, place: usize) {
         let round = self.rounds.number;
         let peer = &mut self.peers[place];
@@ -268,11 +277,11 @@ impl Leader {
         core.send(peer.id, Message::Heartbeat { commit, round, sent_at: core.now });
     }
 
-    /// When a peer needs a sign of life. An append is one too, but it confirms no round, and its
-    /// answer waits for the peer's disk: so it counts up to when the peer was heard only. Else
-    /// appends to a stalled disk would take the place of the heartbeats whose answers prove that
-    /// the peer is reached, and check-quorum would depose a healthy leader. Nor does its answer
-    /// promise anything: with leases on, heartbeats go on.
+    /// Returns the time at which a peer needs its next heartbeat.
+    ///
+    /// An append replaces a heartbeat only if the peer has responded since. Otherwise a peer with a
+    /// stalled disk would look dead, and check-quorum would depose a healthy leader. Appends never
+    /// replace the heartbeats that confirm a read round or renew a lease.
     fn heartbeat_due(&self, core: &Core, peer: &Progress) -> Instant {
         let owes_round = self.rounds.is_under_way() && peer.round < self.rounds.number;
         let since = if owes_round || core.config.lease.is_some() {
@@ -283,17 +292,17 @@ impl Leader {
         since.after(core.config.heartbeat_interval)
     }
 
-    /// Up to when a quorum was heard, this member included (thesis 6.2).
+    /// Returns the latest time at which a quorum was known to be active (thesis 6.2).
     fn quorum_heard_at(&self, core: &Core) -> Instant {
         let heard_at = core.reached(|id| match self.place(id) {
             Some(place) => self.peers[place].heard_at,
-            // The only voter is never alone.
+            // The leader itself is always active.
             None => Instant::NEVER,
         });
         heard_at.expect("a membership has voters")
     }
 
-    /// The place of a peer in `peers`.
+    /// Returns the position of a peer in `peers`.
     pub(crate) fn place(&self, id: NodeId) -> Option<usize> {
         self.peers.iter().position(|peer| peer.id == id)
     }

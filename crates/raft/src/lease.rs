@@ -1,20 +1,21 @@
 //! Leases: reads that the leader confirms without a message (thesis 6.4.1), off by default.
 //!
-//! A lease is made of promises. A voter that answers a heartbeat says for how long it supports this
-//! leader: so long, by its own clock and from the receipt on, it helps nobody else to be elected,
-//! neither with a pre-vote nor with a vote, and does not stand for election itself. The leader
-//! counts each promise from the moment when it *sent* the heartbeat answered, which was before the
-//! receipt, and a little shorter, by the bound on the drift of clocks. While a quorum's promises
-//! last, nobody else can have been elected, so the leader's commit index is the newest there is.
+//! A lease consists of promises. In each heartbeat reply, a voter promises to support the leader
+//! for a stated duration, measured from receipt on its own clock. During that time it does not
+//! campaign and grants no votes or pre-votes to other members.
 //!
-//! What must hold:
-//! - A heartbeat's answer names the moment when it was sent, a number of the leader that nobody
-//!   else reads; no clock is ever compared with another's.
-//! - A promise outlives role, term and connection, and a restart: a member that starts does not
-//!   know what it has promised, and keeps the longest promise that it can have made.
-//! - A leader that hands over gives its lease up before it says so to anybody, and has none for the
-//!   rest of its term: the one who is to take over is excused from the promises, and may come late.
-//! - Where time went back, what was measured across that moment counts for nothing.
+//! The leader measures each promise from the time at which it *sent* the heartbeat, and subtracts
+//! the maximum clock drift. While the promises of a quorum last, no other leader can be elected.
+//! The leader's commit index is then up to date.
+//!
+//! Invariants:
+//! - Clocks of different members are never compared. A reply echoes the heartbeat's timestamp,
+//!   which only the leader interprets.
+//! - A promise survives changes of role, term and connection. After a restart, a member assumes
+//!   that it has just made the longest possible promise.
+//! - A leader releases its lease for the rest of the term before it starts a leadership transfer.
+//!   The successor's election ignores promises and may start late.
+//! - If the leader's clock jumps backwards, promises measured across the jump are discarded.
 //!
 //! The one assumption is [`LeaseConfig::clock_drift_max`]; docs/raft.md derives the rest from it.
 
@@ -27,15 +28,15 @@ use crate::quorum;
 use crate::ready::HardState;
 use crate::types::{Instant, NodeId, Term};
 
-/// How leases are used. All members of a cluster should have the same.
+/// The lease settings. All members of a cluster should use the same values.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct LeaseConfig {
-    /// How long a leader's lease lasts, by its clock, from when the heartbeats were sent that a
-    /// quorum answered.
+    /// The length of a lease on the leader's clock. It starts when the leader sends heartbeats that
+    /// a quorum later acknowledges.
     pub duration: Duration,
-    /// How far one member's clock may run ahead of another's at most, in parts per thousand of
-    /// `duration`: while one advances by `duration` or less, no other advances by more than so many
-    /// thousandths of `duration` beyond that. A clock that jumps counts as one that runs.
+    /// The maximum clock drift between members, in thousandths of `duration`. While one clock
+    /// advances by up to `duration`, no other clock may gain more than this on it. The bound
+    /// includes clock jumps.
     pub clock_drift_max: u32,
 }
 
@@ -43,40 +44,39 @@ pub struct LeaseConfig {
 pub(crate) const CLOCK_DRIFT_LIMIT: u32 = 1000;
 
 impl LeaseConfig {
-    /// For how long a voter promises its support, by its own clock: long enough to last `duration`
-    /// by the slowest clock. Rounded up.
+    /// Returns the length of a voter's promise: `duration` plus the maximum drift, rounded up. The
+    /// promise then lasts at least `duration` on the slowest clock.
     #[must_use]
     pub fn support(&self) -> Duration {
         self.duration.saturating_add(self.drift())
     }
 
-    /// For how long a leader may count on a promise, by its own clock: never more than `duration`,
-    /// and less if the voter promised less than this member would.
+    /// Returns the part of a promise that the leader may rely on: the promised time minus the
+    /// drift, and at most `duration`.
     fn usable(&self, promised: Duration) -> Duration {
         self.duration.min(promised.saturating_sub(self.drift()))
     }
 
-    /// How far the fastest clock gets ahead of the slowest. Rounded up.
+    /// Returns the maximum gain of one clock on another during a lease, rounded up.
     fn drift(&self) -> Duration {
         let drift = (self.duration.as_nanos() * u128::from(self.clock_drift_max)).div_ceil(1000);
         Duration::from_nanos(u64::try_from(drift).unwrap_or(u64::MAX))
     }
 }
 
-/// What this member owes to a leader. Never shortened; nothing shows it to be kept too long but
-/// time.
+/// A promise not to help elect another leader. It is never shortened and ends only by expiring.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Promise {
-    /// Who is excused from it: the leader itself, once it asks, leads no longer. `None` if nobody
-    /// is known to be.
+    /// The leader that received the promise, if known. It may still receive this member's vote,
+    /// because a leader that campaigns no longer has a lease.
     to: Option<NodeId>,
-    /// When it ends.
+    /// The expiry time.
     pub(crate) until: Instant,
 }
 
 impl Promise {
-    /// What a member owes when it starts: perhaps it made a promise at the last moment of its
-    /// earlier life. One whose durable term is zero never answered anybody.
+    /// Returns the promise that a member may have made just before it restarted. A member whose
+    /// durable term is zero has never replied to a heartbeat.
     pub(crate) fn at_start(
         lease: Option<&LeaseConfig>,
         hard_state: HardState,
@@ -92,7 +92,7 @@ impl Promise {
 }
 
 impl Core {
-    /// Promises `leader` the support that its heartbeat asks for, and says for how long from now.
+    /// Promises to support `leader` and returns the length of the promise.
     pub(crate) fn promise_support(&mut self, leader: NodeId) -> Duration {
         let Some(lease) = &self.config.lease else { return Duration::ZERO };
         let support = lease.support();
@@ -101,27 +101,27 @@ impl Core {
         support
     }
 
-    /// Whether this member has promised not to stand for election now.
+    /// Returns whether a promise is in effect, which forbids campaigning.
     pub(crate) fn is_promised(&self) -> bool {
         self.now < self.promise.until
     }
 
-    /// Why `candidate` gets no vote and no pre-vote, if it is for a promise.
+    /// Returns a refusal if a promise forbids granting `candidate` a vote or pre-vote.
     pub(crate) fn refuse_for_promise(&self, candidate: NodeId) -> Option<Refusal> {
         let leader = self.promise.to;
         (self.is_promised() && leader != Some(candidate)).then_some(Refusal::Promised { leader })
     }
 
-    /// When a member that waits for the end of its promise campaigns: soon after.
+    /// Returns a random election deadline shortly after the promise expires.
     pub(crate) fn draw_promise_over(&mut self) -> Instant {
         let delay = self.rng.between(Duration::ZERO, self.config.heartbeat_interval);
         self.timer_set_at = self.now;
         self.promise.until.max(self.now).after(delay)
     }
 
-    /// The time that an input brought. One that is earlier than the last shows a clock that cannot
-    /// be trusted: until it has caught up, time stands still here, and what is measured from before
-    /// that moment would seem shorter than it is.
+    /// Advances the time. If the caller's clock jumps backwards, the time stands still until the
+    /// clock catches up. The jump is recorded, because leases measured across it would last too
+    /// long.
     pub(crate) fn advance(&mut self, now: Instant) {
         if now < self.now {
             self.time_fell_at = Some(self.now);
@@ -130,26 +130,26 @@ impl Core {
     }
 }
 
-/// What a leader knows of one peer's promises.
+/// The leader's record of one peer's latest promise.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Support {
-    /// When the newest heartbeat left that the peer answered.
+    /// The send time of the newest heartbeat that the peer acknowledged.
     sent_at: Instant,
-    /// Until when the peer supports this leader, by this leader's clock.
+    /// The expiry time on the leader's clock.
     until: Instant,
 }
 
-/// Whether a leader may use leases in its term.
+/// The leader's permission to use leases in its term.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum LeaseUse {
-    /// As long as a quorum's promises last.
+    /// The leader has a lease while the promises of a quorum last.
     Allowed,
-    /// Never again in this term: it told another to take over, or may have.
+    /// A leadership transfer has started in this term, so the promises are no longer reliable.
     GivenUp,
 }
 
 impl Support {
-    /// The peer answered the heartbeat that left at `sent_at`.
+    /// Records the promise in the reply to the heartbeat sent at `sent_at`.
     pub(crate) fn on_promised(&mut self, core: &Core, sent_at: Instant, promised: Duration) {
         let Some(lease) = &core.config.lease else { return };
         if self.sent_at <= sent_at {
@@ -158,7 +158,7 @@ impl Support {
         }
     }
 
-    /// Until when the peer supports this leader: not at all, if time went back since.
+    /// Returns the expiry time. The promise is void if the clock has jumped backwards since.
     fn until(&self, core: &Core) -> Instant {
         match core.time_fell_at {
             Some(fell_at) if self.sent_at <= fell_at => Instant::default(),
@@ -168,7 +168,7 @@ impl Support {
 }
 
 impl Leader {
-    /// Whether a quorum, this member included, supports nobody else now.
+    /// Returns whether the promises of a quorum, including this member, are still in effect.
     pub(crate) fn has_lease(&self, core: &Core) -> bool {
         if core.config.lease.is_none() || self.lease_use == LeaseUse::GivenUp {
             return false;
@@ -195,7 +195,7 @@ mod tests {
             assert_eq!(lease.usable(lease.support()), lease.duration);
         }
         let odd = LeaseConfig { duration: Duration::from_nanos(3), clock_drift_max: 1 };
-        assert_eq!(odd.support(), Duration::from_nanos(4), "rounded in the voter's disfavour");
+        assert_eq!(odd.support(), Duration::from_nanos(4), "the promise is rounded up");
         assert_eq!(odd.usable(Duration::from_nanos(3)), Duration::from_nanos(2));
     }
 

@@ -1,16 +1,18 @@
 //! The Raft algorithm without payloads, clocks or I/O.
 //!
-//! [`Raft`] is a state machine: [`Raft::step`] takes an [`Input`] and the time, [`Raft::ready`]
-//! gives what is to be done: a write, messages, reads that may be served, events. Randomness is
-//! seeded, so a run is a seed and a list of inputs. The core sees entries as runs of one term;
-//! their payloads stay with the caller, who asks for appends peer by peer ([`Raft::pull`]) and adds
-//! the bytes.
+//! [`Raft`] is a deterministic state machine. [`Raft::step`] accepts an [`Input`] and the current
+//! time. [`Raft::ready`] returns the resulting write, messages, confirmed reads and events. A seed
+//! and a list of inputs reproduce any run.
 //!
-//! What promises durability leaves only after [`Input::Persisted`] has brought back the
-//! [`Receipt`] of the write it depends on: a vote, an acknowledgement, the leader's own part of a
-//! quorum, and every message of a new term.
+//! The core tracks only the terms of entries. The caller keeps the payloads, pulls appends for each
+//! peer with [`Raft::pull`], and attaches the bytes. [`Sizes`] reports their sizes to the core.
 //!
-//! Left out: payloads, and with them everything about sizes but what [`Sizes`] tells; witnesses.
+//! Votes, acknowledgements and the messages of a new term wait until their write is durable. So
+//! does the leader's own share of a quorum. The caller confirms a write by passing its [`Receipt`]
+//! in [`Input::Persisted`].
+//!
+//! Search the sources for "Figure 2" to find the rules of the Raft paper; `docs/raft.md` lists
+//! them. Witnesses are not supported.
 #![no_std]
 
 extern crate alloc;

@@ -1,4 +1,4 @@
-//! Who the members are, in the shape of joint consensus (§6).
+//! Cluster membership, including the joint configurations of a change (§6).
 
 use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
@@ -14,26 +14,26 @@ pub struct Membership {
     pub incoming: BTreeSet<NodeId>,
     /// The voters of the old configuration during a change; empty otherwise.
     pub outgoing: BTreeSet<NodeId>,
-    /// Members that get the log and have no vote. Disjoint from both sets of voters.
+    /// Members that receive the log but do not vote. Disjoint from both sets of voters.
     pub learners: BTreeSet<NodeId>,
     /// Voters of `outgoing` that become learners when the change ends.
     pub learners_next: BTreeSet<NodeId>,
 }
 
 impl Membership {
-    /// A membership of voters alone, outside any change.
+    /// Creates a membership with these voters and no learners.
     #[must_use]
     pub fn of_voters(voters: impl IntoIterator<Item = NodeId>) -> Self {
         Self { incoming: voters.into_iter().collect(), ..Self::default() }
     }
 
-    /// Whether `node` votes, in either half.
+    /// Returns whether `node` votes, in either half.
     #[must_use]
     pub fn is_voter(&self, node: NodeId) -> bool {
         self.incoming.contains(&node) || self.outgoing.contains(&node)
     }
 
-    /// Whether `node` gets the log.
+    /// Returns whether `node` is a voter or a learner.
     #[must_use]
     pub fn is_member(&self, node: NodeId) -> bool {
         self.is_voter(node) || self.learners.contains(&node)
@@ -45,15 +45,16 @@ impl Membership {
         quorum::agrees(self, agrees)
     }
 
-    /// Everyone who gets the log, in order, each once.
+    /// Returns the voters and then the learners, each in id order and without duplicates.
     pub fn members(&self) -> impl Iterator<Item = NodeId> + '_ {
         let voters = self.incoming.union(&self.outgoing);
         let learners = self.learners.iter();
-        // Learners are disjoint from voters, so no one comes twice.
+        // Learners are disjoint from voters, so the chain has no duplicates.
         voters.chain(learners).copied()
     }
 
-    /// Whether the sets can stand together: voters exist, and learners are not among them.
+    /// Returns whether there is at least one voter, and the learner sets are consistent with the
+    /// voter sets.
     #[must_use]
     pub fn is_valid(&self) -> bool {
         !self.incoming.is_empty()
@@ -62,14 +63,14 @@ impl Membership {
             && self.learners_next.is_disjoint(&self.incoming)
     }
 
-    /// Whether this is the membership of a change that has not ended.
+    /// Returns whether this is the joint membership of a change in progress.
     #[must_use]
     pub fn is_joint(&self) -> bool {
         !self.outgoing.is_empty()
     }
 
-    /// The membership with which the change to these voters and learners begins: a joint one,
-    /// unless the voters stay as they are. This one is not joint.
+    /// Returns the first membership of a change to these voters and learners. The result is joint
+    /// unless the voters stay the same.
     pub(crate) fn begin_change(
         &self,
         voters: &BTreeSet<NodeId>,
@@ -84,12 +85,12 @@ impl Membership {
             incoming: voters.clone(),
             outgoing: self.incoming.clone(),
             learners: learners.difference(&self.incoming).copied().collect(),
-            // Who still votes in the old half is no learner yet.
+            // A demoted voter becomes a learner only when the change ends.
             learners_next: learners.intersection(&self.incoming).copied().collect(),
         }
     }
 
-    /// The membership with which the change ends that this joint one began.
+    /// Returns the final membership that follows this joint one.
     pub(crate) fn end_change(&self) -> Self {
         assert!(self.is_joint(), "only a change that has begun can end");
         Self {
@@ -100,15 +101,15 @@ impl Membership {
     }
 }
 
-/// The memberships of a log. A membership counts from the moment its entry is *appended* (§6), and
-/// no longer when that entry is truncated.
+/// The memberships in a log. A membership is in effect as soon as its entry is *appended* (§6).
+/// Truncating the entry reverts it.
 ///
-/// Never empty; ordered by index; the first is the initial membership or the one restored.
+/// The list is ordered by index and starts with the initial or restored membership.
 #[derive(Clone, Debug)]
 pub(crate) struct Memberships(Vec<(Index, Membership)>);
 
 impl Memberships {
-    /// Takes memberships that were found valid: not empty, ordered by index.
+    /// Creates a history from a non-empty list that is ordered by index.
     pub(crate) fn new(memberships: Vec<(Index, Membership)>) -> Self {
         assert!(!memberships.is_empty(), "a member knows at least the initial membership");
         assert!(memberships.is_sorted_by(|a, b| a.0 < b.0), "memberships are ordered by index");
@@ -120,29 +121,27 @@ impl Memberships {
         self.0.first().is_some_and(|(_, membership)| membership.incoming.is_empty())
     }
 
-    /// The membership that counts.
+    /// Returns the membership in effect.
     pub(crate) fn current(&self) -> &Membership {
         let (_, membership) = self.0.last().expect("the first membership is never removed");
         membership
     }
 
-    /// The index of the membership that counts.
     pub(crate) fn current_index(&self) -> Index {
         self.0.last().expect("the first membership is never removed").0
     }
 
-    /// The membership that the entry at `index` brought.
+    /// Returns the membership stored at exactly `index`.
     pub(crate) fn at(&self, index: Index) -> Option<&Membership> {
         self.0.iter().find(|&&(at, _)| at == index).map(|(_, membership)| membership)
     }
 
-    /// The membership before the one that counts, if this log knows it.
+    /// Returns the membership before the current one, if it is still known.
     pub(crate) fn previous(&self) -> Option<&Membership> {
         self.0.iter().nth_back(1).map(|(_, membership)| membership)
     }
 
-    /// The indexes of the memberships after `before`, up to `last`, each with whether `node` was a
-    /// member until then and is none any more.
+    /// Returns the index of each membership in `(before, last]`, and whether it removed `node`.
     pub(crate) fn removals(&self, before: Index, last: Index, node: NodeId) -> Vec<(Index, bool)> {
         let steps = self.0.windows(2).filter(|step| before < step[1].0 && step[1].0 <= last);
         steps
@@ -150,30 +149,30 @@ impl Memberships {
             .collect()
     }
 
-    /// How many memberships stand after `index`.
+    /// Returns the number of memberships after `index`.
     pub(crate) fn count_after(&self, index: Index) -> usize {
         self.0.iter().filter(|&&(at, _)| index < at).count()
     }
 
-    /// Takes the membership of an appended entry.
+    /// Records the membership of an appended entry.
     pub(crate) fn append(&mut self, index: Index, membership: Membership) {
         assert!(self.current_index() < index, "memberships are appended in order");
         self.0.push((index, membership));
     }
 
-    /// Forgets the memberships of entries after `last`.
+    /// Removes the memberships after `last`.
     pub(crate) fn truncate(&mut self, last: Index) {
         self.0.retain(|&(index, _)| index <= last);
         assert!(!self.0.is_empty(), "the first membership is never truncated");
     }
 
-    /// Forgets the memberships that no longer count at `base`.
+    /// Removes the memberships that precede the one in effect at `base`.
     pub(crate) fn compact(&mut self, base: Index) {
         let gone = self.0.partition_point(|&(index, _)| index <= base).saturating_sub(1);
         self.0.drain(..gone);
     }
 
-    /// The memberships of the entries after `previous`, up to `last`.
+    /// Returns the memberships of the entries after `previous`, up to `last`.
     pub(crate) fn between(&self, previous: Index, last: Index) -> Vec<(Index, Membership)> {
         if self.current_index() <= previous {
             return Vec::new();

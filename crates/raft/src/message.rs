@@ -1,8 +1,7 @@
-//! What members say to each other.
+//! The messages between members.
 //!
-//! A message carries no payload: an [`Append`] names the entries it stands for, and the replica
-//! adds their bytes when the message leaves. Each variant has one meaning; nothing is optional by
-//! convention.
+//! Messages carry no payloads. An [`Append`] only describes its entries, and the caller attaches
+//! their bytes when it sends the message.
 
 use alloc::vec::Vec;
 use core::time::Duration;
@@ -13,13 +12,13 @@ use crate::types::{EntryId, Index, Instant, NodeId, Term};
 /// A message with its sender, its receiver and the sender's term.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Envelope {
-    /// Who sent it.
+    /// The sender.
     pub from: NodeId,
-    /// Whom it is for.
+    /// The receiver.
     pub to: NodeId,
-    /// The sender's term; for [`Message::PreVote`] too, where the term asked about is the next one.
+    /// The sender's current term. A [`Message::PreVote`] refers to the term after this one.
     pub term: Term,
-    /// What it says.
+    /// The message.
     pub message: Message,
 }
 
@@ -28,87 +27,85 @@ pub struct Envelope {
 pub enum Message {
     /// AppendEntries (§5.3): entries for a follower's log.
     Append(Append),
-    /// The entries up to `matched` equal the leader's and are durable here.
+    /// The sender's log matches the leader's up to `match_index`, and those entries are durable.
     AppendAccepted {
-        /// The last entry verified by the message answered, never merely the last one held.
+        /// The last index that the leader's messages verified. The sender's log may be longer.
         matched: Index,
     },
-    /// The entry before the new ones is not in this log.
+    /// The sender's log does not contain the entry before the new ones.
     AppendRejected {
-        /// The index of the refused [`Append::previous`]; tells which attempt this answers.
+        /// The index of the rejected [`Append::previous`], which identifies the append.
         refused: Index,
-        /// Where the logs may agree at best: the last entry here at or below `refused` whose term
-        /// is not above the refused one's (fast backtracking, end of §5.3).
+        /// The last entry at which the logs may match (fast backtracking, end of §5.3). Neither its
+        /// index nor its term exceeds that of the rejected entry.
         hint: EntryId,
     },
-    /// The leader's log begins after `last`, and what comes before is what the receiver lacks
-    /// (§7): it is to get a snapshot that reaches `last`. Answered like an append without entries
-    /// once the receiver has that entry, and not at all before.
+    /// The receiver needs compacted entries and must fetch a snapshot that includes `last` (§7). It
+    /// replies only once it has that entry, as it would to an empty append.
     InstallSnapshot {
-        /// The entry right before the first one of the leader's log; committed.
+        /// The last entry that the leader has compacted.
         last: EntryId,
     },
-    /// The leader lives. Apart from `Append`, so that its answer need not wait for a disk.
+    /// A heartbeat from the leader. Unlike the reply to an `Append`, its reply does not wait for
+    /// entries to be written.
     Heartbeat {
-        /// The leader's commit index, but never beyond what it knows this follower to hold.
+        /// The leader's commit index, capped at the follower's match index.
         commit: Index,
-        /// The newest round that waits to be confirmed (thesis 6.4).
+        /// The number of the newest read round (thesis 6.4).
         round: u64,
-        /// When it was sent, by the leader's clock: a number that only the leader reads, when the
-        /// answer brings it back.
+        /// The send time on the leader's clock. The follower only echoes it.
         sent_at: Instant,
     },
-    /// Answers a heartbeat: this member followed the leader on receipt, and supports nobody else
-    /// for a while.
+    /// Confirms that the sender followed the leader when it received the heartbeat.
     HeartbeatReply {
-        /// The round of the heartbeat answered.
+        /// The `round` of the heartbeat.
         round: u64,
-        /// When the heartbeat answered was sent, as it said.
+        /// The `sent_at` of the heartbeat.
         sent_at: Instant,
-        /// For how long from its receipt on, by the clock here, this member helps to elect nobody
-        /// else; zero if it uses no leases.
+        /// The length of the sender's lease promise, measured from receipt on its own clock. Zero
+        /// if the sender has leases disabled.
         support: Duration,
     },
-    /// Would you vote for me in the next term? (thesis 9.6)
+    /// Asks whether the receiver would vote for the sender in the next term (thesis 9.6).
     PreVote {
         /// The candidate's last durable entry.
         last: EntryId,
     },
     /// Answers a [`Message::PreVote`].
     PreVoteReply {
-        /// The term that was asked about: the candidate's next one.
+        /// The term in which the candidate intends to campaign.
         asked: Term,
-        /// Whether the vote would be given.
+        /// The result of the pre-vote.
         granted: Verdict,
     },
     /// RequestVote (§5.2).
     Vote {
         /// The candidate's last durable entry.
         last: EntryId,
-        /// Whether the leader itself asked for this election (thesis 3.10): then the leader's being
-        /// alive is no reason to refuse.
+        /// True if the election is part of a leadership transfer (thesis 3.10). An active leader is
+        /// then not a reason to refuse the vote.
         by_transfer: bool,
     },
-    /// Answers a [`Message::Vote`]; a grant is durable before it leaves.
+    /// Answers a [`Message::Vote`]. A granted vote is durable before the reply is sent.
     VoteReply {
-        /// Whether the vote is given.
+        /// The result of the vote.
         granted: Verdict,
     },
     /// A follower asks for a read index (thesis 6.4).
     ReadIndex {
-        /// Numbers the follower's request; unique over its restarts.
+        /// The id of the request, unique across restarts of the follower.
         ticket: ReadTicket,
     },
     /// Every read up to `ticket` may be served once `index` is applied.
     ReadIndexReply {
-        /// The request answered.
+        /// The id of the request.
         ticket: ReadTicket,
-        /// The leader's commit index when the request came, confirmed by a quorum since.
+        /// The leader's commit index at a time after the request arrived, confirmed by a quorum.
         index: Index,
     },
-    /// The leader hands its leadership over to the receiver, who has all of its log (thesis 3.10).
+    /// Makes an up-to-date follower campaign immediately, to transfer leadership (thesis 3.10).
     TimeoutNow,
-    /// The receiver's term is behind the sender's: tells a deposed leader or candidate (§5.1).
+    /// Informs a stale leader or candidate of the sender's higher term (§5.1).
     HigherTerm,
 }
 
@@ -128,33 +125,33 @@ impl Message {
 /// The answer to a request for a vote.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Verdict {
-    /// Yes.
+    /// The voter supports the candidate.
     Granted,
-    /// No.
+    /// The voter does not support the candidate.
     Refused,
 }
 
 /// AppendEntries without payloads.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Append {
-    /// The entry right before the new ones.
+    /// The entry before the new ones (prevLogIndex and prevLogTerm in Figure 2).
     pub previous: EntryId,
-    /// The new entries as runs of one term each, in order; empty for a probe.
+    /// The new entries, as runs of one term each. A probe may have no entries.
     pub runs: Vec<Run>,
     /// The membership entries among them, by index.
     pub memberships: Vec<(Index, Membership)>,
-    /// The leader's commit index.
+    /// The leader's commit index (leaderCommit in Figure 2).
     pub commit: Index,
 }
 
 impl Append {
-    /// The index of the last entry that this message verifies.
+    /// Returns the index of the last entry that this message verifies.
     #[must_use]
     pub fn last(&self) -> Index {
         self.runs.iter().fold(self.previous.index, |last, run| last.plus(run.count))
     }
 
-    /// The term of the new entry at `index`, if there is one.
+    /// Returns the term of the new entry at `index`, if there is one.
     pub(crate) fn term_at(&self, index: Index) -> Option<Term> {
         let mut last = self.previous.index;
         for run in self.runs.iter().filter(|_| self.previous.index < index) {
@@ -167,16 +164,16 @@ impl Append {
     }
 }
 
-/// Entries in a row that one leader created in one term.
+/// Consecutive entries with the same term.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Run {
     /// Their term.
     pub term: Term,
-    /// How many there are; never 0 in a valid message.
+    /// The number of entries, at least 1 in a valid message.
     pub count: u64,
 }
 
-/// Numbers a batch of reads at the member where they wait. Monotone, and unique over restarts since
-/// the first number is random: a late answer to an earlier life confirms nothing.
+/// The id of a batch of reads on one member. Tickets increase from a random start, so that a late
+/// reply to an earlier incarnation confirms nothing.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ReadTicket(pub u64);

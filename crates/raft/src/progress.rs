@@ -1,12 +1,12 @@
-//! What a leader knows about one peer's log, and the flow of appends to it.
+//! The leader's replication progress and flow control for one peer.
 //!
-//! A peer is *probed* until the place is found where its log agrees with the leader's: one append
-//! at a time. From then on it *replicates*: appends follow each other without waiting, within a
-//! window of appends and of bytes, on the assumption that they arrive. A refusal or a silence ends
-//! the assumption. A peer that lacks what is no longer in the log gets none until it has a
-//! snapshot.
+//! The leader first *probes* a peer, one append at a time, to find the index at which their logs
+//! match. It then *replicates*: it pipelines appends, up to a limit on appends and bytes in flight.
+//! A rejection or a stall returns the peer to probing. A peer that needs compacted entries receives
+//! no appends until it has a snapshot.
 //!
-//! Invariant: `matched < next <= last index + 1`, and `matched` never falls within a term.
+//! Invariant: `match_index < next_index <= last_index + 1`, and `match_index` never decreases
+//! within a term.
 
 use alloc::collections::VecDeque;
 
@@ -15,67 +15,65 @@ use crate::lease::Support;
 use crate::ready::Config;
 use crate::types::{Index, Instant, NodeId};
 
-/// One peer, as its leader sees it.
+/// The leader's state for one peer.
 #[derive(Clone, Debug)]
 pub(crate) struct Progress {
-    /// The peer.
     pub(crate) id: NodeId,
-    /// The last entry known to be durable there and equal to the leader's.
+    /// The highest index known to be replicated and durable on the peer (matchIndex in Figure 2).
     pub(crate) matched: Index,
-    /// The next entry to send.
+    /// The index of the next entry to send (nextIndex in Figure 2).
     pub(crate) next: Index,
-    /// The last entry ever sent to this peer in this term: the bound of credible acks.
+    /// The highest index sent in this term. Acknowledgements above it are ignored.
     pub(crate) sent: Index,
-    /// Probing or replicating.
     pub(crate) flow: Flow,
-    /// The number of bytes that may be in flight on the present connection.
+    /// The limit on bytes in flight on the current connection.
     pub(crate) congestion: CongestionWindow,
-    /// When the peer was last heard (thesis 6.2).
+    /// The time of the peer's last message (thesis 6.2).
     pub(crate) heard_at: Instant,
-    /// When `matched` last rose, or the flow last changed.
+    /// The time at which `match_index` or `state` last changed.
     pub(crate) advanced_at: Instant,
-    /// When the last heartbeat left.
+    /// The send time of the last heartbeat.
     pub(crate) heartbeat_at: Instant,
-    /// When the last append left.
+    /// The send time of the last append.
     pub(crate) append_at: Instant,
     /// The newest round that the peer answered.
     pub(crate) round: u64,
-    /// What the peer has promised.
+    /// The peer's latest lease promise.
     pub(crate) support: Support,
-    /// The highest commit index that the peer was told.
+    /// The highest commit index sent to the peer.
     pub(crate) commit_told: Index,
 }
 
-/// How appends flow to a peer.
+/// A peer's [`crate::ReplicationState`], with the data of that state.
 #[derive(Clone, Debug)]
 pub(crate) enum Flow {
-    /// One append at a time; `None` when the next may leave.
+    /// At most one append is in flight. `None` means that the next probe may be sent.
     Probing(Option<Sent>),
-    /// Many at a time.
+    /// Appends are pipelined.
     Replicating(Window),
-    /// None: what the peer lacks is no longer in the log.
+    /// The peer needs compacted entries, so no appends are sent.
     Snapshot {
-        /// When the peer was told so, last.
+        /// The send time of the last `InstallSnapshot`.
         told_at: Instant,
     },
 }
 
-/// An append under way.
+/// An append in flight.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Sent {
-    /// The entry before its entries.
+    /// The index before the first entry of the append.
     pub(crate) previous: Index,
-    /// Its last entry; `previous` if it has none.
+    /// The index of the last entry, or `previous` for an empty append.
     pub(crate) last: Index,
-    /// Its payload bytes.
+    /// The payload size.
     pub(crate) bytes: u64,
-    /// The payload bytes in flight when it left, its own included.
+    /// The payload bytes in flight at the send time, including this append.
     pub(crate) in_flight: u64,
-    /// When it left.
+    /// The send time.
     pub(crate) at: Instant,
 }
 
-/// The appends under way to a replicating peer, oldest first.
+/// The appends in flight to a replicating peer, oldest first.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Window {
     appends: VecDeque<Sent>,
@@ -83,33 +81,29 @@ pub(crate) struct Window {
 }
 
 impl Window {
-    /// How many appends are under way.
     pub(crate) fn count(&self) -> usize {
         self.appends.len()
     }
 
-    /// How many payload bytes are under way.
     pub(crate) const fn bytes(&self) -> u64 {
         self.bytes
     }
 
-    /// Whether nothing is under way.
     pub(crate) fn is_empty(&self) -> bool {
         self.appends.is_empty()
     }
 
-    /// When the oldest append left.
+    /// Returns the send time of the oldest append.
     pub(crate) fn oldest_at(&self) -> Option<Instant> {
         self.appends.front().map(|sent| sent.at)
     }
 
-    /// An append leaves.
     pub(crate) fn push(&mut self, sent: Sent) {
         self.bytes += sent.bytes;
         self.appends.push_back(sent);
     }
 
-    /// Everything up to `matched` has arrived. Returns the last append that this completes.
+    /// Removes the appends that end at or before `match_index`, and returns the last of them.
     fn free(&mut self, matched: Index) -> Option<Sent> {
         let mut last = None;
         while let Some(sent) = self.appends.pop_front_if(|sent| sent.last <= matched) {
@@ -121,17 +115,17 @@ impl Window {
     }
 }
 
-/// What an acknowledgement changed.
+/// The effect of an acknowledgement.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Ack {
-    /// Nothing: it was known.
+    /// The index was already known to match.
     Known,
-    /// `matched` rose.
+    /// `match_index` increased.
     Advanced,
 }
 
 impl Progress {
-    /// A peer of which a new leader knows nothing: the guess is that it has the whole log (§5.3).
+    /// Figure 2, State: `next_index` starts at the leader's last index + 1, and `match_index` at 0.
     pub(crate) fn new(id: NodeId, last: Index, now: Instant) -> Self {
         Self {
             id,
@@ -150,9 +144,9 @@ impl Progress {
         }
     }
 
-    /// An append leaves.
+    /// Records a sent append.
     pub(crate) fn on_sent(&mut self, sent: Sent) {
-        assert!(self.next == sent.previous.next(), "appends follow each other");
+        assert!(self.next == sent.previous.next(), "appends are contiguous");
         self.append_at = sent.at;
         self.sent = self.sent.max(sent.last);
         match &mut self.flow {
@@ -162,22 +156,24 @@ impl Progress {
                 self.next = sent.last.next();
             }
             Flow::Snapshot { .. } => {
-                unreachable!("appends to a peer without a place begin by probing")
+                unreachable!("no append is sent to a peer that needs a snapshot")
             }
         }
     }
 
-    /// The peer is told to get a snapshot that reaches `last`.
+    /// Records a sent `InstallSnapshot` for the entries up to `last`.
     pub(crate) fn on_offered(&mut self, last: Index, now: Instant) {
-        assert!(self.matched < last, "nobody needs a snapshot of what it has");
+        assert!(self.matched < last, "the peer lacks entries of the snapshot");
         self.append_at = now;
         self.sent = self.sent.max(last);
         self.flow = Flow::Snapshot { told_at: now };
     }
 
-    /// The entries up to `matched` are durable at the peer. The caller checked that they were sent.
+    /// Figure 2, Leaders: if AppendEntries succeeds, update `next_index` and `match_index`.
+    ///
+    /// The caller must have checked that the acknowledged entries were sent.
     pub(crate) fn on_accepted(&mut self, config: &Config, matched: Index, now: Instant) -> Ack {
-        assert!(matched <= self.sent, "an ack beyond what was sent is never taken");
+        assert!(matched <= self.sent, "only sent entries are acknowledged");
         let ack = if self.matched < matched { Ack::Advanced } else { Ack::Known };
         if ack == Ack::Advanced {
             self.matched = matched;
@@ -202,21 +198,21 @@ impl Progress {
                 self.advanced_at = now;
                 self.flow = Flow::Replicating(window);
             }
-            // This answers an earlier append. Later ones may still be in flight, and the probe,
-            // which follows them, shows whether they arrived.
+            // This acknowledges an earlier append. Later appends may still be in flight, and the
+            // reply to the probe will show whether they arrived.
             Flow::Probing(_) => self.next = self.next.max(self.matched.next()),
-            // It has what it was told to get, or found more than was known.
+            // The peer has installed a snapshot, or had more entries than the leader knew.
             Flow::Snapshot { .. } if ack == Ack::Advanced => {
                 self.next = self.matched.next();
                 self.flow = Flow::Replicating(Window::default());
             }
             Flow::Snapshot { .. } => {}
         }
-        assert!(self.matched < self.next, "the next entry lies beyond those that match");
+        assert!(self.matched < self.next, "next_index is above match_index");
         ack
     }
 
-    /// Looks for the place where the logs agree, with `next` as the next guess.
+    /// Starts probing at `next_index`.
     pub(crate) fn probe(&mut self, next: Index, now: Instant) {
         assert!(self.matched < next, "entries that match are never sent again");
         self.next = next;
@@ -224,7 +220,7 @@ impl Progress {
         self.advanced_at = now;
     }
 
-    /// Whether a refusal of the entry `refused` answers something that is still open.
+    /// Returns whether an append whose previous index is `rejected` is still awaiting a reply.
     pub(crate) fn is_open(&self, refused: Index) -> bool {
         if refused <= self.matched {
             return false;
@@ -236,7 +232,7 @@ impl Progress {
         }
     }
 
-    /// Whether the peer has everything that was sent, and all of it is told apart from `last`.
+    /// Returns whether all entries up to `last` have been sent and no append is in flight.
     pub(crate) fn is_idle(&self, last: Index) -> bool {
         match &self.flow {
             Flow::Probing(_) | Flow::Snapshot { .. } => false,

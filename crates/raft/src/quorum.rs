@@ -1,21 +1,20 @@
-//! The arithmetic of majorities: pure functions over a membership.
+//! Quorum calculations.
 //!
-//! During a change of membership a decision needs a majority of the incoming voters *and* one of
-//! the outgoing ones (§6), never a majority of the union. Everything that a quorum decides here has
-//! the form "the largest value that a quorum has reached": the commit index, the newest confirmed
-//! round of reads, the time up to which a quorum was heard.
+//! In a joint membership, a quorum is a majority of the incoming voters *and* a majority of the
+//! outgoing voters (§6). A majority of their union is not enough. Commits, read rounds and
+//! check-quorum all compute the largest value that a quorum has reached.
 
 use alloc::collections::BTreeSet;
 
 use crate::membership::Membership;
 use crate::types::NodeId;
 
-/// How many of `voters` make a majority.
+/// Returns the size of the smallest majority of `voters`.
 pub(crate) const fn majority(voters: usize) -> usize {
     voters / 2 + 1
 }
 
-/// The largest value that a joint quorum has reached: `None` without voters.
+/// Returns the largest value that a joint quorum has reached, or `None` without voters.
 pub(crate) fn reached<T: Ord + Copy>(
     membership: &Membership,
     value: impl Fn(NodeId) -> T,
@@ -27,13 +26,13 @@ pub(crate) fn reached<T: Ord + Copy>(
     Some(incoming.min(reached_by_majority(&membership.outgoing, &value)?))
 }
 
-/// Whether a joint quorum agrees.
+/// Returns whether a joint quorum agrees.
 pub(crate) fn agrees(membership: &Membership, agrees: impl Fn(NodeId) -> bool) -> bool {
     reached(membership, agrees) == Some(true)
 }
 
-/// The largest value that a majority of `voters` has reached. Quadratic in the number of voters,
-/// and free of allocation: memberships are small.
+/// Returns the largest value that a majority of `voters` has reached. Memberships are small, so
+/// this uses quadratic time to avoid allocation.
 fn reached_by_majority<T: Ord + Copy>(
     voters: &BTreeSet<NodeId>,
     value: &impl Fn(NodeId) -> T,
@@ -54,7 +53,7 @@ mod tests {
         ids.iter().copied().map(NodeId::new).collect()
     }
 
-    /// Straight from the definition: sort downwards, take the value at the majority's place.
+    /// Returns the largest value that a majority has reached, by trying every value.
     fn naive_half(voters: &BTreeSet<NodeId>, values: &[u64]) -> u64 {
         let mut of_voters: Vec<u64> =
             voters.iter().map(|id| values[usize::try_from(id.value()).unwrap()]).collect();
@@ -100,7 +99,7 @@ mod tests {
             outgoing: nodes(&[3, 4, 5]),
             ..Membership::default()
         };
-        // Four of five in the union, but only one of the outgoing half.
+        // A majority of the union agrees, but only one outgoing voter does.
         assert!(!agrees(&joint, |id| id.value() <= 3));
         assert!(agrees(&joint, |id| id.value() != 1 && id.value() != 5));
     }

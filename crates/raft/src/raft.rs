@@ -1,8 +1,4 @@
-//! The member: takes inputs, hands out what is to be done, and changes roles.
-//!
-//! Every input goes the same way: for a message the rules about terms (`receive.rs`), then the
-//! role's handler, which returns the [`Transition`] it wishes, then [`Raft::perform`], which alone
-//! changes roles.
+//! The [`Raft`] type: construction, proposals, reads and outputs.
 
 use crate::candidate::{Called, Candidate, PreCandidate};
 use crate::common::{Core, Outbox, Pace};
@@ -28,16 +24,23 @@ use core::time::Duration;
 
 /// A member of a cluster: the Raft algorithm as a state machine over inputs.
 ///
-/// After every call of [`Raft::step`], [`Raft::propose`] and [`Raft::read`], the caller takes what
-/// [`Raft::ready`] has, as long as [`Raft::has_ready`], and asks [`Raft::pull`] for every peer that
-/// has room for an append.
+/// After each call to [`Raft::step`], [`Raft::propose`] or [`Raft::read`], process [`Raft::ready`]
+/// until [`Raft::has_ready`] is false. Then call [`Raft::pull`] for each peer whose connection can
+/// accept an append.
+///
+/// More methods are in:
+/// - `step.rs`: input handling, term rules and message validation
+/// - `roles/mod.rs`: role transitions
+/// - `election/vote.rs` and `election/term_jump.rs`: voting and implausible terms
+/// - `replication/snapshot.rs`: snapshots and compaction
+/// - `api/status.rs`: read-only accessors
 #[derive(Clone, Debug)]
 pub struct Raft {
     pub(crate) core: Core,
     pub(crate) role: Role,
 }
 
-/// A role with the data that only it has.
+/// A role and its state.
 #[derive(Clone, Debug)]
 pub(crate) enum Role {
     Follower(Follower),
@@ -46,30 +49,30 @@ pub(crate) enum Role {
     Leader(Leader),
 }
 
-/// The change of role that a handler wishes.
+/// The role change that a handler requests.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Transition {
-    /// None.
+    /// Keep the current role.
     Stay,
-    /// To a follower, of a leader if one is known, in a term that is not below the current one.
+    /// Become a follower in the current term or a higher one.
     Follow { term: Term, leader: Option<NodeId> },
-    /// To a pre-candidate of the current term.
+    /// Become a pre-candidate in the current term.
     PreCampaign(CampaignCause),
-    /// From a pre-candidate to a candidate of the next term.
+    /// Become a candidate in the next term, after winning the pre-vote.
     Campaign,
-    /// From the follower that the leader hands over to, to a candidate of the next term.
+    /// Become a candidate in the next term, for a leadership transfer.
     TakeOver,
-    /// From a candidate to the leader of its term.
+    /// Become the leader, after winning the election.
     Lead,
 }
 
 impl Raft {
-    /// A member that starts with what its log held. It begins as a follower and looks for a leader
-    /// within a heartbeat interval, at once if it is the only voter.
+    /// Creates a follower from its restored state. A voter starts its first pre-vote within a
+    /// heartbeat interval, or immediately if it is the only voter.
     ///
     /// # Errors
     ///
-    /// When the settings cannot work, or the restored state is impossible.
+    /// Returns an error if the configuration or the restored state is invalid.
     pub fn new(config: Config, restored: Restored, now: Instant) -> Result<Self, RestoreError> {
         config.check()?;
         let trail = check_restored(&restored)?;
@@ -106,9 +109,10 @@ impl Raft {
         Ok(raft)
     }
 
-    /// Takes one input. `now` is to be read from the clock when the input is there already, never
-    /// before: promises and leases are counted from it. Time never goes back: an earlier `now` than
-    /// before counts as the latest.
+    /// Processes one input.
+    ///
+    /// Read `now` from the clock *after* the input has arrived, because promises and leases are
+    /// measured from it. If `now` is earlier than in a previous call, the later time is used.
     pub fn step(&mut self, now: Instant, input: Input) {
         self.advance(now);
         let wish = match input {
@@ -125,7 +129,7 @@ impl Raft {
         invariants::check_cheap(self);
     }
 
-    /// What is to be done now. Empty, and cheap, when there is nothing.
+    /// Returns the pending work for the caller. The call is cheap if no work is pending.
     pub fn ready(&mut self) -> Ready {
         let write = self.core.durable.take_write(&self.core.trail);
         let outbox = &mut self.core.outbox;
@@ -138,7 +142,7 @@ impl Raft {
         }
     }
 
-    /// Whether [`Raft::ready`] would give anything.
+    /// Returns whether [`Raft::ready`] has pending work.
     #[must_use]
     pub fn has_ready(&self) -> bool {
         let outbox = &self.core.outbox;
@@ -149,17 +153,17 @@ impl Raft {
             || !outbox.events.is_empty()
     }
 
-    /// Appends `count` entries of the current term, if this member leads. The payloads stay with
-    /// the caller; the write comes out of the next [`Raft::ready`].
+    /// Appends `count` entries to the leader's log (Figure 2, Leaders: command received from a
+    /// client). The caller keeps the payloads, and [`Raft::ready`] returns the write.
     ///
     /// # Errors
     ///
-    /// [`ProposeError::NotLeader`], with the leader to go to, if one is known, and
-    /// [`ProposeError::Transferring`] while this member hands its leadership over.
+    /// Returns [`ProposeError::NotLeader`] if this member is not the leader, and
+    /// [`ProposeError::Transferring`] during a leadership transfer.
     ///
     /// # Panics
     ///
-    /// When `count` is 0: there is nothing to propose.
+    /// Panics if `count` is 0.
     pub fn propose(&mut self, now: Instant, count: u64) -> Result<Proposed, ProposeError> {
         assert!(0 < count, "a proposal has entries");
         self.advance(now);
@@ -167,16 +171,16 @@ impl Raft {
         Ok(Proposed { first: self.core.append_own(count, Source::Proposal) })
     }
 
-    /// Whether [`Raft::propose`] would take something now.
+    /// Checks that [`Raft::propose`] would succeed now.
     ///
     /// # Errors
-    /// As it would say.
+    /// Returns the error that [`Raft::propose`] would return.
     pub fn can_propose(&self) -> Result<(), ProposeError> {
         match &self.role {
             Role::Leader(leader) => match leader.transferring() {
                 Some(to) => Err(ProposeError::Transferring { to }),
-                // It was removed, and nobody has taken over: it is about to step down. Or some
-                // member has not stored the founding entry yet.
+                // The leader was removed and is about to step down, or a founder has not stored the
+                // founding entry yet.
                 None if leader.is_retired(&self.core) || self.core.is_blank() => {
                     Err(ProposeError::NotLeader { leader: None })
                 }
@@ -188,10 +192,11 @@ impl Raft {
         }
     }
 
-    /// One ticket for all the reads that wait now. It comes back in [`Ready::reads`] when they may
-    /// be served. Works on any member, and waits as long as there is no leader. `now` is to be read
-    /// from the clock when all of these reads are there already: it is what tells a leader that was
-    /// held up that its lease is over.
+    /// Returns one ticket for all reads that are waiting now. [`Ready::reads`] returns the ticket
+    /// once the reads are confirmed. Any member accepts reads; without a leader, they wait.
+    ///
+    /// Read `now` from the clock *after* the reads have arrived. Otherwise a paused leader could
+    /// use an expired lease.
     pub fn read(&mut self, now: Instant) -> ReadTicket {
         self.advance(now);
         let ticket = self.core.reads.issue();
@@ -203,14 +208,16 @@ impl Raft {
         ticket
     }
 
-    /// Hands the leadership over (thesis 3.10) to a voter, or to the one whose log is the most
-    /// complete. It takes over when it has the whole log; until then, and for an election timeout
-    /// at most, nothing is proposed. Returns whom; this member itself if that was asked for, which
-    /// changes nothing.
+    /// Starts a leadership transfer to `to`, or to the most up-to-date voter (thesis 3.10), and
+    /// returns the successor. A transfer to this member itself has no effect.
+    ///
+    /// The successor campaigns once it has the whole log. Proposals are rejected during the
+    /// transfer, for at most an election timeout.
     ///
     /// # Errors
     ///
-    /// When this member does not lead, or nobody can take over.
+    /// Returns an error if this member is not the leader, the successor is not eligible, or another
+    /// transfer is in progress.
     pub fn transfer(&mut self, now: Instant, to: Option<NodeId>) -> Result<NodeId, TransferError> {
         self.advance(now);
         match &mut self.role {
@@ -221,7 +228,7 @@ impl Raft {
         }
     }
 
-    /// Whom this member hands its leadership over to, if it does.
+    /// Returns the successor if a leadership transfer is in progress.
     #[must_use]
     pub fn transferring(&self) -> Option<NodeId> {
         match &self.role {
@@ -230,8 +237,8 @@ impl Raft {
         }
     }
 
-    /// The next append for a peer that has room: `None` when this member does not lead, when
-    /// nothing is to be sent, or when the peer's window is full.
+    /// Returns the next append for a peer. Returns `None` if this member is not the leader, there
+    /// is nothing to send, or the peer's window is full.
     pub fn pull(&mut self, now: Instant, to: NodeId, log: &impl Sizes) -> Option<Envelope> {
         self.advance(now);
         match &mut self.role {
@@ -240,8 +247,8 @@ impl Raft {
         }
     }
 
-    /// When the next [`Input::Timeout`] is due. Changes with every call; a timer that is late by
-    /// the granularity of a clock does no harm, and one that fires early neither.
+    /// Returns the time at which the next [`Input::Timeout`] is due. Any mutating call may change
+    /// it. An early or slightly late timeout is harmless.
     #[must_use]
     pub fn deadline(&self) -> Instant {
         match &self.role {
@@ -252,7 +259,7 @@ impl Raft {
         }
     }
 
-    /// What can be seen from outside.
+    /// Returns a summary of this member's state.
     #[must_use]
     pub fn status(&self) -> Status {
         Status {
@@ -271,13 +278,13 @@ impl Raft {
         }
     }
 
-    /// This member.
+    /// Returns this member's id.
     #[must_use]
     pub const fn id(&self) -> NodeId {
         self.core.id()
     }
 
-    /// The current role.
+    /// Returns the current role.
     #[must_use]
     pub const fn role(&self) -> RoleName {
         match &self.role {
@@ -288,20 +295,19 @@ impl Raft {
         }
     }
 
-    /// The current term.
+    /// Returns the current term.
     #[must_use]
     pub const fn term(&self) -> Term {
         self.core.term()
     }
 
-    /// Returns whether the cluster is not founded yet, as far as this member knows: its log is
-    /// blank.
+    /// Returns whether the log is blank, which means that this member knows of no founded cluster.
     #[must_use]
     pub fn is_blank(&self) -> bool {
         self.core.is_blank()
     }
 
-    /// The leader of the current term, if known.
+    /// Returns the leader of the current term, if known.
     #[must_use]
     pub fn leader(&self) -> Option<NodeId> {
         match &self.role {
@@ -311,51 +317,51 @@ impl Raft {
         }
     }
 
-    /// Whether this member leads, as far as it knows.
+    /// Returns whether this member considers itself the leader.
     #[must_use]
     pub const fn is_leader(&self) -> bool {
         matches!(self.role, Role::Leader(_))
     }
 
-    /// The last index known to be committed.
+    /// Returns the last index known to be committed.
     #[must_use]
     pub const fn commit(&self) -> Index {
         self.core.commit
     }
 
-    /// The last index that is durable here.
+    /// Returns the last index that is durable on this member.
     #[must_use]
     pub const fn durable(&self) -> Index {
         self.core.durable.index()
     }
 
-    /// The entry right before the first one of the log; [`EntryId::ZERO`] if it has all.
+    /// Returns the last compacted entry, or [`EntryId::ZERO`] if the log is complete.
     #[must_use]
     pub const fn base(&self) -> EntryId {
         self.core.trail.base()
     }
 
-    /// The last entry of the log, durable or not.
+    /// Returns the last entry of the log, durable or not.
     #[must_use]
     pub fn last(&self) -> EntryId {
         self.core.trail.last()
     }
 
-    /// The term of the entry at `index`, that of [`Raft::base`] included. `None` before that and
-    /// beyond the log.
+    /// Returns the term of the entry at `index`, or `None` before [`Raft::base`] or after the last
+    /// entry.
     #[must_use]
     pub fn term_at(&self, index: Index) -> Option<Term> {
         self.core.trail.term_at(index)
     }
 
-    /// The first entry of each term that the log has entries of, in order: for checkers.
+    /// Returns the first entry of each term in the log, in order. Checkers use it to compare logs.
     #[must_use]
     pub fn term_starts(&self) -> &[EntryId] {
         self.core.trail.starts()
     }
 
-    /// At a leader, the last entry of a peer's log that is known to be durable there and the same
-    /// as here; `None` elsewhere, and for others than its peers.
+    /// Returns the highest index known to be replicated and durable on `peer`. Returns `None` if
+    /// this member is not the leader or the peer is unknown.
     #[must_use]
     pub fn matched(&self, peer: NodeId) -> Option<Index> {
         match &self.role {
@@ -364,7 +370,7 @@ impl Raft {
         }
     }
 
-    /// The membership that counts.
+    /// Returns the membership in effect.
     #[must_use]
     pub fn membership(&self) -> &Membership {
         self.core.membership()
@@ -416,7 +422,7 @@ impl Raft {
         Transition::Stay
     }
 
-    /// Changes the role, and again as long as the new role wishes so.
+    /// Applies a transition, and any further transitions that the new role requests.
     pub(crate) fn perform(&mut self, wish: Transition) {
         let mut wish = wish;
         while wish != Transition::Stay {
@@ -424,8 +430,7 @@ impl Raft {
         }
     }
 
-    /// The only place where roles change, but for [`Raft::follow`], which it shares with the
-    /// recognition of a leader.
+    /// Applies one transition and returns the next.
     fn transition(&mut self, wish: Transition) -> Transition {
         let core = &mut self.core;
         match wish {
@@ -453,16 +458,13 @@ impl Raft {
                     matches!(self.role, Role::PreCandidate(_)),
                     "a candidacy follows a quorum of pre-votes"
                 );
-                assert!(!core.is_promised(), "no vote is given against a promise");
+                assert!(!core.is_promised(), "a member never campaigns during a promise");
                 core.count_candidacy();
                 self.stand(Called::ByItself)
             }
             Transition::TakeOver => {
                 assert!(core.can_campaign(), "only voters campaign");
-                assert!(
-                    matches!(self.role, Role::Follower(_)),
-                    "leadership is handed to a follower"
-                );
+                assert!(matches!(self.role, Role::Follower(_)), "the successor is a follower");
                 self.stand(Called::ByLeader)
             }
             Transition::Lead => {
@@ -481,7 +483,7 @@ impl Raft {
         }
     }
 
-    /// Becomes a candidate of the next term.
+    /// Figure 2, Candidates: increment the term, vote for self, and reset the election timer.
     fn stand(&mut self, called: Called) -> Transition {
         let core = &mut self.core;
         let term = core.term().next();
@@ -491,11 +493,13 @@ impl Raft {
         Transition::Stay
     }
 
-    /// Becomes a follower. The vote is kept unless the term rises; a follower without a new leader
-    /// keeps its timer, so that nobody can hold it off by raising terms. A pre-candidate that hears
-    /// the leader of its term again goes on where it was.
+    /// Becomes a follower. `voted_for` is cleared only if the term increases.
+    ///
+    /// An existing follower keeps its election timer, so that peers cannot delay its election by
+    /// raising the term. A pre-candidate that returns to the leader of its term resumes its
+    /// follower state.
     pub(crate) fn follow(role: &mut Role, core: &mut Core, term: Term, leader: Option<NodeId>) {
-        assert!(core.term() <= term, "the term never falls");
+        assert!(core.term() <= term, "the term never decreases");
         let earlier = match role {
             Role::PreCandidate(pre_candidate) if core.term() == term && leader.is_some() => {
                 pre_candidate.following.take()

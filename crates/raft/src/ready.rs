@@ -1,4 +1,4 @@
-//! What goes into the core and what comes out of it.
+//! The public types. This file defines the inputs and outputs of the core.
 
 use alloc::vec::Vec;
 use core::fmt;
@@ -10,30 +10,31 @@ use crate::membership::Membership;
 use crate::message::{Envelope, ReadTicket, Run};
 use crate::types::{EntryId, Index, NodeId, Term};
 
-/// The settings of a member. `check` says what must hold.
+/// The settings of a member. [`Config::check`] validates them.
 #[derive(Clone, Debug)]
 pub struct Config {
-    /// This member.
+    /// This member's id.
     pub id: NodeId,
-    /// The shortest election timeout. Also how long a voter that heard a leader refuses to elect
-    /// another (thesis 4.2.3), and how long a leader may go without a quorum (thesis 6.2).
+    /// The minimum election timeout. A voter refuses other candidates for this long after it hears
+    /// from a leader (thesis 4.2.3). A leader steps down after this long without a quorum (thesis
+    /// 6.2).
     pub election_timeout_min: Duration,
-    /// The longest election timeout; each is drawn between the two (§5.2).
+    /// The maximum election timeout. Each timeout is random between the minimum and the maximum
+    /// (§5.2).
     pub election_timeout_max: Duration,
-    /// How often a leader without other traffic says that it lives.
+    /// The interval between the heartbeats of an idle leader.
     pub heartbeat_interval: Duration,
-    /// Payload bytes in one append at most; one entry always passes.
+    /// The maximum payload bytes per append. A single entry may exceed it.
     pub append_bytes_max: u64,
-    /// Entries in one append at most.
+    /// The maximum number of entries per append.
     pub append_entries_max: u64,
-    /// Appends under way to one peer at most.
+    /// The maximum number of appends in flight to one peer.
     pub inflight_appends_max: usize,
-    /// Payload bytes under way to one peer at most; one append always passes.
+    /// The maximum payload bytes in flight to one peer. A single append may exceed it.
     pub inflight_bytes_max: u64,
-    /// Whether a leader answers reads by a lease, and voters keep to it; `None`: they do not.
+    /// The lease settings, or `None` to disable leases.
     pub lease: Option<LeaseConfig>,
-    /// The seed of all that is random here. A new one for each start of a member: the numbers of
-    /// its read requests are drawn from it.
+    /// The random seed. Use a new seed for each start, because read tickets are derived from it.
     pub seed: u64,
 }
 
@@ -42,169 +43,167 @@ pub struct Config {
 pub struct Restored {
     /// The durable term and vote.
     pub hard_state: HardState,
-    /// The entry right before the first one of the log; [`EntryId::ZERO`] if it has all.
+    /// The last compacted entry, or [`EntryId::ZERO`] if the log is complete.
     pub base: EntryId,
-    /// The terms of the entries in the log, from the one after `base` on.
+    /// The terms of the entries after `base`.
     pub runs: Vec<Run>,
-    /// The membership that counted at `base` (the initial one, of index 0, if that is zero) and
-    /// every membership entry of the log after that, by index.
+    /// The membership in effect at `base` and all later membership entries, ordered by index.
     ///
-    /// The initial one is empty if the cluster began with a founding entry (`founding.rs`).
+    /// The initial membership has index 0. It is empty if the log starts with a founding entry.
     pub memberships: Vec<(Index, Membership)>,
-    /// The members that found the cluster together as long as their logs are blank, by their
-    /// numbers alone; empty if this member founds none.
+    /// The founders, without data directory ids. They are used only while the log is blank. Empty
+    /// if this member does not found a cluster.
     pub founders: Membership,
-    /// An index up to which everything is known to be committed: that of a snapshot. Not before
-    /// `base`, nor beyond the log.
+    /// An index known to be committed, such as that of a snapshot. It must be between `base` and
+    /// the last entry.
     pub commit: Index,
 }
 
-/// The part of the durable state that is not the log (Figure 2): one record, written in one piece.
+/// The persistent state of Figure 2, except for the log. It is written atomically as one record.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct HardState {
-    /// The latest term seen.
+    /// The latest term seen (currentTerm).
     pub term: Term,
-    /// Who got this member's vote in that term.
+    /// The candidate that received this member's vote in that term (votedFor).
     pub vote: Option<NodeId>,
 }
 
 /// An input to [`crate::Raft::step`].
 #[derive(Clone, Debug)]
 pub enum Input {
-    /// Time has passed; sent when [`crate::Raft::deadline`] is due. Too early is harmless.
+    /// [`crate::Raft::deadline`] has passed. An early timeout is harmless.
     Timeout,
-    /// A message came in.
+    /// A message arrived.
     Receive(Envelope),
     /// The write with this receipt, and every write before it, is durable.
     Persisted(Receipt),
-    /// The connection to a peer broke and it may be dead: evidence that lets a follower of that
-    /// peer ask for pre-votes at once, and makes a leader probe it afresh.
+    /// The connection to a peer broke, so the peer may have crashed. A follower of that peer starts
+    /// a pre-vote early, and a leader probes the peer again.
     Disconnected(NodeId),
-    /// A connection to a peer was made: a leader sends a heartbeat at once, a member without a
-    /// leader may try its pre-vote again.
+    /// A connection to a peer was established. A leader sends a heartbeat immediately, and a member
+    /// without a leader may retry its pre-vote.
     Connected(NodeId),
 }
 
-/// What the core wants done, in this order of dependency: `write` first, `messages` at any time.
-/// What depends on the write comes out of a later `Ready`, after [`Input::Persisted`].
+/// Work for the caller. `messages` may be sent without waiting for `write`. Messages that depend on
+/// the write appear in a later `Ready`, after [`Input::Persisted`].
 #[derive(Clone, Debug, Default)]
 pub struct Ready {
-    /// To be written, in the order of the receipts. One `Ready` carries one write at most; when
-    /// more wait (entries of two sources are never mixed), [`crate::Raft::has_ready`] stays true.
+    /// The next write to persist. Writes must be persisted in order. If more writes are waiting,
+    /// [`crate::Raft::has_ready`] stays true.
     pub write: Option<Write>,
-    /// To be sent; may be lost, doubled and reordered.
+    /// Messages to send. The network may lose, duplicate or reorder them.
     pub messages: Vec<Envelope>,
     /// Batches of reads that may be served once their index is applied.
     pub reads: Vec<ReadReady>,
-    /// This member needs a snapshot, to be given to [`crate::Raft::install`]. Said again and again
-    /// while it does.
+    /// A request to fetch a snapshot and pass it to [`crate::Raft::install`]. The request is
+    /// repeated while the snapshot is needed.
     pub wanted: Option<WantedSnapshot>,
-    /// What happened, for people and counters.
+    /// Events for logs and metrics.
     pub events: Vec<Event>,
 }
 
-/// A member lacks entries that its leader no longer has in its log (§7).
+/// A request for a snapshot, because the leader has compacted entries that this member lacks (§7).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct WantedSnapshot {
-    /// The leader that says so, which has a snapshot.
+    /// The leader, which has a suitable snapshot.
     pub from: NodeId,
-    /// The snapshot must reach this entry.
+    /// The entry that the snapshot must include.
     pub last: EntryId,
 }
 
-/// A write that must become durable: in one piece, or the hard state before the reset before the
-/// entries, so that no entry outlives a crash that its term did not.
+/// A write to persist, either atomically or in the order hard state, reset, entries. This order
+/// ensures that no entry survives a crash without its term.
 #[derive(Clone, Debug)]
 pub struct Write {
-    /// Handed back in [`Input::Persisted`].
+    /// The receipt to pass in [`Input::Persisted`].
     pub receipt: Receipt,
     /// The new term and vote, when they changed.
     pub hard_state: Option<HardState>,
-    /// The log loses all it has, and goes on after this entry, the last of a snapshot that is
-    /// durable.
+    /// If set, the log is discarded and restarts after this entry, the last one of a durable
+    /// snapshot.
     pub reset: Option<EntryId>,
     /// The entries to append, when there are any.
     pub entries: Option<Entries>,
 }
 
-/// Entries to append: the log first loses whatever it holds at `first` and beyond.
+/// Entries to append, after deleting any existing entries from `first` on.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Entries {
     /// The index of the first entry.
     pub first: Index,
-    /// Their terms; the payloads are those that the input brought.
+    /// The terms of the entries.
     pub runs: Vec<Run>,
-    /// Where the payloads are to be found; the same for all of these entries.
+    /// The source of the payloads of all these entries.
     pub source: Source,
 }
 
-/// Where entries come from, and so where their payloads are.
+/// The source of entries, which determines where the caller finds their payloads.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Source {
     /// From [`crate::Raft::propose`]: the caller has the payloads.
     Proposal,
-    /// From the core itself: the one empty entry with which a leader opens its term (§8). It has no
-    /// payload and means nothing to a state machine.
+    /// The empty entry with which a leader starts its term (§8). It has no payload, and the state
+    /// machine ignores it.
     TermStart,
-    /// From the core itself: one entry with this membership, asked for by
-    /// [`crate::Raft::change_membership`] or ending such a change. The shell makes its payload.
+    /// One membership entry created by the core, for example by [`crate::Raft::change_membership`].
+    /// The caller encodes its payload.
     Membership(Membership),
-    /// From the leader's appends: the payloads came with them. The newest message that brought an
-    /// index has the payload that counts.
+    /// Entries received from the leader, with their payloads. If several messages contain an index,
+    /// the newest message applies.
     Received,
 }
 
-/// Proof that a write was handed out. Only [`crate::Raft::ready`] makes one, only
-/// [`Input::Persisted`] takes one. Receipts are ordered like their writes.
+/// The id of a write, created by [`crate::Raft::ready`] and passed back in [`Input::Persisted`].
+/// Receipts are ordered like their writes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Receipt(pub(crate) u64);
 
 /// Reads that were confirmed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ReadReady {
-    /// Every read of this ticket and of lower ones.
+    /// The highest confirmed ticket. All lower tickets are confirmed too.
     pub ticket: ReadTicket,
-    /// They may be served once this index is applied, however late that is: it covers all that was
-    /// acknowledged when they came.
+    /// The read index, which covers all writes acknowledged before the reads arrived. The reads may
+    /// be served at any time after it is applied.
     pub index: Index,
 }
 
-/// Why a proposal was not taken.
+/// The reason that a proposal was rejected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ProposeError {
-    /// This member is not the leader; the one named is, as far as is known.
+    /// This member is not the leader.
     NotLeader {
         /// The leader of the current term, if known.
         leader: Option<NodeId>,
     },
-    /// This member hands its leadership over: the proposal is for the next leader, or for this one
-    /// if that fails.
+    /// A leadership transfer is in progress. Retry when it has ended.
     Transferring {
-        /// To whom.
+        /// The successor.
         to: NodeId,
     },
 }
 
-/// Why leadership was not handed over.
+/// The reason that a leadership transfer was rejected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum TransferError {
-    /// This member is not the leader; the one named is, as far as is known.
+    /// This member is not the leader.
     NotLeader {
         /// The leader of the current term, if known.
         leader: Option<NodeId>,
     },
-    /// The member asked for has no vote, or is none of this cluster.
+    /// The requested successor is not a voter of this cluster.
     NotAVoter,
-    /// There is no other voter that was heard lately.
+    /// No other voter has responded recently.
     NobodyElse,
-    /// It is being handed over to another already.
+    /// A transfer to another member is already in progress.
     UnderWay {
-        /// To whom.
+        /// The successor in that transfer.
         to: NodeId,
     },
 }
 
-/// The entries of a proposal, as they were placed.
+/// The log position of an accepted proposal.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Proposed {
     /// The first entry of the proposal.
@@ -215,13 +214,13 @@ impl fmt::Display for ProposeError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::NotLeader { leader: Some(leader) } => {
-                write!(f, "this member is not the leader; propose at member {leader}")
+                write!(f, "this member is not the leader; send the proposal to member {leader}")
             }
             Self::NotLeader { leader: None } => {
-                write!(f, "this member is not the leader and knows none; try again, or elsewhere")
+                write!(f, "no leader is known; retry later or on another member")
             }
             Self::Transferring { to } => {
-                write!(f, "this member hands its leadership over to member {to}; try again")
+                write!(f, "leadership is being transferred to member {to}; retry later")
             }
         }
     }
@@ -236,12 +235,12 @@ impl fmt::Display for TransferError {
                 write!(f, "this member is not the leader; ask member {leader}")
             }
             Self::NotLeader { leader: None } => {
-                write!(f, "this member is not the leader and knows none; try again, or elsewhere")
+                write!(f, "no leader is known; retry later or on another member")
             }
-            Self::NotAVoter => write!(f, "that is no voting member of this cluster"),
-            Self::NobodyElse => write!(f, "no other voting member was heard lately"),
+            Self::NotAVoter => write!(f, "the transfer target is not a voting member"),
+            Self::NobodyElse => write!(f, "no other voting member has responded recently"),
             Self::UnderWay { to } => {
-                write!(f, "leadership is being handed over to member {to} already; try again")
+                write!(f, "leadership is already being transferred to member {to}; retry later")
             }
         }
     }
@@ -254,18 +253,18 @@ impl core::error::Error for TransferError {}
 pub enum RoleName {
     /// Follows a leader, or waits for one.
     Follower,
-    /// Asks whether an election could succeed.
+    /// Requests pre-votes.
     PreCandidate,
-    /// Stands for election.
+    /// Requests votes.
     Candidate,
-    /// Leads.
+    /// Accepts proposals and replicates the log.
     Leader,
 }
 
-/// What can be seen of a member from outside.
+/// A summary of a member's state.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Status {
-    /// This member.
+    /// The member's id.
     pub id: NodeId,
     /// Its role.
     pub role: RoleName,
@@ -275,37 +274,38 @@ pub struct Status {
     pub vote: Option<NodeId>,
     /// The leader of that term, if known.
     pub leader: Option<NodeId>,
-    /// The entry right before the first one of its log.
+    /// The last compacted entry.
     pub base: EntryId,
     /// The last entry of its log.
     pub last: EntryId,
-    /// The last index that is durable here.
+    /// The last index that is durable on this member.
     pub durable: Index,
     /// The last index known to be committed.
     pub commit: Index,
-    /// What this member is by the membership that counts here.
+    /// The kind of this member in the current membership.
     pub standing: Standing,
-    /// The entry of that membership.
+    /// The log index of the current membership.
     pub membership: Index,
-    /// Whether a change of membership has not ended, as far as is known.
+    /// True if the current membership is joint, or is not known to be committed.
     pub is_change_pending: bool,
 }
 
-/// What a node is by a membership.
+/// The relation of a node to a membership.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Standing {
-    /// It votes, in the old half of a change or in the new one.
+    /// A voter, in either half of a joint membership.
     Voter,
-    /// It gets the log and has no vote.
+    /// A member that receives the log but does not vote.
     Learner,
-    /// It is not a member: not yet, or no more.
+    /// A node that has not been added yet, or has been removed.
     Stranger,
 }
 
-/// What the core asks about payloads, which it never sees: implemented by the index of the log.
+/// The payload sizes of the log, which the core needs to limit appends.
 pub trait Sizes {
-    /// How many of the entries from `first` on, at most `count_max` (the log holds at least that
-    /// many), fit into `bytes_max` payload bytes, and how many bytes those are. At least one entry
-    /// always "fits": an entry larger than every limit has to travel too.
+    /// Returns the number and total size of the entries from `first` on that fit into `bytes_max`.
+    ///
+    /// The result has at most `count_max` entries, all of which exist. It has at least one entry,
+    /// so that an oversized entry can still be sent.
     fn fit(&self, first: Index, count_max: u64, bytes_max: u64) -> (u64, u64);
 }

@@ -1,7 +1,7 @@
-//! How a message is taken: is it possible at all, what does its term mean, which role is it for.
+//! Input handling: validates a message, applies the term rules (§5.1), and dispatches by role.
 //!
-//! The rules about terms (§5.1) stand here, once. Handlers of roles see messages of the current
-//! term only; votes and pre-votes have rules of their own about terms, in `vote.rs`.
+//! Role handlers see only messages of the current term, and return the [`Transition`] that they
+//! request. Votes and pre-votes have their own term rules, in `election/vote.rs`.
 
 use crate::append;
 use crate::common::Core;
@@ -13,7 +13,7 @@ use crate::raft::{Raft, Role, Transition};
 use crate::types::{Index, NodeId, Term};
 
 impl Raft {
-    /// The rules about terms (§5.1), which do not depend on the role, then the role's own handler.
+    /// Validates a message, applies the term rules (§5.1), and calls the role's handler.
     pub(crate) fn receive(&mut self, envelope: Envelope) -> Transition {
         let Envelope { from, to, term, message } = envelope;
         if let Err(what) = self.check_message(from, to, term, &message) {
@@ -29,7 +29,7 @@ impl Raft {
             return Transition::Stay;
         }
         self.core.hear_founded(from);
-        // The term of a question is adopted only after the answer is clear, or never.
+        // The vote and pre-vote handlers decide for themselves whether to adopt the term.
         if let Message::PreVote { last } = message {
             self.on_pre_vote(from, term, last);
             return Transition::Stay;
@@ -48,11 +48,11 @@ impl Raft {
             return Transition::Stay;
         }
         self.adopt_higher_term(from, term);
-        assert_eq!(self.core.term(), term, "the term rules let a message through");
+        assert_eq!(self.core.term(), term, "handlers see only the current term");
         self.on_message(from, message)
     }
 
-    /// A message of the current term.
+    /// Dispatches a message of the current term.
     fn on_message(&mut self, from: NodeId, message: Message) -> Transition {
         match message {
             Message::Append(append) => self.on_append(from, &append),
@@ -102,25 +102,27 @@ impl Raft {
                     self.ignore(from, IgnoreReason::Role);
                 }
             },
-            // Its term was the message, and is adopted.
+            // The term has already been adopted, and the message has no other content.
             Message::HigherTerm => {}
             Message::PreVote { .. } | Message::PreVoteReply { .. } | Message::Vote { .. } => {
-                unreachable!("questions about votes are answered before")
+                unreachable!("vote requests and pre-votes are handled earlier")
             }
         }
         Transition::Stay
     }
 
-    /// Entries from the leader of the current term.
+    /// Passes an AppendEntries from the leader of the current term to the follower.
     fn on_append(&mut self, from: NodeId, append: &Append) {
         let follower = Self::follower_of(&mut self.role, &mut self.core, from);
-        // First the entries: whether this member has a timer at all is for the membership that they
-        // bring.
+        // Append first: the entries may contain a membership that starts or stops the election
+        // timer.
         follower.on_append(&mut self.core, append);
         follower.on_leader_heard(&mut self.core);
     }
 
-    /// This member as a follower of `leader`, who leads the current term.
+    /// Returns this member as a follower of `leader`, the leader of the current term.
+    ///
+    /// Figure 2, Candidates: on AppendEntries from a new leader, convert to follower.
     fn follower_of<'a>(role: &'a mut Role, core: &mut Core, leader: NodeId) -> &'a mut Follower {
         let known = match &*role {
             Role::Follower(follower) => follower.leader(),
@@ -135,8 +137,8 @@ impl Raft {
         follower
     }
 
-    /// An answer to a pre-vote. The voter's term may be lower, since it adopted nothing; a refusal
-    /// may teach a higher one.
+    /// Handles a pre-vote reply. The voter's term may be lower, because a pre-vote does not raise
+    /// it. A refusal may carry a higher term.
     fn on_pre_vote_reply(
         &mut self,
         from: NodeId,
@@ -151,7 +153,7 @@ impl Raft {
                 && is_asking
                 && self.core.can_campaign()
             {
-                // Asks again soon: it was behind, that is all it learned.
+                // Retry soon, because the refusal only showed that the term was stale.
                 let interval = self.core.config.heartbeat_interval;
                 follower.election_due = self.core.draw_due(interval / 2, interval);
             }
@@ -161,22 +163,21 @@ impl Raft {
             Role::PreCandidate(pre_candidate) => {
                 pre_candidate.on_pre_vote_reply(&mut self.core, from, asked, granted)
             }
-            // The question is no longer open.
+            // The pre-vote is over.
             Role::Follower(_) | Role::Candidate(_) | Role::Leader(_) => Transition::Stay,
         }
     }
 
-    /// A message of a lower term changes nothing here, but its sender may be stuck without an
-    /// answer.
+    /// Figure 2, AppendEntries 1 and RequestVote 1: reject a request with a stale term (§5.1).
     fn on_lower_term(&mut self, from: NodeId, term: Term, message: &Message) {
-        // A deposed leader or a candidate that is late.
+        // A stale leader or candidate needs a reply to learn the current term.
         if message.is_of_leader() || matches!(message, Message::Vote { .. }) {
             self.core.send_at_once(from, Message::HigherTerm);
         }
         self.ignore(from, IgnoreReason::LowerTerm { term });
     }
 
-    /// A higher term ends whatever this member was doing in its own (§5.1).
+    /// Figure 2, All Servers: on a higher term, adopt it and convert to follower (§5.1).
     pub(crate) fn adopt_higher_term(&mut self, from: NodeId, term: Term) {
         let own = self.core.term();
         if term <= own {
@@ -194,9 +195,9 @@ impl Raft {
         self.core.emit(Event::MessageIgnored { from, reason });
     }
 
-    /// Returns why no leader of `term` can have sent this. The caller checks it before it adopts
-    /// the term: a message that was forged, or proves that safety is lost, deposes nobody and
-    /// changes no log.
+    /// Checks that a legitimate leader of `term` can have sent this message. The check runs before
+    /// the term is adopted, so that a message that fails it cannot depose a leader or change the
+    /// log.
     fn check_leader(
         &mut self,
         from: NodeId,
@@ -238,8 +239,7 @@ impl Raft {
         Err(Misbehaviour::CommittedContradicted { index })
     }
 
-    /// Whether a correct member of this cluster could have sent this. Past this point the message
-    /// is trusted in its form, though not in being timely.
+    /// Checks that a message is well-formed and addressed to this member. It may still be stale.
     fn check_message(
         &self,
         from: NodeId,
@@ -247,7 +247,7 @@ impl Raft {
         term: Term,
         message: &Message,
     ) -> Result<(), Misbehaviour> {
-        // Who founds a cluster knows the numbers of the others, and not their directories.
+        // A founder addresses the other founders without their data directory ids.
         let is_question = matches!(message, Message::PreVote { .. } | Message::Vote { .. });
         let is_receiver = to == self.id() || is_question && to == NodeId::new(self.id().value());
         if !is_receiver || from == self.id() {

@@ -1,5 +1,6 @@
-//! How a leader brings entries to its followers: pulled by whoever has room, probed until the logs
-//! agree, then streamed.
+//! Log replication on the leader (§5.3): builds appends and handles their replies.
+//!
+//! The receiving side is in `roles/follower.rs`.
 
 use crate::common::Core;
 use crate::congestion::CongestionWindow;
@@ -10,16 +11,19 @@ use crate::progress::{Ack, Flow, Sent};
 use crate::ready::Sizes;
 use crate::types::{EntryId, Index, NodeId};
 
-/// Payload bytes in a probe at most. A probe is repeated while it is unanswered, so it must be no
-/// burden for a slow link.
+/// The maximum payload bytes in a probe. Unanswered probes are repeated, so they must be small
+/// enough for a slow link.
 const PROBE_BYTES_MAX: u64 = 4 * 1024;
 
 impl Leader {
-    /// The next append for a peer, or word that it needs a snapshot. Nothing while its window is
-    /// full, or its probe unanswered for less than a heartbeat interval. A probe that is repeated
-    /// carries one entry: a peer that does not answer may be dead, or its disk stalled, and would
-    /// be sent the same over and over. (With none at all, one with a stalled disk would answer, and
-    /// be streamed to.) A probe never carries a large entry.
+    /// Returns the next `Append` or `InstallSnapshot` for a peer. Returns `None` while its window
+    /// is full, or while a probe younger than a heartbeat interval is unanswered.
+    ///
+    /// Figure 2, Leaders: send AppendEntries with the entries starting at `next_index`.
+    ///
+    /// A repeated probe carries only one entry, because the peer may be down or its disk stalled.
+    /// It is not empty, because a peer with a stalled disk would accept it and start receiving a
+    /// stream. A probe never carries a large entry.
     pub(crate) fn pull(&mut self, core: &Core, to: NodeId, log: &impl Sizes) -> Option<Envelope> {
         let place = self.place(to)?;
         if self.peers[place].next.previous() < core.trail.base().index {
@@ -38,7 +42,7 @@ impl Leader {
             Flow::Probing(Some(probe)) if core.now.since(probe.at) < config.heartbeat_interval => {
                 return None;
             }
-            // A probe goes even without entries: to find where the logs agree.
+            // A probe is sent even without entries, to find the match index.
             Flow::Probing(probe) => {
                 if probe.is_some() {
                     count_max = count_max.min(1);
@@ -56,7 +60,7 @@ impl Leader {
                 }
                 bytes_max = bytes_max.min(peer.congestion.append_bytes()).min(room);
             }
-            Flow::Snapshot { .. } => unreachable!("what the peer lacks is not in the log"),
+            Flow::Snapshot { .. } => unreachable!("the peer was offered a snapshot above"),
         }
         let previous = core.trail.entry(peer.next.previous());
         let (mut count, mut bytes) =
@@ -81,12 +85,12 @@ impl Leader {
         Some(core.envelope(to, Message::Append(append)))
     }
 
-    /// A peer has the entries up to `matched`, durably.
+    /// Handles a peer's acknowledgement of the entries up to `match_index`.
     pub(crate) fn on_accepted(&mut self, core: &mut Core, place: usize, matched: Index) {
         let last = self.last_for(core, self.peers[place].id);
         let peer = &mut self.peers[place];
         if peer.sent < matched {
-            // Never sent since the peer was taken up: believing it could commit what nobody has.
+            // These entries were never sent. Accepting the reply could commit unreplicated entries.
             core.emit(Event::MessageIgnored { from: peer.id, reason: IgnoreReason::Stale });
             return;
         }
@@ -94,8 +98,8 @@ impl Leader {
         let had_snapshot = matches!(peer.flow, Flow::Snapshot { .. });
         let ack = peer.on_accepted(&core.config, matched, core.now);
         if had_snapshot && ack == Ack::Advanced && peer.matched < last {
-            // It acknowledges the log's beginning, and its snapshot may reach much further. If the
-            // next probe goes too far, the refusal names the last entry of the snapshot.
+            // The peer acknowledged the base, but its snapshot may extend much further. Probe at
+            // the end of the log: a rejection then reports the snapshot's last entry.
             peer.probe(last.next(), core.now);
         }
         if was_probing && matches!(peer.flow, Flow::Replicating(_)) {
@@ -108,8 +112,8 @@ impl Leader {
         self.maybe_tell_commit(core, place);
     }
 
-    /// A peer lacks the entry `refused`; its log may agree with this one up to `hint` at best. Each
-    /// step skips whole terms (end of §5.3).
+    /// Figure 2, Leaders: if AppendEntries fails because of a log inconsistency, decrement
+    /// `next_index` and retry. `hint` lets each retry skip whole terms (end of §5.3).
     pub(crate) fn on_rejected(
         &mut self,
         core: &mut Core,
@@ -122,18 +126,18 @@ impl Leader {
             core.emit(Event::MessageIgnored { from: peer.id, reason: IgnoreReason::Stale });
             return;
         }
-        // Where the logs may agree at best. If that is before the log's beginning, so is what the
-        // peer lacks, wherever it is exactly; it lacks the refused one at least.
+        // Find the last index at which the logs may match. If it is before the base, the peer needs
+        // a snapshot and an estimate is enough.
         let agreed = core.trail.last_at_or_below(hint.index, hint.term);
         let agreed = agreed.map_or(hint.index.min(refused.previous()), |agreed| agreed.index);
         if refused < hint.index || refused <= agreed {
-            // It refuses what it says to have.
+            // The hint claims that the peer has the entry that it rejected.
             let what = Misbehaviour::HintImpossible;
             core.emit(Event::PeerMisbehaved { peer: peer.id, what });
             return;
         }
         if agreed < peer.matched && !matches!(peer.flow, Flow::Probing(_)) {
-            // A late copy of a refusal, from when less was known to match.
+            // This rejection is a late duplicate from before `match_index` advanced.
             core.emit(Event::MessageIgnored { from: peer.id, reason: IgnoreReason::Stale });
             return;
         }
@@ -143,11 +147,11 @@ impl Leader {
         core.emit(Event::PeerProbed { peer: peer.id, next, cause });
     }
 
-    /// The connection to a peer is another now: what was under way is lost.
+    /// Probes a peer again after its connection changed, because the appends in flight are lost.
     pub(crate) fn probe_afresh(&mut self, core: &mut Core, place: usize) {
         let peer = &mut self.peers[place];
         let next = match &peer.flow {
-            // The search for the place of agreement goes on where it was.
+            // Resume the search for the match index.
             Flow::Probing(_) | Flow::Snapshot { .. } => peer.next,
             Flow::Replicating(_) => peer.matched.next(),
         };
@@ -157,9 +161,9 @@ impl Leader {
         core.emit(Event::PeerProbed { peer: peer.id, next, cause });
     }
 
-    /// Probes a peer that answers heartbeats but has acknowledged nothing for long, though appends
-    /// are in flight. They may be lost, or the link or the peer's disk may just be slow. So the
-    /// probe follows the last of them, and nothing is sent again before the peer refuses it.
+    /// Probes a peer that replies to heartbeats but has stopped acknowledging appends. The appends
+    /// may be lost, or the link or disk may just be slow. The probe therefore follows the last
+    /// append, and entries are resent only if the peer rejects it.
     pub(crate) fn maybe_probe_behind_appends(&mut self, core: &mut Core, place: usize) {
         let peer = &mut self.peers[place];
         let Flow::Replicating(window) = &peer.flow else { return };

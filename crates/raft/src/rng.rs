@@ -1,21 +1,18 @@
 //! The only randomness of the core: SplitMix64, seeded by the configuration.
 //!
-//! Good enough to keep election timeouts apart, and the same everywhere for the same seed, so that
-//! a run is a seed and a list of inputs. Not for secrets.
+//! The generator is deterministic on all platforms and good enough to spread election timeouts. It
+//! is not cryptographically secure.
 
 use core::time::Duration;
 
-/// The generator.
 #[derive(Clone, Debug)]
 pub(crate) struct Rng(u64);
 
 impl Rng {
-    /// A generator whose numbers depend on `seed` alone.
     pub(crate) const fn new(seed: u64) -> Self {
         Self(seed)
     }
 
-    /// The next number.
     pub(crate) const fn next(&mut self) -> u64 {
         self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
         let mut mixed = self.0;
@@ -24,8 +21,7 @@ impl Rng {
         mixed ^ (mixed >> 31)
     }
 
-    /// A duration from `least` to `most`, both included. The slight preference of `%` for small
-    /// numbers does not matter here.
+    /// Returns a duration in `least..=most`. The slight modulo bias does not matter here.
     pub(crate) fn between(&mut self, least: Duration, most: Duration) -> Duration {
         let width = u64::try_from(most.saturating_sub(least).as_nanos()).unwrap_or(u64::MAX);
         let extra = self.next() % width.saturating_add(1).max(1);
@@ -47,7 +43,7 @@ mod tests {
             seen[usize::try_from(drawn.as_nanos()).unwrap()] += 1;
         }
         assert_eq!([seen[0], seen[1], seen[2], seen[7]], [0; 4]);
-        assert!(seen[3..=6].iter().all(|&count| 150 < count), "all alike: {seen:?}");
+        assert!(seen[3..=6].iter().all(|&count| 150 < count), "not uniform: {seen:?}");
     }
 
     #[test]

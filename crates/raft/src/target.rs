@@ -5,27 +5,26 @@ use core::fmt;
 
 use crate::types::{Index, NodeId};
 
-/// How many voters a change may ask for. More cost every decision more messages and survive no more
-/// faults in practice; and the arithmetic of quorums is quadratic.
+/// The maximum number of voters. More voters need more messages and tolerate no more faults in
+/// practice. Quorum calculations are also quadratic.
 pub const VOTERS_MAX: usize = 31;
 
-/// How many members a change may ask for, voters and learners: the leader brings the log to each.
+/// The maximum number of voters and learners together. The leader replicates to each of them.
 pub const MEMBERS_MAX: usize = 63;
 
-/// The membership that is wished.
+/// A requested membership.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Target {
-    /// All members that shall vote.
+    /// All voters after the change.
     pub voters: BTreeSet<NodeId>,
-    /// All members that shall get the log and have no vote.
+    /// All learners after the change.
     pub learners: BTreeSet<NodeId>,
-    /// The membership that the wish is based on, by the index of its entry
-    /// ([`crate::Raft::membership_index`]): if another counts by now, nothing is changed.
+    /// If set, the change is rejected unless [`crate::Raft::membership_index`] has this value.
     pub expected: Option<Index>,
 }
 
 impl Target {
-    /// Whether the wish is one at all, whatever the membership is now.
+    /// Validates the request, independently of the current membership.
     pub(crate) fn check(&self) -> Result<(), ChangeError> {
         let Self { voters, learners, expected: _ } = self;
         if voters.is_empty() {
@@ -42,70 +41,70 @@ impl Target {
     }
 }
 
-/// Why a change of membership did not begin. Nothing has changed then.
+/// The reason that a membership change was rejected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ChangeError {
-    /// This member is not the leader; the one named is, as far as is known.
+    /// This member is not the leader.
     NotLeader {
         /// The leader of the current term, if known.
         leader: Option<NodeId>,
     },
-    /// This member hands its leadership over.
+    /// A leadership transfer is in progress.
     Transferring {
-        /// To whom.
+        /// The successor.
         to: NodeId,
     },
-    /// Nothing of this leader's term is committed yet: until then it does not know whether an
-    /// earlier change is.
+    /// The leader has not committed an entry of its term yet, so the outcome of an earlier change
+    /// may be unknown.
     TermNotCommitted,
-    /// An earlier change has not ended.
+    /// An earlier change is still in progress.
     UnderWay {
-        /// The entry that is to be committed first.
+        /// The index of the earlier change.
         index: Index,
     },
-    /// The membership is another than the one that the change was meant for.
+    /// The current membership is not the expected one.
     Unexpected {
         /// The index that was expected.
         expected: Index,
-        /// The index of the membership that counts.
+        /// The index of the current membership.
         current: Index,
     },
-    /// Nobody would vote.
+    /// The request has no voters.
     NoVoters,
-    /// A member would be voter and learner at once.
+    /// The request lists a member as both voter and learner.
     Overlap {
-        /// Which.
+        /// The member.
         member: NodeId,
     },
     /// More voters than [`VOTERS_MAX`].
     TooManyVoters {
-        /// How many.
+        /// The requested number of voters.
         count: usize,
     },
     /// More members than [`MEMBERS_MAX`].
     TooManyMembers {
-        /// How many.
+        /// The requested number of members.
         count: usize,
     },
-    /// Who shall vote is not a learner now.
+    /// A new voter is not currently a learner.
     NotALearner {
-        /// Who.
+        /// The new voter.
         member: NodeId,
     },
-    /// Who shall vote has not caught up with the log.
+    /// A new voter has not caught up with the log.
     Lagging {
-        /// Who.
+        /// The new voter.
         member: NodeId,
-        /// How many committed entries it lacks, as far as is known.
+        /// The number of committed entries that it has not acknowledged.
         missing: u64,
     },
-    /// Who shall vote was not heard for an election timeout.
+    /// A new voter has not responded within an election timeout.
     Silent {
-        /// Who.
+        /// The new voter.
         member: NodeId,
     },
-    /// Too few of those who would vote were heard within an election timeout: the change could not
-    /// be committed, and nothing after it.
+    /// No quorum of the new membership has responded within an election timeout. The change would
+    /// block all commits.
     QuorumUnreachable,
 }
 
@@ -116,53 +115,52 @@ impl fmt::Display for ChangeError {
                 write!(f, "this member is not the leader; ask member {leader}")
             }
             Self::NotLeader { leader: None } => {
-                write!(f, "this member is not the leader and knows none; try again, or elsewhere")
+                write!(f, "no leader is known; retry later or on another member")
             }
             Self::Transferring { to } => {
-                write!(f, "this member hands its leadership over to member {to}; try again")
+                write!(f, "leadership is being transferred to member {to}; retry later")
             }
             Self::TermNotCommitted => {
-                write!(f, "this leader was elected a moment ago; try again")
+                write!(f, "the new leader has not committed an entry yet; retry later")
             }
             Self::UnderWay { index } => write!(
                 f,
-                "the change of membership at index {index} has not ended; try again when it has"
+                "the membership change at index {index} is still in progress; retry later"
             ),
             Self::Unexpected { expected, current } => write!(
                 f,
-                "the membership is that of index {current}, not of index {expected}: somebody else \
-                 changed it; look at it again"
+                "the membership has changed (its index is {current}, expected {expected}); read \
+                 it again and retry"
             ),
-            Self::NoVoters => write!(f, "a membership needs a voter; name one at least"),
-            Self::Overlap { member } => write!(
-                f,
-                "member {member} cannot be voter and learner at once; name it in one place"
-            ),
+            Self::NoVoters => write!(f, "a membership needs at least one voter"),
+            Self::Overlap { member } => {
+                write!(f, "member {member} cannot be both a voter and a learner; list it only once")
+            }
             Self::TooManyVoters { count } => write!(
                 f,
-                "{count} voters are too many; name {VOTERS_MAX} at most, and make the others \
-                 learners"
+                "too many voters ({count}, maximum {VOTERS_MAX}); add the others as learners"
             ),
             Self::TooManyMembers { count } => {
-                write!(f, "{count} members are too many; name {MEMBERS_MAX} at most")
+                write!(f, "too many members ({count}, maximum {MEMBERS_MAX})")
             }
             Self::NotALearner { member } => write!(
                 f,
-                "member {member} is not a learner and so has no log yet; add it as a learner first"
+                "member {member} cannot vote before it has the log; add it as a learner first"
             ),
             Self::Lagging { member, missing } => write!(
                 f,
-                "learner {member} has not caught up, it lacks {missing} entries or more; try again \
+                "learner {member} has not caught up (at least {missing} entries behind); retry \
                  later"
             ),
             Self::Silent { member } => write!(
                 f,
-                "learner {member} was not heard lately; see that it runs and is connected"
+                "learner {member} has not responded recently; check that it is running and \
+                 connected"
             ),
             Self::QuorumUnreachable => write!(
                 f,
-                "too few of the new voters can be reached to decide anything; see that they run \
-                 and are connected, or remove those that do not"
+                "too few voters of the new membership are reachable to form a quorum; start and \
+                 connect them, or remove the unreachable ones"
             ),
         }
     }

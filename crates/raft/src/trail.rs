@@ -1,9 +1,8 @@
-//! The log without its payloads: for each term, where its entries begin.
+//! The log without payloads, stored as the first index of each term.
 //!
-//! Entry terms never fall along a log, so a handful of runs tells the term of every entry, in
-//! memory proportional to the number of leaders and not of entries. No question about the log needs
-//! a disk. A log that was compacted begins after its *base* (§7): what comes before is in a
-//! snapshot, and all of it is committed.
+//! Terms never decrease along a log, so memory use grows with the number of terms, not entries.
+//! Lookups never need the disk. A compacted log starts after its *base* (§7). All entries up to the
+//! base are committed and stored in a snapshot.
 
 use alloc::vec::Vec;
 
@@ -12,42 +11,41 @@ use crate::types::{EntryId, Index, Term};
 
 /// The terms of all entries of a log.
 ///
-/// Invariants: `starts` rises strictly in index and in term, its first index is that after the base
-/// and its first term not below the base's, and its last index is at most `last`; it is empty
-/// exactly when `last` is the base.
+/// Invariants:
+/// - `starts` increases strictly in both index and term.
+/// - The first start directly follows the base, and its term is at least the base's.
+/// - The last start is at or before `last`.
+/// - `starts` is empty exactly if `last` is the base.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Trail {
-    /// The entry right before the first one; `EntryId::ZERO` of a log that has all its entries.
+    /// The last compacted entry, or `EntryId::ZERO` if the log is complete.
     base: EntryId,
-    /// The first entry of each term that the log has entries of.
+    /// The first entry of each term in the log.
     starts: Vec<EntryId>,
     /// The index of the last entry.
     last: Index,
 }
 
 impl Trail {
-    /// No entries after `base`.
+    /// Creates an empty log that starts after `base`.
     pub(crate) const fn after(base: EntryId) -> Self {
         Self { base, starts: Vec::new(), last: base.index }
     }
 
-    /// The entry right before the first one.
     pub(crate) const fn base(&self) -> EntryId {
         self.base
     }
 
-    /// The last entry; the base of a log without entries.
+    /// Returns the last entry, or the base if the log is empty.
     pub(crate) fn last(&self) -> EntryId {
         EntryId::new(self.starts.last().map_or(self.base.term, |start| start.term), self.last)
     }
 
-    /// The index of the last entry.
     pub(crate) const fn last_index(&self) -> Index {
         self.last
     }
 
-    /// The term of the entry at `index`, that of the base included: none beyond the last, and none
-    /// before the base, where it is forgotten.
+    /// Returns the term of the entry at `index`, or `None` before the base or after the last entry.
     pub(crate) fn term_at(&self, index: Index) -> Option<Term> {
         if self.last < index || index < self.base.index {
             return None;
@@ -55,21 +53,21 @@ impl Trail {
         Some(self.run_at(index).map_or(self.base.term, |run| self.starts[run].term))
     }
 
-    /// The entry at `index`, which the log holds.
+    /// Returns the entry at `index`, which must exist.
     pub(crate) fn entry(&self, index: Index) -> EntryId {
-        EntryId::new(self.term_at(index).expect("the log holds the entry asked for"), index)
+        EntryId::new(self.term_at(index).expect("the entry is in the log"), index)
     }
 
-    /// The first entry of each term that the log has entries of.
+    /// Returns the first entry of each term in the log.
     pub(crate) fn starts(&self) -> &[EntryId] {
         &self.starts
     }
 
-    /// Adds `count` entries of `term`, which is not below the last one's.
+    /// Appends `count` entries. `term` must be at least the term of the last entry.
     pub(crate) fn append(&mut self, term: Term, count: u64) {
         assert!(0 < count, "an append has entries");
         let last = self.last();
-        assert!(last.term <= term, "entry terms never fall");
+        assert!(last.term <= term, "entry terms never decrease");
         assert!(Term::ZERO < term, "term zero has no leader and so no entries");
         if last.term < term || self.starts.is_empty() {
             self.starts.push(EntryId::new(term, self.last.next()));
@@ -82,16 +80,16 @@ impl Trail {
         if self.last <= last {
             return;
         }
-        assert!(self.base.index <= last, "what is before the base is committed");
+        assert!(self.base.index <= last, "compacted entries are never truncated");
         while self.starts.last().is_some_and(|start| last < start.index) {
             self.starts.pop();
         }
         self.last = last;
     }
 
-    /// Forgets the entries up to `base`, which is held.
+    /// Discards the entries up to `base`, which must be in the log.
     pub(crate) fn compact(&mut self, base: EntryId) {
-        assert_eq!(self.term_at(base.index), Some(base.term), "a log is cut at one of its entries");
+        assert_eq!(self.term_at(base.index), Some(base.term), "the new base is in the log");
         let first = base.index.next();
         let gone = self.starts.partition_point(|start| start.index <= first);
         self.starts.drain(..gone.saturating_sub(1));
@@ -103,15 +101,15 @@ impl Trail {
         self.base = base;
     }
 
-    /// Forgets all entries, and goes on after `base`.
+    /// Discards all entries and restarts the log after `base`.
     pub(crate) fn reset(&mut self, base: EntryId) {
         *self = Self::after(base);
     }
 
-    /// The entries from `first` to `last`, both included and held, as runs.
+    /// Returns the entries in `first..=last` as runs. All of them must exist.
     pub(crate) fn runs(&self, first: Index, last: Index) -> Vec<Run> {
-        assert!(self.base.index < first, "only entries of the log can be named");
-        assert!(last <= self.last, "only entries of the log can be named");
+        assert!(self.base.index < first, "the range is inside the log");
+        assert!(last <= self.last, "the range is inside the log");
         let mut runs = Vec::new();
         let mut at = first;
         while at <= last {
@@ -123,9 +121,9 @@ impl Trail {
         runs
     }
 
-    /// The last entry at or below `index` whose term is not above `term`, the base included. Where
-    /// two logs may agree at best, when one of them has `term` at `index` (end of §5.3). `None` if
-    /// that is before the base.
+    /// Returns the last entry whose index and term are at most `index` and `term`, or `None` if it
+    /// is before the base. A log that has `term` at `index` can match this log up to that entry at
+    /// most (end of §5.3).
     pub(crate) fn last_at_or_below(&self, index: Index, term: Term) -> Option<EntryId> {
         let index = index.min(self.last);
         if index < self.base.index {
@@ -143,8 +141,8 @@ impl Trail {
         Some(EntryId::new(self.starts[run].term, self.run_end(run)))
     }
 
-    /// The first of the entries `runs`, which begin after `previous`, that this log lacks or has
-    /// with another term. `None` when it has them all. Those up to the base are not looked at.
+    /// Returns the first index in `runs` that is missing from this log or conflicts with it (same
+    /// index, different term). `runs` starts after `previous`. Entries up to the base are skipped.
     pub(crate) fn first_missing(&self, previous: Index, runs: &[Run]) -> Option<Index> {
         let mut next = previous.next();
         for run in runs {
@@ -162,7 +160,7 @@ impl Trail {
         None
     }
 
-    /// Whether the invariants hold.
+    /// Returns whether the invariants hold.
     pub(crate) fn is_sound(&self) -> bool {
         let starts_rise = self.starts.is_sorted_by(|a, b| a.index < b.index && a.term < b.term);
         let ends_match = match (self.starts.first(), self.starts.last()) {
@@ -176,10 +174,11 @@ impl Trail {
         starts_rise && ends_match
     }
 
-    /// The place in `starts` of the run that holds `index`; `None` before the first entry.
+    /// Returns the position in `starts` of the run that contains `index`, or `None` before the
+    /// first entry.
     fn run_at(&self, index: Index) -> Option<usize> {
-        assert!(index <= self.last, "asked about an entry beyond the log");
-        // Almost every question is about the newest run.
+        assert!(index <= self.last, "the index is inside the log");
+        // Most lookups are for the newest run.
         let newest = self.starts.len().checked_sub(1)?;
         if self.starts[newest].index <= index {
             return Some(newest);
@@ -187,7 +186,7 @@ impl Trail {
         self.starts.partition_point(|start| start.index <= index).checked_sub(1)
     }
 
-    /// The last index of a run.
+    /// Returns the last index of a run.
     fn run_end(&self, run: usize) -> Index {
         self.starts.get(run + 1).map_or(self.last, |next| next.index.previous())
     }
@@ -260,7 +259,7 @@ mod tests {
         assert!(trail.is_sound());
         assert_eq!(trail.base(), EntryId::new(Term::new(4), at(3)));
         assert_eq!((trail.term_at(at(2)), trail.term_at(at(3))), (None, Some(Term::new(4))));
-        assert_eq!(trail.last_at_or_below(at(5), Term::new(3)), None, "perhaps further back");
+        assert_eq!(trail.last_at_or_below(at(5), Term::new(3)), None, "before the base");
         assert_eq!(trail.last_at_or_below(at(5), Term::new(5)), Some(trail.entry(at(4))));
         assert_eq!(trail.first_missing(at(0), &runs_of(&[1, 1, 4, 4, 6])), None);
         assert_eq!(trail.first_missing(at(0), &runs_of(&[1, 1, 4, 5])), Some(at(4)));
@@ -297,7 +296,7 @@ mod tests {
         }
     }
 
-    /// Everything that a trail answers, against the list.
+    /// Compares every query of `log_terms` with a plain list of terms.
     fn compare(trail: &Trail, model: &[u64], rng: &mut Rng) {
         assert!(trail.is_sound());
         let last = u64::try_from(model.len()).unwrap();

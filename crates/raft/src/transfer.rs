@@ -1,10 +1,9 @@
-//! Handing the leadership over (thesis 3.10): the leader stops proposing, brings one follower up to
-//! the end of its log, and tells it to stand for election at once.
+//! Leadership transfer (thesis 3.10). The leader stops accepting proposals, lets the successor
+//! catch up, and then sends it `TimeoutNow`.
 //!
-//! Nothing here is needed for safety: the election is one like any other, but that voters do not
-//! refuse it for the leader's sake, and the leader leads until it hears of the higher term. What
-//! must hold is that it comes to an end: whoever does not take over within an election timeout is
-//! given up, and proposals go on here.
+//! The successor runs a normal election, except that an active leader is not a reason to refuse it.
+//! The old leader keeps leading until it sees the higher term. If the transfer does not finish
+//! within an election timeout, the leader aborts it and accepts proposals again.
 
 use crate::common::Core;
 use crate::event::Event;
@@ -14,19 +13,19 @@ use crate::message::Message;
 use crate::ready::TransferError;
 use crate::types::{Instant, NodeId};
 
-/// A transfer under way.
+/// A leadership transfer in progress.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Transfer {
-    /// Who is to lead.
+    /// The successor.
     to: NodeId,
-    /// When it is given up.
+    /// The time at which the transfer is aborted.
     until: Instant,
-    /// When the other was told to stand for election, last.
+    /// The send time of the last `TimeoutNow`.
     told_at: Option<Instant>,
 }
 
 impl Transfer {
-    /// When time matters next to it.
+    /// Returns the time at which to resend `TimeoutNow` or to abort.
     pub(crate) fn deadline(&self, core: &Core) -> Instant {
         let again = self.told_at.map(|told_at| told_at.after(core.config.heartbeat_interval));
         again.map_or(self.until, |again| again.min(self.until))
@@ -34,12 +33,12 @@ impl Transfer {
 }
 
 impl Leader {
-    /// Whom the leadership is handed over to, if it is.
+    /// Returns the successor if a transfer is in progress.
     pub(crate) fn transferring(&self) -> Option<NodeId> {
         self.transfer.map(|transfer| transfer.to)
     }
 
-    /// Begins to hand over, to the voter that has the most of the log if none is named.
+    /// Starts a transfer to `to`, or by default to the most up-to-date voter.
     pub(crate) fn begin_transfer(
         &mut self,
         core: &mut Core,
@@ -48,7 +47,7 @@ impl Leader {
         let to = match to {
             Some(to) if core.membership().incoming.contains(&to) => to,
             Some(_) => return Err(TransferError::NotAVoter),
-            // Whoever is to take over already will do.
+            // Prefer the successor of a transfer in progress.
             None => self
                 .transferring()
                 .or_else(|| self.best_successor(core))
@@ -62,25 +61,25 @@ impl Leader {
         }
         let until = core.now.after(core.config.election_timeout_min);
         self.transfer = Some(Transfer { to, until, told_at: None });
-        // Before anybody is told: who takes over is excused from the promises to this leader.
+        // Release the lease first, because the successor's election ignores lease promises.
         self.lease_use = LeaseUse::GivenUp;
         core.emit(Event::TransferBegan { to });
         self.go_on_with_transfer(core);
         Ok(to)
     }
 
-    /// Tells the other to stand for election once it has the whole log, again and again until it is
-    /// given up.
+    /// Sends `TimeoutNow` once per heartbeat interval after the successor has caught up. Aborts the
+    /// transfer at its deadline.
     pub(crate) fn go_on_with_transfer(&mut self, core: &mut Core) {
         let Some(transfer) = self.transfer else { return };
         let Transfer { to, until, told_at } = transfer;
-        // Whom a change of membership has taken the vote meanwhile does not take over either.
+        // Also abort if a membership change has removed the successor's vote.
         let place = self.place(to).filter(|_| core.membership().incoming.contains(&to));
         let Some(place) = place.filter(|_| core.now < until) else {
             self.transfer = None;
             core.emit(Event::TransferFailed { to });
             if core.membership().is_joint() {
-                // The end of a change waits while the leadership is being handed over.
+                // The transfer may have delayed the final entry of a membership change.
                 self.maybe_end_change(core);
             }
             return;
@@ -96,11 +95,11 @@ impl Leader {
         }
     }
 
-    /// The voter, among those heard lately, that has the most of the log.
+    /// Returns the recently active voter with the highest `match_index`.
     fn best_successor(&self, core: &Core) -> Option<NodeId> {
         let lately = core.config.election_timeout_min;
         let heard = self.peers.iter().filter(|peer| {
-            // Not who is about to lose its vote: it would have to hand over in turn.
+            // Skip voters that are leaving, because they would have to transfer leadership again.
             core.membership().incoming.contains(&peer.id) && core.now.since(peer.heard_at) < lately
         });
         heard.max_by_key(|peer| (peer.matched, peer.heard_at)).map(|peer| peer.id)

@@ -1,7 +1,7 @@
-//! The vocabulary: terms, indexes, node identities, entry positions, time.
+//! Basic types: terms, indexes, node ids, entry ids and time.
 //!
-//! Newtypes, so that a term is never taken for an index. Arithmetic is checked: an overflow is a
-//! bug of ours and panics, since no run of any length reaches it (2^64 entries).
+//! Newtypes prevent confusing a term with an index. Arithmetic overflow panics, because only a bug
+//! can reach 2^64 entries.
 
 use core::fmt;
 use core::time::Duration;
@@ -22,7 +22,7 @@ macro_rules! number {
                 Self(value)
             }
 
-            /// The plain number.
+            /// Returns the plain number.
             #[must_use]
             pub const fn value(self) -> u64 {
                 self.0
@@ -38,7 +38,7 @@ macro_rules! number {
 }
 
 number! {
-    /// A term of office: at most one leader each (§5.1). `ZERO` comes before every election.
+    /// An election term, which has at most one leader (§5.1). `ZERO` precedes the first election.
     Term
 }
 number! {
@@ -46,11 +46,11 @@ number! {
     Index
 }
 
-/// A member: the number that it keeps, and its present data directory.
+/// The identity of a member: its permanent number and the id of its data directory.
 ///
-/// A member that lost its data directory has forgotten its term, its vote and its log. So with
-/// another directory it is another member, which takes the place of the first one by a change of
-/// membership. Kafka's KIP-853 has the same pair.
+/// A member that loses its data directory loses its term, vote and log. With a new directory it is
+/// therefore a different member, which replaces the old one through a membership change. Kafka uses
+/// the same scheme (KIP-853).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct NodeId {
     number: u64,
@@ -58,11 +58,11 @@ pub struct NodeId {
 }
 
 impl NodeId {
-    /// Nobody.
+    /// The id that refers to no member.
     pub const ZERO: Self = Self::new(0);
 
-    /// Returns the member of this number whose data directory is not known, or has no id. The data
-    /// directories of version 0.1.0 have none.
+    /// Returns the id of a member whose data directory is unknown or has no id. Directories created
+    /// by version 0.1.0 have no id.
     #[must_use]
     pub const fn new(number: u64) -> Self {
         Self { number, directory: 0 }
@@ -80,7 +80,7 @@ impl NodeId {
         self.number
     }
 
-    /// Returns the id of its data directory; 0 if there is none.
+    /// Returns the id of the data directory, or 0 if it has no id.
     #[must_use]
     pub const fn directory(self) -> u64 {
         self.directory
@@ -94,7 +94,7 @@ impl fmt::Display for NodeId {
 }
 
 impl Term {
-    /// The term after this one.
+    /// Returns the term after this one.
     #[must_use]
     pub const fn next(self) -> Self {
         Self(self.0 + 1)
@@ -102,25 +102,25 @@ impl Term {
 }
 
 impl Index {
-    /// The index after this one.
+    /// Returns the index after this one.
     #[must_use]
     pub const fn next(self) -> Self {
         Self(self.0 + 1)
     }
 
-    /// The index before this one; `ZERO` stays.
+    /// Returns the previous index, saturating at `ZERO`.
     #[must_use]
     pub const fn previous(self) -> Self {
         Self(self.0.saturating_sub(1))
     }
 
-    /// This index, `count` entries further.
+    /// Returns the index `count` entries after this one.
     #[must_use]
     pub const fn plus(self, count: u64) -> Self {
         Self(self.0 + count)
     }
 
-    /// How many entries lie between `earlier` and this index; 0 if it is not earlier.
+    /// Returns the number of entries after `earlier` up to this index, saturating at 0.
     #[must_use]
     pub const fn since(self, earlier: Self) -> u64 {
         self.0.saturating_sub(earlier.0)
@@ -132,7 +132,7 @@ impl Index {
 pub struct EntryId {
     /// The term of the leader that created the entry.
     pub term: Term,
-    /// Its place in the log.
+    /// The position of the entry in the log.
     pub index: Index,
 }
 
@@ -140,7 +140,7 @@ impl EntryId {
     /// The position before the first entry of a log.
     pub const ZERO: Self = Self { term: Term::ZERO, index: Index::ZERO };
 
-    /// The entry of `term` at `index`.
+    /// Returns the entry of `term` at `index`.
     #[must_use]
     pub const fn new(term: Term, index: Index) -> Self {
         Self { term, index }
@@ -148,39 +148,40 @@ impl EntryId {
 }
 
 impl fmt::Display for EntryId {
-    /// `index@term`, as the transcripts show it.
+    /// Formats the id as `index@term`.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}@{}", self.index, self.term)
     }
 }
 
-/// A point of monotonic time, counted from wherever the shell likes. The core never reads a clock.
+/// A point in monotonic time, relative to an epoch that the caller chooses. The core never reads a
+/// clock.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Instant(Duration);
 
 impl Instant {
-    /// Later than every point that a shell reaches: the deadline of one who waits for nothing.
+    /// A deadline that never expires.
     pub const NEVER: Self = Self(Duration::MAX);
 
-    /// The point `since_origin` after the shell's origin of time.
+    /// Returns the instant `since_epoch` after the caller's epoch.
     #[must_use]
     pub const fn new(since_origin: Duration) -> Self {
         Self(since_origin)
     }
 
-    /// The time since the shell's origin.
+    /// Returns the time since the caller's epoch.
     #[must_use]
     pub const fn since_origin(self) -> Duration {
         self.0
     }
 
-    /// This point, later by `duration`.
+    /// Returns the instant `duration` after this one.
     #[must_use]
     pub const fn after(self, duration: Duration) -> Self {
         Self(self.0.saturating_add(duration))
     }
 
-    /// The time passed since `earlier`; zero if it is not earlier.
+    /// Returns the time elapsed since `earlier`, saturating at zero.
     #[must_use]
     pub const fn since(self, earlier: Self) -> Duration {
         self.0.saturating_sub(earlier.0)

@@ -1,5 +1,4 @@
-//! What displays show beyond [`crate::Status`]: the election timer, and a leader's view of its
-//! peers. Nothing here has a say in what the core does.
+//! Read-only views of a member: its status, its election timer and a leader's peers.
 
 use alloc::vec::Vec;
 
@@ -7,45 +6,45 @@ use crate::progress::{Flow, Progress};
 use crate::raft::{Raft, Role};
 use crate::types::{Index, Instant, NodeId};
 
-/// A timer that runs towards an election, or towards the next step of one.
+/// The timer for the next election or pre-vote round.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ElectionTimer {
-    /// When it was set.
+    /// The time at which the timer was set.
     pub set_at: Instant,
-    /// When it is over.
+    /// The time at which the timer expires.
     pub due_at: Instant,
 }
 
 /// A peer, as its leader sees it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct PeerView {
-    /// Who.
+    /// The peer's id.
     pub id: NodeId,
-    /// The last entry known to be durable there and equal to the leader's.
+    /// The highest index known to be replicated and durable on the peer.
     pub matched: Index,
-    /// The next entry to send.
+    /// The index of the next entry to send.
     pub next: Index,
-    /// How appends flow.
+    /// The replication state.
     pub flow: FlowName,
-    /// When it was last heard.
+    /// The time of the peer's last message.
     pub heard_at: Instant,
-    /// When `matched` last rose, or the flow last changed.
+    /// The time at which `match_index` or `state` last changed.
     pub advanced_at: Instant,
 }
 
-/// How appends flow to a peer.
+/// The mode in which a leader sends appends to a peer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum FlowName {
-    /// One at a time, until the place is found where the logs agree.
+    /// The leader sends one append at a time until it finds the match index.
     Probing,
-    /// One after the other without waiting.
+    /// The leader pipelines appends.
     Replicating,
-    /// None: the peer needs a snapshot first.
+    /// The leader sends no appends, because the peer needs a snapshot first.
     Snapshot,
 }
 
 impl Raft {
-    /// The election timer: none at a leader, and at a member that has no vote.
+    /// Returns the election timer, or `None` for a leader or a member that cannot campaign.
     #[must_use]
     pub fn election_timer(&self) -> Option<ElectionTimer> {
         let due_at = match &self.role {
@@ -58,7 +57,7 @@ impl Raft {
         (due_at != Instant::NEVER).then_some(ElectionTimer { set_at, due_at })
     }
 
-    /// What a leader knows of its peers, by id; nothing at others.
+    /// Returns the leader's view of its peers, ordered by id. The list is empty in other roles.
     #[must_use]
     pub fn peer_views(&self) -> Vec<PeerView> {
         match &self.role {

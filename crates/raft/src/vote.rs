@@ -1,7 +1,7 @@
-//! How a member answers those who ask for its vote (§5.2, §5.4.1, thesis 4.2.3 and 9.6).
+//! The receiver of RequestVote and pre-vote requests (§5.2, §5.4.1, thesis 4.2.3 and 9.6).
 //!
-//! It answers whoever asks, member or not by its own log: only the candidate knows for sure which
-//! membership it stands in, and a voter that is behind must not block it.
+//! A member replies even to candidates outside its membership. Its own log may be out of date, and
+//! that must not block an election.
 
 use crate::event::{Event, Refusal};
 use crate::message::{Message, Verdict};
@@ -10,9 +10,8 @@ use crate::ready::HardState;
 use crate::types::{EntryId, NodeId, Term};
 
 impl Raft {
-    /// Would this member vote for `from` in the term after `term`? The answer changes nothing here:
-    /// no term, no vote, no timer. The exception is a term so high that the next one may be out of
-    /// reach (`far.rs`).
+    /// Replies whether this member would vote for `from` in the term after `term`. The term, vote
+    /// and timer stay unchanged, except after a very large term jump (`term_jump.rs`).
     pub(crate) fn on_pre_vote(&mut self, from: NodeId, term: Term, last: EntryId) {
         let refusal = if term < self.core.term() {
             Some(Refusal::TermBehind { ours: self.core.term() })
@@ -30,13 +29,15 @@ impl Raft {
             self.core.send(from, reply);
             return;
         }
-        // The answer carries the term here, so that one who is behind learns it.
+        // The reply carries this member's term, so that a stale candidate learns it.
         self.core.send_at_once(from, reply);
     }
 
-    /// A request for a vote of a term that is not below the one here. While the leader lives it is
-    /// refused before its term is adopted, so that it disrupts nothing (thesis 4.2.3); unless the
-    /// leader itself wished the election (thesis 3.10).
+    /// Figure 2, RequestVote 2: grant the vote if `voted_for` allows it and the candidate's log is
+    /// at least as up-to-date. `term` must be at least the current term.
+    ///
+    /// While a leader is active, the request is refused without adopting its term (thesis 4.2.3). A
+    /// leadership transfer overrides this rule (thesis 3.10).
     pub(crate) fn on_vote(&mut self, from: NodeId, term: Term, last: EntryId, by_transfer: bool) {
         if !by_transfer && let Some(reason) = self.refuse_for_leader(from) {
             self.core.emit(Event::VoteRefused { candidate: from, reason });
@@ -54,15 +55,15 @@ impl Raft {
         self.grant_vote(from, term);
     }
 
-    /// Gives the vote of this term; the answer leaves when the vote is durable.
+    /// Grants the vote of this term. The reply is sent once the vote is durable.
     fn grant_vote(&mut self, candidate: NodeId, term: Term) {
-        // A pre-candidate of the same term has not voted; it stops asking. (The leader followed in
-        // this term, if there is one, is the candidate itself: it keeps its follower.)
+        // A pre-candidate abandons its pre-vote. A follower keeps its state, including any known
+        // leader.
         self.perform(match &self.role {
             Role::Follower(_) => Transition::Stay,
             Role::PreCandidate(_) => Transition::Follow { term, leader: None },
             Role::Candidate(_) | Role::Leader(_) => {
-                unreachable!("a candidate or leader has given its vote to itself")
+                unreachable!("a candidate or leader has voted for itself")
             }
         });
         let core = &mut self.core;
@@ -74,18 +75,18 @@ impl Raft {
             unreachable!("only a follower grants a vote")
         };
         if core.can_campaign() {
-            // Gives the candidate time (§5.2).
+            // Granting a vote resets the election timer (§5.2).
             follower.election_due = core.draw_candidacy_due();
         }
         follower.vote_owed = Some(candidate);
         if core.is_hard_state_durable() {
-            // A repeated request: the vote is on the disk already.
+            // The request is a duplicate, and the vote is already durable.
             follower.on_persisted(core);
         }
     }
 
-    /// While a leader lives, or may hold a lease, nobody else is helped to replace it. The leader
-    /// itself may ask: then it leads no longer.
+    /// Refuses other candidates while a leader is active or may hold a lease. The leader itself is
+    /// exempt, because its request shows that it has stepped down.
     fn refuse_for_leader(&self, from: NodeId) -> Option<Refusal> {
         self.refuse_for_living_leader(from).or_else(|| self.core.refuse_for_promise(from))
     }
@@ -93,7 +94,7 @@ impl Raft {
     fn refuse_for_living_leader(&self, from: NodeId) -> Option<Refusal> {
         let leader = match &self.role {
             Role::Follower(follower) => follower.living_leader(&self.core)?,
-            // Its own leader was silent for long enough that it asks itself.
+            // This member is campaigning itself, so it has no active leader.
             Role::PreCandidate(_) | Role::Candidate(_) => return None,
             // A leader that lost its quorum steps down on its own.
             Role::Leader(_) => self.core.id(),
@@ -101,15 +102,14 @@ impl Raft {
         (leader != from).then_some(Refusal::LeaderAlive { leader })
     }
 
-    /// One vote in a term.
+    /// Refuses unless `voted_for` is empty or is this candidate: one vote per term (§5.2).
     fn refuse_for_vote(&self, from: NodeId) -> Option<Refusal> {
         let candidate = self.core.hard_state.vote?;
         (candidate != from).then_some(Refusal::VotedFor { candidate })
     }
 
-    /// The candidate's log must not be behind: by the term of the last entry first, then by its
-    /// index (§5.4.1). A candidate that founds a cluster names no entry, and gets the votes of
-    /// those whose logs are blank as well.
+    /// Refuses a candidate whose log is less up-to-date, comparing the last term and then the last
+    /// index (§5.4.1). A founder advertises no entry, and only members with blank logs vote for it.
     fn refuse_for_log(&self, from: NodeId, theirs: EntryId) -> Option<Refusal> {
         let (core, ours) = (&self.core, self.core.trail.last());
         if theirs == EntryId::ZERO && core.is_blank() {

@@ -1,5 +1,4 @@
-//! Changes of membership: §6 of the paper and chapter 4 of the thesis. Each test opens with its
-//! rule in our words.
+//! Membership changes (§6 of the paper, chapter 4 of the thesis). Each test states its rule.
 
 mod rig;
 
@@ -11,7 +10,8 @@ use quorate_raft::{
 
 use rig::{Cluster, entry, index, node, target, term};
 
-/// Members 1 to `voters`, `learners` after them, all started; member 1 leads and all is committed.
+/// Returns a running cluster in which member 1 leads and all entries are committed. Voters are
+/// numbered from 1, followed by the learners.
 fn cluster(voters: u64, learners: u64) -> Cluster {
     let mut membership = Membership::of_voters((1..=voters).map(node));
     membership.learners = (voters + 1..=voters + learners).map(node).collect();
@@ -30,7 +30,7 @@ fn membership(cluster: &Cluster, id: u64) -> &Membership {
     cluster.raft(node(id)).membership()
 }
 
-/// Everything under way from one member to another arrives, and what the receiver's disk does.
+/// Delivers all messages from one member to another, and persists the receiver's writes.
 fn bring(cluster: &mut Cluster, from: u64, to: u64) {
     let fits = |packet: &&rig::Packet| {
         packet.envelope.from == node(from) && packet.envelope.to == node(to)
@@ -49,7 +49,7 @@ fn section_6_a_configuration_counts_from_its_append_on() {
     let mut cluster = cluster(3, 1);
     cluster.change(node(1), &target(&[1, 2, 4], &[3])).expect("a change");
     let joint = Membership { learners_next: [node(3)].into(), ..joint(&[1, 2, 4], &[1, 2, 3]) };
-    assert_eq!(membership(&cluster, 1), &joint, "though not durable, let alone committed");
+    assert_eq!(membership(&cluster, 1), &joint, "in effect before it is durable");
     bring(&mut cluster, 1, 2);
     assert_eq!(membership(&cluster, 2), &joint);
     assert_eq!(membership(&cluster, 3).outgoing, [].into(), "it has not heard of it yet");
@@ -76,7 +76,7 @@ fn section_6_separate_majorities_elect() {
     {
         let mut cluster = cluster(3, 2);
         cluster.change(node(1), &target(&[1, 4, 5], &[])).expect("a change");
-        // Everybody has the joint entry; nobody knows that it is committed.
+        // All members have the joint entry, but none knows that it is committed.
         for id in 2..=5 {
             bring(&mut cluster, 1, id);
         }
@@ -97,8 +97,8 @@ fn section_6_separate_majorities_elect() {
     }
 }
 
-/// The old and the new configuration never decide each on its own: once the entry that ends the
-/// change is placed, the joint one is committed.
+/// The final entry is appended only after the joint entry is committed. The old and the new
+/// configuration therefore never decide independently.
 #[test]
 fn section_6_the_end_is_not_placed_before_the_joint_entry_is_committed() {
     let mut cluster = cluster(3, 2);
@@ -112,7 +112,7 @@ fn section_6_the_end_is_not_placed_before_the_joint_entry_is_committed() {
     bring(&mut cluster, 1, 2);
     bring(&mut cluster, 2, 1);
     assert_eq!(cluster.raft(node(1)).commit(), joint_at);
-    assert_eq!(cluster.raft(node(1)).last().index, joint_at.next(), "the end, once");
+    assert_eq!(cluster.raft(node(1)).last().index, joint_at.next(), "one final entry");
     assert_eq!(membership(&cluster, 1), &voters(&[1, 4, 5]));
 }
 
@@ -138,11 +138,11 @@ fn section_6_nobody_votes_who_has_not_caught_up() {
     cluster.change(node(1), &wish).expect("it has caught up");
     cluster.settle();
     assert_eq!(membership(&cluster, 4), &voters(&[1, 2, 3, 4]));
-    assert!(cluster.is_waiting(spare), "a voter waits for elections");
+    assert!(cluster.is_waiting(spare), "a voter has an election timer");
 }
 
-/// A learner whose acks are of an earlier term, or that was silent for an election timeout, has not
-/// caught up as far as this leader knows.
+/// A learner cannot be promoted if it has acknowledged nothing in this term, or was silent for an
+/// election timeout.
 #[test]
 fn section_6_a_learner_proves_itself_to_each_leader() {
     let mut cluster = cluster(3, 1);
@@ -155,7 +155,7 @@ fn section_6_a_learner_proves_itself_to_each_leader() {
     assert_eq!(refused, Err(ChangeError::Silent { member: node(4) }));
     cluster.cut.clear();
     cluster.input(node(2), Input::Connected(node(4)));
-    // A refusal, then the first hundred: few are missing, but nothing of this term is there.
+    // One rejection, then 100 entries. The learner lacks few entries, but has none of this term.
     for _ in 0..2 {
         bring(&mut cluster, 2, 4);
         bring(&mut cluster, 4, 2);
@@ -176,11 +176,11 @@ fn section_6_a_learner_proves_itself_to_each_leader() {
     let refused = cluster.change(node(2), &wish);
     assert!(matches!(refused, Err(ChangeError::Lagging { .. })), "{refused:?}");
     cluster.settle();
-    cluster.change(node(2), &wish).expect("now it has");
+    cluster.change(node(2), &wish).expect("the learner has caught up");
 }
 
-/// A leader that is not in the new configuration manages a group that it is not part of: it does
-/// not count itself, and leads no more once that configuration is committed.
+/// A leader outside the new configuration excludes itself from the quorum, and steps down once that
+/// configuration is committed.
 #[test]
 fn section_6_a_removed_leader_does_not_count_itself() {
     let mut cluster = cluster(3, 0);
@@ -202,10 +202,10 @@ fn section_6_a_removed_leader_does_not_count_itself() {
     bring(&mut cluster, 1, 3);
     bring(&mut cluster, 3, 1);
     assert_eq!(cluster.raft(node(1)).commit(), end);
-    assert!(cluster.raft(node(1)).transferring().is_some(), "another is to take over");
+    assert!(cluster.raft(node(1)).transferring().is_some(), "a transfer has started");
     cluster.advance(Duration::from_millis(200));
     assert_eq!(cluster.raft(node(1)).role(), RoleName::Follower);
-    assert!(!cluster.is_waiting(node(1)), "it waits for no elections");
+    assert!(!cluster.is_waiting(node(1)), "it has no election timer");
     let leader = cluster.leader().expect("one of the others leads");
     assert_ne!(leader, node(1));
     assert!(cluster.propose(leader, 1));
@@ -213,8 +213,7 @@ fn section_6_a_removed_leader_does_not_count_itself() {
     assert_eq!(cluster.raft(leader).commit(), cluster.raft(leader).last().index);
 }
 
-/// Nor does it count itself among those whom it hears: without a majority of the others it steps
-/// down.
+/// A removed leader also excludes itself from check-quorum.
 #[test]
 fn section_6_a_removed_leader_does_not_hear_itself() {
     let mut cluster = cluster(3, 0);
@@ -231,8 +230,7 @@ fn section_6_a_removed_leader_does_not_hear_itself() {
     assert_eq!(cluster.leader(), None);
 }
 
-/// Removed servers do not disrupt: one that does not know of its removal asks in vain, and raises
-/// nobody's term.
+/// A member that is unaware of its removal wins no pre-vote and raises no term.
 #[test]
 fn section_6_a_removed_member_that_does_not_know_disrupts_nobody() {
     let mut cluster = cluster(3, 0);
@@ -244,11 +242,11 @@ fn section_6_a_removed_member_that_does_not_know_disrupts_nobody() {
     cluster.advance(Duration::from_secs(10));
     assert_eq!(cluster.leader(), Some(node(1)));
     assert_eq!(cluster.raft(node(1)).term(), term(1));
-    assert_eq!(cluster.raft(node(3)).role(), RoleName::PreCandidate, "it asks, and nobody agrees");
+    assert_eq!(cluster.raft(node(3)).role(), RoleName::PreCandidate, "its pre-votes fail");
 }
 
-/// Servers answer requests for votes from servers that are not in their configuration: a voter that
-/// missed a change is needed by those who know it as one.
+/// Members reply to vote requests from outside their configuration. A candidate may need the vote
+/// of a member that missed the change.
 #[test]
 fn section_6_a_voter_that_is_behind_blocks_nobody() {
     let mut cluster = cluster(3, 3);
@@ -266,8 +264,8 @@ fn section_6_a_voter_that_is_behind_blocks_nobody() {
     assert_eq!(cluster.raft(node(6)).standing(), Standing::Voter);
 }
 
-/// Each server that may have to end a change knows of it from its log: at whatever point the leader
-/// dies, the next one ends it or undoes it, and there is always one.
+/// If the leader crashes at any point of a change, a new leader is elected and completes or reverts
+/// the change.
 #[test]
 fn section_6_a_change_ends_whenever_the_leader_dies() {
     for steps in 0..40 {
@@ -284,7 +282,7 @@ fn section_6_a_change_ends_whenever_the_leader_dies() {
         }
         cluster.crash(node(1), 0);
         cluster.advance(Duration::from_secs(20));
-        let leader = cluster.leader().filter(|&id| id != node(1)).expect("two of three and more");
+        let leader = cluster.leader().filter(|&id| id != node(1)).expect("a quorum is running");
         let raft = cluster.raft(leader);
         assert!(!raft.is_change_pending(), "after {steps} steps");
         let after = Membership { learners: [node(1)].into(), ..voters(&[2, 3, 4]) };
@@ -297,8 +295,8 @@ fn section_6_a_change_ends_whenever_the_leader_dies() {
     }
 }
 
-/// Whether a member waits for elections is for the membership that counts at each moment, also when
-/// one is undone; but who loses its vote keeps waiting until that is committed (thesis 4.2.2).
+/// The election timer follows the current membership, even after a rollback. A demoted voter keeps
+/// its timer until the demotion is committed (thesis 4.2.2).
 #[test]
 fn thesis_4_timers_follow_the_membership() {
     let mut cluster = cluster(3, 1);
@@ -322,7 +320,7 @@ fn thesis_4_timers_follow_the_membership() {
     assert!(!cluster.is_waiting(node(3)), "it is committed");
 }
 
-/// Nobody takes over who has no vote by its own log, or is about to lose it.
+/// Leadership is never transferred to a non-voter, or to a voter that is about to lose its vote.
 #[test]
 fn thesis_3_10_leadership_goes_to_those_who_keep_their_vote() {
     let mut cluster = cluster(3, 0);
@@ -333,14 +331,14 @@ fn thesis_3_10_leadership_goes_to_those_who_keep_their_vote() {
     assert_eq!(raft.transfer(now, None), Ok(node(2)));
     cluster.settle();
     cluster.advance(Duration::from_secs(1));
-    let leader = cluster.leader().expect("somebody leads");
+    let leader = cluster.leader().expect("a leader exists");
     cluster.forge(leader.value(), 3, cluster.raft(leader).term().value(), Message::TimeoutNow);
     assert_eq!(cluster.raft(node(3)).role(), RoleName::Follower);
     assert_eq!(cluster.raft(node(3)).standing(), Standing::Learner);
 }
 
-/// A change that would leave too few voters that can be reached is refused, also right after an
-/// election, when a leader has not heard of some for sure.
+/// A change that would leave no reachable quorum is rejected. This also holds right after an
+/// election, before the leader has heard from all peers.
 #[test]
 fn a_change_that_would_stop_the_cluster_is_refused() {
     let mut cluster = cluster(3, 0);
@@ -351,5 +349,5 @@ fn a_change_that_would_stop_the_cluster_is_refused() {
     assert_eq!(cluster.change(node(2), &wish), Err(ChangeError::QuorumUnreachable));
     cluster.start(node(3));
     cluster.advance(Duration::from_millis(200));
-    cluster.change(node(2), &wish).expect("it is there again");
+    cluster.change(node(2), &wish).expect("member 3 is reachable again");
 }

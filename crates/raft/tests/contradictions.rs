@@ -9,7 +9,7 @@ use quorate_raft::{
 
 use rig::{config, entry, index, node, term};
 
-/// A member of three that knows its three entries of term 1 to be committed.
+/// Returns one of three members, with three committed entries of term 1.
 fn survivor() -> Raft {
     let restored = Restored {
         hard_state: HardState { term: term(1), ..HardState::default() },
@@ -19,11 +19,11 @@ fn survivor() -> Raft {
         founders: Membership::default(),
         commit: index(3),
     };
-    Raft::new(config(node(1), 7), restored, Instant::default()).expect("the state is sound")
+    Raft::new(config(node(1), 7), restored, Instant::default()).expect("the state is valid")
 }
 
-/// The fault that a survivor finds in an append of the leader of term 2. The append changes
-/// nothing.
+/// Returns the violation that the survivor reports for an append of term 2. Checks that the append
+/// changes nothing.
 fn complaint(append: Append) -> Misbehaviour {
     let message = Message::Append(append);
     let envelope = Envelope { from: node(2), to: node(1), term: term(2), message };
@@ -40,8 +40,8 @@ fn complaint(append: Append) -> Misbehaviour {
     what
 }
 
-/// Both others lost their disks and began anew: the survivor does not give up what is committed,
-/// whether they have less than it by now or more.
+/// The other two members lost their disks and started a new history. The survivor keeps its
+/// committed entries.
 #[test]
 fn a_survivor_does_not_follow_those_who_began_anew() {
     let (runs, memberships) = (vec![Run { term: term(2), count: 1 }], vec![]);
@@ -76,8 +76,8 @@ fn a_survivor_serves_no_read_on_the_word_of_those_who_began_anew() {
     hear(Message::ReadIndexReply { ticket, index: index(1) });
 }
 
-/// The terms of a log never fall, and entries before the base are not compared. So what an append
-/// names behind the committed entries, or around the base, can contradict them as well.
+/// An append can conflict with committed entries indirectly: through a lower term at a later index,
+/// or through a different term at the base.
 #[test]
 fn a_log_that_cannot_have_the_committed_entries_is_refused() {
     let restored = Restored {
@@ -100,7 +100,7 @@ fn a_log_that_cannot_have_the_committed_entries_is_refused() {
         (Message::InstallSnapshot { last: entry(11, 6) }, 11),
     ] {
         let now = Instant::default();
-        let mut raft = Raft::new(config(node(1), 7), restored.clone(), now).expect("it is sound");
+        let mut raft = Raft::new(config(node(1), 7), restored.clone(), now).expect("it is valid");
         let envelope = Envelope { from: node(2), to: node(1), term: term(6), message };
         raft.step(now, Input::Receive(envelope));
         let what = Misbehaviour::CommittedContradicted { index: index(at) };

@@ -1,5 +1,4 @@
-//! Founding a cluster, and data directories that are lost: with late starters, late messages and
-//! leases.
+//! Founding a cluster and losing data directories, with late starts, late messages and leases.
 
 mod rig;
 
@@ -18,7 +17,7 @@ fn ms(duration: u64) -> Duration {
     Duration::from_millis(duration)
 }
 
-/// Founders with blank logs that have begun a cluster.
+/// Returns a cluster that was just founded from blank logs.
 fn founded(founders: u64) -> Cluster {
     let mut cluster = Cluster::blank(founders, 1);
     cluster.start_all();
@@ -42,8 +41,8 @@ fn mend(cluster: &mut Cluster, one: NodeId, other: NodeId) {
     cluster.cut.remove(&(link.1, link.0));
 }
 
-/// Two of three founders must not acknowledge anything: to the third one, and to a founder that
-/// lost its disk, a cluster of these two would look like none at all.
+/// Two of three founders must not acknowledge anything. If one of them lost its disk, it and the
+/// third founder could not detect the existing cluster.
 #[test]
 fn nothing_is_founded_before_all_founders_are_there() {
     let mut cluster = Cluster::blank(3, 1);
@@ -53,11 +52,11 @@ fn nothing_is_founded_before_all_founders_are_there() {
     cluster.advance(ms(3_600_000));
     assert_eq!(cluster.leader(), None);
     assert!(cluster.checker.committed.is_empty());
-    assert_eq!(cluster.raft(first).term(), Term::ZERO, "asking changes nothing");
+    assert_eq!(cluster.raft(first).term(), Term::ZERO, "pre-votes raise no term");
 
     cluster.start(third);
     cluster.advance(ms(3000));
-    let leader = cluster.leader().expect("all are there");
+    let leader = cluster.leader().expect("all founders are running");
     assert!(cluster.propose(leader, 1));
     cluster.advance(ms(1000));
     cluster.crash(leader, 9);
@@ -65,8 +64,8 @@ fn nothing_is_founded_before_all_founders_are_there() {
     assert!(cluster.leader().is_some_and(|next| next != leader), "two of three are enough now");
 }
 
-/// All founders lost their disks, and a member that joined later has the data. To found the cluster
-/// again would be to forget it.
+/// All founders lost their disks, but a member that joined later has the data. Founding the cluster
+/// again would discard that data.
 #[test]
 fn nothing_is_founded_once_a_later_member_calls() {
     let mut cluster = Cluster::blank(3, 1);
@@ -83,7 +82,7 @@ fn nothing_is_founded_once_a_later_member_calls() {
     assert_eq!(cluster.leader(), None);
 }
 
-/// Lets one of the founders be elected. Nobody else has the founding entry yet.
+/// Runs until a founder is elected. No other member has the founding entry yet.
 fn elect_founder(cluster: &mut Cluster) -> NodeId {
     loop {
         if let Some(leader) = cluster.leader() {
@@ -102,8 +101,8 @@ fn elect_founder(cluster: &mut Cluster) -> NodeId {
     }
 }
 
-/// A founder loses its disk while the founding entry is on its way: the others begin again with its
-/// next one.
+/// A founder loses its disk while the founding entry is in flight. The founding restarts with its
+/// new data directory.
 #[test]
 fn an_interrupted_founding_is_repeated() {
     for lost in 1..=3 {
@@ -121,7 +120,7 @@ fn an_interrupted_founding_is_repeated() {
     }
 }
 
-/// A member with wrong settings takes two founders for its own.
+/// A misconfigured member lists two founders of another cluster as its own.
 #[test]
 fn founders_vote_for_founders_only() {
     let mut cluster = Cluster::blank(3, 1);
@@ -136,7 +135,7 @@ fn founders_vote_for_founders_only() {
     assert_eq!(cluster.leader(), None);
 }
 
-/// A leader cannot propose or hand over before all have stored the founding entry.
+/// A leader cannot propose or transfer leadership until all founders have the founding entry.
 #[test]
 fn a_founder_only_founds() {
     let mut cluster = Cluster::blank(3, 1);
@@ -156,7 +155,7 @@ fn a_founder_only_founds() {
 #[test]
 fn a_message_for_a_lost_directory_is_not_for_the_next_one() {
     let mut cluster = founded(3);
-    let leader = cluster.leader().expect("all are there");
+    let leader = cluster.leader().expect("all founders are running");
     let lost = cluster.up().into_iter().find(|id| *id != leader).expect("there are three");
     assert!(cluster.propose(leader, 1));
     let next = cluster.lose(lost);
@@ -182,7 +181,7 @@ fn a_lease_outlives_the_disk_of_a_voter() {
     }
     cluster.start_all();
     cluster.advance(ms(1000));
-    let leader = cluster.leader().expect("all are there");
+    let leader = cluster.leader().expect("all founders are running");
     let others: Vec<NodeId> = cluster.up().into_iter().filter(|id| *id != leader).collect();
     let (follower, lost) = (others[0], others[1]);
     cluster.propose(leader, 1);
@@ -195,18 +194,18 @@ fn a_lease_outlives_the_disk_of_a_voter() {
         cluster.time_out(follower);
         cluster.settle();
     }
-    assert!(!cluster.raft(follower).is_leader(), "a quorum is not there");
-    // The checker finds a stale read, should there be one.
+    assert!(!cluster.raft(follower).is_leader(), "there is no quorum");
+    // The checker fails the test if this read is stale.
     cluster.read(leader);
     cluster.settle();
 }
 
-/// A vote of a lost disk still counts in the election that it was given for, and its next data
-/// directory helps the old leader to commit nothing.
+/// A vote remains valid after the voter loses its disk. The voter's new data directory must not
+/// help the old leader commit.
 #[test]
 fn an_election_outlives_the_disk_of_a_voter() {
     let mut cluster = founded(5);
-    let leader = cluster.leader().expect("all are there");
+    let leader = cluster.leader().expect("all founders are running");
     cluster.propose(leader, 1);
     cluster.advance(ms(300));
     let others: Vec<NodeId> = cluster.up().into_iter().filter(|id| *id != leader).collect();
@@ -238,7 +237,7 @@ fn an_election_outlives_the_disk_of_a_voter() {
     let at = vote(&cluster, late);
     let slow = cluster.network.remove(at);
 
-    // The voter's next data directory and the late one are connected to the old leader again.
+    // Reconnect the old leader to `late` and to the voter's new data directory.
     let next = cluster.lose(voter);
     cluster.start(next);
     for id in [next, late, last] {
@@ -256,7 +255,7 @@ fn an_election_outlives_the_disk_of_a_voter() {
     cluster.settle();
 }
 
-/// What a run of [`survive`] has achieved.
+/// Totals over the runs of [`survive`].
 #[derive(Debug, Default)]
 struct Achieved {
     committed: usize,
@@ -265,16 +264,16 @@ struct Achieved {
     lost_early: usize,
 }
 
-/// The losses of a run.
+/// The data directories lost in a run.
 struct Losses {
-    /// The members without a present data directory among the voters.
+    /// The members whose current data directory is not a voter.
     missing: BTreeSet<u64>,
     founders: u64,
 }
 
 impl Losses {
-    /// Until a founder has stored anything, every data directory may be lost. From then on fewer
-    /// than half of them may be missing at a time.
+    /// Updates `missing` and returns whether any directory may be lost, which holds until a founder
+    /// has stored something. After that, only a minority may be missing at a time.
     fn follow(&mut self, cluster: &Cluster) -> bool {
         let is_stored = |packet: &rig::Packet| {
             matches!(packet.envelope.message, Message::AppendAccepted { .. })
@@ -303,7 +302,7 @@ impl Losses {
     }
 }
 
-/// The leader gives the place of a lost data directory to the next one, one at a time.
+/// Makes the leader replace lost data directories, one step per call.
 fn replace(cluster: &mut Cluster, founders: u64) {
     let Some(leader) = cluster.leader() else { return };
     let membership = cluster.raft(leader).membership().clone();
@@ -322,15 +321,15 @@ fn replace(cluster: &mut Cluster, founders: u64) {
             wish.learners.retain(|id| id.value() != number);
             wish.learners.insert(present);
         }
-        // If it is too early, the next call asks again.
+        // If the change is rejected, the next call retries it.
         if cluster.change(leader, &wish).is_ok() {
             return;
         }
     }
 }
 
-/// Founders with blank logs, of whom some start late, and data directories that are lost at any
-/// time: no acknowledged entry is lost, and in the end all are members again.
+/// Runs founders that start late and lose data directories at random. Checks that no acknowledged
+/// entry is lost and that all founders end up as voters.
 fn survive(founders: u64, seed: u64, achieved: &mut Achieved) {
     let guard = Seed(seed);
     let mut dice = Dice(seed.wrapping_mul(7919) + founders);
@@ -345,7 +344,7 @@ fn survive(founders: u64, seed: u64, achieved: &mut Achieved) {
             0..55 if !cluster.network.is_empty() => {
                 let at = dice.roll(cluster.network.len().min(6));
                 if dice.roll(8) == 0 {
-                    // It arrives once more, however late.
+                    // Duplicate the message. The copy may arrive much later.
                     let late = cluster.network[at].clone();
                     cluster.network.push(late);
                 }

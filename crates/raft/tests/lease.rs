@@ -1,7 +1,7 @@
-//! Leases under random faults and with bad clocks: within the stated bound no read is ever stale,
-//! beyond it some are.
+//! Leases under random faults and clock errors. Stale reads occur only if the clock drift exceeds
+//! the configured bound.
 //!
-//! A run is its seed. A failure names it.
+//! A failure prints the seed that reproduces it.
 
 mod rig;
 
@@ -12,23 +12,23 @@ use quorate_raft::{Input, Instant, LeaseConfig, NodeId};
 use rig::dice::{Dice, Seed};
 use rig::{Cluster, node};
 
-/// The leases of these runs, but for the drift: most of the election timeout of a second.
+/// The lease duration, which is most of the one-second election timeout.
 const DURATION: Duration = Duration::from_millis(800);
 
 const STEPS: usize = 300;
 
-/// What is wrong with the clocks of a run.
+/// The clock fault of a run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Clocks {
-    /// They run at rates of their own, at most so many thousandths apart.
+    /// Clock rates differ by at most this number of thousandths.
     Drift(usize),
-    /// Each jumps ahead at times, by a tenth of the duration at most in each promise's time.
+    /// Clocks jump forwards, by at most a tenth of the lease duration during any promise.
     Leap,
-    /// They jump back at times, by up to half a second.
+    /// Clocks jump backwards by up to half a second.
     Fall,
 }
 
-/// How much the runs of a test achieved: a test in which nothing happens proves nothing.
+/// Totals over all runs, used to check that the test exercised the cluster.
 #[derive(Debug, Default)]
 struct Achieved {
     committed: usize,
@@ -44,9 +44,9 @@ struct World {
     dice: Dice,
     all: Vec<NodeId>,
     clocks: Clocks,
-    /// Of a hundred messages, how many are lost.
+    /// The percentage of messages that are lost.
     loss: usize,
-    /// When a clock last jumped ahead.
+    /// The time of the last forward clock jump.
     leapt_at: Instant,
     by_lease: u64,
 }
@@ -71,7 +71,7 @@ impl World {
         Self { cluster, dice, all, clocks, loss, leapt_at, by_lease: 0 }
     }
 
-    /// A read, and whether it was confirmed without a message: by a lease.
+    /// Starts a read and records whether a lease confirmed it immediately.
     fn read(&mut self, id: NodeId) {
         let before = self.cluster.checker.served;
         if self.cluster.read(id).is_some() {
@@ -79,8 +79,8 @@ impl World {
         }
     }
 
-    /// Time passes; most members look at their clocks, disks write, and of the messages most
-    /// arrive, the others later or never.
+    /// Advances the time. Most timers fire, most writes complete and most messages arrive. The
+    /// other messages are delayed or lost.
     fn pass(&mut self) {
         let duration = milliseconds(self.dice.count(30));
         self.cluster.now = self.cluster.now.after(duration);
@@ -118,7 +118,7 @@ impl World {
         }
     }
 
-    /// Time passes, and one thing happens.
+    /// Advances the time and runs one random action.
     fn step(&mut self) {
         self.pass();
         let id = self.dice.pick(&self.all);
@@ -145,7 +145,7 @@ impl World {
         }
     }
 
-    /// Somebody's connection to its leader breaks.
+    /// Breaks a member's connection to its leader.
     fn disconnect(&mut self, id: NodeId) {
         if self.cluster.is_up(id)
             && let Some(leader) = self.cluster.raft(id).leader().filter(|&leader| leader != id)
@@ -154,8 +154,8 @@ impl World {
         }
     }
 
-    /// A leader is cut off and does not know it, though what was sent to it before still comes. The
-    /// others notice at once, elect another, and commit; all the while it is asked to read.
+    /// Isolates the leader without notifying it; messages in flight still arrive. The old leader
+    /// keeps receiving reads while the others elect a new leader and commit.
     fn isolate_a_leader(&mut self) {
         let Some(leader) = self.cluster.leader() else { return };
         for &other in &self.all {

@@ -1,6 +1,5 @@
-//! Slow disks, slow networks and absent peers: nobody is deposed, waits or asks for ever on their
-//! account. Here disks and messages take time, which in the stories and in the random runs they do
-//! not.
+//! Liveness with slow disks, slow networks and absent peers. Unlike the other tests, these model
+//! the latency of writes and messages.
 
 mod rig;
 
@@ -15,10 +14,10 @@ const fn ms(count: u64) -> Duration {
     Duration::from_millis(count)
 }
 
-/// A cluster in which messages and writes take their time.
+/// A cluster whose messages and writes have latency.
 struct Slow {
     cluster: Cluster,
-    /// How long a message is under way.
+    /// The one-way latency of a message.
     latency: Duration,
     /// Bytes of entries that a link delivers in a second. Other messages do not wait for them.
     bandwidth: u64,
@@ -26,11 +25,11 @@ struct Slow {
     free_at: BTreeMap<(NodeId, NodeId), Instant>,
     /// The number of entries that were sent over each link.
     entries: BTreeMap<(NodeId, NodeId), u64>,
-    /// How long a write takes, one after the other, by member.
+    /// The latency of each member's writes, which run sequentially.
     writes: BTreeMap<NodeId, Duration>,
-    /// The messages under way, in the order of their arrival.
+    /// The messages in flight, ordered by arrival time.
     arrivals: Vec<(Instant, Packet)>,
-    /// When the oldest write of a member is durable.
+    /// The completion time of each member's oldest write.
     durable_at: BTreeMap<NodeId, Instant>,
 }
 
@@ -51,7 +50,7 @@ impl Slow {
         slow
     }
 
-    /// Takes what the members have just sent and begun to write.
+    /// Schedules the members' new messages and writes.
     fn collect(&mut self) {
         let now = self.cluster.now;
         for packet in std::mem::take(&mut self.cluster.network) {
@@ -83,7 +82,7 @@ impl Slow {
         *free_at
     }
 
-    /// What happens next, if that is before `end`.
+    /// Runs the next event. Returns `false` if no event is due before `end`.
     fn step(&mut self, end: Instant) -> bool {
         let arrival = self.arrivals.first().map(|&(at, _)| at);
         let durable = self.durable_at.iter().map(|(&id, &at)| (at, id)).min();
@@ -112,7 +111,7 @@ impl Slow {
         while self.step(end) {}
     }
 
-    /// How long it takes until there is a leader; `limit` if there is none.
+    /// Returns the time needed to elect a leader, at most `limit`.
     fn run_to_leader(&mut self, limit: Duration) -> Duration {
         let begin = self.cluster.now;
         let end = begin.after(limit);
@@ -121,9 +120,8 @@ impl Slow {
     }
 }
 
-/// One of three is down, and the disk of the other follower stalls for almost two election
-/// timeouts. It answers no append meanwhile, but it is there: the leader asks with heartbeats, and
-/// is not deposed.
+/// One of three members is down, and the other follower's disk stalls for almost two election
+/// timeouts. That follower still replies to heartbeats, so the leader does not step down.
 #[test]
 fn a_follower_with_a_stalled_disk_deposes_no_leader() {
     for seed in 0..20 {
@@ -143,7 +141,7 @@ fn a_follower_with_a_stalled_disk_deposes_no_leader() {
     }
 }
 
-/// A single voter, each of whose writes takes longer than its patience, leads after the first.
+/// A single voter becomes leader after one write, even if the write outlasts its election timer.
 #[test]
 fn a_single_voter_with_a_slow_disk_leads() {
     for seed in 0..20 {
@@ -153,7 +151,7 @@ fn a_single_voter_with_a_slow_disk_leads() {
     }
 }
 
-/// How long half of the elections of three fresh members take, and the slowest.
+/// Returns the median and the maximum time of the first election among three members.
 fn elections(latency: Duration, write: Duration) -> [Duration; 2] {
     let times = (0..100).map(|seed| {
         let mut slow = Slow::new(Cluster::new(3, seed), latency, write);
@@ -164,8 +162,8 @@ fn elections(latency: Duration, write: Duration) -> [Duration; 2] {
     [times[times.len() / 2], times[times.len() - 1]]
 }
 
-/// Messages that take longer than the haste of the first election allows: the haste gives way
-/// before it has cost more than the patience of plain Raft, which takes as long as is said here.
+/// On a slow network, fast elections back off early enough to beat plain Raft. `plain` is the
+/// election time of plain Raft, in milliseconds.
 #[test]
 fn haste_gives_way_to_a_slow_network() {
     for (latency, plain) in [(75, 1_500), (100, 1_600), (150, 1_800)] {
@@ -175,7 +173,7 @@ fn haste_gives_way_to_a_slow_network() {
     }
 }
 
-/// The same for writes: votes that wait for a disk are worth waiting for.
+/// Fast elections also back off if votes wait for slow disks.
 #[test]
 fn haste_gives_way_to_slow_disks() {
     for (write, plain) in [(100, 1_400), (300, 1_800), (900, 12_000)] {
@@ -185,8 +183,8 @@ fn haste_gives_way_to_slow_disks() {
     }
 }
 
-/// A member that nobody answers asks less and less, at last once in an election timeout or so; an
-/// answer, even a refusal, or a connection brings its haste back.
+/// Unanswered pre-votes back off to about one round per election timeout. Any reply or new
+/// connection resets the backoff.
 #[test]
 fn a_member_without_peers_asks_seldom_until_it_is_connected() {
     let mut cluster = Cluster::new(3, 1);
@@ -234,9 +232,8 @@ fn with_large_entries(entry_bytes: u64) -> Slow {
     Slow::new(cluster, ms(10), ms(1))
 }
 
-/// Links of 5 Mbit/s, and clients that always have some megabytes of entries in flight. Each entry
-/// travels once, the links are busy, and no more waits for them than they deliver in an election
-/// timeout, or one entry.
+/// Clients keep several megabytes in flight over links of 5 Mbit/s. Each entry is sent once, and
+/// the links stay busy. A link's backlog never exceeds an election timeout or a single entry.
 #[test]
 fn a_slow_link_carries_each_entry_once() {
     const BANDWIDTH: u64 = 640_000;

@@ -1,7 +1,7 @@
-//! Random faults, then healing: the promises of Raft must hold at every moment, and the cluster
-//! must elect a leader and converge once the faults end.
+//! Random faults, followed by recovery. Raft's safety properties must always hold. Once the faults
+//! end, the cluster must elect a leader and converge.
 //!
-//! A run is its seed. A failure names it.
+//! A failure prints the seed that reproduces it.
 
 mod rig;
 
@@ -16,33 +16,33 @@ use rig::{Cluster, node};
 
 const STEPS: usize = 400;
 
-/// What kind of faults a run has.
+/// The faults of a run.
 struct Weather {
-    /// Of a hundred messages, how many are lost.
+    /// The percentage of messages that are lost.
     loss: usize,
-    /// Whether members crash.
+    /// Nonzero if members crash.
     crashes: usize,
-    /// Whether the network falls apart.
+    /// Nonzero if the network partitions.
     partitions: usize,
-    /// Whether members take snapshots and forget their logs.
+    /// Nonzero if members create snapshots and compact their logs.
     snapshots: usize,
-    /// How seldom a deadline comes before the messages under way.
+    /// A timer overtakes the messages in flight once in this number of attempts.
     haste: usize,
 }
 
-/// How much the runs of a test achieved: a test in which nothing happens proves nothing.
+/// Totals over all runs, used to check that the test exercised the cluster.
 #[derive(Debug, Default)]
 struct Achieved {
     committed: usize,
     served: u64,
     elections: u64,
     resets: u64,
-    /// Changes of membership that began, and those that were refused.
+    /// The number of accepted membership changes.
     changes: u64,
     refused: u64,
 }
 
-/// `voters` members, and as many `spares` that may become members.
+/// Runs one seed with `voters` members and `spares` nodes that may be added.
 fn run(voters: u64, spares: u64, seed: u64, achieved: &mut Achieved) {
     let guard = Seed(seed);
     let mut dice = Dice(seed.wrapping_mul(7919) + voters);
@@ -59,7 +59,7 @@ fn run(voters: u64, spares: u64, seed: u64, achieved: &mut Achieved) {
     for id in cluster.add_spares(spares, seed) {
         cluster.start(id);
     }
-    // Each seed has its own kind of weather.
+    // Each seed has its own mix of faults.
     let weather = Weather {
         loss: [0, 5, 20][dice.roll(3)],
         crashes: dice.roll(3),
@@ -88,7 +88,7 @@ fn run(voters: u64, spares: u64, seed: u64, achieved: &mut Achieved) {
     drop(guard);
 }
 
-/// One thing happens.
+/// Runs one random action or fault.
 fn fault_or_work(cluster: &mut Cluster, dice: &mut Dice, all: &[NodeId], weather: &Weather) {
     let id = dice.pick(all);
     let other = dice.pick(all);
@@ -108,7 +108,7 @@ fn fault_or_work(cluster: &mut Cluster, dice: &mut Dice, all: &[NodeId], weather
         }
         84 if 0 < weather.partitions && dice.roll(2) == 0 => isolate_a_leader(cluster, dice, all),
         85..91 if cluster.network.is_empty() || dice.roll(weather.haste) == 0 => {
-            // Mostly the earliest deadline, at times a fast clock.
+            // Usually fire the earliest timer; sometimes simulate a fast clock.
             if dice.roll(6) == 0 && cluster.is_up(id) {
                 if cluster.is_waiting(id) {
                     cluster.time_out(id);
@@ -141,7 +141,7 @@ fn fault_or_work(cluster: &mut Cluster, dice: &mut Dice, all: &[NodeId], weather
     }
 }
 
-/// A leader is asked for another membership: mostly one member more, less, or of another kind.
+/// Requests a random change that adds, removes, promotes or demotes up to three members.
 fn change(cluster: &mut Cluster, dice: &mut Dice, all: &[NodeId], achieved: &mut Achieved) {
     let Some(leader) = cluster.leader() else { return };
     let now = cluster.raft(leader).membership();
@@ -169,8 +169,8 @@ fn change(cluster: &mut Cluster, dice: &mut Dice, all: &[NodeId], achieved: &mut
     }
 }
 
-/// A leader is cut off and does not know it, the others notice at once; it is asked to read, and
-/// goes on being asked while they elect another.
+/// Isolates the leader without notifying it. It keeps receiving reads while the others elect a new
+/// leader.
 fn isolate_a_leader(cluster: &mut Cluster, dice: &mut Dice, all: &[NodeId]) {
     let Some(leader) = cluster.leader().filter(|_| 1 < all.len()) else { return };
     let others: Vec<NodeId> = all.iter().copied().filter(|&id| id != leader).collect();
@@ -198,7 +198,7 @@ fn isolate_a_leader(cluster: &mut Cluster, dice: &mut Dice, all: &[NodeId]) {
     }
 }
 
-/// Some message arrives, is lost, or arrives and stays under way.
+/// Delivers, drops or duplicates a random message.
 fn deliver(cluster: &mut Cluster, dice: &mut Dice, loss: usize) {
     // Mostly in order.
     let newest = cluster.network.len();
@@ -215,7 +215,7 @@ fn deliver(cluster: &mut Cluster, dice: &mut Dice, loss: usize) {
     }
 }
 
-/// The faults end: one leader, equal logs, new entries committed, reads served.
+/// Ends the faults, and checks that the cluster converges, commits and serves reads.
 fn heal(cluster: &mut Cluster, all: &[NodeId]) {
     cluster.cut.clear();
     for &id in all {
@@ -237,7 +237,7 @@ fn heal(cluster: &mut Cluster, all: &[NodeId]) {
                 cluster.read(id);
             }
             cluster.settle();
-            // A restarted member may have to ask a second time (docs/raft.md, *Known*).
+            // A restarted member may have to retry (see *Limitations* in `docs/raft.md`).
             cluster.advance(Duration::from_millis(200));
             cluster.settle();
             let all_count = u64::try_from(members.len()).expect("few");
@@ -248,19 +248,19 @@ fn heal(cluster: &mut Cluster, all: &[NodeId]) {
     panic!("no convergence within a minute: {:?}", status(cluster, all));
 }
 
-/// The members, as the newest leader knows them.
+/// Returns the members, as the newest leader knows them.
 fn members_of(cluster: &Cluster) -> BTreeSet<NodeId> {
-    let leader = cluster.leader().expect("somebody leads");
+    let leader = cluster.leader().expect("a leader exists");
     cluster.raft(leader).membership().members().collect()
 }
 
-/// One leader, no change that has not ended, and all members know all that the leader knows.
+/// Returns whether there is one leader, no change is pending, and all members have caught up.
 fn is_converged(cluster: &Cluster, all: &[NodeId]) -> bool {
     let leaders = all.iter().filter(|&&id| cluster.raft(id).role() == RoleName::Leader);
     if leaders.count() != 1 {
         return false;
     }
-    let leader = cluster.leader().expect("somebody leads");
+    let leader = cluster.leader().expect("a leader exists");
     let last = cluster.raft(leader).last();
     members_of(cluster).into_iter().all(|id| {
         let raft = cluster.raft(id);
@@ -320,8 +320,7 @@ fn memberships_change_under_faults() {
     assert!(3_000 < achieved.committed, "{achieved:?}");
 }
 
-/// Fresh members with an election timeout of one to two seconds and messages that take one
-/// millisecond find a leader long before any election timeout.
+/// With a latency of one millisecond, new members elect a leader long before the election timeout.
 #[test]
 fn a_fresh_cluster_elects_within_tens_of_milliseconds() {
     let mut times = Vec::new();
@@ -352,7 +351,7 @@ fn a_fresh_cluster_elects_within_tens_of_milliseconds() {
     assert!(slowest < Duration::from_millis(300), "the slowest took {slowest:?}");
 }
 
-/// A member that was away, with pre-votes only, disturbs nobody when it comes back.
+/// With pre-votes, a member that returns from a partition does not disrupt the leader.
 #[test]
 fn a_member_that_comes_back_disturbs_nobody() {
     for seed in 0..100 {
@@ -368,7 +367,7 @@ fn a_member_that_comes_back_disturbs_nobody() {
     }
 }
 
-/// A leader that nobody hears gives up by itself, within two election timeouts.
+/// An isolated leader steps down within two election timeouts.
 #[test]
 fn a_lonely_leader_steps_down() {
     let mut cluster = Cluster::new(3, 5);

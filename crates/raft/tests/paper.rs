@@ -1,5 +1,5 @@
 //! The rules of the Raft paper (Ongaro and Ousterhout, extended version), by section and figure.
-//! Each test opens with its rule in our words.
+//! Each test states its rule.
 
 mod rig;
 
@@ -16,7 +16,7 @@ fn hard_state(of: u64) -> HardState {
     HardState { term: term(of), ..HardState::default() }
 }
 
-/// Three members with the given logs, none started.
+/// Returns a running cluster whose members have these logs.
 fn with_logs(current: u64, logs: &[&[u64]]) -> Cluster {
     let count = u64::try_from(logs.len()).expect("few logs");
     let membership = Membership::of_voters((1..=count).map(node));
@@ -36,12 +36,12 @@ fn commit(cluster: &Cluster, id: u64) -> u64 {
     cluster.raft(node(id)).commit().value()
 }
 
-/// The messages of one kind that wait in the network.
+/// Returns the number of matching messages in flight.
 fn under_way(cluster: &Cluster, fits: impl Fn(&Message) -> bool) -> usize {
     cluster.network.iter().filter(|packet| fits(&packet.envelope.message)).count()
 }
 
-/// Every role learns a higher term from any message of the ordinary kind, and follows.
+/// Every role adopts a higher term and becomes a follower.
 #[test]
 fn section_5_1_a_higher_term_is_adopted_by_every_role() {
     for role in [RoleName::Follower, RoleName::PreCandidate, RoleName::Candidate, RoleName::Leader]
@@ -65,7 +65,7 @@ fn section_5_1_a_higher_term_is_adopted_by_every_role() {
     }
 }
 
-/// A request of an earlier term is refused, and its sender told the current term.
+/// A request with a stale term is rejected, and the reply carries the current term.
 #[test]
 fn section_5_1_a_stale_term_is_refused_and_told() {
     let mut cluster = with_logs(5, &[&[1], &[1], &[1]]);
@@ -75,8 +75,8 @@ fn section_5_1_a_stale_term_is_refused_and_told() {
     assert_eq!(under_way(&cluster, |message| *message == Message::HigherTerm), 2);
 }
 
-/// Without a sign of life for an election timeout, a follower begins an election; winning it needs
-/// the votes of a majority.
+/// A follower starts an election if the leader is silent for an election timeout. It needs a
+/// majority to win.
 #[test]
 fn section_5_2_a_silent_leader_is_replaced() {
     let mut cluster = Cluster::new(5, 3);
@@ -111,8 +111,8 @@ fn section_5_2_one_vote_in_a_term() {
     assert_eq!(answers, expected);
 }
 
-/// A candidate that hears a leader of its term, or a later one, follows it; one of an earlier term
-/// it ignores.
+/// A candidate follows a leader of the same or a later term, and ignores a leader of an earlier
+/// term.
 #[test]
 fn section_5_2_a_candidate_yields_to_a_legitimate_leader_only() {
     let mut cluster = with_logs(4, &[&[1], &[1], &[1]]);
@@ -139,11 +139,11 @@ fn section_5_2_timeouts_are_random_within_their_range() {
     assert!(delays.iter().all(|delay| range.contains(delay)));
     delays.sort_unstable();
     delays.dedup();
-    assert!(45 < delays.len(), "hardly two are equal");
+    assert!(45 < delays.len(), "nearly all timeouts differ");
 }
 
-/// An entry is committed when its leader has it on a majority of servers; the leader tells the
-/// highest committed index in later messages.
+/// An entry is committed once its leader has replicated it to a majority. Later messages carry the
+/// commit index.
 #[test]
 fn section_5_3_a_majority_commits_and_followers_learn_it() {
     let mut cluster = Cluster::new(5, 1);
@@ -163,8 +163,7 @@ fn section_5_3_a_majority_commits_and_followers_learn_it() {
     assert!((1..=5).all(|id| commit(&cluster, id) == 2));
 }
 
-/// The consistency check: a follower without the entry before the new ones refuses them, and so
-/// does one that has another entry there. For an empty append too.
+/// A follower rejects an append, even an empty one, if the previous entry is missing or conflicts.
 #[test]
 fn section_5_3_the_consistency_check() {
     for previous in [entry(5, 3), entry(3, 3)] {
@@ -193,7 +192,7 @@ fn section_5_3_conflicts_are_overwritten_and_matches_kept() {
         })
     };
     cluster.forge(1, 2, 4, append(entry(1, 1), &[(1, 1)]));
-    assert_eq!(cluster.terms(2), [1, 1, 2, 2], "what agrees stays, and what follows it");
+    assert_eq!(cluster.terms(2), [1, 1, 2, 2], "no conflict, so no entry is deleted");
     cluster.forge(1, 2, 4, append(entry(1, 1), &[(1, 1), (3, 1)]));
     assert_eq!(cluster.terms(2), [1, 1, 3]);
 }
@@ -217,12 +216,12 @@ fn section_5_4_1_the_up_to_date_check() {
     }
 }
 
-/// Member 1 leads term 3, and nobody has acknowledged an entry to it. Entry 2, of term 2, is on a
-/// majority.
+/// Returns a cluster in which member 1 leads term 3 but has received no acknowledgements. Entry 2,
+/// of term 2, is on a majority.
 fn elected_unheard() -> Cluster {
     let mut cluster = with_logs(2, &[&[1, 2], &[1, 2], &[1]]);
     cluster.time_out(node(1));
-    // Whatever reaches the others, they acknowledge no entry of term 3.
+    // Drop all appends, so that no entry of term 3 is acknowledged.
     for _ in 0..100 {
         for id in cluster.up() {
             cluster.persist(id, 9);
@@ -246,10 +245,10 @@ fn section_5_4_2_only_entries_of_the_own_term_are_counted() {
     cluster.forge(2, 1, 3, Message::AppendAccepted { matched: index(2) });
     assert_eq!(commit(&cluster, 1), 0, "a majority has entry 2, of term 2");
     cluster.forge(2, 1, 3, Message::AppendAccepted { matched: index(3) });
-    assert_eq!(commit(&cluster, 1), 3, "entry 3 is of term 3, and commits what is before it");
+    assert_eq!(commit(&cluster, 1), 3, "entry 3 is of term 3, and commits earlier entries");
 }
 
-/// Figure 7: the leader of term 8 brings every one of the six followers to its own log.
+/// Figure 7: each of the six followers converges to the log of the leader of term 8.
 #[test]
 fn figure_7_all_six_followers_converge() {
     let leader: &[u64] = &[1, 1, 1, 4, 4, 5, 5, 6, 6, 6];
@@ -262,7 +261,7 @@ fn figure_7_all_six_followers_converge() {
         ("f", &[1, 1, 1, 2, 2, 2, 3, 3, 3, 3, 3]),
     ];
     for (name, follower) in followers {
-        // A third member that votes for the leader whatever the follower says.
+        // The third member elects the leader even if the follower refuses.
         let mut cluster = with_logs(7, &[leader, follower, leader]);
         cluster.elect(1);
         let mut expected = leader.to_vec();
@@ -322,7 +321,7 @@ fn figure_8_e_a_committed_entry_cannot_be_overwritten() {
     assert_eq!(cluster.terms(5), [1, 2, 4, 5]);
 }
 
-/// A follower or candidate that crashes gets its messages again: they are idempotent.
+/// Messages are idempotent, so they can be resent after a follower or candidate crashes.
 #[test]
 fn section_5_5_repeated_messages_do_no_harm() {
     let mut cluster = Cluster::new(3, 1);
@@ -344,7 +343,7 @@ fn section_8_a_new_leader_commits_an_empty_entry() {
     assert_eq!(commit(&cluster, 3), 3);
 }
 
-/// Nobody acknowledges what it was not sent: to believe it could commit what nobody has.
+/// The leader ignores acknowledgements of entries that it never sent.
 #[test]
 fn section_5_3_what_was_not_sent_is_not_acknowledged() {
     let mut cluster = Cluster::tuned(3, 1, |config| {
@@ -362,8 +361,8 @@ fn section_5_3_what_was_not_sent_is_not_acknowledged() {
     assert_eq!(commit(&cluster, 1), before);
 }
 
-/// A snapshot of what is committed here already changes nothing, whether the log still has its last
-/// entry or has forgotten it: to take it in would lose what came after.
+/// A snapshot at or below the commit index has no effect, even if its last entry is compacted.
+/// Installing it would lose later entries.
 #[test]
 fn section_7_an_older_snapshot_changes_nothing() {
     let mut cluster = Cluster::new(3, 1);
@@ -385,7 +384,8 @@ fn section_7_an_older_snapshot_changes_nothing() {
     }
 }
 
-/// If the log has the snapshot's last entry, what follows it stays: it may have been acknowledged.
+/// If the log has the snapshot's last entry, later entries are kept. They may have been
+/// acknowledged.
 #[test]
 fn section_7_what_follows_the_snapshot_stays() {
     let mut cluster = Cluster::new(3, 1);
@@ -408,8 +408,8 @@ fn section_7_what_follows_the_snapshot_stays() {
     assert_eq!(raft.status().durable, index(5));
 }
 
-/// A leader that has lost its state machine gets a snapshot, too. What that covers is committed,
-/// also where it knew nothing of it, and could not have counted it (§5.4.2).
+/// A leader that has lost its state machine also installs a snapshot. This commits entries that it
+/// could not have committed by counting replicas (§5.4.2).
 #[test]
 fn section_7_a_leader_learns_from_a_snapshot_what_is_committed() {
     let mut cluster = elected_unheard();
@@ -425,8 +425,8 @@ fn section_7_a_leader_learns_from_a_snapshot_what_is_committed() {
     assert_eq!(commit(&cluster, 1), 3);
 }
 
-/// No entry counts as durable before its term does, also if it comes with a snapshot: a crash would
-/// leave a log of a later term than the member knows of.
+/// A snapshot is not installed until its term is durable. Otherwise a crash could leave a log with
+/// a higher term than the hard state.
 #[test]
 fn section_7_a_snapshot_waits_for_its_term() {
     let mut cluster = Cluster::new(3, 1);
@@ -445,7 +445,7 @@ fn section_7_a_snapshot_waits_for_its_term() {
     assert_eq!(raft.install(now, entry(7, 9), membership), Installed::Reset);
 }
 
-/// A pre-vote is an answer to one question: one that was asked in an earlier term says nothing now.
+/// A pre-vote reply for an earlier term is ignored.
 #[test]
 fn thesis_9_6_an_answer_to_an_earlier_question_counts_for_nothing() {
     let mut cluster = with_logs(5, &[&[1], &[1], &[1]]);
@@ -457,8 +457,7 @@ fn thesis_9_6_an_answer_to_an_earlier_question_counts_for_nothing() {
     assert_eq!(cluster.raft(node(1)).role(), RoleName::Candidate);
 }
 
-/// A leader must hear a majority before it serves a read: one that was replaced, unknowingly, must
-/// not serve stale data.
+/// A leader must hear from a majority before it serves a read, because it may have been replaced.
 #[test]
 fn section_8_a_deposed_leader_serves_no_read() {
     let mut cluster = Cluster::new(3, 1);
@@ -468,7 +467,7 @@ fn section_8_a_deposed_leader_serves_no_read() {
     cluster.propose(node(2), 1);
     cluster.settle();
     let served = cluster.checker.served;
-    assert!(cluster.raft(node(1)).is_leader(), "it does not know");
+    assert!(cluster.raft(node(1)).is_leader(), "it has not stepped down yet");
     cluster.read(node(1));
     cluster.settle();
     assert_eq!(cluster.checker.served, served);
@@ -478,7 +477,7 @@ fn section_8_a_deposed_leader_serves_no_read() {
     assert_eq!(cluster.checker.served, served + 1, "the new leader confirms it, up to date");
 }
 
-/// Members without a vote are no part of a majority: that they answer proves nothing.
+/// Learners are not part of a quorum, so their replies confirm no reads.
 #[test]
 fn section_8_learners_confirm_no_read() {
     let mut membership = Membership::of_voters([1, 2, 3].map(node));
@@ -490,18 +489,18 @@ fn section_8_learners_confirm_no_read() {
     cluster.partition(&[[1, 4, 5].map(node).to_vec(), [2, 3].map(node).to_vec()]);
     cluster.elect(2);
     let served = cluster.checker.served;
-    assert!(cluster.raft(node(1)).is_leader(), "it does not know");
+    assert!(cluster.raft(node(1)).is_leader(), "it has not stepped down yet");
     cluster.read(node(1));
     for learner in [4, 5] {
-        // It is told of the round, and answers.
+        // The learner receives the round's heartbeat and replies.
         cluster.input(node(1), Input::Connected(node(learner)));
     }
     cluster.settle();
     assert_eq!(cluster.checker.served, served);
 }
 
-/// Disruptive servers (end of §6): a server that heard a leader within the shortest election
-/// timeout neither votes nor adopts the term of who asks.
+/// A member that heard from a leader within the minimum election timeout neither votes nor adopts
+/// the candidate's term (end of §6).
 #[test]
 fn section_6_removed_servers_do_not_disrupt() {
     let mut cluster = Cluster::new(3, 1);

@@ -1,5 +1,5 @@
-//! What a member does with settings and disks that cannot be: a typed error, never a panic. And
-//! with messages that cannot be: an event, never a panic.
+//! Startup, invalid input and status. Invalid settings and restored states return errors, and
+//! invalid messages emit events. Neither causes a panic.
 
 mod rig;
 
@@ -80,7 +80,7 @@ fn impossible_settings_are_refused_by_name() {
             },
         ),
         (
-            // 800 ms and a quarter of it are the whole timeout: the promise must stay below.
+            // 800 ms plus 25 % drift equals the election timeout, but the promise must be shorter.
             |config| config.lease = lease(800, 250),
             ConfigError::LeaseTooLong { support: second, election_timeout_min: second },
         ),
@@ -150,7 +150,7 @@ fn impossible_disks_are_refused_by_cause() {
 fn the_membership_of_a_removed_entry_is_rolled_back() {
     let mut restored = restored(2, &[(1, 2), (2, 1)]);
     restored.memberships.push((index(3), voters(&[1, 2, 3, 4])));
-    let mut raft = start(restored).expect("a sound disk");
+    let mut raft = start(restored).expect("a valid disk");
     assert_eq!(raft.membership(), &voters(&[1, 2, 3, 4]));
     assert_eq!(raft.peers().count(), 3);
     let append = Append {
@@ -173,15 +173,15 @@ fn the_membership_of_a_removed_entry_is_rolled_back() {
     }
 }
 
-/// Whether a member has a timer is for the membership that the append brings, not for the one
-/// before: a learner made a voter would else wait for ever, if its leader dies right then.
+/// The election timer follows the membership *after* an append. Otherwise a promoted learner would
+/// wait forever if its leader crashed right then.
 #[test]
 fn a_learner_promoted_by_an_append_has_a_timer_at_once() {
     let mut learner = voters(&[2, 3]);
     learner.learners = [node(1)].into();
     let mut raft =
         start(Restored { memberships: vec![(Index::ZERO, learner)], ..restored(1, &[]) })
-            .expect("a sound disk");
+            .expect("a valid disk");
     assert_eq!(raft.deadline(), Instant::NEVER);
     let append = Append {
         previous: EntryId::ZERO,
@@ -196,7 +196,7 @@ fn a_learner_promoted_by_an_append_has_a_timer_at_once() {
     assert!(timeouts.contains(&raft.deadline().since_origin()), "{:?}", raft.deadline());
 }
 
-/// During a change of membership, elections need both halves; who is elected then ends the change.
+/// An election in a joint membership needs both majorities. The winner completes the change.
 #[test]
 fn a_joint_membership_elects_with_both_halves() {
     let joint = Membership {
@@ -221,8 +221,7 @@ fn a_joint_membership_elects_with_both_halves() {
     assert!(!cluster.raft(node(1)).is_change_pending());
 }
 
-/// Whatever comes, the only panics are proofs of lost safety; a lone member has committed nothing
-/// and follows nobody for long, so there are none here.
+/// No sequence of messages makes a member panic.
 #[test]
 fn random_messages_never_stop_a_member() {
     for seed in 0..200 {
@@ -231,12 +230,12 @@ fn random_messages_never_stop_a_member() {
             state = state.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888);
             (state >> 33) % sides
         };
-        let mut raft = start(restored(3, &[(1, 2), (3, 3)])).expect("a sound disk");
+        let mut raft = start(restored(3, &[(1, 2), (3, 3)])).expect("a valid disk");
         for step in 1..200_u64 {
             let mut number = || [0, 1, 2, 3, 5, 8, 1 << 62, u64::MAX][usize_of(roll(8))];
             let (a, b, c, d) = (number(), number(), number(), number());
             let message = message(roll(12), a, b, c, d);
-            // Each term has its own leader, as far as anyone can tell.
+            // Use a single sender per term.
             let of = 3 + roll(3);
             let envelope =
                 Envelope { from: node(2 + of % 2), to: node(1), term: term(of), message };
@@ -264,7 +263,7 @@ fn message(kind: u64, a: u64, b: u64, c: u64, d: u64) -> Message {
     let granted = if d < 3 { Verdict::Granted } else { Verdict::Refused };
     let position = EntryId::new(term(b), index(a));
     match kind {
-        // Entries that a leader would not contradict itself with: it only ever asks for the check.
+        // These appends never contradict each other; they only exercise validation.
         0 | 1 => Message::Append(Append {
             previous: position,
             runs: if c == 1 || c == 0 { vec![Run { term: term(c), count: d }] } else { Vec::new() },
@@ -290,9 +289,9 @@ fn message(kind: u64, a: u64, b: u64, c: u64, d: u64) -> Message {
     }
 }
 
-/// A member knows its peers: all others, each once.
+/// The peers are all other members, without duplicates.
 #[test]
 fn peers_are_the_others() {
-    let raft = start(restored(0, &[])).expect("a sound disk");
+    let raft = start(restored(0, &[])).expect("a valid disk");
     assert_eq!(raft.peers().collect::<Vec<NodeId>>(), [node(2), node(3)]);
 }

@@ -1,11 +1,13 @@
-//! Stories about the core, as text: `tests/scripts/<topic>/<behaviour>.txt`.
+//! Runs the transcripts in `tests/scripts/<topic>/<behaviour>.txt`.
 //!
-//! A script opens with a sentence that says what it shows. Then blocks: commands, a line `---`, and
-//! what happened. `UPDATE_TRANSCRIPTS=1 cargo test -p quorate-raft --test transcripts` writes the
-//! outputs anew; a change is to be understood before it is kept.
+//! A script starts with a comment that describes the behaviour. Each block after it has commands, a
+//! line `---`, and the expected output. To regenerate the outputs, run the command below and review
+//! the diff.
 //!
-//! In the output, `1 < ...` is what member 1 receives, `1 | ...` an event or result at it, `1 #
-//! ...` its disk, `1 > 2 ...` a message it sends. Commands: see `Script::command`.
+//! `UPDATE_TRANSCRIPTS=1 cargo test -p quorate-raft transcripts`
+//!
+//! `Script::command` lists the commands. Output lines for member 1 start with `1 <` (received
+//! message), `1 >` (sent message), `1 |` (event or result) or `1 #` (disk).
 
 mod rig;
 
@@ -20,7 +22,7 @@ use quorate_raft::{
 
 use rig::{Cluster, entry, index, node, render, term};
 
-/// Whether writes become durable by themselves, as soon as a command is done.
+/// The disk mode. Fast disks persist all writes after each command.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Disks {
     Fast,
@@ -49,11 +51,11 @@ impl Script {
             let raft = cluster.raft(id);
             let (at, text) = (raft.membership_index(), render::membership(raft.membership()));
             let pending = if raft.is_change_pending() { ", pending" } else { "" };
-            cluster.say(format!("{id} | members by {at}: {text}{pending}"));
+            cluster.say(format!("{id} | membership at {at}: {text}{pending}"));
         });
     }
 
-    /// One command; its words are separated by spaces.
+    /// Runs one command.
     fn command(&mut self, line: &str) {
         let words: Vec<&str> = line.split_whitespace().collect();
         let (name, words) = words.split_first().expect("a command");
@@ -62,18 +64,18 @@ impl Script {
             "cluster" => self.make_cluster(words),
             // founders <count>: members with blank logs, none of them started
             "founders" => self.make_founders(number(words[0])),
-            // disks fast|slow: whether writes become durable by themselves
+            // disks fast|slow: slow disks need explicit `persist` commands
             "disks" => {
                 self.disks = if words == ["slow"] { Disks::Slow } else { Disks::Fast };
             }
-            // disk <member> term <t> [vote <v>] log <term,term,...>: what it starts with
+            // disk <member> term <t> [vote <v>] log <term,term,...>: sets the initial state
             "disk" => self.prepare(words),
-            // lose <member>...: their data directories, and they start with others
+            // lose <member>...: restarts them with empty data directories
             "lose" => self.for_each(words, |cluster, id| {
                 let next = cluster.lose(id);
                 cluster.start(next);
             }),
-            // lease <member>... or all: they use leases of 800 ms, and clocks drift by a tenth
+            // lease <member>...|all: enables leases of 800 ms, with a drift bound of 10 %
             "lease" => self.for_each(words, |cluster, id| {
                 let duration = Duration::from_millis(800);
                 let lease = LeaseConfig { duration, clock_drift_max: 100 };
@@ -81,41 +83,41 @@ impl Script {
             }),
             // start <member>... or start all
             "start" => self.for_each(words, |cluster, id| cluster.start(id)),
-            // crash <member>...: with the loss of all that is not durable
+            // crash <member>...: loses all writes that are not durable
             "crash" => self.for_each(words, |cluster, id| cluster.crash(id, 0)),
-            // elect <member>: as if it timed out first, all others willing
+            // elect <member>: makes it time out first and win
             "elect" => {
                 self.cluster.elect(number(words[0]));
             }
             // timeout <member>: time passes until its deadline
             "timeout" => self.for_each(words, Cluster::time_out),
-            // wait <ms>: time passes, everything else happens at once
+            // wait <ms>: advances the time and runs all timers, writes and messages
             "wait" => self.cluster.advance(Duration::from_millis(number(words[0]))),
-            // pass <ms>: time passes, and nobody notices yet
+            // pass <ms>: advances the time without running anything
             "pass" => {
                 let now = self.cluster.now;
                 self.cluster.now = now.after(Duration::from_millis(number(words[0])));
             }
-            // tick <member>...: they look at the clock
+            // tick <member>...: runs their due timers
             "tick" => self.for_each(words, |cluster, id| cluster.input(id, Input::Timeout)),
             "propose" => drop(self.cluster.propose(node(number(words[0])), number(words[1]))),
-            // compact <member> <index>: takes a snapshot, forgets the log up to there
+            // compact <member> <index>: creates a snapshot and compacts the log
             "compact" => {
                 let base = usize::try_from(number(words[1])).expect("small");
                 self.cluster.compact(node(number(words[0])), base);
             }
-            // fetch <member>: the snapshot that it was told to get
+            // fetch <member>: installs the snapshot that it needs
             "fetch" => self.for_each(words, |cluster, id| {
                 assert!(cluster.fetch(id), "nobody has a snapshot for {id}");
             }),
-            // transfer <member> [<to>]: to whoever can take over soonest, if nobody is named
+            // transfer <member> [<to>]: the default is the most up-to-date voter
             "transfer" => {
                 let to = words.get(1).map(|word| node(number(word)));
                 self.cluster.transfer(node(number(words[0])), to);
             }
             // change <member> voters <id,id,...> [learners <id,...>] [expected <index>]
             "change" => self.change(words),
-            // members <member>...: the membership that counts there
+            // members <member>...: prints their current membership
             "members" => self.show_members(words),
             "read" => self.for_each(words, |cluster, id| {
                 cluster.read(id);
@@ -129,7 +131,7 @@ impl Script {
                 cluster.persist(id, 1);
             }),
             "settle" => self.cluster.settle(),
-            // deliver|drop|double [<from> [<to>]] [<kind>]: of the messages under way
+            // deliver|drop|double [<from> [<to>]] [<kind>]: selects messages in flight
             "deliver" => self.deliver(words),
             "double" => self.double(words),
             "drop" => {
@@ -137,7 +139,7 @@ impl Script {
                 self.cluster.network = left;
                 assert!(!taken.is_empty(), "nothing to drop");
             }
-            // reverse: the messages under way arrive in reverse order
+            // reverse: reverses the order of the messages in flight
             "reverse" => self.cluster.network.reverse(),
             "connect" | "disconnect" => {
                 let (id, peer) = (node(number(words[0])), node(number(words[1])));
@@ -148,22 +150,22 @@ impl Script {
                 };
                 self.cluster.input(id, input);
             }
-            // cut <members> | <members>: two groups that do not reach each other; mend ends it
+            // cut <members> | <members>: partitions the network until `heal`
             "cut" => {
                 let groups = words.split(|word| *word == "|");
                 let groups: Vec<Vec<NodeId>> =
                     groups.map(|group| group.iter().map(|id| node(number(id))).collect()).collect();
                 self.cluster.partition(&groups);
             }
-            "mend" => self.cluster.cut.clear(),
-            // forge <from> <to> <term> <message>: what no member has sent
+            "heal" => self.cluster.cut.clear(),
+            // forge <from> <to> <term> <message>: injects a message
             "forge" => {
                 let message = forged(&words[3..]);
                 let [from, to, term] = [0, 1, 2].map(|place| number(words[place]));
                 self.cluster.forge(from, to, term, message);
             }
             "status" => self.status(),
-            // quietly <command>: what everybody knows how it goes
+            // quietly <command>: runs a command without recording its output
             "quietly" => {
                 let kept = self.cluster.transcript.take();
                 self.command(&words.join(" "));
@@ -204,7 +206,7 @@ impl Script {
                 unknown => panic!("change: {unknown}"),
             }
         }
-        // Refused or not: the transcript tells.
+        // The transcript records the result.
         match self.cluster.change(node(number(words[0])), &wish) {
             Ok(_) | Err(_) => {}
         }
@@ -235,7 +237,7 @@ impl Script {
         }
     }
 
-    /// The packets under way that fit, and the others.
+    /// Splits the packets in flight into those that match `words` and the rest.
     fn split(&self, words: &[&str]) -> (Vec<rig::Packet>, Vec<rig::Packet>) {
         let numbers: Vec<u64> = words.iter().filter_map(|word| word.parse().ok()).collect();
         let kind = words.iter().find(|word| word.parse::<u64>().is_err());
@@ -280,7 +282,7 @@ impl Script {
         }
     }
 
-    /// What happened since the last call.
+    /// Returns the output since the last call.
     fn take_output(&mut self) -> String {
         let lines = self.cluster.transcript.replace(Vec::new()).expect("a transcript is kept");
         if lines.is_empty() { "nothing\n".to_owned() } else { lines.join("\n") + "\n" }
@@ -288,7 +290,7 @@ impl Script {
 }
 
 fn number(word: &str) -> u64 {
-    word.parse().unwrap_or_else(|_| panic!("{word} is no number"))
+    word.parse().unwrap_or_else(|_| panic!("{word} is not a number"))
 }
 
 fn kind_of(message: &Message) -> &'static str {
@@ -365,7 +367,7 @@ fn heartbeat_reply(round: &str, sent_at: &str, support: &str) -> Message {
     Message::HeartbeatReply { round: number(round), sent_at: Instant::new(sent_at), support }
 }
 
-/// The script with its outputs made anew.
+/// Runs a script and returns it with the actual outputs.
 fn play(text: &str) -> String {
     let mut script = Script::new();
     let mut result = String::new();
@@ -415,16 +417,16 @@ fn every_story_goes_as_it_is_told() {
     assert!(30 <= all.len(), "only {} scripts were found", all.len());
     for path in all {
         let expected = fs::read_to_string(&path).expect("a script");
-        assert!(expected.starts_with("# "), "{} opens with its story", path.display());
+        assert!(expected.starts_with("# "), "{} must start with a comment", path.display());
         let actual = std::panic::catch_unwind(|| play(&expected));
-        let Ok(actual) = actual else { panic!("{} cannot be played", path.display()) };
+        let Ok(actual) = actual else { panic!("{} panicked", path.display()) };
         if is_update {
             fs::write(&path, &actual).expect("scripts can be written");
         } else if actual != expected {
             let line = actual.lines().zip(expected.lines()).position(|(a, b)| a != b);
             let line = line.unwrap_or_else(|| actual.lines().count().min(expected.lines().count()));
             differing.push(format!(
-                "{}:{}\n  told:     {}\n  happened: {}",
+                "{}:{}\n  expected: {}\n  actual:   {}",
                 path.display(),
                 line + 1,
                 expected.lines().nth(line).unwrap_or("(the end)"),
@@ -432,5 +434,5 @@ fn every_story_goes_as_it_is_told() {
             ));
         }
     }
-    assert!(differing.is_empty(), "stories went otherwise:\n{}", differing.join("\n"));
+    assert!(differing.is_empty(), "transcripts differ:\n{}", differing.join("\n"));
 }

@@ -14,7 +14,7 @@ fn at(milliseconds: u64) -> Instant {
     Instant::new(Duration::from_millis(milliseconds))
 }
 
-/// A member of three that has nothing yet.
+/// Returns one of three members, with an empty log.
 fn member() -> Raft {
     let restored = Restored {
         hard_state: HardState { term: term(1), ..HardState::default() },
@@ -24,14 +24,14 @@ fn member() -> Raft {
         runs: Vec::new(),
         memberships: vec![(Index::ZERO, Membership::of_voters([1, 2, 3].map(node)))],
     };
-    Raft::new(config(node(1), 7), restored, at(1000)).expect("it is sound")
+    Raft::new(config(node(1), 7), restored, at(1000)).expect("it is valid")
 }
 
 fn timer(raft: &Raft) -> ElectionTimer {
     raft.election_timer().expect("a member that does not lead has a timer")
 }
 
-/// Hands back the receipt of what is to be written.
+/// Confirms all pending writes.
 fn persist(raft: &mut Raft, now: Instant) {
     while let Some(write) = raft.ready().write {
         raft.step(now, Input::Persisted(write.receipt));

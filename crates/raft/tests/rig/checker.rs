@@ -1,12 +1,11 @@
-//! What must hold for the cluster as a whole, whatever happens (Figure 3 of the paper).
+//! Cluster-wide safety properties (Figure 3 of the paper).
 //!
 //! - Election safety: a term has one leader.
-//! - Log matching: equal entries have equal pasts.
-//! - Leader completeness: a leader has what was committed in earlier terms.
-//! - State machine safety: nobody commits another entry at an index.
-//! - Durability: what is committed is on the disks of a quorum.
-//! - Linearizable reads: a read is served at an index that covers all that was known to be
-//!   committed anywhere when it was asked.
+//! - Log matching: two logs that share an entry are identical up to it.
+//! - Leader completeness: a leader has all entries committed in earlier terms.
+//! - State machine safety: all members commit the same entry at an index.
+//! - Durability: committed entries are on the disks of a quorum.
+//! - Linearizable reads: a read index covers all entries committed before the read started.
 
 use std::collections::BTreeMap;
 
@@ -15,25 +14,25 @@ use quorate_raft::{Index, NodeId, ReadReady, ReadTicket, RoleName, Term};
 use super::member::{Entry, Member};
 
 pub struct Checker {
-    /// Whether the test makes up messages: then a complaint about a peer is no failure.
+    /// True if the test forges messages, so that reports of misbehaviour are expected.
     pub is_forging: bool,
     leaders: BTreeMap<Term, NodeId>,
-    /// The committed entries, with the term in which each was first seen to be.
+    /// The committed entries, each with the term in which it was first committed.
     pub committed: Vec<(Entry, Term)>,
     seen: BTreeMap<NodeId, Seen>,
-    /// How many reads were served.
+    /// The number of reads served.
     pub served: u64,
-    /// How many of them were stale, where that is no failure.
+    /// The number of stale reads, or `None` if a stale read fails the test.
     pub stale: Option<u64>,
 }
 
-/// What was seen of one member in its present life.
+/// The observed state of one incarnation of a member.
 #[derive(Default)]
 struct Seen {
     commit: Index,
     /// The reads that wait: ticket, and the commit index that an answer must cover.
     reads: Vec<(ReadTicket, usize)>,
-    /// The ticket before the first.
+    /// The first ticket of this incarnation.
     first_ticket: Option<ReadTicket>,
     leads: Option<Term>,
 }
@@ -65,7 +64,7 @@ impl Checker {
         seen.reads.push((ticket, needed));
     }
 
-    /// The number of a read in the member's life: tickets themselves begin at random.
+    /// Returns the ordinal of a read in its incarnation, because tickets start at a random number.
     pub fn read_number(&self, id: NodeId, ticket: ReadTicket) -> u64 {
         let first = self.seen.get(&id).and_then(|seen| seen.first_ticket);
         first.map_or(0, |first| ticket.0 - first.0 + 1)
@@ -75,7 +74,7 @@ impl Checker {
         self.seen.get(&id).map_or(Index::ZERO, |seen| seen.commit)
     }
 
-    /// After an input of `id`.
+    /// Checks the properties after `id` has processed an input.
     pub fn check(&mut self, members: &BTreeMap<NodeId, Member>, id: NodeId, reads: &[ReadReady]) {
         let member = &members[&id];
         let raft = member.raft.as_ref().expect("the member runs");
@@ -128,8 +127,8 @@ impl Checker {
                 continue;
             }
             let entry = log[place];
-            // A membership needs its own quorum (one that is joint both halves, though the one that
-            // ends the change may count by now); other entries that of whoever commits them first.
+            // A membership entry needs its own quorum, even if a later membership is already in
+            // effect. Other entries need the quorum of the member that commits them first.
             let raft = members[&id].raft.as_ref().expect("the member runs");
             let own = raft.membership_at(Index::new(index));
             let membership = own.unwrap_or_else(|| raft.membership());
@@ -167,7 +166,7 @@ impl Checker {
         }
     }
 
-    /// Log matching, over all pairs of logs.
+    /// Checks log matching for all pairs of logs.
     pub fn check_logs(members: &BTreeMap<NodeId, Member>) {
         let logs: Vec<&Vec<Entry>> = members
             .values()

@@ -4,14 +4,14 @@ use std::time::Duration;
 
 use quorate_raft::Instant;
 
-/// From the time of the cluster to that of a member.
+/// A member's clock, which has its own rate and may jump.
 #[derive(Clone, Copy, Debug)]
 pub struct Clock {
-    /// When the rate was set, or the clock last jumped, by the time of the cluster.
+    /// The cluster time of the last rate change or jump.
     since: Instant,
-    /// What this clock showed then.
+    /// The reading of this clock at `since`.
     shown: Instant,
-    /// By how much it advances while the cluster's time advances by 1000.
+    /// The rate, in thousandths of the cluster's rate.
     rate: u128,
 }
 
@@ -21,32 +21,30 @@ fn scaled(duration: Duration, by: u128, of: u128) -> Duration {
 }
 
 impl Clock {
-    /// A clock that shows the cluster's time.
+    /// Returns a clock that shows the cluster time.
     pub fn exact() -> Self {
         Self { since: Instant::default(), shown: Instant::default(), rate: 1000 }
     }
 
-    /// What this clock shows.
+    /// Returns the reading at cluster time `now`.
     pub fn at(&self, now: Instant) -> Instant {
         self.shown.after(scaled(now.since(self.since), self.rate, 1000))
     }
 
-    /// When this clock shows `shown`, at the earliest.
+    /// Returns the earliest cluster time at which this clock reads `shown`.
     pub fn when(&self, shown: Instant) -> Instant {
         self.since.after(scaled(shown.since(self.shown), 1000, self.rate))
     }
 
-    /// From now on it runs at another rate.
+    /// Changes the rate.
     pub fn run_at(&mut self, now: Instant, rate: u64) {
         *self = Self { since: now, shown: self.at(now), rate: u128::from(rate) };
     }
 
-    /// It jumps ahead.
     pub fn leap(&mut self, now: Instant, ahead: Duration) {
         *self = Self { since: now, shown: self.at(now).after(ahead), rate: self.rate };
     }
 
-    /// It jumps back.
     pub fn fall(&mut self, now: Instant, back: Duration) {
         let shown = self.at(now).since_origin().saturating_sub(back);
         *self = Self { since: now, shown: Instant::new(shown), rate: self.rate };

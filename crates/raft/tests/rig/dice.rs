@@ -1,4 +1,4 @@
-//! Chance from a seed, and the name of a seed that fails.
+//! Seeded randomness for tests.
 
 use quorate_raft::NodeId;
 
@@ -15,7 +15,7 @@ impl Dice {
         usize::try_from(mixed % u64::try_from(sides).expect("few sides")).expect("few sides")
     }
 
-    /// From 1 to `most`.
+    /// Returns a number in `1..=most`.
     pub fn count(&mut self, most: usize) -> u64 {
         u64::try_from(1 + self.roll(most)).expect("few sides")
     }
@@ -25,7 +25,7 @@ impl Dice {
     }
 }
 
-/// Names the seed of a failing run.
+/// A guard that prints the seed if the test panics.
 pub struct Seed(pub u64);
 
 impl Drop for Seed {

@@ -11,7 +11,7 @@ use quorate_raft::{
 use super::Packet;
 use super::clock::Clock;
 
-/// An entry: who made it, and what it says. The no-op of a term says 0.
+/// A log entry. The empty entry of a term has payload 0.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Entry {
     pub term: Term,
@@ -21,29 +21,29 @@ pub struct Entry {
 /// Memberships with the indexes of their entries.
 pub type Memberships = Vec<(Index, Membership)>;
 
-/// What survives a crash.
+/// The state that survives a crash.
 #[derive(Clone, Debug, Default)]
 pub struct Disk {
     pub hard_state: HardState,
-    /// The log; what it has forgotten of its beginning is kept for the checkers.
+    /// The log. Compacted entries are kept for the checkers.
     pub entries: Vec<Entry>,
-    /// How many entries the log has forgotten.
+    /// The number of compacted entries.
     pub base: usize,
-    /// The memberships of those entries that have one, as far back as the log goes.
+    /// The membership entries in the log.
     pub memberships: Memberships,
-    /// The entries that the newest snapshot stands for.
+    /// The entries included in the newest snapshot.
     pub snapshot: Vec<Entry>,
-    /// The membership that counts at its end; `None` for the initial one.
+    /// The snapshot's membership, or `None` for the initial membership.
     pub snapshot_membership: Option<(Index, Membership)>,
 }
 
 impl Disk {
-    /// The entry at a place, if it survives a crash: in the snapshot or in the log.
+    /// Returns the durable entry at `position`, from the snapshot or the log.
     pub fn durable(&self, place: usize) -> Option<&Entry> {
         self.snapshot.get(place).or_else(|| self.entries.get(place))
     }
 
-    /// A snapshot that the log does not reach, or contradicts, takes its place.
+    /// Replaces the log with the snapshot if the log is shorter or conflicts with it.
     fn recover(&mut self) {
         let Some(last) = self.snapshot.last() else { return };
         if self.entries.get(self.snapshot.len() - 1) != Some(last) {
@@ -57,7 +57,7 @@ impl Disk {
     }
 }
 
-/// The last of some entries that a log begins with.
+/// Returns the id of the last entry of a log prefix.
 fn last_of(entries: &[Entry]) -> EntryId {
     let index = Index::new(u64::try_from(entries.len()).expect("logs of tests are small"));
     entries.last().map_or(EntryId::ZERO, |last| EntryId::new(last.term, index))
@@ -68,18 +68,18 @@ pub struct Member {
     /// The size of each entry.
     pub entry_bytes: u64,
     pub membership: Membership,
-    /// The members that found the cluster; empty if it began in another way.
+    /// The founders, or an empty set if the cluster starts without a founding entry.
     pub founders: Membership,
     pub clock: Clock,
     pub raft: Option<Raft>,
     pub disk: Disk,
     /// The log as the running member sees it, durable or not.
     pub log: Vec<Entry>,
-    /// Writes that the disk has not done yet, with their entries and memberships.
+    /// The pending writes, with their entries and memberships.
     pub queue: VecDeque<(Write, Vec<Entry>, Memberships)>,
 }
 
-/// What a member had to say after an input.
+/// The output of a member after an input.
 #[derive(Default)]
 pub struct Output {
     pub writes: Vec<Write>,
@@ -120,7 +120,7 @@ impl Member {
 
     pub fn start(&mut self, now: Instant) {
         assert!(self.raft.is_none(), "a member is started once");
-        // A new seed for each life, as the settings demand.
+        // `Config` requires a new seed for each incarnation.
         self.config.seed = self.config.seed.wrapping_add(1_000_000_007);
         self.disk.recover();
         let mut runs: Vec<Run> = Vec::new();
@@ -131,7 +131,7 @@ impl Member {
             }
         }
         let base = last_of(&self.disk.entries[..self.disk.base]);
-        // What the snapshot says counts as far back as the log goes: nothing before it is undone.
+        // The snapshot's membership can serve from the base on, because it is never rolled back.
         let (index, membership) = self.snapshot_membership();
         let mut memberships = vec![(index.min(base.index), membership)];
         let of_log = self.disk.memberships.iter().filter(|(index, _)| base.index < *index);
@@ -146,10 +146,10 @@ impl Member {
         };
         self.log = self.disk.entries.clone();
         let raft = Raft::new(self.config.clone(), restored, now);
-        self.raft = Some(raft.expect("a disk of this rig is sound"));
+        self.raft = Some(raft.expect("a disk of this rig is valid"));
     }
 
-    /// Takes a snapshot of all that is committed, and forgets the log up to `base`, if that is
+    /// Creates a snapshot of all committed entries. Compacts the log up to `base`, as far as it is
     /// committed and durable.
     pub fn compact(&mut self, base: usize) {
         let raft = self.raft.as_mut().expect("the member runs");
@@ -161,7 +161,7 @@ impl Member {
         });
         self.disk.snapshot_membership = newest.or(self.disk.snapshot_membership.take());
         let base = base.min(commit).min(place(raft.status().durable));
-        // After a snapshot was installed, the log may not say so yet.
+        // After a snapshot installation, the log reset may not be durable yet.
         let is_logged = self.disk.entries.get(..base) == Some(&self.log[..base]);
         if self.disk.base < base && is_logged {
             self.disk.base = base;
@@ -169,13 +169,13 @@ impl Member {
         }
     }
 
-    /// The membership that counts at the end of the snapshot, if there is one.
+    /// Returns the snapshot's membership, or the initial one without a snapshot.
     pub fn snapshot_membership(&self) -> (Index, Membership) {
         let initial = || (Index::ZERO, self.membership.clone());
         self.disk.snapshot_membership.clone().unwrap_or_else(initial)
     }
 
-    /// Takes in the snapshot of another member.
+    /// Installs another member's snapshot.
     pub fn install(
         &mut self,
         now: Instant,
@@ -195,7 +195,7 @@ impl Member {
         installed
     }
 
-    /// The first `writes_kept` of the waiting writes reach the disk, unconfirmed; the rest is lost.
+    /// Crashes the member. Only the first `writes_kept` pending writes reach the disk.
     pub fn crash(&mut self, writes_kept: usize) {
         self.persist(writes_kept);
         self.queue.clear();
@@ -216,7 +216,7 @@ impl Member {
         check_step(before, raft);
     }
 
-    /// Takes all that is ready, then an append for every peer that has room.
+    /// Processes every `Ready`, and then pulls the appends for all peers.
     pub fn drain(&mut self, now: Instant, payloads: &[u64]) -> Output {
         let mut raft = self.raft.take().expect("the member runs");
         let mut output = Output::default();
@@ -240,10 +240,10 @@ impl Member {
                     place(append.previous.index)..place(append.last())
                 } else {
                     let is_word = matches!(envelope.message, Message::InstallSnapshot { .. });
-                    assert!(is_word, "only entries, or word of a snapshot, are pulled");
+                    assert!(is_word, "pull returns only Append and InstallSnapshot");
                     self.log.len()..self.log.len()
                 };
-                assert!(self.disk.base <= entries.start, "what is sent is in the log");
+                assert!(self.disk.base <= entries.start, "sent entries are in the log");
                 let payloads = self.log[entries].iter().map(|entry| entry.payload).collect();
                 output.packets.push(Packet { envelope, payloads });
             }
@@ -253,7 +253,7 @@ impl Member {
         output
     }
 
-    /// The log as it is after a write. `payloads` are those that the input brought, whose last
+    /// Applies a write to the in-memory log and queues it for the disk. The last of `payloads`
     /// belongs to the last entry.
     fn take_write<'a>(&mut self, raft: &Raft, write: &Write, payloads: &'a [u64]) -> &'a [u64] {
         let Some(entries) = &write.entries else {
@@ -291,7 +291,7 @@ impl Member {
         }
     }
 
-    /// The oldest `count` writes reach the disk; the receipt of the last of them.
+    /// Persists the oldest `count` writes and returns the last receipt.
     pub fn persist(&mut self, count: usize) -> Option<Receipt> {
         let mut receipt = None;
         for _ in 0..count {

@@ -1,8 +1,7 @@
 //! A cluster of cores in one thread: disks, a network and time, all under the test's control.
 //!
-//! Every entry has a payload, a number that no other entry has, so that the checker compares what
-//! was agreed on and not only where. After every input the members' invariants are checked, and the
-//! promises of the whole cluster (see `checker.rs`).
+//! Every entry has a unique number as its payload, so that the checker can compare contents. After
+//! every input, the rig checks the member's invariants and the safety properties in `checker.rs`.
 #![expect(dead_code, unreachable_pub, reason = "each test binary uses a part of the rig")]
 
 pub mod checker;
@@ -22,31 +21,30 @@ use quorate_raft::{
 use checker::Checker;
 use member::{Entry, Member, Output};
 
-/// A message with the payloads that the shell added.
+/// A message with its payloads.
 #[derive(Clone, Debug)]
 pub struct Packet {
     pub envelope: Envelope,
     pub payloads: Vec<u64>,
 }
 
-/// The cluster.
 pub struct Cluster {
     pub members: BTreeMap<NodeId, Member>,
     pub network: Vec<Packet>,
     pub now: Instant,
     pub checker: Checker,
-    /// Links on which everything is lost, by the numbers of the members.
+    /// The links that drop all messages, by member number.
     pub cut: BTreeSet<(NodeId, NodeId)>,
-    /// Who needs a snapshot.
+    /// The members that need a snapshot.
     pub wanted: BTreeMap<NodeId, WantedSnapshot>,
-    /// How many snapshots took the place of a log.
+    /// The number of snapshots that replaced a log.
     pub resets: u64,
-    /// What happened, as text; `None` when nobody reads it.
+    /// The transcript, or `None` if recording is off.
     pub transcript: Option<Vec<String>>,
     next_payload: u64,
 }
 
-/// The settings that the stories use: round numbers, far apart.
+/// Returns the default test settings.
 pub fn config(id: NodeId, seed: u64) -> Config {
     Config {
         id,
@@ -78,14 +76,14 @@ pub fn entry(index: u64, term: u64) -> EntryId {
     EntryId::new(Term::new(term), Index::new(index))
 }
 
-/// The wish for these voters and learners.
+/// Returns a change to these voters and learners.
 pub fn target(voters: &[u64], learners: &[u64]) -> Target {
     let ids = |ids: &[u64]| ids.iter().copied().map(node).collect();
     Target { voters: ids(voters), learners: ids(learners), expected: None }
 }
 
 impl Cluster {
-    /// Members 1 to `voters`, all started, with empty logs.
+    /// Starts members 1 to `voters` with empty logs.
     pub fn new(voters: u64, seed: u64) -> Self {
         let membership = Membership::of_voters((1..=voters).map(node));
         let mut cluster = Self::with_membership(&membership, seed);
@@ -93,7 +91,7 @@ impl Cluster {
         cluster
     }
 
-    /// Like `new`, with other settings.
+    /// Starts a cluster like `new`, with adjusted settings.
     pub fn tuned(voters: u64, seed: u64, tune: impl Fn(&mut Config)) -> Self {
         let membership = Membership::of_voters((1..=voters).map(node));
         let mut cluster = Self::with_membership(&membership, seed);
@@ -102,7 +100,7 @@ impl Cluster {
         cluster
     }
 
-    /// The members of a membership, none started.
+    /// Creates the members of `membership` without starting them.
     pub fn with_membership(membership: &Membership, seed: u64) -> Self {
         let members = membership.members().map(|id| {
             let config = config(id, seed.wrapping_mul(1000).wrapping_add(id.value()));
@@ -121,7 +119,7 @@ impl Cluster {
         }
     }
 
-    /// Members 1 to `founders` with blank logs, none started.
+    /// Creates members 1 to `founders` with blank logs, without starting them.
     pub fn blank(founders: u64, seed: u64) -> Self {
         let membership = Membership::of_voters((1..=founders).map(node));
         let mut cluster = Self::with_membership(&membership, seed);
@@ -134,7 +132,7 @@ impl Cluster {
         cluster
     }
 
-    /// A member loses its data directory. Returns its id with the next one, which is not started.
+    /// Replaces a member's data directory and returns its new id. The member is not started.
     pub fn lose(&mut self, id: NodeId) -> NodeId {
         if self.is_up(id) {
             self.crash(id, 0);
@@ -148,14 +146,13 @@ impl Cluster {
         next
     }
 
-    /// The present data directory of a member.
+    /// Returns a member's id with its current data directory.
     pub fn present(&self, number: u64) -> NodeId {
         let all = self.members.keys().filter(|id| id.value() == number);
         all.max().copied().unwrap_or(node(number))
     }
 
-    /// Nodes that belong to nobody yet, with the ids after those of all members; none started. What
-    /// they are told of the cluster is how it began.
+    /// Adds stopped non-members with the next free ids. They know only the initial membership.
     pub fn add_spares(&mut self, count: u64, seed: u64) -> Vec<NodeId> {
         let (last, like) = self.members.last_key_value().expect("a cluster has members");
         let (last, like) = (last.value(), (like.config.clone(), like.membership.clone()));
@@ -168,8 +165,8 @@ impl Cluster {
         ids
     }
 
-    /// Gives a member that has not started a durable state: its term and the terms of its entries.
-    /// Equal entries of two members get equal payloads.
+    /// Sets the durable state of a member before it starts. Equal entries on two members have equal
+    /// payloads.
     pub fn prepare(&mut self, id: u64, hard_state: HardState, terms: &[u64]) {
         let member = self.members.get_mut(&node(id)).expect("a member");
         member.disk.hard_state = hard_state;
@@ -200,7 +197,7 @@ impl Cluster {
         self.checker.on_crash(id);
     }
 
-    /// What the clock of a member shows.
+    /// Returns the reading of a member's clock.
     fn now_of(&self, id: NodeId) -> Instant {
         self.members[&id].clock.at(self.now)
     }
@@ -213,7 +210,7 @@ impl Cluster {
         self.members[&id].raft.is_some()
     }
 
-    /// Whether a member runs and waits for a deadline.
+    /// Returns whether a member runs and waits for a deadline.
     pub fn is_waiting(&self, id: NodeId) -> bool {
         self.members[&id].raft.as_ref().is_some_and(|raft| raft.deadline() < Instant::NEVER)
     }
@@ -222,7 +219,7 @@ impl Cluster {
         self.members.keys().copied().filter(|&id| self.is_up(id)).collect()
     }
 
-    /// One input, and everything that follows from it at this member.
+    /// Passes one input to a member and processes its output.
     pub fn input(&mut self, id: NodeId, input: Input) {
         self.input_with(id, input, &[]);
     }
@@ -235,7 +232,7 @@ impl Cluster {
         self.drain(id, payloads);
     }
 
-    /// Proposes `count` entries; says whether this member takes them.
+    /// Proposes `count` entries and returns whether the member accepted them.
     pub fn propose(&mut self, id: NodeId, count: u64) -> bool {
         let now = self.now_of(id);
         let first = self.next_payload;
@@ -243,7 +240,7 @@ impl Cluster {
         let Some(raft) = &mut self.member(id).raft else { return false };
         let proposed = raft.propose(now, count);
         if let Err(error) = proposed {
-            self.say(format!("{id} | refuses: {error}"));
+            self.say(format!("{id} | rejects the proposal: {error}"));
             return false;
         }
         self.next_payload += count;
@@ -251,19 +248,19 @@ impl Cluster {
         true
     }
 
-    /// A member hands its leadership over.
+    /// Starts a leadership transfer.
     pub fn transfer(&mut self, id: NodeId, to: Option<NodeId>) -> Option<NodeId> {
         let now = self.now_of(id);
         let to = self.member(id).raft.as_mut()?.transfer(now, to);
         match to {
-            Ok(to) => self.say(format!("{id} | is to hand over to {to}")),
-            Err(error) => self.say(format!("{id} | does not hand over: {error}")),
+            Ok(to) => self.say(format!("{id} | picks successor {to}")),
+            Err(error) => self.say(format!("{id} | rejects the transfer: {error}")),
         }
         self.drain(id, &[]);
         to.ok()
     }
 
-    /// A member takes a snapshot of all it knows to be committed, and forgets its log up to `base`.
+    /// Creates a snapshot on a member and compacts its log up to `base`.
     pub fn compact(&mut self, id: NodeId, base: usize) {
         if self.is_up(id) {
             self.member(id).compact(base);
@@ -273,8 +270,8 @@ impl Cluster {
         }
     }
 
-    /// A member that needs a snapshot gets that of the leader it heard so from, or of somebody else
-    /// who has one that will do. Says whether there was one.
+    /// Installs the snapshot that a member needs, preferably from the leader. Returns whether one
+    /// was available.
     pub fn fetch(&mut self, id: NodeId) -> bool {
         let now = self.now;
         let Some(wanted) = self.wanted.remove(&id) else { return false };
@@ -294,7 +291,7 @@ impl Cluster {
         true
     }
 
-    /// A member is asked to change the membership.
+    /// Requests a membership change.
     pub fn change(&mut self, id: NodeId, target: &Target) -> Result<EntryId, ChangeError> {
         let now = self.now;
         let raft = self.member(id).raft.as_mut().expect("the member runs");
@@ -307,7 +304,7 @@ impl Cluster {
         changed
     }
 
-    /// A read at a member.
+    /// Starts a read on a member.
     pub fn read(&mut self, id: NodeId) -> Option<ReadTicket> {
         let now = self.now_of(id);
         let ticket = self.member(id).raft.as_mut()?.read(now);
@@ -316,7 +313,7 @@ impl Cluster {
         Some(ticket)
     }
 
-    /// Takes what a member has to say, and checks the promises of the cluster.
+    /// Processes a member's output and checks the safety properties.
     fn drain(&mut self, id: NodeId, payloads: &[u64]) {
         let now = self.now_of(id);
         let commit_before = self.checker.commit_of(id);
@@ -336,7 +333,7 @@ impl Cluster {
         for event in &events {
             assert!(
                 !matches!(event, Event::PeerMisbehaved { .. }) || self.checker.is_forging,
-                "nobody here misbehaves: {event:?}"
+                "unexpected misbehaviour: {event:?}"
             );
         }
         self.checker.check(&self.members, id, &reads);
@@ -374,7 +371,7 @@ impl Cluster {
         }
     }
 
-    /// Delivers the packet at a place of the network.
+    /// Delivers the packet at `position` in the network.
     pub fn deliver_at(&mut self, place: usize) {
         let packet = self.network.remove(place);
         self.deliver(packet);
@@ -383,7 +380,7 @@ impl Cluster {
     pub fn deliver(&mut self, packet: Packet) {
         let mut to = packet.envelope.to;
         if to.directory() == 0 {
-            // Whoever founds a cluster knows only the numbers of the others.
+            // A founder addresses the other founders without their data directory ids.
             to = self.present(to.value());
         }
         if !self.is_up(to) {
@@ -405,12 +402,12 @@ impl Cluster {
     pub fn time_out(&mut self, id: NodeId) {
         let Some(raft) = &self.members[&id].raft else { return };
         let deadline = raft.deadline();
-        assert!(deadline < Instant::NEVER, "{id} waits for nothing");
+        assert!(deadline < Instant::NEVER, "{id} has no deadline");
         self.now = self.now.max(self.members[&id].clock.when(deadline));
         self.input(id, Input::Timeout);
     }
 
-    /// Lets time pass, with the timeouts that fall due.
+    /// Advances the time and runs the timers that expire.
     pub fn advance(&mut self, duration: Duration) {
         let end = self.now.after(duration);
         while let Some((deadline, id)) = self.next_deadline().filter(|&(due, _)| due <= end) {
@@ -429,7 +426,7 @@ impl Cluster {
         deadlines.min()
     }
 
-    /// Disks and network work until nothing moves. No time passes.
+    /// Completes writes and delivers messages until the cluster is idle. No time passes.
     pub fn settle(&mut self) {
         for _ in 0..10_000 {
             let ids = self.up();
@@ -447,11 +444,11 @@ impl Cluster {
                 return;
             }
         }
-        panic!("the cluster does not come to rest");
+        panic!("the cluster never becomes idle");
     }
 
-    /// Makes `id` the leader: it times out first, and the others are told that their leader's
-    /// connection broke, as they would be if it had crashed.
+    /// Makes `id` the leader. It times out first, and the others see a broken connection to their
+    /// leader, as after a crash.
     pub fn elect(&mut self, id: u64) {
         let id = self.present(id);
         let others: Vec<NodeId> = self.up().into_iter().filter(|&other| other != id).collect();
@@ -474,14 +471,14 @@ impl Cluster {
         self.members[&id].raft.as_ref().expect("the member runs")
     }
 
-    /// The newest leader.
+    /// Returns the newest leader.
     pub fn leader(&self) -> Option<NodeId> {
         let running = self.members.values().filter_map(|member| member.raft.as_ref());
         let leaders = running.filter(|raft| raft.role() == RoleName::Leader);
         leaders.max_by_key(|raft| raft.term()).map(quorate_raft::Raft::id)
     }
 
-    /// The terms of a member's entries.
+    /// Returns the terms of a member's entries.
     pub fn terms(&self, id: u64) -> Vec<u64> {
         self.members[&self.present(id)].log.iter().map(|entry| entry.term.value()).collect()
     }
@@ -502,12 +499,12 @@ impl Cluster {
         self.network = network;
     }
 
-    /// Drops everything under way that fits.
+    /// Drops the matching messages in flight.
     pub fn drop_packets(&mut self, fits: impl Fn(&Envelope) -> bool) {
         self.network.retain(|packet| !fits(&packet.envelope));
     }
 
-    /// A message that the test made up, with made-up payloads.
+    /// Delivers a forged message with arbitrary payloads.
     pub fn forge(&mut self, from: u64, to: u64, term: u64, message: Message) {
         self.checker.is_forging = true;
         let mut count = 0;

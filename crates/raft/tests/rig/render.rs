@@ -1,4 +1,4 @@
-//! Messages, writes and events as people read them.
+//! Formats messages, writes and events for transcripts.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -34,8 +34,8 @@ fn message(message: &Message) -> String {
         Message::Append(content) => append(content),
         Message::AppendAccepted { matched } => format!("accepted up to {matched}"),
         Message::AppendRejected { refused, hint } => format!("rejected {refused}, hint {hint}"),
-        Message::InstallSnapshot { last } => format!("get a snapshot that reaches {last}"),
-        // When it was sent is a number for the leader alone.
+        Message::InstallSnapshot { last } => format!("install a snapshot up to {last}"),
+        // Only the leader interprets the send time, so it is omitted.
         Message::Heartbeat { commit, round, sent_at: _ } => {
             format!("heartbeat, commit {commit}, round {round}")
         }
@@ -51,13 +51,13 @@ fn message(message: &Message) -> String {
         }
         Message::Vote { last, by_transfer: false } => format!("vote? last entry {last}"),
         Message::Vote { last, by_transfer: true } => {
-            format!("vote, for the leader hands over? last entry {last}")
+            format!("vote (transfer)? last entry {last}")
         }
         Message::VoteReply { granted } => format!("vote {}", verdict(*granted)),
         // Tickets begin at random numbers.
         Message::ReadIndex { .. } => "read index?".to_owned(),
         Message::ReadIndexReply { index, .. } => format!("read index {index}"),
-        Message::TimeoutNow => "take over".to_owned(),
+        Message::TimeoutNow => "timeout now".to_owned(),
         Message::HigherTerm => "higher term".to_owned(),
     }
 }
@@ -78,7 +78,7 @@ pub fn write(write: &Write) -> String {
         parts.push(format!("term {}, vote for {vote}", hard_state.term));
     }
     if let Some(point) = write.reset {
-        parts.push(format!("begin after {point}"));
+        parts.push(format!("reset to {point}"));
     }
     if let Some(entries) = &write.entries {
         let source = match &entries.source {
@@ -92,7 +92,8 @@ pub fn write(write: &Write) -> String {
     format!("write {}", parts.join("; "))
 }
 
-/// `voters 1 2 3, learners 4`; of a change, `voters 1 2 4 and 1 2 3, learners 5, to become 3`.
+/// Formats a membership as `voters 1 2 3, learners 4`, or a joint one as
+/// `voters 1 2 4 and 1 2 3, learners 5, to become 3`.
 pub fn membership(membership: &Membership) -> String {
     let ids =
         |ids: &BTreeSet<NodeId>| ids.iter().map(ToString::to_string).collect::<Vec<_>>().join(" ");
@@ -136,12 +137,12 @@ pub fn event(event: &Event) -> String {
                 StepDownCause::QuorumLost => "no quorum was heard".to_owned(),
                 StepDownCause::NotAVoter => "it has no vote any more".to_owned(),
             };
-            format!("leads term {term} no longer: {cause}")
+            format!("steps down in term {term}: {cause}")
         }
-        Event::TransferBegan { to } => format!("hands its leadership over to {to}"),
-        Event::TransferFailed { to } => format!("goes on leading: {to} did not take over"),
+        Event::TransferBegan { to } => format!("transfers leadership to {to}"),
+        Event::TransferFailed { to } => format!("aborts the transfer to {to}"),
         Event::VoteGranted { candidate, term } => {
-            format!("gives its vote of term {term} to {candidate}")
+            format!("votes for {candidate} in term {term}")
         }
         Event::VoteRefused { candidate, reason } => {
             format!("refuses {candidate} a vote: {}", refusal(*reason))
@@ -151,23 +152,23 @@ pub fn event(event: &Event) -> String {
             format!("would not vote for {candidate}: {}", refusal(*reason))
         }
         Event::Truncated { first, last } => format!("removes its entries {first} to {last}"),
-        Event::MembershipChanged { index } => format!("counts by the membership of {index}"),
-        Event::MembershipCommitted { index } => format!("has the membership of {index} for good"),
-        Event::Removed { index } => format!("is removed by {index}"),
+        Event::MembershipChanged { index } => format!("uses the membership at {index}"),
+        Event::MembershipCommitted { index } => format!("commits the membership at {index}"),
+        Event::Removed { index } => format!("is removed by entry {index}"),
         Event::AppendRefused { previous, hint } => {
             format!("has no entry {previous}; may agree up to {hint}")
         }
         Event::SnapshotWanted { from, last } => {
-            format!("needs a snapshot that reaches {last}, as {from} says")
+            format!("needs a snapshot up to {last} from {from}")
         }
         Event::SnapshotInstalled { point, last } => {
-            format!("goes on after {point} instead of its own {last}")
+            format!("replaces its log up to {last} with a snapshot up to {point}")
         }
         Event::PeerProbed { peer, next, cause } => {
             let cause = match cause {
-                ProbeCause::Rejected { refused } => format!("it refused {refused}"),
+                ProbeCause::Rejected { refused } => format!("it rejected {refused}"),
                 ProbeCause::NoProgress => "it makes no progress".to_owned(),
-                ProbeCause::Connection => "its connection is another".to_owned(),
+                ProbeCause::Connection => "its connection changed".to_owned(),
             };
             format!("probes {peer} from {next}: {cause}")
         }
@@ -175,7 +176,7 @@ pub fn event(event: &Event) -> String {
         Event::MessageIgnored { from, reason } => {
             let reason = match reason {
                 IgnoreReason::LowerTerm { term } => format!("its term {term} is over"),
-                IgnoreReason::Stale => "it answers nothing that is open".to_owned(),
+                IgnoreReason::Stale => "the reply is stale".to_owned(),
                 IgnoreReason::NotAMember => "it is not a member".to_owned(),
                 IgnoreReason::Role => "not in this role".to_owned(),
                 IgnoreReason::TermTooHigh { term } => format!("no quorum confirms term {term}"),
@@ -192,13 +193,13 @@ fn refusal(refusal: Refusal) -> String {
     match refusal {
         Refusal::LeaderAlive { leader } => format!("leader {leader} is alive"),
         Refusal::Promised { leader } => {
-            let leader = leader.map_or("somebody, perhaps".to_owned(), |id| id.to_string());
+            let leader = leader.map_or("an unknown leader".to_owned(), |id| id.to_string());
             format!("its support is promised to {leader}")
         }
         Refusal::VotedFor { candidate } => format!("the vote went to {candidate}"),
         Refusal::LogBehind { theirs, ours } => format!("its log ends at {theirs}, ours at {ours}"),
-        Refusal::TermBehind { ours } => format!("term {ours} is reached already"),
-        Refusal::NotAFounder => "this member founds no cluster with it".to_owned(),
+        Refusal::TermBehind { ours } => format!("our term is already {ours}"),
+        Refusal::NotAFounder => "it is not a founder".to_owned(),
     }
 }
 
@@ -206,9 +207,9 @@ fn misbehaviour(what: Misbehaviour) -> String {
     let text = match what {
         Misbehaviour::Misrouted => "a message for someone else",
         Misbehaviour::NumberTooLarge => "an impossible number",
-        Misbehaviour::TermZero => "a term in which nobody leads or stands",
+        Misbehaviour::TermZero => "a message in term zero",
         Misbehaviour::RunEmpty => "a run without entries",
-        Misbehaviour::TermsFall => "entry terms fall",
+        Misbehaviour::TermsFall => "entry terms decrease",
         Misbehaviour::TermAboveSender => "an entry of a term above its own",
         Misbehaviour::PositionImpossible => "an impossible position",
         Misbehaviour::MembershipInvalid => "an impossible membership",
