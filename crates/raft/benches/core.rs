@@ -55,7 +55,7 @@ impl Cluster {
                 hard_state: HardState::default(),
                 base: EntryId::ZERO,
                 runs: Vec::new(),
-                commit: Index::ZERO,
+                commit_index: Index::ZERO,
                 memberships: vec![(Index::ZERO, Membership::of_voters(ids.iter().copied()))],
                 founders: Membership::default(),
             };
@@ -78,9 +78,9 @@ impl Cluster {
             }
             let first = self.members.iter().map(Raft::deadline).min().expect("three members");
             self.now = first;
-            for place in 0..self.members.len() {
-                self.members[place].step(self.now, Input::Timeout);
-                self.drain(place);
+            for position in 0..self.members.len() {
+                self.members[position].step(self.now, Input::Timeout);
+                self.process_ready(position);
             }
             while !self.network.is_empty() {
                 self.deliver();
@@ -89,8 +89,8 @@ impl Cluster {
     }
 
     /// Processes a member's output, with an infinitely fast disk.
-    fn drain(&mut self, place: usize) {
-        let member = &mut self.members[place];
+    fn process_ready(&mut self, position: usize) {
+        let member = &mut self.members[position];
         while member.has_ready() {
             let mut ready = member.ready();
             self.network.append(&mut ready.messages);
@@ -113,10 +113,10 @@ impl Cluster {
         core::mem::swap(&mut moving, &mut self.network);
         for envelope in moving.drain(..) {
             let to = envelope.to;
-            let place = self.members.iter().position(|m| m.id() == to).expect("a member");
+            let position = self.members.iter().position(|m| m.id() == to).expect("a member");
             self.messages += 1;
-            self.members[place].step(self.now, Input::Receive(envelope));
-            self.drain(place);
+            self.members[position].step(self.now, Input::Receive(envelope));
+            self.process_ready(position);
         }
         self.moving = moving;
     }
@@ -127,35 +127,35 @@ fn run(name: &str, outstanding: u64, batch_max: u64) {
     let mut cluster = Cluster::new();
     let leader = cluster.elect();
     let start = std::time::Instant::now();
-    let first = cluster.members[leader].commit();
+    let first = cluster.members[leader].commit_index();
     let messages = cluster.messages;
     let mut elapsed = Duration::ZERO;
     while elapsed < RUN {
         for _ in 0..1_000 {
             let member = &cluster.members[leader];
-            let mut room = outstanding - member.last().index.since(member.commit());
-            while 0 < room {
-                let batch = room.min(batch_max);
+            let mut free = outstanding - member.last().index.since(member.commit_index());
+            while 0 < free {
+                let batch = free.min(batch_max);
                 let proposed = cluster.members[leader].propose(cluster.now, batch);
                 assert!(proposed.is_ok(), "the leader stays");
-                room -= batch;
+                free -= batch;
                 // Send each batch separately, as a caller that proposes them separately would.
                 if batch_max < outstanding {
-                    cluster.drain(leader);
+                    cluster.process_ready(leader);
                 }
             }
-            cluster.drain(leader);
+            cluster.process_ready(leader);
             cluster.deliver();
         }
         elapsed = start.elapsed();
         cluster.now = cluster.members[leader].deadline().min(Instant::new(elapsed));
-        for place in 0..cluster.members.len() {
-            cluster.members[place].step(cluster.now, Input::Timeout);
-            cluster.drain(place);
+        for position in 0..cluster.members.len() {
+            cluster.members[position].step(cluster.now, Input::Timeout);
+            cluster.process_ready(position);
         }
     }
     let seconds = elapsed.as_secs_f64();
-    let committed = per_second(cluster.members[leader].commit().since(first), seconds);
+    let committed = per_second(cluster.members[leader].commit_index().since(first), seconds);
     let messages = per_second(cluster.messages - messages, seconds);
     println!("{name:<42} {committed:>12} entries/s {messages:>12} messages/s");
 }

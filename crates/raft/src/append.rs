@@ -10,7 +10,7 @@ use crate::config::NUMBER_MAX;
 use crate::event::{Event, Misbehaviour};
 use crate::follower::Follower;
 use crate::message::{Append, Message};
-use crate::trail::Trail;
+use crate::log_terms::LogTerms;
 use crate::types::{EntryId, Index, Term};
 
 impl Follower {
@@ -19,42 +19,42 @@ impl Follower {
     /// The follower acknowledges and commits only the entries that *this* message verifies. Later
     /// entries in its log may still conflict with the leader's.
     pub(crate) fn on_append(&mut self, core: &mut Core, append: &Append) {
-        let (previous, base) = (append.previous, core.trail.base());
+        let (previous, base) = (append.previous, core.log_terms.base());
         // Figure 2, AppendEntries 2: reject unless the log has `previous` (prevLogIndex,
         // prevLogTerm). Entries before the base are committed, so they match the leader's.
-        if base.index <= previous.index && core.trail.term_at(previous.index) != Some(previous.term)
+        if base.index <= previous.index && core.log_terms.term_at(previous.index) != Some(previous.term)
         {
-            self.refuse(core, previous);
+            self.reject_append(core, previous);
             return;
         }
         let last = append.last();
-        if let Some(first) = core.trail.first_missing(previous.index, &append.runs) {
-            let own_last = core.trail.last();
+        if let Some(first) = core.log_terms.find_conflict(previous.index, &append.runs) {
+            let own_last = core.log_terms.last();
             if first <= own_last.index {
                 core.emit(Event::Truncated { first, last: own_last });
             }
             core.splice(append, first);
         }
-        assert!(last <= core.trail.last_index(), "the log now has all entries of the append");
-        core.commit_to(append.commit.min(last));
-        if core.commit <= last {
+        assert!(last <= core.log_terms.last_index(), "the log now has all entries of the append");
+        core.commit_to(append.commit_index.min(last));
+        if core.commit_index <= last {
             self.following_mut().is_disputed = false;
         }
         self.acknowledge(core, last);
     }
 
     /// Rejects an append because the log does not contain `previous`.
-    fn refuse(&self, core: &mut Core, previous: EntryId) {
-        let hint = core.trail.last_at_or_below(previous.index, previous.term);
+    fn reject_append(&self, core: &mut Core, previous: EntryId) {
+        let hint = core.log_terms.last_at_or_below(previous.index, previous.term);
         let hint = hint.expect("the leader's terms do not fall below that of a committed entry");
         assert!(hint != previous, "the hint differs from the rejected entry");
-        core.emit(Event::AppendRefused { previous, hint });
+        core.emit(Event::AppendRejected { previous, hint });
         let leader = self.leader().expect("an append comes from the current leader");
-        core.send(leader, Message::AppendRejected { refused: previous.index, hint });
+        core.send(leader, Message::AppendRejected { rejected: previous.index, hint });
     }
 }
 
-impl Trail {
+impl LogTerms {
     /// Returns the index of an entry up to `settled` that the sender of `append` cannot have.
     /// Entries before the base are not compared.
     pub(crate) fn contradicted_by(&self, append: &Append, settled: Index) -> Option<Index> {
@@ -65,7 +65,7 @@ impl Trail {
         if append.term_at(base.index).is_some_and(|term| term != base.term) {
             return Some(base.index);
         }
-        let first = self.first_missing(append.previous.index, &append.runs);
+        let first = self.find_conflict(append.previous.index, &append.runs);
         first.filter(|first| *first <= settled)
     }
 
@@ -83,14 +83,14 @@ impl Trail {
 /// Checks that an append from the leader of `term` is well-formed.
 pub(crate) fn check(term: Term, append: &Append) -> Result<(), Misbehaviour> {
     check_entry(term, append.previous)?;
-    check_number(append.commit.value())?;
+    check_number(append.commit_index.value())?;
     let mut last = append.previous;
     for run in &append.runs {
         if run.count == 0 {
             return Err(Misbehaviour::RunEmpty);
         }
         if run.term < last.term || run.term == Term::ZERO {
-            return Err(Misbehaviour::TermsFall);
+            return Err(Misbehaviour::TermsDecrease);
         }
         let Some(index) = last.index.value().checked_add(run.count) else {
             return Err(Misbehaviour::NumberTooLarge);

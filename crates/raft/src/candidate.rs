@@ -4,8 +4,8 @@ use alloc::collections::BTreeMap;
 
 use crate::common::Core;
 use crate::event::{CampaignCause, Event, IgnoreReason, Misbehaviour};
-use crate::follower::{Following, draw_connected_due};
-use crate::message::{Message, Verdict};
+use crate::follower::{Following, deadline_after_connect};
+use crate::message::{Message, VoteResult};
 use crate::raft::Transition;
 use crate::types::{Instant, NodeId, Term};
 
@@ -34,34 +34,34 @@ pub(crate) struct Candidate {
     pub(crate) granted: BTreeMap<NodeId, NodeId>,
     /// The time at which the election times out.
     due: Instant,
-    called: Called,
+    kind: CampaignType,
 }
 
 /// The trigger of an election.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Called {
+pub(crate) enum CampaignType {
     /// The candidate's election timer expired.
-    ByItself,
+    Timeout,
     /// The leader is transferring leadership to the candidate.
-    ByLeader,
+    Transfer,
 }
 
 impl PreCandidate {
     /// Starts the first round of pre-vote requests.
     pub(crate) fn new(core: &mut Core, following: Option<Following>) -> Self {
-        let due = core.draw_pre_vote_due(0);
+        let due = core.random_pre_vote_deadline(0);
         let pre_candidate = Self { granted: BTreeMap::new(), due, unanswered: 1, following };
-        pre_candidate.ask(core);
+        pre_candidate.send_request(core);
         pre_candidate
     }
 
     /// Returns [`Transition::Campaign`] if a quorum granted pre-votes and no lease promise is in
     /// effect. The member's own pre-vote needs no disk write, so it is included immediately.
-    pub(crate) fn wish(&self, core: &Core) -> Transition {
+    pub(crate) fn tally_votes(&self, core: &Core) -> Transition {
         if core.is_promised() {
             return Transition::Stay;
         }
-        if core.elects(|id| id == core.seat(core.id()) || self.is_granted(core, id)) {
+        if core.elects(|id| id == core.voter_id(core.id()) || self.is_granted(core, id)) {
             Transition::Campaign
         } else {
             Transition::Stay
@@ -81,16 +81,16 @@ impl PreCandidate {
         if !core.can_campaign() {
             return Transition::Follow { term: core.term(), leader: None };
         }
-        self.due = core.draw_pre_vote_due(self.unanswered);
+        self.due = core.random_pre_vote_deadline(self.unanswered);
         self.unanswered = self.unanswered.saturating_add(1);
-        self.ask(core);
-        self.wish(core)
+        self.send_request(core);
+        self.tally_votes(core)
     }
 
     /// Brings the next retry forward if fast elections are in effect.
     pub(crate) fn on_connected(&mut self, core: &mut Core) {
         self.unanswered = 0;
-        self.due = self.due.min(draw_connected_due(core));
+        self.due = self.due.min(deadline_after_connect(core));
     }
 
     /// Records a reply and tallies the pre-votes.
@@ -98,19 +98,19 @@ impl PreCandidate {
         &mut self,
         core: &mut Core,
         from: NodeId,
-        asked: Term,
-        granted: Verdict,
+        next_term: Term,
+        granted: VoteResult,
     ) -> Transition {
-        if asked != core.term().next() {
+        if next_term != core.term().next() {
             core.emit(Event::MessageIgnored { from, reason: IgnoreReason::Stale });
             return Transition::Stay;
         }
         self.unanswered = 0;
         match granted {
-            Verdict::Refused => Transition::Stay,
-            Verdict::Granted => {
-                self.granted.insert(core.seat(from), core.now);
-                self.wish(core)
+            VoteResult::Refused => Transition::Stay,
+            VoteResult::Granted => {
+                self.granted.insert(core.voter_id(from), core.now);
+                self.tally_votes(core)
             }
         }
     }
@@ -121,7 +121,7 @@ impl PreCandidate {
         self.granted.get(&id).is_some_and(|&at| core.now.since(at) < lifetime)
     }
 
-    fn ask(&self, core: &mut Core) {
+    fn send_request(&self, core: &mut Core) {
         let last = core.durable_last();
         for peer in other_voters(core) {
             if !self.is_granted(core, peer) {
@@ -133,18 +133,18 @@ impl PreCandidate {
 
 impl Candidate {
     /// Creates a candidate. It requests no votes until its own vote is durable.
-    pub(crate) fn new(core: &mut Core, called: Called) -> Self {
-        Self { granted: BTreeMap::new(), due: core.draw_candidacy_due(), called }
+    pub(crate) fn new(core: &mut Core, kind: CampaignType) -> Self {
+        Self { granted: BTreeMap::new(), due: core.random_candidacy_deadline(), kind }
     }
 
-    fn is_standing(&self, core: &Core) -> bool {
-        self.granted.contains_key(&core.seat(core.id()))
+    fn has_own_vote(&self, core: &Core) -> bool {
+        self.granted.contains_key(&core.voter_id(core.id()))
     }
 
     /// Figure 2, Candidates: become leader with votes from a majority. The candidate's own vote
     /// must be durable too.
-    fn wish(&self, core: &Core) -> Transition {
-        if self.is_standing(core) && core.elects(|id| self.granted.contains_key(&id)) {
+    fn tally_votes(&self, core: &Core) -> Transition {
+        if self.has_own_vote(core) && core.elects(|id| self.granted.contains_key(&id)) {
             Transition::Lead
         } else {
             Transition::Stay
@@ -168,8 +168,8 @@ impl Candidate {
         if !core.can_campaign() {
             return Transition::Follow { term: core.term(), leader: None };
         }
-        if !self.is_standing(core) {
-            self.due = core.draw_candidacy_due();
+        if !self.has_own_vote(core) {
+            self.due = core.random_candidacy_deadline();
             return Transition::Stay;
         }
         Transition::PreCampaign(CampaignCause::NoLeader)
@@ -178,25 +178,25 @@ impl Candidate {
     /// Figure 2, Candidates: send RequestVote to all other voters. The requests wait until the
     /// candidate's own vote is durable.
     pub(crate) fn on_persisted(&mut self, core: &mut Core) -> Transition {
-        if !core.is_hard_state_durable() || self.is_standing(core) {
+        if !core.is_hard_state_durable() || self.has_own_vote(core) {
             return Transition::Stay;
         }
-        self.granted.insert(core.seat(core.id()), core.id());
-        assert_eq!(core.hard_state.vote, Some(core.id()), "a candidate votes for itself");
+        self.granted.insert(core.voter_id(core.id()), core.id());
+        assert_eq!(core.hard_state.voted_for, Some(core.id()), "a candidate votes for itself");
         // Restart the timer, so that the local disk write does not shorten the time to reply.
-        self.due = core.draw_candidacy_due();
+        self.due = core.random_candidacy_deadline();
         for peer in other_voters(core) {
-            self.ask(core, peer);
+            self.send_request(core, peer);
         }
-        self.wish(core)
+        self.tally_votes(core)
     }
 
     /// Resends the vote request on a new connection, because the earlier request may be lost.
     pub(crate) fn on_connected(&self, core: &mut Core, peer: NodeId) {
-        let seat = core.seat(peer);
-        let is_asked = self.is_standing(core) && core.electorate().is_voter(seat);
-        if is_asked && self.granted.get(&seat) != Some(&peer) {
-            self.ask(core, peer);
+        let voter_id = core.voter_id(peer);
+        let is_requested = self.has_own_vote(core) && core.electorate().is_voter(voter_id);
+        if is_requested && self.granted.get(&voter_id) != Some(&peer) {
+            self.send_request(core, peer);
         }
     }
 
@@ -205,26 +205,26 @@ impl Candidate {
         &mut self,
         core: &mut Core,
         from: NodeId,
-        granted: Verdict,
+        granted: VoteResult,
     ) -> Transition {
         match granted {
-            Verdict::Refused => Transition::Stay,
+            VoteResult::Refused => Transition::Stay,
             // No request has been sent yet, so a correct peer cannot have granted its vote.
-            Verdict::Granted if !self.is_standing(core) => {
+            VoteResult::Granted if !self.has_own_vote(core) => {
                 let what = Misbehaviour::GrantImpossible;
                 core.emit(Event::PeerMisbehaved { peer: from, what });
                 Transition::Stay
             }
-            Verdict::Granted => {
-                self.granted.insert(core.seat(from), from);
-                self.wish(core)
+            VoteResult::Granted => {
+                self.granted.insert(core.voter_id(from), from);
+                self.tally_votes(core)
             }
         }
     }
 
-    fn ask(&self, core: &mut Core, peer: NodeId) {
+    fn send_request(&self, core: &mut Core, peer: NodeId) {
         let last = core.durable_last();
-        let by_transfer = self.called == Called::ByLeader;
+        let by_transfer = self.kind == CampaignType::Transfer;
         core.send(peer, Message::Vote { last, by_transfer });
     }
 }

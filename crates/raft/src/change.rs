@@ -21,8 +21,8 @@ use crate::membership::Membership;
 use crate::progress::Progress;
 use crate::quorum;
 use crate::raft::{Raft, Role};
-use crate::ready::{Proposed, Standing};
-use crate::target::{ChangeError, Target};
+use crate::ready::{Proposed, MemberKind};
+use crate::target::{ChangeError, MembershipChange};
 use crate::types::{EntryId, Index, Instant, NodeId};
 
 /// The maximum number of committed entries that a learner may lack when it is promoted. A learner
@@ -31,7 +31,7 @@ const CATCH_UP_MAX: u64 = 4096;
 
 /// A removed member that still receives entries, so that it learns of its removal.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Departure {
+pub(crate) struct RemovedPeer {
     /// The entry that removed it.
     index: Index,
     /// The time at which replication to the peer stops, or `NEVER` until the removal is committed.
@@ -52,7 +52,7 @@ impl Raft {
     pub fn change_membership(
         &mut self,
         now: Instant,
-        target: &Target,
+        target: &MembershipChange,
     ) -> Result<Proposed, ChangeError> {
         self.advance(now);
         match &mut self.role {
@@ -78,18 +78,18 @@ impl Raft {
     /// Returns whether the current membership is joint, or is not known to be committed.
     #[must_use]
     pub fn is_change_pending(&self) -> bool {
-        self.commit() < self.membership_index() || self.membership().is_joint()
+        self.commit_index() < self.membership_index() || self.membership().is_joint()
     }
 
     /// Returns whether this node is a voter, a learner or a non-member in the current membership.
     #[must_use]
-    pub fn standing(&self) -> Standing {
+    pub fn member_kind(&self) -> MemberKind {
         if self.core.is_voter() {
-            Standing::Voter
+            MemberKind::Voter
         } else if self.membership().is_member(self.id()) {
-            Standing::Learner
+            MemberKind::Learner
         } else {
-            Standing::Stranger
+            MemberKind::NonMember
         }
     }
 
@@ -97,15 +97,15 @@ impl Raft {
     /// leader, recently removed members. A member with a blank log also returns the other founders,
     /// without data directory ids.
     pub fn peers(&self) -> impl Iterator<Item = NodeId> + '_ {
-        let departures = match &self.role {
-            Role::Leader(leader) => Some(&leader.departures),
+        let removed_peers = match &self.role {
+            Role::Leader(leader) => Some(&leader.removed_peers),
             Role::Follower(_) | Role::PreCandidate(_) | Role::Candidate(_) => None,
         };
         let founders = self.is_blank().then_some(&self.core.founders);
         let all =
             self.membership().members().chain(founders.into_iter().flat_map(Membership::members));
         let others = all.filter(|id| id.value() != self.id().value());
-        others.chain(departures.into_iter().flat_map(|departures| departures.keys().copied()))
+        others.chain(removed_peers.into_iter().flat_map(|removed_peers| removed_peers.keys().copied()))
     }
 }
 
@@ -113,31 +113,31 @@ impl Leader {
     fn change_membership(
         &mut self,
         core: &mut Core,
-        target: &Target,
+        target: &MembershipChange,
     ) -> Result<Proposed, ChangeError> {
         target.check()?;
-        self.check_moment(core, target)?;
+        self.check_may_start(core, target)?;
         let next = core.membership().begin_change(&target.voters, &target.learners);
-        self.check_reach(core, &next)?;
+        self.check_new_voters(core, &next)?;
         Ok(Proposed { first: self.append_membership(core, next) })
     }
 
     /// Checks that the leader may start a change now.
-    fn check_moment(&self, core: &Core, target: &Target) -> Result<(), ChangeError> {
+    fn check_may_start(&self, core: &Core, target: &MembershipChange) -> Result<(), ChangeError> {
         if let Some(to) = self.transferring() {
             return Err(ChangeError::Transferring { to });
         }
-        if self.is_retired(core) {
+        if self.is_removed(core) {
             return Err(ChangeError::NotLeader { leader: None });
         }
         // Until then, another log may hold an earlier change that could still be committed. The
         // quorums of two independent changes need not overlap.
-        if core.commit < self.term_start {
+        if core.commit_index < self.term_start {
             return Err(ChangeError::TermNotCommitted);
         }
         let current = core.memberships.current_index();
-        if core.commit < current || core.membership().is_joint() {
-            return Err(ChangeError::UnderWay { index: current });
+        if core.commit_index < current || core.membership().is_joint() {
+            return Err(ChangeError::InProgress { index: current });
         }
         match target.expected {
             Some(expected) if expected != current => {
@@ -148,26 +148,26 @@ impl Leader {
     }
 
     /// Checks that the new voters have caught up and that a quorum of `next` is reachable.
-    fn check_reach(&self, core: &Core, next: &Membership) -> Result<(), ChangeError> {
+    fn check_new_voters(&self, core: &Core, next: &Membership) -> Result<(), ChangeError> {
         let now = core.membership();
         for &member in next.incoming.difference(&now.incoming) {
             if !now.learners.contains(&member) {
                 return Err(ChangeError::NotALearner { member });
             }
-            let peer = self.place(member).map(|place| &self.peers[place]);
+            let peer = self.slot(member).map(|slot| &self.peers[slot]);
             let peer = peer.expect("every other member is a peer");
-            if !is_heard(core, peer) {
+            if !is_active(core, peer) {
                 return Err(ChangeError::Silent { member });
             }
             // The learner must have acknowledged an entry of this term and the entry that added it.
             let least = self.term_start.max(core.memberships.current_index());
-            let missing = core.commit.since(peer.matched);
-            if peer.matched < least || CATCH_UP_MAX < missing {
+            let missing = core.commit_index.since(peer.match_index);
+            if peer.match_index < least || CATCH_UP_MAX < missing {
                 return Err(ChangeError::Lagging { member, missing });
             }
         }
-        let is_reached = quorum::agrees(next, |id| match self.place(id) {
-            Some(place) => is_heard(core, &self.peers[place]),
+        let is_reached = quorum::agrees(next, |id| match self.slot(id) {
+            Some(slot) => is_active(core, &self.peers[slot]),
             None => id == core.id(),
         });
         if is_reached { Ok(()) } else { Err(ChangeError::QuorumUnreachable) }
@@ -176,8 +176,8 @@ impl Leader {
     /// Appends a membership, which is in effect immediately.
     fn append_membership(&mut self, core: &mut Core, membership: Membership) -> EntryId {
         let entry = core.append_membership(membership);
-        self.take_up_members(core, entry.index);
-        self.let_go_of_strangers(core, entry.index);
+        self.add_peers(core, entry.index);
+        self.mark_removed_peers(core, entry.index);
         // A smaller quorum may already be enough for pending entries and reads.
         self.maybe_commit(core);
         self.maybe_finish_round(core);
@@ -186,47 +186,47 @@ impl Leader {
     }
 
     /// Starts tracking the members that the entry at `index` added, and sends each a heartbeat.
-    fn take_up_members(&mut self, core: &mut Core, index: Index) {
+    fn add_peers(&mut self, core: &mut Core, index: Index) {
         let others = core.membership().members().filter(|&id| id != core.id());
-        let new: BTreeSet<NodeId> = others.filter(|&id| self.place(id).is_none()).collect();
+        let new: BTreeSet<NodeId> = others.filter(|&id| self.slot(id).is_none()).collect();
         for &id in &new {
             self.peers.push(Progress::new(id, index.previous(), core.now));
         }
         self.peers.sort_unstable_by_key(|peer| peer.id);
-        for place in 0..self.peers.len() {
-            if new.contains(&self.peers[place].id) {
-                self.send_heartbeat(core, place);
+        for slot in 0..self.peers.len() {
+            if new.contains(&self.peers[slot].id) {
+                self.send_heartbeat(core, slot);
             }
         }
-        self.departures.retain(|&id, _| !core.membership().is_member(id));
+        self.removed_peers.retain(|&id, _| !core.membership().is_member(id));
     }
 
     /// Marks the peers that the entry at `index` removed. They remain peers until they learn of it.
-    fn let_go_of_strangers(&mut self, core: &Core, index: Index) {
+    fn mark_removed_peers(&mut self, core: &Core, index: Index) {
         for peer in &self.peers {
             if !core.membership().is_member(peer.id) {
-                let departure = Departure { index, until: Instant::NEVER };
-                self.departures.entry(peer.id).or_insert(departure);
+                let removed = RemovedPeer { index, until: Instant::NEVER };
+                self.removed_peers.entry(peer.id).or_insert(removed);
             }
         }
     }
 
     /// Drops the removed peers that have learned of their removal or have timed out.
-    pub(crate) fn forget_departed(&mut self, core: &Core) {
-        if self.departures.is_empty() {
+    pub(crate) fn drop_removed_peers(&mut self, core: &Core) {
+        if self.removed_peers.is_empty() {
             return;
         }
-        let (peers, patience) = (&mut self.peers, core.config.election_timeout_min);
-        self.departures.retain(|&id, departure| {
-            if departure.index <= core.commit && departure.until == Instant::NEVER {
-                departure.until = core.now.after(patience);
+        let (peers, timeout) = (&mut self.peers, core.config.election_timeout_min);
+        self.removed_peers.retain(|&id, removed| {
+            if removed.index <= core.commit_index && removed.until == Instant::NEVER {
+                removed.until = core.now.after(timeout);
             }
-            let place = peers.iter().position(|peer| peer.id == id);
-            let place = place.expect("a removed peer is still tracked");
-            let knows = departure.index <= peers[place].commit_told.min(peers[place].matched);
-            let stays = !knows && core.now < departure.until;
+            let slot = peers.iter().position(|peer| peer.id == id);
+            let slot = slot.expect("a removed peer is still tracked");
+            let knows = removed.index <= peers[slot].sent_commit.min(peers[slot].match_index);
+            let stays = !knows && core.now < removed.until;
             if !stays {
-                peers.remove(place);
+                peers.remove(slot);
             }
             stays
         });
@@ -236,7 +236,7 @@ impl Leader {
     /// entries. Otherwise a non-voter could have the longest log and refuse every candidate that
     /// needs its vote.
     pub(crate) fn last_for(&self, core: &Core, id: NodeId) -> Index {
-        if core.membership().is_voter(id) { core.trail.last_index() } else { core.commit }
+        if core.membership().is_voter(id) { core.log_terms.last_index() } else { core.commit_index }
     }
 
     /// Continues a change once the current membership is committed. A joint membership is followed
@@ -245,30 +245,30 @@ impl Leader {
         let index = core.memberships.current_index();
         // An earlier leader may have committed the membership. The next membership entry must still
         // wait until an entry of this term is committed (§5.4.2).
-        let is_committed = self.term_start <= core.commit && index <= core.commit;
+        let is_committed = self.term_start <= core.commit_index && index <= core.commit_index;
         if !is_committed || self.transfer.is_some() {
             return;
         }
         if core.membership().is_joint() {
             let next = core.membership().end_change();
             self.append_membership(core, next);
-        } else if self.is_retired(core) {
-            self.retire(core);
+        } else if self.is_removed(core) {
+            self.step_down_after_removal(core);
         }
     }
 
     /// Returns whether a committed membership has removed this leader from the voters.
-    pub(crate) fn is_retired(&self, core: &Core) -> bool {
-        !core.is_voter() && core.memberships.current_index() <= core.commit
+    pub(crate) fn is_removed(&self, core: &Core) -> bool {
+        !core.is_voter() && core.memberships.current_index() <= core.commit_index
     }
 
     /// Sends the commit index to the peers and transfers leadership to the most up-to-date voter.
     /// Without a successor, the leader steps down at its next timeout.
-    fn retire(&mut self, core: &mut Core) {
-        for place in 0..self.peers.len() {
-            let peer = &self.peers[place];
-            if peer.commit_told < core.commit.min(peer.matched) {
-                self.send_heartbeat(core, place);
+    fn step_down_after_removal(&mut self, core: &mut Core) {
+        for slot in 0..self.peers.len() {
+            let peer = &self.peers[slot];
+            if peer.sent_commit < core.commit_index.min(peer.match_index) {
+                self.send_heartbeat(core, slot);
             }
         }
         match self.begin_transfer(core, None) {
@@ -278,16 +278,16 @@ impl Leader {
 
     /// Returns the next deadline for stepping down or for dropping a removed peer.
     pub(crate) fn change_deadline(&self, core: &Core) -> Instant {
-        if self.is_retired(core) && self.transfer.is_none() {
+        if self.is_removed(core) && self.transfer.is_none() {
             return core.now;
         }
-        let departures = self.departures.values().map(|departure| departure.until);
-        departures.fold(Instant::NEVER, Instant::min)
+        let removed_peers = self.removed_peers.values().map(|removed| removed.until);
+        removed_peers.fold(Instant::NEVER, Instant::min)
     }
 }
 
 /// Returns whether a peer acknowledged an entry in this term and was active within an election
 /// timeout. `heard_at` is not enough, because a new leader initializes it to the current time.
-fn is_heard(core: &Core, peer: &Progress) -> bool {
-    Index::ZERO < peer.matched && core.now.since(peer.heard_at) < core.config.election_timeout_min
+fn is_active(core: &Core, peer: &Progress) -> bool {
+    Index::ZERO < peer.match_index && core.now.since(peer.heard_at) < core.config.election_timeout_min
 }

@@ -9,7 +9,7 @@ use crate::lease::{CLOCK_DRIFT_LIMIT, LeaseConfig};
 use crate::membership::Membership;
 use crate::message::Run;
 use crate::ready::{Config, Restored};
-use crate::trail::Trail;
+use crate::log_terms::LogTerms;
 use crate::types::{EntryId, Index, Term};
 
 /// The largest valid term, index or number of entries. Values from peers and disks are checked
@@ -187,7 +187,7 @@ pub enum RestoreError {
         at: Index,
     },
     /// The term of an entry is zero or below that of the entry before.
-    TermsFall {
+    TermsDecrease {
         /// The first entry of the run.
         at: Index,
         /// Its term.
@@ -223,21 +223,21 @@ pub enum RestoreError {
 
 impl fmt::Display for RestoreError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        const MEND: &str =
+        const REMEDY: &str =
             "restore this member's log from a backup, or remove the member and add it again";
         match self {
             Self::Config(error) => error.fmt(f),
-            Self::RunEmpty { at } => write!(f, "the log has an empty run at index {at}; {MEND}"),
-            Self::TermsFall { at, term } => {
-                write!(f, "the log's term decreases to {term} at index {at}; {MEND}")
+            Self::RunEmpty { at } => write!(f, "the log has an empty run at index {at}; {REMEDY}"),
+            Self::TermsDecrease { at, term } => {
+                write!(f, "the log's term decreases to {term} at index {at}; {REMEDY}")
             }
             Self::NumberTooLarge => {
-                write!(f, "the log holds a term or index above {NUMBER_MAX}; {MEND}")
+                write!(f, "the log holds a term or index above {NUMBER_MAX}; {REMEDY}")
             }
             Self::TermMissing { term, last } => write!(
                 f,
                 "the log ends in term {last}, but the durable term is only {term}: a write was \
-                 lost; {MEND}"
+                 lost; {REMEDY}"
             ),
             Self::MembershipMissing => write!(
                 f,
@@ -246,10 +246,10 @@ impl fmt::Display for RestoreError {
             Self::CommitMisplaced { at } => write!(
                 f,
                 "entry {at} is known to be committed, but is not in the log: a write was lost; \
-                 {MEND}"
+                 {REMEDY}"
             ),
             Self::MembershipMisplaced { at } => {
-                write!(f, "the membership at index {at} is out of order or not in the log; {MEND}")
+                write!(f, "the membership at index {at} is out of order or not in the log; {REMEDY}")
             }
             Self::MembershipInvalid { at } => write!(
                 f,
@@ -269,52 +269,52 @@ impl From<ConfigError> for RestoreError {
 }
 
 /// Validates a restored state and returns its log terms.
-pub(crate) fn check_restored(restored: &Restored) -> Result<Trail, RestoreError> {
-    let trail = check_runs(restored.base, &restored.runs)?;
-    if restored.commit < trail.base().index || trail.last_index() < restored.commit {
-        return Err(RestoreError::CommitMisplaced { at: restored.commit });
+pub(crate) fn check_restored(restored: &Restored) -> Result<LogTerms, RestoreError> {
+    let log_terms = check_runs(restored.base, &restored.runs)?;
+    if restored.commit_index < log_terms.base().index || log_terms.last_index() < restored.commit_index {
+        return Err(RestoreError::CommitMisplaced { at: restored.commit_index });
     }
     let term = restored.hard_state.term;
     if NUMBER_MAX < term.value() {
         return Err(RestoreError::NumberTooLarge);
     }
-    if term < trail.last().term {
-        return Err(RestoreError::TermMissing { term, last: trail.last().term });
+    if term < log_terms.last().term {
+        return Err(RestoreError::TermMissing { term, last: log_terms.last().term });
     }
-    check_memberships(restored, &trail)?;
-    Ok(trail)
+    check_memberships(restored, &log_terms)?;
+    Ok(log_terms)
 }
 
-fn check_runs(base: EntryId, runs: &[Run]) -> Result<Trail, RestoreError> {
+fn check_runs(base: EntryId, runs: &[Run]) -> Result<LogTerms, RestoreError> {
     if NUMBER_MAX < base.index.value() || NUMBER_MAX < base.term.value() {
         return Err(RestoreError::NumberTooLarge);
     }
-    let mut trail = Trail::after(base);
+    let mut log_terms = LogTerms::after(base);
     for run in runs {
-        let last = trail.last();
+        let last = log_terms.last();
         let at = last.index.next();
         if run.count == 0 {
             return Err(RestoreError::RunEmpty { at });
         }
         if run.term < last.term || run.term == Term::ZERO {
-            return Err(RestoreError::TermsFall { at, term: run.term });
+            return Err(RestoreError::TermsDecrease { at, term: run.term });
         }
         let end = last.index.value().checked_add(run.count);
         if end.is_none_or(|end| NUMBER_MAX < end) || NUMBER_MAX < run.term.value() {
             return Err(RestoreError::NumberTooLarge);
         }
-        trail.append(run.term, run.count);
+        log_terms.append(run.term, run.count);
     }
-    Ok(trail)
+    Ok(log_terms)
 }
 
-fn check_memberships(restored: &Restored, trail: &Trail) -> Result<(), RestoreError> {
-    if restored.memberships.first().is_none_or(|(at, _)| trail.base().index < *at) {
+fn check_memberships(restored: &Restored, log_terms: &LogTerms) -> Result<(), RestoreError> {
+    if restored.memberships.first().is_none_or(|(at, _)| log_terms.base().index < *at) {
         return Err(RestoreError::MembershipMissing);
     }
     let mut earlier: Option<Index> = None;
     for (at, membership) in &restored.memberships {
-        if earlier.is_some_and(|earlier| *at <= earlier) || trail.last_index() < *at {
+        if earlier.is_some_and(|earlier| *at <= earlier) || log_terms.last_index() < *at {
             return Err(RestoreError::MembershipMisplaced { at: *at });
         }
         // The initial membership is empty if the log starts with a founding entry.

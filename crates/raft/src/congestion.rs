@@ -11,7 +11,7 @@
 
 use core::time::Duration;
 
-use crate::progress::Sent;
+use crate::progress::Inflight;
 use crate::ready::Config;
 use crate::types::Instant;
 
@@ -60,7 +60,7 @@ impl CongestionWindow {
     }
 
     /// Adjusts the window after the append `sent` was acknowledged.
-    pub(crate) fn on_acknowledged(&mut self, sent: &Sent, now: Instant, config: &Config) {
+    pub(crate) fn on_acknowledged(&mut self, sent: &Inflight, now: Instant, config: &Config) {
         if sent.in_flight == 0 {
             return;
         }
@@ -112,7 +112,7 @@ mod tests {
             for bytes in [100, window.bytes()] {
                 let at = Instant::default();
                 let (previous, last) = (Index::ZERO, Index::ZERO);
-                let sent = Sent { previous, last, bytes, in_flight: bytes, at };
+                let sent = Inflight { previous, last, bytes, in_flight: bytes, at };
                 window.on_acknowledged(&sent, at.after(duration(bytes)), &config);
             }
         }
@@ -135,7 +135,7 @@ mod tests {
     }
 
     #[test]
-    fn a_disk_that_is_slow_with_every_write_is_no_slow_link() {
+    fn disk_latency_does_not_shrink_the_window() {
         assert_eq!(window_after(10, |_| Duration::from_millis(900)), WINDOW_BYTES_MAX);
     }
 }

@@ -12,12 +12,12 @@
 use alloc::collections::VecDeque;
 
 use crate::ready::{Entries, HardState, Receipt, Source, Write};
-use crate::trail::Trail;
+use crate::log_terms::LogTerms;
 use crate::types::{EntryId, Index, Term};
 
 /// The writes of a member and its durable position.
 #[derive(Clone, Debug)]
-pub(crate) struct Durable {
+pub(crate) struct PendingWrites {
     /// The last hard state that is durable.
     hard_state: HardState,
     /// The last durable index of the current log. It decreases only if entries are deleted.
@@ -33,7 +33,7 @@ pub(crate) struct Durable {
     /// Every sealed write that is not known to be durable, in the order of the receipts.
     pending: VecDeque<Pending>,
     /// The newest receipt that a `Ready` has returned, or 0.
-    handed_out: u64,
+    issued: u64,
     /// The newest receipt of a sealed write.
     newest: u64,
 }
@@ -54,7 +54,7 @@ struct Pending {
     covers: Option<Index>,
 }
 
-impl Durable {
+impl PendingWrites {
     /// Starts from the state found on disk, which is durable.
     pub(crate) const fn new(hard_state: HardState, last: Index) -> Self {
         Self {
@@ -65,20 +65,20 @@ impl Durable {
             staged_entries: None,
             sealed: VecDeque::new(),
             pending: VecDeque::new(),
-            handed_out: 0,
+            issued: 0,
             newest: 0,
         }
     }
 
-    pub(crate) const fn index(&self) -> Index {
+    pub(crate) const fn durable_index(&self) -> Index {
         self.index
     }
 
-    pub(crate) const fn term(&self) -> Term {
+    pub(crate) const fn durable_term(&self) -> Term {
         self.hard_state.term
     }
 
-    pub(crate) const fn hard_state(&self) -> HardState {
+    pub(crate) const fn durable_hard_state(&self) -> HardState {
         self.hard_state
     }
 
@@ -89,15 +89,15 @@ impl Durable {
 
     /// Stages entries that replace the log from `first` on. Call this *before* changing
     /// `log_terms`.
-    pub(crate) fn stage_entries(&mut self, trail: &Trail, first: Index, source: Source) {
-        assert!(first <= trail.last_index().next(), "entries follow the log without a gap");
+    pub(crate) fn stage_entries(&mut self, log_terms: &LogTerms, first: Index, source: Source) {
+        assert!(first <= log_terms.last_index().next(), "entries follow the log without a gap");
         // Each membership has its own payload, so it needs its own write.
-        let is_alone = matches!(source, Source::Membership(_));
-        if self.staged_entries.as_ref().is_some_and(|staged| is_alone || staged.source != source) {
-            self.seal(trail);
+        let is_separate = matches!(source, Source::Membership(_));
+        if self.staged_entries.as_ref().is_some_and(|staged| is_separate || staged.source != source) {
+            self.seal(log_terms);
         }
         let kept = first.previous();
-        if first <= trail.last_index() {
+        if first <= log_terms.last_index() {
             self.index = self.index.min(kept);
             for pending in &mut self.pending {
                 pending.covers = pending.covers.map(|covers| covers.min(kept));
@@ -112,9 +112,9 @@ impl Durable {
     ///
     /// `point` is durable immediately, because the snapshot is. After a crash, the member resumes
     /// from the snapshot even if the reset was not written.
-    pub(crate) fn reset(&mut self, trail: &Trail, point: EntryId) {
+    pub(crate) fn reset(&mut self, log_terms: &LogTerms, point: EntryId) {
         if self.staged_entries.is_some() {
-            self.seal(trail);
+            self.seal(log_terms);
         }
         self.index = point.index;
         for pending in &mut self.pending {
@@ -132,23 +132,23 @@ impl Durable {
     }
 
     /// Returns the next write to persist.
-    pub(crate) fn take_write(&mut self, trail: &Trail) -> Option<Write> {
+    pub(crate) fn take_write(&mut self, log_terms: &LogTerms) -> Option<Write> {
         if self.sealed.is_empty() {
-            self.seal(trail);
+            self.seal(log_terms);
         }
         let write = self.sealed.pop_front()?;
-        assert_eq!(write.receipt.0, self.handed_out + 1, "writes are handed out in order");
-        self.handed_out = write.receipt.0;
+        assert_eq!(write.receipt.0, self.issued + 1, "writes are handed out in order");
+        self.issued = write.receipt.0;
         Some(write)
     }
 
     /// Marks the write of `receipt` and all earlier writes as durable. Returns `false` if the
     /// receipt is unknown or a duplicate.
     pub(crate) fn persisted(&mut self, receipt: Receipt) -> bool {
-        if self.handed_out < receipt.0 {
+        if self.issued < receipt.0 {
             return false;
         }
-        let mut is_news = false;
+        let mut is_new = false;
         while let Some(pending) = self.pending.pop_front_if(|pending| pending.receipt <= receipt) {
             if let Some(hard_state) = pending.hard_state {
                 assert!(
@@ -160,23 +160,23 @@ impl Durable {
             if let Some(covers) = pending.covers {
                 self.index = self.index.max(covers);
             }
-            is_news = true;
+            is_new = true;
         }
-        is_news
+        is_new
     }
 
     /// Completes the staged write, if there is one.
-    fn seal(&mut self, trail: &Trail) {
+    fn seal(&mut self, log_terms: &LogTerms) {
         let hard_state = self.staged_hard_state.take();
         let reset = self.staged_reset.take();
         let staged = self.staged_entries.take();
         if hard_state.is_none() && reset.is_none() && staged.is_none() {
             return;
         }
-        let last = trail.last_index();
+        let last = log_terms.last_index();
         let entries = staged.map(|staged| Entries {
             first: staged.first,
-            runs: trail.runs(staged.first, last),
+            runs: log_terms.runs(staged.first, last),
             source: staged.source,
         });
         self.newest += 1;
@@ -201,26 +201,26 @@ mod tests {
 
     /// The log terms and pending writes, paired as in the core.
     struct Log {
-        trail: Trail,
-        durable: Durable,
+        log_terms: LogTerms,
+        writes: PendingWrites,
     }
 
     impl Log {
         fn new() -> Self {
             Self {
-                trail: Trail::default(),
-                durable: Durable::new(HardState::default(), Index::ZERO),
+                log_terms: LogTerms::default(),
+                writes: PendingWrites::new(HardState::default(), Index::ZERO),
             }
         }
 
         fn put(&mut self, first: u64, term: u64, count: u64, source: Source) {
-            self.durable.stage_entries(&self.trail, at(first), source);
-            self.trail.truncate(at(first).previous());
-            self.trail.append(Term::new(term), count);
+            self.writes.stage_entries(&self.log_terms, at(first), source);
+            self.log_terms.truncate(at(first).previous());
+            self.log_terms.append(Term::new(term), count);
         }
 
         fn take(&mut self) -> Write {
-            self.durable.take_write(&self.trail).expect("a write waits")
+            self.writes.take_write(&self.log_terms).expect("a write waits")
         }
     }
 
@@ -231,21 +231,21 @@ mod tests {
         let _first = log.take();
         log.put(3, 1, 2, Source::Proposal);
         let second = log.take();
-        assert_eq!(log.durable.index(), at(0));
-        assert!(log.durable.persisted(second.receipt));
-        assert_eq!(log.durable.index(), at(4));
+        assert_eq!(log.writes.durable_index(), at(0));
+        assert!(log.writes.persisted(second.receipt));
+        assert_eq!(log.writes.durable_index(), at(4));
     }
 
     #[test]
     fn unknown_and_repeated_receipts_change_nothing() {
         let mut log = Log::new();
         log.put(1, 1, 2, Source::Proposal);
-        assert!(!log.durable.persisted(Receipt(1)));
-        assert_eq!(log.durable.index(), at(0), "nothing was handed out yet");
+        assert!(!log.writes.persisted(Receipt(1)));
+        assert_eq!(log.writes.durable_index(), at(0), "nothing was handed out yet");
         let write = log.take();
-        assert!(!log.durable.persisted(Receipt(9)));
-        assert!(log.durable.persisted(write.receipt));
-        assert!(!log.durable.persisted(write.receipt));
+        assert!(!log.writes.persisted(Receipt(9)));
+        assert!(log.writes.persisted(write.receipt));
+        assert!(!log.writes.persisted(write.receipt));
     }
 
     #[test]
@@ -255,20 +255,20 @@ mod tests {
         let first = log.take();
         log.put(3, 2, 3, Source::Received);
         let second = log.take();
-        log.durable.persisted(first.receipt);
-        assert_eq!(log.durable.index(), at(2), "indexes 3 to 5 were rewritten since");
-        log.durable.persisted(second.receipt);
-        assert_eq!(log.durable.index(), at(5));
+        log.writes.persisted(first.receipt);
+        assert_eq!(log.writes.durable_index(), at(2), "indexes 3 to 5 were rewritten since");
+        log.writes.persisted(second.receipt);
+        assert_eq!(log.writes.durable_index(), at(5));
     }
 
     #[test]
-    fn a_cut_lowers_what_was_durable() {
+    fn truncation_lowers_the_durable_index() {
         let mut log = Log::new();
         log.put(1, 1, 5, Source::Received);
         let write = log.take();
-        log.durable.persisted(write.receipt);
+        log.writes.persisted(write.receipt);
         log.put(4, 2, 1, Source::Received);
-        assert_eq!(log.durable.index(), at(3));
+        assert_eq!(log.writes.durable_index(), at(3));
     }
 
     #[test]
@@ -280,7 +280,7 @@ mod tests {
         let entries = log.take().entries.expect("entries were staged");
         let runs = vec![Run { term: Term::new(1), count: 1 }, Run { term: Term::new(3), count: 1 }];
         assert_eq!(entries, Entries { first: at(1), runs, source: Source::Received });
-        assert!(!log.durable.has_write());
+        assert!(!log.writes.has_write());
     }
 
     #[test]
@@ -290,37 +290,37 @@ mod tests {
         log.put(2, 1, 3, Source::Proposal);
         log.put(2, 2, 1, Source::Received);
         let writes = [log.take(), log.take(), log.take()];
-        assert!(!log.durable.has_write());
+        assert!(!log.writes.has_write());
         let shapes = writes.map(|write| {
             let entries = write.entries.expect("entries were staged");
             (entries.first.value(), entries.source)
         });
         let expected = [(1, Source::TermStart), (2, Source::Proposal), (2, Source::Received)];
         assert_eq!(shapes, expected);
-        log.durable.persisted(Receipt(2));
-        assert_eq!(log.durable.index(), at(1), "the proposals were replaced");
+        log.writes.persisted(Receipt(2));
+        assert_eq!(log.writes.durable_index(), at(1), "the proposals were replaced");
     }
 
     #[test]
-    fn what_a_snapshot_covers_is_durable_and_what_was_on_its_way_is_not() {
+    fn a_reset_makes_only_the_snapshot_durable() {
         let mut log = Log::new();
         log.put(1, 1, 9, Source::Received);
         let first = log.take();
         log.put(10, 1, 1, Source::Received);
         let point = EntryId::new(Term::new(2), at(7));
-        log.durable.reset(&log.trail, point);
-        log.trail.reset(point);
+        log.writes.reset(&log.log_terms, point);
+        log.log_terms.reset(point);
         log.put(8, 2, 2, Source::Received);
-        assert_eq!(log.durable.index(), at(7));
+        assert_eq!(log.writes.durable_index(), at(7));
         let (second, third) = (log.take(), log.take());
         assert!(second.reset.is_none() && second.entries.is_some(), "it was staged before");
         assert_eq!(third.reset, Some(point));
         assert_eq!(third.entries.expect("entries were staged").first, at(8));
-        log.durable.persisted(first.receipt);
-        log.durable.persisted(second.receipt);
-        assert_eq!(log.durable.index(), at(7), "the entries of the old log are no longer there");
-        log.durable.persisted(third.receipt);
-        assert_eq!(log.durable.index(), at(9));
+        log.writes.persisted(first.receipt);
+        log.writes.persisted(second.receipt);
+        assert_eq!(log.writes.durable_index(), at(7), "the entries of the old log are no longer there");
+        log.writes.persisted(third.receipt);
+        assert_eq!(log.writes.durable_index(), at(9));
     }
 
     #[test]
@@ -336,19 +336,19 @@ mod tests {
             assert_eq!(entries.runs, [Run { term: Term::new(1), count: 1 }]);
             assert_eq!(entries.source, Source::Membership(membership.clone()));
         }
-        assert!(!log.durable.has_write());
+        assert!(!log.writes.has_write());
     }
 
     #[test]
     fn the_newest_hard_state_wins() {
         let mut log = Log::new();
         let hard_state = |term| HardState { term: Term::new(term), ..HardState::default() };
-        log.durable.stage_hard_state(hard_state(1));
-        log.durable.stage_hard_state(hard_state(2));
+        log.writes.stage_hard_state(hard_state(1));
+        log.writes.stage_hard_state(hard_state(2));
         let write = log.take();
         assert_eq!(write.hard_state, Some(hard_state(2)));
-        assert_eq!(log.durable.term(), Term::ZERO);
-        log.durable.persisted(write.receipt);
-        assert_eq!(log.durable.hard_state(), hard_state(2));
+        assert_eq!(log.writes.durable_term(), Term::ZERO);
+        log.writes.persisted(write.receipt);
+        assert_eq!(log.writes.durable_hard_state(), hard_state(2));
     }
 }

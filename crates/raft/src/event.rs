@@ -107,7 +107,7 @@ pub enum Event {
         index: Index,
     },
     /// An append was rejected because this log lacks the entry before the new ones.
-    AppendRefused {
+    AppendRejected {
         /// The missing entry.
         previous: EntryId,
         /// The last entry at which the logs may match.
@@ -132,7 +132,7 @@ pub enum Event {
         /// The peer.
         peer: NodeId,
         /// The next entry to try.
-        next: Index,
+        next_index: Index,
         /// The reason.
         cause: ProbeCause,
     },
@@ -141,7 +141,7 @@ pub enum Event {
         /// The peer.
         peer: NodeId,
         /// The highest index known to match.
-        matched: Index,
+        match_index: Index,
     },
     /// A message was ignored.
     MessageIgnored {
@@ -230,7 +230,7 @@ pub enum ProbeCause {
     /// The peer lacks the entry before those sent.
     Rejected {
         /// That entry's index.
-        refused: Index,
+        rejected: Index,
     },
     /// Appends are in flight, but the peer has stopped acknowledging them. They may be lost.
     NoProgress,
@@ -272,7 +272,7 @@ pub enum Misbehaviour {
     /// A run without entries.
     RunEmpty,
     /// The terms of the entries decrease.
-    TermsFall,
+    TermsDecrease,
     /// An entry or a log position of a term above the sender's.
     TermAboveSender,
     /// A position with an index but no term, or a term but no index.
@@ -282,7 +282,7 @@ pub enum Misbehaviour {
     /// The hint of a rejection contradicts the rejection.
     HintImpossible,
     /// A heartbeat's commit index is past the end of this member's log.
-    CommitBeyondLog,
+    CommitPastLogEnd,
     /// A reply to a read round that never started.
     RoundUnknown,
     /// An answer to a heartbeat that was never sent.

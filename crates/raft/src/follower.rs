@@ -5,9 +5,9 @@
 
 use core::time::Duration;
 
-use crate::common::{Core, Pace};
+use crate::common::{Core, ElectionBackoff};
 use crate::event::{CampaignCause, Event, IgnoreReason, Misbehaviour};
-use crate::message::{Message, ReadTicket, Verdict};
+use crate::message::{Message, ReadTicket, VoteResult};
 use crate::raft::Transition;
 use crate::types::{Index, Instant, NodeId};
 
@@ -19,7 +19,7 @@ pub(crate) struct Follower {
     /// The election deadline, or `NEVER` if this member cannot campaign.
     pub(crate) election_due: Instant,
     /// The candidate to reply to once the vote for it is durable.
-    pub(crate) vote_owed: Option<NodeId>,
+    pub(crate) pending_vote: Option<NodeId>,
     /// The cause to report for the next campaign if this term has had no leader.
     pub(crate) cause: CampaignCause,
 }
@@ -35,11 +35,11 @@ pub(crate) struct Following {
     /// during the term.
     pub(crate) verified: Index,
     /// The highest verified index whose acknowledgement is waiting for the disk.
-    pub(crate) owed: Option<Index>,
+    pub(crate) pending_ack: Option<Index>,
     /// The last entry acknowledged.
     acked: Index,
     /// The ReadIndex request in flight.
-    asked: Option<Asked>,
+    pending_read: Option<PendingRead>,
     /// True after a message from this leader conflicted with a committed entry. Its ReadIndex
     /// replies are ignored until it shows that the logs match up to the commit index.
     pub(crate) is_disputed: bool,
@@ -56,7 +56,7 @@ enum Link {
 
 /// A ReadIndex request in flight.
 #[derive(Clone, Copy, Debug)]
-struct Asked {
+struct PendingRead {
     ticket: ReadTicket,
     at: Instant,
 }
@@ -68,12 +68,12 @@ impl Follower {
             heard_at: now,
             link: Link::Up,
             verified: Index::ZERO,
-            owed: None,
+            pending_ack: None,
             acked: Index::ZERO,
-            asked: None,
+            pending_read: None,
             is_disputed: false,
         });
-        Self { following, election_due, vote_owed: None, cause: CampaignCause::NoLeader }
+        Self { following, election_due, pending_vote: None, cause: CampaignCause::NoLeader }
     }
 
     /// Restores the verified index and the pending acknowledgement after a pre-candidate returns to
@@ -82,7 +82,7 @@ impl Follower {
         let following = self.following.as_mut().expect("the leader is known");
         assert_eq!(following.leader, earlier.leader, "two leaders in term {}", core.term());
         following.verified = earlier.verified;
-        following.owed = earlier.owed;
+        following.pending_ack = earlier.pending_ack;
         following.acked = earlier.acked;
         following.is_disputed = earlier.is_disputed;
         // A write may have completed while this member was a pre-candidate.
@@ -101,7 +101,7 @@ impl Follower {
 
     /// Returns the leader if it was active within the minimum election timeout and is still
     /// connected. The follower then refuses votes to other members (thesis 4.2.3).
-    pub(crate) fn living_leader(&self, core: &Core) -> Option<NodeId> {
+    pub(crate) fn active_leader(&self, core: &Core) -> Option<NodeId> {
         let following = self.following.as_ref()?;
         let is_recent = core.now.since(following.heard_at) < core.config.election_timeout_min;
         (is_recent && following.link == Link::Up).then_some(following.leader)
@@ -109,15 +109,15 @@ impl Follower {
 
     /// Returns the election deadline or the next ReadIndex retry, whichever is earlier.
     pub(crate) fn deadline(&self, core: &Core) -> Instant {
-        let asked = self.following.as_ref().and_then(|following| following.asked);
-        let read_due = asked.map(|asked| asked.at.after(core.config.heartbeat_interval));
+        let pending_read = self.following.as_ref().and_then(|following| following.pending_read);
+        let read_due = pending_read.map(|read| read.at.after(core.config.heartbeat_interval));
         read_due.map_or(self.election_due, |due| due.min(self.election_due))
     }
 
     /// Figure 2, Followers: if the election timeout elapses, start an election. The election starts
     /// with pre-votes.
     pub(crate) fn on_timeout(&mut self, core: &mut Core) -> Transition {
-        self.maybe_ask_read_index(core);
+        self.maybe_request_read_index(core);
         if core.now < self.election_due {
             return Transition::Stay;
         }
@@ -125,15 +125,15 @@ impl Follower {
             self.election_due = Instant::NEVER;
             return Transition::Stay;
         }
-        if self.vote_owed.is_some() {
+        if self.pending_vote.is_some() {
             // The candidate is waiting for this vote, or has won without it. Campaigning now would
             // end the term before the vote is sent.
-            self.election_due = core.draw_candidacy_due();
+            self.election_due = core.random_candidacy_deadline();
             return Transition::Stay;
         }
         if core.is_promised() {
             // A leader's lease may depend on this member not campaigning.
-            self.election_due = core.draw_promise_over();
+            self.election_due = core.deadline_after_promise();
             return Transition::Stay;
         }
         let cause = self.following.as_ref().map_or(self.cause, |following| match following.link {
@@ -145,35 +145,35 @@ impl Follower {
 
     /// Resets the election timer after a message from the current leader.
     pub(crate) fn on_leader_heard(&mut self, core: &mut Core) {
-        core.pace = Pace::Patient;
+        core.backoff = ElectionBackoff::Normal;
         self.election_due =
-            if core.can_campaign() { core.draw_election_due() } else { Instant::NEVER };
+            if core.can_campaign() { core.random_election_deadline() } else { Instant::NEVER };
         let following = self.following_mut();
         following.heard_at = core.now;
         following.link = Link::Up;
-        self.maybe_ask_read_index(core);
+        self.maybe_request_read_index(core);
     }
 
     /// Advances the commit index and replies to the heartbeat.
     pub(crate) fn on_heartbeat(
         &mut self,
         core: &mut Core,
-        commit: Index,
+        commit_index: Index,
         round: u64,
         sent_at: Instant,
     ) {
         let leader = self.leader().expect("a heartbeat comes from the current leader");
-        if core.trail.last_index() < commit {
-            let what = Misbehaviour::CommitBeyondLog;
+        if core.log_terms.last_index() < commit_index {
+            let what = Misbehaviour::CommitPastLogEnd;
             core.emit(Event::PeerMisbehaved { peer: leader, what });
             return;
         }
         // The leader caps this index at the follower's `match_index`. The logs therefore match up
         // to it, even if the follower has restarted since.
-        if core.commit <= commit {
+        if core.commit_index <= commit_index {
             self.following_mut().is_disputed = false;
         }
-        core.commit_to(commit);
+        core.commit_to(commit_index);
         let support = core.promise_support(leader);
         core.send(leader, Message::HeartbeatReply { round, sent_at, support });
     }
@@ -182,37 +182,37 @@ impl Follower {
     ///
     /// Figure 2, State: update stable storage before responding.
     pub(crate) fn on_persisted(&mut self, core: &mut Core) {
-        if let Some(candidate) = self.vote_owed
+        if let Some(candidate) = self.pending_vote
             && core.is_hard_state_durable()
         {
-            assert_eq!(core.hard_state.vote, Some(candidate), "the pending vote is recorded");
-            self.vote_owed = None;
-            core.send(candidate, Message::VoteReply { granted: Verdict::Granted });
+            assert_eq!(core.hard_state.voted_for, Some(candidate), "the pending vote is recorded");
+            self.pending_vote = None;
+            core.send(candidate, Message::VoteReply { granted: VoteResult::Granted });
         }
         let Some(following) = &mut self.following else { return };
-        let Some(owed) = following.owed else { return };
+        let Some(pending_ack) = following.pending_ack else { return };
         if !core.is_term_durable() {
             return;
         }
-        let matched = owed.min(core.durable.index());
-        if matched == owed {
-            following.owed = None;
-        } else if matched <= following.acked {
+        let match_index = pending_ack.min(core.writes.durable_index());
+        if match_index == pending_ack {
+            following.pending_ack = None;
+        } else if match_index <= following.acked {
             return;
         }
-        following.acked = following.acked.max(matched);
-        core.send(following.leader, Message::AppendAccepted { matched });
+        following.acked = following.acked.max(match_index);
+        core.send(following.leader, Message::AppendAccepted { match_index });
     }
 
     /// Acknowledges the verified entries up to `last`, now or once they are durable.
     pub(crate) fn acknowledge(&mut self, core: &mut Core, last: Index) {
         let following = self.following_mut();
         following.verified = following.verified.max(last);
-        if last <= core.durable.index() && core.is_term_durable() {
+        if last <= core.writes.durable_index() && core.is_term_durable() {
             following.acked = following.acked.max(last);
-            core.send(following.leader, Message::AppendAccepted { matched: last });
+            core.send(following.leader, Message::AppendAccepted { match_index: last });
         } else {
-            following.owed = Some(following.owed.map_or(last, |owed| owed.max(last)));
+            following.pending_ack = Some(following.pending_ack.map_or(last, |pending_ack| pending_ack.max(last)));
         }
     }
 
@@ -224,9 +224,9 @@ impl Follower {
             return;
         }
         following.link = Link::Broken;
-        core.pace = Pace::EAGER;
+        core.backoff = ElectionBackoff::FAST;
         if core.can_campaign() {
-            let due = core.draw_due(Duration::ZERO, core.config.heartbeat_interval);
+            let due = core.random_deadline(Duration::ZERO, core.config.heartbeat_interval);
             self.election_due = self.election_due.min(due);
         }
     }
@@ -234,20 +234,20 @@ impl Follower {
     /// Brings the election forward if no leader is known and fast elections are in effect.
     pub(crate) fn on_connected(&mut self, core: &mut Core) {
         if self.following.is_none() && core.can_campaign() {
-            self.election_due = self.election_due.min(draw_connected_due(core));
+            self.election_due = self.election_due.min(deadline_after_connect(core));
         }
     }
 
     /// Requests a read index from the leader if reads are waiting and no recent request is in
     /// flight.
-    pub(crate) fn maybe_ask_read_index(&mut self, core: &mut Core) {
+    pub(crate) fn maybe_request_read_index(&mut self, core: &mut Core) {
         let Some(following) = &mut self.following else { return };
         let Some(ticket) = core.reads.waiting() else { return };
         let interval = core.config.heartbeat_interval;
-        if following.asked.is_some_and(|asked| core.now.since(asked.at) < interval) {
+        if following.pending_read.is_some_and(|read| core.now.since(read.at) < interval) {
             return;
         }
-        following.asked = Some(Asked { ticket, at: core.now });
+        following.pending_read = Some(PendingRead { ticket, at: core.now });
         core.send(following.leader, Message::ReadIndex { ticket });
     }
 
@@ -267,17 +267,17 @@ impl Follower {
             return;
         }
         core.reads.confirm(ticket, index, &mut core.outbox);
-        if following.asked.is_some_and(|asked| asked.ticket <= ticket) {
-            following.asked = None;
+        if following.pending_read.is_some_and(|read| read.ticket <= ticket) {
+            following.pending_read = None;
         }
-        self.maybe_ask_read_index(core);
+        self.maybe_request_read_index(core);
     }
 }
 
 /// Returns the election deadline after a new connection, or `NEVER` without fast elections.
-pub(crate) fn draw_connected_due(core: &mut Core) -> Instant {
-    match core.pace {
-        Pace::Eager { .. } => core.draw_due(Duration::ZERO, core.config.heartbeat_interval / 4),
-        Pace::Patient => Instant::NEVER,
+pub(crate) fn deadline_after_connect(core: &mut Core) -> Instant {
+    match core.backoff {
+        ElectionBackoff::Fast { .. } => core.random_deadline(Duration::ZERO, core.config.heartbeat_interval / 4),
+        ElectionBackoff::Normal => Instant::NEVER,
     }
 }

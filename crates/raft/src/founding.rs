@@ -29,8 +29,8 @@ impl Core {
     /// Returns whether the log is blank. A log is never blank if it has a committed entry, or if
     /// its cluster started without a founding entry.
     pub(crate) fn is_blank(&self) -> bool {
-        self.commit == Index::ZERO
-            && self.trail.last_index() <= FOUNDING
+        self.commit_index == Index::ZERO
+            && self.log_terms.last_index() <= FOUNDING
             && self.memberships.is_founded_by_entry()
     }
 
@@ -42,7 +42,7 @@ impl Core {
 
     /// Returns the id under which the electorate lists a member. Founders are listed without a data
     /// directory.
-    pub(crate) fn seat(&self, id: NodeId) -> NodeId {
+    pub(crate) fn voter_id(&self, id: NodeId) -> NodeId {
         if self.is_blank() { NodeId::new(id.value()) } else { id }
     }
 
@@ -67,8 +67,8 @@ impl Core {
 
     /// Aborts the founding after a message from a member that is not a founder. Such a member
     /// proves that the cluster already exists, so this member waits for its leader.
-    pub(crate) fn hear_founded(&mut self, from: NodeId) {
-        if self.is_blank() && !self.founders.is_voter(self.seat(from)) {
+    pub(crate) fn maybe_abort_founding(&mut self, from: NodeId) {
+        if self.is_blank() && !self.founders.is_voter(self.voter_id(from)) {
             self.founders = Membership::default();
         }
     }
@@ -76,10 +76,10 @@ impl Core {
     /// Replaces the log by the founding entry of a cluster with these members.
     pub(crate) fn found(&mut self, members: impl Iterator<Item = NodeId>) {
         let membership = Membership::of_voters(members);
-        self.durable.stage_entries(&self.trail, FOUNDING, Source::Membership(membership.clone()));
-        self.trail.truncate(Index::ZERO);
+        self.writes.stage_entries(&self.log_terms, FOUNDING, Source::Membership(membership.clone()));
+        self.log_terms.truncate(Index::ZERO);
         self.memberships.truncate(Index::ZERO);
-        self.trail.append(self.term(), 1);
+        self.log_terms.append(self.term(), 1);
         self.memberships.append(FOUNDING, membership);
         self.emit(Event::MembershipChanged { index: FOUNDING });
     }

@@ -14,9 +14,9 @@ use crate::common::Core;
 use crate::event::Event;
 use crate::follower::Follower;
 use crate::leader::Leader;
-use crate::membership::{Membership, Memberships};
+use crate::membership::{Membership, MembershipHistory};
 use crate::message::{Envelope, Message};
-use crate::progress::Flow;
+use crate::progress::PeerState;
 use crate::raft::{Raft, Role};
 use crate::ready::WantedSnapshot;
 use crate::types::{EntryId, Index, Instant};
@@ -54,28 +54,28 @@ impl Raft {
             return Installed::Nothing;
         }
         let core = &mut self.core;
-        if core.trail.term_at(point.index) == Some(point.term) {
+        if core.log_terms.term_at(point.index) == Some(point.term) {
             core.commit_to(point.index);
             return Installed::Kept;
         }
-        let last = core.trail.last();
-        core.durable.reset(&core.trail, point);
-        core.trail.reset(point);
-        core.commit = point.index;
+        let last = core.log_terms.last();
+        core.writes.reset(&core.log_terms, point);
+        core.log_terms.reset(point);
+        core.commit_index = point.index;
         core.emit(Event::SnapshotInstalled { point, last });
         core.reset_membership(membership);
-        self.follow_membership();
+        self.update_election_timer();
         Installed::Reset
     }
 
     /// Starts or stops a follower's election timer, depending on whether it may campaign.
-    pub(crate) fn follow_membership(&mut self) {
+    pub(crate) fn update_election_timer(&mut self) {
         let core = &mut self.core;
         let Role::Follower(follower) = &mut self.role else { return };
         if !core.can_campaign() {
             follower.election_due = Instant::NEVER;
         } else if follower.election_due == Instant::NEVER {
-            follower.election_due = core.draw_election_due();
+            follower.election_due = core.random_election_deadline();
         }
     }
 
@@ -85,9 +85,9 @@ impl Raft {
     pub fn would_install(&self, point: EntryId) -> bool {
         let core = &self.core;
         // A leader has every committed entry (§5.4), so a snapshot of other entries is invalid.
-        let may_have_it = !self.is_leader() || core.trail.term_at(point.index) == Some(point.term);
+        let may_have_it = !self.is_leader() || core.log_terms.term_at(point.index) == Some(point.term);
         // An entry must not become durable before its term does.
-        core.commit < point.index && point.term <= core.durable.term() && may_have_it
+        core.commit_index < point.index && point.term <= core.writes.durable_term() && may_have_it
     }
 
     /// Discards the entries up to `base`. They must be applied and included in a durable snapshot.
@@ -96,13 +96,13 @@ impl Raft {
     /// Panics if `base` is not committed or is not an entry of the log.
     pub fn compact(&mut self, base: EntryId) {
         let core = &mut self.core;
-        if base.index <= core.trail.base().index {
+        if base.index <= core.log_terms.base().index {
             return;
         }
-        assert!(base.index <= core.commit, "only committed entries are compacted");
-        core.trail.compact(base);
+        assert!(base.index <= core.commit_index, "only committed entries are compacted");
+        core.log_terms.compact(base);
         core.memberships.compact(base.index);
-        self.follow_membership();
+        self.update_election_timer();
     }
 }
 
@@ -111,7 +111,7 @@ impl Core {
     fn reset_membership(&mut self, (index, membership): (Index, Membership)) {
         let was_member = self.membership().is_member(self.id());
         let is_other = self.memberships.current_index() != index;
-        self.memberships = Memberships::new(vec![(index, membership)]);
+        self.memberships = MembershipHistory::new(vec![(index, membership)]);
         if is_other {
             self.emit(Event::MembershipChanged { index });
             self.emit(Event::MembershipCommitted { index });
@@ -124,14 +124,14 @@ impl Core {
 
 impl Leader {
     /// Returns an `InstallSnapshot` message for a peer, at most once per heartbeat interval.
-    pub(crate) fn offer_snapshot(&mut self, core: &Core, place: usize) -> Option<Envelope> {
-        let peer = &mut self.peers[place];
-        if let Flow::Snapshot { told_at } = peer.flow
-            && core.now.since(told_at) < core.config.heartbeat_interval
+    pub(crate) fn offer_snapshot(&mut self, core: &Core, slot: usize) -> Option<Envelope> {
+        let peer = &mut self.peers[slot];
+        if let PeerState::Snapshot { sent_at } = peer.state
+            && core.now.since(sent_at) < core.config.heartbeat_interval
         {
             return None;
         }
-        let last = core.trail.base();
+        let last = core.log_terms.base();
         peer.on_offered(last.index, core.now);
         assert!(core.is_term_durable(), "a leader's term is durable");
         Some(core.envelope(peer.id, Message::InstallSnapshot { last }))
@@ -142,8 +142,8 @@ impl Follower {
     /// Returns the index to acknowledge if this member already has `last`, the base of the leader's
     /// log. Otherwise requests a snapshot from the caller.
     pub(crate) fn on_install_snapshot(&self, core: &mut Core, last: EntryId) -> Option<Index> {
-        let own = core.trail.term_at(last.index);
-        if last.index <= core.commit || own == Some(last.term) {
+        let own = core.log_terms.term_at(last.index);
+        if last.index <= core.commit_index || own == Some(last.term) {
             core.commit_to(last.index);
             return Some(last.index);
         }

@@ -5,24 +5,24 @@
 
 use crate::leader::Leader;
 use crate::membership::Membership;
-use crate::progress::{Flow, Progress};
+use crate::progress::{PeerState, Progress};
 use crate::raft::{Raft, Role};
 use crate::ready::{HardState, RoleName};
-use crate::trail::Trail;
+use crate::log_terms::LogTerms;
 use crate::types::{EntryId, Index, Instant, NodeId, Term};
 
 /// A copy of the state that [`check_step`] compares with a later state.
 #[derive(Clone, Debug)]
-pub struct Snapshot {
+pub struct StateBefore {
     role: RoleName,
     leader: Option<NodeId>,
     hard_state: HardState,
-    commit: Index,
+    commit_index: Index,
     promised_until: Instant,
-    trail: Trail,
+    log_terms: LogTerms,
 }
 
-impl Snapshot {
+impl StateBefore {
     /// Captures the current state of `raft`.
     #[must_use]
     pub fn of(raft: &Raft) -> Self {
@@ -30,9 +30,9 @@ impl Snapshot {
             role: raft.role(),
             leader: raft.leader(),
             hard_state: raft.core.hard_state,
-            commit: raft.commit(),
+            commit_index: raft.commit_index(),
             promised_until: raft.core.promise.until,
-            trail: raft.core.trail.clone(),
+            log_terms: raft.core.log_terms.clone(),
         }
     }
 }
@@ -45,18 +45,18 @@ impl Snapshot {
 pub fn check_state(raft: &Raft) {
     check_cheap(raft);
     let core = &raft.core;
-    assert!(core.trail.is_sound(), "the log terms are valid");
+    assert!(core.log_terms.is_valid(), "the log terms are valid");
     let durable_last = core.durable_last();
-    assert!(durable_last.term <= core.durable.term(), "no entry is durable before its term");
+    assert!(durable_last.term <= core.writes.durable_term(), "no entry is durable before its term");
     match &raft.role {
         Role::Follower(follower) => {
             if let Some(following) = &follower.following {
                 assert!(following.leader != core.id(), "a member never follows itself");
-                assert!(following.verified <= core.trail.last_index(), "verified entries exist");
-                assert!(following.owed.is_none_or(|owed| owed <= following.verified));
+                assert!(following.verified <= core.log_terms.last_index(), "verified entries exist");
+                assert!(following.pending_ack.is_none_or(|pending_ack| pending_ack <= following.verified));
             }
-            if let Some(candidate) = follower.vote_owed {
-                assert_eq!(core.hard_state.vote, Some(candidate), "the vote is recorded");
+            if let Some(candidate) = follower.pending_vote {
+                assert_eq!(core.hard_state.voted_for, Some(candidate), "the vote is recorded");
             }
             let has_timer = follower.election_due < Instant::NEVER;
             let is_voter = |membership: &Membership| membership.is_voter(core.id());
@@ -71,10 +71,10 @@ pub fn check_state(raft: &Raft) {
         }
         Role::PreCandidate(_) => {}
         Role::Candidate(_) => {
-            assert_eq!(core.hard_state.vote, Some(core.id()), "a candidate votes for itself");
+            assert_eq!(core.hard_state.voted_for, Some(core.id()), "a candidate votes for itself");
         }
         Role::Leader(leader) => {
-            assert_eq!(core.hard_state.vote, Some(core.id()), "a leader voted for itself");
+            assert_eq!(core.hard_state.voted_for, Some(core.id()), "a leader voted for itself");
             assert!(core.is_hard_state_durable(), "a leader's vote is durable");
             for peer in &leader.peers {
                 check_progress(raft, peer);
@@ -89,19 +89,19 @@ pub fn check_state(raft: &Raft) {
 /// # Panics
 ///
 /// Panics if an invariant is violated.
-pub fn check_step(before: &Snapshot, raft: &Raft) {
+pub fn check_step(before: &StateBefore, raft: &Raft) {
     let core = &raft.core;
     let (old, new) = (before.hard_state, core.hard_state);
     assert!(old.term <= new.term, "the term never decreases");
-    assert!(before.commit <= core.commit, "the commit index never decreases");
+    assert!(before.commit_index <= core.commit_index, "the commit index never decreases");
     assert!(before.promised_until <= core.promise.until, "a promise is never shortened");
     if old.term == new.term {
-        assert!(old.vote.is_none() || old.vote == new.vote, "a member votes once per term");
+        assert!(old.voted_for.is_none() || old.voted_for == new.voted_for, "a member votes once per term");
         let same_leader = before.leader.is_none()
             || raft.leader().is_none_or(|leader| Some(leader) == before.leader);
         assert!(same_leader, "a term has one leader");
         if before.role == RoleName::Leader {
-            check_kept(&before.trail, before.trail.last_index(), core.trail.last(), raft);
+            check_kept(&before.log_terms, before.log_terms.last_index(), core.log_terms.last(), raft);
         }
     } else {
         assert!(
@@ -109,12 +109,12 @@ pub fn check_step(before: &Snapshot, raft: &Raft) {
             "a leader does not become the leader of another term in one step"
         );
     }
-    assert!(before.trail.base().index <= raft.base().index, "the base never decreases");
-    check_kept(&before.trail, before.commit, core.trail.last(), raft);
+    assert!(before.log_terms.base().index <= raft.base().index, "the base never decreases");
+    check_kept(&before.log_terms, before.commit_index, core.log_terms.last(), raft);
 }
 
 /// Checks that the log still has the entries of `before` up to `end`, with the same terms.
-fn check_kept(before: &Trail, end: Index, last: EntryId, raft: &Raft) {
+fn check_kept(before: &LogTerms, end: Index, last: EntryId, raft: &Raft) {
     assert!(end <= last.index, "immutable entries are not deleted");
     // Skip compacted entries. They are committed, and snapshots are compared elsewhere.
     let first = before.base().index.max(raft.base().index).next();
@@ -123,7 +123,7 @@ fn check_kept(before: &Trail, end: Index, last: EntryId, raft: &Raft) {
     }
     assert_eq!(
         before.runs(first, end),
-        raft.core.trail.runs(first, end),
+        raft.core.log_terms.runs(first, end),
         "immutable entries keep their terms"
     );
 }
@@ -131,12 +131,12 @@ fn check_kept(before: &Trail, end: Index, last: EntryId, raft: &Raft) {
 /// Checks the invariants that are cheap enough for every step.
 pub(crate) fn check_cheap(raft: &Raft) {
     let core = &raft.core;
-    let last = core.trail.last();
-    assert!(core.commit <= last.index, "committed entries are in the log");
-    assert!(core.trail.base().index <= core.commit, "compacted entries are committed");
-    assert!(core.durable.index() <= last.index, "durable entries are in the log");
+    let last = core.log_terms.last();
+    assert!(core.commit_index <= last.index, "committed entries are in the log");
+    assert!(core.log_terms.base().index <= core.commit_index, "compacted entries are committed");
+    assert!(core.writes.durable_index() <= last.index, "durable entries are in the log");
     assert!(last.term <= core.term(), "no entry is from a future term");
-    assert!(core.durable.term() <= core.term(), "no later term is durable");
+    assert!(core.writes.durable_term() <= core.term(), "no later term is durable");
     assert!(Term::ZERO < core.term() || last.index == Index::ZERO, "term zero has no entries");
 }
 
@@ -145,48 +145,48 @@ fn check_members(raft: &Raft, leader: &Leader) {
     let core = &raft.core;
     assert!(leader.peers.is_sorted_by(|a, b| a.id < b.id), "peers are sorted and unique");
     for id in core.membership().members().filter(|&id| id != core.id()) {
-        assert!(leader.place(id).is_some(), "every other member is a peer");
+        assert!(leader.slot(id).is_some(), "every other member is a peer");
     }
     for peer in &leader.peers {
-        let is_departing = leader.departures.contains_key(&peer.id);
+        let is_removed = leader.removed_peers.contains_key(&peer.id);
         assert!(
-            core.membership().is_member(peer.id) != is_departing,
+            core.membership().is_member(peer.id) != is_removed,
             "a peer is either a member or marked as removed"
         );
     }
-    for id in leader.departures.keys() {
-        assert!(leader.place(*id).is_some(), "a removed peer is still tracked");
+    for id in leader.removed_peers.keys() {
+        assert!(leader.slot(*id).is_some(), "a removed peer is still tracked");
     }
-    let has_commit = leader.term_start <= core.commit;
-    let (since, most) = if has_commit { (core.commit, 1) } else { (leader.term_start, 0) };
+    let has_commit = leader.term_start <= core.commit_index;
+    let (since, most) = if has_commit { (core.commit_index, 1) } else { (leader.term_start, 0) };
     assert!(
         core.memberships.count_after(since) <= most,
         "at most one change is in progress, and only after the term's first commit"
     );
     if has_commit && leader.transfer.is_none() {
         assert!(
-            !core.membership().is_joint() || core.commit < core.memberships.current_index(),
+            !core.membership().is_joint() || core.commit_index < core.memberships.current_index(),
             "a change ends when its first half is committed"
         );
     }
 }
 
 fn check_progress(raft: &Raft, peer: &Progress) {
-    let last = raft.core.trail.last_index();
-    assert!(peer.matched < peer.next, "entries that match are not sent again");
-    assert!(peer.next <= last.next(), "only entries of the log are sent");
-    assert!(peer.matched <= peer.sent, "only sent entries can match");
+    let last = raft.core.log_terms.last_index();
+    assert!(peer.match_index < peer.next_index, "entries that match are not sent again");
+    assert!(peer.next_index <= last.next(), "only entries of the log are sent");
+    assert!(peer.match_index <= peer.sent, "only sent entries can match");
     assert!(peer.sent <= last, "only entries of the log were sent");
-    match &peer.flow {
-        Flow::Probing(probe) => {
-            assert!(probe.is_none_or(|probe| probe.previous.next() == peer.next));
+    match &peer.state {
+        PeerState::Probing(probe) => {
+            assert!(probe.is_none_or(|probe| probe.previous.next() == peer.next_index));
         }
-        Flow::Replicating(window) => {
+        PeerState::Replicating(window) => {
             assert!(
                 window.count() <= raft.core.config.inflight_appends_max,
                 "the window limit holds"
             );
         }
-        Flow::Snapshot { .. } => {}
+        PeerState::Snapshot { .. } => {}
     }
 }

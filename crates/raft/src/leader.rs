@@ -4,7 +4,7 @@ use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 use core::time::Duration;
 
-use crate::change::Departure;
+use crate::change::RemovedPeer;
 use crate::common::Core;
 use crate::event::{Event, IgnoreReason, Misbehaviour, StepDownCause};
 use crate::lease::LeaseUse;
@@ -36,7 +36,7 @@ pub(crate) struct Leader {
     /// The leadership transfer in progress.
     pub(crate) transfer: Option<Transfer>,
     /// The subset of `peers` that has been removed from the membership.
-    pub(crate) departures: BTreeMap<NodeId, Departure>,
+    pub(crate) removed_peers: BTreeMap<NodeId, RemovedPeer>,
     pub(crate) lease_use: LeaseUse,
 }
 
@@ -48,7 +48,7 @@ impl Leader {
     /// A leader that is founding a cluster appends the empty entry later, once all founders have
     /// stored the founding entry.
     pub(crate) fn new(core: &mut Core) -> Self {
-        let (now, term_start) = (core.now, core.trail.last_index().next());
+        let (now, term_start) = (core.now, core.log_terms.last_index().next());
         let last = if core.is_blank() { Index::ZERO } else { term_start.previous() };
         let mut peers: Vec<Progress> = core
             .membership()
@@ -65,11 +65,11 @@ impl Leader {
             term_start,
             rounds: Rounds::default(),
             transfer: None,
-            departures: BTreeMap::new(),
+            removed_peers: BTreeMap::new(),
             lease_use: LeaseUse::Allowed,
         };
-        for place in 0..leader.peers.len() {
-            leader.send_heartbeat(core, place);
+        for slot in 0..leader.peers.len() {
+            leader.send_heartbeat(core, slot);
         }
         if let Some(ticket) = core.reads.waiting() {
             leader.rounds.join_local(ticket);
@@ -96,39 +96,39 @@ impl Leader {
             core.emit(Event::SteppedDown { term: core.term(), cause });
             return Transition::Follow { term: core.term(), leader: None };
         }
-        for place in 0..self.peers.len() {
-            if self.heartbeat_due(core, &self.peers[place]) <= core.now {
-                self.send_heartbeat(core, place);
+        for slot in 0..self.peers.len() {
+            if self.heartbeat_due(core, &self.peers[slot]) <= core.now {
+                self.send_heartbeat(core, slot);
             }
         }
-        self.go_on_with_transfer(core);
-        if self.is_retired(core) && self.transfer.is_none() {
+        self.continue_transfer(core);
+        if self.is_removed(core) && self.transfer.is_none() {
             let cause = StepDownCause::NotAVoter;
             core.emit(Event::SteppedDown { term: core.term(), cause });
             return Transition::Follow { term: core.term(), leader: None };
         }
-        self.forget_departed(core);
+        self.drop_removed_peers(core);
         Transition::Stay
     }
 
     /// Handles a reply or a ReadIndex request from a peer.
     pub(crate) fn on_message(&mut self, core: &mut Core, from: NodeId, message: &Message) {
-        let Some(place) = self.place(from) else {
+        let Some(slot) = self.slot(from) else {
             core.emit(Event::MessageIgnored { from, reason: IgnoreReason::NotAMember });
             return;
         };
-        self.peers[place].heard_at = core.now;
-        if let Message::AppendAccepted { matched } = *message {
-            self.on_accepted(core, place, matched);
-        } else if let Message::AppendRejected { refused, hint } = *message {
-            self.on_rejected(core, place, refused, hint);
+        self.peers[slot].heard_at = core.now;
+        if let Message::AppendAccepted { match_index } = *message {
+            self.on_accepted(core, slot, match_index);
+        } else if let Message::AppendRejected { rejected, hint } = *message {
+            self.on_rejected(core, slot, rejected, hint);
         } else if let Message::HeartbeatReply { round, sent_at, support } = *message {
-            self.on_heartbeat_reply(core, place, round, (sent_at, support));
+            self.on_heartbeat_reply(core, slot, round, (sent_at, support));
         } else if let Message::ReadIndex { ticket } = *message {
             self.rounds.join_remote(from, ticket);
             self.maybe_begin_round(core);
         }
-        self.forget_departed(core);
+        self.drop_removed_peers(core);
     }
 
     /// Queues this member's reads for confirmation.
@@ -139,16 +139,16 @@ impl Leader {
 
     /// Probes the peer again, because the appends in flight to it are lost.
     pub(crate) fn on_disconnected(&mut self, core: &mut Core, peer: NodeId) {
-        if let Some(place) = self.place(peer) {
-            self.probe_afresh(core, place);
+        if let Some(slot) = self.slot(peer) {
+            self.restart_probing(core, slot);
         }
     }
 
     /// Probes a newly connected peer and sends it a heartbeat immediately.
     pub(crate) fn on_connected(&mut self, core: &mut Core, peer: NodeId) {
-        if let Some(place) = self.place(peer) {
-            self.probe_afresh(core, place);
-            self.send_heartbeat(core, place);
+        if let Some(slot) = self.slot(peer) {
+            self.restart_probing(core, slot);
+            self.send_heartbeat(core, slot);
         }
     }
 
@@ -158,39 +158,39 @@ impl Leader {
     /// The leader's own share is its durable index. During founding, this appends the term's first
     /// entry once all members have stored the founding entry.
     pub(crate) fn maybe_commit(&mut self, core: &mut Core) {
-        let own = core.durable.index();
-        let matched = core.reached(|id| match self.place(id) {
-            Some(place) => self.peers[place].matched,
+        let own = core.writes.durable_index();
+        let match_index = core.reached(|id| match self.slot(id) {
+            Some(slot) => self.peers[slot].match_index,
             None if id == core.id() => own,
             None => Index::ZERO,
         });
-        if core.is_blank() && matched == Some(core.trail.last_index()) {
+        if core.is_blank() && match_index == Some(core.log_terms.last_index()) {
             core.append_own(1, Source::TermStart);
         }
         // Entries of earlier terms are committed only along with one of this term (Figure 8).
-        let Some(index) = matched.filter(|&index| self.term_start <= index) else { return };
-        if index <= core.commit {
+        let Some(index) = match_index.filter(|&index| self.term_start <= index) else { return };
+        if index <= core.commit_index {
             return;
         }
         assert_eq!(
-            core.trail.term_at(index),
+            core.log_terms.term_at(index),
             Some(core.term()),
             "entries from the term's start on are of this term"
         );
         core.commit_to(index);
-        for place in 0..self.peers.len() {
-            self.maybe_tell_commit(core, place);
+        for slot in 0..self.peers.len() {
+            self.maybe_send_commit(core, slot);
         }
         self.maybe_begin_round(core);
         self.maybe_end_change(core);
     }
 
     /// Sends the commit index in a heartbeat if the peer is idle, because no append will carry it.
-    pub(crate) fn maybe_tell_commit(&mut self, core: &mut Core, place: usize) {
-        let peer = &self.peers[place];
+    pub(crate) fn maybe_send_commit(&mut self, core: &mut Core, slot: usize) {
+        let peer = &self.peers[slot];
         let last = self.last_for(core, peer.id);
-        if peer.commit_told < core.commit.min(peer.matched) && peer.is_idle(last) {
-            self.send_heartbeat(core, place);
+        if peer.sent_commit < core.commit_index.min(peer.match_index) && peer.is_idle(last) {
+            self.send_heartbeat(core, slot);
         }
     }
 
@@ -198,16 +198,16 @@ impl Leader {
     /// commit index may miss writes that an earlier leader acknowledged (§8). With a lease, all
     /// waiting reads are confirmed without a round.
     pub(crate) fn maybe_begin_round(&mut self, core: &mut Core) {
-        if self.rounds.has_readers() && self.term_start <= core.commit && self.has_lease(core) {
+        if self.rounds.has_readers() && self.term_start <= core.commit_index && self.has_lease(core) {
             let readers = self.rounds.take_readers();
-            self.confirm(core, core.commit, readers);
+            self.confirm(core, core.commit_index, readers);
             return;
         }
-        while self.rounds.is_due() && self.term_start <= core.commit {
-            self.rounds.begin(core.commit);
-            for place in 0..self.peers.len() {
-                if core.membership().is_voter(self.peers[place].id) {
-                    self.send_heartbeat(core, place);
+        while self.rounds.is_due() && self.term_start <= core.commit_index {
+            self.rounds.begin(core.commit_index);
+            for slot in 0..self.peers.len() {
+                if core.membership().is_voter(self.peers[slot].id) {
+                    self.send_heartbeat(core, slot);
                 }
             }
             // The only voter is its own quorum.
@@ -217,12 +217,12 @@ impl Leader {
 
     /// Confirms the reads of the current round if a quorum has replied to it.
     pub(crate) fn maybe_finish_round(&mut self, core: &mut Core) {
-        if !self.rounds.is_under_way() {
+        if !self.rounds.is_in_progress() {
             return;
         }
         let number = self.rounds.number;
-        let confirmed = quorum::agrees(core.membership(), |id| match self.place(id) {
-            Some(place) => number <= self.peers[place].round,
+        let confirmed = quorum::agrees(core.membership(), |id| match self.slot(id) {
+            Some(slot) => number <= self.peers[slot].round,
             None => id == core.id(),
         });
         if !confirmed {
@@ -245,11 +245,11 @@ impl Leader {
     fn on_heartbeat_reply(
         &mut self,
         core: &mut Core,
-        place: usize,
+        slot: usize,
         round: u64,
         (sent_at, support): (Instant, Duration),
     ) {
-        let peer = &mut self.peers[place];
+        let peer = &mut self.peers[slot];
         if self.rounds.number < round {
             let what = Misbehaviour::RoundUnknown;
             core.emit(Event::PeerMisbehaved { peer: peer.id, what });
@@ -264,17 +264,17 @@ impl Leader {
         peer.support.on_promised(core, sent_at, support);
         self.maybe_finish_round(core);
         self.maybe_begin_round(core);
-        self.maybe_probe_behind_appends(core, place);
+        self.maybe_probe_behind_appends(core, slot);
     }
 
     /// Sends a heartbeat, with the commit index capped at the peer's `match_index`.
-    pub(crate) fn send_heartbeat(&mut self, core: &mut Core, place: usize) {
+    pub(crate) fn send_heartbeat(&mut self, core: &mut Core, slot: usize) {
         let round = self.rounds.number;
-        let peer = &mut self.peers[place];
-        let commit = core.commit.min(peer.matched);
+        let peer = &mut self.peers[slot];
+        let commit_index = core.commit_index.min(peer.match_index);
         peer.heartbeat_at = core.now;
-        peer.commit_told = peer.commit_told.max(commit);
-        core.send(peer.id, Message::Heartbeat { commit, round, sent_at: core.now });
+        peer.sent_commit = peer.sent_commit.max(commit_index);
+        core.send(peer.id, Message::Heartbeat { commit_index, round, sent_at: core.now });
     }
 
     /// Returns the time at which a peer needs its next heartbeat.
@@ -283,8 +283,8 @@ impl Leader {
     /// stalled disk would look dead, and check-quorum would depose a healthy leader. Appends never
     /// replace the heartbeats that confirm a read round or renew a lease.
     fn heartbeat_due(&self, core: &Core, peer: &Progress) -> Instant {
-        let owes_round = self.rounds.is_under_way() && peer.round < self.rounds.number;
-        let since = if owes_round || core.config.lease.is_some() {
+        let needs_round = self.rounds.is_in_progress() && peer.round < self.rounds.number;
+        let since = if needs_round || core.config.lease.is_some() {
             peer.heartbeat_at
         } else {
             peer.heartbeat_at.max(peer.append_at.min(peer.heard_at))
@@ -294,8 +294,8 @@ impl Leader {
 
     /// Returns the latest time at which a quorum was known to be active (thesis 6.2).
     fn quorum_heard_at(&self, core: &Core) -> Instant {
-        let heard_at = core.reached(|id| match self.place(id) {
-            Some(place) => self.peers[place].heard_at,
+        let heard_at = core.reached(|id| match self.slot(id) {
+            Some(slot) => self.peers[slot].heard_at,
             // The leader itself is always active.
             None => Instant::NEVER,
         });
@@ -303,7 +303,7 @@ impl Leader {
     }
 
     /// Returns the position of a peer in `peers`.
-    pub(crate) fn place(&self, id: NodeId) -> Option<usize> {
+    pub(crate) fn slot(&self, id: NodeId) -> Option<usize> {
         self.peers.iter().position(|peer| peer.id == id)
     }
 }

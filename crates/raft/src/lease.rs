@@ -113,7 +113,7 @@ impl Core {
     }
 
     /// Returns a random election deadline shortly after the promise expires.
-    pub(crate) fn draw_promise_over(&mut self) -> Instant {
+    pub(crate) fn deadline_after_promise(&mut self) -> Instant {
         let delay = self.rng.between(Duration::ZERO, self.config.heartbeat_interval);
         self.timer_set_at = self.now;
         self.promise.until.max(self.now).after(delay)
@@ -124,7 +124,7 @@ impl Core {
     /// long.
     pub(crate) fn advance(&mut self, now: Instant) {
         if now < self.now {
-            self.time_fell_at = Some(self.now);
+            self.clock_rewound_at = Some(self.now);
         }
         self.now = self.now.max(now);
     }
@@ -145,7 +145,7 @@ pub(crate) enum LeaseUse {
     /// The leader has a lease while the promises of a quorum last.
     Allowed,
     /// A leadership transfer has started in this term, so the promises are no longer reliable.
-    GivenUp,
+    Released,
 }
 
 impl Support {
@@ -160,8 +160,8 @@ impl Support {
 
     /// Returns the expiry time. The promise is void if the clock has jumped backwards since.
     fn until(&self, core: &Core) -> Instant {
-        match core.time_fell_at {
-            Some(fell_at) if self.sent_at <= fell_at => Instant::default(),
+        match core.clock_rewound_at {
+            Some(rewound_at) if self.sent_at <= rewound_at => Instant::default(),
             Some(_) | None => self.until,
         }
     }
@@ -170,11 +170,11 @@ impl Support {
 impl Leader {
     /// Returns whether the promises of a quorum, including this member, are still in effect.
     pub(crate) fn has_lease(&self, core: &Core) -> bool {
-        if core.config.lease.is_none() || self.lease_use == LeaseUse::GivenUp {
+        if core.config.lease.is_none() || self.lease_use == LeaseUse::Released {
             return false;
         }
-        let until = quorum::reached(core.membership(), |id| match self.place(id) {
-            Some(place) => self.peers[place].support.until(core),
+        let until = quorum::reached(core.membership(), |id| match self.slot(id) {
+            Some(slot) => self.peers[slot].support.until(core),
             None if id == core.id() => Instant::NEVER,
             None => Instant::default(),
         });
@@ -200,7 +200,7 @@ mod tests {
     }
 
     #[test]
-    fn a_leader_counts_on_no_more_than_was_promised_nor_on_more_than_its_own_duration() {
+    fn a_lease_is_capped_by_the_promise_and_the_duration() {
         let lease = LeaseConfig { duration: Duration::from_millis(800), clock_drift_max: 100 };
         assert_eq!(lease.usable(Duration::ZERO), Duration::ZERO);
         assert_eq!(lease.usable(Duration::from_millis(440)), Duration::from_millis(360));

@@ -25,7 +25,7 @@ mod config;
 mod congestion;
 mod durable;
 mod event;
-mod far;
+mod term_query;
 mod follower;
 mod founding;
 mod install;
@@ -43,7 +43,7 @@ mod receive;
 mod replicate;
 mod rng;
 mod target;
-mod trail;
+mod log_terms;
 mod transfer;
 mod types;
 mod view;
@@ -56,12 +56,12 @@ pub use event::{
 pub use install::Installed;
 pub use lease::LeaseConfig;
 pub use membership::Membership;
-pub use message::{Append, Envelope, Message, ReadTicket, Run, Verdict};
+pub use message::{Append, Envelope, Message, ReadTicket, Run, VoteResult};
 pub use raft::Raft;
 pub use ready::{
     Config, Entries, HardState, Input, ProposeError, Proposed, ReadReady, Ready, Receipt, Restored,
-    RoleName, Sizes, Source, Standing, Status, TransferError, WantedSnapshot, Write,
+    RoleName, Sizes, Source, MemberKind, Status, TransferError, WantedSnapshot, Write,
 };
-pub use target::{ChangeError, MEMBERS_MAX, Target, VOTERS_MAX};
+pub use target::{ChangeError, MEMBERS_MAX, MembershipChange, VOTERS_MAX};
 pub use types::{EntryId, Index, Instant, NodeId, Term};
-pub use view::{ElectionTimer, FlowName, PeerView};
+pub use view::{ElectionTimer, ReplicationState, PeerView};

@@ -106,9 +106,9 @@ impl Membership {
 ///
 /// The list is ordered by index and starts with the initial or restored membership.
 #[derive(Clone, Debug)]
-pub(crate) struct Memberships(Vec<(Index, Membership)>);
+pub(crate) struct MembershipHistory(Vec<(Index, Membership)>);
 
-impl Memberships {
+impl MembershipHistory {
     /// Creates a history from a non-empty list that is ordered by index.
     pub(crate) fn new(memberships: Vec<(Index, Membership)>) -> Self {
         assert!(!memberships.is_empty(), "a member knows at least the initial membership");

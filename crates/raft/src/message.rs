@@ -30,12 +30,12 @@ pub enum Message {
     /// The sender's log matches the leader's up to `match_index`, and those entries are durable.
     AppendAccepted {
         /// The last index that the leader's messages verified. The sender's log may be longer.
-        matched: Index,
+        match_index: Index,
     },
     /// The sender's log does not contain the entry before the new ones.
     AppendRejected {
         /// The index of the rejected [`Append::previous`], which identifies the append.
-        refused: Index,
+        rejected: Index,
         /// The last entry at which the logs may match (fast backtracking, end of §5.3). Neither its
         /// index nor its term exceeds that of the rejected entry.
         hint: EntryId,
@@ -50,7 +50,7 @@ pub enum Message {
     /// entries to be written.
     Heartbeat {
         /// The leader's commit index, capped at the follower's match index.
-        commit: Index,
+        commit_index: Index,
         /// The number of the newest read round (thesis 6.4).
         round: u64,
         /// The send time on the leader's clock. The follower only echoes it.
@@ -74,9 +74,9 @@ pub enum Message {
     /// Answers a [`Message::PreVote`].
     PreVoteReply {
         /// The term in which the candidate intends to campaign.
-        asked: Term,
+        next_term: Term,
         /// The result of the pre-vote.
-        granted: Verdict,
+        granted: VoteResult,
     },
     /// RequestVote (§5.2).
     Vote {
@@ -89,7 +89,7 @@ pub enum Message {
     /// Answers a [`Message::Vote`]. A granted vote is durable before the reply is sent.
     VoteReply {
         /// The result of the vote.
-        granted: Verdict,
+        granted: VoteResult,
     },
     /// A follower asks for a read index (thesis 6.4).
     ReadIndex {
@@ -111,7 +111,7 @@ pub enum Message {
 
 impl Message {
     /// Returns whether only a leader sends this.
-    pub(crate) const fn is_of_leader(&self) -> bool {
+    pub(crate) const fn is_from_leader(&self) -> bool {
         matches!(
             self,
             Self::Append(_)
@@ -124,7 +124,7 @@ impl Message {
 
 /// The answer to a request for a vote.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Verdict {
+pub enum VoteResult {
     /// The voter supports the candidate.
     Granted,
     /// The voter does not support the candidate.
@@ -141,7 +141,7 @@ pub struct Append {
     /// The membership entries among them, by index.
     pub memberships: Vec<(Index, Membership)>,
     /// The leader's commit index (leaderCommit in Figure 2).
-    pub commit: Index,
+    pub commit_index: Index,
 }
 
 impl Append {

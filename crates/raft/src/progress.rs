@@ -20,12 +20,12 @@ use crate::types::{Index, Instant, NodeId};
 pub(crate) struct Progress {
     pub(crate) id: NodeId,
     /// The highest index known to be replicated and durable on the peer (matchIndex in Figure 2).
-    pub(crate) matched: Index,
+    pub(crate) match_index: Index,
     /// The index of the next entry to send (nextIndex in Figure 2).
-    pub(crate) next: Index,
+    pub(crate) next_index: Index,
     /// The highest index sent in this term. Acknowledgements above it are ignored.
     pub(crate) sent: Index,
-    pub(crate) flow: Flow,
+    pub(crate) state: PeerState,
     /// The limit on bytes in flight on the current connection.
     pub(crate) congestion: CongestionWindow,
     /// The time of the peer's last message (thesis 6.2).
@@ -41,26 +41,26 @@ pub(crate) struct Progress {
     /// The peer's latest lease promise.
     pub(crate) support: Support,
     /// The highest commit index sent to the peer.
-    pub(crate) commit_told: Index,
+    pub(crate) sent_commit: Index,
 }
 
 /// A peer's [`crate::ReplicationState`], with the data of that state.
 #[derive(Clone, Debug)]
-pub(crate) enum Flow {
+pub(crate) enum PeerState {
     /// At most one append is in flight. `None` means that the next probe may be sent.
-    Probing(Option<Sent>),
+    Probing(Option<Inflight>),
     /// Appends are pipelined.
-    Replicating(Window),
+    Replicating(Inflights),
     /// The peer needs compacted entries, so no appends are sent.
     Snapshot {
         /// The send time of the last `InstallSnapshot`.
-        told_at: Instant,
+        sent_at: Instant,
     },
 }
 
 /// An append in flight.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Sent {
+pub(crate) struct Inflight {
     /// The index before the first entry of the append.
     pub(crate) previous: Index,
     /// The index of the last entry, or `previous` for an empty append.
@@ -75,12 +75,12 @@ pub(crate) struct Sent {
 
 /// The appends in flight to a replicating peer, oldest first.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Window {
-    appends: VecDeque<Sent>,
+pub(crate) struct Inflights {
+    appends: VecDeque<Inflight>,
     bytes: u64,
 }
 
-impl Window {
+impl Inflights {
     pub(crate) fn count(&self) -> usize {
         self.appends.len()
     }
@@ -98,15 +98,15 @@ impl Window {
         self.appends.front().map(|sent| sent.at)
     }
 
-    pub(crate) fn push(&mut self, sent: Sent) {
+    pub(crate) fn push(&mut self, sent: Inflight) {
         self.bytes += sent.bytes;
         self.appends.push_back(sent);
     }
 
     /// Removes the appends that end at or before `match_index`, and returns the last of them.
-    fn free(&mut self, matched: Index) -> Option<Sent> {
+    fn free(&mut self, match_index: Index) -> Option<Inflight> {
         let mut last = None;
-        while let Some(sent) = self.appends.pop_front_if(|sent| sent.last <= matched) {
+        while let Some(sent) = self.appends.pop_front_if(|sent| sent.last <= match_index) {
             self.bytes -= sent.bytes;
             last = Some(sent);
         }
@@ -129,10 +129,10 @@ impl Progress {
     pub(crate) fn new(id: NodeId, last: Index, now: Instant) -> Self {
         Self {
             id,
-            matched: Index::ZERO,
-            next: last.next(),
+            match_index: Index::ZERO,
+            next_index: last.next(),
             sent: Index::ZERO,
-            flow: Flow::Probing(None),
+            state: PeerState::Probing(None),
             congestion: CongestionWindow::new(),
             heard_at: now,
             advanced_at: now,
@@ -140,22 +140,22 @@ impl Progress {
             append_at: now,
             round: 0,
             support: Support::default(),
-            commit_told: Index::ZERO,
+            sent_commit: Index::ZERO,
         }
     }
 
     /// Records a sent append.
-    pub(crate) fn on_sent(&mut self, sent: Sent) {
-        assert!(self.next == sent.previous.next(), "appends are contiguous");
+    pub(crate) fn on_sent(&mut self, sent: Inflight) {
+        assert!(self.next_index == sent.previous.next(), "appends are contiguous");
         self.append_at = sent.at;
         self.sent = self.sent.max(sent.last);
-        match &mut self.flow {
-            Flow::Probing(probe) => *probe = Some(sent),
-            Flow::Replicating(window) => {
+        match &mut self.state {
+            PeerState::Probing(probe) => *probe = Some(sent),
+            PeerState::Replicating(window) => {
                 window.push(sent);
-                self.next = sent.last.next();
+                self.next_index = sent.last.next();
             }
-            Flow::Snapshot { .. } => {
+            PeerState::Snapshot { .. } => {
                 unreachable!("no append is sent to a peer that needs a snapshot")
             }
         }
@@ -163,80 +163,80 @@ impl Progress {
 
     /// Records a sent `InstallSnapshot` for the entries up to `last`.
     pub(crate) fn on_offered(&mut self, last: Index, now: Instant) {
-        assert!(self.matched < last, "the peer lacks entries of the snapshot");
+        assert!(self.match_index < last, "the peer lacks entries of the snapshot");
         self.append_at = now;
         self.sent = self.sent.max(last);
-        self.flow = Flow::Snapshot { told_at: now };
+        self.state = PeerState::Snapshot { sent_at: now };
     }
 
     /// Figure 2, Leaders: if AppendEntries succeeds, update `next_index` and `match_index`.
     ///
     /// The caller must have checked that the acknowledged entries were sent.
-    pub(crate) fn on_accepted(&mut self, config: &Config, matched: Index, now: Instant) -> Ack {
-        assert!(matched <= self.sent, "only sent entries are acknowledged");
-        let ack = if self.matched < matched { Ack::Advanced } else { Ack::Known };
+    pub(crate) fn on_accepted(&mut self, config: &Config, match_index: Index, now: Instant) -> Ack {
+        assert!(match_index <= self.sent, "only sent entries are acknowledged");
+        let ack = if self.match_index < match_index { Ack::Advanced } else { Ack::Known };
         if ack == Ack::Advanced {
-            self.matched = matched;
+            self.match_index = match_index;
             self.advanced_at = now;
         }
-        match &mut self.flow {
-            Flow::Replicating(window) => {
-                if let Some(sent) = window.free(matched) {
+        match &mut self.state {
+            PeerState::Replicating(window) => {
+                if let Some(sent) = window.free(match_index) {
                     self.congestion.on_acknowledged(&sent, now, config);
                 }
-                self.next = self.next.max(matched.next());
+                self.next_index = self.next_index.max(match_index.next());
             }
             // An answer that confirms the probe ends the probing.
-            Flow::Probing(Some(probe)) if probe.previous <= matched => {
-                let mut window = Window::default();
-                self.next = self.matched.next();
-                if self.matched < probe.last {
+            PeerState::Probing(Some(probe)) if probe.previous <= match_index => {
+                let mut window = Inflights::default();
+                self.next_index = self.match_index.next();
+                if self.match_index < probe.last {
                     // The rest of the probe's entries still waits for the peer's disk.
-                    self.next = probe.last.next();
+                    self.next_index = probe.last.next();
                     window.push(*probe);
                 }
                 self.advanced_at = now;
-                self.flow = Flow::Replicating(window);
+                self.state = PeerState::Replicating(window);
             }
             // This acknowledges an earlier append. Later appends may still be in flight, and the
             // reply to the probe will show whether they arrived.
-            Flow::Probing(_) => self.next = self.next.max(self.matched.next()),
+            PeerState::Probing(_) => self.next_index = self.next_index.max(self.match_index.next()),
             // The peer has installed a snapshot, or had more entries than the leader knew.
-            Flow::Snapshot { .. } if ack == Ack::Advanced => {
-                self.next = self.matched.next();
-                self.flow = Flow::Replicating(Window::default());
+            PeerState::Snapshot { .. } if ack == Ack::Advanced => {
+                self.next_index = self.match_index.next();
+                self.state = PeerState::Replicating(Inflights::default());
             }
-            Flow::Snapshot { .. } => {}
+            PeerState::Snapshot { .. } => {}
         }
-        assert!(self.matched < self.next, "next_index is above match_index");
+        assert!(self.match_index < self.next_index, "next_index is above match_index");
         ack
     }
 
     /// Starts probing at `next_index`.
-    pub(crate) fn probe(&mut self, next: Index, now: Instant) {
-        assert!(self.matched < next, "entries that match are never sent again");
-        self.next = next;
-        self.flow = Flow::Probing(None);
+    pub(crate) fn probe(&mut self, next_index: Index, now: Instant) {
+        assert!(self.match_index < next_index, "entries that match are never sent again");
+        self.next_index = next_index;
+        self.state = PeerState::Probing(None);
         self.advanced_at = now;
     }
 
     /// Returns whether an append whose previous index is `rejected` is still awaiting a reply.
-    pub(crate) fn is_open(&self, refused: Index) -> bool {
-        if refused <= self.matched {
+    pub(crate) fn is_in_flight(&self, rejected: Index) -> bool {
+        if rejected <= self.match_index {
             return false;
         }
-        match &self.flow {
-            Flow::Probing(probe) => probe.is_some_and(|probe| probe.previous == refused),
-            Flow::Replicating(window) => window.appends.iter().any(|sent| sent.previous == refused),
-            Flow::Snapshot { .. } => false,
+        match &self.state {
+            PeerState::Probing(probe) => probe.is_some_and(|probe| probe.previous == rejected),
+            PeerState::Replicating(window) => window.appends.iter().any(|sent| sent.previous == rejected),
+            PeerState::Snapshot { .. } => false,
         }
     }
 
     /// Returns whether all entries up to `last` have been sent and no append is in flight.
     pub(crate) fn is_idle(&self, last: Index) -> bool {
-        match &self.flow {
-            Flow::Probing(_) | Flow::Snapshot { .. } => false,
-            Flow::Replicating(window) => window.is_empty() && last < self.next,
+        match &self.state {
+            PeerState::Probing(_) | PeerState::Snapshot { .. } => false,
+            PeerState::Replicating(window) => window.is_empty() && last < self.next_index,
         }
     }
 }

@@ -1,16 +1,16 @@
 //! The [`Raft`] type: construction, proposals, reads and outputs.
 
-use crate::candidate::{Called, Candidate, PreCandidate};
-use crate::common::{Core, Outbox, Pace};
+use crate::candidate::{CampaignType, Candidate, PreCandidate};
+use crate::common::{Core, Outbox, ElectionBackoff};
 use crate::config::{RestoreError, check_restored};
-use crate::durable::Durable;
+use crate::durable::PendingWrites;
 use crate::event::{CampaignCause, Event};
-use crate::far::FarTerms;
+use crate::term_query::TermQuery;
 use crate::follower::Follower;
 use crate::invariants;
 use crate::leader::Leader;
 use crate::lease::Promise;
-use crate::membership::{Membership, Memberships};
+use crate::membership::{Membership, MembershipHistory};
 use crate::message::{Envelope, ReadTicket};
 use crate::read::LocalReads;
 use crate::ready::{
@@ -75,33 +75,33 @@ impl Raft {
     /// Returns an error if the configuration or the restored state is invalid.
     pub fn new(config: Config, restored: Restored, now: Instant) -> Result<Self, RestoreError> {
         config.check()?;
-        let trail = check_restored(&restored)?;
+        let log_terms = check_restored(&restored)?;
         let mut rng = Rng::new(config.seed);
         let mut core = Core {
             now,
-            time_fell_at: None,
+            clock_rewound_at: None,
             promise: Promise::at_start(config.lease.as_ref(), restored.hard_state, now),
             hard_state: restored.hard_state,
-            durable: Durable::new(restored.hard_state, trail.last_index()),
-            trail,
-            memberships: Memberships::new(restored.memberships),
+            writes: PendingWrites::new(restored.hard_state, log_terms.last_index()),
+            log_terms,
+            memberships: MembershipHistory::new(restored.memberships),
             founders: restored.founders,
-            commit: restored.commit,
-            pace: Pace::EAGER,
+            commit_index: restored.commit_index,
+            backoff: ElectionBackoff::FAST,
             timer_set_at: now,
-            far: FarTerms::default(),
+            term_query: TermQuery::default(),
             reads: LocalReads::new(rng.next()),
             outbox: Outbox::default(),
             rng,
             config,
         };
-        let is_only_voter = core.elects(|id| id == core.seat(core.id()));
+        let is_only_voter = core.elects(|id| id == core.voter_id(core.id()));
         let election_due = if !core.can_campaign() {
             Instant::NEVER
         } else if is_only_voter {
             now
         } else {
-            core.draw_due(Duration::ZERO, core.config.heartbeat_interval)
+            core.random_deadline(Duration::ZERO, core.config.heartbeat_interval)
         };
         let role = Role::Follower(Follower::new(None, now, election_due));
         let raft = Self { core, role };
@@ -115,23 +115,23 @@ impl Raft {
     /// measured from it. If `now` is earlier than in a previous call, the later time is used.
     pub fn step(&mut self, now: Instant, input: Input) {
         self.advance(now);
-        let wish = match input {
+        let transition = match input {
             Input::Timeout => self.on_timeout(),
             Input::Receive(envelope) => self.receive(envelope),
-            Input::Persisted(receipt) if self.core.durable.persisted(receipt) => {
+            Input::Persisted(receipt) if self.core.writes.persisted(receipt) => {
                 self.on_persisted()
             }
             Input::Persisted(_) => Transition::Stay,
             Input::Disconnected(peer) => self.on_disconnected(peer),
             Input::Connected(peer) => self.on_connected(peer),
         };
-        self.perform(wish);
+        self.apply_transition(transition);
         invariants::check_cheap(self);
     }
 
     /// Returns the pending work for the caller. The call is cheap if no work is pending.
     pub fn ready(&mut self) -> Ready {
-        let write = self.core.durable.take_write(&self.core.trail);
+        let write = self.core.writes.take_write(&self.core.log_terms);
         let outbox = &mut self.core.outbox;
         Ready {
             write,
@@ -146,7 +146,7 @@ impl Raft {
     #[must_use]
     pub fn has_ready(&self) -> bool {
         let outbox = &self.core.outbox;
-        self.core.durable.has_write()
+        self.core.writes.has_write()
             || !outbox.messages.is_empty()
             || !outbox.reads.is_empty()
             || outbox.wanted.is_some()
@@ -181,7 +181,7 @@ impl Raft {
                 Some(to) => Err(ProposeError::Transferring { to }),
                 // The leader was removed and is about to step down, or a founder has not stored the
                 // founding entry yet.
-                None if leader.is_retired(&self.core) || self.core.is_blank() => {
+                None if leader.is_removed(&self.core) || self.core.is_blank() => {
                     Err(ProposeError::NotLeader { leader: None })
                 }
                 None => Ok(()),
@@ -201,7 +201,7 @@ impl Raft {
         self.advance(now);
         let ticket = self.core.reads.issue();
         match &mut self.role {
-            Role::Follower(follower) => follower.maybe_ask_read_index(&mut self.core),
+            Role::Follower(follower) => follower.maybe_request_read_index(&mut self.core),
             Role::PreCandidate(_) | Role::Candidate(_) => {}
             Role::Leader(leader) => leader.on_local_read(&mut self.core, ticket),
         }
@@ -266,13 +266,13 @@ impl Raft {
             id: self.id(),
             role: self.role(),
             term: self.term(),
-            vote: self.core.hard_state.vote,
+            voted_for: self.core.hard_state.voted_for,
             leader: self.leader(),
             base: self.base(),
             last: self.last(),
-            durable: self.durable(),
-            commit: self.commit(),
-            standing: self.standing(),
+            durable_index: self.durable_index(),
+            commit_index: self.commit_index(),
+            member_kind: self.member_kind(),
             membership: self.membership_index(),
             is_change_pending: self.is_change_pending(),
         }
@@ -325,47 +325,47 @@ impl Raft {
 
     /// Returns the last index known to be committed.
     #[must_use]
-    pub const fn commit(&self) -> Index {
-        self.core.commit
+    pub const fn commit_index(&self) -> Index {
+        self.core.commit_index
     }
 
     /// Returns the last index that is durable on this member.
     #[must_use]
-    pub const fn durable(&self) -> Index {
-        self.core.durable.index()
+    pub const fn durable_index(&self) -> Index {
+        self.core.writes.durable_index()
     }
 
     /// Returns the last compacted entry, or [`EntryId::ZERO`] if the log is complete.
     #[must_use]
     pub const fn base(&self) -> EntryId {
-        self.core.trail.base()
+        self.core.log_terms.base()
     }
 
     /// Returns the last entry of the log, durable or not.
     #[must_use]
     pub fn last(&self) -> EntryId {
-        self.core.trail.last()
+        self.core.log_terms.last()
     }
 
     /// Returns the term of the entry at `index`, or `None` before [`Raft::base`] or after the last
     /// entry.
     #[must_use]
     pub fn term_at(&self, index: Index) -> Option<Term> {
-        self.core.trail.term_at(index)
+        self.core.log_terms.term_at(index)
     }
 
     /// Returns the first entry of each term in the log, in order. Checkers use it to compare logs.
     #[must_use]
     pub fn term_starts(&self) -> &[EntryId] {
-        self.core.trail.starts()
+        self.core.log_terms.starts()
     }
 
     /// Returns the highest index known to be replicated and durable on `peer`. Returns `None` if
     /// this member is not the leader or the peer is unknown.
     #[must_use]
-    pub fn matched(&self, peer: NodeId) -> Option<Index> {
+    pub fn match_index(&self, peer: NodeId) -> Option<Index> {
         match &self.role {
-            Role::Leader(leader) => leader.place(peer).map(|place| leader.peers[place].matched),
+            Role::Leader(leader) => leader.slot(peer).map(|slot| leader.peers[slot].match_index),
             Role::Follower(_) | Role::PreCandidate(_) | Role::Candidate(_) => None,
         }
     }
@@ -423,20 +423,20 @@ impl Raft {
     }
 
     /// Applies a transition, and any further transitions that the new role requests.
-    pub(crate) fn perform(&mut self, wish: Transition) {
-        let mut wish = wish;
-        while wish != Transition::Stay {
-            wish = self.transition(wish);
+    pub(crate) fn apply_transition(&mut self, transition: Transition) {
+        let mut transition = transition;
+        while transition != Transition::Stay {
+            transition = self.transition(transition);
         }
     }
 
     /// Applies one transition and returns the next.
-    fn transition(&mut self, wish: Transition) -> Transition {
+    fn transition(&mut self, transition: Transition) -> Transition {
         let core = &mut self.core;
-        match wish {
+        match transition {
             Transition::Stay => Transition::Stay,
             Transition::Follow { term, leader } => {
-                Self::follow(&mut self.role, core, term, leader);
+                Self::become_follower(&mut self.role, core, term, leader);
                 Transition::Stay
             }
             Transition::PreCampaign(cause) => {
@@ -448,7 +448,7 @@ impl Raft {
                     Role::PreCandidate(_) | Role::Candidate(_) | Role::Leader(_) => None,
                 };
                 let pre_candidate = PreCandidate::new(core, following);
-                let next = pre_candidate.wish(core);
+                let next = pre_candidate.tally_votes(core);
                 self.role = Role::PreCandidate(pre_candidate);
                 next
             }
@@ -460,19 +460,19 @@ impl Raft {
                 );
                 assert!(!core.is_promised(), "a member never campaigns during a promise");
                 core.count_candidacy();
-                self.stand(Called::ByItself)
+                self.become_candidate(CampaignType::Timeout)
             }
             Transition::TakeOver => {
                 assert!(core.can_campaign(), "only voters campaign");
                 assert!(matches!(self.role, Role::Follower(_)), "the successor is a follower");
-                self.stand(Called::ByLeader)
+                self.become_candidate(CampaignType::Transfer)
             }
             Transition::Lead => {
                 let Role::Candidate(candidate) = &self.role else {
                     unreachable!("only a candidate is elected")
                 };
                 assert!(core.is_hard_state_durable(), "an election is won by durable votes");
-                core.pace = Pace::Patient;
+                core.backoff = ElectionBackoff::Normal;
                 core.emit(Event::BecameLeader { term: core.term() });
                 if core.is_blank() {
                     core.found(candidate.granted.values().copied());
@@ -484,12 +484,12 @@ impl Raft {
     }
 
     /// Figure 2, Candidates: increment the term, vote for self, and reset the election timer.
-    fn stand(&mut self, called: Called) -> Transition {
+    fn become_candidate(&mut self, kind: CampaignType) -> Transition {
         let core = &mut self.core;
         let term = core.term().next();
-        core.set_hard_state(HardState { term, vote: Some(core.id()) });
+        core.set_hard_state(HardState { term, voted_for: Some(core.id()) });
         core.emit(Event::BecameCandidate { term });
-        self.role = Role::Candidate(Candidate::new(core, called));
+        self.role = Role::Candidate(Candidate::new(core, kind));
         Transition::Stay
     }
 
@@ -498,7 +498,7 @@ impl Raft {
     /// An existing follower keeps its election timer, so that peers cannot delay its election by
     /// raising the term. A pre-candidate that returns to the leader of its term resumes its
     /// follower state.
-    pub(crate) fn follow(role: &mut Role, core: &mut Core, term: Term, leader: Option<NodeId>) {
+    pub(crate) fn become_follower(role: &mut Role, core: &mut Core, term: Term, leader: Option<NodeId>) {
         assert!(core.term() <= term, "the term never decreases");
         let earlier = match role {
             Role::PreCandidate(pre_candidate) if core.term() == term && leader.is_some() => {
@@ -509,12 +509,12 @@ impl Raft {
             }
         };
         if core.term() < term {
-            core.set_hard_state(HardState { term, vote: None });
+            core.set_hard_state(HardState { term, voted_for: None });
         }
         let election_due = match role {
             Role::Follower(follower) => follower.election_due,
             Role::PreCandidate(_) | Role::Candidate(_) | Role::Leader(_) if core.can_campaign() => {
-                core.draw_candidacy_due()
+                core.random_candidacy_deadline()
             }
             Role::PreCandidate(_) | Role::Candidate(_) | Role::Leader(_) => Instant::NEVER,
         };

@@ -125,7 +125,7 @@ impl Rounds {
         readers
     }
 
-    pub(crate) const fn is_under_way(&self) -> bool {
+    pub(crate) const fn is_in_progress(&self) -> bool {
         self.current.is_some()
     }
 

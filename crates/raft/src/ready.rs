@@ -56,7 +56,7 @@ pub struct Restored {
     pub founders: Membership,
     /// An index known to be committed, such as that of a snapshot. It must be between `base` and
     /// the last entry.
-    pub commit: Index,
+    pub commit_index: Index,
 }
 
 /// The persistent state of Figure 2, except for the log. It is written atomically as one record.
@@ -65,7 +65,7 @@ pub struct HardState {
     /// The latest term seen (currentTerm).
     pub term: Term,
     /// The candidate that received this member's vote in that term (votedFor).
-    pub vote: Option<NodeId>,
+    pub voted_for: Option<NodeId>,
 }
 
 /// An input to [`crate::Raft::step`].
@@ -195,9 +195,9 @@ pub enum TransferError {
     /// The requested successor is not a voter of this cluster.
     NotAVoter,
     /// No other voter has responded recently.
-    NobodyElse,
+    NoSuccessor,
     /// A transfer to another member is already in progress.
-    UnderWay {
+    InProgress {
         /// The successor in that transfer.
         to: NodeId,
     },
@@ -238,8 +238,8 @@ impl fmt::Display for TransferError {
                 write!(f, "no leader is known; retry later or on another member")
             }
             Self::NotAVoter => write!(f, "the transfer target is not a voting member"),
-            Self::NobodyElse => write!(f, "no other voting member has responded recently"),
-            Self::UnderWay { to } => {
+            Self::NoSuccessor => write!(f, "no other voting member has responded recently"),
+            Self::InProgress { to } => {
                 write!(f, "leadership is already being transferred to member {to}; retry later")
             }
         }
@@ -271,7 +271,7 @@ pub struct Status {
     /// Its term.
     pub term: Term,
     /// Its vote in that term.
-    pub vote: Option<NodeId>,
+    pub voted_for: Option<NodeId>,
     /// The leader of that term, if known.
     pub leader: Option<NodeId>,
     /// The last compacted entry.
@@ -279,11 +279,11 @@ pub struct Status {
     /// The last entry of its log.
     pub last: EntryId,
     /// The last index that is durable on this member.
-    pub durable: Index,
+    pub durable_index: Index,
     /// The last index known to be committed.
-    pub commit: Index,
+    pub commit_index: Index,
     /// The kind of this member in the current membership.
-    pub standing: Standing,
+    pub member_kind: MemberKind,
     /// The log index of the current membership.
     pub membership: Index,
     /// True if the current membership is joint, or is not known to be committed.
@@ -292,13 +292,13 @@ pub struct Status {
 
 /// The relation of a node to a membership.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Standing {
+pub enum MemberKind {
     /// A voter, in either half of a joint membership.
     Voter,
     /// A member that receives the log but does not vote.
     Learner,
     /// A node that has not been added yet, or has been removed.
-    Stranger,
+    NonMember,
 }
 
 /// The payload sizes of the log, which the core needs to limit appends.

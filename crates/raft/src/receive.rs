@@ -8,7 +8,7 @@ use crate::common::Core;
 use crate::config::NUMBER_MAX;
 use crate::event::{Event, IgnoreReason, Misbehaviour, StepDownCause};
 use crate::follower::Follower;
-use crate::message::{Append, Envelope, Message, Verdict};
+use crate::message::{Append, Envelope, Message, VoteResult};
 use crate::raft::{Raft, Role, Transition};
 use crate::types::{Index, NodeId, Term};
 
@@ -20,7 +20,7 @@ impl Raft {
             self.core.emit(Event::PeerMisbehaved { peer: from, what });
             return Transition::Stay;
         }
-        if !self.is_credible(from, term, &message) {
+        if !self.is_term_plausible(from, term, &message) {
             self.ignore(from, IgnoreReason::TermTooHigh { term });
             return Transition::Stay;
         }
@@ -28,14 +28,14 @@ impl Raft {
             self.core.emit(Event::PeerMisbehaved { peer: from, what });
             return Transition::Stay;
         }
-        self.core.hear_founded(from);
+        self.core.maybe_abort_founding(from);
         // The vote and pre-vote handlers decide for themselves whether to adopt the term.
         if let Message::PreVote { last } = message {
             self.on_pre_vote(from, term, last);
             return Transition::Stay;
         }
-        if let Message::PreVoteReply { asked, granted } = message {
-            return self.on_pre_vote_reply(from, term, asked, granted);
+        if let Message::PreVoteReply { next_term, granted } = message {
+            return self.on_pre_vote_reply(from, term, next_term, granted);
         }
         if let Message::Vote { last, by_transfer } = message
             && self.core.term() <= term
@@ -63,10 +63,10 @@ impl Raft {
                     follower.acknowledge(&mut self.core, held);
                 }
             }
-            Message::Heartbeat { commit, round, sent_at } => {
+            Message::Heartbeat { commit_index, round, sent_at } => {
                 let follower = Self::follower_of(&mut self.role, &mut self.core, from);
                 follower.on_leader_heard(&mut self.core);
-                follower.on_heartbeat(&mut self.core, commit, round, sent_at);
+                follower.on_heartbeat(&mut self.core, commit_index, round, sent_at);
             }
             Message::TimeoutNow => {
                 Self::follower_of(&mut self.role, &mut self.core, from);
@@ -131,7 +131,7 @@ impl Raft {
         };
         assert!(known.is_none_or(|known| known == leader), "a second leader is not followed");
         if known.is_none() {
-            Self::follow(role, core, core.term(), Some(leader));
+            Self::become_follower(role, core, core.term(), Some(leader));
         }
         let Role::Follower(follower) = role else { unreachable!("this member follows now") };
         follower
@@ -143,25 +143,25 @@ impl Raft {
         &mut self,
         from: NodeId,
         term: Term,
-        asked: Term,
-        granted: Verdict,
+        next_term: Term,
+        granted: VoteResult,
     ) -> Transition {
-        let is_asking = matches!(self.role, Role::PreCandidate(_));
+        let was_pre_candidate = matches!(self.role, Role::PreCandidate(_));
         if self.core.term() < term {
             self.adopt_higher_term(from, term);
             if let Role::Follower(follower) = &mut self.role
-                && is_asking
+                && was_pre_candidate
                 && self.core.can_campaign()
             {
                 // Retry soon, because the refusal only showed that the term was stale.
                 let interval = self.core.config.heartbeat_interval;
-                follower.election_due = self.core.draw_due(interval / 2, interval);
+                follower.election_due = self.core.random_deadline(interval / 2, interval);
             }
             return Transition::Stay;
         }
         match &mut self.role {
             Role::PreCandidate(pre_candidate) => {
-                pre_candidate.on_pre_vote_reply(&mut self.core, from, asked, granted)
+                pre_candidate.on_pre_vote_reply(&mut self.core, from, next_term, granted)
             }
             // The pre-vote is over.
             Role::Follower(_) | Role::Candidate(_) | Role::Leader(_) => Transition::Stay,
@@ -171,7 +171,7 @@ impl Raft {
     /// Figure 2, AppendEntries 1 and RequestVote 1: reject a request with a stale term (§5.1).
     fn on_lower_term(&mut self, from: NodeId, term: Term, message: &Message) {
         // A stale leader or candidate needs a reply to learn the current term.
-        if message.is_of_leader() || matches!(message, Message::Vote { .. }) {
+        if message.is_from_leader() || matches!(message, Message::Vote { .. }) {
             self.core.send_at_once(from, Message::HigherTerm);
         }
         self.ignore(from, IgnoreReason::LowerTerm { term });
@@ -188,7 +188,7 @@ impl Raft {
             let cause = StepDownCause::HigherTerm { from };
             self.core.emit(Event::SteppedDown { term: own, cause });
         }
-        self.perform(Transition::Follow { term, leader: None });
+        self.apply_transition(Transition::Follow { term, leader: None });
     }
 
     fn ignore(&mut self, from: NodeId, reason: IgnoreReason) {
@@ -204,15 +204,15 @@ impl Raft {
         term: Term,
         message: &Message,
     ) -> Result<(), Misbehaviour> {
-        if !message.is_of_leader() || term < self.core.term() {
+        if !message.is_from_leader() || term < self.core.term() {
             return Ok(());
         }
-        let is_present = term == self.core.term();
+        let is_current = term == self.core.term();
         let leader = self.core.id();
         let following = match &mut self.role {
-            Role::Leader(_) if is_present => return Err(Misbehaviour::SecondLeader { leader }),
-            Role::Follower(follower) if is_present => follower.following.as_mut(),
-            Role::PreCandidate(candidate) if is_present => candidate.following.as_mut(),
+            Role::Leader(_) if is_current => return Err(Misbehaviour::SecondLeader { leader }),
+            Role::Follower(follower) if is_current => follower.following.as_mut(),
+            Role::PreCandidate(candidate) if is_current => candidate.following.as_mut(),
             Role::Follower(_) | Role::PreCandidate(_) | Role::Candidate(_) | Role::Leader(_) => {
                 None
             }
@@ -224,11 +224,11 @@ impl Raft {
         }
         // A leader has every committed entry (§5.4), and never changes its own log.
         let verified = following.as_ref().map_or(Index::ZERO, |following| following.verified);
-        let (trail, settled) = (&self.core.trail, self.core.commit.max(verified));
+        let (log_terms, settled) = (&self.core.log_terms, self.core.commit_index.max(verified));
         let contradicted = if let Message::Append(append) = message {
-            trail.contradicted_by(append, settled)
+            log_terms.contradicted_by(append, settled)
         } else if let Message::InstallSnapshot { last } = message {
-            trail.is_contradicted_by(*last, settled).then_some(settled.min(last.index))
+            log_terms.is_contradicted_by(*last, settled).then_some(settled.min(last.index))
         } else {
             None
         };
@@ -248,8 +248,8 @@ impl Raft {
         message: &Message,
     ) -> Result<(), Misbehaviour> {
         // A founder addresses the other founders without their data directory ids.
-        let is_question = matches!(message, Message::PreVote { .. } | Message::Vote { .. });
-        let is_receiver = to == self.id() || is_question && to == NodeId::new(self.id().value());
+        let is_request = matches!(message, Message::PreVote { .. } | Message::Vote { .. });
+        let is_receiver = to == self.id() || is_request && to == NodeId::new(self.id().value());
         if !is_receiver || from == self.id() {
             return Err(Misbehaviour::Misrouted);
         }
@@ -266,17 +266,17 @@ impl Raft {
             Message::PreVote { last }
             | Message::Vote { last, by_transfer: _ }
             | Message::InstallSnapshot { last } => append::check_entry(term, *last),
-            Message::AppendRejected { refused, hint } => {
-                append::check_number(refused.value())?;
+            Message::AppendRejected { rejected, hint } => {
+                append::check_number(rejected.value())?;
                 append::check_entry(term, *hint)
             }
-            Message::AppendAccepted { matched: index }
-            | Message::Heartbeat { commit: index, .. }
+            Message::AppendAccepted { match_index: index }
+            | Message::Heartbeat { commit_index: index, .. }
             | Message::ReadIndexReply { index, .. } => append::check_number(index.value()),
-            Message::PreVoteReply { asked, granted: Verdict::Granted } if *asked <= term => {
+            Message::PreVoteReply { next_term, granted: VoteResult::Granted } if *next_term <= term => {
                 Err(Misbehaviour::GrantImpossible)
             }
-            Message::PreVoteReply { asked, .. } => append::check_number(asked.value()),
+            Message::PreVoteReply { next_term, .. } => append::check_number(next_term.value()),
             Message::HeartbeatReply { .. }
             | Message::VoteReply { .. }
             | Message::ReadIndex { .. }

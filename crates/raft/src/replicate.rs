@@ -7,7 +7,7 @@ use crate::congestion::CongestionWindow;
 use crate::event::{Event, IgnoreReason, Misbehaviour, ProbeCause};
 use crate::leader::Leader;
 use crate::message::{Append, Envelope, Message};
-use crate::progress::{Ack, Flow, Sent};
+use crate::progress::{Ack, PeerState, Inflight};
 use crate::ready::Sizes;
 use crate::types::{EntryId, Index, NodeId};
 
@@ -25,91 +25,91 @@ impl Leader {
     /// It is not empty, because a peer with a stalled disk would accept it and start receiving a
     /// stream. A probe never carries a large entry.
     pub(crate) fn pull(&mut self, core: &Core, to: NodeId, log: &impl Sizes) -> Option<Envelope> {
-        let place = self.place(to)?;
-        if self.peers[place].next.previous() < core.trail.base().index {
-            return self.offer_snapshot(core, place);
+        let slot = self.slot(to)?;
+        if self.peers[slot].next_index.previous() < core.log_terms.base().index {
+            return self.offer_snapshot(core, slot);
         }
         let last = self.last_for(core, to);
-        let peer = &mut self.peers[place];
-        let waiting = last.next().since(peer.next);
+        let peer = &mut self.peers[slot];
+        let waiting = last.next().since(peer.next_index);
         let mut count_max = waiting.min(core.config.append_entries_max);
         let config = &core.config;
         let mut bytes_max = config.append_bytes_max;
         // One entry always fits, except into a probe.
-        let mut room = u64::MAX;
+        let mut free_bytes = u64::MAX;
         let mut in_flight = 0;
-        match &peer.flow {
-            Flow::Probing(Some(probe)) if core.now.since(probe.at) < config.heartbeat_interval => {
+        match &peer.state {
+            PeerState::Probing(Some(probe)) if core.now.since(probe.at) < config.heartbeat_interval => {
                 return None;
             }
             // A probe is sent even without entries, to find the match index.
-            Flow::Probing(probe) => {
+            PeerState::Probing(probe) => {
                 if probe.is_some() {
                     count_max = count_max.min(1);
                 }
                 bytes_max = bytes_max.min(PROBE_BYTES_MAX);
             }
-            Flow::Replicating(window) => {
+            PeerState::Replicating(window) => {
                 if waiting == 0 || config.inflight_appends_max <= window.count() {
                     return None;
                 }
                 in_flight = window.bytes();
                 let window_bytes = config.inflight_bytes_max.min(peer.congestion.bytes());
                 if !window.is_empty() {
-                    room = window_bytes.saturating_sub(in_flight);
+                    free_bytes = window_bytes.saturating_sub(in_flight);
                 }
-                bytes_max = bytes_max.min(peer.congestion.append_bytes()).min(room);
+                bytes_max = bytes_max.min(peer.congestion.append_bytes()).min(free_bytes);
             }
-            Flow::Snapshot { .. } => unreachable!("the peer was offered a snapshot above"),
+            PeerState::Snapshot { .. } => unreachable!("the peer was offered a snapshot above"),
         }
-        let previous = core.trail.entry(peer.next.previous());
+        let previous = core.log_terms.entry(peer.next_index.previous());
         let (mut count, mut bytes) =
-            if count_max == 0 { (0, 0) } else { log.fit(peer.next, count_max, bytes_max) };
+            if count_max == 0 { (0, 0) } else { log.fit(peer.next_index, count_max, bytes_max) };
         assert!(count <= count_max, "the log was asked for {count_max} entries at most");
         assert!((count == 0) == (count_max == 0), "one entry always fits");
         // One entry may be larger than the rest of the window; it waits until the window is empty.
-        if room < bytes {
+        if free_bytes < bytes {
             return None;
         }
-        if PROBE_BYTES_MAX < bytes && matches!(peer.flow, Flow::Probing(_)) {
+        if PROBE_BYTES_MAX < bytes && matches!(peer.state, PeerState::Probing(_)) {
             (count, bytes) = (0, 0);
         }
         let end = previous.index.plus(count);
-        let runs = core.trail.runs(peer.next, end);
+        let runs = core.log_terms.runs(peer.next_index, end);
         let memberships = core.memberships.between(previous.index, end);
-        peer.commit_told = peer.commit_told.max(core.commit.min(end));
+        peer.sent_commit = peer.sent_commit.max(core.commit_index.min(end));
         let (in_flight, at) = (in_flight + bytes, core.now);
-        peer.on_sent(Sent { previous: previous.index, last: end, bytes, in_flight, at });
-        let append = Append { previous, runs, memberships, commit: core.commit };
+        peer.on_sent(Inflight { previous: previous.index, last: end, bytes, in_flight, at });
+        let append = Append { previous, runs, memberships, commit_index: core.commit_index };
         assert!(core.is_term_durable(), "a leader's term is durable");
         Some(core.envelope(to, Message::Append(append)))
     }
 
     /// Handles a peer's acknowledgement of the entries up to `match_index`.
-    pub(crate) fn on_accepted(&mut self, core: &mut Core, place: usize, matched: Index) {
-        let last = self.last_for(core, self.peers[place].id);
-        let peer = &mut self.peers[place];
-        if peer.sent < matched {
+    pub(crate) fn on_accepted(&mut self, core: &mut Core, slot: usize, match_index: Index) {
+        let last = self.last_for(core, self.peers[slot].id);
+        let peer = &mut self.peers[slot];
+        if peer.sent < match_index {
             // These entries were never sent. Accepting the reply could commit unreplicated entries.
             core.emit(Event::MessageIgnored { from: peer.id, reason: IgnoreReason::Stale });
             return;
         }
-        let was_probing = matches!(peer.flow, Flow::Probing(_) | Flow::Snapshot { .. });
-        let had_snapshot = matches!(peer.flow, Flow::Snapshot { .. });
-        let ack = peer.on_accepted(&core.config, matched, core.now);
-        if had_snapshot && ack == Ack::Advanced && peer.matched < last {
+        let was_probing = matches!(peer.state, PeerState::Probing(_) | PeerState::Snapshot { .. });
+        let had_snapshot = matches!(peer.state, PeerState::Snapshot { .. });
+        let ack = peer.on_accepted(&core.config, match_index, core.now);
+        if had_snapshot && ack == Ack::Advanced && peer.match_index < last {
             // The peer acknowledged the base, but its snapshot may extend much further. Probe at
             // the end of the log: a rejection then reports the snapshot's last entry.
             peer.probe(last.next(), core.now);
         }
-        if was_probing && matches!(peer.flow, Flow::Replicating(_)) {
-            core.emit(Event::PeerReplicates { peer: peer.id, matched: peer.matched });
+        if was_probing && matches!(peer.state, PeerState::Replicating(_)) {
+            core.emit(Event::PeerReplicates { peer: peer.id, match_index: peer.match_index });
         }
         if ack == Ack::Advanced {
             self.maybe_commit(core);
-            self.go_on_with_transfer(core);
+            self.continue_transfer(core);
         }
-        self.maybe_tell_commit(core, place);
+        self.maybe_send_commit(core, slot);
     }
 
     /// Figure 2, Leaders: if AppendEntries fails because of a log inconsistency, decrement
@@ -117,65 +117,65 @@ impl Leader {
     pub(crate) fn on_rejected(
         &mut self,
         core: &mut Core,
-        place: usize,
-        refused: Index,
+        slot: usize,
+        rejected: Index,
         hint: EntryId,
     ) {
-        let peer = &mut self.peers[place];
-        if !peer.is_open(refused) {
+        let peer = &mut self.peers[slot];
+        if !peer.is_in_flight(rejected) {
             core.emit(Event::MessageIgnored { from: peer.id, reason: IgnoreReason::Stale });
             return;
         }
         // Find the last index at which the logs may match. If it is before the base, the peer needs
         // a snapshot and an estimate is enough.
-        let agreed = core.trail.last_at_or_below(hint.index, hint.term);
-        let agreed = agreed.map_or(hint.index.min(refused.previous()), |agreed| agreed.index);
-        if refused < hint.index || refused <= agreed {
+        let agreed = core.log_terms.last_at_or_below(hint.index, hint.term);
+        let agreed = agreed.map_or(hint.index.min(rejected.previous()), |agreed| agreed.index);
+        if rejected < hint.index || rejected <= agreed {
             // The hint claims that the peer has the entry that it rejected.
             let what = Misbehaviour::HintImpossible;
             core.emit(Event::PeerMisbehaved { peer: peer.id, what });
             return;
         }
-        if agreed < peer.matched && !matches!(peer.flow, Flow::Probing(_)) {
+        if agreed < peer.match_index && !matches!(peer.state, PeerState::Probing(_)) {
             // This rejection is a late duplicate from before `match_index` advanced.
             core.emit(Event::MessageIgnored { from: peer.id, reason: IgnoreReason::Stale });
             return;
         }
-        let next = agreed.max(peer.matched).next();
-        peer.probe(next, core.now);
-        let cause = ProbeCause::Rejected { refused };
-        core.emit(Event::PeerProbed { peer: peer.id, next, cause });
+        let next_index = agreed.max(peer.match_index).next();
+        peer.probe(next_index, core.now);
+        let cause = ProbeCause::Rejected { rejected };
+        core.emit(Event::PeerProbed { peer: peer.id, next_index, cause });
     }
 
     /// Probes a peer again after its connection changed, because the appends in flight are lost.
-    pub(crate) fn probe_afresh(&mut self, core: &mut Core, place: usize) {
-        let peer = &mut self.peers[place];
-        let next = match &peer.flow {
+    pub(crate) fn restart_probing(&mut self, core: &mut Core, slot: usize) {
+        let peer = &mut self.peers[slot];
+        let next_index = match &peer.state {
             // Resume the search for the match index.
-            Flow::Probing(_) | Flow::Snapshot { .. } => peer.next,
-            Flow::Replicating(_) => peer.matched.next(),
+            PeerState::Probing(_) | PeerState::Snapshot { .. } => peer.next_index,
+            PeerState::Replicating(_) => peer.match_index.next(),
         };
         peer.congestion = CongestionWindow::new();
-        peer.probe(next, core.now);
+        peer.probe(next_index, core.now);
         let cause = ProbeCause::Connection;
-        core.emit(Event::PeerProbed { peer: peer.id, next, cause });
+        core.emit(Event::PeerProbed { peer: peer.id, next_index, cause });
     }
 
     /// Probes a peer that replies to heartbeats but has stopped acknowledging appends. The appends
     /// may be lost, or the link or disk may just be slow. The probe therefore follows the last
     /// append, and entries are resent only if the peer rejects it.
-    pub(crate) fn maybe_probe_behind_appends(&mut self, core: &mut Core, place: usize) {
-        let peer = &mut self.peers[place];
-        let Flow::Replicating(window) = &peer.flow else { return };
+    pub(crate) fn maybe_probe_behind_appends(&mut self, core: &mut Core, slot: usize) {
+        let peer = &mut self.peers[slot];
+        let PeerState::Replicating(window) = &peer.state else { return };
         let Some(oldest_at) = window.oldest_at() else { return };
         let config = &core.config;
-        let patience = (config.heartbeat_interval * 2).max(config.election_timeout_min / 2);
-        if core.now.since(oldest_at.max(peer.advanced_at)) < patience {
+        let timeout = (config.heartbeat_interval * 2).max(config.election_timeout_min / 2);
+        if core.now.since(oldest_at.max(peer.advanced_at)) < timeout {
             return;
         }
-        let next = peer.next;
-        peer.probe(next, core.now);
+        let next_index = peer.next_index;
+        peer.probe(next_index, core.now);
         let cause = ProbeCause::NoProgress;
-        core.emit(Event::PeerProbed { peer: peer.id, next, cause });
+        core.emit(Event::PeerProbed { peer: peer.id, next_index, cause });
     }
 }

@@ -14,7 +14,7 @@ pub const MEMBERS_MAX: usize = 63;
 
 /// A requested membership.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Target {
+pub struct MembershipChange {
     /// All voters after the change.
     pub voters: BTreeSet<NodeId>,
     /// All learners after the change.
@@ -23,7 +23,7 @@ pub struct Target {
     pub expected: Option<Index>,
 }
 
-impl Target {
+impl MembershipChange {
     /// Validates the request, independently of the current membership.
     pub(crate) fn check(&self) -> Result<(), ChangeError> {
         let Self { voters, learners, expected: _ } = self;
@@ -58,7 +58,7 @@ pub enum ChangeError {
     /// may be unknown.
     TermNotCommitted,
     /// An earlier change is still in progress.
-    UnderWay {
+    InProgress {
         /// The index of the earlier change.
         index: Index,
     },
@@ -123,7 +123,7 @@ impl fmt::Display for ChangeError {
             Self::TermNotCommitted => {
                 write!(f, "the new leader has not committed an entry yet; retry later")
             }
-            Self::UnderWay { index } => write!(
+            Self::InProgress { index } => write!(
                 f,
                 "the membership change at index {index} is still in progress; retry later"
             ),

@@ -17,7 +17,7 @@ use crate::types::{EntryId, Index, Term};
 /// - The last start is at or before `last`.
 /// - `starts` is empty exactly if `last` is the base.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Trail {
+pub(crate) struct LogTerms {
     /// The last compacted entry, or `EntryId::ZERO` if the log is complete.
     base: EntryId,
     /// The first entry of each term in the log.
@@ -26,7 +26,7 @@ pub(crate) struct Trail {
     last: Index,
 }
 
-impl Trail {
+impl LogTerms {
     /// Creates an empty log that starts after `base`.
     pub(crate) const fn after(base: EntryId) -> Self {
         Self { base, starts: Vec::new(), last: base.index }
@@ -143,7 +143,7 @@ impl Trail {
 
     /// Returns the first index in `runs` that is missing from this log or conflicts with it (same
     /// index, different term). `runs` starts after `previous`. Entries up to the base are skipped.
-    pub(crate) fn first_missing(&self, previous: Index, runs: &[Run]) -> Option<Index> {
+    pub(crate) fn find_conflict(&self, previous: Index, runs: &[Run]) -> Option<Index> {
         let mut next = previous.next();
         for run in runs {
             let end = next.plus(run.count).previous();
@@ -161,7 +161,7 @@ impl Trail {
     }
 
     /// Returns whether the invariants hold.
-    pub(crate) fn is_sound(&self) -> bool {
+    pub(crate) fn is_valid(&self) -> bool {
         let starts_rise = self.starts.is_sorted_by(|a, b| a.index < b.index && a.term < b.term);
         let ends_match = match (self.starts.first(), self.starts.last()) {
             (Some(first), Some(last)) => {
@@ -198,13 +198,13 @@ mod tests {
     use crate::rng::Rng;
     use alloc::vec;
 
-    fn trail_of(terms: &[u64]) -> Trail {
-        let mut trail = Trail::default();
+    fn log_of(terms: &[u64]) -> LogTerms {
+        let mut log_terms = LogTerms::default();
         for &term in terms {
-            trail.append(Term::new(term), 1);
+            log_terms.append(Term::new(term), 1);
         }
-        assert!(trail.is_sound());
-        trail
+        assert!(log_terms.is_valid());
+        log_terms
     }
 
     fn runs_of(terms: &[u64]) -> Vec<Run> {
@@ -223,19 +223,19 @@ mod tests {
     }
 
     #[test]
-    fn an_empty_trail_ends_before_the_first_entry() {
-        let trail = Trail::default();
-        assert_eq!(trail.last(), EntryId::ZERO);
-        assert_eq!(trail.term_at(at(0)), Some(Term::ZERO));
-        assert_eq!(trail.term_at(at(1)), None);
-        assert_eq!(trail.last_at_or_below(at(9), Term::new(9)), Some(EntryId::ZERO));
-        assert!(trail.is_sound());
+    fn an_empty_log_ends_before_the_first_entry() {
+        let log_terms = LogTerms::default();
+        assert_eq!(log_terms.last(), EntryId::ZERO);
+        assert_eq!(log_terms.term_at(at(0)), Some(Term::ZERO));
+        assert_eq!(log_terms.term_at(at(1)), None);
+        assert_eq!(log_terms.last_at_or_below(at(9), Term::new(9)), Some(EntryId::ZERO));
+        assert!(log_terms.is_valid());
     }
 
     #[test]
-    fn the_hint_skips_terms_above_the_asked_one() {
-        let trail = trail_of(&[1, 1, 4, 4, 6]);
-        let hint = |index, term| trail.last_at_or_below(at(index), Term::new(term));
+    fn the_hint_skips_higher_terms() {
+        let log_terms = log_of(&[1, 1, 4, 4, 6]);
+        let hint = |index, term| log_terms.last_at_or_below(at(index), Term::new(term));
         assert_eq!(hint(5, 6), Some(EntryId::new(Term::new(6), at(5))));
         assert_eq!(hint(5, 5), Some(EntryId::new(Term::new(4), at(4))));
         assert_eq!(hint(9, 3), Some(EntryId::new(Term::new(1), at(2))));
@@ -245,75 +245,75 @@ mod tests {
 
     #[test]
     fn truncation_to_a_boundary_forgets_the_run() {
-        let mut trail = trail_of(&[1, 1, 4, 4, 6]);
-        trail.truncate(at(4));
-        assert_eq!(trail, trail_of(&[1, 1, 4, 4]));
-        trail.truncate(at(0));
-        assert_eq!(trail, Trail::default());
+        let mut log_terms = log_of(&[1, 1, 4, 4, 6]);
+        log_terms.truncate(at(4));
+        assert_eq!(log_terms, log_of(&[1, 1, 4, 4]));
+        log_terms.truncate(at(0));
+        assert_eq!(log_terms, LogTerms::default());
     }
 
     #[test]
-    fn a_trail_that_is_cut_knows_nothing_of_what_was_before() {
-        let mut trail = trail_of(&[1, 1, 4, 4, 6]);
-        trail.compact(EntryId::new(Term::new(4), at(3)));
-        assert!(trail.is_sound());
-        assert_eq!(trail.base(), EntryId::new(Term::new(4), at(3)));
-        assert_eq!((trail.term_at(at(2)), trail.term_at(at(3))), (None, Some(Term::new(4))));
-        assert_eq!(trail.last_at_or_below(at(5), Term::new(3)), None, "before the base");
-        assert_eq!(trail.last_at_or_below(at(5), Term::new(5)), Some(trail.entry(at(4))));
-        assert_eq!(trail.first_missing(at(0), &runs_of(&[1, 1, 4, 4, 6])), None);
-        assert_eq!(trail.first_missing(at(0), &runs_of(&[1, 1, 4, 5])), Some(at(4)));
-        trail.compact(EntryId::new(Term::new(6), at(5)));
-        assert_eq!(trail, Trail::after(EntryId::new(Term::new(6), at(5))));
-        trail.append(Term::new(6), 2);
-        assert!(trail.is_sound());
-        assert_eq!(trail.runs(at(6), at(7)), runs_of(&[6, 6]));
+    fn compaction_discards_earlier_terms() {
+        let mut log_terms = log_of(&[1, 1, 4, 4, 6]);
+        log_terms.compact(EntryId::new(Term::new(4), at(3)));
+        assert!(log_terms.is_valid());
+        assert_eq!(log_terms.base(), EntryId::new(Term::new(4), at(3)));
+        assert_eq!((log_terms.term_at(at(2)), log_terms.term_at(at(3))), (None, Some(Term::new(4))));
+        assert_eq!(log_terms.last_at_or_below(at(5), Term::new(3)), None, "before the base");
+        assert_eq!(log_terms.last_at_or_below(at(5), Term::new(5)), Some(log_terms.entry(at(4))));
+        assert_eq!(log_terms.find_conflict(at(0), &runs_of(&[1, 1, 4, 4, 6])), None);
+        assert_eq!(log_terms.find_conflict(at(0), &runs_of(&[1, 1, 4, 5])), Some(at(4)));
+        log_terms.compact(EntryId::new(Term::new(6), at(5)));
+        assert_eq!(log_terms, LogTerms::after(EntryId::new(Term::new(6), at(5))));
+        log_terms.append(Term::new(6), 2);
+        assert!(log_terms.is_valid());
+        assert_eq!(log_terms.runs(at(6), at(7)), runs_of(&[6, 6]));
     }
 
     #[test]
     fn random_operations_equal_a_plain_list_of_terms() {
         for seed in 0..200 {
             let mut rng = Rng::new(seed);
-            let mut trail = Trail::default();
+            let mut log_terms = LogTerms::default();
             let mut model: Vec<u64> = vec![];
             for _ in 0..40 {
-                let (base, end) = (trail.base().index.value(), trail.last_index().value());
+                let (base, end) = (log_terms.base().index.value(), log_terms.last_index().value());
                 let between = |random: u64| base + random % (end - base + 1);
                 if rng.next().is_multiple_of(4) {
                     let last = between(rng.next());
-                    trail.truncate(at(last));
+                    log_terms.truncate(at(last));
                     model.truncate(usize::try_from(last).unwrap());
                 } else if rng.next().is_multiple_of(8) {
-                    trail.compact(trail.entry(at(between(rng.next()))));
+                    log_terms.compact(log_terms.entry(at(between(rng.next()))));
                 } else {
                     let term = model.last().copied().unwrap_or(1) + rng.next() % 2;
                     let count = 1 + rng.next() % 3;
-                    trail.append(Term::new(term), count);
+                    log_terms.append(Term::new(term), count);
                     model.extend((0..count).map(|_| term));
                 }
-                compare(&trail, &model, &mut rng);
+                compare(&log_terms, &model, &mut rng);
             }
         }
     }
 
     /// Compares every query of `log_terms` with a plain list of terms.
-    fn compare(trail: &Trail, model: &[u64], rng: &mut Rng) {
-        assert!(trail.is_sound());
+    fn compare(log_terms: &LogTerms, model: &[u64], rng: &mut Rng) {
+        assert!(log_terms.is_valid());
         let last = u64::try_from(model.len()).unwrap();
-        assert_eq!(trail.last().index, at(last));
-        let base = trail.base().index.value();
+        assert_eq!(log_terms.last().index, at(last));
+        let base = log_terms.base().index.value();
         let term = |index: u64| match index {
             0 => Some(0),
             _ => model.get(usize::try_from(index - 1).unwrap()).copied(),
         };
         for index in 0..=last + 1 {
             let expected = term(index).filter(|_| base <= index);
-            assert_eq!(trail.term_at(at(index)), expected.map(Term::new));
+            assert_eq!(log_terms.term_at(at(index)), expected.map(Term::new));
         }
         let first = base + 1 + rng.next() % last.max(1);
         if first <= last {
             let from = usize::try_from(first - 1).unwrap();
-            assert_eq!(trail.runs(at(first), at(last)), runs_of(&model[from..]));
+            assert_eq!(log_terms.runs(at(first), at(last)), runs_of(&model[from..]));
         }
         // Some other log that shares a prefix with this one.
         let shared = rng.next() % (last + 1);
@@ -324,10 +324,10 @@ mod tests {
         let missing =
             other.iter().zip(1..).find(|&(&t, index)| base < index && term(index) != Some(t));
         let missing = missing.map(|(_, index)| at(index));
-        assert_eq!(trail.first_missing(Index::ZERO, &runs_of(&other)), missing);
+        assert_eq!(log_terms.find_conflict(Index::ZERO, &runs_of(&other)), missing);
         let (index, above) = (rng.next() % (last + 2), rng.next() % 12);
         let hint = (base..=index.min(last)).rev().find(|&i| term(i).unwrap() <= above);
         let hint = hint.map(|i| EntryId::new(Term::new(term(i).unwrap()), at(i)));
-        assert_eq!(trail.last_at_or_below(at(index), Term::new(above)), hint);
+        assert_eq!(log_terms.last_at_or_below(at(index), Term::new(above)), hint);
     }
 }

@@ -21,13 +21,13 @@ pub(crate) struct Transfer {
     /// The time at which the transfer is aborted.
     until: Instant,
     /// The send time of the last `TimeoutNow`.
-    told_at: Option<Instant>,
+    sent_at: Option<Instant>,
 }
 
 impl Transfer {
     /// Returns the time at which to resend `TimeoutNow` or to abort.
     pub(crate) fn deadline(&self, core: &Core) -> Instant {
-        let again = self.told_at.map(|told_at| told_at.after(core.config.heartbeat_interval));
+        let again = self.sent_at.map(|sent_at| sent_at.after(core.config.heartbeat_interval));
         again.map_or(self.until, |again| again.min(self.until))
     }
 }
@@ -51,31 +51,31 @@ impl Leader {
             None => self
                 .transferring()
                 .or_else(|| self.best_successor(core))
-                .ok_or(TransferError::NobodyElse)?,
+                .ok_or(TransferError::NoSuccessor)?,
         };
         match self.transferring() {
-            Some(other) if other != to => return Err(TransferError::UnderWay { to: other }),
+            Some(other) if other != to => return Err(TransferError::InProgress { to: other }),
             Some(_) => return Ok(to),
             None if to == core.id() => return Ok(to),
             None => {}
         }
         let until = core.now.after(core.config.election_timeout_min);
-        self.transfer = Some(Transfer { to, until, told_at: None });
+        self.transfer = Some(Transfer { to, until, sent_at: None });
         // Release the lease first, because the successor's election ignores lease promises.
-        self.lease_use = LeaseUse::GivenUp;
+        self.lease_use = LeaseUse::Released;
         core.emit(Event::TransferBegan { to });
-        self.go_on_with_transfer(core);
+        self.continue_transfer(core);
         Ok(to)
     }
 
     /// Sends `TimeoutNow` once per heartbeat interval after the successor has caught up. Aborts the
     /// transfer at its deadline.
-    pub(crate) fn go_on_with_transfer(&mut self, core: &mut Core) {
+    pub(crate) fn continue_transfer(&mut self, core: &mut Core) {
         let Some(transfer) = self.transfer else { return };
-        let Transfer { to, until, told_at } = transfer;
+        let Transfer { to, until, sent_at } = transfer;
         // Also abort if a membership change has removed the successor's vote.
-        let place = self.place(to).filter(|_| core.membership().incoming.contains(&to));
-        let Some(place) = place.filter(|_| core.now < until) else {
+        let slot = self.slot(to).filter(|_| core.membership().incoming.contains(&to));
+        let Some(slot) = slot.filter(|_| core.now < until) else {
             self.transfer = None;
             core.emit(Event::TransferFailed { to });
             if core.membership().is_joint() {
@@ -84,24 +84,24 @@ impl Leader {
             }
             return;
         };
-        if self.peers[place].matched < core.trail.last_index() {
+        if self.peers[slot].match_index < core.log_terms.last_index() {
             return;
         }
         let interval = core.config.heartbeat_interval;
-        let is_told = told_at.is_some_and(|told_at| core.now.since(told_at) < interval);
-        if !is_told {
-            self.transfer = Some(Transfer { told_at: Some(core.now), ..transfer });
+        let is_sent = sent_at.is_some_and(|sent_at| core.now.since(sent_at) < interval);
+        if !is_sent {
+            self.transfer = Some(Transfer { sent_at: Some(core.now), ..transfer });
             core.send(to, Message::TimeoutNow);
         }
     }
 
     /// Returns the recently active voter with the highest `match_index`.
     fn best_successor(&self, core: &Core) -> Option<NodeId> {
-        let lately = core.config.election_timeout_min;
+        let timeout = core.config.election_timeout_min;
         let heard = self.peers.iter().filter(|peer| {
             // Skip voters that are leaving, because they would have to transfer leadership again.
-            core.membership().incoming.contains(&peer.id) && core.now.since(peer.heard_at) < lately
+            core.membership().incoming.contains(&peer.id) && core.now.since(peer.heard_at) < timeout
         });
-        heard.max_by_key(|peer| (peer.matched, peer.heard_at)).map(|peer| peer.id)
+        heard.max_by_key(|peer| (peer.match_index, peer.heard_at)).map(|peer| peer.id)
     }
 }

@@ -165,13 +165,13 @@ impl Instant {
 
     /// Returns the instant `since_epoch` after the caller's epoch.
     #[must_use]
-    pub const fn new(since_origin: Duration) -> Self {
-        Self(since_origin)
+    pub const fn new(since_epoch: Duration) -> Self {
+        Self(since_epoch)
     }
 
     /// Returns the time since the caller's epoch.
     #[must_use]
-    pub const fn since_origin(self) -> Duration {
+    pub const fn since_epoch(self) -> Duration {
         self.0
     }
 

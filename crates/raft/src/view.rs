@@ -2,7 +2,7 @@
 
 use alloc::vec::Vec;
 
-use crate::progress::{Flow, Progress};
+use crate::progress::{PeerState, Progress};
 use crate::raft::{Raft, Role};
 use crate::types::{Index, Instant, NodeId};
 
@@ -21,11 +21,11 @@ pub struct PeerView {
     /// The peer's id.
     pub id: NodeId,
     /// The highest index known to be replicated and durable on the peer.
-    pub matched: Index,
+    pub match_index: Index,
     /// The index of the next entry to send.
-    pub next: Index,
+    pub next_index: Index,
     /// The replication state.
-    pub flow: FlowName,
+    pub state: ReplicationState,
     /// The time of the peer's last message.
     pub heard_at: Instant,
     /// The time at which `match_index` or `state` last changed.
@@ -34,7 +34,7 @@ pub struct PeerView {
 
 /// The mode in which a leader sends appends to a peer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum FlowName {
+pub enum ReplicationState {
     /// The leader sends one append at a time until it finds the match index.
     Probing,
     /// The leader pipelines appends.
@@ -68,16 +68,16 @@ impl Raft {
 }
 
 fn view(peer: &Progress) -> PeerView {
-    let flow = match peer.flow {
-        Flow::Probing(_) => FlowName::Probing,
-        Flow::Replicating(_) => FlowName::Replicating,
-        Flow::Snapshot { .. } => FlowName::Snapshot,
+    let state = match peer.state {
+        PeerState::Probing(_) => ReplicationState::Probing,
+        PeerState::Replicating(_) => ReplicationState::Replicating,
+        PeerState::Snapshot { .. } => ReplicationState::Snapshot,
     };
     PeerView {
         id: peer.id,
-        matched: peer.matched,
-        next: peer.next,
-        flow,
+        match_index: peer.match_index,
+        next_index: peer.next_index,
+        state,
         heard_at: peer.heard_at,
         advanced_at: peer.advanced_at,
     }

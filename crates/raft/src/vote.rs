@@ -4,7 +4,7 @@
 //! that must not block an election.
 
 use crate::event::{Event, Refusal};
-use crate::message::{Message, Verdict};
+use crate::message::{Message, VoteResult};
 use crate::raft::{Raft, Role, Transition};
 use crate::ready::HardState;
 use crate::types::{EntryId, NodeId, Term};
@@ -23,8 +23,8 @@ impl Raft {
             None => Event::PreVoteGranted { candidate: from },
             Some(reason) => Event::PreVoteRefused { candidate: from, reason },
         });
-        let reply = Message::PreVoteReply { asked: term.next(), granted };
-        if refusal.is_none() && self.core.is_leap(term) {
+        let reply = Message::PreVoteReply { next_term: term.next(), granted };
+        if refusal.is_none() && self.core.is_large_jump(term) {
             self.adopt_higher_term(from, term);
             self.core.send(from, reply);
             return;
@@ -41,7 +41,7 @@ impl Raft {
     pub(crate) fn on_vote(&mut self, from: NodeId, term: Term, last: EntryId, by_transfer: bool) {
         if !by_transfer && let Some(reason) = self.refuse_for_leader(from) {
             self.core.emit(Event::VoteRefused { candidate: from, reason });
-            self.core.send(from, Message::VoteReply { granted: Verdict::Refused });
+            self.core.send(from, Message::VoteReply { granted: VoteResult::Refused });
             return;
         }
         self.adopt_higher_term(from, term);
@@ -49,7 +49,7 @@ impl Raft {
         let refusal = self.refuse_for_vote(from).or_else(|| self.refuse_for_log(from, last));
         if let Some(reason) = refusal {
             self.core.emit(Event::VoteRefused { candidate: from, reason });
-            self.core.send(from, Message::VoteReply { granted: Verdict::Refused });
+            self.core.send(from, Message::VoteReply { granted: VoteResult::Refused });
             return;
         }
         self.grant_vote(from, term);
@@ -59,7 +59,7 @@ impl Raft {
     fn grant_vote(&mut self, candidate: NodeId, term: Term) {
         // A pre-candidate abandons its pre-vote. A follower keeps its state, including any known
         // leader.
-        self.perform(match &self.role {
+        self.apply_transition(match &self.role {
             Role::Follower(_) => Transition::Stay,
             Role::PreCandidate(_) => Transition::Follow { term, leader: None },
             Role::Candidate(_) | Role::Leader(_) => {
@@ -67,8 +67,8 @@ impl Raft {
             }
         });
         let core = &mut self.core;
-        if core.hard_state.vote.is_none() {
-            core.set_hard_state(HardState { term, vote: Some(candidate) });
+        if core.hard_state.voted_for.is_none() {
+            core.set_hard_state(HardState { term, voted_for: Some(candidate) });
         }
         core.emit(Event::VoteGranted { candidate, term });
         let Role::Follower(follower) = &mut self.role else {
@@ -76,9 +76,9 @@ impl Raft {
         };
         if core.can_campaign() {
             // Granting a vote resets the election timer (§5.2).
-            follower.election_due = core.draw_candidacy_due();
+            follower.election_due = core.random_candidacy_deadline();
         }
-        follower.vote_owed = Some(candidate);
+        follower.pending_vote = Some(candidate);
         if core.is_hard_state_durable() {
             // The request is a duplicate, and the vote is already durable.
             follower.on_persisted(core);
@@ -88,12 +88,12 @@ impl Raft {
     /// Refuses other candidates while a leader is active or may hold a lease. The leader itself is
     /// exempt, because its request shows that it has stepped down.
     fn refuse_for_leader(&self, from: NodeId) -> Option<Refusal> {
-        self.refuse_for_living_leader(from).or_else(|| self.core.refuse_for_promise(from))
+        self.refuse_for_active_leader(from).or_else(|| self.core.refuse_for_promise(from))
     }
 
-    fn refuse_for_living_leader(&self, from: NodeId) -> Option<Refusal> {
+    fn refuse_for_active_leader(&self, from: NodeId) -> Option<Refusal> {
         let leader = match &self.role {
-            Role::Follower(follower) => follower.living_leader(&self.core)?,
+            Role::Follower(follower) => follower.active_leader(&self.core)?,
             // This member is campaigning itself, so it has no active leader.
             Role::PreCandidate(_) | Role::Candidate(_) => return None,
             // A leader that lost its quorum steps down on its own.
@@ -104,25 +104,25 @@ impl Raft {
 
     /// Refuses unless `voted_for` is empty or is this candidate: one vote per term (§5.2).
     fn refuse_for_vote(&self, from: NodeId) -> Option<Refusal> {
-        let candidate = self.core.hard_state.vote?;
+        let candidate = self.core.hard_state.voted_for?;
         (candidate != from).then_some(Refusal::VotedFor { candidate })
     }
 
     /// Refuses a candidate whose log is less up-to-date, comparing the last term and then the last
     /// index (§5.4.1). A founder advertises no entry, and only members with blank logs vote for it.
     fn refuse_for_log(&self, from: NodeId, theirs: EntryId) -> Option<Refusal> {
-        let (core, ours) = (&self.core, self.core.trail.last());
+        let (core, ours) = (&self.core, self.core.log_terms.last());
         if theirs == EntryId::ZERO && core.is_blank() {
-            let is_founder = core.founders.is_voter(core.seat(from));
+            let is_founder = core.founders.is_voter(core.voter_id(from));
             return (!is_founder).then_some(Refusal::NotAFounder);
         }
         (theirs < ours).then_some(Refusal::LogBehind { theirs, ours })
     }
 
-    const fn verdict(&self, refusal: Option<Refusal>) -> Verdict {
+    const fn verdict(&self, refusal: Option<Refusal>) -> VoteResult {
         match refusal {
-            None => Verdict::Granted,
-            Some(_) => Verdict::Refused,
+            None => VoteResult::Granted,
+            Some(_) => VoteResult::Refused,
         }
     }
 }

@@ -5,7 +5,7 @@ mod rig;
 use std::time::Duration;
 
 use quorate_raft::{
-    Append, ChangeError, Input, Membership, Message, RoleName, Run, Standing, TransferError,
+    Append, ChangeError, Input, MemberKind, Membership, Message, RoleName, Run, TransferError,
 };
 
 use rig::{Cluster, entry, index, node, target, term};
@@ -31,7 +31,7 @@ fn membership(cluster: &Cluster, id: u64) -> &Membership {
 }
 
 /// Delivers all messages from one member to another, and persists the receiver's writes.
-fn bring(cluster: &mut Cluster, from: u64, to: u64) {
+fn deliver_all(cluster: &mut Cluster, from: u64, to: u64) {
     let fits = |packet: &&rig::Packet| {
         packet.envelope.from == node(from) && packet.envelope.to == node(to)
     };
@@ -45,12 +45,12 @@ fn bring(cluster: &mut Cluster, from: u64, to: u64) {
 
 /// A server always uses the latest configuration in its log, committed or not.
 #[test]
-fn section_6_a_configuration_counts_from_its_append_on() {
+fn section_6_a_configuration_applies_once_appended() {
     let mut cluster = cluster(3, 1);
     cluster.change(node(1), &target(&[1, 2, 4], &[3])).expect("a change");
     let joint = Membership { learners_next: [node(3)].into(), ..joint(&[1, 2, 4], &[1, 2, 3]) };
     assert_eq!(membership(&cluster, 1), &joint, "in effect before it is durable");
-    bring(&mut cluster, 1, 2);
+    deliver_all(&mut cluster, 1, 2);
     assert_eq!(membership(&cluster, 2), &joint);
     assert_eq!(membership(&cluster, 3).outgoing, [].into(), "it has not heard of it yet");
     cluster.settle();
@@ -59,8 +59,8 @@ fn section_6_a_configuration_counts_from_its_append_on() {
         assert_eq!(membership(&cluster, id), &after, "at {id}");
         assert!(!cluster.raft(node(id)).is_change_pending(), "at {id}");
     }
-    assert_eq!(cluster.raft(node(3)).standing(), Standing::Learner);
-    assert_eq!(cluster.raft(node(4)).standing(), Standing::Voter);
+    assert_eq!(cluster.raft(node(3)).member_kind(), MemberKind::Learner);
+    assert_eq!(cluster.raft(node(4)).member_kind(), MemberKind::Voter);
 }
 
 fn joint(incoming: &[u64], outgoing: &[u64]) -> Membership {
@@ -78,7 +78,7 @@ fn section_6_separate_majorities_elect() {
         cluster.change(node(1), &target(&[1, 4, 5], &[])).expect("a change");
         // All members have the joint entry, but none knows that it is committed.
         for id in 2..=5 {
-            bring(&mut cluster, 1, id);
+            deliver_all(&mut cluster, 1, id);
         }
         cluster.drop_packets(|_| true);
         for id in 1..=5 {
@@ -100,42 +100,42 @@ fn section_6_separate_majorities_elect() {
 /// The final entry is appended only after the joint entry is committed. The old and the new
 /// configuration therefore never decide independently.
 #[test]
-fn section_6_the_end_is_not_placed_before_the_joint_entry_is_committed() {
+fn section_6_the_final_entry_waits_for_the_joint_commit() {
     let mut cluster = cluster(3, 2);
     let joint_at = cluster.change(node(1), &target(&[1, 4, 5], &[])).expect("a change").index;
     cluster.persist(node(1), 9);
     for id in [4, 5] {
-        bring(&mut cluster, 1, id);
-        bring(&mut cluster, id, 1);
+        deliver_all(&mut cluster, 1, id);
+        deliver_all(&mut cluster, id, 1);
     }
     assert_eq!(cluster.raft(node(1)).last().index, joint_at, "only one of the old half has it");
-    bring(&mut cluster, 1, 2);
-    bring(&mut cluster, 2, 1);
-    assert_eq!(cluster.raft(node(1)).commit(), joint_at);
+    deliver_all(&mut cluster, 1, 2);
+    deliver_all(&mut cluster, 2, 1);
+    assert_eq!(cluster.raft(node(1)).commit_index(), joint_at);
     assert_eq!(cluster.raft(node(1)).last().index, joint_at.next(), "one final entry");
     assert_eq!(membership(&cluster, 1), &voters(&[1, 4, 5]));
 }
 
 /// New servers join as non-voting members first, so that they do not hold up commits.
 #[test]
-fn section_6_nobody_votes_who_has_not_caught_up() {
+fn section_6_new_voters_must_catch_up_first() {
     let mut cluster = cluster(3, 0);
     let spare = cluster.add_spares(1, 1)[0];
     cluster.start(spare);
-    let wish = target(&[1, 2, 3, 4], &[]);
-    let refused = cluster.change(node(1), &wish);
-    assert_eq!(refused, Err(ChangeError::NotALearner { member: spare }));
+    let change = target(&[1, 2, 3, 4], &[]);
+    let rejected = cluster.change(node(1), &change);
+    assert_eq!(rejected, Err(ChangeError::NotALearner { member: spare }));
     cluster.change(node(1), &target(&[1, 2, 3], &[4])).expect("a learner");
     // The others have the entry, the learner has nothing.
     for id in [2, 3] {
-        bring(&mut cluster, 1, id);
+        deliver_all(&mut cluster, 1, id);
         cluster.persist(node(1), 9);
-        bring(&mut cluster, id, 1);
+        deliver_all(&mut cluster, id, 1);
     }
-    let refused = cluster.change(node(1), &wish);
-    assert_eq!(refused, Err(ChangeError::Silent { member: spare }));
+    let rejected = cluster.change(node(1), &change);
+    assert_eq!(rejected, Err(ChangeError::Silent { member: spare }));
     cluster.settle();
-    cluster.change(node(1), &wish).expect("it has caught up");
+    cluster.change(node(1), &change).expect("it has caught up");
     cluster.settle();
     assert_eq!(membership(&cluster, 4), &voters(&[1, 2, 3, 4]));
     assert!(cluster.is_waiting(spare), "a voter has an election timer");
@@ -150,33 +150,33 @@ fn section_6_a_learner_proves_itself_to_each_leader() {
     cluster.propose(node(1), 300);
     cluster.settle();
     cluster.elect(2);
-    let wish = target(&[1, 2, 3, 4], &[]);
-    let refused = cluster.change(node(2), &wish);
-    assert_eq!(refused, Err(ChangeError::Silent { member: node(4) }));
+    let change = target(&[1, 2, 3, 4], &[]);
+    let rejected = cluster.change(node(2), &change);
+    assert_eq!(rejected, Err(ChangeError::Silent { member: node(4) }));
     cluster.cut.clear();
     cluster.input(node(2), Input::Connected(node(4)));
     // One rejection, then 100 entries. The learner lacks few entries, but has none of this term.
     for _ in 0..2 {
-        bring(&mut cluster, 2, 4);
-        bring(&mut cluster, 4, 2);
+        deliver_all(&mut cluster, 2, 4);
+        deliver_all(&mut cluster, 4, 2);
     }
-    let refused = cluster.change(node(2), &wish);
-    assert_eq!(refused, Err(ChangeError::Lagging { member: node(4), missing: 201 }));
+    let rejected = cluster.change(node(2), &change);
+    assert_eq!(rejected, Err(ChangeError::Lagging { member: node(4), missing: 201 }));
     cluster.settle();
     cluster.partition(&[vec![node(1), node(2), node(3)], vec![node(4)]]);
     cluster.advance(Duration::from_millis(1000));
-    let refused = cluster.change(node(2), &wish);
-    assert_eq!(refused, Err(ChangeError::Silent { member: node(4) }));
+    let rejected = cluster.change(node(2), &change);
+    assert_eq!(rejected, Err(ChangeError::Silent { member: node(4) }));
     cluster.propose(node(2), 5000);
     cluster.settle();
     cluster.cut.clear();
     cluster.input(node(2), Input::Connected(node(4)));
-    bring(&mut cluster, 2, 4);
-    bring(&mut cluster, 4, 2);
-    let refused = cluster.change(node(2), &wish);
-    assert!(matches!(refused, Err(ChangeError::Lagging { .. })), "{refused:?}");
+    deliver_all(&mut cluster, 2, 4);
+    deliver_all(&mut cluster, 4, 2);
+    let rejected = cluster.change(node(2), &change);
+    assert!(matches!(rejected, Err(ChangeError::Lagging { .. })), "{rejected:?}");
     cluster.settle();
-    cluster.change(node(2), &wish).expect("the learner has caught up");
+    cluster.change(node(2), &change).expect("the learner has caught up");
 }
 
 /// A leader outside the new configuration excludes itself from the quorum, and steps down once that
@@ -187,21 +187,21 @@ fn section_6_a_removed_leader_does_not_count_itself() {
     cluster.change(node(1), &target(&[2, 3], &[])).expect("a change");
     cluster.persist(node(1), 9);
     for id in [2, 3] {
-        bring(&mut cluster, 1, id);
-        bring(&mut cluster, id, 1);
+        deliver_all(&mut cluster, 1, id);
+        deliver_all(&mut cluster, id, 1);
     }
     let end = cluster.raft(node(1)).last().index;
     assert_eq!(membership(&cluster, 1), &voters(&[2, 3]));
-    assert_eq!(cluster.raft(node(1)).standing(), Standing::Stranger);
+    assert_eq!(cluster.raft(node(1)).member_kind(), MemberKind::NonMember);
     cluster.persist(node(1), 9);
-    bring(&mut cluster, 1, 2);
-    bring(&mut cluster, 2, 1);
-    assert!(cluster.raft(node(1)).commit() < end, "it and one of the two voters have it");
+    deliver_all(&mut cluster, 1, 2);
+    deliver_all(&mut cluster, 2, 1);
+    assert!(cluster.raft(node(1)).commit_index() < end, "it and one of the two voters have it");
     cluster.input(node(1), Input::Timeout);
     assert!(cluster.raft(node(1)).is_leader(), "until that configuration is committed");
-    bring(&mut cluster, 1, 3);
-    bring(&mut cluster, 3, 1);
-    assert_eq!(cluster.raft(node(1)).commit(), end);
+    deliver_all(&mut cluster, 1, 3);
+    deliver_all(&mut cluster, 3, 1);
+    assert_eq!(cluster.raft(node(1)).commit_index(), end);
     assert!(cluster.raft(node(1)).transferring().is_some(), "a transfer has started");
     cluster.advance(Duration::from_millis(200));
     assert_eq!(cluster.raft(node(1)).role(), RoleName::Follower);
@@ -210,18 +210,18 @@ fn section_6_a_removed_leader_does_not_count_itself() {
     assert_ne!(leader, node(1));
     assert!(cluster.propose(leader, 1));
     cluster.settle();
-    assert_eq!(cluster.raft(leader).commit(), cluster.raft(leader).last().index);
+    assert_eq!(cluster.raft(leader).commit_index(), cluster.raft(leader).last().index);
 }
 
 /// A removed leader also excludes itself from check-quorum.
 #[test]
-fn section_6_a_removed_leader_does_not_hear_itself() {
+fn section_6_check_quorum_excludes_a_removed_leader() {
     let mut cluster = cluster(3, 0);
     cluster.change(node(1), &target(&[2, 3], &[])).expect("a change");
     cluster.persist(node(1), 9);
     for id in [2, 3] {
-        bring(&mut cluster, 1, id);
-        bring(&mut cluster, id, 1);
+        deliver_all(&mut cluster, 1, id);
+        deliver_all(&mut cluster, id, 1);
     }
     assert_eq!(membership(&cluster, 1), &voters(&[2, 3]));
     cluster.crash(node(3), 9);
@@ -254,14 +254,14 @@ fn section_6_a_voter_that_is_behind_blocks_nobody() {
     cluster.partition(&[(1..=5).map(node).collect(), vec![node(6)]]);
     cluster.advance(Duration::from_secs(2));
     assert_eq!(membership(&cluster, 4), &voters(&[4, 5, 6]));
-    assert_eq!(cluster.raft(node(6)).standing(), Standing::Learner, "as far as it knows");
+    assert_eq!(cluster.raft(node(6)).member_kind(), MemberKind::Learner, "as far as it knows");
     for id in [1, 2, 3, 5] {
         cluster.crash(node(id), 0);
     }
     cluster.cut.clear();
     cluster.advance(Duration::from_secs(5));
     assert_eq!(cluster.leader(), Some(node(4)));
-    assert_eq!(cluster.raft(node(6)).standing(), Standing::Voter);
+    assert_eq!(cluster.raft(node(6)).member_kind(), MemberKind::Voter);
 }
 
 /// If the leader crashes at any point of a change, a new leader is elected and completes or reverts
@@ -300,12 +300,12 @@ fn section_6_a_change_ends_whenever_the_leader_dies() {
 #[test]
 fn thesis_4_timers_follow_the_membership() {
     let mut cluster = cluster(3, 1);
-    let append = |of: u64, members: Option<Membership>, commit: u64| {
+    let append = |of: u64, members: Option<Membership>, commit_index: u64| {
         Message::Append(Append {
             previous: entry(1, 1),
             runs: vec![Run { term: term(of), count: 1 }],
             memberships: members.into_iter().map(|members| (index(2), members)).collect(),
-            commit: index(commit),
+            commit_index: index(commit_index),
         })
     };
     assert!(!cluster.is_waiting(node(4)));
@@ -322,7 +322,7 @@ fn thesis_4_timers_follow_the_membership() {
 
 /// Leadership is never transferred to a non-voter, or to a voter that is about to lose its vote.
 #[test]
-fn thesis_3_10_leadership_goes_to_those_who_keep_their_vote() {
+fn thesis_3_10_the_successor_must_remain_a_voter() {
     let mut cluster = cluster(3, 0);
     cluster.change(node(1), &target(&[1, 2], &[3])).expect("a change");
     let raft = cluster.member(node(1)).raft.as_mut().expect("it runs");
@@ -334,7 +334,7 @@ fn thesis_3_10_leadership_goes_to_those_who_keep_their_vote() {
     let leader = cluster.leader().expect("a leader exists");
     cluster.forge(leader.value(), 3, cluster.raft(leader).term().value(), Message::TimeoutNow);
     assert_eq!(cluster.raft(node(3)).role(), RoleName::Follower);
-    assert_eq!(cluster.raft(node(3)).standing(), Standing::Learner);
+    assert_eq!(cluster.raft(node(3)).member_kind(), MemberKind::Learner);
 }
 
 /// A change that would leave no reachable quorum is rejected. This also holds right after an
@@ -345,9 +345,9 @@ fn a_change_that_would_stop_the_cluster_is_refused() {
     cluster.crash(node(3), 0);
     cluster.transfer(node(1), Some(node(2)));
     cluster.settle();
-    let wish = target(&[2, 3], &[]);
-    assert_eq!(cluster.change(node(2), &wish), Err(ChangeError::QuorumUnreachable));
+    let change = target(&[2, 3], &[]);
+    assert_eq!(cluster.change(node(2), &change), Err(ChangeError::QuorumUnreachable));
     cluster.start(node(3));
     cluster.advance(Duration::from_millis(200));
-    cluster.change(node(2), &wish).expect("member 3 is reachable again");
+    cluster.change(node(2), &change).expect("member 3 is reachable again");
 }

@@ -17,14 +17,14 @@ fn survivor() -> Raft {
         runs: vec![Run { term: term(1), count: 3 }],
         memberships: vec![(Index::ZERO, Membership::of_voters([1, 2, 3].map(node)))],
         founders: Membership::default(),
-        commit: index(3),
+        commit_index: index(3),
     };
     Raft::new(config(node(1), 7), restored, Instant::default()).expect("the state is valid")
 }
 
 /// Returns the violation that the survivor reports for an append of term 2. Checks that the append
 /// changes nothing.
-fn complaint(append: Append) -> Misbehaviour {
+fn violation(append: Append) -> Misbehaviour {
     let message = Message::Append(append);
     let envelope = Envelope { from: node(2), to: node(1), term: term(2), message };
     let mut survivor = survivor();
@@ -43,19 +43,19 @@ fn complaint(append: Append) -> Misbehaviour {
 /// The other two members lost their disks and started a new history. The survivor keeps its
 /// committed entries.
 #[test]
-fn a_survivor_does_not_follow_those_who_began_anew() {
+fn a_leader_with_a_diverged_history_is_ignored() {
     let (runs, memberships) = (vec![Run { term: term(2), count: 1 }], vec![]);
-    let first = Append { previous: EntryId::ZERO, runs, memberships, commit: index(0) };
-    assert_eq!(complaint(first), Misbehaviour::CommittedContradicted { index: index(1) });
+    let first = Append { previous: EntryId::ZERO, runs, memberships, commit_index: index(0) };
+    assert_eq!(violation(first), Misbehaviour::CommittedContradicted { index: index(1) });
     let (runs, memberships) = (vec![], vec![]);
-    let later = Append { previous: entry(2, 2), runs, memberships, commit: index(2) };
-    assert_eq!(complaint(later), Misbehaviour::CommittedContradicted { index: index(2) });
+    let later = Append { previous: entry(2, 2), runs, memberships, commit_index: index(2) };
+    assert_eq!(violation(later), Misbehaviour::CommittedContradicted { index: index(2) });
 }
 
 /// A member with a new history leads, and the survivor receives its heartbeats. A read that this
 /// leader confirms would return the old history.
 #[test]
-fn a_survivor_serves_no_read_on_the_word_of_those_who_began_anew() {
+fn a_leader_with_a_diverged_history_confirms_no_read() {
     let (mut survivor, now) = (survivor(), Instant::default());
     let ticket = survivor.read(now);
     let mut hear = |message| {
@@ -67,10 +67,10 @@ fn a_survivor_serves_no_read_on_the_word_of_those_who_began_anew() {
             survivor.step(now, Input::Persisted(write.receipt));
         }
     };
-    let heartbeat = Message::Heartbeat { commit: index(0), round: 0, sent_at: now };
+    let heartbeat = Message::Heartbeat { commit_index: index(0), round: 0, sent_at: now };
     hear(heartbeat.clone());
     let (runs, memberships) = (vec![Run { term: term(2), count: 1 }], vec![]);
-    let append = Append { previous: EntryId::ZERO, runs, memberships, commit: index(1) };
+    let append = Append { previous: EntryId::ZERO, runs, memberships, commit_index: index(1) };
     hear(Message::Append(append));
     hear(heartbeat);
     hear(Message::ReadIndexReply { ticket, index: index(1) });
@@ -86,11 +86,11 @@ fn a_log_that_cannot_have_the_committed_entries_is_refused() {
         runs: vec![Run { term: term(5), count: 2 }],
         memberships: vec![(Index::ZERO, Membership::of_voters([1, 2, 3].map(node)))],
         founders: Membership::default(),
-        commit: index(11),
+        commit_index: index(11),
     };
     let append = |previous, runs: &[(u64, u64)]| {
         let runs = runs.iter().map(|&(of, count)| Run { term: term(of), count }).collect();
-        Message::Append(Append { previous, runs, memberships: vec![], commit: index(0) })
+        Message::Append(Append { previous, runs, memberships: vec![], commit_index: index(0) })
     };
     for (message, at) in [
         (append(entry(20, 3), &[]), 11),

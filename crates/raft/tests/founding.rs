@@ -9,8 +9,8 @@ use quorate_raft::{
     EntryId, Envelope, Index, Input, LeaseConfig, Membership, Message, NodeId, Term,
 };
 
-use rig::dice::{Dice, Seed};
 use rig::member::Member;
+use rig::rng::{Rng, Seed};
 use rig::{Cluster, config, node, target};
 
 fn ms(duration: u64) -> Duration {
@@ -35,7 +35,7 @@ fn cut(cluster: &mut Cluster, one: NodeId, other: NodeId) {
     }
 }
 
-fn mend(cluster: &mut Cluster, one: NodeId, other: NodeId) {
+fn reconnect(cluster: &mut Cluster, one: NodeId, other: NodeId) {
     let link = (node(one.value()), node(other.value()));
     cluster.cut.remove(&link);
     cluster.cut.remove(&(link.1, link.0));
@@ -44,9 +44,9 @@ fn mend(cluster: &mut Cluster, one: NodeId, other: NodeId) {
 /// Two of three founders must not acknowledge anything. If one of them lost its disk, it and the
 /// third founder could not detect the existing cluster.
 #[test]
-fn nothing_is_founded_before_all_founders_are_there() {
+fn founding_waits_for_all_founders() {
     let mut cluster = Cluster::blank(3, 1);
-    let [first, second, third] = [1, 2, 3].map(|number| cluster.present(number));
+    let [first, second, third] = [1, 2, 3].map(|number| cluster.current_id(number));
     cluster.start(first);
     cluster.start(second);
     cluster.advance(ms(3_600_000));
@@ -67,7 +67,7 @@ fn nothing_is_founded_before_all_founders_are_there() {
 /// All founders lost their disks, but a member that joined later has the data. Founding the cluster
 /// again would discard that data.
 #[test]
-fn nothing_is_founded_once_a_later_member_calls() {
+fn a_message_from_a_later_member_aborts_founding() {
     let mut cluster = Cluster::blank(3, 1);
     cluster.start_all();
     let last = EntryId::new(Term::new(4), Index::new(9));
@@ -109,7 +109,7 @@ fn an_interrupted_founding_is_repeated() {
         let mut cluster = Cluster::blank(3, lost);
         cluster.start_all();
         elect_founder(&mut cluster);
-        let next = cluster.lose(cluster.present(lost));
+        let next = cluster.lose(cluster.current_id(lost));
         cluster.start(next);
         cluster.advance(ms(20_000));
         let leader = cluster.leader().expect("a cluster is founded");
@@ -124,12 +124,12 @@ fn an_interrupted_founding_is_repeated() {
 #[test]
 fn founders_vote_for_founders_only() {
     let mut cluster = Cluster::blank(3, 1);
-    let stranger = node(4).in_directory(1);
-    let mut member = Member::new(config(stranger, 4), Membership::default());
+    let outsider = node(4).in_directory(1);
+    let mut member = Member::new(config(outsider, 4), Membership::default());
     member.founders = Membership::of_voters([1, 2, 4].map(node));
-    cluster.members.insert(stranger, member);
+    cluster.members.insert(outsider, member);
     for number in [1, 2, 4] {
-        cluster.start(cluster.present(number));
+        cluster.start(cluster.current_id(number));
     }
     cluster.advance(ms(10_000));
     assert_eq!(cluster.leader(), None);
@@ -137,7 +137,7 @@ fn founders_vote_for_founders_only() {
 
 /// A leader cannot propose or transfer leadership until all founders have the founding entry.
 #[test]
-fn a_founder_only_founds() {
+fn founding_blocks_proposals_and_transfers() {
     let mut cluster = Cluster::blank(3, 1);
     cluster.start_all();
     let leader = elect_founder(&mut cluster);
@@ -243,13 +243,13 @@ fn an_election_outlives_the_disk_of_a_voter() {
     for id in [next, late, last] {
         cut(&mut cluster, candidate, id);
     }
-    mend(&mut cluster, leader, voter);
-    mend(&mut cluster, leader, late);
+    reconnect(&mut cluster, leader, voter);
+    reconnect(&mut cluster, leader, late);
     cluster.settle();
     cut(&mut cluster, leader, late);
     cluster.propose(leader, 3);
     cluster.settle();
-    mend(&mut cluster, candidate, late);
+    reconnect(&mut cluster, candidate, late);
     cluster.deliver(slow);
     cluster.persist(late, 9);
     cluster.settle();
@@ -257,7 +257,7 @@ fn an_election_outlives_the_disk_of_a_voter() {
 
 /// Totals over the runs of [`survive`].
 #[derive(Debug, Default)]
-struct Achieved {
+struct Totals {
     committed: usize,
     lost: usize,
     /// Data directories that were lost before the cluster was founded.
@@ -274,7 +274,7 @@ struct Losses {
 impl Losses {
     /// Updates `missing` and returns whether any directory may be lost, which holds until a founder
     /// has stored something. After that, only a minority may be missing at a time.
-    fn follow(&mut self, cluster: &Cluster) -> bool {
+    fn update(&mut self, cluster: &Cluster) -> bool {
         let is_stored = |packet: &rig::Packet| {
             matches!(packet.envelope.message, Message::AppendAccepted { .. })
         };
@@ -286,7 +286,7 @@ impl Losses {
         let Some(leader) = cluster.leader() else { return is_free };
         let raft = cluster.raft(leader);
         if is_free || !raft.is_change_pending() {
-            let is_voter = |number: u64| raft.membership().is_voter(cluster.present(number));
+            let is_voter = |number: u64| raft.membership().is_voter(cluster.current_id(number));
             if is_free {
                 self.missing = (1..=self.founders).filter(|number| !is_voter(*number)).collect();
             } else {
@@ -307,22 +307,22 @@ fn replace(cluster: &mut Cluster, founders: u64) {
     let Some(leader) = cluster.leader() else { return };
     let membership = cluster.raft(leader).membership().clone();
     for number in 1..=founders {
-        let present = cluster.present(number);
-        if membership.is_voter(present) {
+        let current_id = cluster.current_id(number);
+        if membership.is_voter(current_id) {
             continue;
         }
-        let mut wish = target(&[], &[]);
-        wish.voters.clone_from(&membership.incoming);
-        wish.learners.clone_from(&membership.learners);
-        if wish.learners.remove(&present) {
-            wish.voters.retain(|id| id.value() != number);
-            wish.voters.insert(present);
+        let mut change = target(&[], &[]);
+        change.voters.clone_from(&membership.incoming);
+        change.learners.clone_from(&membership.learners);
+        if change.learners.remove(&current_id) {
+            change.voters.retain(|id| id.value() != number);
+            change.voters.insert(current_id);
         } else {
-            wish.learners.retain(|id| id.value() != number);
-            wish.learners.insert(present);
+            change.learners.retain(|id| id.value() != number);
+            change.learners.insert(current_id);
         }
         // If the change is rejected, the next call retries it.
-        if cluster.change(leader, &wish).is_ok() {
+        if cluster.change(leader, &change).is_ok() {
             return;
         }
     }
@@ -330,20 +330,20 @@ fn replace(cluster: &mut Cluster, founders: u64) {
 
 /// Runs founders that start late and lose data directories at random. Checks that no acknowledged
 /// entry is lost and that all founders end up as voters.
-fn survive(founders: u64, seed: u64, achieved: &mut Achieved) {
+fn survive(founders: u64, seed: u64, totals: &mut Totals) {
     let guard = Seed(seed);
-    let mut dice = Dice(seed.wrapping_mul(7919) + founders);
+    let mut rng = Rng(seed.wrapping_mul(7919) + founders);
     let mut cluster = Cluster::blank(founders, seed);
     let mut losses = Losses { missing: BTreeSet::new(), founders };
-    let rare = [1, 2, 8][dice.roll(3)];
+    let rare = [1, 2, 8][rng.below(3)];
     for _ in 0..1200 {
-        let number = dice.count(usize::try_from(founders).expect("few"));
-        let id = cluster.present(number);
-        let is_free = losses.follow(&cluster);
-        match dice.roll(100) {
+        let number = rng.count(usize::try_from(founders).expect("few"));
+        let id = cluster.current_id(number);
+        let is_free = losses.update(&cluster);
+        match rng.below(100) {
             0..55 if !cluster.network.is_empty() => {
-                let at = dice.roll(cluster.network.len().min(6));
-                if dice.roll(8) == 0 {
+                let at = rng.below(cluster.network.len().min(6));
+                if rng.below(8) == 0 {
                     // Duplicate the message. The copy may arrive much later.
                     let late = cluster.network[at].clone();
                     cluster.network.push(late);
@@ -351,7 +351,7 @@ fn survive(founders: u64, seed: u64, achieved: &mut Achieved) {
                 cluster.deliver_at(at);
             }
             0..75 if cluster.is_up(id) => {
-                let count = 1 + dice.roll(3);
+                let count = 1 + rng.below(3);
                 cluster.persist(id, count);
             }
             75..88 => {
@@ -366,12 +366,12 @@ fn survive(founders: u64, seed: u64, achieved: &mut Achieved) {
             91..94 => replace(&mut cluster, founders),
             94 if cluster.is_up(id) => cluster.crash(id, 0),
             95 | 96 if !cluster.is_up(id) => cluster.start(id),
-            97.. if dice.roll(if is_free { 40 } else { rare }) == 0
+            97.. if rng.below(if is_free { 40 } else { rare }) == 0
                 && losses.may_lose(number, is_free) =>
             {
                 losses.missing.insert(number);
-                achieved.lost += 1;
-                achieved.lost_early += usize::from(is_free);
+                totals.lost += 1;
+                totals.lost_early += usize::from(is_free);
                 cluster.lose(id);
             }
             _ => {}
@@ -380,7 +380,7 @@ fn survive(founders: u64, seed: u64, achieved: &mut Achieved) {
     let end = cluster.now.after(Duration::from_mins(2));
     while cluster.now < end {
         for number in 1..=founders {
-            let id = cluster.present(number);
+            let id = cluster.current_id(number);
             if !cluster.is_up(id) {
                 cluster.start(id);
             }
@@ -392,9 +392,9 @@ fn survive(founders: u64, seed: u64, achieved: &mut Achieved) {
         cluster.settle();
         let raft = cluster.raft(leader);
         let is_whole =
-            (1..=founders).all(|number| raft.membership().is_voter(cluster.present(number)));
-        if is_whole && !raft.is_change_pending() && raft.commit() == raft.last().index {
-            achieved.committed += cluster.checker.committed.len();
+            (1..=founders).all(|number| raft.membership().is_voter(cluster.current_id(number)));
+        if is_whole && !raft.is_change_pending() && raft.commit_index() == raft.last().index {
+            totals.committed += cluster.checker.committed.len();
             drop(guard);
             return;
         }
@@ -404,13 +404,13 @@ fn survive(founders: u64, seed: u64, achieved: &mut Achieved) {
 
 #[test]
 fn lost_disks_cost_no_entry_and_no_member() {
-    let mut achieved = Achieved::default();
+    let mut totals = Totals::default();
     for seed in 0..1000 {
-        survive(3, seed, &mut achieved);
+        survive(3, seed, &mut totals);
     }
     for seed in 0..300 {
-        survive(5, seed, &mut achieved);
+        survive(5, seed, &mut totals);
     }
-    assert!(5000 < achieved.committed, "{achieved:?}");
-    assert!(2000 < achieved.lost && 100 < achieved.lost_early, "{achieved:?}");
+    assert!(5000 < totals.committed, "{totals:?}");
+    assert!(2000 < totals.lost && 100 < totals.lost_early, "{totals:?}");
 }

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use quorate_raft::{Input, Instant, LeaseConfig, NodeId};
 
-use rig::dice::{Dice, Seed};
+use rig::rng::{Rng, Seed};
 use rig::{Cluster, node};
 
 /// The lease duration, which is most of the one-second election timeout.
@@ -23,14 +23,14 @@ enum Clocks {
     /// Clock rates differ by at most this number of thousandths.
     Drift(usize),
     /// Clocks jump forwards, by at most a tenth of the lease duration during any promise.
-    Leap,
+    JumpForward,
     /// Clocks jump backwards by up to half a second.
-    Fall,
+    JumpBack,
 }
 
 /// Totals over all runs, used to check that the test exercised the cluster.
 #[derive(Debug, Default)]
-struct Achieved {
+struct Totals {
     committed: usize,
     served: u64,
     by_lease: u64,
@@ -41,13 +41,13 @@ struct Achieved {
 
 struct World {
     cluster: Cluster,
-    dice: Dice,
+    rng: Rng,
     all: Vec<NodeId>,
     clocks: Clocks,
     /// The percentage of messages that are lost.
     loss: usize,
     /// The time of the last forward clock jump.
-    leapt_at: Instant,
+    jumped_at: Instant,
     by_lease: u64,
 }
 
@@ -57,18 +57,18 @@ fn milliseconds(count: u64) -> Duration {
 
 impl World {
     fn new(voters: u64, seed: u64, clocks: Clocks, lease: LeaseConfig) -> Self {
-        let mut dice = Dice(seed.wrapping_mul(104_729) + voters);
+        let mut rng = Rng(seed.wrapping_mul(104_729) + voters);
         let mut cluster = Cluster::tuned(voters, seed, |config| config.lease = Some(lease));
         let all: Vec<NodeId> = (1..=voters).map(node).collect();
         if let Clocks::Drift(apart) = clocks {
             for &id in &all {
-                let rate = 1000 + dice.count(apart + 1) - 1;
+                let rate = 1000 + rng.count(apart + 1) - 1;
                 cluster.member(id).clock.run_at(Instant::default(), rate);
             }
         }
-        let loss = [0, 5, 20][dice.roll(3)];
-        let leapt_at = Instant::default();
-        Self { cluster, dice, all, clocks, loss, leapt_at, by_lease: 0 }
+        let loss = [0, 5, 20][rng.below(3)];
+        let jumped_at = Instant::default();
+        Self { cluster, rng, all, clocks, loss, jumped_at, by_lease: 0 }
     }
 
     /// Starts a read and records whether a lease confirmed it immediately.
@@ -82,18 +82,18 @@ impl World {
     /// Advances the time. Most timers fire, most writes complete and most messages arrive. The
     /// other messages are delayed or lost.
     fn pass(&mut self) {
-        let duration = milliseconds(self.dice.count(30));
+        let duration = milliseconds(self.rng.count(30));
         self.cluster.now = self.cluster.now.after(duration);
         for id in self.cluster.up() {
-            if self.dice.roll(8) != 0 {
+            if self.rng.below(8) != 0 {
                 self.cluster.input(id, Input::Timeout);
             }
-            if self.dice.roll(4) != 0 {
+            if self.rng.below(4) != 0 {
                 self.cluster.persist(id, 9);
             }
         }
         for packet in std::mem::take(&mut self.cluster.network) {
-            match self.dice.roll(100) {
+            match self.rng.below(100) {
                 percent if percent < self.loss => {}
                 percent if percent < 75 => self.cluster.deliver(packet),
                 _ => self.cluster.network.push(packet),
@@ -102,18 +102,18 @@ impl World {
     }
 
     fn disturb_a_clock(&mut self) {
-        let (id, now) = (self.dice.pick(&self.all), self.cluster.now);
+        let (id, now) = (self.rng.pick(&self.all), self.cluster.now);
         match self.clocks {
             Clocks::Drift(_) => {}
-            Clocks::Leap if DURATION * 2 < now.since(self.leapt_at) => {
-                self.leapt_at = now;
-                let ahead = milliseconds(self.dice.count(80));
-                self.cluster.member(id).clock.leap(now, ahead);
+            Clocks::JumpForward if DURATION * 2 < now.since(self.jumped_at) => {
+                self.jumped_at = now;
+                let ahead = milliseconds(self.rng.count(80));
+                self.cluster.member(id).clock.jump_forward(now, ahead);
             }
-            Clocks::Leap => {}
-            Clocks::Fall => {
-                let back = milliseconds(self.dice.count(500));
-                self.cluster.member(id).clock.fall(now, back);
+            Clocks::JumpForward => {}
+            Clocks::JumpBack => {
+                let back = milliseconds(self.rng.count(500));
+                self.cluster.member(id).clock.jump_back(now, back);
             }
         }
     }
@@ -121,8 +121,8 @@ impl World {
     /// Advances the time and runs one random action.
     fn step(&mut self) {
         self.pass();
-        let id = self.dice.pick(&self.all);
-        match self.dice.roll(100) {
+        let id = self.rng.pick(&self.all);
+        match self.rng.below(100) {
             0..20 => {
                 let id = self.cluster.leader().unwrap_or(id);
                 self.cluster.propose(id, 1);
@@ -131,7 +131,7 @@ impl World {
             40..43 => self.isolate_a_leader(),
             43 if self.cluster.is_up(id) => self.cluster.crash(id, 1),
             44..54 if !self.cluster.is_up(id) => self.cluster.start(id),
-            54 => self.hand_over(id),
+            54 => self.transfer(id),
             55..58 => self.disturb_a_clock(),
             58..68 => self.cluster.cut.clear(),
             68 => self.disconnect(id),
@@ -139,7 +139,7 @@ impl World {
         }
     }
 
-    fn hand_over(&mut self, id: NodeId) {
+    fn transfer(&mut self, id: NodeId) {
         if let Some(leader) = self.cluster.leader() {
             self.cluster.transfer(leader, (leader != id).then_some(id));
         }
@@ -166,7 +166,7 @@ impl World {
         }
         for _ in 0..80 {
             self.pass();
-            match self.dice.roll(8) {
+            match self.rng.below(8) {
                 0 => {
                     let newest = self.cluster.leader().unwrap_or(leader);
                     self.cluster.propose(newest, 1);
@@ -179,7 +179,7 @@ impl World {
     }
 }
 
-fn run(seed: u64, clocks: Clocks, lease: LeaseConfig, tolerant: bool, achieved: &mut Achieved) {
+fn run(seed: u64, clocks: Clocks, lease: LeaseConfig, tolerant: bool, totals: &mut Totals) {
     let guard = Seed(seed);
     let voters = [3, 3, 5][usize::try_from(seed % 3).expect("small")];
     let mut world = World::new(voters, seed, clocks, lease);
@@ -188,14 +188,14 @@ fn run(seed: u64, clocks: Clocks, lease: LeaseConfig, tolerant: bool, achieved: 
         world.step();
     }
     let checker = &world.cluster.checker;
-    achieved.committed += checker.committed.len();
-    achieved.served += checker.served;
-    achieved.by_lease += world.by_lease;
+    totals.committed += checker.committed.len();
+    totals.served += checker.served;
+    totals.by_lease += world.by_lease;
     if checker.stale.is_some_and(|stale| 0 < stale) {
-        achieved.stale.push(seed);
+        totals.stale.push(seed);
     }
     let newest = world.cluster.up().into_iter().map(|id| world.cluster.raft(id).term().value());
-    achieved.terms += newest.max().unwrap_or(0);
+    totals.terms += newest.max().unwrap_or(0);
     drop(guard);
 }
 
@@ -205,23 +205,23 @@ fn lease(clock_drift_max: u32) -> LeaseConfig {
 
 #[test]
 fn reads_are_linearizable_while_clocks_keep_the_bound() {
-    for clocks in [Clocks::Drift(100), Clocks::Leap, Clocks::Fall] {
-        let mut achieved = Achieved::default();
+    for clocks in [Clocks::Drift(100), Clocks::JumpForward, Clocks::JumpBack] {
+        let mut totals = Totals::default();
         for seed in 0..60 {
-            run(seed, clocks, lease(100), false, &mut achieved);
+            run(seed, clocks, lease(100), false, &mut totals);
         }
-        assert!(800 < achieved.committed, "{clocks:?}: {achieved:?}");
-        assert!(500 < achieved.by_lease, "{clocks:?}: {achieved:?}");
-        assert!(120 < achieved.terms, "{clocks:?}: {achieved:?}");
+        assert!(800 < totals.committed, "{clocks:?}: {totals:?}");
+        assert!(500 < totals.by_lease, "{clocks:?}: {totals:?}");
+        assert!(120 < totals.terms, "{clocks:?}: {totals:?}");
     }
 }
 
 /// The same faults with clocks that drift by more than is configured.
 #[test]
 fn the_bound_is_needed() {
-    let mut achieved = Achieved::default();
+    let mut totals = Totals::default();
     for seed in 0..60 {
-        run(seed, Clocks::Drift(1000), lease(10), true, &mut achieved);
+        run(seed, Clocks::Drift(1000), lease(10), true, &mut totals);
     }
-    assert!(!achieved.stale.is_empty(), "{achieved:?}");
+    assert!(!totals.stale.is_empty(), "{totals:?}");
 }

@@ -6,7 +6,7 @@ mod rig;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use quorate_raft::{Envelope, Input, Instant, Message, NodeId, Verdict};
+use quorate_raft::{Envelope, Input, Instant, Message, NodeId, VoteResult};
 
 use rig::{Cluster, Packet, node, term};
 
@@ -28,7 +28,7 @@ struct Slow {
     /// The latency of each member's writes, which run sequentially.
     writes: BTreeMap<NodeId, Duration>,
     /// The messages in flight, ordered by arrival time.
-    arrivals: Vec<(Instant, Packet)>,
+    in_flight: Vec<(Instant, Packet)>,
     /// The completion time of each member's oldest write.
     durable_at: BTreeMap<NodeId, Instant>,
 }
@@ -43,7 +43,7 @@ impl Slow {
             free_at: BTreeMap::new(),
             entries: BTreeMap::new(),
             writes,
-            arrivals: Vec::new(),
+            in_flight: Vec::new(),
             durable_at: BTreeMap::new(),
         };
         slow.collect();
@@ -55,8 +55,8 @@ impl Slow {
         let now = self.cluster.now;
         for packet in std::mem::take(&mut self.cluster.network) {
             let arrival = self.delivered_at(&packet).after(self.latency);
-            let place = self.arrivals.partition_point(|&(at, _)| at <= arrival);
-            self.arrivals.insert(place, (arrival, packet));
+            let position = self.in_flight.partition_point(|&(at, _)| at <= arrival);
+            self.in_flight.insert(position, (arrival, packet));
         }
         for id in self.cluster.up() {
             if self.cluster.members[&id].queue.is_empty() {
@@ -84,7 +84,7 @@ impl Slow {
 
     /// Runs the next event. Returns `false` if no event is due before `end`.
     fn step(&mut self, end: Instant) -> bool {
-        let arrival = self.arrivals.first().map(|&(at, _)| at);
+        let arrival = self.in_flight.first().map(|&(at, _)| at);
         let durable = self.durable_at.iter().map(|(&id, &at)| (at, id)).min();
         let deadline = self.cluster.next_deadline();
         let due = [arrival, durable.map(|(at, _)| at), deadline.map(|(at, _)| at)];
@@ -97,7 +97,7 @@ impl Slow {
             self.durable_at.remove(&id);
             self.cluster.persist(id, 1);
         } else if arrival == Some(next) {
-            let (_, packet) = self.arrivals.remove(0);
+            let (_, packet) = self.in_flight.remove(0);
             self.cluster.deliver(packet);
         } else if let Some((_, id)) = deadline {
             self.cluster.input(id, Input::Timeout);
@@ -165,7 +165,7 @@ fn elections(latency: Duration, write: Duration) -> [Duration; 2] {
 /// On a slow network, fast elections back off early enough to beat plain Raft. `plain` is the
 /// election time of plain Raft, in milliseconds.
 #[test]
-fn haste_gives_way_to_a_slow_network() {
+fn fast_elections_back_off_on_a_slow_network() {
     for (latency, plain) in [(75, 1_500), (100, 1_600), (150, 1_800)] {
         let [median, slowest] = elections(ms(latency), ms(1));
         assert!(median < ms(plain), "{latency} ms: half of them took {median:?} or more");
@@ -175,7 +175,7 @@ fn haste_gives_way_to_a_slow_network() {
 
 /// Fast elections also back off if votes wait for slow disks.
 #[test]
-fn haste_gives_way_to_slow_disks() {
+fn fast_elections_back_off_with_slow_disks() {
     for (write, plain) in [(100, 1_400), (300, 1_800), (900, 12_000)] {
         let [median, slowest] = elections(ms(1), ms(write));
         assert!(median < ms(plain), "{write} ms: half of them took {median:?} or more");
@@ -186,15 +186,15 @@ fn haste_gives_way_to_slow_disks() {
 /// Unanswered pre-votes back off to about one round per election timeout. Any reply or new
 /// connection resets the backoff.
 #[test]
-fn a_member_without_peers_asks_seldom_until_it_is_connected() {
+fn unanswered_pre_votes_back_off_until_a_peer_connects() {
     let mut cluster = Cluster::new(3, 1);
     cluster.crash(node(2), 0);
     cluster.crash(node(3), 0);
     let end = cluster.now.after(ms(60_000));
-    let mut asked = 0;
+    let mut requests = 0;
     while cluster.raft(node(1)).deadline() < end {
         cluster.time_out(node(1));
-        asked += cluster.network.len();
+        requests += cluster.network.len();
         assert!(
             cluster
                 .network
@@ -203,9 +203,9 @@ fn a_member_without_peers_asks_seldom_until_it_is_connected() {
         );
         cluster.network.clear();
     }
-    assert!((100..250).contains(&asked), "two peers were asked {asked} times in a minute");
-    let (asked, granted) = (term(1), Verdict::Refused);
-    cluster.forge(2, 1, 0, Message::PreVoteReply { asked, granted });
+    assert!((100..250).contains(&requests), "two peers were asked {requests} times in a minute");
+    let (next_term, granted) = (term(1), VoteResult::Refused);
+    cluster.forge(2, 1, 0, Message::PreVoteReply { next_term, granted });
     cluster.time_out(node(1));
     let wait = cluster.raft(node(1)).deadline().since(cluster.now);
     assert!(wait <= ms(100), "answered, it waits {wait:?}");
@@ -213,9 +213,9 @@ fn a_member_without_peers_asks_seldom_until_it_is_connected() {
         cluster.time_out(node(1));
     }
     cluster.input(node(1), Input::Connected(node(2)));
-    for patience in [ms(25), ms(100)] {
+    for wait_max in [ms(25), ms(100)] {
         let wait = cluster.raft(node(1)).deadline().since(cluster.now);
-        assert!(wait <= patience, "connected, it waits {wait:?}");
+        assert!(wait <= wait_max, "connected, it waits {wait:?}");
         cluster.time_out(node(1));
     }
 }
@@ -244,7 +244,7 @@ fn a_slow_link_carries_each_entry_once() {
         let of_one = Duration::from_micros(entry_bytes * 1_000_000 / BANDWIDTH);
         for _ in 0..4_000 {
             let raft = slow.cluster.raft(leader);
-            let count = outstanding - raft.last().index.since(raft.commit());
+            let count = outstanding - raft.last().index.since(raft.commit_index());
             assert!(count == 0 || slow.cluster.propose(leader, count), "the leader was deposed");
             slow.collect();
             for free_at in slow.free_at.values() {
@@ -259,7 +259,7 @@ fn a_slow_link_carries_each_entry_once() {
             let sent = slow.entries[&(leader, follower)];
             assert!(sent <= raft.last().index.value(), "{sent} entries of {entry_bytes} bytes");
         }
-        let delivered = raft.commit().value() * entry_bytes;
+        let delivered = raft.commit_index().value() * entry_bytes;
         assert!(BANDWIDTH * 40 * 8 / 10 < delivered, "{delivered} bytes in 40 s");
     }
 }

@@ -8,16 +8,16 @@ mod rig;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use quorate_raft::{Input, Message, NodeId, RoleName, Target};
+use quorate_raft::{Input, MembershipChange, Message, NodeId, RoleName};
 
 use rig::checker::Checker;
-use rig::dice::{Dice, Seed};
+use rig::rng::{Rng, Seed};
 use rig::{Cluster, node};
 
 const STEPS: usize = 400;
 
 /// The faults of a run.
-struct Weather {
+struct Faults {
     /// The percentage of messages that are lost.
     loss: usize,
     /// Nonzero if members crash.
@@ -27,27 +27,27 @@ struct Weather {
     /// Nonzero if members create snapshots and compact their logs.
     snapshots: usize,
     /// A timer overtakes the messages in flight once in this number of attempts.
-    haste: usize,
+    early_timer_odds: usize,
 }
 
 /// Totals over all runs, used to check that the test exercised the cluster.
 #[derive(Debug, Default)]
-struct Achieved {
+struct Totals {
     committed: usize,
     served: u64,
     elections: u64,
     resets: u64,
     /// The number of accepted membership changes.
     changes: u64,
-    refused: u64,
+    rejected: u64,
 }
 
 /// Runs one seed with `voters` members and `spares` nodes that may be added.
-fn run(voters: u64, spares: u64, seed: u64, achieved: &mut Achieved) {
+fn run(voters: u64, spares: u64, seed: u64, totals: &mut Totals) {
     let guard = Seed(seed);
-    let mut dice = Dice(seed.wrapping_mul(7919) + voters);
-    let small = |dice: &mut Dice| u64::try_from(1 + dice.roll(4)).expect("small");
-    let (entries, bytes, window) = (small(&mut dice), small(&mut dice), 1 + dice.roll(4));
+    let mut rng = Rng(seed.wrapping_mul(7919) + voters);
+    let small = |rng: &mut Rng| u64::try_from(1 + rng.below(4)).expect("small");
+    let (entries, bytes, window) = (small(&mut rng), small(&mut rng), 1 + rng.below(4));
     // Small limits, so that appends end before the log does.
     let mut cluster = Cluster::tuned(voters, seed, |config| {
         config.append_entries_max = entries;
@@ -60,56 +60,56 @@ fn run(voters: u64, spares: u64, seed: u64, achieved: &mut Achieved) {
         cluster.start(id);
     }
     // Each seed has its own mix of faults.
-    let weather = Weather {
-        loss: [0, 5, 20][dice.roll(3)],
-        crashes: dice.roll(3),
-        partitions: dice.roll(2),
-        snapshots: dice.roll(2),
-        haste: 1 + dice.roll(8),
+    let faults = Faults {
+        loss: [0, 5, 20][rng.below(3)],
+        crashes: rng.below(3),
+        partitions: rng.below(2),
+        snapshots: rng.below(2),
+        early_timer_odds: 1 + rng.below(8),
     };
-    if dice.roll(3) != 0 {
+    if rng.below(3) != 0 {
         cluster.elect(1 + voters / 2);
     }
     for step in 0..STEPS {
-        fault_or_work(&mut cluster, &mut dice, &all, &weather);
-        if 0 < spares && dice.roll(12) == 0 {
-            change(&mut cluster, &mut dice, &all, achieved);
+        fault_or_work(&mut cluster, &mut rng, &all, &faults);
+        if 0 < spares && rng.below(12) == 0 {
+            change(&mut cluster, &mut rng, &all, totals);
         }
         if step % 16 == 0 {
             Checker::check_logs(&cluster.members);
         }
     }
-    achieved.committed += cluster.checker.committed.len();
+    totals.committed += cluster.checker.committed.len();
     heal(&mut cluster, &all);
     Checker::check_logs(&cluster.members);
-    achieved.resets += cluster.resets;
-    achieved.served += cluster.checker.served;
-    achieved.elections += cluster.raft(all[0]).term().value();
+    totals.resets += cluster.resets;
+    totals.served += cluster.checker.served;
+    totals.elections += cluster.raft(all[0]).term().value();
     drop(guard);
 }
 
 /// Runs one random action or fault.
-fn fault_or_work(cluster: &mut Cluster, dice: &mut Dice, all: &[NodeId], weather: &Weather) {
-    let id = dice.pick(all);
-    let other = dice.pick(all);
-    match dice.roll(100) {
-        0..55 if !cluster.network.is_empty() => deliver(cluster, dice, weather.loss),
+fn fault_or_work(cluster: &mut Cluster, rng: &mut Rng, all: &[NodeId], faults: &Faults) {
+    let id = rng.pick(all);
+    let other = rng.pick(all);
+    match rng.below(100) {
+        0..55 if !cluster.network.is_empty() => deliver(cluster, rng, faults.loss),
         0..76 if cluster.is_up(id) => {
-            let count = 1 + dice.roll(3);
+            let count = 1 + rng.below(3);
             cluster.persist(id, count);
         }
         76..82 => {
-            let count = u64::try_from(1 + dice.roll(4)).expect("small");
-            let id = if dice.roll(4) == 0 { id } else { cluster.leader().unwrap_or(id) };
+            let count = u64::try_from(1 + rng.below(4)).expect("small");
+            let id = if rng.below(4) == 0 { id } else { cluster.leader().unwrap_or(id) };
             cluster.propose(id, count);
         }
         82..84 => {
             cluster.read(id);
         }
-        84 if 0 < weather.partitions && dice.roll(2) == 0 => isolate_a_leader(cluster, dice, all),
-        85..91 if cluster.network.is_empty() || dice.roll(weather.haste) == 0 => {
+        84 if 0 < faults.partitions && rng.below(2) == 0 => isolate_a_leader(cluster, rng, all),
+        85..91 if cluster.network.is_empty() || rng.below(faults.early_timer_odds) == 0 => {
             // Usually fire the earliest timer; sometimes simulate a fast clock.
-            if dice.roll(6) == 0 && cluster.is_up(id) {
+            if rng.below(6) == 0 && cluster.is_up(id) {
                 if cluster.is_waiting(id) {
                     cluster.time_out(id);
                 }
@@ -117,19 +117,19 @@ fn fault_or_work(cluster: &mut Cluster, dice: &mut Dice, all: &[NodeId], weather
                 cluster.time_out(id);
             }
         }
-        91 if 0 < weather.crashes && cluster.is_up(id) => {
-            let kept = dice.roll(4);
+        91 if 0 < faults.crashes && cluster.is_up(id) => {
+            let kept = rng.below(4);
             cluster.crash(id, kept);
         }
         92..95 if !cluster.is_up(id) => cluster.start(id),
-        95 if 0 < weather.partitions => {
-            let (left, right) = all.iter().partition(|_| dice.roll(2) == 0);
+        95 if 0 < faults.partitions => {
+            let (left, right) = all.iter().partition(|_| rng.below(2) == 0);
             cluster.partition(&[left, right]);
         }
         96..98 => cluster.cut.clear(),
-        94 if 0 < weather.snapshots && cluster.is_up(id) => {
+        94 if 0 < faults.snapshots && cluster.is_up(id) => {
             let logged = cluster.members[&id].log.len();
-            let base = logged.saturating_sub(dice.roll(8));
+            let base = logged.saturating_sub(rng.below(8));
             cluster.compact(id, base);
         }
         93 => {
@@ -142,14 +142,14 @@ fn fault_or_work(cluster: &mut Cluster, dice: &mut Dice, all: &[NodeId], weather
 }
 
 /// Requests a random change that adds, removes, promotes or demotes up to three members.
-fn change(cluster: &mut Cluster, dice: &mut Dice, all: &[NodeId], achieved: &mut Achieved) {
+fn change(cluster: &mut Cluster, rng: &mut Rng, all: &[NodeId], totals: &mut Totals) {
     let Some(leader) = cluster.leader() else { return };
     let now = cluster.raft(leader).membership();
     let (mut voters, mut learners) = (now.incoming.clone(), now.learners.clone());
-    for _ in 0..1 + dice.roll(3) {
-        let id = dice.pick(all);
+    for _ in 0..1 + rng.below(3) {
+        let id = rng.pick(all);
         let (was_voter, was_learner) = (voters.remove(&id), learners.remove(&id));
-        match dice.roll(4) {
+        match rng.below(4) {
             0 => {}
             1 if was_voter => {
                 learners.insert(id);
@@ -162,16 +162,16 @@ fn change(cluster: &mut Cluster, dice: &mut Dice, all: &[NodeId], achieved: &mut
             }
         }
     }
-    let expected = (dice.roll(4) == 0).then(|| cluster.raft(leader).membership_index());
-    match cluster.change(leader, &Target { voters, learners, expected }) {
-        Ok(_) => achieved.changes += 1,
-        Err(_) => achieved.refused += 1,
+    let expected = (rng.below(4) == 0).then(|| cluster.raft(leader).membership_index());
+    match cluster.change(leader, &MembershipChange { voters, learners, expected }) {
+        Ok(_) => totals.changes += 1,
+        Err(_) => totals.rejected += 1,
     }
 }
 
 /// Isolates the leader without notifying it. It keeps receiving reads while the others elect a new
 /// leader.
-fn isolate_a_leader(cluster: &mut Cluster, dice: &mut Dice, all: &[NodeId]) {
+fn isolate_a_leader(cluster: &mut Cluster, rng: &mut Rng, all: &[NodeId]) {
     let Some(leader) = cluster.leader().filter(|_| 1 < all.len()) else { return };
     let others: Vec<NodeId> = all.iter().copied().filter(|&id| id != leader).collect();
     cluster.partition(&[vec![leader], others.clone()]);
@@ -181,8 +181,8 @@ fn isolate_a_leader(cluster: &mut Cluster, dice: &mut Dice, all: &[NodeId]) {
         }
     }
     for step in 0..80 {
-        let id = dice.pick(&others);
-        match dice.roll(4) {
+        let id = rng.pick(&others);
+        match rng.below(4) {
             0 | 1 if !cluster.network.is_empty() => cluster.deliver_at(0),
             2 if cluster.network.is_empty() && cluster.is_waiting(id) => cluster.time_out(id),
             _ => {
@@ -199,19 +199,19 @@ fn isolate_a_leader(cluster: &mut Cluster, dice: &mut Dice, all: &[NodeId]) {
 }
 
 /// Delivers, drops or duplicates a random message.
-fn deliver(cluster: &mut Cluster, dice: &mut Dice, loss: usize) {
+fn deliver(cluster: &mut Cluster, rng: &mut Rng, loss: usize) {
     // Mostly in order.
     let newest = cluster.network.len();
-    let place = if dice.roll(4) == 0 { dice.roll(newest) } else { dice.roll(newest.min(4)) };
-    match dice.roll(100) {
+    let position = if rng.below(4) == 0 { rng.below(newest) } else { rng.below(newest.min(4)) };
+    match rng.below(100) {
         percent if percent < loss => {
-            cluster.network.remove(place);
+            cluster.network.remove(position);
         }
         percent if percent < loss + 10 => {
-            let packet = cluster.network[place].clone();
+            let packet = cluster.network[position].clone();
             cluster.deliver(packet);
         }
-        _ => cluster.deliver_at(place),
+        _ => cluster.deliver_at(position),
     }
 }
 
@@ -265,7 +265,7 @@ fn is_converged(cluster: &Cluster, all: &[NodeId]) -> bool {
     members_of(cluster).into_iter().all(|id| {
         let raft = cluster.raft(id);
         raft.last() == last
-            && raft.commit() == last.index
+            && raft.commit_index() == last.index
             && raft.leader() == Some(leader)
             && raft.membership() == cluster.raft(leader).membership()
             && !raft.is_change_pending()
@@ -278,46 +278,46 @@ fn status(cluster: &Cluster, all: &[NodeId]) -> Vec<quorate_raft::Status> {
 
 #[test]
 fn three_members_survive_everything() {
-    let mut achieved = Achieved::default();
+    let mut totals = Totals::default();
     for seed in 0..1_500 {
-        run(3, 0, seed, &mut achieved);
+        run(3, 0, seed, &mut totals);
     }
-    assert!(5_000 < achieved.committed, "{achieved:?}");
-    assert!(5_000 < achieved.served, "{achieved:?}");
-    assert!(200 < achieved.resets, "{achieved:?}");
+    assert!(5_000 < totals.committed, "{totals:?}");
+    assert!(5_000 < totals.served, "{totals:?}");
+    assert!(200 < totals.resets, "{totals:?}");
 }
 
 #[test]
 fn five_members_survive_everything() {
-    let mut achieved = Achieved::default();
+    let mut totals = Totals::default();
     for seed in 0..500 {
-        run(5, 0, seed, &mut achieved);
+        run(5, 0, seed, &mut totals);
     }
-    assert!(1_000 < achieved.committed, "{achieved:?}");
-    assert!(3_000 < achieved.served, "{achieved:?}");
+    assert!(1_000 < totals.committed, "{totals:?}");
+    assert!(3_000 < totals.served, "{totals:?}");
 }
 
 #[test]
 fn even_and_single_memberships_survive_too() {
-    let mut achieved = Achieved::default();
+    let mut totals = Totals::default();
     for seed in 0..150 {
         for voters in [1, 2, 4] {
-            run(voters, 0, seed, &mut achieved);
+            run(voters, 0, seed, &mut totals);
         }
     }
-    assert!(1_000 < achieved.committed, "{achieved:?}");
+    assert!(1_000 < totals.committed, "{totals:?}");
 }
 
 #[test]
 fn memberships_change_under_faults() {
-    let mut achieved = Achieved::default();
+    let mut totals = Totals::default();
     for seed in 0..500 {
         for (voters, spares) in [(1, 3), (3, 2)] {
-            run(voters, spares, seed, &mut achieved);
+            run(voters, spares, seed, &mut totals);
         }
     }
-    assert!(3_000 < achieved.changes, "{achieved:?}");
-    assert!(3_000 < achieved.committed, "{achieved:?}");
+    assert!(3_000 < totals.changes, "{totals:?}");
+    assert!(3_000 < totals.committed, "{totals:?}");
 }
 
 /// With a latency of one millisecond, new members elect a leader long before the election timeout.
@@ -343,7 +343,7 @@ fn a_fresh_cluster_elects_within_tens_of_milliseconds() {
                 cluster.persist(id, count);
             }
         }
-        times.push(cluster.now.since_origin());
+        times.push(cluster.now.since_epoch());
     }
     times.sort_unstable();
     let (median, slowest) = (times[times.len() / 2], times[times.len() - 1]);
@@ -369,7 +369,7 @@ fn a_member_that_comes_back_disturbs_nobody() {
 
 /// An isolated leader steps down within two election timeouts.
 #[test]
-fn a_lonely_leader_steps_down() {
+fn an_isolated_leader_steps_down() {
     let mut cluster = Cluster::new(3, 5);
     cluster.elect(1);
     cluster.drop_packets(|envelope| !matches!(envelope.message, Message::Heartbeat { .. }));

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use quorate_raft::{
     Append, EntryId, HardState, Index, Input, Installed, Instant, Membership, Message, NodeId,
-    RoleName, Run, Verdict,
+    RoleName, Run, VoteResult,
 };
 
 use rig::{Cluster, entry, index, node, term};
@@ -28,16 +28,16 @@ fn with_logs(current: u64, logs: &[&[u64]]) -> Cluster {
     cluster
 }
 
-fn heartbeat(commit: u64) -> Message {
-    Message::Heartbeat { commit: index(commit), round: 0, sent_at: Instant::default() }
+fn heartbeat(committed: u64) -> Message {
+    Message::Heartbeat { commit_index: index(committed), round: 0, sent_at: Instant::default() }
 }
 
-fn commit(cluster: &Cluster, id: u64) -> u64 {
-    cluster.raft(node(id)).commit().value()
+fn committed(cluster: &Cluster, id: u64) -> u64 {
+    cluster.raft(node(id)).commit_index().value()
 }
 
 /// Returns the number of matching messages in flight.
-fn under_way(cluster: &Cluster, fits: impl Fn(&Message) -> bool) -> usize {
+fn in_flight(cluster: &Cluster, fits: impl Fn(&Message) -> bool) -> usize {
     cluster.network.iter().filter(|packet| fits(&packet.envelope.message)).count()
 }
 
@@ -52,8 +52,8 @@ fn section_5_1_a_higher_term_is_adopted_by_every_role() {
             RoleName::PreCandidate => cluster.time_out(node(1)),
             RoleName::Candidate => {
                 cluster.time_out(node(1));
-                let granted = Verdict::Granted;
-                cluster.forge(2, 1, 0, Message::PreVoteReply { asked: term(1), granted });
+                let granted = VoteResult::Granted;
+                cluster.forge(2, 1, 0, Message::PreVoteReply { next_term: term(1), granted });
             }
             RoleName::Leader => cluster.elect(1),
         }
@@ -67,12 +67,12 @@ fn section_5_1_a_higher_term_is_adopted_by_every_role() {
 
 /// A request with a stale term is rejected, and the reply carries the current term.
 #[test]
-fn section_5_1_a_stale_term_is_refused_and_told() {
+fn section_5_1_a_stale_term_is_rejected() {
     let mut cluster = with_logs(5, &[&[1], &[1], &[1]]);
     cluster.forge(2, 1, 3, heartbeat(1));
     assert_eq!(cluster.raft(node(1)).leader(), None);
     cluster.forge(2, 1, 3, Message::Vote { last: entry(9, 3), by_transfer: false });
-    assert_eq!(under_way(&cluster, |message| *message == Message::HigherTerm), 2);
+    assert_eq!(in_flight(&cluster, |message| *message == Message::HigherTerm), 2);
 }
 
 /// A follower starts an election if the leader is silent for an election timeout. It needs a
@@ -105,9 +105,9 @@ fn section_5_2_one_vote_in_a_term() {
         .iter()
         .map(|packet| (packet.envelope.to, packet.envelope.message.clone()))
         .collect();
-    let granted = Message::VoteReply { granted: Verdict::Granted };
-    let refused = Message::VoteReply { granted: Verdict::Refused };
-    let expected = [(node(1), granted.clone()), (node(3), refused), (node(1), granted)];
+    let granted = Message::VoteReply { granted: VoteResult::Granted };
+    let rejected = Message::VoteReply { granted: VoteResult::Refused };
+    let expected = [(node(1), granted.clone()), (node(3), rejected), (node(1), granted)];
     assert_eq!(answers, expected);
 }
 
@@ -117,8 +117,8 @@ fn section_5_2_one_vote_in_a_term() {
 fn section_5_2_a_candidate_yields_to_a_legitimate_leader_only() {
     let mut cluster = with_logs(4, &[&[1], &[1], &[1]]);
     cluster.time_out(node(1));
-    let granted = Verdict::Granted;
-    cluster.forge(2, 1, 4, Message::PreVoteReply { asked: term(5), granted });
+    let granted = VoteResult::Granted;
+    cluster.forge(2, 1, 4, Message::PreVoteReply { next_term: term(5), granted });
     cluster.forge(3, 1, 4, heartbeat(0));
     assert_eq!(cluster.raft(node(1)).role(), RoleName::Candidate);
     cluster.forge(3, 1, 5, heartbeat(0));
@@ -151,16 +151,16 @@ fn section_5_3_a_majority_commits_and_followers_learn_it() {
     cluster.propose(node(1), 1);
     cluster.persist(node(1), 9);
     for (follower, expected) in [(2, 1), (3, 2)] {
-        let message = Message::AppendAccepted { matched: index(2) };
-        let place = cluster.network.iter().position(|p| p.envelope.to == node(follower));
-        cluster.deliver_at(place.expect("an append"));
+        let message = Message::AppendAccepted { match_index: index(2) };
+        let position = cluster.network.iter().position(|p| p.envelope.to == node(follower));
+        cluster.deliver_at(position.expect("an append"));
         cluster.persist(node(follower), 9);
-        let place = cluster.network.iter().position(|packet| packet.envelope.message == message);
-        cluster.deliver_at(place.expect("an ack"));
-        assert_eq!(commit(&cluster, 1), expected);
+        let position = cluster.network.iter().position(|packet| packet.envelope.message == message);
+        cluster.deliver_at(position.expect("an ack"));
+        assert_eq!(committed(&cluster, 1), expected);
     }
     cluster.settle();
-    assert!((1..=5).all(|id| commit(&cluster, id) == 2));
+    assert!((1..=5).all(|id| committed(&cluster, id) == 2));
 }
 
 /// A follower rejects an append, even an empty one, if the previous entry is missing or conflicts.
@@ -169,11 +169,11 @@ fn section_5_3_the_consistency_check() {
     for previous in [entry(5, 3), entry(3, 3)] {
         let mut cluster = with_logs(3, &[&[1], &[1, 1, 2], &[1]]);
         let append =
-            Append { previous, runs: Vec::new(), memberships: Vec::new(), commit: index(3) };
+            Append { previous, runs: Vec::new(), memberships: Vec::new(), commit_index: index(3) };
         cluster.forge(1, 2, 3, Message::Append(append));
-        assert_eq!(commit(&cluster, 2), 0);
+        assert_eq!(committed(&cluster, 2), 0);
         let rejected = |message: &Message| matches!(message, Message::AppendRejected { .. });
-        assert_eq!(under_way(&cluster, rejected), 1);
+        assert_eq!(in_flight(&cluster, rejected), 1);
         assert_eq!(cluster.terms(2), [1, 1, 2]);
     }
 }
@@ -188,7 +188,7 @@ fn section_5_3_conflicts_are_overwritten_and_matches_kept() {
             previous,
             runs: runs.collect(),
             memberships: Vec::new(),
-            commit: Index::ZERO,
+            commit_index: Index::ZERO,
         })
     };
     cluster.forge(1, 2, 4, append(entry(1, 1), &[(1, 1)]));
@@ -201,24 +201,24 @@ fn section_5_3_conflicts_are_overwritten_and_matches_kept() {
 #[test]
 fn section_5_4_1_the_up_to_date_check() {
     let cases = [
-        (entry(3, 2), Verdict::Granted),
-        (entry(4, 2), Verdict::Granted),
-        (entry(2, 2), Verdict::Refused),
-        (entry(9, 1), Verdict::Refused),
-        (entry(1, 3), Verdict::Granted),
+        (entry(3, 2), VoteResult::Granted),
+        (entry(4, 2), VoteResult::Granted),
+        (entry(2, 2), VoteResult::Refused),
+        (entry(9, 1), VoteResult::Refused),
+        (entry(1, 3), VoteResult::Granted),
     ];
     for (last, granted) in cases {
         let mut cluster = with_logs(3, &[&[1], &[1, 1, 2], &[1]]);
         cluster.forge(1, 2, 4, Message::Vote { last, by_transfer: false });
         cluster.persist(node(2), 9);
         let answer = Message::VoteReply { granted };
-        assert_eq!(under_way(&cluster, |message| *message == answer), 1, "{last}");
+        assert_eq!(in_flight(&cluster, |message| *message == answer), 1, "{last}");
     }
 }
 
 /// Returns a cluster in which member 1 leads term 3 but has received no acknowledgements. Entry 2,
 /// of term 2, is on a majority.
-fn elected_unheard() -> Cluster {
+fn leader_without_acks() -> Cluster {
     let mut cluster = with_logs(2, &[&[1, 2], &[1, 2], &[1]]);
     cluster.time_out(node(1));
     // Drop all appends, so that no entry of term 3 is acknowledged.
@@ -239,13 +239,13 @@ fn elected_unheard() -> Cluster {
 /// Entries of earlier terms are never committed by counting replicas.
 #[test]
 fn section_5_4_2_only_entries_of_the_own_term_are_counted() {
-    let mut cluster = elected_unheard();
-    cluster.forge(2, 1, 3, Message::AppendRejected { refused: index(2), hint: entry(1, 1) });
+    let mut cluster = leader_without_acks();
+    cluster.forge(2, 1, 3, Message::AppendRejected { rejected: index(2), hint: entry(1, 1) });
     cluster.drop_packets(|envelope| matches!(envelope.message, Message::Append(_)));
-    cluster.forge(2, 1, 3, Message::AppendAccepted { matched: index(2) });
-    assert_eq!(commit(&cluster, 1), 0, "a majority has entry 2, of term 2");
-    cluster.forge(2, 1, 3, Message::AppendAccepted { matched: index(3) });
-    assert_eq!(commit(&cluster, 1), 3, "entry 3 is of term 3, and commits earlier entries");
+    cluster.forge(2, 1, 3, Message::AppendAccepted { match_index: index(2) });
+    assert_eq!(committed(&cluster, 1), 0, "a majority has entry 2, of term 2");
+    cluster.forge(2, 1, 3, Message::AppendAccepted { match_index: index(3) });
+    assert_eq!(committed(&cluster, 1), 3, "entry 3 is of term 3, and commits earlier entries");
 }
 
 /// Figure 7: each of the six followers converges to the log of the leader of term 8.
@@ -267,7 +267,7 @@ fn figure_7_all_six_followers_converge() {
         let mut expected = leader.to_vec();
         expected.push(8);
         assert_eq!(cluster.terms(2), expected, "follower ({name})");
-        assert_eq!(commit(&cluster, 2), 11, "follower ({name})");
+        assert_eq!(committed(&cluster, 2), 11, "follower ({name})");
     }
 }
 
@@ -331,7 +331,7 @@ fn section_5_5_repeated_messages_do_no_harm() {
     cluster.network.extend(twice);
     cluster.settle();
     assert_eq!(cluster.terms(2), [1, 1, 1, 1]);
-    assert!((1..=3).all(|id| commit(&cluster, id) == 4));
+    assert!((1..=3).all(|id| committed(&cluster, id) == 4));
 }
 
 /// A leader begins its term with an empty entry, and so learns what is committed.
@@ -340,25 +340,25 @@ fn section_8_a_new_leader_commits_an_empty_entry() {
     let mut cluster = with_logs(2, &[&[1, 2], &[1, 2], &[1, 2]]);
     cluster.elect(3);
     assert_eq!(cluster.terms(3), [1, 2, 3]);
-    assert_eq!(commit(&cluster, 3), 3);
+    assert_eq!(committed(&cluster, 3), 3);
 }
 
 /// The leader ignores acknowledgements of entries that it never sent.
 #[test]
-fn section_5_3_what_was_not_sent_is_not_acknowledged() {
+fn section_5_3_acks_of_unsent_entries_are_ignored() {
     let mut cluster = Cluster::tuned(3, 1, |config| {
         config.append_entries_max = 1;
         config.inflight_appends_max = 1;
     });
     cluster.elect(1);
     cluster.settle();
-    let before = commit(&cluster, 1);
+    let before = committed(&cluster, 1);
     cluster.propose(node(1), 5);
     cluster.persist(node(1), 9);
     for id in [2, 3] {
-        cluster.forge(id, 1, 1, Message::AppendAccepted { matched: index(before + 5) });
+        cluster.forge(id, 1, 1, Message::AppendAccepted { match_index: index(before + 5) });
     }
-    assert_eq!(commit(&cluster, 1), before);
+    assert_eq!(committed(&cluster, 1), before);
 }
 
 /// A snapshot at or below the commit index has no effect, even if its last entry is compacted.
@@ -387,15 +387,15 @@ fn section_7_an_older_snapshot_changes_nothing() {
 /// If the log has the snapshot's last entry, later entries are kept. They may have been
 /// acknowledged.
 #[test]
-fn section_7_what_follows_the_snapshot_stays() {
+fn section_7_entries_after_the_snapshot_are_kept() {
     let mut cluster = Cluster::new(3, 1);
     cluster.elect(1);
-    let before = commit(&cluster, 2);
+    let before = committed(&cluster, 2);
     let append = Message::Append(Append {
         previous: entry(1, 1),
         runs: vec![Run { term: term(1), count: 4 }],
         memberships: vec![],
-        commit: index(before),
+        commit_index: index(before),
     });
     cluster.forge(1, 2, 1, append);
     cluster.persist(node(2), 9);
@@ -404,25 +404,25 @@ fn section_7_what_follows_the_snapshot_stays() {
     let membership = member.snapshot_membership();
     let raft = member.raft.as_mut().expect("it runs");
     assert_eq!(raft.install(now, entry(3, 1), membership), Installed::Kept);
-    assert_eq!((raft.last(), raft.commit()), (entry(5, 1), index(3)));
-    assert_eq!(raft.status().durable, index(5));
+    assert_eq!((raft.last(), raft.commit_index()), (entry(5, 1), index(3)));
+    assert_eq!(raft.status().durable_index, index(5));
 }
 
 /// A leader that has lost its state machine also installs a snapshot. This commits entries that it
 /// could not have committed by counting replicas (§5.4.2).
 #[test]
 fn section_7_a_leader_learns_from_a_snapshot_what_is_committed() {
-    let mut cluster = elected_unheard();
+    let mut cluster = leader_without_acks();
     let now = cluster.now;
     let member = cluster.member(node(1));
     let membership = member.snapshot_membership();
     let raft = member.raft.as_mut().expect("it runs");
-    assert_eq!((raft.commit(), raft.last()), (index(0), entry(3, 3)));
+    assert_eq!((raft.commit_index(), raft.last()), (index(0), entry(3, 3)));
     assert_eq!(raft.install(now, entry(2, 2), membership), Installed::Kept);
-    assert_eq!((raft.commit(), raft.last()), (index(2), entry(3, 3)));
+    assert_eq!((raft.commit_index(), raft.last()), (index(2), entry(3, 3)));
     assert!(raft.is_leader());
     cluster.advance(Duration::from_millis(100));
-    assert_eq!(commit(&cluster, 1), 3);
+    assert_eq!(committed(&cluster, 1), 3);
 }
 
 /// A snapshot is not installed until its term is durable. Otherwise a crash could leave a log with
@@ -447,10 +447,13 @@ fn section_7_a_snapshot_waits_for_its_term() {
 
 /// A pre-vote reply for an earlier term is ignored.
 #[test]
-fn thesis_9_6_an_answer_to_an_earlier_question_counts_for_nothing() {
+fn thesis_9_6_a_stale_pre_vote_reply_is_ignored() {
     let mut cluster = with_logs(5, &[&[1], &[1], &[1]]);
     cluster.time_out(node(1));
-    let reply = |asked| Message::PreVoteReply { asked: term(asked), granted: Verdict::Granted };
+    let reply = |next_term| Message::PreVoteReply {
+        next_term: term(next_term),
+        granted: VoteResult::Granted,
+    };
     cluster.forge(2, 1, 4, reply(5));
     assert_eq!(cluster.raft(node(1)).role(), RoleName::PreCandidate);
     cluster.forge(2, 1, 5, reply(6));

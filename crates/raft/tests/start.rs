@@ -8,12 +8,12 @@ use std::time::Duration;
 use quorate_raft::{
     Append, Config, ConfigError, EntryId, Envelope, Event, HardState, Index, Input, Instant,
     LeaseConfig, Membership, Message, NodeId, Raft, ReadTicket, RestoreError, Restored, Run, Term,
-    Verdict,
+    VoteResult,
 };
 
 use rig::{config, entry, index, node, term};
 
-fn sound_config() -> Config {
+fn valid_config() -> Config {
     config(node(1), 7)
 }
 
@@ -30,18 +30,18 @@ fn restored(current: u64, runs: &[(u64, u64)]) -> Restored {
         hard_state: HardState { term: term(current), ..HardState::default() },
         base: EntryId::ZERO,
         founders: Membership::default(),
-        commit: Index::ZERO,
+        commit_index: Index::ZERO,
         runs: runs.iter().map(|&(of, count)| Run { term: term(of), count }).collect(),
         memberships: vec![(Index::ZERO, voters(&[1, 2, 3]))],
     }
 }
 
 fn start(restored: Restored) -> Result<Raft, RestoreError> {
-    Raft::new(sound_config(), restored, Instant::default())
+    Raft::new(valid_config(), restored, Instant::default())
 }
 
 #[test]
-fn impossible_settings_are_refused_by_name() {
+fn invalid_settings_return_specific_errors() {
     type Change = fn(&mut Config);
     let second = Duration::from_secs(1);
     let cases: [(Change, ConfigError); 9] = [
@@ -75,8 +75,8 @@ fn impossible_settings_are_refused_by_name() {
         (
             |config| config.lease = lease(100, 100),
             ConfigError::LeaseTooShort {
-                duration: sound_config().heartbeat_interval,
-                heartbeat_interval: sound_config().heartbeat_interval,
+                duration: valid_config().heartbeat_interval,
+                heartbeat_interval: valid_config().heartbeat_interval,
             },
         ),
         (
@@ -89,9 +89,9 @@ fn impossible_settings_are_refused_by_name() {
             ConfigError::ClockDriftTooLarge { clock_drift_max: 1001 },
         ),
     ];
-    assert_eq!(sound_config().check(), Ok(()));
+    assert_eq!(valid_config().check(), Ok(()));
     for (change, error) in cases {
-        let mut config = sound_config();
+        let mut config = valid_config();
         change(&mut config);
         assert_eq!(config.check(), Err(error));
         let raft = Raft::new(config, restored(0, &[]), Instant::default());
@@ -105,12 +105,12 @@ fn impossible_settings_are_refused_by_name() {
 }
 
 #[test]
-fn impossible_disks_are_refused_by_cause() {
+fn invalid_restored_states_return_specific_errors() {
     let at = Index::new;
     let cases = [
         (restored(3, &[(1, 2), (2, 0)]), RestoreError::RunEmpty { at: at(3) }),
-        (restored(3, &[(2, 2), (1, 1)]), RestoreError::TermsFall { at: at(3), term: term(1) }),
-        (restored(3, &[(0, 1)]), RestoreError::TermsFall { at: at(1), term: Term::ZERO }),
+        (restored(3, &[(2, 2), (1, 1)]), RestoreError::TermsDecrease { at: at(3), term: term(1) }),
+        (restored(3, &[(0, 1)]), RestoreError::TermsDecrease { at: at(1), term: Term::ZERO }),
         (restored(3, &[(1, u64::MAX)]), RestoreError::NumberTooLarge),
         (restored(u64::MAX, &[]), RestoreError::NumberTooLarge),
         (
@@ -157,7 +157,7 @@ fn the_membership_of_a_removed_entry_is_rolled_back() {
         previous: entry(2, 1),
         runs: vec![Run { term: term(3), count: 2 }],
         memberships: vec![(index(4), voters(&[1, 2, 3, 5]))],
-        commit: Index::ZERO,
+        commit_index: Index::ZERO,
     };
     // First without, then with the new membership: both take effect on append.
     let shorter = Append {
@@ -187,13 +187,13 @@ fn a_learner_promoted_by_an_append_has_a_timer_at_once() {
         previous: EntryId::ZERO,
         runs: vec![Run { term: term(1), count: 1 }],
         memberships: vec![(index(1), voters(&[1, 2, 3]))],
-        commit: Index::ZERO,
+        commit_index: Index::ZERO,
     };
     let message = Message::Append(append);
     let envelope = Envelope { from: node(2), to: node(1), term: term(1), message };
     raft.step(Instant::default(), Input::Receive(envelope));
-    let timeouts = sound_config().election_timeout_min..=sound_config().election_timeout_max;
-    assert!(timeouts.contains(&raft.deadline().since_origin()), "{:?}", raft.deadline());
+    let timeouts = valid_config().election_timeout_min..=valid_config().election_timeout_max;
+    assert!(timeouts.contains(&raft.deadline().since_epoch()), "{:?}", raft.deadline());
 }
 
 /// An election in a joint membership needs both majorities. The winner completes the change.
@@ -226,17 +226,17 @@ fn a_joint_membership_elects_with_both_halves() {
 fn random_messages_never_stop_a_member() {
     for seed in 0..200 {
         let mut state: u64 = seed;
-        let mut roll = |sides: u64| {
+        let mut below = |sides: u64| {
             state = state.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888);
             (state >> 33) % sides
         };
         let mut raft = start(restored(3, &[(1, 2), (3, 3)])).expect("a valid disk");
         for step in 1..200_u64 {
-            let mut number = || [0, 1, 2, 3, 5, 8, 1 << 62, u64::MAX][usize_of(roll(8))];
+            let mut number = || [0, 1, 2, 3, 5, 8, 1 << 62, u64::MAX][usize_of(below(8))];
             let (a, b, c, d) = (number(), number(), number(), number());
-            let message = message(roll(12), a, b, c, d);
+            let message = message(below(12), a, b, c, d);
             // Use a single sender per term.
-            let of = 3 + roll(3);
+            let of = 3 + below(3);
             let envelope =
                 Envelope { from: node(2 + of % 2), to: node(1), term: term(of), message };
             let now = Instant::new(Duration::from_millis(step));
@@ -245,7 +245,7 @@ fn random_messages_never_stop_a_member() {
             while raft.has_ready() {
                 let ready = raft.ready();
                 if let Some(write) = ready.write
-                    && roll(2) == 0
+                    && below(2) == 0
                 {
                     raft.step(now, Input::Persisted(write.receipt));
                 }
@@ -260,7 +260,7 @@ fn usize_of(number: u64) -> usize {
 }
 
 fn message(kind: u64, a: u64, b: u64, c: u64, d: u64) -> Message {
-    let granted = if d < 3 { Verdict::Granted } else { Verdict::Refused };
+    let granted = if d < 3 { VoteResult::Granted } else { VoteResult::Refused };
     let position = EntryId::new(term(b), index(a));
     match kind {
         // These appends never contradict each other; they only exercise validation.
@@ -268,18 +268,20 @@ fn message(kind: u64, a: u64, b: u64, c: u64, d: u64) -> Message {
             previous: position,
             runs: if c == 1 || c == 0 { vec![Run { term: term(c), count: d }] } else { Vec::new() },
             memberships: vec![(index(c), voters(&[1, 2]))],
-            commit: Index::ZERO,
+            commit_index: Index::ZERO,
         }),
-        2 => Message::AppendAccepted { matched: index(a) },
-        3 => Message::AppendRejected { refused: index(c), hint: position },
-        4 => Message::Heartbeat { commit: Index::ZERO, round: c, sent_at: Instant::default() },
+        2 => Message::AppendAccepted { match_index: index(a) },
+        3 => Message::AppendRejected { rejected: index(c), hint: position },
+        4 => {
+            Message::Heartbeat { commit_index: Index::ZERO, round: c, sent_at: Instant::default() }
+        }
         5 => Message::HeartbeatReply {
             round: a,
             sent_at: Instant::new(Duration::from_millis(b)),
             support: Duration::from_secs(d),
         },
         6 => Message::PreVote { last: position },
-        7 => Message::PreVoteReply { asked: term(a), granted },
+        7 => Message::PreVoteReply { next_term: term(a), granted },
         8 => Message::Vote { last: position, by_transfer: false },
         9 => Message::VoteReply { granted },
         11 => Message::Vote { last: position, by_transfer: true },

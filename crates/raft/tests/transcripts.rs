@@ -16,8 +16,8 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use quorate_raft::{
-    Append, HardState, Input, Instant, LeaseConfig, Membership, Message, NodeId, Run, Target,
-    Verdict,
+    Append, HardState, Input, Instant, LeaseConfig, Membership, MembershipChange, Message, NodeId,
+    Run, VoteResult,
 };
 
 use rig::{Cluster, entry, index, node, render, term};
@@ -51,7 +51,7 @@ impl Script {
             let raft = cluster.raft(id);
             let (at, text) = (raft.membership_index(), render::membership(raft.membership()));
             let pending = if raft.is_change_pending() { ", pending" } else { "" };
-            cluster.say(format!("{id} | membership at {at}: {text}{pending}"));
+            cluster.record(format!("{id} | membership at {at}: {text}{pending}"));
         });
     }
 
@@ -161,7 +161,7 @@ impl Script {
             // forge <from> <to> <term> <message>: injects a message
             "forge" => {
                 let message = forged(&words[3..]);
-                let [from, to, term] = [0, 1, 2].map(|place| number(words[place]));
+                let [from, to, term] = [0, 1, 2].map(|position| number(words[position]));
                 self.cluster.forge(from, to, term, message);
             }
             "status" => self.status(),
@@ -183,8 +183,8 @@ impl Script {
 
     fn make_cluster(&mut self, words: &[&str]) {
         let option = |name| {
-            let place = words.iter().position(|word| *word == name)?;
-            Some(number(words[place + 1]))
+            let position = words.iter().position(|word| *word == name)?;
+            Some(number(words[position + 1]))
         };
         let voters = number(words[0]);
         let mut membership = Membership::of_voters((1..=voters).map(node));
@@ -196,18 +196,18 @@ impl Script {
     }
 
     fn change(&mut self, words: &[&str]) {
-        let mut wish = Target::default();
+        let mut change = MembershipChange::default();
         for pair in words[1..].chunks(2) {
             let ids = || pair[1].split(',').map(|id| node(number(id))).collect();
             match pair[0] {
-                "voters" => wish.voters = ids(),
-                "learners" => wish.learners = ids(),
-                "expected" => wish.expected = Some(index(number(pair[1]))),
+                "voters" => change.voters = ids(),
+                "learners" => change.learners = ids(),
+                "expected" => change.expected = Some(index(number(pair[1]))),
                 unknown => panic!("change: {unknown}"),
             }
         }
         // The transcript records the result.
-        match self.cluster.change(node(number(words[0])), &wish) {
+        match self.cluster.change(node(number(words[0])), &change) {
             Ok(_) | Err(_) => {}
         }
     }
@@ -218,7 +218,7 @@ impl Script {
         for pair in words[1..].chunks(2) {
             match *pair {
                 ["term", value] => hard_state.term = term(number(value)),
-                ["vote", value] => hard_state.vote = Some(node(number(value))),
+                ["vote", value] => hard_state.voted_for = Some(node(number(value))),
                 ["log", value] => terms = value.split(',').map(number).collect(),
                 _ => panic!("disk: {pair:?}"),
             }
@@ -230,7 +230,7 @@ impl Script {
         let ids: Vec<NodeId> = if words == ["all"] {
             self.cluster.members.keys().copied().collect()
         } else {
-            words.iter().map(|word| self.cluster.present(number(word))).collect()
+            words.iter().map(|word| self.cluster.current_id(number(word))).collect()
         };
         for id in ids {
             action(&mut self.cluster, id);
@@ -273,12 +273,12 @@ impl Script {
                 let terms = self.cluster.terms(id.value());
                 format!(
                     "{id} | {:?} in term {}, leader {leader}, log {terms:?}, durable {}, commit {}",
-                    status.role, status.term, status.durable, status.commit
+                    status.role, status.term, status.durable_index, status.commit_index
                 )
             } else {
                 format!("{id} | is down")
             };
-            self.cluster.say(line);
+            self.cluster.record(line);
         }
     }
 
@@ -315,7 +315,7 @@ fn kind_of(message: &Message) -> &'static str {
 /// `accepted 5`, `rejected 5 3@2`, `install-snapshot 5@2`, `heartbeat 5 1`, `heartbeat-reply 1`,
 /// `heartbeat-reply 1 sent 700 support 880` (milliseconds), `pre-vote 5@2`,
 /// `pre-vote-granted 3`, `vote 5@2`, `vote-by-transfer 5@2`, `vote-granted`, `timeout-now`,
-/// `higher-term`, `append 3@1 2x2,1x3 commit 4` (after 3@1, two entries of term 2 and one of term
+/// `higher-term`, `append 3@1 2x2,1x3 commit_index 4` (after 3@1, two entries of term 2 and one of term
 /// 3).
 fn forged(words: &[&str]) -> Message {
     let position = |word: &str| {
@@ -323,30 +323,32 @@ fn forged(words: &[&str]) -> Message {
         entry(number(at), number(of))
     };
     match *words {
-        ["accepted", matched] => Message::AppendAccepted { matched: index(number(matched)) },
-        ["rejected", refused, hint] => {
-            Message::AppendRejected { refused: index(number(refused)), hint: position(hint) }
+        ["accepted", match_index] => {
+            Message::AppendAccepted { match_index: index(number(match_index)) }
+        }
+        ["rejected", rejected, hint] => {
+            Message::AppendRejected { rejected: index(number(rejected)), hint: position(hint) }
         }
         ["install-snapshot", last] => Message::InstallSnapshot { last: position(last) },
-        ["heartbeat", commit, round] => {
-            let (commit, round) = (index(number(commit)), number(round));
-            Message::Heartbeat { commit, round, sent_at: Instant::default() }
+        ["heartbeat", commit_index, round] => {
+            let (commit_index, round) = (index(number(commit_index)), number(round));
+            Message::Heartbeat { commit_index, round, sent_at: Instant::default() }
         }
         ["heartbeat-reply", round] => heartbeat_reply(round, "0", "0"),
         ["heartbeat-reply", round, "sent", sent_at, "support", support] => {
             heartbeat_reply(round, sent_at, support)
         }
         ["pre-vote", last] => Message::PreVote { last: position(last) },
-        ["pre-vote-granted", asked] => {
-            let asked = term(number(asked));
-            Message::PreVoteReply { asked, granted: Verdict::Granted }
+        ["pre-vote-granted", next_term] => {
+            let next_term = term(number(next_term));
+            Message::PreVoteReply { next_term, granted: VoteResult::Granted }
         }
         ["vote", last] => Message::Vote { last: position(last), by_transfer: false },
         ["vote-by-transfer", last] => Message::Vote { last: position(last), by_transfer: true },
         ["timeout-now"] => Message::TimeoutNow,
-        ["vote-granted"] => Message::VoteReply { granted: Verdict::Granted },
+        ["vote-granted"] => Message::VoteReply { granted: VoteResult::Granted },
         ["higher-term"] => Message::HigherTerm,
-        ["append", previous, runs, "commit", commit] => {
+        ["append", previous, runs, "commit", commit_index] => {
             let runs = runs.split(',').filter(|run| !run.is_empty() && *run != "-").map(|run| {
                 let (count, of) = run.split_once('x').expect("<count>x<term>");
                 Run { term: term(number(of)), count: number(count) }
@@ -355,7 +357,7 @@ fn forged(words: &[&str]) -> Message {
                 previous: position(previous),
                 runs: runs.collect(),
                 memberships: Vec::new(),
-                commit: index(number(commit)),
+                commit_index: index(number(commit_index)),
             })
         }
         _ => panic!("no such message: {words:?}"),
@@ -368,7 +370,7 @@ fn heartbeat_reply(round: &str, sent_at: &str, support: &str) -> Message {
 }
 
 /// Runs a script and returns it with the actual outputs.
-fn play(text: &str) -> String {
+fn run_script(text: &str) -> String {
     let mut script = Script::new();
     let mut result = String::new();
     for block in text.split("\n\n") {
@@ -409,7 +411,7 @@ fn scripts(folder: &Path) -> Vec<PathBuf> {
 }
 
 #[test]
-fn every_story_goes_as_it_is_told() {
+fn every_script_produces_its_transcript() {
     let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/scripts");
     let is_update = std::env::var_os("UPDATE_TRANSCRIPTS").is_some();
     let mut differing = Vec::new();
@@ -418,7 +420,7 @@ fn every_story_goes_as_it_is_told() {
     for path in all {
         let expected = fs::read_to_string(&path).expect("a script");
         assert!(expected.starts_with("# "), "{} must start with a comment", path.display());
-        let actual = std::panic::catch_unwind(|| play(&expected));
+        let actual = std::panic::catch_unwind(|| run_script(&expected));
         let Ok(actual) = actual else { panic!("{} panicked", path.display()) };
         if is_update {
             fs::write(&path, &actual).expect("scripts can be written");

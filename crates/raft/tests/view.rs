@@ -5,8 +5,8 @@ mod rig;
 use std::time::Duration;
 
 use quorate_raft::{
-    ElectionTimer, Envelope, FlowName, HardState, Index, Input, Instant, Membership, Message, Raft,
-    Restored, RoleName, Verdict,
+    ElectionTimer, Envelope, HardState, Index, Input, Instant, Membership, Message, Raft,
+    ReplicationState, Restored, RoleName, VoteResult,
 };
 use rig::{config, entry, node, term};
 
@@ -20,7 +20,7 @@ fn member() -> Raft {
         hard_state: HardState { term: term(1), ..HardState::default() },
         base: entry(0, 0),
         founders: Membership::default(),
-        commit: Index::ZERO,
+        commit_index: Index::ZERO,
         runs: Vec::new(),
         memberships: vec![(Index::ZERO, Membership::of_voters([1, 2, 3].map(node)))],
     };
@@ -39,12 +39,12 @@ fn persist(raft: &mut Raft, now: Instant) {
 }
 
 #[test]
-fn the_timer_runs_towards_an_election_and_begins_anew_with_a_sign_of_life() {
+fn a_heartbeat_resets_the_election_timer() {
     let mut raft = member();
     assert_eq!(timer(&raft).set_at, at(1000));
     let first = timer(&raft).due_at;
     assert!(at(1000) < first, "{first:?}");
-    let heartbeat = Message::Heartbeat { commit: Index::ZERO, round: 1, sent_at: at(0) };
+    let heartbeat = Message::Heartbeat { commit_index: Index::ZERO, round: 1, sent_at: at(0) };
     let envelope = Envelope { from: node(2), to: node(1), term: term(1), message: heartbeat };
     raft.step(at(1010), Input::Receive(envelope));
     assert_eq!(timer(&raft).set_at, at(1010));
@@ -63,8 +63,8 @@ fn a_leader_has_no_timer_and_a_view_of_its_peers() {
     let now = timer(&raft).due_at;
     raft.step(now, Input::Timeout);
     let grants = [
-        Message::PreVoteReply { asked: term(2), granted: Verdict::Granted },
-        Message::VoteReply { granted: Verdict::Granted },
+        Message::PreVoteReply { next_term: term(2), granted: VoteResult::Granted },
+        Message::VoteReply { granted: VoteResult::Granted },
     ];
     for (message, of) in grants.into_iter().zip([1, 2]) {
         let envelope = Envelope { from: node(2), to: node(1), term: term(of), message };
@@ -74,7 +74,7 @@ fn a_leader_has_no_timer_and_a_view_of_its_peers() {
     assert_eq!(raft.role(), RoleName::Leader);
     assert_eq!(raft.election_timer(), None);
     let views = raft.peer_views();
-    let seen: Vec<_> = views.iter().map(|view| (view.id, view.matched, view.flow)).collect();
-    let probing = FlowName::Probing;
+    let seen: Vec<_> = views.iter().map(|view| (view.id, view.match_index, view.state)).collect();
+    let probing = ReplicationState::Probing;
     assert_eq!(seen, [(node(2), Index::ZERO, probing), (node(3), Index::ZERO, probing)]);
 }

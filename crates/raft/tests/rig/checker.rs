@@ -29,7 +29,7 @@ pub struct Checker {
 /// The observed state of one incarnation of a member.
 #[derive(Default)]
 struct Seen {
-    commit: Index,
+    commit_index: Index,
     /// The reads that wait: ticket, and the commit index that an answer must cover.
     reads: Vec<(ReadTicket, usize)>,
     /// The first ticket of this incarnation.
@@ -71,7 +71,7 @@ impl Checker {
     }
 
     pub fn commit_of(&self, id: NodeId) -> Index {
-        self.seen.get(&id).map_or(Index::ZERO, |seen| seen.commit)
+        self.seen.get(&id).map_or(Index::ZERO, |seen| seen.commit_index)
     }
 
     /// Checks the properties after `id` has processed an input.
@@ -86,7 +86,7 @@ impl Checker {
         if raft.role() == RoleName::Leader && !raft.is_blank() {
             self.check_leader(member, id, raft.term());
         }
-        self.check_commit(members, id, raft.commit(), raft.term());
+        self.check_commit(members, id, raft.commit_index(), raft.term());
         self.check_reads(id, reads);
     }
 
@@ -98,13 +98,13 @@ impl Checker {
             return;
         }
         seen.leads = Some(term);
-        for (place, (entry, committed_in)) in self.committed.iter().enumerate() {
+        for (position, (entry, committed_in)) in self.committed.iter().enumerate() {
             if *committed_in < term {
                 assert_eq!(
-                    member.log.get(place),
+                    member.log.get(position),
                     Some(entry),
                     "leader completeness: leader {id} of term {term} lacks entry {}",
-                    place + 1
+                    position + 1
                 );
             }
         }
@@ -114,27 +114,28 @@ impl Checker {
         &mut self,
         members: &BTreeMap<NodeId, Member>,
         id: NodeId,
-        commit: Index,
+        commit_index: Index,
         term: Term,
     ) {
         let log = &members[&id].log;
         let seen = self.seen.entry(id).or_default();
-        assert!(seen.commit <= commit, "the commit index of {id} fell");
-        for index in seen.commit.value() + 1..=commit.value() {
-            let place = usize::try_from(index - 1).expect("logs of tests are small");
-            if let Some((entry, _)) = self.committed.get(place) {
-                assert_eq!(entry, &log[place], "state machine safety: {id} at {index}");
+        assert!(seen.commit_index <= commit_index, "the commit index of {id} fell");
+        for index in seen.commit_index.value() + 1..=commit_index.value() {
+            let position = usize::try_from(index - 1).expect("logs of tests are small");
+            if let Some((entry, _)) = self.committed.get(position) {
+                assert_eq!(entry, &log[position], "state machine safety: {id} at {index}");
                 continue;
             }
-            let entry = log[place];
+            let entry = log[position];
             // A membership entry needs its own quorum, even if a later membership is already in
             // effect. Other entries need the quorum of the member that commits them first.
             let raft = members[&id].raft.as_ref().expect("the member runs");
             let own = raft.membership_at(Index::new(index));
             let membership = own.unwrap_or_else(|| raft.membership());
             for half in [&membership.incoming, &membership.outgoing] {
-                let durable =
-                    half.iter().filter(|voter| members[voter].disk.durable(place) == Some(&entry));
+                let durable = half
+                    .iter()
+                    .filter(|voter| members[voter].disk.durable(position) == Some(&entry));
                 let is_quorum = half.len() < 2 * durable.count() || half.is_empty();
                 assert!(
                     is_quorum || self.is_forging,
@@ -143,7 +144,7 @@ impl Checker {
             }
             self.committed.push((entry, term));
         }
-        seen.commit = commit;
+        seen.commit_index = commit_index;
     }
 
     fn check_reads(&mut self, id: NodeId, reads: &[ReadReady]) {
@@ -172,8 +173,8 @@ impl Checker {
             .values()
             .map(|member| if member.raft.is_some() { &member.log } else { &member.disk.entries })
             .collect();
-        for (place, one) in logs.iter().enumerate() {
-            for other in &logs[place + 1..] {
+        for (position, one) in logs.iter().enumerate() {
+            for other in &logs[position + 1..] {
                 let agree = one.iter().zip(other.iter()).rposition(|(a, b)| a.term == b.term);
                 let end = agree.map_or(0, |agree| agree + 1);
                 assert_eq!(one[..end], other[..end], "log matching");

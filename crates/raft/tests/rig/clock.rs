@@ -41,12 +41,12 @@ impl Clock {
         *self = Self { since: now, shown: self.at(now), rate: u128::from(rate) };
     }
 
-    pub fn leap(&mut self, now: Instant, ahead: Duration) {
+    pub fn jump_forward(&mut self, now: Instant, ahead: Duration) {
         *self = Self { since: now, shown: self.at(now).after(ahead), rate: self.rate };
     }
 
-    pub fn fall(&mut self, now: Instant, back: Duration) {
-        let shown = self.at(now).since_origin().saturating_sub(back);
+    pub fn jump_back(&mut self, now: Instant, back: Duration) {
+        let shown = self.at(now).since_epoch().saturating_sub(back);
         *self = Self { since: now, shown: Instant::new(shown), rate: self.rate };
     }
 }

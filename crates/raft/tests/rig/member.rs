@@ -2,7 +2,7 @@
 
 use std::collections::VecDeque;
 
-use quorate_raft::invariants::{Snapshot, check_state, check_step};
+use quorate_raft::invariants::{StateBefore, check_state, check_step};
 use quorate_raft::{
     Config, EntryId, Event, HardState, Index, Input, Installed, Instant, Membership, Message,
     NodeId, Raft, ReadReady, Receipt, Restored, Run, Sizes, Source, Term, WantedSnapshot, Write,
@@ -39,8 +39,8 @@ pub struct Disk {
 
 impl Disk {
     /// Returns the durable entry at `position`, from the snapshot or the log.
-    pub fn durable(&self, place: usize) -> Option<&Entry> {
-        self.snapshot.get(place).or_else(|| self.entries.get(place))
+    pub fn durable(&self, position: usize) -> Option<&Entry> {
+        self.snapshot.get(position).or_else(|| self.entries.get(position))
     }
 
     /// Replaces the log with the snapshot if the log is shorter or conflicts with it.
@@ -99,7 +99,7 @@ impl Sizes for EntryBytes {
     }
 }
 
-fn place(index: Index) -> usize {
+fn position(index: Index) -> usize {
     usize::try_from(index.value()).expect("logs of tests are small")
 }
 
@@ -142,7 +142,7 @@ impl Member {
             runs,
             memberships,
             founders: self.founders.clone(),
-            commit: last_of(&self.disk.snapshot).index,
+            commit_index: last_of(&self.disk.snapshot).index,
         };
         self.log = self.disk.entries.clone();
         let raft = Raft::new(self.config.clone(), restored, now);
@@ -153,14 +153,14 @@ impl Member {
     /// committed and durable.
     pub fn compact(&mut self, base: usize) {
         let raft = self.raft.as_mut().expect("the member runs");
-        let commit = place(raft.commit());
-        self.disk.snapshot = self.log[..commit].to_vec();
-        let newest = (1..=commit).rev().find_map(|index| {
+        let commit_index = position(raft.commit_index());
+        self.disk.snapshot = self.log[..commit_index].to_vec();
+        let newest = (1..=commit_index).rev().find_map(|index| {
             let index = Index::new(u64::try_from(index).expect("small"));
             Some((index, raft.membership_at(index)?.clone()))
         });
         self.disk.snapshot_membership = newest.or(self.disk.snapshot_membership.take());
-        let base = base.min(commit).min(place(raft.status().durable));
+        let base = base.min(commit_index).min(position(raft.status().durable_index));
         // After a snapshot installation, the log reset may not be durable yet.
         let is_logged = self.disk.entries.get(..base) == Some(&self.log[..base]);
         if self.disk.base < base && is_logged {
@@ -206,18 +206,18 @@ impl Member {
         self.raft.as_mut().expect("the member runs").step(now, input);
     }
 
-    pub fn snapshot(&self) -> Option<Snapshot> {
-        self.raft.as_ref().map(Snapshot::of)
+    pub fn state_before(&self) -> Option<StateBefore> {
+        self.raft.as_ref().map(StateBefore::of)
     }
 
-    pub fn check(&self, before: &Snapshot) {
+    pub fn check(&self, before: &StateBefore) {
         let raft = self.raft.as_ref().expect("the member runs");
         check_state(raft);
         check_step(before, raft);
     }
 
     /// Processes every `Ready`, and then pulls the appends for all peers.
-    pub fn drain(&mut self, now: Instant, payloads: &[u64]) -> Output {
+    pub fn process_ready(&mut self, now: Instant, payloads: &[u64]) -> Output {
         let mut raft = self.raft.take().expect("the member runs");
         let mut output = Output::default();
         let mut payloads = payloads;
@@ -237,10 +237,10 @@ impl Member {
         for peer in peers {
             while let Some(envelope) = raft.pull(now, peer, &EntryBytes(self.entry_bytes)) {
                 let entries = if let Message::Append(append) = &envelope.message {
-                    place(append.previous.index)..place(append.last())
+                    position(append.previous.index)..position(append.last())
                 } else {
-                    let is_word = matches!(envelope.message, Message::InstallSnapshot { .. });
-                    assert!(is_word, "pull returns only Append and InstallSnapshot");
+                    let is_snapshot = matches!(envelope.message, Message::InstallSnapshot { .. });
+                    assert!(is_snapshot, "pull returns only Append and InstallSnapshot");
                     self.log.len()..self.log.len()
                 };
                 assert!(self.disk.base <= entries.start, "sent entries are in the log");
@@ -276,10 +276,10 @@ impl Member {
         let terms = entries.runs.iter().flat_map(|run| (0..run.count).map(|_| run.term));
         let new: Vec<Entry> =
             terms.zip(own).map(|(term, &payload)| Entry { term, payload }).collect();
-        self.log.truncate(place(entries.first) - 1);
-        assert_eq!(self.log.len() + 1, place(entries.first), "no hole in the log");
+        self.log.truncate(position(entries.first) - 1);
+        assert_eq!(self.log.len() + 1, position(entries.first), "no hole in the log");
         self.log.extend(&new);
-        let indexes = place(entries.first)..=self.log.len();
+        let indexes = position(entries.first)..=self.log.len();
         let memberships = indexes.filter_map(|index| {
             let index = Index::new(u64::try_from(index).expect("small"));
             Some((index, raft.membership_at(index)?.clone()))
@@ -300,12 +300,12 @@ impl Member {
                 self.disk.hard_state = hard_state;
             }
             if let Some(point) = write.reset {
-                self.disk.base = place(point.index);
+                self.disk.base = position(point.index);
                 self.disk.entries = self.disk.snapshot[..self.disk.base].to_vec();
                 self.disk.memberships.clear();
             }
             if let Some(entries) = &write.entries {
-                self.disk.entries.truncate(place(entries.first) - 1);
+                self.disk.entries.truncate(position(entries.first) - 1);
                 self.disk.entries.extend(new);
                 self.disk.memberships.retain(|&(index, _)| index < entries.first);
                 self.disk.memberships.extend(memberships);

@@ -6,16 +6,16 @@
 
 pub mod checker;
 pub mod clock;
-pub mod dice;
 pub mod member;
 pub mod render;
+pub mod rng;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use quorate_raft::{
     ChangeError, Config, EntryId, Envelope, Event, HardState, Index, Input, Installed, Instant,
-    Membership, Message, NodeId, ReadTicket, RoleName, Target, Term, WantedSnapshot,
+    Membership, MembershipChange, Message, NodeId, ReadTicket, RoleName, Term, WantedSnapshot,
 };
 
 use checker::Checker;
@@ -77,9 +77,9 @@ pub fn entry(index: u64, term: u64) -> EntryId {
 }
 
 /// Returns a change to these voters and learners.
-pub fn target(voters: &[u64], learners: &[u64]) -> Target {
+pub fn target(voters: &[u64], learners: &[u64]) -> MembershipChange {
     let ids = |ids: &[u64]| ids.iter().copied().map(node).collect();
-    Target { voters: ids(voters), learners: ids(learners), expected: None }
+    MembershipChange { voters: ids(voters), learners: ids(learners), expected: None }
 }
 
 impl Cluster {
@@ -147,7 +147,7 @@ impl Cluster {
     }
 
     /// Returns a member's id with its current data directory.
-    pub fn present(&self, number: u64) -> NodeId {
+    pub fn current_id(&self, number: u64) -> NodeId {
         let all = self.members.keys().filter(|id| id.value() == number);
         all.max().copied().unwrap_or(node(number))
     }
@@ -188,7 +188,7 @@ impl Cluster {
         let now = self.now_of(id);
         self.member(id).start(now);
         self.checker.on_start(id);
-        self.drain(id, &[]);
+        self.process_ready(id, &[]);
     }
 
     pub fn crash(&mut self, id: NodeId, writes_kept: usize) {
@@ -226,10 +226,10 @@ impl Cluster {
 
     fn input_with(&mut self, id: NodeId, input: Input, payloads: &[u64]) {
         let now = self.now_of(id);
-        let Some(before) = self.member(id).snapshot() else { return };
+        let Some(before) = self.member(id).state_before() else { return };
         self.member(id).step(now, input);
         self.member(id).check(&before);
-        self.drain(id, payloads);
+        self.process_ready(id, payloads);
     }
 
     /// Proposes `count` entries and returns whether the member accepted them.
@@ -240,11 +240,11 @@ impl Cluster {
         let Some(raft) = &mut self.member(id).raft else { return false };
         let proposed = raft.propose(now, count);
         if let Err(error) = proposed {
-            self.say(format!("{id} | rejects the proposal: {error}"));
+            self.record(format!("{id} | rejects the proposal: {error}"));
             return false;
         }
         self.next_payload += count;
-        self.drain(id, &payloads);
+        self.process_ready(id, &payloads);
         true
     }
 
@@ -253,10 +253,10 @@ impl Cluster {
         let now = self.now_of(id);
         let to = self.member(id).raft.as_mut()?.transfer(now, to);
         match to {
-            Ok(to) => self.say(format!("{id} | picks successor {to}")),
-            Err(error) => self.say(format!("{id} | rejects the transfer: {error}")),
+            Ok(to) => self.record(format!("{id} | picks successor {to}")),
+            Err(error) => self.record(format!("{id} | rejects the transfer: {error}")),
         }
-        self.drain(id, &[]);
+        self.process_ready(id, &[]);
         to.ok()
     }
 
@@ -265,8 +265,8 @@ impl Cluster {
         if self.is_up(id) {
             self.member(id).compact(base);
             let base = self.raft(id).base();
-            self.say(format!("{id} | its log begins after {base}"));
-            self.drain(id, &[]);
+            self.record(format!("{id} | its log begins after {base}"));
+            self.process_ready(id, &[]);
         }
     }
 
@@ -282,25 +282,32 @@ impl Cluster {
         let from = from.max_by_key(|&(other, _)| (*other == wanted.from, *other));
         let Some((&from, member)) = from else { return false };
         let (snapshot, membership) = (member.disk.snapshot.clone(), member.snapshot_membership());
-        let Some(before) = self.member(id).snapshot() else { return false };
+        let Some(before) = self.member(id).state_before() else { return false };
         let installed = self.member(id).install(now, &snapshot, membership);
         self.resets += u64::from(installed == Installed::Reset);
-        self.say(format!("{id} < the snapshot of {from} up to {}: {installed:?}", snapshot.len()));
+        self.record(format!(
+            "{id} < the snapshot of {from} up to {}: {installed:?}",
+            snapshot.len()
+        ));
         self.member(id).check(&before);
-        self.drain(id, &[]);
+        self.process_ready(id, &[]);
         true
     }
 
     /// Requests a membership change.
-    pub fn change(&mut self, id: NodeId, target: &Target) -> Result<EntryId, ChangeError> {
+    pub fn change(
+        &mut self,
+        id: NodeId,
+        target: &MembershipChange,
+    ) -> Result<EntryId, ChangeError> {
         let now = self.now;
         let raft = self.member(id).raft.as_mut().expect("the member runs");
         let changed = raft.change_membership(now, target).map(|proposed| proposed.first);
         match &changed {
-            Ok(entry) => self.say(format!("{id} | begins a change with entry {entry}")),
-            Err(error) => self.say(format!("{id} | does not change the membership: {error}")),
+            Ok(entry) => self.record(format!("{id} | begins a change with entry {entry}")),
+            Err(error) => self.record(format!("{id} | does not change the membership: {error}")),
         }
-        self.drain(id, &[]);
+        self.process_ready(id, &[]);
         changed
     }
 
@@ -309,15 +316,15 @@ impl Cluster {
         let now = self.now_of(id);
         let ticket = self.member(id).raft.as_mut()?.read(now);
         self.checker.on_read(id, ticket);
-        self.drain(id, &[]);
+        self.process_ready(id, &[]);
         Some(ticket)
     }
 
     /// Processes a member's output and checks the safety properties.
-    fn drain(&mut self, id: NodeId, payloads: &[u64]) {
+    fn process_ready(&mut self, id: NodeId, payloads: &[u64]) {
         let now = self.now_of(id);
         let commit_before = self.checker.commit_of(id);
-        let output = self.member(id).drain(now, payloads);
+        let output = self.member(id).process_ready(now, payloads);
         if self.transcript.is_some() {
             self.describe(id, &output);
         }
@@ -337,9 +344,9 @@ impl Cluster {
             );
         }
         self.checker.check(&self.members, id, &reads);
-        let commit = self.checker.commit_of(id);
-        if commit_before < commit {
-            self.say(format!("{id} | commits up to {commit}"));
+        let commit_index = self.checker.commit_of(id);
+        if commit_before < commit_index {
+            self.record(format!("{id} | commits up to {commit_index}"));
         }
     }
 
@@ -349,31 +356,34 @@ impl Cluster {
 
     fn describe(&mut self, id: NodeId, output: &Output) {
         for event in &output.events {
-            self.say(format!("{id} | {}", render::event(event)));
+            self.record(format!("{id} | {}", render::event(event)));
         }
         for write in &output.writes {
-            self.say(format!("{id} # {}", render::write(write)));
+            self.record(format!("{id} # {}", render::write(write)));
         }
         for packet in &output.packets {
             let (from, to) = (packet.envelope.from, packet.envelope.to);
             let lost = if self.is_cut(from, to) { " (lost)" } else { "" };
-            self.say(format!("{}{lost}", render::envelope(&packet.envelope)));
+            self.record(format!("{}{lost}", render::envelope(&packet.envelope)));
         }
         for read in &output.reads {
             let number = self.checker.read_number(id, read.ticket);
-            self.say(format!("{id} | reads up to number {number} may be served at {}", read.index));
+            self.record(format!(
+                "{id} | reads up to number {number} may be served at {}",
+                read.index
+            ));
         }
     }
 
-    pub fn say(&mut self, line: String) {
+    pub fn record(&mut self, line: String) {
         if let Some(lines) = &mut self.transcript {
             lines.push(line);
         }
     }
 
     /// Delivers the packet at `position` in the network.
-    pub fn deliver_at(&mut self, place: usize) {
-        let packet = self.network.remove(place);
+    pub fn deliver_at(&mut self, position: usize) {
+        let packet = self.network.remove(position);
         self.deliver(packet);
     }
 
@@ -381,19 +391,19 @@ impl Cluster {
         let mut to = packet.envelope.to;
         if to.directory() == 0 {
             // A founder addresses the other founders without their data directory ids.
-            to = self.present(to.value());
+            to = self.current_id(to.value());
         }
         if !self.is_up(to) {
             return;
         }
-        self.say(format!("{to} < {}", render::received(&packet.envelope)));
+        self.record(format!("{to} < {}", render::received(&packet.envelope)));
         self.input_with(to, Input::Receive(packet.envelope), &packet.payloads);
     }
 
     /// Makes the oldest `count` writes of a member durable, confirming the last one only.
     pub fn persist(&mut self, id: NodeId, count: usize) -> bool {
         let Some(receipt) = self.member(id).persist(count) else { return false };
-        self.say(format!("{id} # durable"));
+        self.record(format!("{id} # durable"));
         self.input(id, Input::Persisted(receipt));
         true
     }
@@ -450,7 +460,7 @@ impl Cluster {
     /// Makes `id` the leader. It times out first, and the others see a broken connection to their
     /// leader, as after a crash.
     pub fn elect(&mut self, id: u64) {
-        let id = self.present(id);
+        let id = self.current_id(id);
         let others: Vec<NodeId> = self.up().into_iter().filter(|&other| other != id).collect();
         for _ in 0..20 {
             for &voter in &others {
@@ -480,7 +490,7 @@ impl Cluster {
 
     /// Returns the terms of a member's entries.
     pub fn terms(&self, id: u64) -> Vec<u64> {
-        self.members[&self.present(id)].log.iter().map(|entry| entry.term.value()).collect()
+        self.members[&self.current_id(id)].log.iter().map(|entry| entry.term.value()).collect()
     }
 
     /// Cuts all links between members of different groups.

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use quorate_raft::{
     Append, CampaignCause, Envelope, Event, IgnoreReason, Membership, Message, Misbehaviour,
-    NodeId, ProbeCause, Refusal, Run, Source, StepDownCause, Verdict, Write,
+    NodeId, ProbeCause, Refusal, Run, Source, StepDownCause, VoteResult, Write,
 };
 
 fn runs(runs: &[Run]) -> String {
@@ -19,25 +19,25 @@ fn append(append: &Append) -> String {
     } else {
         format!("entries {}", runs(&append.runs))
     };
-    format!("append after {}, {entries}, commit {}", append.previous, append.commit)
+    format!("append after {}, {entries}, commit {}", append.previous, append.commit_index)
 }
 
-fn verdict(verdict: Verdict) -> &'static str {
+fn verdict(verdict: VoteResult) -> &'static str {
     match verdict {
-        Verdict::Granted => "granted",
-        Verdict::Refused => "refused",
+        VoteResult::Granted => "granted",
+        VoteResult::Refused => "refused",
     }
 }
 
 fn message(message: &Message) -> String {
     match message {
         Message::Append(content) => append(content),
-        Message::AppendAccepted { matched } => format!("accepted up to {matched}"),
-        Message::AppendRejected { refused, hint } => format!("rejected {refused}, hint {hint}"),
+        Message::AppendAccepted { match_index } => format!("accepted up to {match_index}"),
+        Message::AppendRejected { rejected, hint } => format!("rejected {rejected}, hint {hint}"),
         Message::InstallSnapshot { last } => format!("install a snapshot up to {last}"),
         // Only the leader interprets the send time, so it is omitted.
-        Message::Heartbeat { commit, round, sent_at: _ } => {
-            format!("heartbeat, commit {commit}, round {round}")
+        Message::Heartbeat { commit_index, round, sent_at: _ } => {
+            format!("heartbeat, commit {commit_index}, round {round}")
         }
         Message::HeartbeatReply { round, sent_at: _, support: Duration::ZERO } => {
             format!("heartbeat reply, round {round}")
@@ -46,8 +46,8 @@ fn message(message: &Message) -> String {
             format!("heartbeat reply, round {round}, support for {support:?}")
         }
         Message::PreVote { last } => format!("pre-vote? last entry {last}"),
-        Message::PreVoteReply { asked, granted } => {
-            format!("pre-vote for term {asked} {}", verdict(*granted))
+        Message::PreVoteReply { next_term, granted } => {
+            format!("pre-vote for term {next_term} {}", verdict(*granted))
         }
         Message::Vote { last, by_transfer: false } => format!("vote? last entry {last}"),
         Message::Vote { last, by_transfer: true } => {
@@ -74,7 +74,7 @@ pub fn received(envelope: &Envelope) -> String {
 pub fn write(write: &Write) -> String {
     let mut parts = Vec::new();
     if let Some(hard_state) = write.hard_state {
-        let vote = hard_state.vote.map_or("nobody".to_owned(), |id| id.to_string());
+        let vote = hard_state.voted_for.map_or("nobody".to_owned(), |id| id.to_string());
         parts.push(format!("term {}, vote for {vote}", hard_state.term));
     }
     if let Some(point) = write.reset {
@@ -155,7 +155,7 @@ pub fn event(event: &Event) -> String {
         Event::MembershipChanged { index } => format!("uses the membership at {index}"),
         Event::MembershipCommitted { index } => format!("commits the membership at {index}"),
         Event::Removed { index } => format!("is removed by entry {index}"),
-        Event::AppendRefused { previous, hint } => {
+        Event::AppendRejected { previous, hint } => {
             format!("has no entry {previous}; may agree up to {hint}")
         }
         Event::SnapshotWanted { from, last } => {
@@ -164,15 +164,17 @@ pub fn event(event: &Event) -> String {
         Event::SnapshotInstalled { point, last } => {
             format!("replaces its log up to {last} with a snapshot up to {point}")
         }
-        Event::PeerProbed { peer, next, cause } => {
+        Event::PeerProbed { peer, next_index, cause } => {
             let cause = match cause {
-                ProbeCause::Rejected { refused } => format!("it rejected {refused}"),
+                ProbeCause::Rejected { rejected } => format!("it rejected {rejected}"),
                 ProbeCause::NoProgress => "it makes no progress".to_owned(),
                 ProbeCause::Connection => "its connection changed".to_owned(),
             };
-            format!("probes {peer} from {next}: {cause}")
+            format!("probes {peer} from {next_index}: {cause}")
         }
-        Event::PeerReplicates { peer, matched } => format!("streams to {peer} from {matched} on"),
+        Event::PeerReplicates { peer, match_index } => {
+            format!("streams to {peer} from {match_index} on")
+        }
         Event::MessageIgnored { from, reason } => {
             let reason = match reason {
                 IgnoreReason::LowerTerm { term } => format!("its term {term} is over"),
@@ -209,12 +211,12 @@ fn misbehaviour(what: Misbehaviour) -> String {
         Misbehaviour::NumberTooLarge => "an impossible number",
         Misbehaviour::TermZero => "a message in term zero",
         Misbehaviour::RunEmpty => "a run without entries",
-        Misbehaviour::TermsFall => "entry terms decrease",
+        Misbehaviour::TermsDecrease => "entry terms decrease",
         Misbehaviour::TermAboveSender => "an entry of a term above its own",
         Misbehaviour::PositionImpossible => "an impossible position",
         Misbehaviour::MembershipInvalid => "an impossible membership",
         Misbehaviour::HintImpossible => "an impossible hint",
-        Misbehaviour::CommitBeyondLog => "a commit index beyond what was acknowledged",
+        Misbehaviour::CommitPastLogEnd => "a commit index beyond what was acknowledged",
         Misbehaviour::RoundUnknown => "a round that never began",
         Misbehaviour::HeartbeatUnknown => "an answer to a heartbeat that was never sent",
         Misbehaviour::GrantImpossible => "a grant for a term that is over",

@@ -3,10 +3,10 @@
 use quorate_raft::NodeId;
 
 /// SplitMix64, as in the core.
-pub struct Dice(pub u64);
+pub struct Rng(pub u64);
 
-impl Dice {
-    pub fn roll(&mut self, sides: usize) -> usize {
+impl Rng {
+    pub fn below(&mut self, sides: usize) -> usize {
         self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
         let mut mixed = self.0;
         mixed = (mixed ^ (mixed >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
@@ -17,11 +17,11 @@ impl Dice {
 
     /// Returns a number in `1..=most`.
     pub fn count(&mut self, most: usize) -> u64 {
-        u64::try_from(1 + self.roll(most)).expect("few sides")
+        u64::try_from(1 + self.below(most)).expect("few sides")
     }
 
     pub fn pick(&mut self, ids: &[NodeId]) -> NodeId {
-        ids[self.roll(ids.len())]
+        ids[self.below(ids.len())]
     }
 }
 
