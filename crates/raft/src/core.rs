@@ -1,27 +1,23 @@
 //! The state that all roles share: term and vote, log terms, pending writes and the outbox.
 
 use alloc::vec::Vec;
-use core::time::Duration;
 
-use crate::durable::PendingWrites;
-use crate::event::Event;
-use crate::term_query::TermQuery;
-use crate::lease::Promise;
-use crate::membership::{Membership, MembershipHistory};
-use crate::message::{Append, Envelope, Message};
-use crate::read::LocalReads;
-use crate::ready::{Config, HardState, ReadReady, Source, WantedSnapshot};
-use crate::rng::Rng;
-use crate::log_terms::LogTerms;
-use crate::types::{EntryId, Index, Instant, NodeId, Term};
+use crate::election::ElectionBackoff;
+use crate::election::rng::Rng;
+use crate::election::term_jump::TermQuery;
+use crate::membership::MembershipHistory;
+use crate::reads::LocalReads;
+use crate::reads::lease::Promise;
+use crate::replication::log_terms::LogTerms;
+use crate::replication::pending_writes::PendingWrites;
+use crate::{
+    Config, EntryId, Envelope, Event, HardState, Index, Instant, Membership, Message, NodeId,
+    ReadReady, Source, Term, WantedSnapshot,
+};
 
 /// The maximum number of messages that wait for their term to become durable. On overflow the
 /// oldest message is dropped, which Raft tolerates like any message loss.
 const HELD_MESSAGES_MAX: usize = 64;
-
-/// The number of candidacies after which a member falls back to normal election timeouts. The
-/// fallback ensures that a slow network still elects a leader.
-const FAST_CANDIDACIES_MAX: u32 = 8;
 
 /// The part of a member that does not depend on its role. Role handlers receive it as `&mut Core`.
 ///
@@ -57,24 +53,6 @@ pub(crate) struct Core {
     pub(crate) rng: Rng,
 }
 
-/// The retry policy of a member that has no leader.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum ElectionBackoff {
-    /// Retry after about a heartbeat interval, with exponential backoff. This applies after startup
-    /// and after the connection to the leader breaks.
-    Fast {
-        /// The number of candidacies left before the policy becomes `Normal`.
-        candidacies_left: u32,
-    },
-    /// Retry after an election timeout, as in the paper. This applies once a leader is known.
-    Normal,
-}
-
-impl ElectionBackoff {
-    /// The fast policy with all its candidacies left.
-    pub(crate) const FAST: Self = Self::Fast { candidacies_left: FAST_CANDIDACIES_MAX };
-}
-
 /// The contents of the next `Ready`, except for the write.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Outbox {
@@ -95,6 +73,16 @@ impl Core {
 
     pub(crate) const fn term(&self) -> Term {
         self.hard_state.term
+    }
+
+    /// Advances the time. If the caller's clock jumps backwards, the time stands still until the
+    /// clock catches up. The jump is recorded, because leases measured across it would last too
+    /// long.
+    pub(crate) fn advance(&mut self, now: Instant) {
+        if now < self.now {
+            self.clock_rewound_at = Some(self.now);
+        }
+        self.now = self.now.max(now);
     }
 
     /// Returns the current membership: the last one in the log, committed or not (§6).
@@ -124,7 +112,11 @@ impl Core {
     /// Returns the last entry to advertise in a vote request. This is the last durable entry,
     /// because later ones may not survive a crash. A blank log advertises no entry.
     pub(crate) fn durable_last(&self) -> EntryId {
-        if self.is_blank() { EntryId::ZERO } else { self.log_terms.entry(self.writes.durable_index()) }
+        if self.is_blank() {
+            EntryId::ZERO
+        } else {
+            self.log_terms.entry(self.writes.durable_index())
+        }
     }
 
     /// Returns whether the current term and vote are durable.
@@ -163,34 +155,6 @@ impl Core {
         self.memberships.append(entry.index, membership);
         self.emit(Event::MembershipChanged { index: entry.index });
         entry
-    }
-
-    /// Deletes the log's entries from `first` on, and appends those of `append` from that index on.
-    pub(crate) fn splice(&mut self, append: &Append, first: Index) {
-        assert!(self.commit_index < first, "committed entries are never replaced");
-        assert!(append.previous.index < first, "new entries follow the matching prefix");
-        self.writes.stage_entries(&self.log_terms, first, Source::Received);
-        self.log_terms.truncate(first.previous());
-        let mut is_membership_changed = first <= self.memberships.current_index();
-        self.memberships.truncate(first.previous());
-        let mut at = append.previous.index.next();
-        for run in &append.runs {
-            let end = at.plus(run.count);
-            if first < end {
-                self.log_terms.append(run.term, end.since(at.max(first)));
-            }
-            at = end;
-        }
-        for (index, membership) in &append.memberships {
-            if first <= *index {
-                self.memberships.append(*index, membership.clone());
-                is_membership_changed = true;
-            }
-        }
-        if is_membership_changed {
-            self.emit(Event::MembershipChanged { index: self.memberships.current_index() });
-        }
-        assert_eq!(self.log_terms.last_index(), append.last(), "the log ends with the new entries");
     }
 
     /// Advances `commit_index` to `index`, unless it is already higher.
@@ -248,61 +212,4 @@ impl Core {
     pub(crate) fn emit(&mut self, event: Event) {
         self.outbox.events.push(event);
     }
-
-    /// Returns a randomized election deadline (§5.2).
-    pub(crate) fn random_election_deadline(&mut self) -> Instant {
-        let (min, max) = (self.config.election_timeout_min, self.config.election_timeout_max);
-        self.random_deadline(min, max)
-    }
-
-    /// Returns the time at which to retry a pre-vote round. With fast elections, the delay doubles
-    /// for each `unanswered` round, so that an isolated member does not flood its peers.
-    pub(crate) fn random_pre_vote_deadline(&mut self, unanswered: u32) -> Instant {
-        match self.backoff {
-            ElectionBackoff::Fast { .. } => {
-                let longest = self.config.election_timeout_min;
-                let wait = doubled(self.config.heartbeat_interval, unanswered).min(longest);
-                self.random_deadline(wait / 2, wait)
-            }
-            ElectionBackoff::Normal => self.random_election_deadline(),
-        }
-    }
-
-    /// Returns the time at which to retry if the current election has no winner. With fast
-    /// elections, the delay doubles with each candidacy, because short timeouts may be the reason
-    /// that elections fail.
-    pub(crate) fn random_candidacy_deadline(&mut self) -> Instant {
-        match self.backoff {
-            ElectionBackoff::Fast { candidacies_left } => {
-                let config = &self.config;
-                let (min, max) = (config.election_timeout_min, config.election_timeout_max);
-                let candidacies = FAST_CANDIDACIES_MAX - candidacies_left;
-                let wait = doubled(config.heartbeat_interval, candidacies);
-                self.random_deadline((wait / 2).min(min), wait.saturating_mul(2).min(max))
-            }
-            ElectionBackoff::Normal => self.random_election_deadline(),
-        }
-    }
-
-    /// Uses up one fast candidacy.
-    pub(crate) const fn count_candidacy(&mut self) {
-        self.backoff = match self.backoff {
-            ElectionBackoff::Fast { candidacies_left: 0 | 1 } | ElectionBackoff::Normal => ElectionBackoff::Normal,
-            ElectionBackoff::Fast { candidacies_left } => {
-                ElectionBackoff::Fast { candidacies_left: candidacies_left - 1 }
-            }
-        };
-    }
-
-    /// Returns a random deadline between `least` and `most` from now.
-    pub(crate) fn random_deadline(&mut self, least: Duration, most: Duration) -> Instant {
-        let delay = self.rng.between(least, most);
-        self.timer_set_at = self.now;
-        self.now.after(delay)
-    }
-}
-
-/// Returns `duration` multiplied by two to the power of `times`.
-const fn doubled(duration: Duration, times: u32) -> Duration {
-    duration.saturating_mul(2_u32.saturating_pow(times))
 }

@@ -3,13 +3,11 @@
 //! The core checks the cheap invariants after every input, even in release builds. Tests and the
 //! simulator check all of them. A violation is a bug in this crate and panics.
 
-use crate::leader::Leader;
-use crate::membership::Membership;
-use crate::progress::{PeerState, Progress};
-use crate::raft::{Raft, Role};
-use crate::ready::{HardState, RoleName};
-use crate::log_terms::LogTerms;
-use crate::types::{EntryId, Index, Instant, NodeId, Term};
+use crate::replication::log_terms::LogTerms;
+use crate::replication::progress::{PeerState, Progress};
+use crate::roles::Role;
+use crate::roles::leader::Leader;
+use crate::{EntryId, HardState, Index, Instant, Membership, NodeId, Raft, RoleName, Term};
 
 /// A copy of the state that [`check_step`] compares with a later state.
 #[derive(Clone, Debug)]
@@ -52,8 +50,15 @@ pub fn check_state(raft: &Raft) {
         Role::Follower(follower) => {
             if let Some(following) = &follower.following {
                 assert!(following.leader != core.id(), "a member never follows itself");
-                assert!(following.verified <= core.log_terms.last_index(), "verified entries exist");
-                assert!(following.pending_ack.is_none_or(|pending_ack| pending_ack <= following.verified));
+                assert!(
+                    following.verified <= core.log_terms.last_index(),
+                    "verified entries exist"
+                );
+                assert!(
+                    following
+                        .pending_ack
+                        .is_none_or(|pending_ack| pending_ack <= following.verified)
+                );
             }
             if let Some(candidate) = follower.pending_vote {
                 assert_eq!(core.hard_state.voted_for, Some(candidate), "the vote is recorded");
@@ -96,12 +101,20 @@ pub fn check_step(before: &StateBefore, raft: &Raft) {
     assert!(before.commit_index <= core.commit_index, "the commit index never decreases");
     assert!(before.promised_until <= core.promise.until, "a promise is never shortened");
     if old.term == new.term {
-        assert!(old.voted_for.is_none() || old.voted_for == new.voted_for, "a member votes once per term");
+        assert!(
+            old.voted_for.is_none() || old.voted_for == new.voted_for,
+            "a member votes once per term"
+        );
         let same_leader = before.leader.is_none()
             || raft.leader().is_none_or(|leader| Some(leader) == before.leader);
         assert!(same_leader, "a term has one leader");
         if before.role == RoleName::Leader {
-            check_kept(&before.log_terms, before.log_terms.last_index(), core.log_terms.last(), raft);
+            check_kept(
+                &before.log_terms,
+                before.log_terms.last_index(),
+                core.log_terms.last(),
+                raft,
+            );
         }
     } else {
         assert!(

@@ -17,51 +17,30 @@
 
 extern crate alloc;
 
-mod append;
-mod candidate;
-mod change;
-mod common;
-mod config;
-mod congestion;
-mod durable;
-mod event;
-mod term_query;
-mod follower;
-mod founding;
-mod install;
+mod api;
+mod core;
+mod election;
 pub mod invariants;
-mod leader;
-mod lease;
 mod membership;
-mod message;
-mod progress;
-mod quorum;
 mod raft;
-mod read;
-mod ready;
-mod receive;
-mod replicate;
-mod rng;
-mod target;
-mod log_terms;
-mod transfer;
-mod types;
-mod view;
-mod vote;
+mod reads;
+mod replication;
+mod roles;
+mod step;
 
-pub use config::{ConfigError, NUMBER_MAX, RestoreError};
-pub use event::{
+pub use api::config::{Config, ConfigError, NUMBER_MAX, RestoreError, Restored};
+pub use api::event::{
     CampaignCause, Event, IgnoreReason, Misbehaviour, ProbeCause, Refusal, StepDownCause,
 };
-pub use install::Installed;
-pub use lease::LeaseConfig;
-pub use membership::Membership;
-pub use message::{Append, Envelope, Message, ReadTicket, Run, VoteResult};
-pub use raft::Raft;
-pub use ready::{
-    Config, Entries, HardState, Input, ProposeError, Proposed, ReadReady, Ready, Receipt, Restored,
-    RoleName, Sizes, Source, MemberKind, Status, TransferError, WantedSnapshot, Write,
+pub use api::message::{Append, Envelope, Message, ReadTicket, Run, VoteResult};
+pub use api::status::{ElectionTimer, MemberKind, PeerView, ReplicationState, RoleName, Status};
+pub use api::types::{EntryId, Index, Instant, NodeId, Term};
+pub use api::{
+    Entries, HardState, Input, ProposeError, Proposed, ReadReady, Ready, Receipt, Sizes, Source,
+    TransferError, WantedSnapshot, Write,
 };
-pub use target::{ChangeError, MEMBERS_MAX, MembershipChange, VOTERS_MAX};
-pub use types::{EntryId, Index, Instant, NodeId, Term};
-pub use view::{ElectionTimer, ReplicationState, PeerView};
+pub use membership::Membership;
+pub use membership::change::{ChangeError, MEMBERS_MAX, MembershipChange, VOTERS_MAX};
+pub use raft::Raft;
+pub use reads::lease::LeaseConfig;
+pub use replication::snapshot::Installed;

@@ -1,26 +1,22 @@
 //! The [`Raft`] type: construction, proposals, reads and outputs.
 
-use crate::candidate::{CampaignType, Candidate, PreCandidate};
-use crate::common::{Core, Outbox, ElectionBackoff};
-use crate::config::{RestoreError, check_restored};
-use crate::durable::PendingWrites;
-use crate::event::{CampaignCause, Event};
-use crate::term_query::TermQuery;
-use crate::follower::Follower;
-use crate::invariants;
-use crate::leader::Leader;
-use crate::lease::Promise;
-use crate::membership::{Membership, MembershipHistory};
-use crate::message::{Envelope, ReadTicket};
-use crate::read::LocalReads;
-use crate::ready::{
-    Config, HardState, Input, ProposeError, Proposed, Ready, Restored, RoleName, Sizes, Source,
-    Status, TransferError,
-};
-use crate::rng::Rng;
-use crate::types::{EntryId, Index, Instant, NodeId, Term};
-
 use core::time::Duration;
+
+use crate::api::config::check_restored;
+use crate::core::{Core, Outbox};
+use crate::election::ElectionBackoff;
+use crate::election::rng::Rng;
+use crate::election::term_jump::TermQuery;
+use crate::membership::MembershipHistory;
+use crate::reads::LocalReads;
+use crate::reads::lease::Promise;
+use crate::replication::pending_writes::PendingWrites;
+use crate::roles::Role;
+use crate::roles::follower::Follower;
+use crate::{
+    ChangeError, Config, Envelope, Instant, MembershipChange, NodeId, ProposeError, Proposed,
+    ReadTicket, Ready, RestoreError, Restored, Sizes, Source, TransferError, invariants,
+};
 
 /// A member of a cluster: the Raft algorithm as a state machine over inputs.
 ///
@@ -38,32 +34,6 @@ use core::time::Duration;
 pub struct Raft {
     pub(crate) core: Core,
     pub(crate) role: Role,
-}
-
-/// A role and its state.
-#[derive(Clone, Debug)]
-pub(crate) enum Role {
-    Follower(Follower),
-    PreCandidate(PreCandidate),
-    Candidate(Candidate),
-    Leader(Leader),
-}
-
-/// The role change that a handler requests.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Transition {
-    /// Keep the current role.
-    Stay,
-    /// Become a follower in the current term or a higher one.
-    Follow { term: Term, leader: Option<NodeId> },
-    /// Become a pre-candidate in the current term.
-    PreCampaign(CampaignCause),
-    /// Become a candidate in the next term, after winning the pre-vote.
-    Campaign,
-    /// Become a candidate in the next term, for a leadership transfer.
-    TakeOver,
-    /// Become the leader, after winning the election.
-    Lead,
 }
 
 impl Raft {
@@ -109,26 +79,6 @@ impl Raft {
         Ok(raft)
     }
 
-    /// Processes one input.
-    ///
-    /// Read `now` from the clock *after* the input has arrived, because promises and leases are
-    /// measured from it. If `now` is earlier than in a previous call, the later time is used.
-    pub fn step(&mut self, now: Instant, input: Input) {
-        self.advance(now);
-        let transition = match input {
-            Input::Timeout => self.on_timeout(),
-            Input::Receive(envelope) => self.receive(envelope),
-            Input::Persisted(receipt) if self.core.writes.persisted(receipt) => {
-                self.on_persisted()
-            }
-            Input::Persisted(_) => Transition::Stay,
-            Input::Disconnected(peer) => self.on_disconnected(peer),
-            Input::Connected(peer) => self.on_connected(peer),
-        };
-        self.apply_transition(transition);
-        invariants::check_cheap(self);
-    }
-
     /// Returns the pending work for the caller. The call is cheap if no work is pending.
     pub fn ready(&mut self) -> Ready {
         let write = self.core.writes.take_write(&self.core.log_terms);
@@ -166,7 +116,7 @@ impl Raft {
     /// Panics if `count` is 0.
     pub fn propose(&mut self, now: Instant, count: u64) -> Result<Proposed, ProposeError> {
         assert!(0 < count, "a proposal has entries");
-        self.advance(now);
+        self.core.advance(now);
         self.can_propose()?;
         Ok(Proposed { first: self.core.append_own(count, Source::Proposal) })
     }
@@ -198,7 +148,7 @@ impl Raft {
     /// Read `now` from the clock *after* the reads have arrived. Otherwise a paused leader could
     /// use an expired lease.
     pub fn read(&mut self, now: Instant) -> ReadTicket {
-        self.advance(now);
+        self.core.advance(now);
         let ticket = self.core.reads.issue();
         match &mut self.role {
             Role::Follower(follower) => follower.maybe_request_read_index(&mut self.core),
@@ -206,6 +156,30 @@ impl Raft {
             Role::Leader(leader) => leader.on_local_read(&mut self.core, ticket),
         }
         ticket
+    }
+
+    /// Starts a membership change on the leader. The new membership is in effect immediately. If
+    /// the voters change, a second entry completes the change automatically; see
+    /// [`Raft::is_change_pending`].
+    ///
+    /// Only a learner that has caught up can become a voter. A leader that loses its vote keeps
+    /// leading until the change is committed, and then transfers leadership.
+    ///
+    /// # Errors
+    ///
+    /// Returns the reason if the change is rejected. The membership is then unchanged.
+    pub fn change_membership(
+        &mut self,
+        now: Instant,
+        target: &MembershipChange,
+    ) -> Result<Proposed, ChangeError> {
+        self.core.advance(now);
+        match &mut self.role {
+            Role::Leader(leader) => leader.change_membership(&mut self.core, target),
+            Role::Follower(_) | Role::PreCandidate(_) | Role::Candidate(_) => {
+                Err(ChangeError::NotLeader { leader: self.leader() })
+            }
+        }
     }
 
     /// Starts a leadership transfer to `to`, or to the most up-to-date voter (thesis 3.10), and
@@ -219,7 +193,7 @@ impl Raft {
     /// Returns an error if this member is not the leader, the successor is not eligible, or another
     /// transfer is in progress.
     pub fn transfer(&mut self, now: Instant, to: Option<NodeId>) -> Result<NodeId, TransferError> {
-        self.advance(now);
+        self.core.advance(now);
         match &mut self.role {
             Role::Leader(leader) => leader.begin_transfer(&mut self.core, to),
             Role::Follower(_) | Role::PreCandidate(_) | Role::Candidate(_) => {
@@ -228,19 +202,10 @@ impl Raft {
         }
     }
 
-    /// Returns the successor if a leadership transfer is in progress.
-    #[must_use]
-    pub fn transferring(&self) -> Option<NodeId> {
-        match &self.role {
-            Role::Leader(leader) => leader.transferring(),
-            Role::Follower(_) | Role::PreCandidate(_) | Role::Candidate(_) => None,
-        }
-    }
-
     /// Returns the next append for a peer. Returns `None` if this member is not the leader, there
     /// is nothing to send, or the peer's window is full.
     pub fn pull(&mut self, now: Instant, to: NodeId, log: &impl Sizes) -> Option<Envelope> {
-        self.advance(now);
+        self.core.advance(now);
         match &mut self.role {
             Role::Leader(leader) => leader.pull(&self.core, to, log),
             Role::Follower(_) | Role::PreCandidate(_) | Role::Candidate(_) => None,
@@ -257,272 +222,5 @@ impl Raft {
             Role::Candidate(candidate) => candidate.deadline(),
             Role::Leader(leader) => leader.deadline(&self.core),
         }
-    }
-
-    /// Returns a summary of this member's state.
-    #[must_use]
-    pub fn status(&self) -> Status {
-        Status {
-            id: self.id(),
-            role: self.role(),
-            term: self.term(),
-            voted_for: self.core.hard_state.voted_for,
-            leader: self.leader(),
-            base: self.base(),
-            last: self.last(),
-            durable_index: self.durable_index(),
-            commit_index: self.commit_index(),
-            member_kind: self.member_kind(),
-            membership: self.membership_index(),
-            is_change_pending: self.is_change_pending(),
-        }
-    }
-
-    /// Returns this member's id.
-    #[must_use]
-    pub const fn id(&self) -> NodeId {
-        self.core.id()
-    }
-
-    /// Returns the current role.
-    #[must_use]
-    pub const fn role(&self) -> RoleName {
-        match &self.role {
-            Role::Follower(_) => RoleName::Follower,
-            Role::PreCandidate(_) => RoleName::PreCandidate,
-            Role::Candidate(_) => RoleName::Candidate,
-            Role::Leader(_) => RoleName::Leader,
-        }
-    }
-
-    /// Returns the current term.
-    #[must_use]
-    pub const fn term(&self) -> Term {
-        self.core.term()
-    }
-
-    /// Returns whether the log is blank, which means that this member knows of no founded cluster.
-    #[must_use]
-    pub fn is_blank(&self) -> bool {
-        self.core.is_blank()
-    }
-
-    /// Returns the leader of the current term, if known.
-    #[must_use]
-    pub fn leader(&self) -> Option<NodeId> {
-        match &self.role {
-            Role::Follower(follower) => follower.leader(),
-            Role::PreCandidate(_) | Role::Candidate(_) => None,
-            Role::Leader(_) => Some(self.id()),
-        }
-    }
-
-    /// Returns whether this member considers itself the leader.
-    #[must_use]
-    pub const fn is_leader(&self) -> bool {
-        matches!(self.role, Role::Leader(_))
-    }
-
-    /// Returns the last index known to be committed.
-    #[must_use]
-    pub const fn commit_index(&self) -> Index {
-        self.core.commit_index
-    }
-
-    /// Returns the last index that is durable on this member.
-    #[must_use]
-    pub const fn durable_index(&self) -> Index {
-        self.core.writes.durable_index()
-    }
-
-    /// Returns the last compacted entry, or [`EntryId::ZERO`] if the log is complete.
-    #[must_use]
-    pub const fn base(&self) -> EntryId {
-        self.core.log_terms.base()
-    }
-
-    /// Returns the last entry of the log, durable or not.
-    #[must_use]
-    pub fn last(&self) -> EntryId {
-        self.core.log_terms.last()
-    }
-
-    /// Returns the term of the entry at `index`, or `None` before [`Raft::base`] or after the last
-    /// entry.
-    #[must_use]
-    pub fn term_at(&self, index: Index) -> Option<Term> {
-        self.core.log_terms.term_at(index)
-    }
-
-    /// Returns the first entry of each term in the log, in order. Checkers use it to compare logs.
-    #[must_use]
-    pub fn term_starts(&self) -> &[EntryId] {
-        self.core.log_terms.starts()
-    }
-
-    /// Returns the highest index known to be replicated and durable on `peer`. Returns `None` if
-    /// this member is not the leader or the peer is unknown.
-    #[must_use]
-    pub fn match_index(&self, peer: NodeId) -> Option<Index> {
-        match &self.role {
-            Role::Leader(leader) => leader.slot(peer).map(|slot| leader.peers[slot].match_index),
-            Role::Follower(_) | Role::PreCandidate(_) | Role::Candidate(_) => None,
-        }
-    }
-
-    /// Returns the membership in effect.
-    #[must_use]
-    pub fn membership(&self) -> &Membership {
-        self.core.membership()
-    }
-
-    pub(crate) fn advance(&mut self, now: Instant) {
-        self.core.advance(now);
-    }
-
-    fn on_timeout(&mut self) -> Transition {
-        let core = &mut self.core;
-        match &mut self.role {
-            Role::Follower(follower) => follower.on_timeout(core),
-            Role::PreCandidate(pre_candidate) => pre_candidate.on_timeout(core),
-            Role::Candidate(candidate) => candidate.on_timeout(core),
-            Role::Leader(leader) => leader.on_timeout(core),
-        }
-    }
-
-    fn on_persisted(&mut self) -> Transition {
-        let core = &mut self.core;
-        core.release_held();
-        match &mut self.role {
-            Role::Follower(follower) => follower.on_persisted(core),
-            Role::PreCandidate(_) => {}
-            Role::Candidate(candidate) => return candidate.on_persisted(core),
-            Role::Leader(leader) => leader.maybe_commit(core),
-        }
-        Transition::Stay
-    }
-
-    fn on_disconnected(&mut self, peer: NodeId) -> Transition {
-        match &mut self.role {
-            Role::Follower(follower) => follower.on_disconnected(&mut self.core, peer),
-            Role::PreCandidate(_) | Role::Candidate(_) => {}
-            Role::Leader(leader) => leader.on_disconnected(&mut self.core, peer),
-        }
-        Transition::Stay
-    }
-
-    fn on_connected(&mut self, peer: NodeId) -> Transition {
-        let core = &mut self.core;
-        match &mut self.role {
-            Role::Follower(follower) => follower.on_connected(core),
-            Role::PreCandidate(pre_candidate) => pre_candidate.on_connected(core),
-            Role::Candidate(candidate) => candidate.on_connected(core, peer),
-            Role::Leader(leader) => leader.on_connected(core, peer),
-        }
-        Transition::Stay
-    }
-
-    /// Applies a transition, and any further transitions that the new role requests.
-    pub(crate) fn apply_transition(&mut self, transition: Transition) {
-        let mut transition = transition;
-        while transition != Transition::Stay {
-            transition = self.transition(transition);
-        }
-    }
-
-    /// Applies one transition and returns the next.
-    fn transition(&mut self, transition: Transition) -> Transition {
-        let core = &mut self.core;
-        match transition {
-            Transition::Stay => Transition::Stay,
-            Transition::Follow { term, leader } => {
-                Self::become_follower(&mut self.role, core, term, leader);
-                Transition::Stay
-            }
-            Transition::PreCampaign(cause) => {
-                assert!(core.can_campaign(), "only voters campaign");
-                assert!(!matches!(self.role, Role::Leader(_)), "a leader need not campaign");
-                core.emit(Event::BecamePreCandidate { term: core.term(), cause });
-                let following = match &mut self.role {
-                    Role::Follower(follower) => follower.following.take(),
-                    Role::PreCandidate(_) | Role::Candidate(_) | Role::Leader(_) => None,
-                };
-                let pre_candidate = PreCandidate::new(core, following);
-                let next = pre_candidate.tally_votes(core);
-                self.role = Role::PreCandidate(pre_candidate);
-                next
-            }
-            Transition::Campaign => {
-                assert!(core.can_campaign(), "only voters campaign");
-                assert!(
-                    matches!(self.role, Role::PreCandidate(_)),
-                    "a candidacy follows a quorum of pre-votes"
-                );
-                assert!(!core.is_promised(), "a member never campaigns during a promise");
-                core.count_candidacy();
-                self.become_candidate(CampaignType::Timeout)
-            }
-            Transition::TakeOver => {
-                assert!(core.can_campaign(), "only voters campaign");
-                assert!(matches!(self.role, Role::Follower(_)), "the successor is a follower");
-                self.become_candidate(CampaignType::Transfer)
-            }
-            Transition::Lead => {
-                let Role::Candidate(candidate) = &self.role else {
-                    unreachable!("only a candidate is elected")
-                };
-                assert!(core.is_hard_state_durable(), "an election is won by durable votes");
-                core.backoff = ElectionBackoff::Normal;
-                core.emit(Event::BecameLeader { term: core.term() });
-                if core.is_blank() {
-                    core.found(candidate.granted.values().copied());
-                }
-                self.role = Role::Leader(Leader::new(core));
-                Transition::Stay
-            }
-        }
-    }
-
-    /// Figure 2, Candidates: increment the term, vote for self, and reset the election timer.
-    fn become_candidate(&mut self, kind: CampaignType) -> Transition {
-        let core = &mut self.core;
-        let term = core.term().next();
-        core.set_hard_state(HardState { term, voted_for: Some(core.id()) });
-        core.emit(Event::BecameCandidate { term });
-        self.role = Role::Candidate(Candidate::new(core, kind));
-        Transition::Stay
-    }
-
-    /// Becomes a follower. `voted_for` is cleared only if the term increases.
-    ///
-    /// An existing follower keeps its election timer, so that peers cannot delay its election by
-    /// raising the term. A pre-candidate that returns to the leader of its term resumes its
-    /// follower state.
-    pub(crate) fn become_follower(role: &mut Role, core: &mut Core, term: Term, leader: Option<NodeId>) {
-        assert!(core.term() <= term, "the term never decreases");
-        let earlier = match role {
-            Role::PreCandidate(pre_candidate) if core.term() == term && leader.is_some() => {
-                pre_candidate.following.take()
-            }
-            Role::Follower(_) | Role::PreCandidate(_) | Role::Candidate(_) | Role::Leader(_) => {
-                None
-            }
-        };
-        if core.term() < term {
-            core.set_hard_state(HardState { term, voted_for: None });
-        }
-        let election_due = match role {
-            Role::Follower(follower) => follower.election_due,
-            Role::PreCandidate(_) | Role::Candidate(_) | Role::Leader(_) if core.can_campaign() => {
-                core.random_candidacy_deadline()
-            }
-            Role::PreCandidate(_) | Role::Candidate(_) | Role::Leader(_) => Instant::NEVER,
-        };
-        core.emit(Event::BecameFollower { term, leader });
-        let mut follower = Follower::new(leader, core.now, election_due);
-        if let Some(earlier) = earlier {
-            follower.resume(core, &earlier);
-        }
-        *role = Role::Follower(follower);
     }
 }

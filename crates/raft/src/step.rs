@@ -3,18 +3,35 @@
 //! Role handlers see only messages of the current term, and return the [`Transition`] that they
 //! request. Votes and pre-votes have their own term rules, in `election/vote.rs`.
 
-use crate::append;
-use crate::common::Core;
-use crate::config::NUMBER_MAX;
-use crate::event::{Event, IgnoreReason, Misbehaviour, StepDownCause};
-use crate::follower::Follower;
-use crate::message::{Append, Envelope, Message, VoteResult};
-use crate::raft::{Raft, Role, Transition};
-use crate::types::{Index, NodeId, Term};
+use crate::core::Core;
+use crate::roles::follower::Follower;
+use crate::roles::{Role, Transition};
+use crate::{
+    Append, EntryId, Envelope, Event, IgnoreReason, Index, Input, Instant, Message, Misbehaviour,
+    NUMBER_MAX, NodeId, Raft, StepDownCause, Term, VoteResult, invariants,
+};
 
 impl Raft {
+    /// Processes one input.
+    ///
+    /// Read `now` from the clock *after* the input has arrived, because promises and leases are
+    /// measured from it. If `now` is earlier than in a previous call, the later time is used.
+    pub fn step(&mut self, now: Instant, input: Input) {
+        self.core.advance(now);
+        let transition = match input {
+            Input::Timeout => self.on_timeout(),
+            Input::Receive(envelope) => self.receive(envelope),
+            Input::Persisted(receipt) if self.core.writes.persisted(receipt) => self.on_persisted(),
+            Input::Persisted(_) => Transition::Stay,
+            Input::Disconnected(peer) => self.on_disconnected(peer),
+            Input::Connected(peer) => self.on_connected(peer),
+        };
+        self.apply_transition(transition);
+        invariants::check_cheap(self);
+    }
+
     /// Validates a message, applies the term rules (§5.1), and calls the role's handler.
-    pub(crate) fn receive(&mut self, envelope: Envelope) -> Transition {
+    fn receive(&mut self, envelope: Envelope) -> Transition {
         let Envelope { from, to, term, message } = envelope;
         if let Err(what) = self.check_message(from, to, term, &message) {
             self.core.emit(Event::PeerMisbehaved { peer: from, what });
@@ -191,6 +208,48 @@ impl Raft {
         self.apply_transition(Transition::Follow { term, leader: None });
     }
 
+    fn on_timeout(&mut self) -> Transition {
+        let core = &mut self.core;
+        match &mut self.role {
+            Role::Follower(follower) => follower.on_timeout(core),
+            Role::PreCandidate(pre_candidate) => pre_candidate.on_timeout(core),
+            Role::Candidate(candidate) => candidate.on_timeout(core),
+            Role::Leader(leader) => leader.on_timeout(core),
+        }
+    }
+
+    fn on_persisted(&mut self) -> Transition {
+        let core = &mut self.core;
+        core.release_held();
+        match &mut self.role {
+            Role::Follower(follower) => follower.on_persisted(core),
+            Role::PreCandidate(_) => {}
+            Role::Candidate(candidate) => return candidate.on_persisted(core),
+            Role::Leader(leader) => leader.maybe_commit(core),
+        }
+        Transition::Stay
+    }
+
+    fn on_disconnected(&mut self, peer: NodeId) -> Transition {
+        match &mut self.role {
+            Role::Follower(follower) => follower.on_disconnected(&mut self.core, peer),
+            Role::PreCandidate(_) | Role::Candidate(_) => {}
+            Role::Leader(leader) => leader.on_disconnected(&mut self.core, peer),
+        }
+        Transition::Stay
+    }
+
+    fn on_connected(&mut self, peer: NodeId) -> Transition {
+        let core = &mut self.core;
+        match &mut self.role {
+            Role::Follower(follower) => follower.on_connected(core),
+            Role::PreCandidate(pre_candidate) => pre_candidate.on_connected(core),
+            Role::Candidate(candidate) => candidate.on_connected(core, peer),
+            Role::Leader(leader) => leader.on_connected(core, peer),
+        }
+        Transition::Stay
+    }
+
     fn ignore(&mut self, from: NodeId, reason: IgnoreReason) {
         self.core.emit(Event::MessageIgnored { from, reason });
     }
@@ -262,21 +321,23 @@ impl Raft {
             return Err(Misbehaviour::TermZero);
         }
         match message {
-            Message::Append(append) => append::check(term, append),
+            Message::Append(append) => check_append(term, append),
             Message::PreVote { last }
             | Message::Vote { last, by_transfer: _ }
-            | Message::InstallSnapshot { last } => append::check_entry(term, *last),
+            | Message::InstallSnapshot { last } => check_entry(term, *last),
             Message::AppendRejected { rejected, hint } => {
-                append::check_number(rejected.value())?;
-                append::check_entry(term, *hint)
+                check_number(rejected.value())?;
+                check_entry(term, *hint)
             }
             Message::AppendAccepted { match_index: index }
             | Message::Heartbeat { commit_index: index, .. }
-            | Message::ReadIndexReply { index, .. } => append::check_number(index.value()),
-            Message::PreVoteReply { next_term, granted: VoteResult::Granted } if *next_term <= term => {
+            | Message::ReadIndexReply { index, .. } => check_number(index.value()),
+            Message::PreVoteReply { next_term, granted: VoteResult::Granted }
+                if *next_term <= term =>
+            {
                 Err(Misbehaviour::GrantImpossible)
             }
-            Message::PreVoteReply { next_term, .. } => append::check_number(next_term.value()),
+            Message::PreVoteReply { next_term, .. } => check_number(next_term.value()),
             Message::HeartbeatReply { .. }
             | Message::VoteReply { .. }
             | Message::ReadIndex { .. }
@@ -284,4 +345,49 @@ impl Raft {
             | Message::HigherTerm => Ok(()),
         }
     }
+}
+
+/// Checks that an append from the leader of `term` is well-formed.
+fn check_append(term: Term, append: &Append) -> Result<(), Misbehaviour> {
+    check_entry(term, append.previous)?;
+    check_number(append.commit_index.value())?;
+    let mut last = append.previous;
+    for run in &append.runs {
+        if run.count == 0 {
+            return Err(Misbehaviour::RunEmpty);
+        }
+        if run.term < last.term || run.term == Term::ZERO {
+            return Err(Misbehaviour::TermsDecrease);
+        }
+        let Some(index) = last.index.value().checked_add(run.count) else {
+            return Err(Misbehaviour::NumberTooLarge);
+        };
+        last = EntryId::new(run.term, Index::new(index));
+        check_entry(term, last)?;
+    }
+    let mut earlier = append.previous.index;
+    for (index, membership) in &append.memberships {
+        if *index <= earlier || last.index < *index || !membership.is_valid() {
+            return Err(Misbehaviour::MembershipInvalid);
+        }
+        earlier = *index;
+    }
+    Ok(())
+}
+
+/// Checks that the log of a member in `term` can contain `entry`.
+fn check_entry(term: Term, entry: EntryId) -> Result<(), Misbehaviour> {
+    check_number(entry.index.value())?;
+    if term < entry.term {
+        return Err(Misbehaviour::TermAboveSender);
+    }
+    if (entry.index == Index::ZERO) != (entry.term == Term::ZERO) {
+        return Err(Misbehaviour::PositionImpossible);
+    }
+    Ok(())
+}
+
+/// Checks that a term or an index does not exceed [`NUMBER_MAX`].
+const fn check_number(number: u64) -> Result<(), Misbehaviour> {
+    if NUMBER_MAX < number { Err(Misbehaviour::NumberTooLarge) } else { Ok(()) }
 }

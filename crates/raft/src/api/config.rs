@@ -2,15 +2,13 @@
 //!
 //! Both come from outside the process, so invalid values return errors and never panic.
 
+use alloc::vec::Vec;
 use core::fmt;
 use core::time::Duration;
 
-use crate::lease::{CLOCK_DRIFT_LIMIT, LeaseConfig};
-use crate::membership::Membership;
-use crate::message::Run;
-use crate::ready::{Config, Restored};
-use crate::log_terms::LogTerms;
-use crate::types::{EntryId, Index, Term};
+use crate::reads::lease::CLOCK_DRIFT_LIMIT;
+use crate::replication::log_terms::LogTerms;
+use crate::{EntryId, HardState, Index, LeaseConfig, Membership, NodeId, Run, Term};
 
 /// The largest valid term, index or number of entries. Values from peers and disks are checked
 /// against it. It is small enough that adding a few such values cannot overflow.
@@ -18,6 +16,55 @@ pub const NUMBER_MAX: u64 = 1 << 62;
 
 /// The longest allowed election timeout. The limit catches values in the wrong unit.
 const ELECTION_TIMEOUT_LIMIT: Duration = Duration::from_hours(1);
+
+/// The settings of a member. [`Config::check`] validates them.
+#[derive(Clone, Debug)]
+pub struct Config {
+    /// This member's id.
+    pub id: NodeId,
+    /// The minimum election timeout. A voter refuses other candidates for this long after it hears
+    /// from a leader (thesis 4.2.3). A leader steps down after this long without a quorum (thesis
+    /// 6.2).
+    pub election_timeout_min: Duration,
+    /// The maximum election timeout. Each timeout is random between the minimum and the maximum
+    /// (§5.2).
+    pub election_timeout_max: Duration,
+    /// The interval between the heartbeats of an idle leader.
+    pub heartbeat_interval: Duration,
+    /// The maximum payload bytes per append. A single entry may exceed it.
+    pub append_bytes_max: u64,
+    /// The maximum number of entries per append.
+    pub append_entries_max: u64,
+    /// The maximum number of appends in flight to one peer.
+    pub inflight_appends_max: usize,
+    /// The maximum payload bytes in flight to one peer. A single append may exceed it.
+    pub inflight_bytes_max: u64,
+    /// The lease settings, or `None` to disable leases.
+    pub lease: Option<LeaseConfig>,
+    /// The random seed. Use a new seed for each start, because read tickets are derived from it.
+    pub seed: u64,
+}
+
+/// The state that a member finds in its log when it starts.
+#[derive(Clone, Debug)]
+pub struct Restored {
+    /// The durable term and vote.
+    pub hard_state: HardState,
+    /// The last compacted entry, or [`EntryId::ZERO`] if the log is complete.
+    pub base: EntryId,
+    /// The terms of the entries after `base`.
+    pub runs: Vec<Run>,
+    /// The membership in effect at `base` and all later membership entries, ordered by index.
+    ///
+    /// The initial membership has index 0. It is empty if the log starts with a founding entry.
+    pub memberships: Vec<(Index, Membership)>,
+    /// The founders, without data directory ids. They are used only while the log is blank. Empty
+    /// if this member does not found a cluster.
+    pub founders: Membership,
+    /// An index known to be committed, such as that of a snapshot. It must be between `base` and
+    /// the last entry.
+    pub commit_index: Index,
+}
 
 /// An invalid configuration.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -249,7 +296,10 @@ impl fmt::Display for RestoreError {
                  {REMEDY}"
             ),
             Self::MembershipMisplaced { at } => {
-                write!(f, "the membership at index {at} is out of order or not in the log; {REMEDY}")
+                write!(
+                    f,
+                    "the membership at index {at} is out of order or not in the log; {REMEDY}"
+                )
             }
             Self::MembershipInvalid { at } => write!(
                 f,
@@ -271,7 +321,9 @@ impl From<ConfigError> for RestoreError {
 /// Validates a restored state and returns its log terms.
 pub(crate) fn check_restored(restored: &Restored) -> Result<LogTerms, RestoreError> {
     let log_terms = check_runs(restored.base, &restored.runs)?;
-    if restored.commit_index < log_terms.base().index || log_terms.last_index() < restored.commit_index {
+    if restored.commit_index < log_terms.base().index
+        || log_terms.last_index() < restored.commit_index
+    {
         return Err(RestoreError::CommitMisplaced { at: restored.commit_index });
     }
     let term = restored.hard_state.term;

@@ -3,7 +3,7 @@
 //! Each event reports a decision and its reason. The hot path (appends, acknowledgements,
 //! heartbeats, commits) emits no events; the status reports its progress.
 
-use crate::types::{EntryId, Index, NodeId, Term};
+use crate::{EntryId, Index, NodeId, Term};
 
 /// A decision or state change in the core.
 #[derive(Clone, Debug, PartialEq, Eq)]

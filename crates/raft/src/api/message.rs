@@ -6,8 +6,7 @@
 use alloc::vec::Vec;
 use core::time::Duration;
 
-use crate::membership::Membership;
-use crate::types::{EntryId, Index, Instant, NodeId, Term};
+use crate::{EntryId, Index, Instant, Membership, NodeId, Term};
 
 /// A message with its sender, its receiver and the sender's term.
 #[derive(Clone, Debug, PartialEq, Eq)]

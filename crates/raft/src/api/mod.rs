@@ -1,63 +1,15 @@
 //! The public types. This file defines the inputs and outputs of the core.
 
+pub(crate) mod config;
+pub(crate) mod event;
+pub(crate) mod message;
+pub(crate) mod status;
+pub(crate) mod types;
+
 use alloc::vec::Vec;
 use core::fmt;
-use core::time::Duration;
 
-use crate::event::Event;
-use crate::lease::LeaseConfig;
-use crate::membership::Membership;
-use crate::message::{Envelope, ReadTicket, Run};
-use crate::types::{EntryId, Index, NodeId, Term};
-
-/// The settings of a member. [`Config::check`] validates them.
-#[derive(Clone, Debug)]
-pub struct Config {
-    /// This member's id.
-    pub id: NodeId,
-    /// The minimum election timeout. A voter refuses other candidates for this long after it hears
-    /// from a leader (thesis 4.2.3). A leader steps down after this long without a quorum (thesis
-    /// 6.2).
-    pub election_timeout_min: Duration,
-    /// The maximum election timeout. Each timeout is random between the minimum and the maximum
-    /// (§5.2).
-    pub election_timeout_max: Duration,
-    /// The interval between the heartbeats of an idle leader.
-    pub heartbeat_interval: Duration,
-    /// The maximum payload bytes per append. A single entry may exceed it.
-    pub append_bytes_max: u64,
-    /// The maximum number of entries per append.
-    pub append_entries_max: u64,
-    /// The maximum number of appends in flight to one peer.
-    pub inflight_appends_max: usize,
-    /// The maximum payload bytes in flight to one peer. A single append may exceed it.
-    pub inflight_bytes_max: u64,
-    /// The lease settings, or `None` to disable leases.
-    pub lease: Option<LeaseConfig>,
-    /// The random seed. Use a new seed for each start, because read tickets are derived from it.
-    pub seed: u64,
-}
-
-/// The state that a member finds in its log when it starts.
-#[derive(Clone, Debug)]
-pub struct Restored {
-    /// The durable term and vote.
-    pub hard_state: HardState,
-    /// The last compacted entry, or [`EntryId::ZERO`] if the log is complete.
-    pub base: EntryId,
-    /// The terms of the entries after `base`.
-    pub runs: Vec<Run>,
-    /// The membership in effect at `base` and all later membership entries, ordered by index.
-    ///
-    /// The initial membership has index 0. It is empty if the log starts with a founding entry.
-    pub memberships: Vec<(Index, Membership)>,
-    /// The founders, without data directory ids. They are used only while the log is blank. Empty
-    /// if this member does not found a cluster.
-    pub founders: Membership,
-    /// An index known to be committed, such as that of a snapshot. It must be between `base` and
-    /// the last entry.
-    pub commit_index: Index,
-}
+use crate::{EntryId, Envelope, Event, Index, Membership, NodeId, ReadTicket, Run, Term};
 
 /// The persistent state of Figure 2, except for the log. It is written atomically as one record.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -247,59 +199,6 @@ impl fmt::Display for TransferError {
 }
 
 impl core::error::Error for TransferError {}
-
-/// The role of a member.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum RoleName {
-    /// Follows a leader, or waits for one.
-    Follower,
-    /// Requests pre-votes.
-    PreCandidate,
-    /// Requests votes.
-    Candidate,
-    /// Accepts proposals and replicates the log.
-    Leader,
-}
-
-/// A summary of a member's state.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Status {
-    /// The member's id.
-    pub id: NodeId,
-    /// Its role.
-    pub role: RoleName,
-    /// Its term.
-    pub term: Term,
-    /// Its vote in that term.
-    pub voted_for: Option<NodeId>,
-    /// The leader of that term, if known.
-    pub leader: Option<NodeId>,
-    /// The last compacted entry.
-    pub base: EntryId,
-    /// The last entry of its log.
-    pub last: EntryId,
-    /// The last index that is durable on this member.
-    pub durable_index: Index,
-    /// The last index known to be committed.
-    pub commit_index: Index,
-    /// The kind of this member in the current membership.
-    pub member_kind: MemberKind,
-    /// The log index of the current membership.
-    pub membership: Index,
-    /// True if the current membership is joint, or is not known to be committed.
-    pub is_change_pending: bool,
-}
-
-/// The relation of a node to a membership.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum MemberKind {
-    /// A voter, in either half of a joint membership.
-    Voter,
-    /// A member that receives the log but does not vote.
-    Learner,
-    /// A node that has not been added yet, or has been removed.
-    NonMember,
-}
 
 /// The payload sizes of the log, which the core needs to limit appends.
 pub trait Sizes {

@@ -15,12 +15,9 @@
 //! If a founder is lost before that, the others start over. See *Founding and lost data
 //! directories* in `docs/raft.md` for the reasons.
 
-use crate::common::Core;
-use crate::event::Event;
-use crate::membership::Membership;
-use crate::quorum;
-use crate::ready::Source;
-use crate::types::{Index, NodeId};
+use crate::core::Core;
+use crate::membership::quorum;
+use crate::{Event, Index, Membership, NodeId, Source};
 
 /// The index of the founding entry.
 const FOUNDING: Index = Index::new(1);
@@ -76,7 +73,11 @@ impl Core {
     /// Replaces the log by the founding entry of a cluster with these members.
     pub(crate) fn found(&mut self, members: impl Iterator<Item = NodeId>) {
         let membership = Membership::of_voters(members);
-        self.writes.stage_entries(&self.log_terms, FOUNDING, Source::Membership(membership.clone()));
+        self.writes.stage_entries(
+            &self.log_terms,
+            FOUNDING,
+            Source::Membership(membership.clone()),
+        );
         self.log_terms.truncate(Index::ZERO);
         self.memberships.truncate(Index::ZERO);
         self.log_terms.append(self.term(), 1);

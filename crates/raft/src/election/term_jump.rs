@@ -14,12 +14,10 @@
 
 use alloc::collections::BTreeMap;
 
-use crate::candidate::other_voters;
-use crate::common::Core;
-use crate::message::{Message, VoteResult};
-use crate::quorum;
-use crate::raft::Raft;
-use crate::types::{Instant, NodeId, Term};
+use crate::core::Core;
+use crate::membership::quorum;
+use crate::roles::candidate::other_voters;
+use crate::{Instant, Message, NodeId, Raft, Term, VoteResult};
 
 /// The largest term increase that one message may cause: one election per second for 136 years.
 const TERM_JUMP_MAX: u64 = 1 << 32;
@@ -36,7 +34,12 @@ pub(crate) struct TermQuery {
 impl Raft {
     /// Returns whether a message's term is plausible. Adopts a very high term once a quorum has
     /// confirmed it.
-    pub(crate) fn is_term_plausible(&mut self, from: NodeId, term: Term, message: &Message) -> bool {
+    pub(crate) fn is_term_plausible(
+        &mut self,
+        from: NodeId,
+        term: Term,
+        message: &Message,
+    ) -> bool {
         if !self.core.is_term_too_high(term) {
             return true;
         }
@@ -49,7 +52,9 @@ impl Raft {
             let answers = &self.core.term_query.answers;
             let answer = |id| answers.get(&id).copied().unwrap_or_default();
             let confirmed = quorum::reached(self.core.electorate(), answer);
-            if let Some(confirmed) = confirmed.filter(|&confirmed| self.core.is_term_too_high(confirmed)) {
+            if let Some(confirmed) =
+                confirmed.filter(|&confirmed| self.core.is_term_too_high(confirmed))
+            {
                 self.core.term_query = TermQuery::default();
                 self.adopt_higher_term(from, confirmed);
             }
@@ -73,7 +78,11 @@ impl Core {
     /// Queries the terms of the other voters, at most once per heartbeat interval.
     fn query_terms(&mut self) {
         let interval = self.config.heartbeat_interval;
-        if self.term_query.queried_at.is_some_and(|queried_at| self.now.since(queried_at) < interval) {
+        if self
+            .term_query
+            .queried_at
+            .is_some_and(|queried_at| self.now.since(queried_at) < interval)
+        {
             return;
         }
         self.term_query.queried_at = Some(self.now);

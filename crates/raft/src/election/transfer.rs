@@ -5,13 +5,10 @@
 //! The old leader keeps leading until it sees the higher term. If the transfer does not finish
 //! within an election timeout, the leader aborts it and accepts proposals again.
 
-use crate::common::Core;
-use crate::event::Event;
-use crate::leader::Leader;
-use crate::lease::LeaseUse;
-use crate::message::Message;
-use crate::ready::TransferError;
-use crate::types::{Instant, NodeId};
+use crate::core::Core;
+use crate::reads::lease::LeaseUse;
+use crate::roles::leader::Leader;
+use crate::{Event, Instant, Message, NodeId, TransferError};
 
 /// A leadership transfer in progress.
 #[derive(Clone, Copy, Debug)]

@@ -3,11 +3,8 @@
 //! A member replies even to candidates outside its membership. Its own log may be out of date, and
 //! that must not block an election.
 
-use crate::event::{Event, Refusal};
-use crate::message::{Message, VoteResult};
-use crate::raft::{Raft, Role, Transition};
-use crate::ready::HardState;
-use crate::types::{EntryId, NodeId, Term};
+use crate::roles::{Role, Transition};
+use crate::{EntryId, Event, HardState, Message, NodeId, Raft, Refusal, Term, VoteResult};
 
 impl Raft {
     /// Replies whether this member would vote for `from` in the term after `term`. The term, vote
@@ -18,7 +15,7 @@ impl Raft {
         } else {
             self.refuse_for_leader(from).or_else(|| self.refuse_for_log(from, last))
         };
-        let granted = self.verdict(refusal);
+        let granted = if refusal.is_none() { VoteResult::Granted } else { VoteResult::Refused };
         self.core.emit(match refusal {
             None => Event::PreVoteGranted { candidate: from },
             Some(reason) => Event::PreVoteRefused { candidate: from, reason },
@@ -117,12 +114,5 @@ impl Raft {
             return (!is_founder).then_some(Refusal::NotAFounder);
         }
         (theirs < ours).then_some(Refusal::LogBehind { theirs, ours })
-    }
-
-    const fn verdict(&self, refusal: Option<Refusal>) -> VoteResult {
-        match refusal {
-            None => VoteResult::Granted,
-            Some(_) => VoteResult::Refused,
-        }
     }
 }

@@ -14,16 +14,176 @@
 //!   log of every electable voter.
 
 use alloc::collections::BTreeSet;
+use core::fmt;
 
-use crate::common::Core;
-use crate::leader::Leader;
-use crate::membership::Membership;
-use crate::progress::Progress;
-use crate::quorum;
-use crate::raft::{Raft, Role};
-use crate::ready::{Proposed, MemberKind};
-use crate::target::{ChangeError, MembershipChange};
-use crate::types::{EntryId, Index, Instant, NodeId};
+use crate::core::Core;
+use crate::membership::quorum;
+use crate::replication::progress::Progress;
+use crate::roles::leader::Leader;
+use crate::{EntryId, Index, Instant, Membership, NodeId, Proposed};
+
+/// The maximum number of voters. More voters need more messages and tolerate no more faults in
+/// practice. Quorum calculations are also quadratic.
+pub const VOTERS_MAX: usize = 31;
+
+/// The maximum number of voters and learners together. The leader replicates to each of them.
+pub const MEMBERS_MAX: usize = 63;
+
+/// A requested membership.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct MembershipChange {
+    /// All voters after the change.
+    pub voters: BTreeSet<NodeId>,
+    /// All learners after the change.
+    pub learners: BTreeSet<NodeId>,
+    /// If set, the change is rejected unless [`crate::Raft::membership_index`] has this value.
+    pub expected: Option<Index>,
+}
+
+impl MembershipChange {
+    /// Validates the request, independently of the current membership.
+    pub(crate) fn check(&self) -> Result<(), ChangeError> {
+        let Self { voters, learners, expected: _ } = self;
+        if voters.is_empty() {
+            return Err(ChangeError::NoVoters);
+        }
+        if let Some(&member) = voters.intersection(learners).next() {
+            return Err(ChangeError::Overlap { member });
+        }
+        if VOTERS_MAX < voters.len() {
+            return Err(ChangeError::TooManyVoters { count: voters.len() });
+        }
+        let count = voters.len() + learners.len();
+        if MEMBERS_MAX < count { Err(ChangeError::TooManyMembers { count }) } else { Ok(()) }
+    }
+}
+
+/// The reason that a membership change was rejected.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ChangeError {
+    /// This member is not the leader.
+    NotLeader {
+        /// The leader of the current term, if known.
+        leader: Option<NodeId>,
+    },
+    /// A leadership transfer is in progress.
+    Transferring {
+        /// The successor.
+        to: NodeId,
+    },
+    /// The leader has not committed an entry of its term yet, so the outcome of an earlier change
+    /// may be unknown.
+    TermNotCommitted,
+    /// An earlier change is still in progress.
+    InProgress {
+        /// The index of the earlier change.
+        index: Index,
+    },
+    /// The current membership is not the expected one.
+    Unexpected {
+        /// The index that was expected.
+        expected: Index,
+        /// The index of the current membership.
+        current: Index,
+    },
+    /// The request has no voters.
+    NoVoters,
+    /// The request lists a member as both voter and learner.
+    Overlap {
+        /// The member.
+        member: NodeId,
+    },
+    /// More voters than [`VOTERS_MAX`].
+    TooManyVoters {
+        /// The requested number of voters.
+        count: usize,
+    },
+    /// More members than [`MEMBERS_MAX`].
+    TooManyMembers {
+        /// The requested number of members.
+        count: usize,
+    },
+    /// A new voter is not currently a learner.
+    NotALearner {
+        /// The new voter.
+        member: NodeId,
+    },
+    /// A new voter has not caught up with the log.
+    Lagging {
+        /// The new voter.
+        member: NodeId,
+        /// The number of committed entries that it has not acknowledged.
+        missing: u64,
+    },
+    /// A new voter has not responded within an election timeout.
+    Silent {
+        /// The new voter.
+        member: NodeId,
+    },
+    /// No quorum of the new membership has responded within an election timeout. The change would
+    /// block all commits.
+    QuorumUnreachable,
+}
+
+impl fmt::Display for ChangeError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::NotLeader { leader: Some(leader) } => {
+                write!(f, "this member is not the leader; ask member {leader}")
+            }
+            Self::NotLeader { leader: None } => {
+                write!(f, "no leader is known; retry later or on another member")
+            }
+            Self::Transferring { to } => {
+                write!(f, "leadership is being transferred to member {to}; retry later")
+            }
+            Self::TermNotCommitted => {
+                write!(f, "the new leader has not committed an entry yet; retry later")
+            }
+            Self::InProgress { index } => write!(
+                f,
+                "the membership change at index {index} is still in progress; retry later"
+            ),
+            Self::Unexpected { expected, current } => write!(
+                f,
+                "the membership has changed (its index is {current}, expected {expected}); read \
+                 it again and retry"
+            ),
+            Self::NoVoters => write!(f, "a membership needs at least one voter"),
+            Self::Overlap { member } => {
+                write!(f, "member {member} cannot be both a voter and a learner; list it only once")
+            }
+            Self::TooManyVoters { count } => write!(
+                f,
+                "too many voters ({count}, maximum {VOTERS_MAX}); add the others as learners"
+            ),
+            Self::TooManyMembers { count } => {
+                write!(f, "too many members ({count}, maximum {MEMBERS_MAX})")
+            }
+            Self::NotALearner { member } => write!(
+                f,
+                "member {member} cannot vote before it has the log; add it as a learner first"
+            ),
+            Self::Lagging { member, missing } => write!(
+                f,
+                "learner {member} has not caught up (at least {missing} entries behind); retry \
+                 later"
+            ),
+            Self::Silent { member } => write!(
+                f,
+                "learner {member} has not responded recently; check that it is running and \
+                 connected"
+            ),
+            Self::QuorumUnreachable => write!(
+                f,
+                "too few voters of the new membership are reachable to form a quorum; start and \
+                 connect them, or remove the unreachable ones"
+            ),
+        }
+    }
+}
+
+impl core::error::Error for ChangeError {}
 
 /// The maximum number of committed entries that a learner may lack when it is promoted. A learner
 /// within this limit catches up quickly enough not to delay commits.
@@ -38,79 +198,9 @@ pub(crate) struct RemovedPeer {
     until: Instant,
 }
 
-impl Raft {
-    /// Starts a membership change on the leader. The new membership is in effect immediately. If
-    /// the voters change, a second entry completes the change automatically; see
-    /// [`Raft::is_change_pending`].
-    ///
-    /// Only a learner that has caught up can become a voter. A leader that loses its vote keeps
-    /// leading until the change is committed, and then transfers leadership.
-    ///
-    /// # Errors
-    ///
-    /// Returns the reason if the change is rejected. The membership is then unchanged.
-    pub fn change_membership(
-        &mut self,
-        now: Instant,
-        target: &MembershipChange,
-    ) -> Result<Proposed, ChangeError> {
-        self.advance(now);
-        match &mut self.role {
-            Role::Leader(leader) => leader.change_membership(&mut self.core, target),
-            Role::Follower(_) | Role::PreCandidate(_) | Role::Candidate(_) => {
-                Err(ChangeError::NotLeader { leader: self.leader() })
-            }
-        }
-    }
-
-    /// Returns the membership stored at `index`, if that is a membership entry.
-    #[must_use]
-    pub fn membership_at(&self, index: Index) -> Option<&Membership> {
-        self.core.memberships.at(index)
-    }
-
-    /// Returns the log index of the current membership.
-    #[must_use]
-    pub fn membership_index(&self) -> Index {
-        self.core.memberships.current_index()
-    }
-
-    /// Returns whether the current membership is joint, or is not known to be committed.
-    #[must_use]
-    pub fn is_change_pending(&self) -> bool {
-        self.commit_index() < self.membership_index() || self.membership().is_joint()
-    }
-
-    /// Returns whether this node is a voter, a learner or a non-member in the current membership.
-    #[must_use]
-    pub fn member_kind(&self) -> MemberKind {
-        if self.core.is_voter() {
-            MemberKind::Voter
-        } else if self.membership().is_member(self.id()) {
-            MemberKind::Learner
-        } else {
-            MemberKind::NonMember
-        }
-    }
-
-    /// Returns the nodes that this member sends messages to. These are the other members and, on a
-    /// leader, recently removed members. A member with a blank log also returns the other founders,
-    /// without data directory ids.
-    pub fn peers(&self) -> impl Iterator<Item = NodeId> + '_ {
-        let removed_peers = match &self.role {
-            Role::Leader(leader) => Some(&leader.removed_peers),
-            Role::Follower(_) | Role::PreCandidate(_) | Role::Candidate(_) => None,
-        };
-        let founders = self.is_blank().then_some(&self.core.founders);
-        let all =
-            self.membership().members().chain(founders.into_iter().flat_map(Membership::members));
-        let others = all.filter(|id| id.value() != self.id().value());
-        others.chain(removed_peers.into_iter().flat_map(|removed_peers| removed_peers.keys().copied()))
-    }
-}
-
 impl Leader {
-    fn change_membership(
+    /// Validates a change and appends its first entry.
+    pub(crate) fn change_membership(
         &mut self,
         core: &mut Core,
         target: &MembershipChange,
@@ -289,5 +379,6 @@ impl Leader {
 /// Returns whether a peer acknowledged an entry in this term and was active within an election
 /// timeout. `heard_at` is not enough, because a new leader initializes it to the current time.
 fn is_active(core: &Core, peer: &Progress) -> bool {
-    Index::ZERO < peer.match_index && core.now.since(peer.heard_at) < core.config.election_timeout_min
+    Index::ZERO < peer.match_index
+        && core.now.since(peer.heard_at) < core.config.election_timeout_min
 }

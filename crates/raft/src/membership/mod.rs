@@ -1,10 +1,12 @@
 //! Cluster membership, including the joint configurations of a change (§6).
 
+pub(crate) mod change;
+pub(crate) mod quorum;
+
 use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
 
-use crate::quorum;
-use crate::types::{Index, NodeId};
+use crate::{Index, NodeId};
 
 /// A configuration of the cluster. Outside a change `outgoing` is empty; during one, every decision
 /// needs a majority of `incoming` *and* one of `outgoing`.

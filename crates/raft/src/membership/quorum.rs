@@ -6,8 +6,7 @@
 
 use alloc::collections::BTreeSet;
 
-use crate::membership::Membership;
-use crate::types::NodeId;
+use crate::{Membership, NodeId};
 
 /// Returns the size of the smallest majority of `voters`.
 pub(crate) const fn majority(voters: usize) -> usize {
@@ -46,7 +45,7 @@ fn reached_by_majority<T: Ord + Copy>(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::rng::Rng;
+    use crate::election::rng::Rng;
     use alloc::vec::Vec;
 
     fn nodes(ids: &[u64]) -> BTreeSet<NodeId> {

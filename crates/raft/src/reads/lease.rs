@@ -21,12 +21,10 @@
 
 use core::time::Duration;
 
-use crate::common::Core;
-use crate::event::Refusal;
-use crate::leader::Leader;
-use crate::quorum;
-use crate::ready::HardState;
-use crate::types::{Instant, NodeId, Term};
+use crate::core::Core;
+use crate::membership::quorum;
+use crate::roles::leader::Leader;
+use crate::{HardState, Instant, NodeId, Refusal, Term};
 
 /// The lease settings. All members of a cluster should use the same values.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -117,16 +115,6 @@ impl Core {
         let delay = self.rng.between(Duration::ZERO, self.config.heartbeat_interval);
         self.timer_set_at = self.now;
         self.promise.until.max(self.now).after(delay)
-    }
-
-    /// Advances the time. If the caller's clock jumps backwards, the time stands still until the
-    /// clock catches up. The jump is recorded, because leases measured across it would last too
-    /// long.
-    pub(crate) fn advance(&mut self, now: Instant) {
-        if now < self.now {
-            self.clock_rewound_at = Some(self.now);
-        }
-        self.now = self.now.max(now);
     }
 }
 

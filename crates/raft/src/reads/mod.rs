@@ -11,12 +11,71 @@
 //! for the next one, so one round serves many reads under load. Followers request a read index from
 //! the leader; see `roles/follower.rs`.
 
+pub(crate) mod lease;
+
 use alloc::vec::Vec;
 
-use crate::common::Outbox;
-use crate::message::ReadTicket;
-use crate::ready::ReadReady;
-use crate::types::{Index, NodeId};
+use crate::core::{Core, Outbox};
+use crate::membership::quorum;
+use crate::roles::leader::Leader;
+use crate::{Index, Message, NodeId, ReadReady, ReadTicket};
+
+impl Leader {
+    /// Queues this member's reads for confirmation.
+    pub(crate) fn on_local_read(&mut self, core: &mut Core, ticket: ReadTicket) {
+        self.rounds.join_local(ticket);
+        self.maybe_begin_round(core);
+    }
+
+    /// Starts a round if reads are waiting and an entry of this term is committed. Until then, the
+    /// commit index may miss writes that an earlier leader acknowledged (§8). With a lease, all
+    /// waiting reads are confirmed without a round.
+    pub(crate) fn maybe_begin_round(&mut self, core: &mut Core) {
+        if self.rounds.has_readers() && self.term_start <= core.commit_index && self.has_lease(core)
+        {
+            let readers = self.rounds.take_readers();
+            self.confirm(core, core.commit_index, readers);
+            return;
+        }
+        while self.rounds.is_due() && self.term_start <= core.commit_index {
+            self.rounds.begin(core.commit_index);
+            for slot in 0..self.peers.len() {
+                if core.membership().is_voter(self.peers[slot].id) {
+                    self.send_heartbeat(core, slot);
+                }
+            }
+            // The only voter is its own quorum.
+            self.maybe_finish_round(core);
+        }
+    }
+
+    /// Confirms the reads of the current round if a quorum has replied to it.
+    pub(crate) fn maybe_finish_round(&mut self, core: &mut Core) {
+        if !self.rounds.is_in_progress() {
+            return;
+        }
+        let number = self.rounds.number;
+        let confirmed = quorum::agrees(core.membership(), |id| match self.slot(id) {
+            Some(slot) => number <= self.peers[slot].round,
+            None => id == core.id(),
+        });
+        if !confirmed {
+            return;
+        }
+        let (index, readers) = self.rounds.finish();
+        self.confirm(core, index, readers);
+    }
+
+    /// Notifies the readers that they may serve their reads once `index` is applied.
+    fn confirm(&mut self, core: &mut Core, index: Index, readers: Readers) {
+        if let Some(ticket) = readers.local {
+            core.reads.confirm(ticket, index, &mut core.outbox);
+        }
+        for (reader, ticket) in readers.remote {
+            core.send(reader, Message::ReadIndexReply { ticket, index });
+        }
+    }
+}
 
 /// The reads that wait at this member, whatever its role. A newer ticket covers all older ones.
 #[derive(Clone, Copy, Debug)]

@@ -6,8 +6,7 @@
 
 use alloc::vec::Vec;
 
-use crate::message::Run;
-use crate::types::{EntryId, Index, Term};
+use crate::{Append, EntryId, Index, Run, Term};
 
 /// The terms of all entries of a log.
 ///
@@ -160,6 +159,30 @@ impl LogTerms {
         None
     }
 
+    /// Returns the index of an entry up to `settled` that the sender of `append` cannot have.
+    /// Entries before the base are not compared.
+    pub(crate) fn contradicted_by(&self, append: &Append, settled: Index) -> Option<Index> {
+        if self.is_contradicted_by(append.previous, settled) {
+            return Some(settled.min(append.previous.index));
+        }
+        let base = self.base();
+        if append.term_at(base.index).is_some_and(|term| term != base.term) {
+            return Some(base.index);
+        }
+        let first = self.find_conflict(append.previous.index, &append.runs);
+        first.filter(|first| *first <= settled)
+    }
+
+    /// Returns whether a log that contains `entry` must lack one of the entries up to `settled`.
+    /// Terms never decrease along a log, so a later entry bounds the terms of all earlier ones.
+    pub(crate) fn is_contradicted_by(&self, entry: EntryId, settled: Index) -> bool {
+        if settled < entry.index {
+            entry.term < self.entry(settled).term
+        } else {
+            self.term_at(entry.index).is_some_and(|term| term != entry.term)
+        }
+    }
+
     /// Returns whether the invariants hold.
     pub(crate) fn is_valid(&self) -> bool {
         let starts_rise = self.starts.is_sorted_by(|a, b| a.index < b.index && a.term < b.term);
@@ -195,7 +218,7 @@ impl LogTerms {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::rng::Rng;
+    use crate::election::rng::Rng;
     use alloc::vec;
 
     fn log_of(terms: &[u64]) -> LogTerms {
@@ -258,7 +281,10 @@ mod tests {
         log_terms.compact(EntryId::new(Term::new(4), at(3)));
         assert!(log_terms.is_valid());
         assert_eq!(log_terms.base(), EntryId::new(Term::new(4), at(3)));
-        assert_eq!((log_terms.term_at(at(2)), log_terms.term_at(at(3))), (None, Some(Term::new(4))));
+        assert_eq!(
+            (log_terms.term_at(at(2)), log_terms.term_at(at(3))),
+            (None, Some(Term::new(4)))
+        );
         assert_eq!(log_terms.last_at_or_below(at(5), Term::new(3)), None, "before the base");
         assert_eq!(log_terms.last_at_or_below(at(5), Term::new(5)), Some(log_terms.entry(at(4))));
         assert_eq!(log_terms.find_conflict(at(0), &runs_of(&[1, 1, 4, 4, 6])), None);

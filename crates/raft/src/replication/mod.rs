@@ -2,14 +2,18 @@
 //!
 //! The receiving side is in `roles/follower.rs`.
 
-use crate::common::Core;
-use crate::congestion::CongestionWindow;
-use crate::event::{Event, IgnoreReason, Misbehaviour, ProbeCause};
-use crate::leader::Leader;
-use crate::message::{Append, Envelope, Message};
-use crate::progress::{Ack, PeerState, Inflight};
-use crate::ready::Sizes;
-use crate::types::{EntryId, Index, NodeId};
+pub(crate) mod log_terms;
+pub(crate) mod pending_writes;
+pub(crate) mod progress;
+pub(crate) mod snapshot;
+
+use crate::core::Core;
+use crate::replication::progress::{Ack, CongestionWindow, Inflight, PeerState};
+use crate::roles::leader::Leader;
+use crate::{
+    Append, EntryId, Envelope, Event, IgnoreReason, Index, Message, Misbehaviour, NodeId,
+    ProbeCause, Sizes,
+};
 
 /// The maximum payload bytes in a probe. Unanswered probes are repeated, so they must be small
 /// enough for a slow link.
@@ -39,7 +43,9 @@ impl Leader {
         let mut free_bytes = u64::MAX;
         let mut in_flight = 0;
         match &peer.state {
-            PeerState::Probing(Some(probe)) if core.now.since(probe.at) < config.heartbeat_interval => {
+            PeerState::Probing(Some(probe))
+                if core.now.since(probe.at) < config.heartbeat_interval =>
+            {
                 return None;
             }
             // A probe is sent even without entries, to find the match index.
@@ -83,6 +89,20 @@ impl Leader {
         let append = Append { previous, runs, memberships, commit_index: core.commit_index };
         assert!(core.is_term_durable(), "a leader's term is durable");
         Some(core.envelope(to, Message::Append(append)))
+    }
+
+    /// Returns an `InstallSnapshot` message for a peer, at most once per heartbeat interval.
+    fn offer_snapshot(&mut self, core: &Core, slot: usize) -> Option<Envelope> {
+        let peer = &mut self.peers[slot];
+        if let PeerState::Snapshot { sent_at } = peer.state
+            && core.now.since(sent_at) < core.config.heartbeat_interval
+        {
+            return None;
+        }
+        let last = core.log_terms.base();
+        peer.on_offered(last.index, core.now);
+        assert!(core.is_term_durable(), "a leader's term is durable");
+        Some(core.envelope(peer.id, Message::InstallSnapshot { last }))
     }
 
     /// Handles a peer's acknowledgement of the entries up to `match_index`.

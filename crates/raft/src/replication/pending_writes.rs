@@ -11,9 +11,8 @@
 
 use alloc::collections::VecDeque;
 
-use crate::ready::{Entries, HardState, Receipt, Source, Write};
-use crate::log_terms::LogTerms;
-use crate::types::{EntryId, Index, Term};
+use crate::replication::log_terms::LogTerms;
+use crate::{Entries, EntryId, HardState, Index, Receipt, Source, Term, Write};
 
 /// The writes of a member and its durable position.
 #[derive(Clone, Debug)]
@@ -93,7 +92,8 @@ impl PendingWrites {
         assert!(first <= log_terms.last_index().next(), "entries follow the log without a gap");
         // Each membership has its own payload, so it needs its own write.
         let is_separate = matches!(source, Source::Membership(_));
-        if self.staged_entries.as_ref().is_some_and(|staged| is_separate || staged.source != source) {
+        if self.staged_entries.as_ref().is_some_and(|staged| is_separate || staged.source != source)
+        {
             self.seal(log_terms);
         }
         let kept = first.previous();
@@ -190,9 +190,7 @@ impl PendingWrites {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::membership::Membership;
-    use crate::message::Run;
-    use crate::types::NodeId;
+    use crate::{Membership, NodeId, Run};
     use alloc::vec;
 
     fn at(index: u64) -> Index {
@@ -318,7 +316,11 @@ mod tests {
         assert_eq!(third.entries.expect("entries were staged").first, at(8));
         log.writes.persisted(first.receipt);
         log.writes.persisted(second.receipt);
-        assert_eq!(log.writes.durable_index(), at(7), "the entries of the old log are no longer there");
+        assert_eq!(
+            log.writes.durable_index(),
+            at(7),
+            "the entries of the old log are no longer there"
+        );
         log.writes.persisted(third.receipt);
         assert_eq!(log.writes.durable_index(), at(9));
     }

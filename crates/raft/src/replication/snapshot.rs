@@ -10,16 +10,9 @@
 
 use alloc::vec;
 
-use crate::common::Core;
-use crate::event::Event;
-use crate::follower::Follower;
-use crate::leader::Leader;
-use crate::membership::{Membership, MembershipHistory};
-use crate::message::{Envelope, Message};
-use crate::progress::PeerState;
-use crate::raft::{Raft, Role};
-use crate::ready::WantedSnapshot;
-use crate::types::{EntryId, Index, Instant};
+use crate::core::Core;
+use crate::membership::MembershipHistory;
+use crate::{EntryId, Event, Index, Instant, Membership, Raft};
 
 /// The result of [`Raft::install`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -47,7 +40,7 @@ impl Raft {
         point: EntryId,
         membership: (Index, Membership),
     ) -> Installed {
-        self.advance(now);
+        self.core.advance(now);
         assert!(membership.0 <= point.index, "a snapshot includes its membership entry");
         assert!(membership.1.is_valid(), "a snapshot's membership is valid");
         if !self.would_install(point) {
@@ -68,24 +61,14 @@ impl Raft {
         Installed::Reset
     }
 
-    /// Starts or stops a follower's election timer, depending on whether it may campaign.
-    pub(crate) fn update_election_timer(&mut self) {
-        let core = &mut self.core;
-        let Role::Follower(follower) = &mut self.role else { return };
-        if !core.can_campaign() {
-            follower.election_due = Instant::NEVER;
-        } else if follower.election_due == Instant::NEVER {
-            follower.election_due = core.random_election_deadline();
-        }
-    }
-
     /// Returns whether installing a snapshot at `point` would have an effect. Call this before
     /// replacing the state machine.
     #[must_use]
     pub fn would_install(&self, point: EntryId) -> bool {
         let core = &self.core;
         // A leader has every committed entry (§5.4), so a snapshot of other entries is invalid.
-        let may_have_it = !self.is_leader() || core.log_terms.term_at(point.index) == Some(point.term);
+        let may_have_it =
+            !self.is_leader() || core.log_terms.term_at(point.index) == Some(point.term);
         // An entry must not become durable before its term does.
         core.commit_index < point.index && point.term <= core.writes.durable_term() && may_have_it
     }
@@ -119,40 +102,5 @@ impl Core {
         if was_member && !self.membership().is_member(self.id()) {
             self.emit(Event::Removed { index });
         }
-    }
-}
-
-impl Leader {
-    /// Returns an `InstallSnapshot` message for a peer, at most once per heartbeat interval.
-    pub(crate) fn offer_snapshot(&mut self, core: &Core, slot: usize) -> Option<Envelope> {
-        let peer = &mut self.peers[slot];
-        if let PeerState::Snapshot { sent_at } = peer.state
-            && core.now.since(sent_at) < core.config.heartbeat_interval
-        {
-            return None;
-        }
-        let last = core.log_terms.base();
-        peer.on_offered(last.index, core.now);
-        assert!(core.is_term_durable(), "a leader's term is durable");
-        Some(core.envelope(peer.id, Message::InstallSnapshot { last }))
-    }
-}
-
-impl Follower {
-    /// Returns the index to acknowledge if this member already has `last`, the base of the leader's
-    /// log. Otherwise requests a snapshot from the caller.
-    pub(crate) fn on_install_snapshot(&self, core: &mut Core, last: EntryId) -> Option<Index> {
-        let own = core.log_terms.term_at(last.index);
-        if last.index <= core.commit_index || own == Some(last.term) {
-            core.commit_to(last.index);
-            return Some(last.index);
-        }
-        // The snapshot may end in the leader's term, which must be durable before installation.
-        if core.is_term_durable() {
-            let from = self.leader().expect("a snapshot offer comes from the current leader");
-            core.emit(Event::SnapshotWanted { from, last });
-            core.outbox.wanted = Some(WantedSnapshot { from, last });
-        }
-        None
     }
 }

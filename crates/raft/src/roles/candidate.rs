@@ -2,12 +2,13 @@
 
 use alloc::collections::BTreeMap;
 
-use crate::common::Core;
-use crate::event::{CampaignCause, Event, IgnoreReason, Misbehaviour};
-use crate::follower::{Following, deadline_after_connect};
-use crate::message::{Message, VoteResult};
-use crate::raft::Transition;
-use crate::types::{Instant, NodeId, Term};
+use crate::core::Core;
+use crate::election::deadline_after_connect;
+use crate::roles::Transition;
+use crate::roles::follower::Following;
+use crate::{
+    CampaignCause, Event, IgnoreReason, Instant, Message, Misbehaviour, NodeId, Term, VoteResult,
+};
 
 /// A member that requests pre-votes (thesis 9.6). A pre-vote persists nothing and raises no term,
 /// so frequent attempts are harmless.

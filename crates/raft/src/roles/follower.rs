@@ -5,11 +5,13 @@
 
 use core::time::Duration;
 
-use crate::common::{Core, ElectionBackoff};
-use crate::event::{CampaignCause, Event, IgnoreReason, Misbehaviour};
-use crate::message::{Message, ReadTicket, VoteResult};
-use crate::raft::Transition;
-use crate::types::{Index, Instant, NodeId};
+use crate::core::Core;
+use crate::election::{ElectionBackoff, deadline_after_connect};
+use crate::roles::Transition;
+use crate::{
+    Append, CampaignCause, EntryId, Event, IgnoreReason, Index, Instant, Message, Misbehaviour,
+    NodeId, ReadTicket, Source, VoteResult, WantedSnapshot,
+};
 
 /// The state of a follower. All its methods are in this file.
 #[derive(Clone, Debug)]
@@ -178,6 +180,62 @@ impl Follower {
         core.send(leader, Message::HeartbeatReply { round, sent_at, support });
     }
 
+    /// Handles a validated AppendEntries from the current leader (§5.3).
+    ///
+    /// The follower acknowledges and commits only the entries that *this* message verifies. Later
+    /// entries in its log may still conflict with the leader's.
+    pub(crate) fn on_append(&mut self, core: &mut Core, append: &Append) {
+        let (previous, base) = (append.previous, core.log_terms.base());
+        // Figure 2, AppendEntries 2: reject unless the log has `previous` (prevLogIndex,
+        // prevLogTerm). Entries before the base are committed, so they match the leader's.
+        if base.index <= previous.index
+            && core.log_terms.term_at(previous.index) != Some(previous.term)
+        {
+            self.reject_append(core, previous);
+            return;
+        }
+        let last = append.last();
+        // Figure 2, AppendEntries 3 and 4: delete a conflicting entry and all that follow it, then
+        // append the new entries. Matching entries stay, so a late duplicate never truncates.
+        if let Some(first) = core.log_terms.find_conflict(previous.index, &append.runs) {
+            let own_last = core.log_terms.last();
+            if first <= own_last.index {
+                core.emit(Event::Truncated { first, last: own_last });
+            }
+            splice(core, append, first);
+        }
+        assert!(last <= core.log_terms.last_index(), "the log now has all entries of the append");
+        // Figure 2, AppendEntries 5: commit up to min(leaderCommit, index of the last new entry).
+        core.commit_to(append.commit_index.min(last));
+        if core.commit_index <= last {
+            self.following_mut().is_disputed = false;
+        }
+        self.acknowledge(core, last);
+    }
+
+    /// Rejects an append because the log does not contain `previous`.
+    fn reject_append(&self, core: &mut Core, previous: EntryId) {
+        let hint = core.log_terms.last_at_or_below(previous.index, previous.term);
+        let hint = hint.expect("the leader's terms do not fall below that of a committed entry");
+        assert!(hint != previous, "the hint differs from the rejected entry");
+        core.emit(Event::AppendRejected { previous, hint });
+        let leader = self.leader().expect("an append comes from the current leader");
+        core.send(leader, Message::AppendRejected { rejected: previous.index, hint });
+    }
+
+    /// Acknowledges the verified entries up to `last`, now or once they are durable.
+    pub(crate) fn acknowledge(&mut self, core: &mut Core, last: Index) {
+        let following = self.following_mut();
+        following.verified = following.verified.max(last);
+        if last <= core.writes.durable_index() && core.is_term_durable() {
+            following.acked = following.acked.max(last);
+            core.send(following.leader, Message::AppendAccepted { match_index: last });
+        } else {
+            following.pending_ack =
+                Some(following.pending_ack.map_or(last, |pending_ack| pending_ack.max(last)));
+        }
+    }
+
     /// Sends the pending vote reply and acknowledgement once their writes are durable.
     ///
     /// Figure 2, State: update stable storage before responding.
@@ -204,16 +262,21 @@ impl Follower {
         core.send(following.leader, Message::AppendAccepted { match_index });
     }
 
-    /// Acknowledges the verified entries up to `last`, now or once they are durable.
-    pub(crate) fn acknowledge(&mut self, core: &mut Core, last: Index) {
-        let following = self.following_mut();
-        following.verified = following.verified.max(last);
-        if last <= core.writes.durable_index() && core.is_term_durable() {
-            following.acked = following.acked.max(last);
-            core.send(following.leader, Message::AppendAccepted { match_index: last });
-        } else {
-            following.pending_ack = Some(following.pending_ack.map_or(last, |pending_ack| pending_ack.max(last)));
+    /// Returns the index to acknowledge if this member already has `last`, the base of the leader's
+    /// log. Otherwise requests a snapshot from the caller.
+    pub(crate) fn on_install_snapshot(&self, core: &mut Core, last: EntryId) -> Option<Index> {
+        let own = core.log_terms.term_at(last.index);
+        if last.index <= core.commit_index || own == Some(last.term) {
+            core.commit_to(last.index);
+            return Some(last.index);
         }
+        // The snapshot may end in the leader's term, which must be durable before installation.
+        if core.is_term_durable() {
+            let from = self.leader().expect("a snapshot offer comes from the current leader");
+            core.emit(Event::SnapshotWanted { from, last });
+            core.outbox.wanted = Some(WantedSnapshot { from, last });
+        }
+        None
     }
 
     /// Handles a broken connection. If `peer` is the leader, it may have crashed, so this member
@@ -274,10 +337,30 @@ impl Follower {
     }
 }
 
-/// Returns the election deadline after a new connection, or `NEVER` without fast elections.
-pub(crate) fn deadline_after_connect(core: &mut Core) -> Instant {
-    match core.backoff {
-        ElectionBackoff::Fast { .. } => core.random_deadline(Duration::ZERO, core.config.heartbeat_interval / 4),
-        ElectionBackoff::Normal => Instant::NEVER,
+/// Deletes the log's entries from `first` on, and appends those of `append` from that index on.
+fn splice(core: &mut Core, append: &Append, first: Index) {
+    assert!(core.commit_index < first, "committed entries are never replaced");
+    assert!(append.previous.index < first, "new entries follow the matching prefix");
+    core.writes.stage_entries(&core.log_terms, first, Source::Received);
+    core.log_terms.truncate(first.previous());
+    let mut is_membership_changed = first <= core.memberships.current_index();
+    core.memberships.truncate(first.previous());
+    let mut at = append.previous.index.next();
+    for run in &append.runs {
+        let end = at.plus(run.count);
+        if first < end {
+            core.log_terms.append(run.term, end.since(at.max(first)));
+        }
+        at = end;
     }
+    for (index, membership) in &append.memberships {
+        if first <= *index {
+            core.memberships.append(*index, membership.clone());
+            is_membership_changed = true;
+        }
+    }
+    if is_membership_changed {
+        core.emit(Event::MembershipChanged { index: core.memberships.current_index() });
+    }
+    assert_eq!(core.log_terms.last_index(), append.last(), "the log ends with the new entries");
 }

@@ -4,18 +4,16 @@ use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 use core::time::Duration;
 
-use crate::change::RemovedPeer;
-use crate::common::Core;
-use crate::event::{Event, IgnoreReason, Misbehaviour, StepDownCause};
-use crate::lease::LeaseUse;
-use crate::message::{Message, ReadTicket};
-use crate::progress::Progress;
-use crate::quorum;
-use crate::raft::Transition;
-use crate::read::{Readers, Rounds};
-use crate::ready::Source;
-use crate::transfer::Transfer;
-use crate::types::{Index, Instant, NodeId};
+use crate::core::Core;
+use crate::election::transfer::Transfer;
+use crate::membership::change::RemovedPeer;
+use crate::reads::Rounds;
+use crate::reads::lease::LeaseUse;
+use crate::replication::progress::Progress;
+use crate::roles::Transition;
+use crate::{
+    Event, IgnoreReason, Index, Instant, Message, Misbehaviour, NodeId, Source, StepDownCause,
+};
 
 /// The state of a leader.
 ///
@@ -131,12 +129,6 @@ impl Leader {
         self.drop_removed_peers(core);
     }
 
-    /// Queues this member's reads for confirmation.
-    pub(crate) fn on_local_read(&mut self, core: &mut Core, ticket: ReadTicket) {
-        self.rounds.join_local(ticket);
-        self.maybe_begin_round(core);
-    }
-
     /// Probes the peer again, because the appends in flight to it are lost.
     pub(crate) fn on_disconnected(&mut self, core: &mut Core, peer: NodeId) {
         if let Some(slot) = self.slot(peer) {
@@ -191,54 +183,6 @@ impl Leader {
         let last = self.last_for(core, peer.id);
         if peer.sent_commit < core.commit_index.min(peer.match_index) && peer.is_idle(last) {
             self.send_heartbeat(core, slot);
-        }
-    }
-
-    /// Starts a round if reads are waiting and an entry of this term is committed. Until then, the
-    /// commit index may miss writes that an earlier leader acknowledged (§8). With a lease, all
-    /// waiting reads are confirmed without a round.
-    pub(crate) fn maybe_begin_round(&mut self, core: &mut Core) {
-        if self.rounds.has_readers() && self.term_start <= core.commit_index && self.has_lease(core) {
-            let readers = self.rounds.take_readers();
-            self.confirm(core, core.commit_index, readers);
-            return;
-        }
-        while self.rounds.is_due() && self.term_start <= core.commit_index {
-            self.rounds.begin(core.commit_index);
-            for slot in 0..self.peers.len() {
-                if core.membership().is_voter(self.peers[slot].id) {
-                    self.send_heartbeat(core, slot);
-                }
-            }
-            // The only voter is its own quorum.
-            self.maybe_finish_round(core);
-        }
-    }
-
-    /// Confirms the reads of the current round if a quorum has replied to it.
-    pub(crate) fn maybe_finish_round(&mut self, core: &mut Core) {
-        if !self.rounds.is_in_progress() {
-            return;
-        }
-        let number = self.rounds.number;
-        let confirmed = quorum::agrees(core.membership(), |id| match self.slot(id) {
-            Some(slot) => number <= self.peers[slot].round,
-            None => id == core.id(),
-        });
-        if !confirmed {
-            return;
-        }
-        let (index, readers) = self.rounds.finish();
-        self.confirm(core, index, readers);
-    }
-
-    /// Notifies the readers that they may serve their reads once `index` is applied.
-    fn confirm(&mut self, core: &mut Core, index: Index, readers: Readers) {
-        if let Some(ticket) = readers.local {
-            core.reads.confirm(ticket, index, &mut core.outbox);
-        }
-        for (reader, ticket) in readers.remote {
-            core.send(reader, Message::ReadIndexReply { ticket, index });
         }
     }
 

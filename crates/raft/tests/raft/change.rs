@@ -1,14 +1,12 @@
 //! Membership changes (§6 of the paper, chapter 4 of the thesis). Each test states its rule.
 
-mod rig;
-
 use std::time::Duration;
 
 use quorate_raft::{
     Append, ChangeError, Input, MemberKind, Membership, Message, RoleName, Run, TransferError,
 };
 
-use rig::{Cluster, entry, index, node, target, term};
+use crate::rig::{self, Cluster, entry, index, node, target, term};
 
 /// Returns a running cluster in which member 1 leads and all entries are committed. Voters are
 /// numbered from 1, followed by the learners.

@@ -1,7 +1,5 @@
 //! Founding a cluster and losing data directories, with late starts, late messages and leases.
 
-mod rig;
-
 use std::collections::BTreeSet;
 use std::time::Duration;
 
@@ -9,13 +7,9 @@ use quorate_raft::{
     EntryId, Envelope, Index, Input, LeaseConfig, Membership, Message, NodeId, Term,
 };
 
-use rig::member::Member;
-use rig::rng::{Rng, Seed};
-use rig::{Cluster, config, node, target};
-
-fn ms(duration: u64) -> Duration {
-    Duration::from_millis(duration)
-}
+use crate::rig::member::Member;
+use crate::rig::rng::{Rng, Seed};
+use crate::rig::{self, Cluster, config, ms, node, target};
 
 /// Returns a cluster that was just founded from blank logs.
 fn founded(founders: u64) -> Cluster {

@@ -3,14 +3,12 @@
 //!
 //! A failure prints the seed that reproduces it.
 
-mod rig;
-
 use std::time::Duration;
 
 use quorate_raft::{Input, Instant, LeaseConfig, NodeId};
 
-use rig::rng::{Rng, Seed};
-use rig::{Cluster, node};
+use crate::rig::rng::{Rng, Seed};
+use crate::rig::{Cluster, ms, node};
 
 /// The lease duration, which is most of the one-second election timeout.
 const DURATION: Duration = Duration::from_millis(800);
@@ -51,10 +49,6 @@ struct World {
     by_lease: u64,
 }
 
-fn milliseconds(count: u64) -> Duration {
-    Duration::from_millis(count)
-}
-
 impl World {
     fn new(voters: u64, seed: u64, clocks: Clocks, lease: LeaseConfig) -> Self {
         let mut rng = Rng(seed.wrapping_mul(104_729) + voters);
@@ -82,7 +76,7 @@ impl World {
     /// Advances the time. Most timers fire, most writes complete and most messages arrive. The
     /// other messages are delayed or lost.
     fn pass(&mut self) {
-        let duration = milliseconds(self.rng.count(30));
+        let duration = ms(self.rng.count(30));
         self.cluster.now = self.cluster.now.after(duration);
         for id in self.cluster.up() {
             if self.rng.below(8) != 0 {
@@ -107,12 +101,12 @@ impl World {
             Clocks::Drift(_) => {}
             Clocks::JumpForward if DURATION * 2 < now.since(self.jumped_at) => {
                 self.jumped_at = now;
-                let ahead = milliseconds(self.rng.count(80));
+                let ahead = ms(self.rng.count(80));
                 self.cluster.member(id).clock.jump_forward(now, ahead);
             }
             Clocks::JumpForward => {}
             Clocks::JumpBack => {
-                let back = milliseconds(self.rng.count(500));
+                let back = ms(self.rng.count(500));
                 self.cluster.member(id).clock.jump_back(now, back);
             }
         }

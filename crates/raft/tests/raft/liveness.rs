@@ -1,18 +1,12 @@
 //! Liveness with slow disks, slow networks and absent peers. Unlike the other tests, these model
 //! the latency of writes and messages.
 
-mod rig;
-
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use quorate_raft::{Envelope, Input, Instant, Message, NodeId, VoteResult};
 
-use rig::{Cluster, Packet, node, term};
-
-const fn ms(count: u64) -> Duration {
-    Duration::from_millis(count)
-}
+use crate::rig::{Cluster, Packet, ms, node, term};
 
 /// A cluster whose messages and writes have latency.
 struct Slow {

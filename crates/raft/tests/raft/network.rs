@@ -3,16 +3,14 @@
 //!
 //! A failure prints the seed that reproduces it.
 
-mod rig;
-
 use std::collections::BTreeSet;
 use std::time::Duration;
 
 use quorate_raft::{Input, MembershipChange, Message, NodeId, RoleName};
 
-use rig::checker::Checker;
-use rig::rng::{Rng, Seed};
-use rig::{Cluster, node};
+use crate::rig::checker::Checker;
+use crate::rig::rng::{Rng, Seed};
+use crate::rig::{Cluster, node};
 
 const STEPS: usize = 400;
 

@@ -1,8 +1,6 @@
 //! The rules of the Raft paper (Ongaro and Ousterhout, extended version), by section and figure.
 //! Each test states its rule.
 
-mod rig;
-
 use std::time::Duration;
 
 use quorate_raft::{
@@ -10,7 +8,7 @@ use quorate_raft::{
     RoleName, Run, VoteResult,
 };
 
-use rig::{Cluster, entry, index, node, term};
+use crate::rig::{self, Cluster, entry, index, node, term};
 
 fn hard_state(of: u64) -> HardState {
     HardState { term: term(of), ..HardState::default() }
@@ -28,11 +26,11 @@ fn with_logs(current: u64, logs: &[&[u64]]) -> Cluster {
     cluster
 }
 
-fn heartbeat(committed: u64) -> Message {
-    Message::Heartbeat { commit_index: index(committed), round: 0, sent_at: Instant::default() }
+fn heartbeat(commit_index: u64) -> Message {
+    Message::Heartbeat { commit_index: index(commit_index), round: 0, sent_at: Instant::default() }
 }
 
-fn committed(cluster: &Cluster, id: u64) -> u64 {
+fn commit_index(cluster: &Cluster, id: u64) -> u64 {
     cluster.raft(node(id)).commit_index().value()
 }
 
@@ -106,8 +104,8 @@ fn section_5_2_one_vote_in_a_term() {
         .map(|packet| (packet.envelope.to, packet.envelope.message.clone()))
         .collect();
     let granted = Message::VoteReply { granted: VoteResult::Granted };
-    let rejected = Message::VoteReply { granted: VoteResult::Refused };
-    let expected = [(node(1), granted.clone()), (node(3), rejected), (node(1), granted)];
+    let refused = Message::VoteReply { granted: VoteResult::Refused };
+    let expected = [(node(1), granted.clone()), (node(3), refused), (node(1), granted)];
     assert_eq!(answers, expected);
 }
 
@@ -157,10 +155,10 @@ fn section_5_3_a_majority_commits_and_followers_learn_it() {
         cluster.persist(node(follower), 9);
         let position = cluster.network.iter().position(|packet| packet.envelope.message == message);
         cluster.deliver_at(position.expect("an ack"));
-        assert_eq!(committed(&cluster, 1), expected);
+        assert_eq!(commit_index(&cluster, 1), expected);
     }
     cluster.settle();
-    assert!((1..=5).all(|id| committed(&cluster, id) == 2));
+    assert!((1..=5).all(|id| commit_index(&cluster, id) == 2));
 }
 
 /// A follower rejects an append, even an empty one, if the previous entry is missing or conflicts.
@@ -171,7 +169,7 @@ fn section_5_3_the_consistency_check() {
         let append =
             Append { previous, runs: Vec::new(), memberships: Vec::new(), commit_index: index(3) };
         cluster.forge(1, 2, 3, Message::Append(append));
-        assert_eq!(committed(&cluster, 2), 0);
+        assert_eq!(commit_index(&cluster, 2), 0);
         let rejected = |message: &Message| matches!(message, Message::AppendRejected { .. });
         assert_eq!(in_flight(&cluster, rejected), 1);
         assert_eq!(cluster.terms(2), [1, 1, 2]);
@@ -243,9 +241,9 @@ fn section_5_4_2_only_entries_of_the_own_term_are_counted() {
     cluster.forge(2, 1, 3, Message::AppendRejected { rejected: index(2), hint: entry(1, 1) });
     cluster.drop_packets(|envelope| matches!(envelope.message, Message::Append(_)));
     cluster.forge(2, 1, 3, Message::AppendAccepted { match_index: index(2) });
-    assert_eq!(committed(&cluster, 1), 0, "a majority has entry 2, of term 2");
+    assert_eq!(commit_index(&cluster, 1), 0, "a majority has entry 2, of term 2");
     cluster.forge(2, 1, 3, Message::AppendAccepted { match_index: index(3) });
-    assert_eq!(committed(&cluster, 1), 3, "entry 3 is of term 3, and commits earlier entries");
+    assert_eq!(commit_index(&cluster, 1), 3, "entry 3 is of term 3, and commits earlier entries");
 }
 
 /// Figure 7: each of the six followers converges to the log of the leader of term 8.
@@ -267,7 +265,7 @@ fn figure_7_all_six_followers_converge() {
         let mut expected = leader.to_vec();
         expected.push(8);
         assert_eq!(cluster.terms(2), expected, "follower ({name})");
-        assert_eq!(committed(&cluster, 2), 11, "follower ({name})");
+        assert_eq!(commit_index(&cluster, 2), 11, "follower ({name})");
     }
 }
 
@@ -331,7 +329,7 @@ fn section_5_5_repeated_messages_do_no_harm() {
     cluster.network.extend(twice);
     cluster.settle();
     assert_eq!(cluster.terms(2), [1, 1, 1, 1]);
-    assert!((1..=3).all(|id| committed(&cluster, id) == 4));
+    assert!((1..=3).all(|id| commit_index(&cluster, id) == 4));
 }
 
 /// A leader begins its term with an empty entry, and so learns what is committed.
@@ -340,7 +338,7 @@ fn section_8_a_new_leader_commits_an_empty_entry() {
     let mut cluster = with_logs(2, &[&[1, 2], &[1, 2], &[1, 2]]);
     cluster.elect(3);
     assert_eq!(cluster.terms(3), [1, 2, 3]);
-    assert_eq!(committed(&cluster, 3), 3);
+    assert_eq!(commit_index(&cluster, 3), 3);
 }
 
 /// The leader ignores acknowledgements of entries that it never sent.
@@ -352,13 +350,13 @@ fn section_5_3_acks_of_unsent_entries_are_ignored() {
     });
     cluster.elect(1);
     cluster.settle();
-    let before = committed(&cluster, 1);
+    let before = commit_index(&cluster, 1);
     cluster.propose(node(1), 5);
     cluster.persist(node(1), 9);
     for id in [2, 3] {
         cluster.forge(id, 1, 1, Message::AppendAccepted { match_index: index(before + 5) });
     }
-    assert_eq!(committed(&cluster, 1), before);
+    assert_eq!(commit_index(&cluster, 1), before);
 }
 
 /// A snapshot at or below the commit index has no effect, even if its last entry is compacted.
@@ -390,7 +388,7 @@ fn section_7_an_older_snapshot_changes_nothing() {
 fn section_7_entries_after_the_snapshot_are_kept() {
     let mut cluster = Cluster::new(3, 1);
     cluster.elect(1);
-    let before = committed(&cluster, 2);
+    let before = commit_index(&cluster, 2);
     let append = Message::Append(Append {
         previous: entry(1, 1),
         runs: vec![Run { term: term(1), count: 4 }],
@@ -422,7 +420,7 @@ fn section_7_a_leader_learns_from_a_snapshot_what_is_committed() {
     assert_eq!((raft.commit_index(), raft.last()), (index(2), entry(3, 3)));
     assert!(raft.is_leader());
     cluster.advance(Duration::from_millis(100));
-    assert_eq!(committed(&cluster, 1), 3);
+    assert_eq!(commit_index(&cluster, 1), 3);
 }
 
 /// A snapshot is not installed until its term is durable. Otherwise a crash could leave a log with

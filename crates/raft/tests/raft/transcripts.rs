@@ -9,8 +9,6 @@
 //! `Script::command` lists the commands. Output lines for member 1 start with `1 <` (received
 //! message), `1 >` (sent message), `1 |` (event or result) or `1 #` (disk).
 
-mod rig;
-
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -20,7 +18,7 @@ use quorate_raft::{
     Run, VoteResult,
 };
 
-use rig::{Cluster, entry, index, node, render, term};
+use crate::rig::{self, Cluster, entry, index, node, render, term};
 
 /// The disk mode. Fast disks persist all writes after each command.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -315,7 +313,7 @@ fn kind_of(message: &Message) -> &'static str {
 /// `accepted 5`, `rejected 5 3@2`, `install-snapshot 5@2`, `heartbeat 5 1`, `heartbeat-reply 1`,
 /// `heartbeat-reply 1 sent 700 support 880` (milliseconds), `pre-vote 5@2`,
 /// `pre-vote-granted 3`, `vote 5@2`, `vote-by-transfer 5@2`, `vote-granted`, `timeout-now`,
-/// `higher-term`, `append 3@1 2x2,1x3 commit_index 4` (after 3@1, two entries of term 2 and one of term
+/// `higher-term`, `append 3@1 2x2,1x3 commit 4` (after 3@1, two entries of term 2 and one of term
 /// 3).
 fn forged(words: &[&str]) -> Message {
     let position = |word: &str| {

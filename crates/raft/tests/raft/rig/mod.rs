@@ -2,10 +2,9 @@
 //!
 //! Every entry has a unique number as its payload, so that the checker can compare contents. After
 //! every input, the rig checks the member's invariants and the safety properties in `checker.rs`.
-#![expect(dead_code, unreachable_pub, reason = "each test binary uses a part of the rig")]
+#![expect(unreachable_pub, reason = "a test binary exports nothing")]
 
 pub mod checker;
-pub mod clock;
 pub mod member;
 pub mod render;
 pub mod rng;
@@ -58,6 +57,10 @@ pub fn config(id: NodeId, seed: u64) -> Config {
         lease: None,
         seed,
     }
+}
+
+pub const fn ms(count: u64) -> Duration {
+    Duration::from_millis(count)
 }
 
 pub fn node(id: u64) -> NodeId {
