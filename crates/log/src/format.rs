@@ -231,7 +231,7 @@ impl SegmentHeader {
         put_u64(&mut bytes, 56, self.last.index.value());
         put_u64(&mut bytes, 64, self.last.term.value());
         put_u64(&mut bytes, 72, self.hard_state.term.value());
-        let vote = self.hard_state.vote.unwrap_or_default();
+        let vote = self.hard_state.voted_for.unwrap_or_default();
         put_u64(&mut bytes, 80, vote.value());
         put_u32(&mut bytes, 88, hard_state_flags(self.hard_state));
         put_u64(&mut bytes, 96, vote.directory());
@@ -321,11 +321,11 @@ const HAS_VOTE: u32 = 1;
 const REJOINING: u32 = 2;
 
 fn hard_state(term: u64, flags: u32, vote: NodeId) -> HardState {
-    HardState { term: Term::new(term), vote: (flags & HAS_VOTE != 0).then_some(vote) }
+    HardState { term: Term::new(term), voted_for: (flags & HAS_VOTE != 0).then_some(vote) }
 }
 
 pub(crate) fn hard_state_flags(state: HardState) -> u32 {
-    if state.vote.is_some() { HAS_VOTE } else { 0 }
+    if state.voted_for.is_some() { HAS_VOTE } else { 0 }
 }
 
 const IDENTITY_MAGIC: [u8; 8] = *b"quorid\r\n";

@@ -268,7 +268,7 @@ impl<D: Disk> Log<D> {
 
     fn append_hard_state(&mut self, state: HardState) {
         assert!(self.hard_state.term <= state.term, "the term must not decrease");
-        let vote = state.vote.unwrap_or_default();
+        let vote = state.voted_for.unwrap_or_default();
         let body = match vote.directory() {
             0 => Bytes::new(),
             directory => Bytes::copy_from_slice(&directory.to_le_bytes()),

@@ -3,7 +3,7 @@
 
 use std::io::{self, Read, Write};
 
-use quorate_node::{Command, Node, StateMachine, Wants, WriteOut};
+use quorate_node::{Command, Node, ReplyMode, StateMachine, WriteSnapshot};
 
 #[derive(Default)]
 struct Counter {
@@ -18,13 +18,13 @@ impl StateMachine for Counter {
             if let Ok(number) = command.body[..].try_into() {
                 self.value = self.value.wrapping_add(i64::from_be_bytes(number));
             }
-            if command.wants == Wants::Reply {
+            if command.reply_mode == ReplyMode::Reply {
                 replies.push(self.value);
             }
         }
     }
 
-    fn snapshot(&self) -> WriteOut {
+    fn snapshot(&self) -> WriteSnapshot {
         let value = self.value;
         Box::new(move |out| out.write_all(&value.to_be_bytes()))
     }

@@ -34,7 +34,7 @@ use std::fs::{self, File, OpenOptions};
 use std::io::{self, BufReader, BufWriter, Read, Seek, SeekFrom, Write};
 use std::path::{Path, PathBuf};
 
-use quorate_node::{Command, Node, StateMachine, Wants, WriteOut};
+use quorate_node::{Command, Node, ReplyMode, StateMachine, WriteSnapshot};
 
 /// The size of a record header: command index, key length, value length, and a checksum of the
 /// record.
@@ -161,7 +161,7 @@ impl StateMachine for Table {
         for command in commands {
             let index = command.index.value();
             if index <= self.applied_index {
-                let waits = command.wants == Wants::Reply;
+                let waits = command.reply_mode == ReplyMode::Reply;
                 assert!(!waits, "the table is ahead of the log: one of them was replaced");
                 continue;
             }
@@ -173,13 +173,13 @@ impl StateMachine for Table {
             let record = Record { index, key: key.to_vec(), value: value.to_vec() };
             // If the write fails, the member must stop, or its state would diverge.
             self.append(&record).expect("the table can be written");
-            if command.wants == Wants::Reply {
+            if command.reply_mode == ReplyMode::Reply {
                 replies.push(index);
             }
         }
     }
 
-    fn snapshot(&self) -> WriteOut {
+    fn snapshot(&self) -> WriteSnapshot {
         let (path, end) = (self.path.clone(), self.end);
         // Open the file now, because a later restore replaces it.
         let file = File::open(path);

@@ -33,7 +33,7 @@ use std::fmt;
 use std::io::{self, Read};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use quorate_node::{Command, Node, StateMachine, Wants, WriteOut};
+use quorate_node::{Command, Node, ReplyMode, StateMachine, WriteSnapshot};
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::time::timeout;
@@ -137,14 +137,14 @@ impl StateMachine for Locks {
                 self.held.retain(|_, lease| now < lease.end);
                 self.change(change)
             });
-            if command.wants == Wants::Reply {
+            if command.reply_mode == ReplyMode::Reply {
                 replies.push(answer);
             }
         }
     }
 
     /// Writes the state as lines of text, which are easy to inspect.
-    fn snapshot(&self) -> WriteOut {
+    fn snapshot(&self) -> WriteSnapshot {
         let state = self.clone();
         Box::new(move |out| {
             writeln!(out, "{} {}", state.now, state.token)?;

@@ -3,7 +3,7 @@
 use std::fmt;
 
 use quorate_raft::{Membership, NodeId, TransferError};
-use quorate_replica::{OpenError, Refused};
+use quorate_replica::{EnqueueError, OpenError};
 
 use crate::config::ConfigError;
 use crate::membership::join::JoinError;
@@ -17,7 +17,7 @@ use crate::node::COMMAND_BYTES_MAX;
 pub enum Error {
     /// The command was rejected; it will not be applied.
     #[error(transparent)]
-    Rejected(#[from] Refused),
+    Rejected(#[from] EnqueueError),
     /// The outcome is unknown, because a snapshot replaced the log range that may have contained
     /// the command.
     #[error("the outcome is unknown: the command may or may not have been applied")]

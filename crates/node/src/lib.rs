@@ -104,9 +104,10 @@ pub use metrics::{DurationHistogram, Durations, NodeMetrics, PeerMetrics};
 pub use node::{COMMAND_BYTES_MAX, MemberInfo, Node};
 pub use quorate_log::EntryKind;
 pub use quorate_raft::{
-    FlowName, Index, LeaseConfig, Membership, NodeId, RoleName, Standing, TransferError,
+    Index, LeaseConfig, MemberKind, Membership, NodeId, ReplicationState, RoleName, TransferError,
 };
 pub use quorate_replica::{
-    Command, Members, OpenError, Refused, SnapshotPolicy, StateMachine, Wants, WriteOut, sessions,
+    Command, EnqueueError, Members, OpenError, ReplyMode, SnapshotPolicy, StateMachine,
+    WriteSnapshot, sessions,
 };
 pub use status::{EntryDetail, NodeDetail, NodeStatus, PeerDetail, TimerDetail};

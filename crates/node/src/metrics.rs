@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use quorate_raft::{Event as CoreEvent, NodeId};
-use quorate_replica::Note;
+use quorate_replica::Notice;
 
 use crate::status::NodeStatus;
 
@@ -196,15 +196,15 @@ impl Counters {
     }
 
     /// Records a snapshot event of the replica.
-    pub(crate) fn on_note(&self, note: &Note) {
-        if let Note::Taken { bytes, .. } = note {
+    pub(crate) fn on_note(&self, note: &Notice) {
+        if let Notice::Taken { bytes, .. } = note {
             self.snapshot_bytes.store(*bytes, Ordering::Relaxed);
             count(&self.snapshots_taken);
-        } else if let Note::Installed { .. } = note {
+        } else if let Notice::Installed { .. } = note {
             count(&self.snapshots_installed);
-        } else if let Note::StartedOver { .. } | Note::NotReceived { .. } = note {
+        } else if let Notice::StartedOver { .. } | Notice::NotReceived { .. } = note {
             count(&self.snapshot_transfers_restarted);
-        } else if let Note::NotTaken { .. } = note {
+        } else if let Notice::NotTaken { .. } = note {
             count(&self.snapshots_failed);
         }
     }

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use quorate_log::{EntryKind, Log, RealDisk};
-use quorate_raft::{FlowName, Index, Instant, NodeId, RoleName, Standing, Status};
+use quorate_raft::{Index, Instant, MemberKind, NodeId, ReplicationState, RoleName, Status};
 use quorate_replica::Replica;
 
 use crate::driver::Machine;
@@ -30,7 +30,7 @@ pub struct NodeStatus {
     /// The highest index applied to the state machine.
     pub applied_index: u64,
     /// The kind of this member in the current membership: voter, learner or non-member.
-    pub member_kind: Standing,
+    pub member_kind: MemberKind,
     /// True if the local disk is full. Proposals are then rejected, but reads are still served.
     pub disk_full: bool,
     /// True if proposals are rejected because a disk is full: the local one, the leader's, or those
@@ -85,13 +85,14 @@ const fn role_code(role: RoleName) -> u8 {
 }
 
 /// The member kinds by their code.
-const MEMBER_KINDS: [Standing; 3] = [Standing::Voter, Standing::Learner, Standing::Stranger];
+const MEMBER_KINDS: [MemberKind; 3] =
+    [MemberKind::Voter, MemberKind::Learner, MemberKind::NonMember];
 
-const fn kind_code(member_kind: Standing) -> u8 {
+const fn kind_code(member_kind: MemberKind) -> u8 {
     match member_kind {
-        Standing::Voter => 0,
-        Standing::Learner => 1,
-        Standing::Stranger => 2,
+        MemberKind::Voter => 0,
+        MemberKind::Learner => 1,
+        MemberKind::NonMember => 2,
     }
 }
 
@@ -101,9 +102,9 @@ impl SharedStatus {
         self.term.store(status.term.value(), Ordering::Relaxed);
         let leader = status.leader.map_or(NO_LEADER, NodeId::value);
         self.leader.store(leader, Ordering::Relaxed);
-        self.commit_index.store(status.commit.value(), Ordering::Relaxed);
+        self.commit_index.store(status.commit_index.value(), Ordering::Relaxed);
         self.applied_index.store(applied_index, Ordering::Relaxed);
-        self.member_kind.store(kind_code(status.standing), Ordering::Relaxed);
+        self.member_kind.store(kind_code(status.member_kind), Ordering::Relaxed);
     }
 
     /// Publishes the disk space, which rarely changes.
@@ -171,7 +172,7 @@ pub struct NodeDetail {
     /// The last index covered by the newest snapshot, or 0 without a snapshot.
     pub snapshot_index: u64,
     /// The kind of this member in the current membership.
-    pub member_kind: Standing,
+    pub member_kind: MemberKind,
     /// The election timer. `None` on a leader, on a learner, and on a new member that has not
     /// caught up.
     pub election_timer: Option<TimerDetail>,
@@ -200,7 +201,7 @@ pub struct PeerDetail {
     /// The index of the next entry to send.
     pub next_index: u64,
     /// The replication state.
-    pub state: FlowName,
+    pub state: ReplicationState,
     /// The time since the last message from the peer.
     pub silence: Duration,
 }
@@ -235,26 +236,26 @@ impl NodeDetail {
         });
         let peers = raft.peer_views().into_iter().map(|peer| PeerDetail {
             id: member_number(peer.id),
-            match_index: peer.matched.value(),
-            next_index: peer.next.value(),
-            state: peer.flow,
+            match_index: peer.match_index.value(),
+            next_index: peer.next_index.value(),
+            state: peer.state,
             silence: now.since(peer.heard_at),
         });
         Self {
             role: status.role,
             term: status.term.value(),
-            voted_for: status.vote.map(member_number),
+            voted_for: status.voted_for.map(member_number),
             leader: status.leader.map(member_number),
             base_index: status.base.index.value(),
             last_index: status.last.index.value(),
-            durable_index: status.durable.value(),
-            commit_index: status.commit.value(),
+            durable_index: status.durable_index.value(),
+            commit_index: status.commit_index.value(),
             applied_index: replica.applied().index.value(),
             snapshot_index: replica.snapshot_point().index.value(),
-            member_kind: status.standing,
+            member_kind: status.member_kind,
             election_timer: timer,
             peers: peers.collect(),
-            entries: last_entries(replica.log(), status.commit, entries_max),
+            entries: last_entries(replica.log(), status.commit_index, entries_max),
         }
     }
 }

@@ -89,10 +89,10 @@ impl Serve {
             signal = supervisor::shutdown_signal() => tracing::info!(signal = signal?, "stopping"),
         }
         supervisor::notify("STOPPING=1");
-        server.hand_over().await;
+        server.prepare_stop().await;
         match server.stop().await {
             failed @ Halted::Failed(_) => bail!("unclean shutdown: {failed}"),
-            Halted::Asked | Halted::Removed | Halted::Replaced | Halted::NotAFounder => {
+            Halted::Requested | Halted::Removed | Halted::Replaced | Halted::NotAFounder => {
                 tracing::info!("stopped");
                 Ok(())
             }
@@ -122,7 +122,7 @@ fn ended(halted: &Halted, was_ready: bool) -> Result<()> {
             tracing::warn!("{halted}");
             Ok(())
         }
-        Halted::Asked
+        Halted::Requested
         | Halted::Removed
         | Halted::Replaced
         | Halted::NotAFounder

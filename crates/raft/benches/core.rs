@@ -1,9 +1,8 @@
-//! How many entries three members commit in a second, in one thread and in memory.
+//! Measures the entries per second that three members commit, in one thread and in memory.
 //!
-//! The bench carries no payload, touches no disk and no network: writes count as durable at once,
-//! and messages move from one outbox to the next inbox. What it measures is the arithmetic of
-//! consensus alone, which must never be what a cluster waits for. A constant number of proposals is
-//! outstanding; as many as were committed are proposed anew.
+//! There are no payloads, disks or networks: writes are durable immediately, and messages are
+//! passed directly. This isolates the cost of consensus, which must never be the bottleneck. The
+//! number of outstanding proposals is constant.
 //!
 //! `cargo bench -p quorate-raft`
 #![expect(clippy::print_stdout, reason = "a bench prints its figures")]
@@ -15,10 +14,10 @@ use quorate_raft::{
     Restored, Sizes,
 };
 
-/// How long a variant runs.
+/// The duration of each variant.
 const RUN: Duration = Duration::from_secs(2);
 
-/// Entries of a hundred bytes, as far as the limits are concerned.
+/// Reports a size of 100 bytes for every entry.
 struct HundredBytes;
 
 impl Sizes for HundredBytes {
@@ -56,11 +55,11 @@ impl Cluster {
                 hard_state: HardState::default(),
                 base: EntryId::ZERO,
                 runs: Vec::new(),
-                commit: Index::ZERO,
+                commit_index: Index::ZERO,
                 memberships: vec![(Index::ZERO, Membership::of_voters(ids.iter().copied()))],
                 founders: Membership::default(),
             };
-            Raft::new(config, restored, Instant::default()).expect("the settings are sound")
+            Raft::new(config, restored, Instant::default()).expect("the settings are valid")
         });
         Self {
             members: members.collect(),
@@ -71,7 +70,7 @@ impl Cluster {
         }
     }
 
-    /// The place of the leader, after an election.
+    /// Elects a leader and returns its position.
     fn elect(&mut self) -> usize {
         loop {
             if let Some(leader) = self.members.iter().position(Raft::is_leader) {
@@ -79,9 +78,9 @@ impl Cluster {
             }
             let first = self.members.iter().map(Raft::deadline).min().expect("three members");
             self.now = first;
-            for place in 0..self.members.len() {
-                self.members[place].step(self.now, Input::Timeout);
-                self.drain(place);
+            for position in 0..self.members.len() {
+                self.members[position].step(self.now, Input::Timeout);
+                self.process_ready(position);
             }
             while !self.network.is_empty() {
                 self.deliver();
@@ -89,9 +88,9 @@ impl Cluster {
         }
     }
 
-    /// Takes what a member has to do; the disk is infinitely fast.
-    fn drain(&mut self, place: usize) {
-        let member = &mut self.members[place];
+    /// Processes a member's output, with an infinitely fast disk.
+    fn process_ready(&mut self, position: usize) {
+        let member = &mut self.members[position];
         while member.has_ready() {
             let mut ready = member.ready();
             self.network.append(&mut ready.messages);
@@ -108,16 +107,16 @@ impl Cluster {
         }
     }
 
-    /// Delivers all that is under way; answers come with the next call.
+    /// Delivers all messages in flight. The next call delivers the replies.
     fn deliver(&mut self) {
         let mut moving = core::mem::take(&mut self.moving);
         core::mem::swap(&mut moving, &mut self.network);
         for envelope in moving.drain(..) {
             let to = envelope.to;
-            let place = self.members.iter().position(|m| m.id() == to).expect("a member");
+            let position = self.members.iter().position(|m| m.id() == to).expect("a member");
             self.messages += 1;
-            self.members[place].step(self.now, Input::Receive(envelope));
-            self.drain(place);
+            self.members[position].step(self.now, Input::Receive(envelope));
+            self.process_ready(position);
         }
         self.moving = moving;
     }
@@ -128,35 +127,35 @@ fn run(name: &str, outstanding: u64, batch_max: u64) {
     let mut cluster = Cluster::new();
     let leader = cluster.elect();
     let start = std::time::Instant::now();
-    let first = cluster.members[leader].commit();
+    let first = cluster.members[leader].commit_index();
     let messages = cluster.messages;
     let mut elapsed = Duration::ZERO;
     while elapsed < RUN {
         for _ in 0..1_000 {
             let member = &cluster.members[leader];
-            let mut room = outstanding - member.last().index.since(member.commit());
-            while 0 < room {
-                let batch = room.min(batch_max);
+            let mut free = outstanding - member.last().index.since(member.commit_index());
+            while 0 < free {
+                let batch = free.min(batch_max);
                 let proposed = cluster.members[leader].propose(cluster.now, batch);
                 assert!(proposed.is_ok(), "the leader stays");
-                room -= batch;
-                // A caller that hands over single batches sends them singly too.
+                free -= batch;
+                // Send each batch separately, as a caller that proposes them separately would.
                 if batch_max < outstanding {
-                    cluster.drain(leader);
+                    cluster.process_ready(leader);
                 }
             }
-            cluster.drain(leader);
+            cluster.process_ready(leader);
             cluster.deliver();
         }
         elapsed = start.elapsed();
         cluster.now = cluster.members[leader].deadline().min(Instant::new(elapsed));
-        for place in 0..cluster.members.len() {
-            cluster.members[place].step(cluster.now, Input::Timeout);
-            cluster.drain(place);
+        for position in 0..cluster.members.len() {
+            cluster.members[position].step(cluster.now, Input::Timeout);
+            cluster.process_ready(position);
         }
     }
     let seconds = elapsed.as_secs_f64();
-    let committed = per_second(cluster.members[leader].commit().since(first), seconds);
+    let committed = per_second(cluster.members[leader].commit_index().since(first), seconds);
     let messages = per_second(cluster.messages - messages, seconds);
     println!("{name:<42} {committed:>12} entries/s {messages:>12} messages/s");
 }

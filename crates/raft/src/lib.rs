@@ -1,65 +1,46 @@
 //! The Raft algorithm without payloads, clocks or I/O.
 //!
-//! [`Raft`] is a state machine: [`Raft::step`] takes an [`Input`] and the time, [`Raft::ready`]
-//! gives what is to be done: a write, messages, reads that may be served, events. Randomness is
-//! seeded, so a run is a seed and a list of inputs. The core sees entries as runs of one term;
-//! their payloads stay with the caller, who asks for appends peer by peer ([`Raft::pull`]) and adds
-//! the bytes.
+//! [`Raft`] is a deterministic state machine. [`Raft::step`] accepts an [`Input`] and the current
+//! time. [`Raft::ready`] returns the resulting write, messages, confirmed reads and events. A seed
+//! and a list of inputs reproduce any run.
 //!
-//! What promises durability leaves only after [`Input::Persisted`] has brought back the
-//! [`Receipt`] of the write it depends on: a vote, an acknowledgement, the leader's own part of a
-//! quorum, and every message of a new term.
+//! The core tracks only the terms of entries. The caller keeps the payloads, pulls appends for each
+//! peer with [`Raft::pull`], and attaches the bytes. [`Sizes`] reports their sizes to the core.
 //!
-//! Left out: payloads, and with them everything about sizes but what [`Sizes`] tells; witnesses.
+//! Votes, acknowledgements and the messages of a new term wait until their write is durable. So
+//! does the leader's own share of a quorum. The caller confirms a write by passing its [`Receipt`]
+//! in [`Input::Persisted`].
+//!
+//! Search the sources for "Figure 2" to find the rules of the Raft paper; `docs/raft.md` lists
+//! them. Witnesses are not supported.
 #![no_std]
 
 extern crate alloc;
 
-mod append;
-mod candidate;
-mod change;
-mod common;
-mod config;
-mod congestion;
-mod durable;
-mod event;
-mod far;
-mod follower;
-mod founding;
-mod install;
+mod api;
+mod core;
+mod election;
 pub mod invariants;
-mod leader;
-mod lease;
 mod membership;
-mod message;
-mod progress;
-mod quorum;
 mod raft;
-mod read;
-mod ready;
-mod receive;
-mod replicate;
-mod rng;
-mod target;
-mod trail;
-mod transfer;
-mod types;
-mod view;
-mod vote;
+mod reads;
+mod replication;
+mod roles;
+mod step;
 
-pub use config::{ConfigError, NUMBER_MAX, RestoreError};
-pub use event::{
+pub use api::config::{Config, ConfigError, NUMBER_MAX, RestoreError, Restored};
+pub use api::event::{
     CampaignCause, Event, IgnoreReason, Misbehaviour, ProbeCause, Refusal, StepDownCause,
 };
-pub use install::Installed;
-pub use lease::LeaseConfig;
-pub use membership::Membership;
-pub use message::{Append, Envelope, Message, ReadTicket, Run, Verdict};
-pub use raft::Raft;
-pub use ready::{
-    Config, Entries, HardState, Input, ProposeError, Proposed, ReadReady, Ready, Receipt, Restored,
-    RoleName, Sizes, Source, Standing, Status, TransferError, WantedSnapshot, Write,
+pub use api::message::{Append, Envelope, Message, ReadTicket, Run, VoteResult};
+pub use api::status::{ElectionTimer, MemberKind, PeerView, ReplicationState, RoleName, Status};
+pub use api::types::{EntryId, Index, Instant, NodeId, Term};
+pub use api::{
+    Entries, HardState, Input, ProposeError, Proposed, ReadReady, Ready, Receipt, Sizes, Source,
+    TransferError, WantedSnapshot, Write,
 };
-pub use target::{ChangeError, MEMBERS_MAX, Target, VOTERS_MAX};
-pub use types::{EntryId, Index, Instant, NodeId, Term};
-pub use view::{ElectionTimer, FlowName, PeerView};
+pub use membership::Membership;
+pub use membership::change::{ChangeError, MEMBERS_MAX, MembershipChange, VOTERS_MAX};
+pub use raft::Raft;
+pub use reads::lease::LeaseConfig;
+pub use replication::snapshot::Installed;

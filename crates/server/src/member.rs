@@ -12,8 +12,8 @@ use quorate_proto::etcdserverpb::{
     AlarmMember, AlarmType, Member as MemberRecord, RangeRequest, RangeResponse, ResponseHeader,
     TxnRequest, TxnResponse,
 };
-use quorate_replica::Refused;
-use quorate_replica::sessions::{Head, SessionError, Sessions};
+use quorate_replica::EnqueueError;
+use quorate_replica::sessions::{RequestHeader, SessionError, Sessions};
 use quorate_store::{Error, Reader};
 use tokio::sync::{Semaphore, SetOnce, watch};
 use tokio::task::spawn_blocking;
@@ -115,7 +115,7 @@ impl Member {
     /// Proposes a command like [`Self::propose`], but returns session errors separately.
     pub(crate) async fn try_propose(
         &self,
-        head: Option<&Head>,
+        head: Option<&RequestHeader>,
         command: &impl Encode,
     ) -> Result<Result<Reply, SessionError>, Status> {
         match self.propose(head, command).await {
@@ -129,7 +129,7 @@ impl Member {
     /// applied at most once across retries.
     pub(crate) async fn propose(
         &self,
-        head: Option<&Head>,
+        head: Option<&RequestHeader>,
         command: &impl Encode,
     ) -> Result<Reply, RequestError> {
         // The limit excludes the tag byte, which the server adds.
@@ -259,7 +259,7 @@ impl LongReads {
     ) -> Result<T, RequestError> {
         let permit = timeout(request_timeout, self.permits.clone().acquire_owned()).await;
         let permit =
-            permit.map_err(|_| RequestError::Node(NodeError::Refused(Refused::Overloaded)));
+            permit.map_err(|_| RequestError::Node(NodeError::Rejected(EnqueueError::Overloaded)));
         let permit = permit?.expect("the semaphore is never closed");
         let reading = spawn_blocking(move || {
             let answer = read();
@@ -290,7 +290,7 @@ mod tests {
         let others =
             reads.permits.clone().acquire_many_owned(u32::try_from(LONG_READS_MAX).unwrap());
         let others = others.await.unwrap();
-        let rejected = RequestError::Node(NodeError::Refused(Refused::Overloaded));
+        let rejected = RequestError::Node(NodeError::Rejected(EnqueueError::Overloaded));
         assert_eq!(reads.run(Duration::ZERO, || 1).await, Err(rejected));
         let (answer, ()) = tokio::join!(reads.run(Duration::MAX, || 1), async { drop(others) });
         assert_eq!(answer, Ok(1));

@@ -6,8 +6,8 @@ use std::sync::{Arc, PoisonError};
 use std::time::Duration;
 
 use quorate_node::{
-    Error as NodeError, Halted, HandOverError, Joined, LeaseConfig, Names, Node, NodeConfig, Owned,
-    Peer, SnapshotPolicy, StartError, Timing,
+    Error as NodeError, Halted, Joined, LeadershipTransferError, LeaseConfig, Names, Node,
+    NodeConfig, Peer, SnapshotPolicy, StartError, StoredIdentity, Timing,
 };
 use quorate_proto::etcdserverpb::Member as MemberRecord;
 use quorate_queue::Topics;
@@ -130,10 +130,10 @@ impl Server {
             .map(|other| Peer { id: NodeId::new(other.id), urls: other.peer_urls.clone() })
             .collect();
         let store = Store::new();
-        let reader = store.reader().with_answer_bytes_max(config.range_bytes_max);
+        let reader = store.reader().with_read_bytes_max(config.range_bytes_max);
         let attributes = Attributes::default();
         let waiters = Arc::new(Waiters::default());
-        let topics = Topics::new().watched_by(waiters.clone());
+        let topics = Topics::new().with_observer(waiters.clone());
         let topics_reader = topics.reader();
         let names = names(&attributes, &config.cluster);
         let node = NodeConfig {
@@ -249,7 +249,7 @@ impl Server {
                     tracing::info!("transferred the leadership to {}", self.member.names.of(to));
                 }
                 // The only voter remains leader until it stops.
-                Ok(Err(HandOverError::Refused(TransferError::NobodyElse))) => {}
+                Ok(Err(LeadershipTransferError::Rejected(TransferError::NoSuccessor))) => {}
                 Ok(Err(error)) => tracing::warn!(%error, "leadership transfer failed"),
                 Err(_) => tracing::warn!("leadership transfer timed out"),
             }
@@ -283,7 +283,9 @@ impl Identity {
     async fn find(config: &ServerConfig) -> Result<Self, ServerError> {
         let Cluster { id: cluster, members } = &config.cluster;
         let initial = config.cluster.member(&config.name);
-        if let Some(Owned { cluster: owned, member }) = Owned::load(&config.data_dir, *cluster)? {
+        if let Some(StoredIdentity { cluster: owned, member }) =
+            StoredIdentity::load(&config.data_dir, *cluster)?
+        {
             let owns_directory =
                 |initial: &InitialMember| owned == *cluster && initial.id == member.value();
             // If the directory belongs to another listed member, the replica rejects it.

@@ -8,7 +8,7 @@ use quorate_proto::peer::{
     append_entries_request, append_entries_response, forward_request, forward_response,
     request_vote_response,
 };
-use quorate_raft::{EntryId, Index, Instant, Message, NUMBER_MAX, ReadTicket, Term, Verdict};
+use quorate_raft::{EntryId, Index, Instant, Message, NUMBER_MAX, ReadTicket, Term, VoteResult};
 use quorate_replica::{Append, Body, PeerMessage, Proposals, RejectReason, SnapshotChunk};
 
 use crate::checksum::verify;
@@ -46,7 +46,7 @@ impl Incoming for wire::AppendEntriesRequest {
             append_entries_request::Body::Append(append) => decode_append(append),
             append_entries_request::Body::Heartbeat(heartbeat) => {
                 Ok(Body::Raft(Message::Heartbeat {
-                    commit: Index::new(heartbeat.commit_index),
+                    commit_index: Index::new(heartbeat.commit_index),
                     round: heartbeat.round,
                     sent_at: Instant::new(Duration::from_nanos(heartbeat.sent_at)),
                 }))
@@ -76,7 +76,7 @@ fn decode_append(append: wire::Append) -> Result<Body, Malformed> {
                 .map_err(|_| Malformed("invalid block of entries"))?;
         blocks.push(block);
     }
-    Ok(Body::Append(Append { previous, blocks, commit: Index::new(append.commit_index) }))
+    Ok(Body::Append(Append { previous, blocks, commit_index: Index::new(append.commit_index) }))
 }
 
 impl Incoming for wire::AppendEntriesResponse {
@@ -89,10 +89,10 @@ impl Incoming for wire::AppendEntriesResponse {
                     return Ok(Body::Digest { index, digest });
                 }
                 append_entries_response::Body::Accepted(match_index) => {
-                    Message::AppendAccepted { matched: Index::new(match_index) }
+                    Message::AppendAccepted { match_index: Index::new(match_index) }
                 }
                 append_entries_response::Body::Rejected(rejected) => Message::AppendRejected {
-                    refused: Index::new(rejected.rejected),
+                    rejected: Index::new(rejected.rejected),
                     hint: entry_id(rejected.hint_term, rejected.hint_index),
                 },
                 append_entries_response::Body::Heartbeat(answer) => Message::HeartbeatReply {
@@ -130,7 +130,7 @@ impl Incoming for wire::RequestVoteResponse {
                     Message::VoteReply { granted: verdict(granted) }
                 }
                 request_vote_response::Body::PreVote(answer) => Message::PreVoteReply {
-                    asked: Term::new(answer.next_term),
+                    next_term: Term::new(answer.next_term),
                     granted: verdict(answer.granted),
                 },
                 request_vote_response::Body::HigherTerm(_) => Message::HigherTerm,
@@ -146,7 +146,7 @@ impl Incoming for wire::ForwardRequest {
         let body = self.body.map(|body| {
             Ok(match body {
                 forward_request::Body::Proposals(proposals) => Body::Proposals(Proposals {
-                    origin: proposals.incarnation,
+                    incarnation: proposals.incarnation,
                     previous: proposals.previous,
                     last: proposals.last,
                     count: proposals.count,
@@ -199,8 +199,8 @@ fn entry_id(term: u64, index: u64) -> EntryId {
     EntryId::new(Term::new(term), Index::new(index))
 }
 
-fn verdict(granted: bool) -> Verdict {
-    if granted { Verdict::Granted } else { Verdict::Refused }
+fn verdict(granted: bool) -> VoteResult {
+    if granted { VoteResult::Granted } else { VoteResult::Refused }
 }
 
 #[cfg(test)]

@@ -8,7 +8,7 @@ use quorate_proto::peer::{
     append_entries_request, append_entries_response, forward_request, forward_response,
     request_vote_response,
 };
-use quorate_raft::{EntryId, Message, Verdict};
+use quorate_raft::{EntryId, Message, VoteResult};
 use quorate_replica::{Body, PeerMessage, RejectReason};
 
 use crate::checksum::Checked;
@@ -67,13 +67,13 @@ fn encode_body(term: u64, body: Body) -> Outgoing {
                 previous_index: append.previous.index.value(),
                 previous_term: append.previous.term.value(),
                 blocks: append.blocks.into_iter().map(encode_block).collect(),
-                commit_index: append.commit.value(),
+                commit_index: append.commit_index.value(),
             }),
         ),
         Body::Proposals(proposals) => forward_request(
             term,
             forward_request::Body::Proposals(wire::Proposals {
-                incarnation: proposals.origin,
+                incarnation: proposals.incarnation,
                 previous: proposals.previous,
                 last: proposals.last,
                 count: proposals.count,
@@ -117,10 +117,10 @@ fn encode_body(term: u64, body: Body) -> Outgoing {
 fn encode_raft(term: u64, message: Message) -> Outgoing {
     match message {
         Message::Append(_) => unreachable!("the replica attaches a payload to each append"),
-        Message::AppendAccepted { matched: match_index } => {
+        Message::AppendAccepted { match_index } => {
             append_reply(term, append_entries_response::Body::Accepted(match_index.value()))
         }
-        Message::AppendRejected { refused: rejected, hint } => append_reply(
+        Message::AppendRejected { rejected, hint } => append_reply(
             term,
             append_entries_response::Body::Rejected(wire::Rejected {
                 rejected: rejected.value(),
@@ -135,33 +135,33 @@ fn encode_raft(term: u64, message: Message) -> Outgoing {
                 last_term: last.term.value(),
             }),
         ),
-        Message::Heartbeat { commit, round, sent_at } => append_request(
+        Message::Heartbeat { commit_index: commit, round, sent_at } => append_request(
             term,
             append_entries_request::Body::Heartbeat(wire::Heartbeat {
                 commit_index: commit.value(),
                 round,
-                sent_at: nanoseconds(sent_at.since_origin()),
+                sent_at: nanoseconds(sent_at.since_epoch()),
             }),
         ),
         Message::HeartbeatReply { round, sent_at, support } => append_reply(
             term,
             append_entries_response::Body::Heartbeat(wire::HeartbeatAnswer {
                 round,
-                sent_at: nanoseconds(sent_at.since_origin()),
+                sent_at: nanoseconds(sent_at.since_epoch()),
                 support: nanoseconds(support),
             }),
         ),
         Message::PreVote { last } => vote_request(term, last, true, false),
         Message::Vote { last, by_transfer } => vote_request(term, last, false, by_transfer),
-        Message::PreVoteReply { asked: next_term, granted } => vote_reply(
+        Message::PreVoteReply { next_term, granted } => vote_reply(
             term,
             request_vote_response::Body::PreVote(wire::PreVoteAnswer {
                 next_term: next_term.value(),
-                granted: granted == Verdict::Granted,
+                granted: granted == VoteResult::Granted,
             }),
         ),
         Message::VoteReply { granted } => {
-            vote_reply(term, request_vote_response::Body::Vote(granted == Verdict::Granted))
+            vote_reply(term, request_vote_response::Body::Vote(granted == VoteResult::Granted))
         }
         Message::ReadIndex { ticket } => {
             forward_request(term, forward_request::Body::ReadIndex(ticket.0))

@@ -114,7 +114,7 @@ pub fn block(first: u64, term: u64, count: u64, length: usize, number: u64) -> B
 /// directory ids.
 pub fn state(term: u64, vote: u64) -> HardState {
     let member = NodeId::new(vote).in_directory(vote % 2 * u64::MAX);
-    HardState { term: Term::new(term), vote: (vote > 0).then_some(member) }
+    HardState { term: Term::new(term), voted_for: (vote > 0).then_some(member) }
 }
 
 /// A step of a workload.

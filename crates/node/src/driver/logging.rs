@@ -4,14 +4,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use quorate_raft::{CampaignCause, Event, IgnoreReason, Instant, NodeId, Refusal, StepDownCause};
-use quorate_replica::Note;
+use quorate_replica::Notice;
 
 use crate::membership::change::Change;
 use crate::transport::Peers;
 
 /// Logs a notice from the replica.
-pub(super) fn note(note: &Note, peers: &Peers) {
-    if let Note::Replaced { member } = note {
+pub(super) fn note(note: &Notice, peers: &Peers) {
+    if let Notice::Replaced { member } = note {
         tracing::warn!(
             member = %peers.name(*member),
             "a member lost its data directory and restarted with a new one; it will receive the \

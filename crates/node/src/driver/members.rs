@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bytes::Bytes;
-use quorate_raft::{EntryId, Event as CoreEvent, Instant, Membership, NodeId, Standing};
+use quorate_raft::{EntryId, Event as CoreEvent, Instant, MemberKind, Membership, NodeId};
 use quorate_replica::{ChangeOutcome, Members};
 use tokio::task::JoinHandle;
 
@@ -239,8 +239,8 @@ impl<M: Machine> Driver<M> {
         let contexts = &members.contexts;
         let known = |id: &NodeId| contexts.get(id).map(urls).filter(|urls| !urls.is_empty());
         let mut peers: BTreeMap<_, _> = self.peers.iter().map(|id| (*id, known(id))).collect();
-        let kind = self.replica.raft().standing();
-        if kind == Standing::Stranger {
+        let kind = self.replica.raft().member_kind();
+        if kind == MemberKind::NonMember {
             // The membership in the log may be outdated, so also try the members known at startup.
             for (id, context) in &self.membership.initial {
                 peers.entry(*id).or_insert_with(|| Some(urls(context)));

@@ -15,9 +15,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use quorate_log::{RealDisk, Room, SyncFailure};
+use quorate_log::{DiskSpace, RealDisk, SyncFailure};
 use quorate_raft::{Instant, Message, NodeId, Status};
-use quorate_replica::{Body, Effects, PeerMessage, Refused, Replica, StateMachine};
+use quorate_replica::{Body, Effects, EnqueueError, PeerMessage, Replica, StateMachine};
 use tokio::task::yield_now;
 use tokio::time::sleep_until;
 
@@ -152,7 +152,7 @@ impl<M: Machine> Driver<M> {
         if self.replica.deadline() <= now {
             self.replica.timeout(now);
         }
-        let effects = self.replica.effects(now).map_err(Failure::Log)?;
+        let effects = self.replica.poll(now).map_err(Failure::Log)?;
         self.execute_effects(now, effects)
     }
 
@@ -233,13 +233,13 @@ impl<M: Machine> Driver<M> {
         if self.commands.is_empty() {
             return;
         }
-        match self.replica.propose(now, self.commands.drain(..)) {
+        match self.replica.enqueue(now, self.commands.drain(..)) {
             Ok(first) => self.pending.propose(first, self.proposers.drain(..)),
             Err(rejected) => self.reject(rejected),
         }
     }
 
-    fn reject(&mut self, rejected: Refused) {
+    fn reject(&mut self, rejected: EnqueueError) {
         self.commands.clear();
         let rejections = self.proposers.drain(..).map(|waiter| (waiter, Err(rejected.into())));
         self.answers.replies.extend(rejections);
@@ -252,7 +252,7 @@ impl<M: Machine> Driver<M> {
         }
         if !self.pending.has_capacity(self.readers.len()) {
             for reader in self.readers.drain(..) {
-                reader.reject(Error::Rejected(Refused::Overloaded), &mut self.answers);
+                reader.reject(Error::Rejected(EnqueueError::Overloaded), &mut self.answers);
             }
             return;
         }
@@ -273,7 +273,7 @@ impl<M: Machine> Driver<M> {
             replies,
             reads,
             events,
-            notes,
+            notices: notes,
             more,
         } = effects;
         if let Some(job) = job {
@@ -339,13 +339,13 @@ impl<M: Machine> Driver<M> {
         self.shared.counters.publish(Gauges {
             leader: status.leader,
             last_index: status.last.index.value(),
-            durable_index: status.durable.value(),
+            durable_index: status.durable_index.value(),
             snapshot_index: self.replica.snapshot_point().index.value(),
-            proposals_pending: self.replica.proposals_left(),
+            proposals_pending: self.replica.pending_proposals(),
             reads_waiting: self.pending.reads() as u64,
         });
         for &peer in &self.peers {
-            let match_index = self.replica.raft().matched(peer);
+            let match_index = self.replica.raft().match_index(peer);
             self.transport.publish_match_index(peer, match_index.map(|index| index.value()));
         }
     }
@@ -353,9 +353,9 @@ impl<M: Machine> Driver<M> {
     /// Publishes which disks are full.
     fn publish_space(&mut self, now: Instant) {
         let space = Space {
-            disk_full: self.replica.log().room() == Room::Full,
-            rejects_writes: !self.replica.has_room(now),
-            full: self.replica.members_without_room(now).map(member_number).collect(),
+            disk_full: self.replica.log().disk_space() == DiskSpace::Full,
+            rejects_writes: !self.replica.has_disk_space(now),
+            full: self.replica.members_with_full_disk(now).map(member_number).collect(),
         };
         if space == self.space {
             return;
@@ -409,7 +409,7 @@ impl Clock {
     pub(crate) fn at(self, instant: Instant) -> tokio::time::Instant {
         // Cap distant deadlines, so that they stay within the range of the timer.
         const FAR: Duration = Duration::from_secs(60 * 60 * 24 * 365);
-        self.epoch + instant.since_origin().min(FAR)
+        self.epoch + instant.since_epoch().min(FAR)
     }
 }
 
@@ -429,7 +429,7 @@ impl StateMachine for EmptyMachine {
 
     fn apply(&mut self, _: &[quorate_replica::Command], _: &mut Vec<()>) {}
 
-    fn snapshot(&self) -> quorate_replica::WriteOut {
+    fn snapshot(&self) -> quorate_replica::WriteSnapshot {
         Box::new(|_| Ok(()))
     }
 

@@ -191,7 +191,7 @@ fn setup(config: &NodeConfig, directory: u64) -> Setup {
         founders,
         bootstrap,
         force_new_cluster: config.force_new_cluster,
-        origin: random(),
+        incarnation: random(),
         proposals_max: PROPOSALS_MAX,
         proposal_bytes_max: PROPOSAL_BYTES_MAX,
     }

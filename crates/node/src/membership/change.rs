@@ -10,8 +10,8 @@ use std::fmt;
 use bytes::Bytes;
 use quorate_proto::peer::change_request::Change as Wire;
 use quorate_proto::peer::{ChangeRequest, MemberAdd, MemberSet, MemberUpdate};
-use quorate_raft::{ChangeError as CoreError, Index, Membership, NodeId, Target};
-use quorate_replica::{ChangeRefused, Members};
+use quorate_raft::{ChangeError as CoreError, Index, Membership, MembershipChange, NodeId};
+use quorate_replica::{ChangeRejected, Members};
 use tokio::sync::oneshot;
 
 use crate::membership::MemberMetadata;
@@ -157,14 +157,14 @@ impl ChangeError {
     }
 }
 
-impl From<ChangeRefused> for ChangeError {
-    fn from(rejected: ChangeRefused) -> Self {
+impl From<ChangeRejected> for ChangeError {
+    fn from(rejected: ChangeRejected) -> Self {
         let kind = match &rejected {
-            ChangeRefused::Core(error) => match error {
+            ChangeRejected::Core(error) => match error {
                 CoreError::NotLeader { .. }
                 | CoreError::Transferring { .. }
                 | CoreError::TermNotCommitted => ChangeErrorKind::NotLeader,
-                CoreError::UnderWay { .. } | CoreError::Unexpected { .. } => {
+                CoreError::InProgress { .. } | CoreError::Unexpected { .. } => {
                     ChangeErrorKind::InProgress
                 }
                 CoreError::NoVoters | CoreError::Overlap { .. } => ChangeErrorKind::Invalid,
@@ -175,11 +175,11 @@ impl From<ChangeRefused> for ChangeError {
                 CoreError::Lagging { .. } | CoreError::Silent { .. } => ChangeErrorKind::NotReady,
                 CoreError::QuorumUnreachable => ChangeErrorKind::Unreachable,
             },
-            ChangeRefused::WasRemoved { .. } => ChangeErrorKind::WasRemoved,
-            ChangeRefused::ContextTooLarge { .. } | ChangeRefused::NotAMember { .. } => {
+            ChangeRejected::WasRemoved { .. } => ChangeErrorKind::WasRemoved,
+            ChangeRejected::ContextTooLarge { .. } | ChangeRejected::NotAMember { .. } => {
                 ChangeErrorKind::Invalid
             }
-            ChangeRefused::DiskFull => ChangeErrorKind::DiskFull,
+            ChangeRejected::DiskFull => ChangeErrorKind::DiskFull,
         };
         Self::new(kind, rejected.to_string())
     }
@@ -202,7 +202,7 @@ pub(crate) type ChangeWaiter = oneshot::Sender<ChangeReply>;
 /// The target membership for the core, and the member metadata that changes with it.
 #[derive(Debug)]
 pub(crate) struct Plan {
-    pub(crate) target: Target,
+    pub(crate) target: MembershipChange,
     pub(crate) contexts: BTreeMap<NodeId, Bytes>,
 }
 
@@ -210,7 +210,7 @@ impl Change {
     /// Computes the result of this change from the current members.
     pub(crate) fn plan(&self, members: &Members) -> Result<Plan, ChangeError> {
         let now = &members.membership;
-        let mut target = Target {
+        let mut target = MembershipChange {
             voters: now.incoming.clone(),
             learners: now.learners.union(&now.learners_next).copied().collect(),
             expected: None,
@@ -223,7 +223,7 @@ impl Change {
                     return Err(ChangeError::new(ChangeErrorKind::Exists, text));
                 }
                 if members.removed.iter().any(|removed| removed.value() == id.value()) {
-                    return Err(ChangeRefused::WasRemoved { member: *id }.into());
+                    return Err(ChangeRejected::WasRemoved { member: *id }.into());
                 }
                 check_urls(members, *id, urls)?;
                 target.learners.insert(*id);
@@ -316,8 +316,12 @@ fn ids_of(membership: &Membership, member: NodeId) -> impl Iterator<Item = NodeI
 
 /// Returns the membership with these voters and learners, compared by member number. An existing
 /// member keeps its data directory id.
-fn set(now: &Membership, voters: &BTreeSet<NodeId>, learners: &BTreeSet<NodeId>) -> Target {
-    let mut target = Target::default();
+fn set(
+    now: &Membership,
+    voters: &BTreeSet<NodeId>,
+    learners: &BTreeSet<NodeId>,
+) -> MembershipChange {
+    let mut target = MembershipChange::default();
     for voter in voters {
         let (voting, others): (BTreeSet<_>, BTreeSet<_>) =
             ids_of(now, *voter).partition(|id| now.incoming.contains(id));

@@ -8,7 +8,7 @@ use std::thread;
 use std::time::Duration;
 
 use bytes::Bytes;
-use quorate_log::{IDENTITY_FILE, RealDisk, SET_ASIDE_FILE, identity, remove_blank};
+use quorate_log::{IDENTITY_FILE, QUARANTINE_FILE, RealDisk, identity, remove_blank};
 use quorate_raft::{Membership, NodeId};
 use quorate_replica::Members;
 use tokio::time::{Instant, sleep};
@@ -59,7 +59,7 @@ impl StoredIdentity {
 /// `lost+found`, are ignored.
 #[must_use]
 pub fn is_vacant(data_dir: &Path) -> bool {
-    ![IDENTITY_FILE, SET_ASIDE_FILE].iter().any(|name| data_dir.join(name).exists())
+    ![IDENTITY_FILE, QUARANTINE_FILE].iter().any(|name| data_dir.join(name).exists())
 }
 
 /// The initial state of a member that joins a running cluster.

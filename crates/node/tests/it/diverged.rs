@@ -7,7 +7,8 @@ use std::path::Path;
 use std::time::Duration;
 
 use quorate_node::{
-    Command, Error, Halted, Node, NodeBuilder, OpenError, StartError, StateMachine, Wants, WriteOut,
+    Command, Error, Halted, Node, NodeBuilder, OpenError, ReplyMode, StartError, StateMachine,
+    WriteSnapshot,
 };
 use tokio::time::timeout;
 
@@ -26,13 +27,13 @@ impl StateMachine for Bytecount {
     fn apply(&mut self, commands: &[Command], replies: &mut Vec<u64>) {
         for command in commands {
             self.count += command.body.len() as u64 + u64::from(self.is_wrong);
-            if command.wants == Wants::Reply {
+            if command.reply_mode == ReplyMode::Reply {
                 replies.push(self.count);
             }
         }
     }
 
-    fn snapshot(&self) -> WriteOut {
+    fn snapshot(&self) -> WriteSnapshot {
         let count = self.count;
         Box::new(move |out| out.write_all(&count.to_be_bytes()))
     }

@@ -5,8 +5,8 @@ use std::net::TcpListener;
 use std::time::Duration;
 
 use quorate_node::{
-    ChangeErrorKind, Command, Halted, MemberInfo, Node, NodeBuilder, NodeId, SnapshotPolicy,
-    Standing, StateMachine, Timing, Wants, WriteOut,
+    ChangeErrorKind, Command, Halted, MemberInfo, MemberKind, Node, NodeBuilder, NodeId, ReplyMode,
+    SnapshotPolicy, StateMachine, Timing, WriteSnapshot,
 };
 use tempfile::TempDir;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -25,13 +25,13 @@ impl StateMachine for Text {
     fn apply(&mut self, commands: &[Command], replies: &mut Vec<usize>) {
         for command in commands {
             self.0.push_str(String::from_utf8_lossy(&command.body).trim_end_matches('\0'));
-            if command.wants == Wants::Reply {
+            if command.reply_mode == ReplyMode::Reply {
                 replies.push(self.0.len());
             }
         }
     }
 
-    fn snapshot(&self) -> WriteOut {
+    fn snapshot(&self) -> WriteSnapshot {
         let text = self.0.clone();
         Box::new(move |out| out.write_all(text.as_bytes()))
     }
@@ -110,7 +110,7 @@ async fn promote(node: &Node<Text>, id: u64) {
 /// Waits until the member's new data directory is a voter.
 async fn votes(node: &Node<Text>) {
     let voting = async {
-        while node.status().member_kind != Standing::Voter
+        while node.status().member_kind != MemberKind::Voter
             || node.membership().await.expect("it runs").is_joint()
         {
             tokio::time::sleep(Duration::from_millis(20)).await;
@@ -148,7 +148,7 @@ async fn all_members_are_replaced_and_nothing_is_lost() {
     for node in &nodes {
         assert_eq!(text(node).await, expected);
         assert_eq!(ids(node).await, [4, 5, 6]);
-        assert_eq!(node.status().member_kind, Standing::Voter);
+        assert_eq!(node.status().member_kind, MemberKind::Voter);
     }
     let urls: Vec<_> = addresses.iter().map(|address| vec![format!("http://{address}")]).collect();
     let known = nodes[0].members().await.unwrap();
@@ -313,7 +313,7 @@ async fn a_member_that_joined_starts_again_without_asking_anybody() {
     let node = join(&dir, 9, (address.clone(), listener), &addresses).await;
     propose(&nodes[0], "a").await;
     assert_eq!(text(&node).await, "a");
-    assert_eq!(node.status().member_kind, Standing::Learner);
+    assert_eq!(node.status().member_kind, MemberKind::Learner);
     node.stop().await;
     propose(&nodes[0], "b").await;
     let again = builder(&dir, 9).members([(9, address)]).join(["127.0.0.1:1"]);

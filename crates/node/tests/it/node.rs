@@ -7,7 +7,8 @@ use std::time::Duration;
 
 use quorate_node::{
     COMMAND_BYTES_MAX, Command, ConfigError, EntryKind, Error, Halted, LeadershipTransferError,
-    Node, NodeBuilder, NodeId, RoleName, StartError, StateMachine, TransferError, Wants, WriteOut,
+    Node, NodeBuilder, NodeId, ReplyMode, RoleName, StartError, StateMachine, TransferError,
+    WriteSnapshot,
 };
 use tempfile::TempDir;
 use tokio::time::timeout;
@@ -25,13 +26,13 @@ impl StateMachine for Text {
         for command in commands {
             assert!(command.body != "panic", "a deliberate panic");
             self.0.push_str(&String::from_utf8_lossy(&command.body));
-            if command.wants == Wants::Reply {
+            if command.reply_mode == ReplyMode::Reply {
                 replies.push(self.0.len());
             }
         }
     }
 
-    fn snapshot(&self) -> WriteOut {
+    fn snapshot(&self) -> WriteSnapshot {
         let text = self.0.clone();
         Box::new(move |out| out.write_all(text.as_bytes()))
     }

@@ -25,7 +25,7 @@ impl fmt::Display for Failure {
 
 impl From<Error> for Failure {
     fn from(error: Error) -> Self {
-        if let Error::Refused { endpoint, code: Code::Unimplemented, message } = &error
+        if let Error::Rejected { endpoint, code: Code::Unimplemented, message } = &error
             && message.is_empty()
         {
             // A gRPC server sends this response if it does not know the service at all.
@@ -54,7 +54,7 @@ fn hint(error: &Error) -> Option<&'static str> {
             "is a majority of the members running? Check with 'quorate status --cluster', or raise \
              --command-timeout",
         ),
-        Error::Refused { code, message, .. } => hint_for_rejection(*code, message),
+        Error::Rejected { code, message, .. } => hint_for_rejection(*code, message),
     }
 }
 
@@ -91,7 +91,7 @@ mod tests {
 
     #[test]
     fn a_peer_port_is_recognised() {
-        let error = Error::Refused {
+        let error = Error::Rejected {
             endpoint: "127.0.0.1:2380".parse().unwrap(),
             code: Code::Unimplemented,
             message: String::new(),
@@ -103,14 +103,14 @@ mod tests {
 
     #[test]
     fn a_failure_is_one_line_with_a_hint() {
-        let error = Error::Refused {
+        let error = Error::Rejected {
             endpoint: "127.0.0.1:2379".parse().unwrap(),
             code: Code::OutOfRange,
             message: "etcdserver: mvcc: required revision\nhas been compacted".to_owned(),
         };
         let text = Failure::from(error).to_string();
         assert!(!text.contains('\n'), "{text}");
-        let error = Error::Refused {
+        let error = Error::Rejected {
             endpoint: "127.0.0.1:2379".parse().unwrap(),
             code: Code::OutOfRange,
             message: "etcdserver: mvcc: required revision has been compacted".to_owned(),

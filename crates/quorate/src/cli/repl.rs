@@ -139,7 +139,7 @@ impl Target for Cluster<'_> {
     async fn pop(&self, topic: &str) -> Result<Option<Bytes>, Failure> {
         match self.client.take(topic, 1).await {
             Ok(messages) => Ok(messages.into_iter().next().map(|message| message.body)),
-            Err(Error::Refused { code: Code::NotFound, .. }) => Ok(None),
+            Err(Error::Rejected { code: Code::NotFound, .. }) => Ok(None),
             Err(error) => Err(error.into()),
         }
     }
@@ -149,7 +149,7 @@ impl Target for Cluster<'_> {
 fn unless<T>(rejection: Code, outcome: Result<T, Error>) -> Result<bool, Failure> {
     match outcome {
         Ok(_) => Ok(true),
-        Err(Error::Refused { code, .. }) if code == rejection => Ok(false),
+        Err(Error::Rejected { code, .. }) if code == rejection => Ok(false),
         Err(error) => Err(error.into()),
     }
 }

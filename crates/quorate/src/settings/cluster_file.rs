@@ -301,7 +301,7 @@ client = '10.0.0.3:2379'
             assert_eq!(settings.data_dir.as_deref(), Some("/srv/two".as_ref()));
             assert_eq!(settings.max_txn_ops, Some(5));
             let plan = settings.plan().unwrap();
-            assert_eq!(plan.cluster.seats.len(), 3);
+            assert_eq!(plan.cluster.members.len(), 3);
         }
     }
 

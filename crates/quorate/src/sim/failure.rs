@@ -5,7 +5,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result};
-use quorate_sim::{Campaign, Checker, Failure, SHRINK_BUDGET, Schedule, Trouble, shrink};
+use quorate_sim::{Batch, Checker, Failure, SHRINK_BUDGET, Schedule, SeedFailure, shrink};
 use serde::Serialize;
 
 use super::progress::ShrinkBar;
@@ -47,12 +47,12 @@ struct Saved {
 const DETERMINISM: &str = "determinism";
 
 impl Report {
-    pub(super) fn new(batch: &Campaign, seed: u64, trouble: &Trouble) -> Self {
+    pub(super) fn new(batch: &Batch, seed: u64, trouble: &SeedFailure) -> Self {
         let (checker, message, at_us, event) = match trouble {
-            Trouble::Failed(Failure { checker, message, at, event }) => {
+            SeedFailure::Failed(Failure { checker, message, at, event }) => {
                 (checker.name(), message.clone(), Some(*at), Some(*event))
             }
-            Trouble::NotDeterministic { same, runs: [one, other] } => {
+            SeedFailure::NotDeterministic { same, runs: [one, other] } => {
                 let message = format!(
                     "two runs of this seed are identical up to event {same} and then diverge; they \
                      end after {} and {} events, with hashes {:016x} and {:016x}",
@@ -125,8 +125,8 @@ impl Report {
 /// Reports all failures of a batch. If `directory` is set, the first failure of each checker is
 /// shrunk and saved there. Later failures of that checker probably have the same cause.
 pub(super) fn report(
-    batch: &Campaign,
-    failures: &[(u64, Trouble)],
+    batch: &Batch,
+    failures: &[(u64, SeedFailure)],
     directory: Option<&Path>,
     mut print: impl FnMut(&str) -> Result<()>,
 ) -> Result<Vec<Report>> {
@@ -134,10 +134,10 @@ pub(super) fn report(
     let mut reports = Vec::new();
     for (seed, trouble) in failures {
         let mut report = Report::new(batch, *seed, trouble);
-        if let (Trouble::Failed(failure), Some(directory)) = (trouble, directory)
+        if let (SeedFailure::Failed(failure), Some(directory)) = (trouble, directory)
             && shrunk.insert(failure.checker)
         {
-            let schedule = Schedule::draw(&batch.profile, *seed, batch.duration);
+            let schedule = Schedule::generate(&batch.profile, *seed, batch.duration);
             if let Err(error) = report.shrink(&schedule, failure, SHRINK_BUDGET, directory) {
                 // Print the failure even if its schedule cannot be saved.
                 print(&report.text())?;
@@ -155,7 +155,7 @@ fn count_faults(schedule: &Schedule) -> String {
 }
 
 /// Returns the command that reruns a seed of a batch with a trace.
-fn replay(batch: &Campaign, seed: u64) -> String {
+fn replay(batch: &Batch, seed: u64) -> String {
     let profile = batch.profile.name();
     let seconds = batch.duration.map(|duration| format!(" --seconds {}", duration / 1_000_000));
     let seconds = seconds.unwrap_or_default();
@@ -167,10 +167,10 @@ mod tests {
     use std::num::NonZero;
 
     use super::*;
-    use quorate_sim::{Fault, Profile, What, run};
+    use quorate_sim::{Action, Fault, Profile, run};
 
-    fn batch() -> Campaign {
-        Campaign {
+    fn batch() -> Batch {
+        Batch {
             profile: Profile::Standard,
             first: 1,
             seeds: 1,
@@ -181,19 +181,25 @@ mod tests {
         }
     }
 
-    fn failed(failure: Failure) -> Trouble {
-        Trouble::Failed(failure)
+    fn failed(failure: Failure) -> SeedFailure {
+        SeedFailure::Failed(failure)
     }
 
     /// Returns a schedule that fails with a stale read. A leader with a lease is partitioned while
     /// its clock is stopped.
     fn stale() -> (Schedule, Failure) {
         let fails = |seed| {
-            let mut schedule = Schedule::draw(&Profile::LeaseDrift, seed, Some(10_000_000));
+            let mut schedule = Schedule::generate(&Profile::LeaseDrift, seed, Some(10_000_000));
             let (deaf, dumb, late, stopped) = (true, true, false, true);
-            let cut = What::CutLeader { deaf, dumb, late, stopped, lasting: 10_000_000 };
-            let fault = |what| Fault { at: 4_000_000, what };
-            let reset = What::Reset { from: 1, to: 2 };
+            let cut = Action::CutLeader {
+                inbound: deaf,
+                outbound: dumb,
+                late,
+                stopped,
+                lasting: 10_000_000,
+            };
+            let fault = |what| Fault { at: 4_000_000, action: what };
+            let reset = Action::Reset { from: 1, to: 2 };
             schedule.faults = [reset.clone(), cut, reset].map(fault).to_vec();
             let failure = run(&schedule).failure?;
             Some((schedule, failure))
@@ -256,7 +262,7 @@ mod tests {
     fn each_failure_is_reported_once() {
         let runs = [(10, 11), (12, 13)];
         let failures = [
-            (3, Trouble::NotDeterministic { same: 256, runs }),
+            (3, SeedFailure::NotDeterministic { same: 256, runs }),
             (
                 9,
                 failed(Failure {

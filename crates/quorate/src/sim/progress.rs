@@ -33,7 +33,7 @@ impl BatchBar {
     pub(super) fn on_finished(&mut self, finished: &Finished) {
         self.seeds += 1;
         self.simulated += finished.outcome.simulated;
-        self.failed += u64::from(finished.trouble.is_some());
+        self.failed += u64::from(finished.failure.is_some());
         let Self { seeds, simulated, failed, jobs, .. } = *self;
         let elapsed = self.started.elapsed();
         let each = tenths(seeds.saturating_mul(1_000_000), elapsed, 1);

@@ -6,7 +6,7 @@ use std::process::ExitCode;
 
 use anyhow::{Context, Result};
 use clap::Args;
-use quorate_sim::{Outcome, Recording, Schedule, parted, run_traced};
+use quorate_sim::{Outcome, Recording, Schedule, divergence, run_traced};
 
 use super::{Trace, check_trace, count, indented, print, seconds};
 
@@ -73,7 +73,7 @@ fn text_of(schedule: &Schedule, outcome: &Outcome) -> String {
 
 /// Describes whether the run matches the recording.
 fn comparison(recording: &Recording, outcome: &Outcome) -> String {
-    let Some((first, last)) = parted(recording, &outcome.hashes, outcome.events) else {
+    let Some((first, last)) = divergence(recording, &outcome.hashes, outcome.events) else {
         return "the run matches the recording\n".to_owned();
     };
     let before = match &*recording.failure {
@@ -98,7 +98,7 @@ mod tests {
 
     #[test]
     fn a_run_is_compared_with_what_was_recorded() {
-        let schedule = Schedule::draw(&Profile::Calm, 1, Some(1_000_000));
+        let schedule = Schedule::generate(&Profile::Calm, 1, Some(1_000_000));
         let (recorded, outcome) = record(&schedule);
         let text = text_of(&recorded, &outcome);
         assert!(text.starts_with("passed: "), "{text}");

@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result};
 use clap::{Args, value_parser};
-use quorate_sim::{Campaign, Profile, Schedule, Summary, Trouble, run_traced};
+use quorate_sim::{Batch, Profile, Schedule, SeedFailure, Summary, run_traced};
 
 use super::failure::{self, Report};
 use super::progress::BatchBar;
@@ -128,7 +128,7 @@ impl Run {
         traced.map(|()| ExitCode::SUCCESS)
     }
 
-    fn batch(&self) -> Campaign {
+    fn batch(&self) -> Batch {
         let (first, seeds) = match self.seed {
             Some(seed) => (seed, 1),
             None => (self.first, self.seeds),
@@ -139,7 +139,7 @@ impl Run {
             None if self.seed.is_some() => one,
             None => available_parallelism().unwrap_or(one),
         };
-        Campaign {
+        Batch {
             profile: self.profile,
             first,
             seeds,
@@ -150,14 +150,14 @@ impl Run {
         }
     }
 
-    fn run_all(&self, batch: &Campaign) -> (Summary, Duration, Result<()>) {
+    fn run_all(&self, batch: &Batch) -> (Summary, Duration, Result<()>) {
         let jobs = u64::try_from(batch.jobs.get()).unwrap_or(u64::MAX).min(batch.seeds);
         let mut bar = BatchBar::new(batch.seeds, jobs);
         let mut hash = 0;
         let mut summary = batch.run(&mut |finished| {
             bar.on_finished(finished);
             hash = finished.outcome.hash;
-            if let Some(trouble) = &finished.trouble
+            if let Some(trouble) = &finished.failure
                 && batch.keep_going
             {
                 bar.print(&Report::new(batch, finished.seed, trouble).line());
@@ -173,14 +173,15 @@ impl Run {
 }
 
 /// Runs one seed with a trace. The inner result is an error if the trace is incomplete.
-fn run_one(batch: &Campaign, trace: &Trace) -> Result<(Summary, Duration, Result<()>)> {
-    let schedule = Schedule::draw(&batch.profile, batch.first, batch.duration);
+fn run_one(batch: &Batch, trace: &Trace) -> Result<(Summary, Duration, Result<()>)> {
+    let schedule = Schedule::generate(&batch.profile, batch.first, batch.duration);
     let lines = trace.open()?;
     let started = Instant::now();
     let mut outcome = run_traced(&schedule, Some(lines), 0);
     let elapsed = started.elapsed();
     let traced = check_trace(&mut outcome);
-    let failures = outcome.failure.take().map(|failure| (schedule.seed, Trouble::Failed(failure)));
+    let failures =
+        outcome.failure.take().map(|failure| (schedule.seed, SeedFailure::Failed(failure)));
     let summary = Summary {
         seeds: 1,
         failures: failures.into_iter().collect(),

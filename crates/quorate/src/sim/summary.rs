@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use quorate_sim::{Campaign, Mark, Profile, Summary};
+use quorate_sim::{Batch, Mark, Profile, Summary};
 use serde::Serialize;
 
 use super::failure::Report;
@@ -16,7 +16,7 @@ const LISTED_MAX: usize = 20;
 /// A batch and its results.
 #[derive(Debug)]
 pub(super) struct BatchReport<'a> {
-    pub(super) batch: &'a Campaign,
+    pub(super) batch: &'a Batch,
     pub(super) summary: &'a Summary,
     /// True if the user selected one seed with `--seed`.
     pub(super) is_single: bool,
@@ -46,7 +46,7 @@ impl BatchReport<'_> {
     }
 
     fn head(&self) -> String {
-        let Campaign { profile, first, seeds: requested, .. } = self.batch;
+        let Batch { profile, first, seeds: requested, .. } = self.batch;
         let Summary { seeds, failures, .. } = self.summary;
         let profile = profile.name();
         if self.is_single {

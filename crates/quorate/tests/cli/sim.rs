@@ -3,7 +3,7 @@
 use std::fs;
 use std::path::Path;
 
-use quorate_sim::{Failure, Fault, Profile, Schedule, What, record};
+use quorate_sim::{Action, Failure, Fault, Profile, Schedule, record};
 use tempfile::TempDir;
 
 use crate::support::process::{Outcome, quorate, run, run_command};
@@ -35,10 +35,11 @@ fn write(directory: &TempDir, schedule: &Schedule) -> String {
 /// clock is stopped.
 fn stale() -> (Schedule, Failure) {
     let fails = |seed| {
-        let mut schedule = Schedule::draw(&Profile::LeaseDrift, seed, Some(10_000_000));
+        let mut schedule = Schedule::generate(&Profile::LeaseDrift, seed, Some(10_000_000));
         let (deaf, dumb, late, stopped) = (true, true, false, true);
-        let what = What::CutLeader { deaf, dumb, late, stopped, lasting: 10_000_000 };
-        schedule.faults = vec![Fault { at: 4_000_000, what }];
+        let what =
+            Action::CutLeader { inbound: deaf, outbound: dumb, late, stopped, lasting: 10_000_000 };
+        schedule.faults = vec![Fault { at: 4_000_000, action: what }];
         let (schedule, outcome) = record(&schedule);
         outcome.failure.map(|failure| (schedule, failure))
     };
@@ -98,7 +99,7 @@ fn a_seed_is_the_same_run_however_it_is_run() {
     assert_eq!((code, stdout), (Some(0), fs::read_to_string(&trace).unwrap()));
     assert_eq!(value(&stderr, "hash"), value(&bare, "hash"));
 
-    let schedule = Schedule::draw(&Profile::Standard, 17, Some(1_000_000));
+    let schedule = Schedule::generate(&Profile::Standard, 17, Some(1_000_000));
     let played = prints(&["sim", "replay", &write(&directory, &schedule)]);
     assert!(played.starts_with("passed: "), "{played}");
     assert_eq!(value(&played, "hash"), hash);
@@ -210,7 +211,7 @@ fn schedules_that_cannot_be_run_are_rejected_with_status_2() {
         let path = path.display().to_string();
         is_unusable(&["sim", "replay", &path], &[&["Error: ", &*path], texts].concat());
     };
-    let valid = Schedule::draw(&Profile::Standard, 1, Some(1_000_000)).to_text();
+    let valid = Schedule::generate(&Profile::Standard, 1, Some(1_000_000)).to_text();
     let edited = |from: &str, to: &str| {
         assert_eq!(valid.matches(from).count(), 1, "{from} in:\n{valid}");
         valid.replace(from, to).into_bytes()
@@ -222,7 +223,10 @@ fn schedules_that_cannot_be_run_are_rejected_with_status_2() {
     replay(&valid.as_bytes()[..valid.len() / 3], &["the schedule is damaged"]);
     replay(&edited("[rates]", "[rats]"), &["the schedule is damaged", "unknown field `rats`"]);
     replay(&edited("seed = \"0x1\"", "seed = 1"), &["the schedule is damaged"]);
-    replay(&edited("members = 5", "members = 50"), &["settings.members is 50; it must be from 1 to 7"]);
+    replay(
+        &edited("members = 5", "members = 50"),
+        &["settings.members is 50; it must be from 1 to 7"],
+    );
     replay(b"\xff\xfe", &["cannot be read"]);
     let missing = directory.path().join("missing.toml").display().to_string();
     is_unusable(&["sim", "replay", &missing], &[&missing, "cannot be read: No such file"]);

@@ -12,7 +12,7 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use quorate_log::Disk;
-use quorate_raft::{ChangeError, EntryId, Index, Instant, Membership, NodeId, Target};
+use quorate_raft::{ChangeError, EntryId, Index, Instant, Membership, MembershipChange, NodeId};
 
 use crate::membership::{CONTEXT_BYTES_MAX, Members};
 use crate::replica::Replica;
@@ -127,7 +127,7 @@ impl<D: Disk, M: StateMachine> Replica<D, M> {
     pub fn change_membership(
         &mut self,
         now: Instant,
-        target: &Target,
+        target: &MembershipChange,
         contexts: BTreeMap<NodeId, Bytes>,
     ) -> Result<EntryId, ChangeRejected> {
         let current = self.membership_history.current();
@@ -159,7 +159,7 @@ impl<D: Disk, M: StateMachine> Replica<D, M> {
     pub fn change_outcome(&self, entry: EntryId) -> ChangeOutcome {
         match self.raft.term_at(entry.index) {
             Some(term) if term != entry.term => ChangeOutcome::Lost,
-            Some(_) if self.raft.commit() < entry.index => ChangeOutcome::Pending,
+            Some(_) if self.raft.commit_index() < entry.index => ChangeOutcome::Pending,
             Some(_) if self.raft.is_change_pending() => ChangeOutcome::Pending,
             Some(_) => ChangeOutcome::Done,
             // The entry was truncated, and its index has not been reused yet.

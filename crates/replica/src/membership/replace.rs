@@ -13,7 +13,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use quorate_log::Disk;
-use quorate_raft::{Instant, Membership, NodeId, Target};
+use quorate_raft::{Instant, Membership, MembershipChange, NodeId};
 
 use crate::effects::Notice;
 use crate::replica::Replica;
@@ -60,7 +60,7 @@ fn step(
     membership: &Membership,
     next: NodeId,
     is_silent: impl Fn(NodeId) -> bool,
-) -> Option<Target> {
+) -> Option<MembershipChange> {
     let Membership { incoming: mut voters, mut learners, .. } = membership.clone();
     // Former directories that are only learners can always be removed.
     learners.retain(|id| id.value() != next.value() || *id == next);
@@ -75,7 +75,7 @@ fn step(
             Some(_) | None => _ = learners.insert(next),
         }
     }
-    Some(Target { voters, learners, expected: None })
+    Some(MembershipChange { voters, learners, expected: None })
 }
 
 impl<D: Disk, M: StateMachine> Replica<D, M> {
@@ -127,7 +127,8 @@ mod tests {
     /// Returns the membership after one step for `next`, assuming that its former directories are
     /// silent.
     fn after_step(before: &Membership, next: NodeId) -> Membership {
-        let Target { voters, learners, .. } = step(before, next, |_| true).expect("a step");
+        let MembershipChange { voters, learners, .. } =
+            step(before, next, |_| true).expect("a step");
         Membership { incoming: voters, learners, ..Membership::default() }
     }
 
@@ -145,7 +146,7 @@ mod tests {
     #[test]
     fn a_learner_is_replaced_at_once() {
         let before = members(&[id(1, 1)], &[id(6, 0)]);
-        let Target { learners, .. } = step(&before, id(6, 3), |_| false).expect("a step");
+        let MembershipChange { learners, .. } = step(&before, id(6, 3), |_| false).expect("a step");
         assert_eq!(learners, [id(6, 3)].into());
     }
 

@@ -40,7 +40,7 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
-use quorate_log::{Block, Disk, Room};
+use quorate_log::{Block, Disk, DiskSpace};
 use quorate_raft::{Index, Instant, NodeId, PeerView, Term};
 
 use crate::message::{Append, Body, PeerMessage, RejectReason};
@@ -147,7 +147,9 @@ impl<D: Disk, M: StateMachine> Replica<D, M> {
     ) -> Result<(), RejectReason> {
         if !self.has_disk_space(now) {
             self.wants_space = true;
-            return Err(RejectReason::DiskFull { is_full: self.log.room() == Room::Full });
+            return Err(RejectReason::DiskFull {
+                is_full: self.log.disk_space() == DiskSpace::Full,
+            });
         }
         if self.is_overloaded(now) {
             return Err(RejectReason::Overloaded);
@@ -198,7 +200,7 @@ impl<D: Disk, M: StateMachine> Replica<D, M> {
     /// a quorum.
     #[must_use]
     pub fn has_disk_space(&self, now: Instant) -> bool {
-        if self.log.room() == Room::Full {
+        if self.log.disk_space() == DiskSpace::Full {
             return false;
         }
         if !self.raft.is_leader() {
@@ -209,7 +211,7 @@ impl<D: Disk, M: StateMachine> Replica<D, M> {
 
     /// Returns the members whose disks are known to be full.
     pub fn members_with_full_disk(&self, now: Instant) -> impl Iterator<Item = NodeId> {
-        let own = (self.log.room() == Room::Full).then_some(self.raft.id());
+        let own = (self.log.disk_space() == DiskSpace::Full).then_some(self.raft.id());
         let is_member = |id: &NodeId| self.raft.membership().is_member(*id);
         let others = self.admission.full.keys().copied().filter(is_member);
         own.into_iter().chain(others.filter(move |id| self.admission.is_full(now, *id)))
@@ -226,12 +228,12 @@ impl<D: Disk, M: StateMachine> Replica<D, M> {
 
     /// Returns the time at which a member with a full disk next tries to allocate space.
     pub(crate) fn disk_full_deadline(&self) -> Option<Instant> {
-        self.admission.report.deadline().filter(|_| self.log.room() == Room::Full)
+        self.admission.report.deadline().filter(|_| self.log.disk_space() == DiskSpace::Full)
     }
 
     /// Reports a lack of disk space to all peers, if a report is due.
     pub(crate) fn maybe_report_disk_full(&mut self, now: Instant) {
-        let is_full = self.log.room() == Room::Full;
+        let is_full = self.log.disk_space() == DiskSpace::Full;
         let leads = self.raft.is_leader();
         if !is_full && (!leads || self.has_disk_space(now)) {
             self.admission.report.reset();
@@ -273,14 +275,14 @@ impl<D: Disk, M: StateMachine> Replica<D, M> {
         }
         let voters = &self.raft.membership().incoming;
         let successors = eligible.iter().filter(|peer| voters.contains(&peer.id));
-        let successor = successors.max_by_key(|peer| peer.matched).map(|peer| peer.id);
+        let successor = successors.max_by_key(|peer| peer.match_index).map(|peer| peer.id);
         // This fails only if another transfer is in progress.
         successor.is_some_and(|successor| self.transfer(now, Some(successor)).is_ok())
     }
 
     /// Returns whether this member has space for the new entries of an append.
     pub(crate) fn can_store(&mut self, append: &Append) -> bool {
-        if self.log.room() == Room::Enough {
+        if self.log.disk_space() == DiskSpace::Enough {
             self.admission.drops_entries = false;
             return true;
         }
@@ -289,7 +291,7 @@ impl<D: Disk, M: StateMachine> Replica<D, M> {
         if new.peek().is_none() {
             return true;
         }
-        let can_store = !self.admission.drops_entries && self.log.has_room_for(new);
+        let can_store = !self.admission.drops_entries && self.log.has_space_for(new);
         self.admission.drops_entries = !can_store;
         can_store
     }
@@ -305,7 +307,7 @@ impl<D: Disk, M: StateMachine> Replica<D, M> {
     /// Returns whether this leader's unsettled entries have reached `factor` times one member's
     /// limit.
     pub(crate) fn unsettled_reaches(&mut self, factor: u64) -> bool {
-        let settled = self.raft.commit().min(self.raft.durable());
+        let settled = self.raft.commit_index().min(self.raft.durable_index());
         let bytes = self.admission.bytes_after(self.raft.term(), settled);
         self.raft.last().index.since(settled) >= factor.saturating_mul(self.proposals_max)
             || bytes >= factor.saturating_mul(self.proposal_bytes_max)

@@ -136,7 +136,8 @@ fn is_valid_batch(block: &Block, incarnation: u64, last: u64) -> bool {
     let Some(mut sequence) = last.checked_sub(u64::from(block.count())) else { return false };
     block.entries().all(|entry| {
         sequence += 1;
-        (entry.kind, entry.origin, entry.sequence) == (EntryKind::Command, incarnation, sequence)
+        (entry.kind, entry.incarnation, entry.sequence)
+            == (EntryKind::Command, incarnation, sequence)
     })
 }
 

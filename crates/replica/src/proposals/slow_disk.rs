@@ -67,14 +67,15 @@ impl<D: Disk, M: StateMachine> Replica<D, M> {
         };
         let SlowWrite { index, own, others } = slow;
         self.slow_disk.retry.start(now);
-        if self.transfer_to_eligible(now, |peer: &PeerView| index <= peer.matched) {
+        if self.transfer_to_eligible(now, |peer: &PeerView| index <= peer.match_index) {
             self.effects.notices.push(Notice::SlowDisk { own, others });
         }
     }
 
     /// Returns an entry that a quorum stored long ago and this leader has not.
     fn find_slow_write(&mut self, now: Instant) -> Option<SlowWrite> {
-        let (term, last, durable) = (self.raft.term(), self.raft.last().index, self.raft.durable());
+        let (term, last, durable) =
+            (self.raft.term(), self.raft.last().index, self.raft.durable_index());
         if !self.raft.is_leader() || durable == last {
             self.slow_disk.sample = None;
             return None;
@@ -85,7 +86,7 @@ impl<D: Disk, M: StateMachine> Replica<D, M> {
                 Some(Sample { term, index: last, since: now, quorum_latency: None });
             return None;
         };
-        if self.raft.commit() < sample.index {
+        if self.raft.commit_index() < sample.index {
             return None;
         }
         let own = now.since(sample.since);

@@ -13,7 +13,7 @@ const APPLY_BYTES_MAX: u64 = 1024 * 1024;
 impl<D: Disk, M: StateMachine> Replica<D, M> {
     /// Applies a bounded amount of committed entries. Returns whether more remain.
     pub(crate) fn apply_committed(&mut self) -> Result<bool, Fatal> {
-        let commit_index = self.raft.commit();
+        let commit_index = self.raft.commit_index();
         assert!(self.applied.index <= commit_index, "only committed entries are applied");
         if self.applied.index == commit_index || self.lacks_state() {
             return Ok(false);
@@ -41,12 +41,12 @@ impl<D: Disk, M: StateMachine> Replica<D, M> {
             match entry.kind {
                 EntryKind::Command => {
                     if let Some((incarnation, sequence)) = run
-                        && incarnation != entry.origin
+                        && incarnation != entry.incarnation
                     {
                         self.applied_proposals.record(incarnation, sequence, block.last().index);
                     }
-                    run = Some((entry.origin, entry.sequence));
-                    let own = self.own.on_applied(entry.origin, entry.sequence);
+                    run = Some((entry.incarnation, entry.sequence));
+                    let own = self.own.on_applied(entry.incarnation, entry.sequence);
                     if own {
                         self.sequences.push(entry.sequence);
                     }

@@ -161,7 +161,7 @@ impl<D: Disk, M: StateMachine> Replica<D, M> {
         let Append { previous, blocks, commit_index } = append;
         let memberships = staged.iter().map(|(at, members)| (*at, members.membership.clone()));
         let memberships = memberships.collect();
-        let core = CoreAppend { previous, runs, memberships, commit: commit_index };
+        let core = CoreAppend { previous, runs, memberships, commit_index };
         Some(SplitAppend { core, blocks, members: staged })
     }
 
@@ -183,8 +183,11 @@ impl<D: Disk, M: StateMachine> Replica<D, M> {
         let blocks = if first < end { self.log.read(first, end, u64::MAX)? } else { Vec::new() };
         let count: u64 = blocks.iter().map(|block| u64::from(block.count())).sum();
         assert_eq!(count, end.since(first), "the log returns the requested range");
-        let body =
-            Body::Append(Append { previous: append.previous, blocks, commit_index: append.commit });
+        let body = Body::Append(Append {
+            previous: append.previous,
+            blocks,
+            commit_index: append.commit_index,
+        });
         Ok(Some(PeerMessage { from, to, term, body }))
     }
 }

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use quorate_log::{
-    Disk, Identity, SnapshotError, SnapshotFile, SnapshotPart, SnapshotWriter, prune,
+    Disk, Identity, SnapshotDownload, SnapshotError, SnapshotFile, SnapshotWriter, prune,
 };
 use quorate_raft::{EntryId, NodeId};
 
@@ -46,7 +46,7 @@ pub enum SnapshotJob<D: Disk> {
     /// Writes a received part.
     WritePart {
         /// The partial file.
-        part: SnapshotPart<D>,
+        part: SnapshotDownload<D>,
         /// The offset in the file.
         offset: u64,
         /// The received bytes.
@@ -55,7 +55,7 @@ pub enum SnapshotJob<D: Disk> {
     /// Verifies a received snapshot and renames it to its final name.
     Finish {
         /// The completely received file.
-        part: SnapshotPart<D>,
+        part: SnapshotDownload<D>,
         /// The identity to verify the file against.
         identity: Identity,
     },
@@ -85,9 +85,9 @@ pub enum SnapshotDone<D: Disk> {
     /// The result of [`SnapshotJob::Write`].
     Written(io::Result<SnapshotFile<D>>),
     /// The result of [`SnapshotJob::Begin`].
-    Begun(Result<SnapshotPart<D>, SnapshotError>),
+    Begun(Result<SnapshotDownload<D>, SnapshotError>),
     /// The result of [`SnapshotJob::WritePart`].
-    PartWritten(Result<SnapshotPart<D>, SnapshotError>),
+    PartWritten(Result<SnapshotDownload<D>, SnapshotError>),
     /// The result of [`SnapshotJob::Finish`].
     Finished(Result<SnapshotFile<D>, SnapshotError>),
     /// The result of [`SnapshotJob::Read`].
@@ -126,9 +126,9 @@ impl<D: Disk> SnapshotJob<D> {
             Self::Write { disk, identity, point, meta, body } => {
                 SnapshotDone::Written(write(&disk, identity, point, &meta, body))
             }
-            Self::Begin { disk, point, file_bytes } => {
-                SnapshotDone::Begun(SnapshotPart::begin(&disk, point, file_bytes, FILE_BYTES_MAX))
-            }
+            Self::Begin { disk, point, file_bytes } => SnapshotDone::Begun(
+                SnapshotDownload::begin(&disk, point, file_bytes, FILE_BYTES_MAX),
+            ),
             Self::WritePart { mut part, offset, bytes } => {
                 let written = part.write_at(offset, &bytes);
                 SnapshotDone::PartWritten(written.map(|_| part))

@@ -14,7 +14,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quorate_log::{Disk, Identity, SnapshotFile};
-use quorate_raft::{EntryId, FlowName, Index, Instant, NodeId, PeerView};
+use quorate_raft::{EntryId, Index, Instant, NodeId, PeerView, ReplicationState};
 
 use crate::effects::Notice;
 use crate::message::{Body, PeerMessage, SnapshotChunk};
@@ -246,9 +246,9 @@ impl<D: Disk, M: StateMachine> Replica<D, M> {
         let silence_max = self.election_timeout * SILENCE_MAX;
         let cut = self.snapshots.point().index;
         let catches_up = |peer: &PeerView| {
-            peer.flow != FlowName::Snapshot
+            peer.state != ReplicationState::Snapshot
                 && !full.contains(&peer.id)
-                && peer.matched < cut
+                && peer.match_index < cut
                 && now < peer.heard_at.after(self.election_timeout)
                 && now < peer.advanced_at.after(silence_max)
         };
@@ -318,7 +318,7 @@ impl<D: Disk, M: StateMachine> Replica<D, M> {
         let cut = cut.min(self.snapshots.point().index);
         self.snapshots.set_newest(file);
         // A leader may have applied entries that it has not persisted yet.
-        let cut = cut.min(self.raft.status().durable);
+        let cut = cut.min(self.raft.status().durable_index);
         self.compact(cut);
     }
 

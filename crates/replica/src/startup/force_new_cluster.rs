@@ -80,7 +80,7 @@ fn force_new_cluster<D: Disk>(
         builder.push(EntryKind::Membership, 0, 0, &members.encode());
         // This member has voted for no other candidate in the new term, so no other entry has this
         // term and index.
-        recovered.hard_state = HardState { term, vote: Some(member) };
+        recovered.hard_state = HardState { term, voted_for: Some(member) };
         log.append(Some(recovered.hard_state), [&builder.finish(index, term)]);
         sync(log)?;
         recovered.runs.push(Run { term, count: 1 });

@@ -15,7 +15,7 @@ mod replace_log;
 
 use bytes::Bytes;
 use quorate_log::{
-    Disk, FoundSnapshot, Identity, Log, Options, Recovered, SnapshotFile, begun_snapshot,
+    Disk, FoundSnapshot, Identity, Log, Options, Recovered, SnapshotFile, partial_snapshot,
     snapshots, sweep_snapshots,
 };
 use quorate_raft::{EntryId, HardState, Index, Instant, Membership, Raft, Restored};
@@ -137,14 +137,14 @@ impl<D: Disk, M: StateMachine> Replica<D, M> {
                 .map(|(at, entry)| (*at, entry.membership.clone()))
                 .collect(),
             founders: setup.founders.membership,
-            commit: point.index,
+            commit_index: point.index,
         };
         let election_timeout = setup.raft.election_timeout_min;
         let interval = setup.raft.heartbeat_interval;
         let checks =
             Checks::new(setup.checks, interval, election_timeout, log.last().index, is_cleared);
         let raft = Raft::new(setup.raft, restored, now)?;
-        let begun = begun_snapshot(&disk)?;
+        let begun = partial_snapshot(&disk)?;
         let (newest, older) = match start {
             Some(StartSnapshot { file, older, is_restored: true, .. }) => (Some(file), older),
             Some(_) | None => (None, None),
@@ -251,7 +251,7 @@ fn reset_log<D: Disk>(
 ) -> Result<(), OpenError> {
     if recovered.hard_state.term < point.term {
         // Clearing the vote is safe: no vote was ever sent in a term above the durable one.
-        recovered.hard_state = HardState { term: point.term, vote: None };
+        recovered.hard_state = HardState { term: point.term, voted_for: None };
         log.append(Some(recovered.hard_state), []);
     }
     log.reset(point);

@@ -60,7 +60,7 @@ impl<D: Disk> LogOpener<'_, D> {
         directory: u64,
     ) -> Result<(Log<D>, Recovered), OpenError> {
         let Setup { identity, log, .. } = *self.setup;
-        let begun = Log::begin_anew(self.disk.clone(), identity, directory, log)?;
+        let begun = Log::quarantine_and_recreate(self.disk.clone(), identity, directory, log)?;
         self.setup.identity.directory = directory;
         self.setup.raft.id = self.setup.identity.node();
         self.notices.push(Notice::Quarantined { reason, directory: self.disk.path_of("") });

@@ -57,7 +57,7 @@ fn append(disk: &MemDisk, term: u64, entries: u64, members: Option<&Members>) {
             None => builder.push(EntryKind::Command, 1, number, &Bytes::from_static(b"command")),
         }
         let block = builder.finish(log.last().index.next(), Term::new(term));
-        let hard_state = HardState { term: Term::new(term), vote: Some(id(2)) };
+        let hard_state = HardState { term: Term::new(term), voted_for: Some(id(2)) };
         log.append((number == 1).then_some(hard_state), [&block]);
     }
     let job = log.begin_sync().expect("entries wait");
@@ -103,7 +103,7 @@ fn a_forced_cluster_keeps_all_entries() {
     };
     assert!(notices.iter().any(is_reported), "{notices:?}");
     // Term 3 may have other entries elsewhere.
-    assert_eq!(replica.status().vote, Some(id(1)));
+    assert_eq!(replica.status().voted_for, Some(id(1)));
     let cluster = replica.cluster();
     assert_ne!(cluster, IDENTITY.cluster, "the old cluster may still be running");
     run(&mut replica);

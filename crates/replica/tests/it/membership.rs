@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use quorate_log::{Identity, MemDisk};
-use quorate_raft::{Config, Index, Instant, Membership, NodeId, Target};
+use quorate_raft::{Config, Index, Instant, Membership, MembershipChange, NodeId};
 use quorate_replica::{ChangeRejected, Members, Replica, Setup};
 
 use crate::{ELECTION_TIMEOUT, IDENTITY, Stateless};
@@ -43,7 +43,7 @@ impl Cluster {
         for number in numbers {
             cluster.start(member(number, 1));
         }
-        let is_founded = |leader: &Replica<_, _>| Index::ZERO < leader.raft().commit();
+        let is_founded = |leader: &Replica<_, _>| Index::ZERO < leader.raft().commit_index();
         while !cluster.leader().is_some_and(is_founded) {
             cluster.step();
         }
@@ -53,7 +53,7 @@ impl Cluster {
     fn start(&mut self, id: NodeId) {
         let identity = Identity { member: id.value(), directory: id.directory(), ..IDENTITY };
         let like = crate::setup([]);
-        let raft = Config { id, seed: self.now.since_origin().as_secs() + id.value(), ..like.raft };
+        let raft = Config { id, seed: self.now.since_epoch().as_secs() + id.value(), ..like.raft };
         let (founders, bootstrap) = if self.founders.membership.is_member(NodeId::new(id.value())) {
             (self.founders.clone(), Members::default())
         } else {
@@ -188,7 +188,7 @@ fn a_learner_is_not_promoted_and_cannot_rejoin_after_its_removal() {
     let (voters, new) = (cluster.membership().incoming, member(4, 1));
     let mut set_learners = |learners: &[NodeId]| {
         let learners = learners.iter().copied().collect();
-        let target = Target { voters: voters.clone(), learners, expected: None };
+        let target = MembershipChange { voters: voters.clone(), learners, expected: None };
         let leader = cluster.members.values_mut().find(|replica| replica.raft().is_leader());
         leader.expect("a leader").change_membership(cluster.now, &target, BTreeMap::new())?;
         if !cluster.members.contains_key(&new) {

@@ -6,7 +6,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use quorate_log::{BlockBuilder, Disk, EntryKind, Identity, Log, MemDisk, identity};
 use quorate_raft::{
-    EntryId, HardState, Index, Instant, Membership, Message, NodeId, Standing, Term,
+    EntryId, HardState, Index, Instant, MemberKind, Membership, Message, NodeId, Term,
 };
 use quorate_replica::{
     Body, Command, Members, Notice, OpenError, PeerMessage, Replica, Setup, SnapshotChunk,
@@ -143,7 +143,7 @@ fn a_log_that_does_not_match_the_snapshot_is_reset() {
             let (replica, _) = opened.expect("the snapshot is intact");
             let status = replica.status();
             let expected = (point, point, point.index, point.term);
-            let found = (status.base, status.last, status.commit, status.term);
+            let found = (status.base, status.last, status.commit_index, status.term);
             assert_eq!(found, expected, "start {round} with {point}");
             assert_eq!(replica.applied(), point);
             assert_eq!(replica.log().base(), point);
@@ -163,7 +163,7 @@ fn a_log_that_extends_past_the_snapshot_is_kept() {
     let opened = Replica::open(setup(), disk, Stateless, Instant::default());
     let (replica, _) = opened.expect("the snapshot is intact");
     let status = replica.status();
-    assert_eq!((status.last.index, status.commit), (Index::new(20), point.index));
+    assert_eq!((status.last.index, status.commit_index), (Index::new(20), point.index));
     assert_eq!(replica.applied(), point);
 }
 
@@ -177,7 +177,7 @@ fn the_members_are_those_of_the_snapshot() {
         Replica::open(setup(), snapshotted(point, others.clone()), Stateless, Instant::default());
     let (replica, _) = opened.expect("the snapshot is intact");
     assert_eq!(replica.raft().membership(), &others);
-    assert_eq!(replica.status().standing, Standing::Voter);
+    assert_eq!(replica.status().member_kind, MemberKind::Voter);
 }
 
 /// A state machine that fails to restore, and panics if it is used anyway.
@@ -228,7 +228,7 @@ fn a_missing_state_is_never_used() {
         assert!(now < replica.deadline(), "it would never sleep");
     }
     let status = replica.status();
-    assert!(point.index < status.commit, "it leads: {status:?}");
+    assert!(point.index < status.commit_index, "it leads: {status:?}");
     assert_eq!(replica.applied(), EntryId::ZERO);
 }
 
@@ -293,7 +293,7 @@ fn a_snapshot_of_an_unknown_term_is_not_installed() {
         }
         *installed = replica.applied() == new;
         let (commit, sent_at) = (Index::ZERO, Instant::default());
-        let body = Body::Raft(Message::Heartbeat { commit, round: 0, sent_at });
+        let body = Body::Raft(Message::Heartbeat { commit_index: commit, round: 0, sent_at });
         let (from, to) = (NodeId::new(2), NodeId::new(1));
         replica.receive(now, PeerMessage { from, to, term: Term::new(7), body });
     }

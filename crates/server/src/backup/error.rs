@@ -111,9 +111,9 @@ impl BackupError {
                 Self::Newer { path: path.to_owned(), version }
             }
             ReadError::Store(
-                error @ (OfStore::Cut { .. } | OfStore::Damaged { .. } | OfStore::NoSnapshot),
+                error @ (OfStore::Truncated { .. } | OfStore::Damaged { .. } | OfStore::NoSnapshot),
             ) => Self::content(path, error.to_string()),
-            ReadError::Topics(error @ (OfTopics::Cut | OfTopics::Damaged { .. })) => {
+            ReadError::Topics(error @ (OfTopics::Truncated | OfTopics::Damaged { .. })) => {
                 Self::content(path, error.to_string())
             }
         }

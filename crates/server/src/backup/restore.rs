@@ -15,7 +15,7 @@ use quorate_log::{IDENTITY_FILE, Identity, Options, RealDisk};
 use quorate_node::is_vacant;
 use quorate_raft::{EntryId, Index, Membership, NodeId, Term};
 use quorate_replica::sessions::Sessions;
-use quorate_replica::{StateMachine, WriteOut};
+use quorate_replica::{StateMachine, WriteSnapshot};
 use quorate_store::{AdvanceError, Status};
 
 use super::Backup;
@@ -93,7 +93,7 @@ pub enum RestoreError {
 pub fn restore(
     backup: Backup,
     options: &RestoreOptions,
-    bootstrap: impl FnOnce(&RealDisk, Identity, Membership, WriteOut) -> io::Result<()>,
+    bootstrap: impl FnOnce(&RealDisk, Identity, Membership, WriteSnapshot) -> io::Result<()>,
 ) -> Result<Status, RestoreError> {
     let RestoreOptions { name, cluster, data_dir, revision_bump } = options;
     let member = cluster.member(name).ok_or_else(|| {

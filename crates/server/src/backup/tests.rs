@@ -12,8 +12,8 @@ use quorate_proto::v1::{AppendRequest, CreateTopicRequest};
 use quorate_queue::Topics;
 use quorate_raft::{EntryId, Index, Membership, NodeId, Term};
 use quorate_replica::sessions::Sessions;
-use quorate_replica::{StateMachine, WriteOut};
-use quorate_store::{Command, Store, Wants};
+use quorate_replica::{StateMachine, WriteSnapshot};
+use quorate_store::{Command, ReplyMode, Store};
 use tempfile::TempDir;
 
 use super::{Backup, BackupError, BackupInfo, RestoreError, RestoreOptions, restore, write};
@@ -28,7 +28,7 @@ fn store(puts: usize) -> Store {
     for number in 0..puts {
         let key = format!("{:05}", number % 1_000).into();
         let put = PutRequest { key, value: vec![7; 100].into(), ..PutRequest::default() };
-        store.apply(&Command::Put(put).encode(), Wants::Nothing);
+        store.apply(&Command::Put(put).encode(), ReplyMode::NoReply);
     }
     store
 }
@@ -57,7 +57,7 @@ fn topics() -> Topics {
     let messages = vec!["one".into(), "two".into()];
     let append = AppendRequest { topic: "b".into(), messages };
     for command in [create("b"), create("a"), quorate_queue::Command::Append(append)] {
-        topics.apply(&command.encode(), quorate_queue::Wants::Nothing);
+        topics.apply(&command.encode(), quorate_queue::ReplyMode::NoReply);
     }
     topics
 }
@@ -188,7 +188,7 @@ fn options(directory: &TempDir, token: &str) -> RestoreOptions {
 }
 
 /// Returns a function that writes the state to `path`.
-fn bootstrap(path: PathBuf) -> impl FnOnce(WriteOut) -> io::Result<()> {
+fn bootstrap(path: PathBuf) -> impl FnOnce(WriteSnapshot) -> io::Result<()> {
     move |body| {
         let mut bytes = Vec::new();
         body(&mut bytes)?;

@@ -1,8 +1,8 @@
 //! gRPC errors. They use etcd's codes and texts, because clients match on both.
 
-use quorate_node::{ChangeError, ChangeErrorKind, Error as NodeError, HandOverError};
+use quorate_node::{ChangeError, ChangeErrorKind, Error as NodeError, LeadershipTransferError};
 use quorate_raft::TransferError;
-use quorate_replica::Refused;
+use quorate_replica::EnqueueError;
 use tonic::{Code, Status};
 
 /// Converts a store error.
@@ -21,8 +21,8 @@ pub(crate) const NO_SPACE: &str = "etcdserver: mvcc: database space exceeded";
 /// Converts a node error.
 pub(crate) fn of_node(error: NodeError) -> Status {
     match error {
-        NodeError::Refused(Refused::Overloaded) => too_many_requests(),
-        NodeError::Refused(Refused::DiskFull) => Status::resource_exhausted(NO_SPACE),
+        NodeError::Rejected(EnqueueError::Overloaded) => too_many_requests(),
+        NodeError::Rejected(EnqueueError::DiskFull) => Status::resource_exhausted(NO_SPACE),
         NodeError::Unknown => timed_out(),
         NodeError::TooLarge { .. } => too_large(),
         NodeError::Stopped => stopped(),
@@ -35,21 +35,21 @@ pub(crate) fn stopped() -> Status {
 }
 
 /// Converts a leadership transfer error.
-pub(crate) fn of_transfer(error: HandOverError) -> Status {
+pub(crate) fn of_transfer(error: LeadershipTransferError) -> Status {
     match error {
-        HandOverError::Refused(TransferError::NotLeader { .. }) => {
+        LeadershipTransferError::Rejected(TransferError::NotLeader { .. }) => {
             Status::failed_precondition("etcdserver: not leader")
         }
-        HandOverError::Refused(TransferError::NotAVoter | TransferError::NobodyElse) => {
-            Status::failed_precondition("etcdserver: bad leader transferee")
-        }
-        HandOverError::Refused(error @ TransferError::UnderWay { .. }) => {
+        LeadershipTransferError::Rejected(
+            TransferError::NotAVoter | TransferError::NoSuccessor,
+        ) => Status::failed_precondition("etcdserver: bad leader transferee"),
+        LeadershipTransferError::Rejected(error @ TransferError::InProgress { .. }) => {
             Status::unavailable(error.to_string())
         }
-        HandOverError::NotTaken { .. } => {
+        LeadershipTransferError::NotElected { .. } => {
             Status::unavailable("etcdserver: request timed out, leader transfer took too long")
         }
-        HandOverError::Stopped => of_node(NodeError::Stopped),
+        LeadershipTransferError::Stopped => of_node(NodeError::Stopped),
     }
 }
 
@@ -77,8 +77,8 @@ pub(crate) fn of_change(error: &ChangeError, is_removal: bool) -> Status {
         // The request would remove the last member.
         ChangeErrorKind::Invalid if is_removal => Status::failed_precondition(too_few),
         ChangeErrorKind::Invalid => bad_urls(),
-        ChangeErrorKind::UnderWay => Status::unavailable(format!("quorate: {error}")),
-        ChangeErrorKind::DiskFull => of_node(NodeError::Refused(Refused::DiskFull)),
+        ChangeErrorKind::InProgress => Status::unavailable(format!("quorate: {error}")),
+        ChangeErrorKind::DiskFull => of_node(NodeError::Rejected(EnqueueError::DiskFull)),
         ChangeErrorKind::NotLeader | ChangeErrorKind::Unknown => timed_out(),
         ChangeErrorKind::Stopped => of_node(NodeError::Stopped),
     }

@@ -7,7 +7,7 @@ use quorate_proto::etcdserverpb::{
     CompactionRequest, CompactionResponse, DeleteRangeRequest, DeleteRangeResponse, PutRequest,
     PutResponse, RangeRequest, RangeResponse, RequestOp, TxnRequest, TxnResponse, request_op,
 };
-use quorate_replica::sessions::Head;
+use quorate_replica::sessions::RequestHeader;
 use quorate_store::{Command, Reply, check};
 use tonic::{Request, Response, Status};
 
@@ -25,7 +25,11 @@ impl KvService {
         Self { member }
     }
 
-    async fn propose(&self, head: Option<&Head>, command: Command) -> Result<Reply, Status> {
+    async fn propose(
+        &self,
+        head: Option<&RequestHeader>,
+        command: Command,
+    ) -> Result<Reply, Status> {
         match self.member.propose(head, &command).await? {
             state_machine::Reply::Store(reply) => Ok(reply),
             state_machine::Reply::Queue(_) | state_machine::Reply::Published => {
@@ -124,7 +128,7 @@ impl Kv for KvService {
 }
 
 /// Converts an error from applying a command, and marks it as final.
-fn final_error(head: Option<&Head>, error: quorate_store::Error) -> Status {
+fn final_error(head: Option<&RequestHeader>, error: quorate_store::Error) -> Status {
     session::mark_final(head, error::of_store(error))
 }
 

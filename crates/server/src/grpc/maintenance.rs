@@ -9,7 +9,7 @@ use quorate_proto::etcdserverpb::{
     HashKvRequest, HashKvResponse, HashRequest, HashResponse, MoveLeaderRequest,
     MoveLeaderResponse, SnapshotRequest, StatusRequest, StatusResponse,
 };
-use quorate_raft::{NodeId, Standing};
+use quorate_raft::{MemberKind, NodeId};
 use quorate_store::View;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::timeout;
@@ -157,19 +157,19 @@ impl Maintenance for MaintenanceService {
             version: API_VERSION.to_owned(),
             db_size: store.bytes,
             leader: node.leader.map_or(0, NodeId::value),
-            raft_index: node.commit,
+            raft_index: node.commit_index,
             raft_term: node.term,
-            raft_applied_index: node.applied,
+            raft_applied_index: node.applied_index,
             errors,
             db_size_in_use: store.bytes_live,
-            is_learner: node.standing != Standing::Voter,
+            is_learner: node.member_kind != MemberKind::Voter,
             storage_version: "3.6.0".to_owned(),
             db_size_quota: 0,
             downgrade_info: None,
             quorate_version: env!("CARGO_PKG_VERSION").to_owned(),
         });
         // Clients use this index to start a session.
-        session::set_index(response.metadata_mut(), node.applied);
+        session::set_index(response.metadata_mut(), node.applied_index);
         Ok(response)
     }
 }

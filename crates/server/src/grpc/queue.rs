@@ -26,7 +26,7 @@ use quorate_proto::v1::{
     PeekRequest, PeekResponse, TakeRequest, TakeResponse, TakeWaitRequest,
 };
 use quorate_queue::{Command, Reply, check};
-use quorate_replica::sessions::{Head, SessionError};
+use quorate_replica::sessions::{RequestHeader, SessionError};
 use tokio::time::{Instant, timeout_at};
 use tonic::{Request, Response, Status};
 
@@ -52,7 +52,7 @@ impl Queue {
     /// Creates a topic.
     pub(crate) async fn create(
         &self,
-        head: Option<&Head>,
+        head: Option<&RequestHeader>,
         topic: String,
     ) -> Result<CreateTopicResponse, Status> {
         check::name(&topic).map_err(error::of_queue)?;
@@ -66,7 +66,7 @@ impl Queue {
     /// Removes a topic with its messages.
     pub(crate) async fn delete(
         &self,
-        head: Option<&Head>,
+        head: Option<&RequestHeader>,
         topic: String,
     ) -> Result<DeleteTopicResponse, Status> {
         check::name(&topic).map_err(error::of_queue)?;
@@ -80,7 +80,7 @@ impl Queue {
     /// Appends messages to a topic.
     pub(crate) async fn append(
         &self,
-        head: Option<&Head>,
+        head: Option<&RequestHeader>,
         request: AppendRequest,
     ) -> Result<AppendResponse, Status> {
         check::append(&request).map_err(error::of_queue)?;
@@ -93,7 +93,7 @@ impl Queue {
     /// Removes and returns the oldest messages of a topic, without waiting.
     pub(crate) async fn take(
         &self,
-        head: Option<&Head>,
+        head: Option<&RequestHeader>,
         request: TakeRequest,
     ) -> Result<TakeResponse, Status> {
         check::name(&request.topic).map_err(error::of_queue)?;
@@ -103,7 +103,7 @@ impl Queue {
     /// Removes and returns the oldest messages. If the topic is empty, waits for up to `wait`.
     pub(crate) async fn take_wait(
         &self,
-        head: Option<&Head>,
+        head: Option<&RequestHeader>,
         request: TakeRequest,
         wait: Duration,
     ) -> Result<TakeResponse, Status> {
@@ -140,7 +140,7 @@ impl Queue {
     /// Closes a blocking take whose deadline has passed.
     async fn close(
         &self,
-        head: Option<&Head>,
+        head: Option<&RequestHeader>,
         request: TakeRequest,
     ) -> Result<TakeResponse, Status> {
         if head.is_none() {
@@ -159,7 +159,7 @@ impl Queue {
     /// Proposes a take, and returns session errors separately.
     async fn propose_take(
         &self,
-        head: Option<&Head>,
+        head: Option<&RequestHeader>,
         take: &Command,
     ) -> Result<Result<TakeResponse, SessionError>, Status> {
         let reply = match self.member.try_propose(head, take).await? {
@@ -205,7 +205,11 @@ impl Queue {
         Ok(LenResponse { length })
     }
 
-    async fn propose(&self, head: Option<&Head>, command: &Command) -> Result<Reply, Status> {
+    async fn propose(
+        &self,
+        head: Option<&RequestHeader>,
+        command: &Command,
+    ) -> Result<Reply, Status> {
         match self.member.propose(head, command).await? {
             state_machine::Reply::Queue(reply) => Ok(reply),
             state_machine::Reply::Store(_) | state_machine::Reply::Published => {
@@ -216,7 +220,7 @@ impl Queue {
 }
 
 /// Converts an error from applying a command, and marks it as final.
-fn final_error(head: Option<&Head>, error: quorate_queue::Error) -> Status {
+fn final_error(head: Option<&RequestHeader>, error: quorate_queue::Error) -> Status {
     session::mark_final(head, error::of_queue(error))
 }
 
@@ -281,7 +285,7 @@ impl QueueApi for Queue {
 }
 
 impl Queue {
-    fn head<T>(&self, request: &Request<T>) -> Result<Option<Head>, Status> {
+    fn head<T>(&self, request: &Request<T>) -> Result<Option<RequestHeader>, Status> {
         self.member.check_leader(request.metadata())?;
         session::head(request.metadata())
     }

@@ -5,7 +5,7 @@
 use bytes::{Bytes, BytesMut};
 use http::HeaderMap;
 use quorate_raft::Index;
-use quorate_replica::sessions::{ClientId, Head, SessionError, plain};
+use quorate_replica::sessions::{ClientId, RequestHeader, SessionError, plain};
 use tonic::metadata::{MetadataMap, MetadataValue};
 use tonic::{Code, Status};
 
@@ -26,12 +26,12 @@ pub(crate) const OUTCOME: &str = "quorate-session";
 ///
 /// # Errors
 /// Fails if the header is malformed or repeated.
-pub(crate) fn head(metadata: &MetadataMap) -> Result<Option<Head>, Status> {
+pub(crate) fn head(metadata: &MetadataMap) -> Result<Option<RequestHeader>, Status> {
     head_of(metadata.as_ref())
 }
 
 /// Parses the session header from HTTP headers, like [`head`].
-pub(crate) fn head_of(metadata: &HeaderMap) -> Result<Option<Head>, Status> {
+pub(crate) fn head_of(metadata: &HeaderMap) -> Result<Option<RequestHeader>, Status> {
     let mut values = metadata.get_all(REQUEST).iter();
     match (values.next(), values.next()) {
         (None, _) => Ok(None),
@@ -45,7 +45,7 @@ pub(crate) fn head_of(metadata: &HeaderMap) -> Result<Option<Head>, Status> {
 }
 
 /// Parses a value of [`REQUEST`].
-fn read(value: &[u8]) -> Result<Head, &'static str> {
+fn read(value: &[u8]) -> Result<RequestHeader, &'static str> {
     let mut parts = value.split(|letter| *letter == b'-');
     let client = parts.next().and_then(client);
     let client = client.ok_or("the client must be 1 to 32 hexadecimal digits")?;
@@ -54,11 +54,11 @@ fn read(value: &[u8]) -> Result<Head, &'static str> {
     let sequence = sequence.ok_or("the sequence is missing")?;
     let acknowledged = next("acknowledged must be a number of at most 64 bits")?.unwrap_or(0);
     let since = next("since must be a number of at most 64 bits")?.map(Index::new);
-    let head = Head { client, sequence, acknowledged, since };
+    let head = RequestHeader { client, sequence, acknowledged, since };
     match (parts.next(), sequence) {
         (Some(_), _) => Err("it has more than four parts"),
         (None, 0) => Err("sequences begin with 1"),
-        (None, _) if head.is_sound() => Ok(head),
+        (None, _) if head.is_valid() => Ok(head),
         (None, _) => Err("acknowledged must be below the sequence"),
     }
 }
@@ -75,13 +75,13 @@ fn number(digits: &[u8]) -> Option<u64> {
 }
 
 /// Encodes a command and its optional session header for the log.
-pub(crate) fn command(head: Option<&Head>, command: &impl Encode) -> Bytes {
+pub(crate) fn command(head: Option<&RequestHeader>, command: &impl Encode) -> Bytes {
     let Some(head) = head else {
         let mut bytes = BytesMut::with_capacity(command.encoded_len());
         command.encode_to(&mut bytes);
         return plain(bytes.freeze());
     };
-    let mut bytes = BytesMut::with_capacity(Head::BYTES_MAX + command.encoded_len());
+    let mut bytes = BytesMut::with_capacity(RequestHeader::BYTES_MAX + command.encoded_len());
     head.put(&mut bytes);
     command.encode_to(&mut bytes);
     bytes.freeze()
@@ -107,7 +107,7 @@ pub(crate) fn status(error: SessionError) -> Status {
 }
 
 /// Marks a state machine error as final: every retry in the session returns the same error.
-pub(crate) fn mark_final(head: Option<&Head>, mut status: Status) -> Status {
+pub(crate) fn mark_final(head: Option<&RequestHeader>, mut status: Status) -> Status {
     if head.is_some() {
         status.metadata_mut().insert(OUTCOME, MetadataValue::from_static("decided"));
     }
@@ -135,7 +135,7 @@ pub(crate) fn outcome(error: &SessionError) -> &'static str {
 mod tests {
     use super::*;
 
-    fn of(values: &[&'static str]) -> Result<Option<Head>, Status> {
+    fn of(values: &[&'static str]) -> Result<Option<RequestHeader>, Status> {
         let mut metadata = MetadataMap::new();
         for value in values {
             metadata.append(REQUEST, MetadataValue::from_static(value));
@@ -147,10 +147,10 @@ mod tests {
     fn a_head_is_read() {
         assert_eq!(of(&[]).unwrap(), None);
         let client = ClientId::new(0xff);
-        let expected = Head { client, sequence: 3, acknowledged: 0, since: None };
+        let expected = RequestHeader { client, sequence: 3, acknowledged: 0, since: None };
         assert_eq!(of(&["fF-3"]).unwrap(), Some(expected));
         assert_eq!(of(&["ff-3-0"]).unwrap(), Some(expected));
-        let expected = Head { acknowledged: 2, since: Some(Index::new(9)), ..expected };
+        let expected = RequestHeader { acknowledged: 2, since: Some(Index::new(9)), ..expected };
         assert_eq!(of(&["000000000000000000000000000000ff-3-2-9"]).unwrap(), Some(expected));
     }
 

@@ -49,7 +49,7 @@ pub(crate) async fn stream(
         cluster: member.cluster,
         member: member.id,
         members,
-        point: EntryId::new(Term::new(node.term), Index::new(node.applied)),
+        point: EntryId::new(Term::new(node.term), Index::new(node.applied_index)),
     };
     let (chunks, written) = mpsc::channel(CHUNKS_MAX);
     let (sender, receiver) = mpsc::channel(CHUNKS_MAX);

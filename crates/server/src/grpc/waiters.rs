@@ -11,7 +11,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use quorate_queue::Watch;
+use quorate_queue::Observer;
 use tokio::sync::oneshot;
 
 /// The maximum number of concurrent waiters on this member.
@@ -77,7 +77,7 @@ impl Waiters {
     }
 }
 
-impl Watch for Waiters {
+impl Observer for Waiters {
     fn appended(&self, topic: &str, messages: usize) {
         let mut registry = self.registry();
         for _ in 0..messages {

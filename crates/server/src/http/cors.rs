@@ -84,7 +84,7 @@ pub(super) async fn guard(State(web): State<Web>, request: Request, next: Next) 
             Err(failure) => failure.into_response(),
         }
     };
-    let index = HeaderValue::from(web.member.node.status().applied);
+    let index = HeaderValue::from(web.member.node.status().applied_index);
     let headers = response.headers_mut();
     headers.entry(session::INDEX).or_insert(index);
     headers.insert(header::X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));

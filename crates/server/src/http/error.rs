@@ -3,7 +3,7 @@
 use axum::http::{HeaderMap, HeaderName, HeaderValue, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use quorate_node::Error as NodeError;
-use quorate_replica::Refused;
+use quorate_replica::EnqueueError;
 use quorate_replica::sessions::SessionError;
 use quorate_store::Code;
 use serde::Serialize;
@@ -113,10 +113,10 @@ impl From<RequestError> for ApiError {
                 "timed out: the cluster may have no leader. The change may still be applied. Retry \
                  with an Idempotency-Key header to avoid applying it twice.",
             ),
-            RequestError::Node(NodeError::Refused(Refused::Overloaded)) => {
+            RequestError::Node(NodeError::Rejected(EnqueueError::Overloaded)) => {
                 Self::too_many_requests()
             }
-            RequestError::Node(NodeError::Refused(Refused::DiskFull)) => {
+            RequestError::Node(NodeError::Rejected(EnqueueError::DiskFull)) => {
                 Self::unavailable("the disk is full: nothing was changed; free some space")
             }
             RequestError::Node(NodeError::Stopped) => {

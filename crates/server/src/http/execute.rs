@@ -5,7 +5,7 @@ use axum::http::StatusCode;
 use axum::response::Response;
 use bytes::Bytes;
 use quorate_command::{Command, Failure as CommandFailure, Outcome, Target, execute};
-use quorate_replica::sessions::Head;
+use quorate_replica::sessions::RequestHeader;
 use serde::{Deserialize, Serialize};
 
 use super::error::ApiError;
@@ -54,7 +54,7 @@ impl From<CommandFailure> for ApiError {
 /// The target that executes one request on the local member.
 struct LocalTarget<'a> {
     web: &'a Web,
-    head: Option<&'a Head>,
+    head: Option<&'a RequestHeader>,
 }
 
 impl Target for LocalTarget<'_> {

@@ -137,7 +137,7 @@ impl<S: Send + Sync> FromRequestParts<S> for PathTail {
 
 /// The common parts of a write request, in the order in which they are validated.
 struct Parsed {
-    head: Option<quorate_replica::sessions::Head>,
+    head: Option<quorate_replica::sessions::RequestHeader>,
     encoding: encoding::Encoding,
     body: bytes::Bytes,
 }

@@ -12,7 +12,7 @@ use bytes::Bytes;
 use quorate_command::Failure as CommandFailure;
 use quorate_proto::v1::{AppendRequest, CreateTopicRequest, TakeRequest};
 use quorate_queue::{Command, Error, Reply, check};
-use quorate_replica::sessions::Head;
+use quorate_replica::sessions::RequestHeader;
 use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
 use tonic::Code;
@@ -152,7 +152,7 @@ const WAIT_MS_MAX: u64 = 60_000;
 /// Creates a topic. Returns false if the topic already exists.
 pub(super) async fn create(
     web: &Web,
-    head: Option<&Head>,
+    head: Option<&RequestHeader>,
     topic: String,
 ) -> Result<bool, ApiError> {
     check::name(&topic)?;
@@ -170,7 +170,7 @@ pub(super) async fn create(
 /// Appends a message. Returns false if the topic does not exist.
 pub(super) async fn append(
     web: &Web,
-    head: Option<&Head>,
+    head: Option<&RequestHeader>,
     topic: String,
     message: Bytes,
 ) -> Result<bool, ApiError> {
@@ -189,7 +189,7 @@ pub(super) async fn append(
 /// Removes and returns the oldest message. Returns `None` if the topic is empty or missing.
 pub(super) async fn take(
     web: &Web,
-    head: Option<&Head>,
+    head: Option<&RequestHeader>,
     topic: String,
 ) -> Result<Option<Bytes>, ApiError> {
     check::name(&topic)?;
@@ -207,7 +207,7 @@ pub(super) async fn take(
 /// Removes and returns the oldest message. If the topic is empty, waits for up to `wait`.
 async fn wait_for(
     web: &Web,
-    head: Option<&Head>,
+    head: Option<&RequestHeader>,
     topic: String,
     wait: Duration,
 ) -> Result<Option<Bytes>, ApiError> {
@@ -221,7 +221,11 @@ async fn wait_for(
     }
 }
 
-async fn propose(web: &Web, head: Option<&Head>, command: Command) -> Result<Reply, ApiError> {
+async fn propose(
+    web: &Web,
+    head: Option<&RequestHeader>,
+    command: Command,
+) -> Result<Reply, ApiError> {
     match web.member.propose(head, &command).await? {
         state_machine::Reply::Queue(reply) => Ok(reply),
         state_machine::Reply::Store(_) | state_machine::Reply::Published => {

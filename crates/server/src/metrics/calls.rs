@@ -9,7 +9,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use http::HeaderMap;
-use quorate_node::{DurationCounts, Durations};
+use quorate_node::{DurationHistogram, Durations};
 use quorate_proto::{METHODS, Method};
 use tonic::{Code, Status};
 
@@ -84,7 +84,7 @@ pub(crate) struct MethodMetrics {
     method: Method,
     started: AtomicU64,
     handled: [AtomicU64; CODES.len()],
-    handling: DurationCounts,
+    handling: DurationHistogram,
 }
 
 impl Calls {
@@ -95,7 +95,7 @@ impl Calls {
                 method,
                 started: AtomicU64::new(0),
                 handled: [const { AtomicU64::new(0) }; CODES.len()],
-                handling: DurationCounts::new(&BOUNDS),
+                handling: DurationHistogram::new(&BOUNDS),
             };
             (format!("/{}/{}", method.service, method.name), Arc::new(counts))
         });

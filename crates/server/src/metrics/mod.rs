@@ -15,7 +15,7 @@ use std::collections::BTreeSet;
 use axum::response::{IntoResponse, Response};
 use http::StatusCode;
 use http::header::CONTENT_TYPE;
-use quorate_node::{NodeMetrics, PeerMetrics, RoleName, Standing};
+use quorate_node::{MemberKind, NodeMetrics, PeerMetrics, RoleName};
 use quorate_proto::etcdserverpb::AlarmType;
 
 use self::calls::code_name;
@@ -76,7 +76,7 @@ fn server(page: &mut Page, member: &Member, node: &NodeMetrics) {
     page.gauge(
         "etcd_server_is_learner",
         "1 if this member is not a voter, otherwise 0.",
-        flag(status.standing != Standing::Voter),
+        flag(status.member_kind != MemberKind::Voter),
     );
     page.counter(
         "etcd_server_leader_changes_seen_total",
@@ -86,12 +86,12 @@ fn server(page: &mut Page, member: &Member, node: &NodeMetrics) {
     page.counter(
         "etcd_server_proposals_committed_total",
         "The highest log index known to be committed.",
-        number(status.commit),
+        number(status.commit_index),
     );
     page.counter(
         "etcd_server_proposals_applied_total",
         "The highest applied log index.",
-        number(status.applied),
+        number(status.applied_index),
     );
     page.gauge(
         "etcd_server_proposals_pending",
@@ -126,18 +126,18 @@ fn raft(page: &mut Page, node: &NodeMetrics) {
     page.gauge(
         "quorate_raft_commit_index",
         "The highest log index known to be committed.",
-        number(status.commit),
+        number(status.commit_index),
     );
     page.gauge(
         "quorate_raft_applied_index",
         "The highest applied log index.",
-        number(status.applied),
+        number(status.applied_index),
     );
-    page.gauge("quorate_raft_last_index", "The last log index.", number(node.last));
+    page.gauge("quorate_raft_last_index", "The last log index.", number(node.last_index));
     page.gauge(
         "quorate_raft_durable_index",
         "The highest log index synced to disk.",
-        number(node.durable),
+        number(node.durable_index),
     );
     page.counter(
         "quorate_raft_campaigns_total",
@@ -176,7 +176,7 @@ fn disk(page: &mut Page, node: &NodeMetrics) {
     page.gauge(
         "quorate_snapshot_index",
         "The last log index covered by the newest local snapshot.",
-        number(node.snapshot),
+        number(node.snapshot_index),
     );
     page.gauge(
         "quorate_snapshot_size_bytes",
@@ -268,7 +268,7 @@ fn peers(page: &mut Page, peers: &[PeerMetrics]) {
     page.gauges(
         "quorate_peer_match_index",
         "The highest log index known to be durably replicated on the peer. Leader only.",
-        peers.iter().filter_map(|peer| Some((to(peer), number(peer.matched?)))),
+        peers.iter().filter_map(|peer| Some((to(peer), number(peer.match_index?)))),
     );
 }
 

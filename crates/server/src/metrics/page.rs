@@ -128,7 +128,7 @@ pub(super) fn flag(value: bool) -> f64 {
 mod tests {
     use std::time::Duration;
 
-    use quorate_node::DurationCounts;
+    use quorate_node::DurationHistogram;
 
     use super::*;
 
@@ -140,7 +140,7 @@ mod tests {
         page.gauge("a", "An a.", number(7));
         page.counters("b_total", "All\nb.", [(vec![("To", "x\"y".to_owned())], 1.0)]);
         page.gauges("none", "Not there.", []);
-        let counts = DurationCounts::new(&BOUNDS);
+        let counts = DurationHistogram::new(&BOUNDS);
         counts.add(Duration::from_millis(500));
         counts.add(Duration::from_secs(3));
         page.histogram("c_seconds", "C.", [(vec![], counts.read())]);

@@ -78,7 +78,7 @@ mod tests {
         let mut store = Store::new();
         let put = PutRequest { key: "k".into(), value: "v".into(), ..PutRequest::default() };
         let put = quorate_store::Command::Put(put).encode();
-        store.apply(&put, quorate_store::Wants::Nothing);
+        store.apply(&put, quorate_store::ReplyMode::NoReply);
         store
     }
 
@@ -86,7 +86,7 @@ mod tests {
         let mut topics = Topics::new();
         let create = CreateTopicRequest { topic: "t".into() };
         let create = quorate_queue::Command::CreateTopic(create).encode();
-        topics.apply(&create, quorate_queue::Wants::Nothing);
+        topics.apply(&create, quorate_queue::ReplyMode::NoReply);
         topics
     }
 

@@ -15,7 +15,7 @@ use prost::Message;
 use quorate_proto::etcdserverpb::Member;
 use quorate_queue::Topics;
 use quorate_replica::sessions::SavedReply;
-use quorate_replica::{Command, StateMachine, Wants, WriteOut};
+use quorate_replica::{Command, ReplyMode, StateMachine, WriteSnapshot};
 use quorate_store::Store;
 use tokio::sync::watch;
 
@@ -151,11 +151,11 @@ impl ServerState {
     }
 
     fn apply_to_topics(&mut self, command: &Command, replies: &mut Vec<Reply>) {
-        let wants = match command.wants {
-            Wants::Reply => quorate_queue::Wants::Reply,
-            Wants::Nothing => quorate_queue::Wants::Nothing,
+        let reply_mode = match command.reply_mode {
+            ReplyMode::Reply => quorate_queue::ReplyMode::Reply,
+            ReplyMode::NoReply => quorate_queue::ReplyMode::NoReply,
         };
-        replies.extend(self.topics.apply(&command.body, wants).map(Reply::Queue));
+        replies.extend(self.topics.apply(&command.body, reply_mode).map(Reply::Queue));
     }
 
     fn publish(&self, body: &Bytes) {
@@ -185,10 +185,10 @@ impl StateMachine for ServerState {
 
     fn apply(&mut self, commands: &[Command], replies: &mut Vec<Reply>) {
         for command in commands {
-            let wants = command.wants == Wants::Reply;
+            let reply_mode = command.reply_mode == ReplyMode::Reply;
             if is_publish(&command.body) {
                 self.publish(&command.body);
-                if wants {
+                if reply_mode {
                     replies.push(Reply::Published);
                 }
                 continue;
@@ -197,8 +197,11 @@ impl StateMachine for ServerState {
                 self.apply_to_topics(command, replies);
                 continue;
             }
-            let store_wants =
-                if wants { quorate_store::Wants::Reply } else { quorate_store::Wants::Nothing };
+            let store_wants = if reply_mode {
+                quorate_store::ReplyMode::Reply
+            } else {
+                quorate_store::ReplyMode::NoReply
+            };
             let reply = self.store.apply(&command.body, store_wants);
             replies.extend(reply.map(Reply::Store));
         }
@@ -206,7 +209,7 @@ impl StateMachine for ServerState {
     }
 
     /// Writes the members' attributes, then the user data; see `docs/snapshot-format.md`.
-    fn snapshot(&self) -> WriteOut {
+    fn snapshot(&self) -> WriteSnapshot {
         let known = self.attributes.read().unwrap_or_else(PoisonError::into_inner).clone();
         let content = self.content();
         Box::new(move |out| {
@@ -275,7 +278,7 @@ mod tests {
     use quorate_proto::v1::{
         AppendRequest, CreateTopicRequest, Message as TopicMessage, TakeRequest,
     };
-    use quorate_queue::check::{ANSWER_BYTES_MAX, MESSAGE_BYTES_MAX};
+    use quorate_queue::check::{MESSAGE_BYTES_MAX, REPLY_BYTES_MAX};
     use quorate_raft::Index;
     use quorate_replica::sessions::Limits;
 
@@ -288,7 +291,7 @@ mod tests {
     fn apply(machine: &mut ServerState, command: &quorate_queue::Command) -> Reply {
         let mut replies = Vec::new();
         let body = command.encode();
-        let command = Command { index: Index::new(1), body, wants: Wants::Reply };
+        let command = Command { index: Index::new(1), body, reply_mode: ReplyMode::Reply };
         machine.apply(&[command], &mut replies);
         replies.pop().unwrap()
     }
@@ -306,7 +309,7 @@ mod tests {
     fn the_largest_take_reply_fits_in_a_session() {
         let small = vec![Bytes::from_static(b"m"); 10_000];
         let large = vec![Bytes::from(vec![7; MESSAGE_BYTES_MAX]); 2];
-        let exact = vec![Bytes::from(vec![7; ANSWER_BYTES_MAX / 2 - 21]); 2];
+        let exact = vec![Bytes::from(vec![7; REPLY_BYTES_MAX / 2 - 21]); 2];
         for messages in [small, large, exact] {
             let mut machine = with_messages(messages);
             let take = TakeRequest { topic: "t".into(), max: u32::MAX };
@@ -345,7 +348,7 @@ mod tests {
         let mut machine = with_messages(vec!["a".into(), "b".into()]);
         let member = Member { id: 7, name: "n7".into(), ..Member::default() };
         let body = publish(&member);
-        let command = Command { index: Index::new(9), body, wants: Wants::Nothing };
+        let command = Command { index: Index::new(9), body, reply_mode: ReplyMode::NoReply };
         machine.apply(&[command], &mut Vec::new());
         let mut bytes = Vec::new();
         machine.snapshot()(&mut bytes).unwrap();

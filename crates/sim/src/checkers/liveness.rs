@@ -12,7 +12,7 @@
 //!   trip, lagging members get extra time.
 //! - A member that lost its disk is in the membership again, with its new data directory.
 
-use quorate_log::Room;
+use quorate_log::DiskSpace;
 use quorate_raft::{Index, Membership, NodeId};
 use quorate_replica::{Replica, StateMachine};
 
@@ -190,8 +190,8 @@ impl<W: Workload> World<W> {
         let log = replica.log();
         here.space.is_some()
             && here.job.is_none()
-            && log.room() == Room::Full
-            && log.has_room_for([])
+            && log.disk_space() == DiskSpace::Full
+            && log.has_space_for([])
     }
 
     fn heal_member(&mut self, member: usize, stays_full: bool) {
@@ -371,7 +371,7 @@ impl<W: Workload> World<W> {
     /// complete, even if its client has timed out.
     fn proposals_left(&self, members: &[usize]) -> u64 {
         let replicas = members.iter().filter_map(|member| self.members[*member].replica.as_ref());
-        replicas.map(|replica| replica.proposals_left()).sum()
+        replicas.map(|replica| replica.pending_proposals()).sum()
     }
 
     fn describe_progress(&self, members: &[usize]) -> String {

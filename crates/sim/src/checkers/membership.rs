@@ -380,7 +380,7 @@ impl<W: Workload> World<W> {
         }
         let term = raft.term();
         let start = self.safety.start_of(term);
-        let committed = (raft.commit(), start);
+        let committed = (raft.commit_index(), start);
         let members = replica.members().clone();
         let step = self.safety.memberships.on_appended((index, term), before, &members, committed);
         self.safety.seen[member].membership = Some((index, term));

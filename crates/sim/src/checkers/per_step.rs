@@ -1,11 +1,11 @@
 //! Runs the checkers after every step of a member, and the disk check periodically.
 
-use quorate_log::{Choices, Log, Room};
+use quorate_log::{Choices, DiskSpace, Log};
 use quorate_raft::{
     CampaignCause, EntryId, Event as CoreEvent, IgnoreReason, Index, ProbeCause, Refusal, Run,
     StepDownCause, invariants,
 };
-use quorate_replica::Note;
+use quorate_replica::Notice;
 
 use crate::checkers::{Checker, ensure, violated};
 use crate::runner::marks::Mark;
@@ -27,14 +27,14 @@ const OWN_ENTRIES: u64 = 16;
 
 impl<W: Workload> World<W> {
     /// Runs the checkers after a member's step, and records the coverage marks.
-    pub(crate) fn check(&mut self, member: usize, events: &[CoreEvent], notes: &[Note]) {
+    pub(crate) fn check(&mut self, member: usize, events: &[CoreEvent], notes: &[Notice]) {
         for event in events {
             self.on_core_event(member, event);
         }
         let Some(replica) = &self.members[member].replica else { return };
         let (raft, applied) = (replica.raft(), replica.applied().index);
         let installed = notes.iter().find_map(|note| {
-            let Note::Installed { point } = note else { return None };
+            let Notice::Installed { point } = note else { return None };
             Some(*point)
         });
         let changes = self.safety.on_event(member, raft, applied, installed);
@@ -72,7 +72,7 @@ impl<W: Workload> World<W> {
             return;
         }
         let term_start = self.safety.start_of(raft.term()).unwrap_or(raft.last().index);
-        let settled = raft.commit().min(raft.durable()).max(term_start);
+        let settled = raft.commit_index().min(raft.durable_index()).max(term_start);
         let held = raft.last().index.since(settled);
         let proposals = self.schedule.settings.proposals;
         ensure!(
@@ -119,7 +119,7 @@ impl<W: Workload> World<W> {
         }
         if let CoreEvent::TransferBegan { to } = event {
             let replica = self.members[member].replica.as_ref();
-            if replica.is_some_and(|replica| replica.log().room() == Room::Full) {
+            if replica.is_some_and(|replica| replica.log().disk_space() == DiskSpace::Full) {
                 self.marks.hit(Mark::TransferForSpace);
             }
             self.on_leadership_transfer(member, *to);
@@ -278,7 +278,7 @@ fn mark_of(event: &CoreEvent) -> Option<Mark> {
             Refusal::VotedFor { .. } | Refusal::NotAFounder => return None,
         },
         CoreEvent::Truncated { .. } => Mark::Truncated,
-        CoreEvent::AppendRefused { .. } => Mark::AppendRejected,
+        CoreEvent::AppendRejected { .. } => Mark::AppendRejected,
         CoreEvent::PeerProbed { cause, .. } => match cause {
             ProbeCause::Rejected { .. } => Mark::ProbedRejected,
             ProbeCause::NoProgress => Mark::ProbedNoProgress,

@@ -10,7 +10,7 @@ use std::io::{self, Read};
 
 use quorate_raft::Index;
 use quorate_replica::sessions::{Limits, SessionError, Sessions};
-use quorate_replica::{Command, StateMachine, Wants, WriteOut};
+use quorate_replica::{Command, ReplyMode, StateMachine, WriteSnapshot};
 
 use crate::checkers::applied_log::Applied;
 use crate::checkers::sessions::Verdict;
@@ -56,7 +56,7 @@ enum NextSnapshot {
     /// The snapshot is due after this number of steps.
     Due(usize),
     /// The snapshot was created after `at` steps and will be written after `until` steps.
-    Taken { at: usize, until: usize, write_out: WriteOut },
+    Taken { at: usize, until: usize, write_out: WriteSnapshot },
 }
 
 impl<'a, W: Workload> Reference<'a, W> {
@@ -204,7 +204,7 @@ impl<'a, W: Workload> Reference<'a, W> {
 
     /// Writes the snapshot of step `at` and restores it into a new or the existing state machine.
     /// Returns the step of the next snapshot.
-    fn restore_from(&mut self, at: usize, until: usize, write_out: WriteOut) -> usize {
+    fn restore_from(&mut self, at: usize, until: usize, write_out: WriteSnapshot) -> usize {
         let mut bytes = Vec::new();
         if let Err(error) = write_out(&mut bytes) {
             violated(
@@ -284,7 +284,7 @@ fn next_snapshot(random: &mut Random, done: usize, bytes: u64) -> usize {
 
 /// Returns a step's command as it was proposed.
 fn command((index, applied): &(u64, Applied)) -> Command {
-    Command { index: Index::new(*index), body: applied.body.clone(), wants: Wants::Reply }
+    Command { index: Index::new(*index), body: applied.body.clone(), reply_mode: ReplyMode::Reply }
 }
 
 /// Checks that the session layer's response depends neither on batching nor on waiting clients.
@@ -382,7 +382,7 @@ impl<M: Tested> StateMachine for Standalone<M> {
         }
     }
 
-    fn snapshot(&self) -> WriteOut {
+    fn snapshot(&self) -> WriteSnapshot {
         self.machine.snapshot()
     }
 

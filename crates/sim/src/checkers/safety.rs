@@ -89,7 +89,7 @@ impl SafetyChecker {
         // Compacted entries are covered by a snapshot.
         (last.index < raft.base().index || raft.term_at(last.index) == Some(last.term))
             && hard_state.term <= raft.term()
-            && (hard_state.term < raft.term() || hard_state.vote == raft.status().vote)
+            && (hard_state.term < raft.term() || hard_state.voted_for == raft.status().voted_for)
     }
 
     /// Checks that a starting member has recovered its durable state.
@@ -104,13 +104,15 @@ impl SafetyChecker {
             raft.term(),
             hard_state.term
         );
-        let vote = raft.status().vote;
+        let vote = raft.status().voted_for;
         ensure!(
-            hard_state.term < raft.term() || hard_state.vote.is_none() || hard_state.vote == vote,
+            hard_state.term < raft.term()
+                || hard_state.voted_for.is_none()
+                || hard_state.voted_for == vote,
             Durability,
             "member {name} starts with vote {vote:?} in term {}, but {:?} was synced",
             raft.term(),
-            hard_state.vote
+            hard_state.voted_for
         );
         let sent_term = self.seen[member].sent_term;
         ensure!(
@@ -130,17 +132,17 @@ impl SafetyChecker {
         }
         // A new incarnation's commit index comes only from its snapshot.
         ensure!(
-            raft.commit() <= self.commit(),
+            raft.commit_index() <= self.commit(),
             StateMachineSafety,
             "member {name} starts with a snapshot up to {}; only {} is committed",
-            raft.commit(),
+            raft.commit_index(),
             self.commit()
         );
         self.seen[member] = Observed {
             id: raft.id(),
             term: raft.term(),
             last: raft.last(),
-            commit: raft.commit(),
+            commit: raft.commit_index(),
             durable,
             sent_term,
             ..Observed::default()
@@ -209,7 +211,7 @@ impl SafetyChecker {
         applied: Index,
         installed: Option<EntryId>,
     ) -> Changes {
-        let (term, commit, last) = (raft.term(), raft.commit(), raft.last());
+        let (term, commit, last) = (raft.term(), raft.commit_index(), raft.last());
         let is_founder = raft.is_leader() && raft.is_blank();
         let has_all = || raft.membership().members().all(|voter| self.has_vote(raft, voter));
         ensure!(
@@ -351,7 +353,7 @@ impl SafetyChecker {
     /// Checks state machine safety by comparing the terms of committed entries.
     fn on_commit(&mut self, member: usize, raft: &Raft, from: Index) {
         let name = member + 1;
-        let commit = raft.commit();
+        let commit = raft.commit_index();
         let mut index = from;
         while index < commit {
             index = index.next();

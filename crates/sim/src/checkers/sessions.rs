@@ -242,7 +242,7 @@ fn count(length: usize) -> u64 {
 
 #[cfg(test)]
 mod tests {
-    use quorate_replica::sessions::{ClientId, Head as Real};
+    use quorate_replica::sessions::{ClientId, RequestHeader as Real};
 
     use super::*;
 

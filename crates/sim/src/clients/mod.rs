@@ -11,7 +11,7 @@ pub(crate) mod sessions;
 use std::fmt;
 
 use quorate_raft::{Index, Term};
-use quorate_replica::sessions::{Head, SessionError};
+use quorate_replica::sessions::{RequestHeader, SessionError};
 
 use crate::clients::requests::RedundantRetry;
 use crate::clients::sessions::{ClientSessions, Ticket};
@@ -65,7 +65,7 @@ pub(crate) struct OperationState<W: Workload> {
 struct Attempt<W: Workload> {
     operation: usize,
     /// The session header of the command.
-    head: Option<Head>,
+    head: Option<RequestHeader>,
     /// The member's answer and its applied index at that time.
     answer: Option<(Answer<W>, Index)>,
 }
@@ -189,7 +189,7 @@ impl<W: Workload> Clients<W> {
     }
 
     /// Returns the session header of an attempt.
-    pub(crate) fn head_of(&self, attempt: usize) -> Option<&Head> {
+    pub(crate) fn head_of(&self, attempt: usize) -> Option<&RequestHeader> {
         self.attempts[attempt].head.as_ref()
     }
 
@@ -296,7 +296,7 @@ impl<W: Workload> Clients<W> {
         let Attempt { operation, head, .. } = &self.attempts[attempt];
         write!(f, "operation {operation} requests {:?}", self.history[*operation].request)?;
         let Some(head) = head else { return Ok(()) };
-        let Head { client, sequence, acknowledged, since } = head;
+        let RequestHeader { client, sequence, acknowledged, since } = head;
         write!(
             f,
             " (attempt {attempt}: {sequence} of session {:x}, acknowledged {acknowledged}, since \

@@ -121,7 +121,7 @@ impl<W: Workload> World<W> {
         let operation = self.clients.operation_of(attempt);
         let number = u64::try_from(operation).expect("operations are few");
         let bytes = encode_command(self.clients.head_of(attempt), number, body);
-        match replica.propose(local, [bytes]) {
+        match replica.enqueue(local, [bytes]) {
             Ok(sequence) => {
                 let before = here.proposed.insert(sequence, attempt);
                 ensure!(
@@ -135,8 +135,8 @@ impl<W: Workload> World<W> {
             }
             Err(rejected) => {
                 self.marks.hit(match rejected {
-                    quorate_replica::Refused::Overloaded => Mark::Overloaded,
-                    quorate_replica::Refused::DiskFull => Mark::RejectedFull,
+                    quorate_replica::EnqueueError::Overloaded => Mark::Overloaded,
+                    quorate_replica::EnqueueError::DiskFull => Mark::RejectedFull,
                 });
                 self.reject(attempt);
             }

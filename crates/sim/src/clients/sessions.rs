@@ -9,7 +9,7 @@
 use std::collections::BTreeSet;
 
 use quorate_raft::Index;
-use quorate_replica::sessions::{ClientId, Head, Limits, SavedReply};
+use quorate_replica::sessions::{ClientId, Limits, RequestHeader, SavedReply};
 
 use crate::schedule::Settings;
 use crate::schedule::random::Random;
@@ -176,9 +176,9 @@ impl ClientSessions {
     }
 
     /// Returns the session header for a new attempt.
-    pub(crate) fn head(&mut self, random: &mut Random, ticket: &Ticket) -> Head {
+    pub(crate) fn head(&mut self, random: &mut Random, ticket: &Ticket) -> RequestHeader {
         if let Some(key) = ticket.key {
-            return Head::of_key(key);
+            return RequestHeader::of_key(key);
         }
         let session = &mut self.sessions[ticket.session];
         let through = session.open.first().map_or(session.last, |first| first - 1);
@@ -186,7 +186,7 @@ impl ClientSessions {
         let through = if random.below(4) == 0 { session.acknowledged } else { through };
         let acknowledged = through.min(ticket.sequence - 1);
         session.acknowledged = session.acknowledged.max(acknowledged);
-        Head {
+        RequestHeader {
             client: session.id,
             sequence: ticket.sequence,
             acknowledged,

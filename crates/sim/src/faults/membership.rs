@@ -10,8 +10,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use quorate_raft::{ChangeError, EntryId, Index, Membership, NodeId, Standing, Target};
-use quorate_replica::{ChangeOutcome, ChangeRefused, Members};
+use quorate_raft::{ChangeError, EntryId, Index, MemberKind, Membership, MembershipChange, NodeId};
+use quorate_replica::{ChangeOutcome, ChangeRejected, Members};
 use serde::{Deserialize, Serialize};
 
 use crate::checkers::membership::has_number;
@@ -347,7 +347,7 @@ pub(crate) struct Operator {
 /// A change request to one member.
 struct ChangeRequest<'a> {
     member: usize,
-    target: &'a Target,
+    target: &'a MembershipChange,
     plan: &'a Plan,
     change: ChangeKind,
 }
@@ -390,7 +390,7 @@ impl<W: Workload> World<W> {
         self.start_new_members(member, &plan, random);
         let (voters, learners) = (plan.voters.clone(), plan.learners.clone());
         let expected = (random.below(3) == 0).then(|| self.expected_index(random)).flatten();
-        let target = Target { voters, learners, expected };
+        let target = MembershipChange { voters, learners, expected };
         let request = ChangeRequest { member, target: &target, plan: &plan, change };
         let is_accepted = self.submit(&request);
         if is_accepted && random.below(2) == 0 {
@@ -424,7 +424,7 @@ impl<W: Workload> World<W> {
     /// Crashes the target of a leadership transfer, if such a crash is pending.
     pub(crate) fn on_leadership_transfer(&mut self, leader: usize, to: NodeId) {
         let Some(replica) = &self.members[leader].replica else { return };
-        if replica.raft().standing() == Standing::Voter || self.healing.is_some() {
+        if replica.raft().member_kind() == MemberKind::Voter || self.healing.is_some() {
             return;
         }
         if let Some(down) = self.operator.successor_down.take() {
@@ -515,9 +515,9 @@ impl<W: Workload> World<W> {
         }
     }
 
-    fn on_change_rejected(&mut self, request: &ChangeRequest<'_>, rejected: ChangeRefused) {
+    fn on_change_rejected(&mut self, request: &ChangeRequest<'_>, rejected: ChangeRejected) {
         let mark = match rejected {
-            ChangeRefused::WasRemoved { member } => {
+            ChangeRejected::WasRemoved { member } => {
                 ensure!(
                     request.change == ChangeKind::Former,
                     Membership,
@@ -526,9 +526,9 @@ impl<W: Workload> World<W> {
                 );
                 Mark::ChangeOfFormer
             }
-            ChangeRefused::DiskFull => Mark::ChangeFull,
-            ChangeRefused::Core(error) => match error {
-                ChangeError::UnderWay { .. } => Mark::ChangeInProgress,
+            ChangeRejected::DiskFull => Mark::ChangeFull,
+            ChangeRejected::Core(error) => match error {
+                ChangeError::InProgress { .. } => Mark::ChangeInProgress,
                 ChangeError::TermNotCommitted => Mark::ChangeTooEarly,
                 ChangeError::Transferring { .. } => Mark::ChangeTransferring,
                 ChangeError::Unexpected { .. } => Mark::ChangeUnexpected,
@@ -545,7 +545,7 @@ impl<W: Workload> World<W> {
                 | ChangeError::TooManyMembers { .. }
                 | ChangeError::NotALearner { .. } => unexpected_rejection(request, rejected),
             },
-            ChangeRefused::ContextTooLarge { .. } | ChangeRefused::NotAMember { .. } => {
+            ChangeRejected::ContextTooLarge { .. } | ChangeRejected::NotAMember { .. } => {
                 unexpected_rejection(request, rejected)
             }
         };
@@ -554,7 +554,7 @@ impl<W: Workload> World<W> {
 
     /// Checks that a second change is rejected while the first is in progress.
     fn submit_second(&mut self, first: &ChangeRequest<'_>) {
-        let target = Target { expected: None, ..first.target.clone() };
+        let target = MembershipChange { expected: None, ..first.target.clone() };
         ensure!(
             !self.submit(&ChangeRequest { target: &target, ..*first }),
             Membership,
@@ -572,12 +572,12 @@ impl<W: Workload> World<W> {
         for voter in new {
             let durable = self.safety.durable_last(*voter);
             ensure!(
-                start <= durable.index && raft.commit().since(durable.index) <= LAG_MAX,
+                start <= durable.index && raft.commit_index().since(durable.index) <= LAG_MAX,
                 Membership,
                 "member {voter} is promoted with a log up to {durable}; term {} begins at {start}, \
                  and {} is committed",
                 raft.term(),
-                raft.commit()
+                raft.commit_index()
             );
         }
     }
@@ -639,7 +639,7 @@ fn check_accepted(request: &ChangeRequest<'_>, index: Index, before: &Members, a
 }
 
 /// Fails the run because a rejection does not apply to the request.
-fn unexpected_rejection(request: &ChangeRequest<'_>, rejected: ChangeRefused) -> ! {
+fn unexpected_rejection(request: &ChangeRequest<'_>, rejected: ChangeRejected) -> ! {
     violated(
         Checker::Membership,
         format!("member {} rejects {:?}: {rejected}", request.member + 1, request.target),

@@ -332,7 +332,7 @@ impl<W: Workload> World<W> {
         let here = &mut self.members[member];
         let Some(replica) = &mut here.replica else { return };
         let raft = replica.raft();
-        let (commit, last) = (raft.commit(), raft.last());
+        let (commit, last) = (raft.commit_index(), raft.last());
         if commit == Index::ZERO {
             return;
         }
@@ -340,7 +340,7 @@ impl<W: Workload> World<W> {
             // No entry in the receiver's log has this term.
             let term = raft.term().next();
             let previous = EntryId::new(term, commit);
-            (term, Body::Append(Append { previous, blocks: Vec::new(), commit }))
+            (term, Body::Append(Append { previous, blocks: Vec::new(), commit_index: commit }))
         } else {
             let term = Term::new(raft.term().value() + LEAP);
             (term, Body::Raft(Message::Vote { last, by_transfer: true }))

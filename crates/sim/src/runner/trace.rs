@@ -181,7 +181,7 @@ impl fmt::Display for MessageSummary<'_> {
                 write!(
                     f,
                     "t{} Append {{ after {}, {count} entries, commit {} }}",
-                    message.term, append.previous, append.commit
+                    message.term, append.previous, append.commit_index
                 )
             }
             Body::Proposals(proposals) => write!(
@@ -228,8 +228,8 @@ impl<M: Tested> fmt::Display for MemberSummary<'_, M> {
             status.role,
             status.term,
             status.last,
-            status.durable,
-            status.commit,
+            status.durable_index,
+            status.commit_index,
             self.replica.applied().index,
             self.replica.machine().digest()
         )?;

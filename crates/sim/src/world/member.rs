@@ -253,7 +253,7 @@ pub(crate) fn setup(settings: &Settings, seed: u64, id: NodeId, incarnation: u32
         founders: founders(settings.members),
         bootstrap: Members::default(),
         force_new_cluster: false,
-        origin: mix(random),
+        incarnation: mix(random),
         proposals_max: settings.proposals,
         proposal_bytes_max: 1 << 24,
     }

@@ -380,7 +380,7 @@ impl<W: Workload> World<W> {
         let Some(replica) = &self.members[member].replica else { return };
         let (raft, applied) = (replica.raft(), replica.applied());
         self.trace.add(raft.term().value() << 2 | crate::runner::trace::role_code(raft.role()));
-        self.trace.add(raft.last().index.value() << 32 | raft.commit().value());
+        self.trace.add(raft.last().index.value() << 32 | raft.commit_index().value());
         self.trace.add(applied.index.value() << 32 | raft.membership_index().value());
         if self.trace.is_enabled() {
             let state = MemberSummary { replica }.to_string();

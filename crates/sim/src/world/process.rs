@@ -6,7 +6,7 @@ use std::rc::Rc;
 
 use quorate_log::{Choices, OpenError, identity};
 use quorate_raft::Index;
-use quorate_replica::{Members, Note, Replica};
+use quorate_replica::{Members, Notice, Replica};
 
 use crate::checkers::ensure;
 use crate::checkers::safety::{Durable, SafetyChecker};
@@ -91,8 +91,8 @@ impl<W: Workload> World<W> {
         self.members[member].on_quarantined();
     }
 
-    fn on_started(&mut self, member: usize, notes: &[Note]) {
-        if notes.iter().any(|note| matches!(note, Note::SetAside { .. })) {
+    fn on_started(&mut self, member: usize, notes: &[Notice]) {
+        if notes.iter().any(|note| matches!(note, Notice::Quarantined { .. })) {
             self.on_quarantined(member);
         }
         for note in notes {
@@ -105,7 +105,7 @@ impl<W: Workload> World<W> {
         }
         let replica = here.replica.as_ref().expect("it was started just now");
         let raft = replica.raft();
-        if raft.commit() > Index::ZERO {
+        if raft.commit_index() > Index::ZERO {
             self.marks.hit(Mark::StartedFromSnapshot);
             if here.needs_older_snapshot {
                 self.marks.hit(Mark::SnapshotOlder);

@@ -3,7 +3,7 @@
 
 use quorate_log::{Disk, snapshots};
 use quorate_raft::{EntryId, Index};
-use quorate_replica::{Note, SnapshotDone, SnapshotJob};
+use quorate_replica::{Notice, SnapshotDone, SnapshotJob};
 
 use crate::checkers::{Checker, ensure, violated};
 use crate::runner::marks::Mark;
@@ -57,7 +57,7 @@ impl<W: Workload> World<W> {
             }
             SnapshotDone::Written(_)
             | SnapshotDone::Begun(_)
-            | SnapshotDone::Taken(_)
+            | SnapshotDone::PartWritten(_)
             | SnapshotDone::Finished(_)
             | SnapshotDone::Pruned(_) => {}
         }
@@ -67,27 +67,27 @@ impl<W: Workload> World<W> {
     }
 
     /// Checks a member's notice and records its coverage mark.
-    pub(crate) fn on_note(&mut self, member: usize, note: &Note) {
+    pub(crate) fn on_note(&mut self, member: usize, note: &Notice) {
         if self.trace.is_enabled() {
             self.trace.append(format_args!(" ({note})"));
         }
         let mark = match note {
-            Note::Taken { .. } => {
+            Notice::Taken { .. } => {
                 self.maybe_reconnect_lagging();
                 Mark::SnapshotTaken
             }
-            Note::Installed { point } => {
+            Notice::Installed { point } => {
                 let leader = self.leader().and_then(|at| self.members[at].replica.as_ref());
                 if leader.is_some_and(|leader| *point < leader.snapshot_point()) {
                     self.marks.hit(Mark::SnapshotSuperseded);
                 }
                 Mark::SnapshotInstalled
             }
-            Note::StartedOver { .. } => Mark::TransferStartedOver,
-            Note::NotTaken { .. } => Mark::SnapshotNotWritten,
-            Note::NotReceived { .. } => Mark::SnapshotNotReceived,
-            Note::SnapshotUnusable { .. } => Mark::SnapshotUnusable,
-            Note::StateMissing { .. } => {
+            Notice::StartedOver { .. } => Mark::TransferStartedOver,
+            Notice::NotTaken { .. } => Mark::SnapshotNotWritten,
+            Notice::NotReceived { .. } => Mark::SnapshotNotReceived,
+            Notice::SnapshotUnusable { .. } => Mark::SnapshotUnusable,
+            Notice::StateMissing { .. } => {
                 ensure!(
                     self.members[member].health != Health::Healthy,
                     Durability,
@@ -96,19 +96,19 @@ impl<W: Workload> World<W> {
                 );
                 Mark::StateMissing
             }
-            Note::SlowDisk { .. } => Mark::TransferForSpeed,
-            Note::Log(quorate_log::Note::TornTail { .. }) => Mark::TornTail,
-            Note::Replaced { .. }
-            | Note::NotServed { .. }
-            | Note::NotPruned { .. }
-            | Note::SetAside { .. }
-            | Note::Alone { .. }
-            | Note::AloneBefore => return,
-            Note::Differ { .. } => violated(
+            Notice::SlowDisk { .. } => Mark::TransferForSpeed,
+            Notice::Log(quorate_log::Note::TornTail { .. }) => Mark::TornTail,
+            Notice::Replaced { .. }
+            | Notice::NotServed { .. }
+            | Notice::NotPruned { .. }
+            | Notice::Quarantined { .. }
+            | Notice::NewClusterForced { .. }
+            | Notice::NewClusterAlreadyForced => return,
+            Notice::StatesDiffer { .. } => violated(
                 Checker::StateMachineSafety,
                 format!("the consistency check failed at member {}: {note}", member + 1),
             ),
-            Note::NotUnderstood { .. } | Note::NotRestored { .. } => {
+            Notice::NotUnderstood { .. } | Notice::NotRestored { .. } => {
                 ensure!(
                     self.members[member].health != Health::Healthy,
                     StateMachineSafety,

@@ -11,8 +11,8 @@ use std::io::{self, Read};
 use std::rc::Rc;
 
 use bytes::{BufMut, Bytes, BytesMut};
-use quorate_replica::sessions::{Head, Limits, SessionError, Sessions, plain};
-use quorate_replica::{Command, StateMachine, Wants, WriteOut};
+use quorate_replica::sessions::{Limits, RequestHeader, SessionError, Sessions, plain};
+use quorate_replica::{Command, ReplyMode, StateMachine, WriteSnapshot};
 
 use crate::checkers::applied_log::{AppliedLog, ApplyReport};
 use crate::checkers::ensure;
@@ -94,8 +94,8 @@ impl<M: Tested> Machine<M> {
 }
 
 /// Encodes an operation for the log.
-pub(crate) fn encode_command(head: Option<&Head>, operation: u64, body: &Bytes) -> Bytes {
-    let before = if head.is_some() { Head::BYTES_MAX } else { 0 };
+pub(crate) fn encode_command(head: Option<&RequestHeader>, operation: u64, body: &Bytes) -> Bytes {
+    let before = if head.is_some() { RequestHeader::BYTES_MAX } else { 0 };
     let mut bytes = BytesMut::with_capacity(before + body.len() + NUMBER_BYTES);
     if let Some(head) = head {
         head.put(&mut bytes);
@@ -122,7 +122,7 @@ impl<M: Tested> StateMachine for Machine<M> {
             let effects = self.sessions.machine().effects;
             self.sessions.apply(std::slice::from_ref(command), &mut self.responses);
             let took_effect = effects < self.sessions.machine().effects;
-            let is_wanted = command.wants == Wants::Reply;
+            let is_wanted = command.reply_mode == ReplyMode::Reply;
             ensure!(
                 self.responses.len() == usize::from(is_wanted),
                 AtMostOnce,
@@ -153,7 +153,7 @@ impl<M: Tested> StateMachine for Machine<M> {
         }
     }
 
-    fn snapshot(&self) -> WriteOut {
+    fn snapshot(&self) -> WriteSnapshot {
         self.sessions.snapshot()
     }
 
@@ -186,10 +186,10 @@ impl<M: Tested> StateMachine for Inner<M> {
     fn apply(&mut self, commands: &[Command], replies: &mut Vec<Token>) {
         for command in commands {
             let (body, operation) = split_command(&command.body);
-            let (index, wants) = (command.index, command.wants);
-            self.machine.apply(&[Command { index, body, wants }], &mut self.replies);
+            let (index, reply_mode) = (command.index, command.reply_mode);
+            self.machine.apply(&[Command { index, body, reply_mode }], &mut self.replies);
             self.effects += 1;
-            let wanted = usize::from(wants == Wants::Reply);
+            let wanted = usize::from(reply_mode == ReplyMode::Reply);
             ensure!(
                 self.replies.len() == wanted,
                 AtMostOnce,
@@ -205,7 +205,7 @@ impl<M: Tested> StateMachine for Inner<M> {
         }
     }
 
-    fn snapshot(&self) -> WriteOut {
+    fn snapshot(&self) -> WriteSnapshot {
         self.machine.snapshot()
     }
 

@@ -4,7 +4,7 @@
 //! between two replies.
 
 use quorate_log::{MemDisk, SyncFailure};
-use quorate_raft::{Index, Message, Verdict};
+use quorate_raft::{Index, Message, VoteResult};
 use quorate_replica::{Body, Effects, PeerMessage, RejectReason};
 use quorate_wire::Route;
 
@@ -40,11 +40,11 @@ impl<W: Workload> World<W> {
         }
         let local = self.local(member);
         let Some(replica) = &mut self.members[member].replica else { return };
-        let effects = match replica.effects(local) {
+        let effects = match replica.poll(local) {
             Ok(effects) => effects,
             Err(fatal) => return self.on_fatal(member, &fatal.to_string()),
         };
-        self.check(member, &effects.events, &effects.notes);
+        self.check(member, &effects.events, &effects.notices);
         let Effects {
             messages,
             job,
@@ -53,7 +53,7 @@ impl<W: Workload> World<W> {
             replies,
             reads,
             events: _,
-            notes,
+            notices: notes,
             more,
         } = effects;
         for note in &notes {
@@ -184,11 +184,13 @@ impl<W: Workload> World<W> {
                 self.safety.on_vote(message.from, message.term, message.from);
                 self.on_voted(member);
             }
-            Body::Raft(Message::VoteReply { granted: Verdict::Granted }) => {
+            Body::Raft(Message::VoteReply { granted: VoteResult::Granted }) => {
                 self.safety.on_vote(message.from, message.term, message.to);
                 self.on_voted(member);
             }
-            Body::Raft(Message::AppendAccepted { matched }) if Index::ZERO < *matched => {
+            Body::Raft(Message::AppendAccepted { match_index: matched })
+                if Index::ZERO < *matched =>
+            {
                 self.on_stored(member, message);
             }
             Body::Raft(Message::TimeoutNow) => self.on_timeout_now(member),

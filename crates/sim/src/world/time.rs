@@ -86,7 +86,7 @@ impl Clock {
     /// Returns the world's time at which the clock reaches `deadline`, but not before `now`.
     /// Returns `None` if it never will.
     pub(crate) fn when(&self, now: Time, deadline: Instant) -> Option<Time> {
-        let deadline = u64::try_from(deadline.since_origin().as_nanos().div_ceil(1000)).ok()?;
+        let deadline = u64::try_from(deadline.since_epoch().as_nanos().div_ceil(1000)).ok()?;
         let left = deadline.saturating_sub(self.local);
         if self.show(now) >= deadline {
             return Some(now);

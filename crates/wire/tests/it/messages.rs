@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use quorate_log::{Block, BlockBuilder, EntryKind};
-use quorate_raft::{EntryId, Index, Instant, Message, NodeId, ReadTicket, Term, Verdict};
+use quorate_raft::{EntryId, Index, Instant, Message, NodeId, ReadTicket, Term, VoteResult};
 use quorate_replica::{Append, Body, PeerMessage, Proposals, RejectReason, SnapshotChunk};
 use quorate_wire::Route;
 
@@ -56,8 +56,8 @@ impl Random {
         EntryId::new(self.term(), self.index())
     }
 
-    fn verdict(&mut self) -> Verdict {
-        if self.flag() { Verdict::Granted } else { Verdict::Refused }
+    fn verdict(&mut self) -> VoteResult {
+        if self.flag() { VoteResult::Granted } else { VoteResult::Refused }
     }
 
     /// Returns a block of up to four entries, each with up to `body_bytes_max` bytes.
@@ -85,7 +85,7 @@ impl Random {
             next = block.next();
             block
         });
-        Append { previous, blocks: blocks.collect(), commit: Index::new(0) }
+        Append { previous, blocks: blocks.collect(), commit_index: Index::new(0) }
     }
 }
 
@@ -128,12 +128,12 @@ pub(crate) fn sample(kind: usize, random: &mut Random, body_bytes_max: usize) ->
         0 => {
             let blocks = random.below(4);
             let append = random.append(blocks, body_bytes_max);
-            Body::Append(Append { commit: random.index(), ..append })
+            Body::Append(Append { commit_index: random.index(), ..append })
         }
         1 => {
             let block = random.block(Index::new(1), body_bytes_max);
             Body::Proposals(Proposals {
-                origin: random.number(),
+                incarnation: random.number(),
                 previous: random.number(),
                 last: random.number(),
                 count: block.count(),
@@ -143,10 +143,10 @@ pub(crate) fn sample(kind: usize, random: &mut Random, body_bytes_max: usize) ->
         2 => Body::ProposalsRejected { reason: RejectReason::Gap { through: random.number() } },
         3 => Body::ProposalsRejected { reason: RejectReason::DiskFull { is_full: random.flag() } },
         20 => Body::ProposalsRejected { reason: RejectReason::Overloaded },
-        4 => Body::Raft(Message::AppendAccepted { matched: random.index() }),
-        5 => Body::Raft(Message::AppendRejected { refused: random.index(), hint: random.entry() }),
+        4 => Body::Raft(Message::AppendAccepted { match_index: random.index() }),
+        5 => Body::Raft(Message::AppendRejected { rejected: random.index(), hint: random.entry() }),
         6 => Body::Raft(Message::Heartbeat {
-            commit: random.index(),
+            commit_index: random.index(),
             round: random.number(),
             sent_at: Instant::new(Duration::from_nanos(random.number())),
         }),
@@ -156,7 +156,10 @@ pub(crate) fn sample(kind: usize, random: &mut Random, body_bytes_max: usize) ->
             support: Duration::from_nanos(random.number()),
         }),
         8 => Body::Raft(Message::PreVote { last: random.entry() }),
-        9 => Body::Raft(Message::PreVoteReply { asked: random.term(), granted: random.verdict() }),
+        9 => Body::Raft(Message::PreVoteReply {
+            next_term: random.term(),
+            granted: random.verdict(),
+        }),
         10 => {
             let (last, by_transfer) = (random.entry(), random.flag());
             Body::Raft(Message::Vote { last, by_transfer })

@@ -93,7 +93,7 @@ impl Status {
 fn cause(error: &Error) -> String {
     match error {
         Error::NotConnected { attempts } if attempts.len() == 1 => attempts[0].to_string(),
-        Error::Refused { .. } => Failure::from(error.clone()).to_string(),
+        Error::Rejected { .. } => Failure::from(error.clone()).to_string(),
         Error::NotConnected { .. }
         | Error::Endpoint(_)
         | Error::NoAnswer { .. }

@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 
 use clap::Args;
 use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
-use quorate_client::{Endpoint, Error, Snapshot};
+use quorate_client::{Endpoint, Error, SnapshotStream};
 use serde::Serialize;
 use sha2::{Digest, Sha256};
 
@@ -71,7 +71,7 @@ impl Save {
 }
 
 /// Requests a snapshot from the first endpoint that accepts a connection.
-async fn request_snapshot(session: &Session) -> Result<Snapshot, Failure> {
+async fn request_snapshot(session: &Session) -> Result<SnapshotStream, Failure> {
     let endpoints: Vec<Endpoint> = session.client.endpoints().cloned().collect();
     let mut unconnected = Vec::new();
     for endpoint in &endpoints {
@@ -80,7 +80,7 @@ async fn request_snapshot(session: &Session) -> Result<Snapshot, Failure> {
             Err(Error::NotConnected { attempts }) => unconnected.extend(attempts),
             Err(
                 error @ (Error::Endpoint(_)
-                | Error::Refused { .. }
+                | Error::Rejected { .. }
                 | Error::NoAnswer { .. }
                 | Error::OutcomeUnknown { .. }),
             ) => return Err(error.into()),
@@ -90,7 +90,11 @@ async fn request_snapshot(session: &Session) -> Result<Snapshot, Failure> {
 }
 
 /// Downloads the snapshot to `part`, verifies it, and renames it to `file`.
-async fn download(mut snapshot: Snapshot, part: &Path, file: &Path) -> Result<Saved, Failure> {
+async fn download(
+    mut snapshot: SnapshotStream,
+    part: &Path,
+    file: &Path,
+) -> Result<Saved, Failure> {
     let failed = |error: io::Error| {
         let part = part.display();
         Failure::new(format!("cannot write {part}: {error}; check the path and the disk"))

@@ -14,7 +14,7 @@
 
 pub(crate) mod window;
 
-use quorate_log::{Disk, SnapshotError, SnapshotFile, SnapshotPart};
+use quorate_log::{Disk, SnapshotDownload, SnapshotError, SnapshotFile};
 use quorate_raft::{EntryId, Index, Installed, Instant, NodeId, WantedSnapshot};
 
 use crate::effects::Notice;
@@ -62,7 +62,7 @@ struct Transfer<D: Disk> {
     file_bytes: u64,
     parts: ReceiveWindow,
     /// The partial file, or `None` while a job writes to it.
-    file: Option<SnapshotPart<D>>,
+    file: Option<SnapshotDownload<D>>,
 }
 
 impl<D: Disk> Fetch<D> {
@@ -135,7 +135,9 @@ impl<D: Disk, M: StateMachine> Replica<D, M> {
         }
         let Some(fetch) = &mut self.snapshots.fetch else { return };
         let Some(deadline) = fetch.deadline() else { return };
-        if fetch.index_min <= self.raft.commit() && self.log.base().index <= self.applied.index {
+        if fetch.index_min <= self.raft.commit_index()
+            && self.log.base().index <= self.applied.index
+        {
             // The log has caught up without the snapshot.
             self.snapshots.fetch = None;
         } else if deadline <= now {
@@ -261,7 +263,11 @@ impl<D: Disk, M: StateMachine> Replica<D, M> {
     }
 
     /// Handles the result of [`SnapshotJob::Begin`].
-    pub(crate) fn on_begun(&mut self, now: Instant, begun: Result<SnapshotPart<D>, SnapshotError>) {
+    pub(crate) fn on_begun(
+        &mut self,
+        now: Instant,
+        begun: Result<SnapshotDownload<D>, SnapshotError>,
+    ) {
         let file = match begun {
             Ok(file) => file,
             Err(error) => return self.abort_fetch(now, error),
@@ -280,7 +286,7 @@ impl<D: Disk, M: StateMachine> Replica<D, M> {
     pub(crate) fn on_part_written(
         &mut self,
         now: Instant,
-        part: Result<SnapshotPart<D>, SnapshotError>,
+        part: Result<SnapshotDownload<D>, SnapshotError>,
     ) {
         let part = match part {
             Ok(part) => part,
@@ -333,8 +339,8 @@ impl<D: Disk, M: StateMachine> Replica<D, M> {
         self.snapshots.begun = None;
         let point = file.point();
         let lacks_state = self.lacks_state();
-        let repairs_state =
-            lacks_state && (self.log.base().index..=self.raft.commit()).contains(&point.index);
+        let repairs_state = lacks_state
+            && (self.log.base().index..=self.raft.commit_index()).contains(&point.index);
         if !repairs_state && !self.raft.would_install(point) {
             // The log caught up first, or the snapshot's term is not yet durable here. The file is
             // pruned after a later snapshot.

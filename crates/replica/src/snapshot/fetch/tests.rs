@@ -85,7 +85,7 @@ fn installing_a_snapshot_restores_its_metadata() {
     let now = Instant::default();
     let opened = Replica::open(setup(members(&[1, 2])), MemDisk::new(), Stateless, now);
     let (mut replica, _) = opened.expect("a new member");
-    let heartbeat = Message::Heartbeat { commit: Index::ZERO, round: 0, sent_at: now };
+    let heartbeat = Message::Heartbeat { commit_index: Index::ZERO, round: 0, sent_at: now };
     let (from, to) = (NodeId::new(2), NodeId::new(1));
     let body = Body::Raft(heartbeat);
     replica.receive(now, PeerMessage { from, to, term: Term::new(5), body });
@@ -291,7 +291,7 @@ fn a_membership_outlives_a_restart_and_is_in_the_next_snapshot() {
     let now = Instant::default().after(Duration::from_secs(1));
     replica.timeout(now);
     settle(&mut replica, now);
-    let target = quorate_raft::Target {
+    let target = quorate_raft::MembershipChange {
         voters: [NodeId::new(1)].into(),
         learners: [NodeId::new(2)].into(),
         expected: None,
@@ -305,7 +305,7 @@ fn a_membership_outlives_a_restart_and_is_in_the_next_snapshot() {
     replica.into_log().close().expect("the disk works");
     let opened = Replica::open(setup(members(&[1])), disk, Stateless, now);
     let (replica, _) = opened.expect("the log reopens");
-    assert_eq!(replica.raft.commit(), Index::ZERO, "it does not know that it is committed");
+    assert_eq!(replica.raft.commit_index(), Index::ZERO, "it does not know that it is committed");
     assert_eq!(replica.raft.membership(), &expected);
 }
 

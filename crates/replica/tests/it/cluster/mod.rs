@@ -329,7 +329,7 @@ impl Cluster {
     /// Returns a member's pending proposals, uncommitted entries and uncommitted bytes.
     pub(crate) fn load(&self, at: usize) -> (u64, u64, u64) {
         let replica = self.members[at].replica.as_ref().expect("it is up");
-        let commit = replica.status().commit;
+        let commit = replica.status().commit_index;
         let (entries, bytes) = replica.log().fit(commit.next(), u64::MAX, u64::MAX);
         (replica.pending_proposals(), entries, bytes)
     }
@@ -337,7 +337,7 @@ impl Cluster {
     /// Returns the number and bytes of the entries that a member has not persisted.
     pub(crate) fn not_durable(&self, at: usize) -> (u64, u64) {
         let replica = self.members[at].replica.as_ref().expect("it is up");
-        let durable = replica.status().durable;
+        let durable = replica.status().durable_index;
         replica.log().fit(durable.next(), u64::MAX, u64::MAX)
     }
 

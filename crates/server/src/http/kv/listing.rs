@@ -77,7 +77,7 @@ pub(crate) async fn list(State(web): State<Web>, uri: Uri) -> Result<Response, A
     let mut request = range(&params, page.as_ref())?;
     check::range(&request)?;
     web.member.linearize().await?;
-    let reader = web.member.reader.clone().with_answer_bytes_max(PAGE_BYTES);
+    let reader = web.member.reader.clone().with_read_bytes_max(PAGE_BYTES);
     let response = loop {
         let answer = match request.limit {
             // A single pair is exempt from the page size limit.
@@ -86,7 +86,7 @@ pub(crate) async fn list(State(web): State<Web>, uri: Uri) -> Result<Response, A
         };
         match answer {
             // Retry with fewer keys, and leave the rest for the next page.
-            Err(Error::AnswerTooLarge { .. }) if request.limit > 1 => {
+            Err(Error::ReadTooLarge { .. }) if request.limit > 1 => {
                 request.limit = (request.limit / 4).max(1);
             }
             Err(Error::Compacted) => return Ok(watch::compacted(&web)),

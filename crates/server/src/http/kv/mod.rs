@@ -14,7 +14,7 @@ use quorate_proto::etcdserverpb::{
     TxnRequest, TxnResponse, request_op, response_op,
 };
 use quorate_proto::mvccpb::KeyValue;
-use quorate_replica::sessions::Head;
+use quorate_replica::sessions::RequestHeader;
 use quorate_store::{Command, Reply, check};
 use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
@@ -215,7 +215,7 @@ fn no_key(key: &str) -> ApiError {
 /// Sets a key.
 pub(super) async fn set(
     web: &Web,
-    head: Option<&Head>,
+    head: Option<&RequestHeader>,
     key: String,
     value: Bytes,
 ) -> Result<(), ApiError> {
@@ -225,7 +225,11 @@ pub(super) async fn set(
 }
 
 /// Proposes a put and returns its revision.
-async fn put_one(web: &Web, head: Option<&Head>, put: PutRequest) -> Result<i64, ApiError> {
+async fn put_one(
+    web: &Web,
+    head: Option<&RequestHeader>,
+    put: PutRequest,
+) -> Result<i64, ApiError> {
     match propose(web, head, Command::Put(put)).await? {
         Reply::Put(reply) => Ok(revision(&reply?.header)),
         Reply::DeleteRange(_) | Reply::Txn(_) | Reply::Compact(_) | Reply::Malformed(_) => {
@@ -248,7 +252,11 @@ async fn find_pair(web: &Web, key: &str) -> Result<Option<KeyValue>, ApiError> {
 }
 
 /// Deletes a key. Returns false if the key did not exist.
-pub(super) async fn remove(web: &Web, head: Option<&Head>, key: &str) -> Result<bool, ApiError> {
+pub(super) async fn remove(
+    web: &Web,
+    head: Option<&RequestHeader>,
+    key: &str,
+) -> Result<bool, ApiError> {
     let delete = delete_one(key);
     check::delete_range(&delete)?;
     Ok(remove_one(web, head, delete).await?.deleted > 0)
@@ -261,7 +269,7 @@ fn delete_one(key: &str) -> DeleteRangeRequest {
 
 async fn remove_one(
     web: &Web,
-    head: Option<&Head>,
+    head: Option<&RequestHeader>,
     delete: DeleteRangeRequest,
 ) -> Result<DeleteRangeResponse, ApiError> {
     match propose(web, head, Command::DeleteRange(delete)).await? {
@@ -275,7 +283,7 @@ async fn remove_one(
 /// Proposes a transaction that changes a key if `condition` holds, and reads the key otherwise.
 async fn change_if(
     web: &Web,
-    head: Option<&Head>,
+    head: Option<&RequestHeader>,
     condition: Condition,
     key: Bytes,
     change: request_op::Request,
@@ -316,7 +324,7 @@ pub(super) fn revision(header: &Option<ResponseHeader>) -> i64 {
 
 pub(super) async fn propose(
     web: &Web,
-    head: Option<&Head>,
+    head: Option<&RequestHeader>,
     command: Command,
 ) -> Result<Reply, ApiError> {
     match web.member.propose(head, &command).await? {

@@ -30,7 +30,7 @@ use axum::http::{HeaderValue, StatusCode, Uri, header};
 use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
 use hyper::body::Frame;
-use quorate_store::{Changes, Error, Event, Follower};
+use quorate_store::{Changes, Error, Event, Watcher};
 use serde::{Deserialize, Serialize};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, watch};
 use tokio::time::{Instant, sleep_until, timeout};
@@ -118,7 +118,7 @@ pub(crate) async fn stream(State(web): State<Web>, uri: Uri) -> Result<Response,
     let (chunks, body) = mpsc::channel(1);
     let stream = Stream {
         revisions: web.member.revisions.subscribe(),
-        watcher: Some(web.member.reader.follow(key, range_end, revision)),
+        watcher: Some(web.member.reader.watch(key, range_end, revision)),
         member: web.member,
         encoding,
         heartbeat: Duration::from_millis(heartbeat),
@@ -148,7 +148,7 @@ pub(crate) fn compacted(web: &Web) -> Response {
 struct Stream {
     member: Arc<Member>,
     /// The store's watcher. It is `None` only while [`Self::next_changes`] runs.
-    watcher: Option<Follower>,
+    watcher: Option<Watcher>,
     /// The wake-up signal. Its value is unused.
     revisions: watch::Receiver<i64>,
     encoding: Encoding,

@@ -6,7 +6,7 @@
 //! and rejects a key that is reused for a different request.
 
 use axum::http::HeaderMap;
-use quorate_replica::sessions::{ClientId, Head};
+use quorate_replica::sessions::{ClientId, RequestHeader};
 use sha2::{Digest, Sha256};
 
 use crate::grpc::session;
@@ -26,7 +26,7 @@ pub(crate) fn has_request_id(headers: &HeaderMap) -> bool {
 }
 
 /// Returns the request's identity from its idempotency key or session header, if it has either.
-pub(crate) fn head(headers: &HeaderMap) -> Result<Option<Head>, ApiError> {
+pub(crate) fn head(headers: &HeaderMap) -> Result<Option<RequestHeader>, ApiError> {
     let mut keys = headers.get_all(NAME).iter();
     let numbered = session::head_of(headers);
     let numbered = numbered.map_err(|status| ApiError::bad_request(status.message()))?;
@@ -45,7 +45,7 @@ pub(crate) fn head(headers: &HeaderMap) -> Result<Option<Head>, ApiError> {
     let hash = Sha256::new().chain_update(DOMAIN).chain_update(key).finalize();
     let (half, _) = hash.split_first_chunk::<16>().expect("it has 32 bytes");
     let client = ClientId::new(u128::from_be_bytes(*half));
-    Ok(Some(Head::of_key(client)))
+    Ok(Some(RequestHeader::of_key(client)))
 }
 
 #[cfg(test)]
@@ -54,7 +54,7 @@ mod tests {
 
     use super::*;
 
-    fn of(keys: &[&[u8]]) -> Result<Option<Head>, ApiError> {
+    fn of(keys: &[&[u8]]) -> Result<Option<RequestHeader>, ApiError> {
         let mut headers = HeaderMap::new();
         for key in keys {
             headers.append(NAME, HeaderValue::from_bytes(key).unwrap());

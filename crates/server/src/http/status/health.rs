@@ -38,7 +38,7 @@ pub(crate) async fn health(State(web): State<Web>, uri: Uri) -> Response {
         return unhealthy(&halted.to_string());
     }
     let status = member.node.status();
-    if status.refuses_writes && !has_param(&uri, "exclude", "NOSPACE") {
+    if status.rejects_writes && !has_param(&uri, "exclude", "NOSPACE") {
         return unhealthy("ALARM NOSPACE");
     }
     if has_param(&uri, "serializable", "true") {
@@ -77,7 +77,7 @@ pub(crate) async fn readyz(State(web): State<Web>, uri: Uri) -> Response {
         ("caught_up", (!caught_up).then(|| "the log is still being applied".to_owned())),
         (
             "space",
-            status.refuses_writes.then(|| "a disk is full, so writes are rejected".to_owned()),
+            status.rejects_writes.then(|| "a disk is full, so writes are rejected".to_owned()),
         ),
     ];
     probe(&uri, &checks)

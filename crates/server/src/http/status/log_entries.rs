@@ -115,7 +115,7 @@ fn key(bytes: &[u8]) -> String {
 #[cfg(test)]
 mod tests {
     use quorate_proto::etcdserverpb::{CompactionRequest, PutRequest};
-    use quorate_replica::sessions::{ClientId, Head};
+    use quorate_replica::sessions::{ClientId, RequestHeader};
 
     use super::*;
 
@@ -162,7 +162,8 @@ mod tests {
 
     #[test]
     fn session_headers_are_skipped_and_invalid_commands_labelled() {
-        let head = Head { client: ClientId::new(1), sequence: 1, acknowledged: 0, since: None };
+        let head =
+            RequestHeader { client: ClientId::new(1), sequence: 1, acknowledged: 0, since: None };
         let body = head.encode(&Command::Put(put("y")).encode());
         assert_eq!(described(EntryKind::Command, &body), "put \"y\"");
         for noise in [&b""[..], b"\xff", b"\x7f", b"\xfe"] {

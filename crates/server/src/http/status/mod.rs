@@ -12,7 +12,8 @@ use std::time::Duration;
 use axum::extract::State;
 use axum::response::Response;
 use quorate_node::{
-    Error as NodeError, FlowName, NodeDetail, NodeId, PeerDetail, RoleName, Standing, TimerDetail,
+    Error as NodeError, MemberKind, NodeDetail, NodeId, PeerDetail, ReplicationState, RoleName,
+    TimerDetail,
 };
 use serde::Serialize;
 use tokio::time::timeout;
@@ -101,14 +102,14 @@ pub(super) async fn body(web: &Web) -> Result<Body, ApiError> {
         id: hex_id(member.id),
         name: member.name.clone(),
         cluster: hex_id(member.cluster),
-        is_learner: detail.standing != Standing::Voter,
+        is_learner: detail.member_kind != MemberKind::Voter,
         leader: detail.leader.map(NodeId::value).map(hex_id),
         voted_for: detail.voted_for.map(NodeId::value).map(hex_id),
-        commit_index: detail.commit,
-        applied_index: detail.applied,
-        durable_index: detail.durable,
-        last_index: detail.last,
-        snapshot_index: detail.snapshot,
+        commit_index: detail.commit_index,
+        applied_index: detail.applied_index,
+        durable_index: detail.durable_index,
+        last_index: detail.last_index,
+        snapshot_index: detail.snapshot_index,
         election_timer: detail.election_timer.map(timer),
         peers,
         log: log(&detail),
@@ -144,17 +145,17 @@ fn timer(timer: TimerDetail) -> Timer {
 }
 
 fn peer(peer: &PeerDetail, names: &BTreeMap<u64, String>) -> Peer {
-    let state = match peer.flow {
-        FlowName::Probing => "probe",
-        FlowName::Replicating => "replicate",
-        FlowName::Snapshot => "snapshot",
+    let state = match peer.state {
+        ReplicationState::Probing => "probe",
+        ReplicationState::Replicating => "replicate",
+        ReplicationState::Snapshot => "snapshot",
     };
     Peer {
         id: hex_id(peer.id.value()),
         name: names.get(&peer.id.value()).cloned(),
         state,
-        match_index: peer.matched,
-        next_index: peer.next,
+        match_index: peer.match_index,
+        next_index: peer.next_index,
         silent_ms: millis(peer.silence),
     }
 }

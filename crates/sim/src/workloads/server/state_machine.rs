@@ -3,7 +3,7 @@
 use std::io::{self, Read};
 
 use quorate_queue::{MAGIC, Topics, is_command, load};
-use quorate_replica::{Command, StateMachine, Wants, WriteOut};
+use quorate_replica::{Command, ReplyMode, StateMachine, WriteSnapshot};
 
 use super::topics::{Answer, Query};
 use crate::workloads::store::{StoreMachine, StoreReply};
@@ -46,11 +46,11 @@ impl StateMachine for ServerMachine {
     fn apply(&mut self, commands: &[Command], replies: &mut Vec<Reply>) {
         for command in commands {
             if is_command(&command.body) {
-                let wants = match command.wants {
-                    Wants::Reply => quorate_queue::Wants::Reply,
-                    Wants::Nothing => quorate_queue::Wants::Nothing,
+                let reply_mode = match command.reply_mode {
+                    ReplyMode::Reply => quorate_queue::ReplyMode::Reply,
+                    ReplyMode::NoReply => quorate_queue::ReplyMode::NoReply,
                 };
-                replies.extend(self.topics.apply(&command.body, wants).map(Reply::Topics));
+                replies.extend(self.topics.apply(&command.body, reply_mode).map(Reply::Topics));
             } else {
                 let mut store_replies = Vec::new();
                 self.store.apply(std::slice::from_ref(command), &mut store_replies);
@@ -60,7 +60,7 @@ impl StateMachine for ServerMachine {
     }
 
     /// Writes the topics first, because the store reads to the end of the snapshot.
-    fn snapshot(&self) -> WriteOut {
+    fn snapshot(&self) -> WriteSnapshot {
         let (topics, store) = (self.topics.snapshot(), self.store.snapshot());
         Box::new(move |out| {
             topics.write_to(out)?;

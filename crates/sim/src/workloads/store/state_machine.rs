@@ -2,7 +2,7 @@
 
 use std::io::{self, Read};
 
-use quorate_replica::{Command, StateMachine, Wants, WriteOut};
+use quorate_replica::{Command, ReplyMode, StateMachine, WriteSnapshot};
 use quorate_store::Store;
 
 use super::translate;
@@ -48,11 +48,11 @@ impl StateMachine for StoreMachine {
 
     fn apply(&mut self, commands: &[Command], replies: &mut Vec<StoreReply>) {
         for command in commands {
-            let wants = match command.wants {
-                Wants::Reply => quorate_store::Wants::Reply,
-                Wants::Nothing => quorate_store::Wants::Nothing,
+            let reply_mode = match command.reply_mode {
+                ReplyMode::Reply => quorate_store::ReplyMode::Reply,
+                ReplyMode::NoReply => quorate_store::ReplyMode::NoReply,
             };
-            let reply = self.store.apply(&command.body, wants);
+            let reply = self.store.apply(&command.body, reply_mode);
             let revision = self.store.status().revision;
             ensure!(
                 self.revision <= revision,
@@ -69,7 +69,7 @@ impl StateMachine for StoreMachine {
         }
     }
 
-    fn snapshot(&self) -> WriteOut {
+    fn snapshot(&self) -> WriteSnapshot {
         let store = self.store.snapshot();
         Box::new(move |out| store.write_to(out))
     }

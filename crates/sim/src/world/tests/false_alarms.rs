@@ -29,7 +29,7 @@ fn reads_by_lease(world: &mut World<StoreWorkload>, member: usize) -> bool {
     let now = world.local(member);
     let replica = world.members[member].replica.as_mut().expect("it runs");
     let ticket = replica.read(now);
-    let effects = replica.effects(now).expect("the disk is healthy");
+    let effects = replica.poll(now).expect("the disk is healthy");
     effects.reads.is_some_and(|through| ticket <= through)
 }
 

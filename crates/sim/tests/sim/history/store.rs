@@ -7,7 +7,7 @@ use quorate_proto::etcdserverpb::{
 };
 use quorate_proto::mvccpb::KeyValue;
 use quorate_sim::history::{Key, Pair, Request, Response};
-use quorate_store::{Command, Error, Reply, Store, Wants};
+use quorate_store::{Command, Error, Reply, ReplyMode, Store};
 
 /// A store that executes the requests of a history.
 pub(crate) struct StoreAdapter(Store);
@@ -37,7 +37,7 @@ impl StoreAdapter {
                 Command::Compact(CompactionRequest { revision, physical: false })
             }
         };
-        match self.0.apply(&command.encode(), Wants::Reply).unwrap() {
+        match self.0.apply(&command.encode(), ReplyMode::Reply).unwrap() {
             Reply::Put(reply) => {
                 let reply = reply.unwrap();
                 let previous = reply.prev_kv.as_ref().map(pair);

@@ -4,7 +4,7 @@ use std::io::{self, Read};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use quorate_replica::{Command, StateMachine, Wants, WriteOut};
+use quorate_replica::{Command, ReplyMode, StateMachine, WriteSnapshot};
 use quorate_sim::{Request, Turn, Workload};
 
 /// The planted bug.
@@ -48,13 +48,13 @@ impl StateMachine for Counter {
             } else {
                 self.commands
             };
-            if command.wants == Wants::Reply {
+            if command.reply_mode == ReplyMode::Reply {
                 replies.push((self.sum(), commands));
             }
         }
     }
 
-    fn snapshot(&self) -> WriteOut {
+    fn snapshot(&self) -> WriteSnapshot {
         let (bug, commands) = (self.bug, self.commands);
         let (now, shared) = (self.sum(), Arc::clone(&self.sum));
         Box::new(move |out| {

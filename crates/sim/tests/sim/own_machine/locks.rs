@@ -5,7 +5,7 @@ use std::hash::{BuildHasher, RandomState};
 use std::io::{self, Read};
 
 use bytes::Bytes;
-use quorate_replica::{Command, StateMachine, Wants, WriteOut};
+use quorate_replica::{Command, ReplyMode, StateMachine, WriteSnapshot};
 use quorate_sim::workload::{Outcome, Reply, Response};
 use quorate_sim::{History, Request, Turn, Workload};
 
@@ -81,13 +81,13 @@ impl StateMachine for Locks {
     fn apply(&mut self, commands: &[Command], replies: &mut Vec<Option<u8>>) {
         for command in commands {
             let holder = self.apply_one(&command.body);
-            if command.wants == Wants::Reply {
+            if command.reply_mode == ReplyMode::Reply {
                 replies.push(holder);
             }
         }
     }
 
-    fn snapshot(&self) -> WriteOut {
+    fn snapshot(&self) -> WriteSnapshot {
         let bytes = self.bytes();
         Box::new(move |out| out.write_all(&bytes))
     }

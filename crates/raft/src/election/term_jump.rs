@@ -1,0 +1,94 @@
+//! Protection against implausibly large term jumps.
+//!
+//! A term near the maximum would prevent all future elections, and a restart cannot lower it. A
+//! member therefore ignores messages whose term is more than [`TERM_JUMP_MAX`] above its own.
+//! Normal elections cannot create such a gap.
+//!
+//! A new member must still be able to join a cluster that has reached such a term. It queries the
+//! voters' terms with a pre-vote, which does not change their state. It adopts the term that a
+//! quorum of other voters confirms.
+//!
+//! One message can still raise a member's term by up to the limit. If that member then campaigns,
+//! the others must be able to accept its next term. A voter therefore adopts the candidate's term
+//! when it grants a pre-vote across more than half the limit.
+
+use alloc::collections::BTreeMap;
+
+use crate::core::Core;
+use crate::membership::quorum;
+use crate::roles::candidate::other_voters;
+use crate::{Instant, Message, NodeId, Raft, Term, VoteResult};
+
+/// The largest term increase that one message may cause: one election per second for 136 years.
+const TERM_JUMP_MAX: u64 = 1 << 32;
+
+/// The state of a query for the voters' terms.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct TermQuery {
+    /// The high terms reported by each voter. Terms never decrease, so the replies do not expire.
+    answers: BTreeMap<NodeId, Term>,
+    /// The time of the last query.
+    queried_at: Option<Instant>,
+}
+
+impl Raft {
+    /// Returns whether a message's term is plausible. Adopts a very high term once a quorum has
+    /// confirmed it.
+    pub(crate) fn is_term_plausible(
+        &mut self,
+        from: NodeId,
+        term: Term,
+        message: &Message,
+    ) -> bool {
+        if !self.core.is_term_too_high(term) {
+            return true;
+        }
+        let voter_id = self.core.voter_id(from);
+        if let Message::PreVoteReply { next_term, granted: VoteResult::Refused } = message
+            && *next_term == self.core.term().next()
+            && self.core.electorate().is_voter(voter_id)
+        {
+            self.core.term_query.answers.insert(voter_id, term);
+            let answers = &self.core.term_query.answers;
+            let answer = |id| answers.get(&id).copied().unwrap_or_default();
+            let confirmed = quorum::reached(self.core.electorate(), answer);
+            if let Some(confirmed) =
+                confirmed.filter(|&confirmed| self.core.is_term_too_high(confirmed))
+            {
+                self.core.term_query = TermQuery::default();
+                self.adopt_higher_term(from, confirmed);
+            }
+        } else {
+            self.core.query_terms();
+        }
+        !self.core.is_term_too_high(term)
+    }
+}
+
+impl Core {
+    fn is_term_too_high(&self, term: Term) -> bool {
+        self.term().value().saturating_add(TERM_JUMP_MAX) < term.value()
+    }
+
+    /// Returns whether `term` is more than half of [`TERM_JUMP_MAX`] above the current term.
+    pub(crate) fn is_large_jump(&self, term: Term) -> bool {
+        self.term().value().saturating_add(TERM_JUMP_MAX / 2) < term.value()
+    }
+
+    /// Queries the terms of the other voters, at most once per heartbeat interval.
+    fn query_terms(&mut self) {
+        let interval = self.config.heartbeat_interval;
+        if self
+            .term_query
+            .queried_at
+            .is_some_and(|queried_at| self.now.since(queried_at) < interval)
+        {
+            return;
+        }
+        self.term_query.queried_at = Some(self.now);
+        let last = self.durable_last();
+        for voter in other_voters(self) {
+            self.send(voter, Message::PreVote { last });
+        }
+    }
+}

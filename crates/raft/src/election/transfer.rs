@@ -1,0 +1,104 @@
+//! Leadership transfer (thesis 3.10). The leader stops accepting proposals, lets the successor
+//! catch up, and then sends it `TimeoutNow`.
+//!
+//! The successor runs a normal election, except that an active leader is not a reason to refuse it.
+//! The old leader keeps leading until it sees the higher term. If the transfer does not finish
+//! within an election timeout, the leader aborts it and accepts proposals again.
+
+use crate::core::Core;
+use crate::reads::lease::LeaseUse;
+use crate::roles::leader::Leader;
+use crate::{Event, Instant, Message, NodeId, TransferError};
+
+/// A leadership transfer in progress.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Transfer {
+    /// The successor.
+    to: NodeId,
+    /// The time at which the transfer is aborted.
+    until: Instant,
+    /// The send time of the last `TimeoutNow`.
+    sent_at: Option<Instant>,
+}
+
+impl Transfer {
+    /// Returns the time at which to resend `TimeoutNow` or to abort.
+    pub(crate) fn deadline(&self, core: &Core) -> Instant {
+        let again = self.sent_at.map(|sent_at| sent_at.after(core.config.heartbeat_interval));
+        again.map_or(self.until, |again| again.min(self.until))
+    }
+}
+
+impl Leader {
+    /// Returns the successor if a transfer is in progress.
+    pub(crate) fn transferring(&self) -> Option<NodeId> {
+        self.transfer.map(|transfer| transfer.to)
+    }
+
+    /// Starts a transfer to `to`, or by default to the most up-to-date voter.
+    pub(crate) fn begin_transfer(
+        &mut self,
+        core: &mut Core,
+        to: Option<NodeId>,
+    ) -> Result<NodeId, TransferError> {
+        let to = match to {
+            Some(to) if core.membership().incoming.contains(&to) => to,
+            Some(_) => return Err(TransferError::NotAVoter),
+            // Prefer the successor of a transfer in progress.
+            None => self
+                .transferring()
+                .or_else(|| self.best_successor(core))
+                .ok_or(TransferError::NoSuccessor)?,
+        };
+        match self.transferring() {
+            Some(other) if other != to => return Err(TransferError::InProgress { to: other }),
+            Some(_) => return Ok(to),
+            None if to == core.id() => return Ok(to),
+            None => {}
+        }
+        let until = core.now.after(core.config.election_timeout_min);
+        self.transfer = Some(Transfer { to, until, sent_at: None });
+        // Release the lease first, because the successor's election ignores lease promises.
+        self.lease_use = LeaseUse::Released;
+        core.emit(Event::TransferBegan { to });
+        self.continue_transfer(core);
+        Ok(to)
+    }
+
+    /// Sends `TimeoutNow` once per heartbeat interval after the successor has caught up. Aborts the
+    /// transfer at its deadline.
+    pub(crate) fn continue_transfer(&mut self, core: &mut Core) {
+        let Some(transfer) = self.transfer else { return };
+        let Transfer { to, until, sent_at } = transfer;
+        // Also abort if a membership change has removed the successor's vote.
+        let slot = self.slot(to).filter(|_| core.membership().incoming.contains(&to));
+        let Some(slot) = slot.filter(|_| core.now < until) else {
+            self.transfer = None;
+            core.emit(Event::TransferFailed { to });
+            if core.membership().is_joint() {
+                // The transfer may have delayed the final entry of a membership change.
+                self.maybe_end_change(core);
+            }
+            return;
+        };
+        if self.peers[slot].match_index < core.log_terms.last_index() {
+            return;
+        }
+        let interval = core.config.heartbeat_interval;
+        let is_sent = sent_at.is_some_and(|sent_at| core.now.since(sent_at) < interval);
+        if !is_sent {
+            self.transfer = Some(Transfer { sent_at: Some(core.now), ..transfer });
+            core.send(to, Message::TimeoutNow);
+        }
+    }
+
+    /// Returns the recently active voter with the highest `match_index`.
+    fn best_successor(&self, core: &Core) -> Option<NodeId> {
+        let timeout = core.config.election_timeout_min;
+        let heard = self.peers.iter().filter(|peer| {
+            // Skip voters that are leaving, because they would have to transfer leadership again.
+            core.membership().incoming.contains(&peer.id) && core.now.since(peer.heard_at) < timeout
+        });
+        heard.max_by_key(|peer| (peer.match_index, peer.heard_at)).map(|peer| peer.id)
+    }
+}

@@ -1,0 +1,203 @@
+//! Linearizable reads without a write: ReadIndex (§8, thesis 6.4).
+//!
+//! A leader confirms a read under two conditions:
+//!
+//! - Its commit index covers all acknowledged writes. This holds once an entry of its own term is
+//!   committed.
+//! - It is still the leader. A quorum confirms this by replying to a heartbeat sent *after* the
+//!   read arrived.
+//!
+//! Each such exchange of heartbeats is a numbered *round*. Reads that arrive during a round wait
+//! for the next one, so one round serves many reads under load. Followers request a read index from
+//! the leader; see `roles/follower.rs`.
+
+pub(crate) mod lease;
+
+use alloc::vec::Vec;
+
+use crate::core::{Core, Outbox};
+use crate::membership::quorum;
+use crate::roles::leader::Leader;
+use crate::{Index, Message, NodeId, ReadReady, ReadTicket};
+
+impl Leader {
+    /// Queues this member's reads for confirmation.
+    pub(crate) fn on_local_read(&mut self, core: &mut Core, ticket: ReadTicket) {
+        self.rounds.join_local(ticket);
+        self.maybe_begin_round(core);
+    }
+
+    /// Starts a round if reads are waiting and an entry of this term is committed. Until then, the
+    /// commit index may miss writes that an earlier leader acknowledged (§8). With a lease, all
+    /// waiting reads are confirmed without a round.
+    pub(crate) fn maybe_begin_round(&mut self, core: &mut Core) {
+        if self.rounds.has_readers() && self.term_start <= core.commit_index && self.has_lease(core)
+        {
+            let readers = self.rounds.take_readers();
+            self.confirm(core, core.commit_index, readers);
+            return;
+        }
+        while self.rounds.is_due() && self.term_start <= core.commit_index {
+            self.rounds.begin(core.commit_index);
+            for slot in 0..self.peers.len() {
+                if core.membership().is_voter(self.peers[slot].id) {
+                    self.send_heartbeat(core, slot);
+                }
+            }
+            // The only voter is its own quorum.
+            self.maybe_finish_round(core);
+        }
+    }
+
+    /// Confirms the reads of the current round if a quorum has replied to it.
+    pub(crate) fn maybe_finish_round(&mut self, core: &mut Core) {
+        if !self.rounds.is_in_progress() {
+            return;
+        }
+        let number = self.rounds.number;
+        let confirmed = quorum::agrees(core.membership(), |id| match self.slot(id) {
+            Some(slot) => number <= self.peers[slot].round,
+            None => id == core.id(),
+        });
+        if !confirmed {
+            return;
+        }
+        let (index, readers) = self.rounds.finish();
+        self.confirm(core, index, readers);
+    }
+
+    /// Notifies the readers that they may serve their reads once `index` is applied.
+    fn confirm(&mut self, core: &mut Core, index: Index, readers: Readers) {
+        if let Some(ticket) = readers.local {
+            core.reads.confirm(ticket, index, &mut core.outbox);
+        }
+        for (reader, ticket) in readers.remote {
+            core.send(reader, Message::ReadIndexReply { ticket, index });
+        }
+    }
+}
+
+/// The reads that wait at this member, whatever its role. A newer ticket covers all older ones.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct LocalReads {
+    /// The newest ticket issued.
+    newest: u64,
+    /// The newest ticket confirmed; never above `newest`.
+    confirmed: u64,
+}
+
+impl LocalReads {
+    /// Starts tickets at a random number, so that a reply to an earlier incarnation matches no
+    /// read.
+    pub(crate) const fn new(random: u64) -> Self {
+        // Clear the top bits, so that tickets never overflow.
+        let start = random >> 2;
+        Self { newest: start, confirmed: start }
+    }
+
+    pub(crate) const fn issue(&mut self) -> ReadTicket {
+        self.newest += 1;
+        ReadTicket(self.newest)
+    }
+
+    /// Returns the newest ticket, unless it is confirmed.
+    pub(crate) fn waiting(&self) -> Option<ReadTicket> {
+        (self.confirmed < self.newest).then_some(ReadTicket(self.newest))
+    }
+
+    /// Returns whether `ticket` was issued and is not confirmed yet.
+    pub(crate) const fn is_waiting(&self, ticket: ReadTicket) -> bool {
+        self.confirmed < ticket.0 && ticket.0 <= self.newest
+    }
+
+    /// Reports that the reads up to `ticket` may be served once `index` is applied.
+    pub(crate) fn confirm(&mut self, ticket: ReadTicket, index: Index, outbox: &mut Outbox) {
+        assert!(self.is_waiting(ticket), "only a waiting ticket is confirmed");
+        outbox.reads.push(ReadReady { ticket, index });
+        self.confirmed = ticket.0;
+    }
+}
+
+/// The read rounds of a leader. They are dropped when the leader steps down. Local reads remain in
+/// [`LocalReads`], and other members retry with the next leader.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Rounds {
+    /// The number of the newest round in this term, or 0 before the first.
+    pub(crate) number: u64,
+    /// The round in progress.
+    current: Option<Round>,
+    /// The readers waiting for the next round.
+    next: Readers,
+}
+
+/// A round in progress.
+#[derive(Clone, Debug)]
+struct Round {
+    /// The commit index at the start of the round, which is after all its reads arrived.
+    index: Index,
+    readers: Readers,
+}
+
+/// The readers waiting for a round. One ticket per member is enough, because a newer ticket covers
+/// all older ones.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Readers {
+    /// The newest ticket of this member.
+    pub(crate) local: Option<ReadTicket>,
+    /// The newest tickets of other members.
+    pub(crate) remote: Vec<(NodeId, ReadTicket)>,
+}
+
+impl Rounds {
+    /// Adds a local read to the next round.
+    pub(crate) const fn join_local(&mut self, ticket: ReadTicket) {
+        self.next.local = Some(ticket);
+    }
+
+    /// Adds another member's read to the next round, unless a higher ticket of that member is
+    /// waiting. After a restart, the member's new tickets may be lower. Its retry then joins a
+    /// later round.
+    pub(crate) fn join_remote(&mut self, from: NodeId, ticket: ReadTicket) {
+        match self.next.remote.iter_mut().find(|(id, _)| *id == from) {
+            Some((_, waiting)) => *waiting = ticket.max(*waiting),
+            None => self.next.remote.push((from, ticket)),
+        }
+    }
+
+    /// Returns whether a round should begin now.
+    pub(crate) fn is_due(&self) -> bool {
+        self.current.is_none() && (self.next.local.is_some() || !self.next.remote.is_empty())
+    }
+
+    /// Returns whether any reads are waiting for the current or the next round.
+    pub(crate) const fn has_readers(&self) -> bool {
+        self.current.is_some() || self.next.local.is_some() || !self.next.remote.is_empty()
+    }
+
+    /// Cancels the current round and returns all waiting readers, so that a lease can confirm them.
+    pub(crate) fn take_readers(&mut self) -> Readers {
+        let mut readers = core::mem::take(&mut self.next);
+        if let Some(round) = self.current.take() {
+            readers.local = readers.local.max(round.readers.local);
+            readers.remote.extend(round.readers.remote);
+        }
+        readers
+    }
+
+    pub(crate) const fn is_in_progress(&self) -> bool {
+        self.current.is_some()
+    }
+
+    /// Starts a round for all waiting readers.
+    pub(crate) fn begin(&mut self, index: Index) {
+        assert!(self.is_due(), "reads are waiting and no round is in progress");
+        self.number += 1;
+        self.current = Some(Round { index, readers: core::mem::take(&mut self.next) });
+    }
+
+    /// Ends the current round and returns its read index and readers.
+    pub(crate) fn finish(&mut self) -> (Index, Readers) {
+        let round = self.current.take().expect("a round is in progress");
+        (round.index, round.readers)
+    }
+}

@@ -1,0 +1,410 @@
+//! Founding a cluster and losing data directories, with late starts, late messages and leases.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use quorate_raft::{
+    EntryId, Envelope, Index, Input, LeaseConfig, Membership, Message, NodeId, Term,
+};
+
+use crate::rig::member::Member;
+use crate::rig::rng::{Rng, Seed};
+use crate::rig::{self, Cluster, config, ms, node, target};
+
+/// Returns a cluster that was just founded from blank logs.
+fn founded(founders: u64) -> Cluster {
+    let mut cluster = Cluster::blank(founders, 1);
+    cluster.start_all();
+    cluster.advance(ms(1000));
+    cluster
+}
+
+fn cut(cluster: &mut Cluster, one: NodeId, other: NodeId) {
+    let link = (node(one.value()), node(other.value()));
+    cluster.cut.extend([link, (link.1, link.0)]);
+    let ends = BTreeSet::from([one.value(), other.value()]);
+    cluster.drop_packets(|packet| BTreeSet::from([packet.from.value(), packet.to.value()]) == ends);
+    for (id, peer) in [(one, other), (other, one)] {
+        cluster.input(id, Input::Disconnected(peer));
+    }
+}
+
+fn reconnect(cluster: &mut Cluster, one: NodeId, other: NodeId) {
+    let link = (node(one.value()), node(other.value()));
+    cluster.cut.remove(&link);
+    cluster.cut.remove(&(link.1, link.0));
+}
+
+/// Two of three founders must not acknowledge anything. If one of them lost its disk, it and the
+/// third founder could not detect the existing cluster.
+#[test]
+fn founding_waits_for_all_founders() {
+    let mut cluster = Cluster::blank(3, 1);
+    let [first, second, third] = [1, 2, 3].map(|number| cluster.current_id(number));
+    cluster.start(first);
+    cluster.start(second);
+    cluster.advance(ms(3_600_000));
+    assert_eq!(cluster.leader(), None);
+    assert!(cluster.checker.committed.is_empty());
+    assert_eq!(cluster.raft(first).term(), Term::ZERO, "pre-votes raise no term");
+
+    cluster.start(third);
+    cluster.advance(ms(3000));
+    let leader = cluster.leader().expect("all founders are running");
+    assert!(cluster.propose(leader, 1));
+    cluster.advance(ms(1000));
+    cluster.crash(leader, 9);
+    cluster.advance(ms(10_000));
+    assert!(cluster.leader().is_some_and(|next| next != leader), "two of three are enough now");
+}
+
+/// All founders lost their disks, but a member that joined later has the data. Founding the cluster
+/// again would discard that data.
+#[test]
+fn a_message_from_a_later_member_aborts_founding() {
+    let mut cluster = Cluster::blank(3, 1);
+    cluster.start_all();
+    let last = EntryId::new(Term::new(4), Index::new(9));
+    let from = NodeId::new(4).in_directory(1);
+    for to in cluster.up() {
+        let message = Message::PreVote { last };
+        let call = Envelope { from, to, term: Term::new(5), message };
+        cluster.input(to, Input::Receive(call));
+        cluster.drop_packets(|packet| packet.to == from);
+    }
+    cluster.advance(ms(60_000));
+    assert_eq!(cluster.leader(), None);
+}
+
+/// Runs until a founder is elected. No other member has the founding entry yet.
+fn elect_founder(cluster: &mut Cluster) -> NodeId {
+    loop {
+        if let Some(leader) = cluster.leader() {
+            return leader;
+        }
+        let (deadline, id) = cluster.next_deadline().expect("members run");
+        if cluster.network.is_empty() {
+            cluster.now = cluster.now.max(deadline);
+            cluster.input(id, Input::Timeout);
+        } else {
+            cluster.deliver_at(0);
+        }
+        for id in cluster.up() {
+            cluster.persist(id, 9);
+        }
+    }
+}
+
+/// A founder loses its disk while the founding entry is in flight. The founding restarts with its
+/// new data directory.
+#[test]
+fn an_interrupted_founding_is_repeated() {
+    for lost in 1..=3 {
+        let mut cluster = Cluster::blank(3, lost);
+        cluster.start_all();
+        elect_founder(&mut cluster);
+        let next = cluster.lose(cluster.current_id(lost));
+        cluster.start(next);
+        cluster.advance(ms(20_000));
+        let leader = cluster.leader().expect("a cluster is founded");
+        assert!(cluster.raft(leader).membership().is_voter(next));
+        assert!(cluster.propose(leader, 1));
+        cluster.advance(ms(1000));
+        assert!(2 <= cluster.checker.committed.len());
+    }
+}
+
+/// A misconfigured member lists two founders of another cluster as its own.
+#[test]
+fn founders_vote_for_founders_only() {
+    let mut cluster = Cluster::blank(3, 1);
+    let outsider = node(4).in_directory(1);
+    let mut member = Member::new(config(outsider, 4), Membership::default());
+    member.founders = Membership::of_voters([1, 2, 4].map(node));
+    cluster.members.insert(outsider, member);
+    for number in [1, 2, 4] {
+        cluster.start(cluster.current_id(number));
+    }
+    cluster.advance(ms(10_000));
+    assert_eq!(cluster.leader(), None);
+}
+
+/// A leader cannot propose or transfer leadership until all founders have the founding entry.
+#[test]
+fn founding_blocks_proposals_and_transfers() {
+    let mut cluster = Cluster::blank(3, 1);
+    cluster.start_all();
+    let leader = elect_founder(&mut cluster);
+    let others: Vec<NodeId> = cluster.up().into_iter().filter(|id| *id != leader).collect();
+    cut(&mut cluster, leader, others[0]);
+    cluster.settle();
+    assert!(!cluster.propose(leader, 1));
+    cluster.transfer(leader, Some(others[1]));
+    cluster.settle();
+    assert_eq!(cluster.leader(), Some(leader));
+    assert!(cluster.raft(leader).is_blank());
+}
+
+/// Entries that were sent to a lost data directory arrive at the next one.
+#[test]
+fn a_message_for_a_lost_directory_is_not_for_the_next_one() {
+    let mut cluster = founded(3);
+    let leader = cluster.leader().expect("all founders are running");
+    let lost = cluster.up().into_iter().find(|id| *id != leader).expect("there are three");
+    assert!(cluster.propose(leader, 1));
+    let next = cluster.lose(lost);
+    cluster.start(next);
+    let packets = std::mem::take(&mut cluster.network);
+    let late: Vec<_> = packets.into_iter().filter(|p| p.envelope.to == lost).collect();
+    assert!(!late.is_empty());
+    cluster.checker.is_forging = true;
+    for packet in late {
+        cluster.input(next, Input::Receive(packet.envelope));
+    }
+    let raft = cluster.raft(next);
+    assert_eq!((raft.leader(), raft.last()), (None, EntryId::ZERO));
+}
+
+/// With leases on, a voter loses its disk, and with it its promise to the leader. Its next data
+/// directory has no vote, so nobody is elected against the promise.
+#[test]
+fn a_lease_outlives_the_disk_of_a_voter() {
+    let mut cluster = Cluster::blank(3, 1);
+    for member in cluster.members.values_mut() {
+        member.config.lease = Some(LeaseConfig { duration: ms(800), clock_drift_max: 100 });
+    }
+    cluster.start_all();
+    cluster.advance(ms(1000));
+    let leader = cluster.leader().expect("all founders are running");
+    let others: Vec<NodeId> = cluster.up().into_iter().filter(|id| *id != leader).collect();
+    let (follower, lost) = (others[0], others[1]);
+    cluster.propose(leader, 1);
+    cluster.advance(ms(200));
+    cut(&mut cluster, leader, follower);
+    let next = cluster.lose(lost);
+    cluster.start(next);
+    cut(&mut cluster, leader, next);
+    for _ in 0..5 {
+        cluster.time_out(follower);
+        cluster.settle();
+    }
+    assert!(!cluster.raft(follower).is_leader(), "there is no quorum");
+    // The checker fails the test if this read is stale.
+    cluster.read(leader);
+    cluster.settle();
+}
+
+/// A vote remains valid after the voter loses its disk. The voter's new data directory must not
+/// help the old leader commit.
+#[test]
+fn an_election_outlives_the_disk_of_a_voter() {
+    let mut cluster = founded(5);
+    let leader = cluster.leader().expect("all founders are running");
+    cluster.propose(leader, 1);
+    cluster.advance(ms(300));
+    let others: Vec<NodeId> = cluster.up().into_iter().filter(|id| *id != leader).collect();
+    let [candidate, voter, late, last] = others[..] else { panic!("there are five") };
+    for id in [candidate, voter, late] {
+        cut(&mut cluster, leader, id);
+    }
+    cluster.time_out(candidate);
+    let is_pre = |message: &Message| {
+        matches!(message, Message::PreVote { .. } | Message::PreVoteReply { .. })
+    };
+    while let Some(at) = cluster.network.iter().position(|p| is_pre(&p.envelope.message)) {
+        cluster.deliver_at(at);
+    }
+    cluster.persist(candidate, 9);
+    let vote = |cluster: &Cluster, to| {
+        let is_vote = |message: &Message| matches!(message, Message::Vote { .. });
+        let fits = |p: &rig::Packet| p.envelope.to == to && is_vote(&p.envelope.message);
+        cluster.network.iter().position(fits).expect("it asks all")
+    };
+    let at = vote(&cluster, voter);
+    cluster.deliver_at(at);
+    cluster.persist(voter, 9);
+    let is_reply = |p: &rig::Packet| matches!(p.envelope.message, Message::VoteReply { .. });
+    let at = cluster.network.iter().position(is_reply).expect("it votes");
+    cluster.deliver_at(at);
+    let at = vote(&cluster, last);
+    cluster.network.remove(at);
+    let at = vote(&cluster, late);
+    let slow = cluster.network.remove(at);
+
+    // Reconnect the old leader to `late` and to the voter's new data directory.
+    let next = cluster.lose(voter);
+    cluster.start(next);
+    for id in [next, late, last] {
+        cut(&mut cluster, candidate, id);
+    }
+    reconnect(&mut cluster, leader, voter);
+    reconnect(&mut cluster, leader, late);
+    cluster.settle();
+    cut(&mut cluster, leader, late);
+    cluster.propose(leader, 3);
+    cluster.settle();
+    reconnect(&mut cluster, candidate, late);
+    cluster.deliver(slow);
+    cluster.persist(late, 9);
+    cluster.settle();
+}
+
+/// Totals over the runs of [`survive`].
+#[derive(Debug, Default)]
+struct Totals {
+    committed: usize,
+    lost: usize,
+    /// Data directories that were lost before the cluster was founded.
+    lost_early: usize,
+}
+
+/// The data directories lost in a run.
+struct Losses {
+    /// The members whose current data directory is not a voter.
+    missing: BTreeSet<u64>,
+    founders: u64,
+}
+
+impl Losses {
+    /// Updates `missing` and returns whether any directory may be lost, which holds until a founder
+    /// has stored something. After that, only a minority may be missing at a time.
+    fn update(&mut self, cluster: &Cluster) -> bool {
+        let is_stored = |packet: &rig::Packet| {
+            matches!(packet.envelope.message, Message::AppendAccepted { .. })
+        };
+        let all_blank = cluster.up().into_iter().all(|id| cluster.raft(id).is_blank());
+        let is_free = all_blank
+            && cluster.checker.committed.is_empty()
+            && !cluster.network.iter().any(is_stored)
+            && cluster.members.values().all(|member| member.disk.entries.len() < 2);
+        let Some(leader) = cluster.leader() else { return is_free };
+        let raft = cluster.raft(leader);
+        if is_free || !raft.is_change_pending() {
+            let is_voter = |number: u64| raft.membership().is_voter(cluster.current_id(number));
+            if is_free {
+                self.missing = (1..=self.founders).filter(|number| !is_voter(*number)).collect();
+            } else {
+                self.missing.retain(|number| !is_voter(*number));
+            }
+        }
+        is_free
+    }
+
+    fn may_lose(&self, number: u64, is_free: bool) -> bool {
+        let minority = usize::try_from((self.founders - 1) / 2).expect("few");
+        is_free || self.missing.contains(&number) || self.missing.len() < minority
+    }
+}
+
+/// Makes the leader replace lost data directories, one step per call.
+fn replace(cluster: &mut Cluster, founders: u64) {
+    let Some(leader) = cluster.leader() else { return };
+    let membership = cluster.raft(leader).membership().clone();
+    for number in 1..=founders {
+        let current_id = cluster.current_id(number);
+        if membership.is_voter(current_id) {
+            continue;
+        }
+        let mut change = target(&[], &[]);
+        change.voters.clone_from(&membership.incoming);
+        change.learners.clone_from(&membership.learners);
+        if change.learners.remove(&current_id) {
+            change.voters.retain(|id| id.value() != number);
+            change.voters.insert(current_id);
+        } else {
+            change.learners.retain(|id| id.value() != number);
+            change.learners.insert(current_id);
+        }
+        // If the change is rejected, the next call retries it.
+        if cluster.change(leader, &change).is_ok() {
+            return;
+        }
+    }
+}
+
+/// Runs founders that start late and lose data directories at random. Checks that no acknowledged
+/// entry is lost and that all founders end up as voters.
+fn survive(founders: u64, seed: u64, totals: &mut Totals) {
+    let guard = Seed(seed);
+    let mut rng = Rng(seed.wrapping_mul(7919) + founders);
+    let mut cluster = Cluster::blank(founders, seed);
+    let mut losses = Losses { missing: BTreeSet::new(), founders };
+    let rare = [1, 2, 8][rng.below(3)];
+    for _ in 0..1200 {
+        let number = rng.count(usize::try_from(founders).expect("few"));
+        let id = cluster.current_id(number);
+        let is_free = losses.update(&cluster);
+        match rng.below(100) {
+            0..55 if !cluster.network.is_empty() => {
+                let at = rng.below(cluster.network.len().min(6));
+                if rng.below(8) == 0 {
+                    // Duplicate the message. The copy may arrive much later.
+                    let late = cluster.network[at].clone();
+                    cluster.network.push(late);
+                }
+                cluster.deliver_at(at);
+            }
+            0..75 if cluster.is_up(id) => {
+                let count = 1 + rng.below(3);
+                cluster.persist(id, count);
+            }
+            75..88 => {
+                if let Some((_, id)) = cluster.next_deadline() {
+                    cluster.time_out(id);
+                }
+            }
+            88..91 => {
+                let leader = cluster.leader().unwrap_or(id);
+                cluster.propose(leader, 1);
+            }
+            91..94 => replace(&mut cluster, founders),
+            94 if cluster.is_up(id) => cluster.crash(id, 0),
+            95 | 96 if !cluster.is_up(id) => cluster.start(id),
+            97.. if rng.below(if is_free { 40 } else { rare }) == 0
+                && losses.may_lose(number, is_free) =>
+            {
+                losses.missing.insert(number);
+                totals.lost += 1;
+                totals.lost_early += usize::from(is_free);
+                cluster.lose(id);
+            }
+            _ => {}
+        }
+    }
+    let end = cluster.now.after(Duration::from_mins(2));
+    while cluster.now < end {
+        for number in 1..=founders {
+            let id = cluster.current_id(number);
+            if !cluster.is_up(id) {
+                cluster.start(id);
+            }
+        }
+        cluster.advance(ms(100));
+        replace(&mut cluster, founders);
+        let Some(leader) = cluster.leader() else { continue };
+        cluster.propose(leader, 1);
+        cluster.settle();
+        let raft = cluster.raft(leader);
+        let is_whole =
+            (1..=founders).all(|number| raft.membership().is_voter(cluster.current_id(number)));
+        if is_whole && !raft.is_change_pending() && raft.commit_index() == raft.last().index {
+            totals.committed += cluster.checker.committed.len();
+            drop(guard);
+            return;
+        }
+    }
+    panic!("not all are members again within two minutes");
+}
+
+#[test]
+fn lost_disks_cost_no_entry_and_no_member() {
+    let mut totals = Totals::default();
+    for seed in 0..1000 {
+        survive(3, seed, &mut totals);
+    }
+    for seed in 0..300 {
+        survive(5, seed, &mut totals);
+    }
+    assert!(5000 < totals.committed, "{totals:?}");
+    assert!(2000 < totals.lost && 100 < totals.lost_early, "{totals:?}");
+}

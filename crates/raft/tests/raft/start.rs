@@ -1,0 +1,449 @@
+//! Startup, invalid input and status. Invalid settings and restored states return errors, and
+//! invalid messages emit events. Neither causes a panic.
+
+use std::time::Duration;
+
+use quorate_raft::{
+    Append, Config, ConfigError, ElectionTimer, EntryId, Envelope, Event, HardState, Index, Input,
+    Instant, LeaseConfig, Membership, Message, Misbehaviour, NodeId, Raft, ReadTicket,
+    ReplicationState, RestoreError, Restored, RoleName, Run, Term, VoteResult,
+};
+
+use crate::rig::{self, config, entry, index, node, term};
+
+fn valid_config() -> Config {
+    config(node(1), 7)
+}
+
+fn lease(duration: u64, clock_drift_max: u32) -> Option<LeaseConfig> {
+    Some(LeaseConfig { duration: Duration::from_millis(duration), clock_drift_max })
+}
+
+fn voters(ids: &[u64]) -> Membership {
+    Membership::of_voters(ids.iter().copied().map(node))
+}
+
+fn restored(current: u64, runs: &[(u64, u64)]) -> Restored {
+    Restored {
+        hard_state: HardState { term: term(current), ..HardState::default() },
+        base: EntryId::ZERO,
+        founders: Membership::default(),
+        commit_index: Index::ZERO,
+        runs: runs.iter().map(|&(of, count)| Run { term: term(of), count }).collect(),
+        memberships: vec![(Index::ZERO, voters(&[1, 2, 3]))],
+    }
+}
+
+fn start(restored: Restored) -> Result<Raft, RestoreError> {
+    Raft::new(valid_config(), restored, Instant::default())
+}
+
+#[test]
+fn invalid_settings_return_specific_errors() {
+    type Change = fn(&mut Config);
+    let second = Duration::from_secs(1);
+    let cases: [(Change, ConfigError); 9] = [
+        (|config| config.heartbeat_interval = Duration::ZERO, ConfigError::HeartbeatZero),
+        (
+            |config| config.heartbeat_interval = config.election_timeout_min,
+            ConfigError::HeartbeatTooLong {
+                heartbeat_interval: second,
+                election_timeout_min: second,
+            },
+        ),
+        (
+            |config| config.election_timeout_max = Duration::from_millis(999),
+            ConfigError::ElectionTimeoutsSwapped {
+                election_timeout_min: second,
+                election_timeout_max: Duration::from_millis(999),
+            },
+        ),
+        (
+            |config| config.election_timeout_max = Duration::from_secs(4000),
+            ConfigError::ElectionTimeoutTooLong { election_timeout_max: 4000 * second },
+        ),
+        (
+            |config| config.inflight_bytes_max = 0,
+            ConfigError::LimitZero { setting: "inflight_bytes_max" },
+        ),
+        (
+            |config| config.append_entries_max = 0,
+            ConfigError::LimitZero { setting: "append_entries_max" },
+        ),
+        (
+            |config| config.lease = lease(100, 100),
+            ConfigError::LeaseTooShort {
+                duration: valid_config().heartbeat_interval,
+                heartbeat_interval: valid_config().heartbeat_interval,
+            },
+        ),
+        (
+            // 800 ms plus 25 % drift equals the election timeout, but the promise must be shorter.
+            |config| config.lease = lease(800, 250),
+            ConfigError::LeaseTooLong { support: second, election_timeout_min: second },
+        ),
+        (
+            |config| config.lease = lease(200, 1001),
+            ConfigError::ClockDriftTooLarge { clock_drift_max: 1001 },
+        ),
+    ];
+    assert_eq!(valid_config().check(), Ok(()));
+    for (change, error) in cases {
+        let mut config = valid_config();
+        change(&mut config);
+        assert_eq!(config.check(), Err(error));
+        let raft = Raft::new(config, restored(0, &[]), Instant::default());
+        assert_eq!(raft.map(|_| ()), Err(RestoreError::Config(error)));
+    }
+    let text = ConfigError::LimitZero { setting: "append_bytes_max" }.to_string();
+    assert_eq!(
+        text,
+        "append_bytes_max is zero, so nothing could be replicated; set it to 1 or more"
+    );
+}
+
+#[test]
+fn invalid_restored_states_return_specific_errors() {
+    let at = Index::new;
+    let cases = [
+        (restored(3, &[(1, 2), (2, 0)]), RestoreError::RunEmpty { at: at(3) }),
+        (restored(3, &[(2, 2), (1, 1)]), RestoreError::TermsDecrease { at: at(3), term: term(1) }),
+        (restored(3, &[(0, 1)]), RestoreError::TermsDecrease { at: at(1), term: Term::ZERO }),
+        (restored(3, &[(1, u64::MAX)]), RestoreError::NumberTooLarge),
+        (restored(u64::MAX, &[]), RestoreError::NumberTooLarge),
+        (
+            restored(1, &[(1, 1), (2, 1)]),
+            RestoreError::TermMissing { term: term(1), last: term(2) },
+        ),
+    ];
+    for (restored, error) in cases {
+        assert_eq!(start(restored).map(|_| ()), Err(error));
+    }
+    let with = |memberships| Restored { memberships, ..restored(1, &[(1, 2)]) };
+    let two_roles = Membership { learners: [node(2)].into(), ..voters(&[1, 2]) };
+    let cases = [
+        (vec![], RestoreError::MembershipMissing),
+        (vec![(at(1), voters(&[1]))], RestoreError::MembershipMissing),
+        (
+            vec![(at(0), voters(&[1])), (at(2), voters(&[]))],
+            RestoreError::MembershipInvalid { at: at(2) },
+        ),
+        (vec![(at(0), two_roles)], RestoreError::MembershipInvalid { at: at(0) }),
+        (
+            vec![(at(0), voters(&[1])), (at(3), voters(&[1, 2]))],
+            RestoreError::MembershipMisplaced { at: at(3) },
+        ),
+        (
+            vec![(at(0), voters(&[1])), (at(2), voters(&[1, 2])), (at(1), voters(&[1]))],
+            RestoreError::MembershipMisplaced { at: at(1) },
+        ),
+    ];
+    for (memberships, error) in cases {
+        assert_eq!(start(with(memberships)).map(|_| ()), Err(error));
+        assert!(!error.to_string().is_empty());
+    }
+}
+
+#[test]
+fn the_membership_of_a_removed_entry_is_rolled_back() {
+    let mut restored = restored(2, &[(1, 2), (2, 1)]);
+    restored.memberships.push((index(3), voters(&[1, 2, 3, 4])));
+    let mut raft = start(restored).expect("a valid disk");
+    assert_eq!(raft.membership(), &voters(&[1, 2, 3, 4]));
+    assert_eq!(raft.peers().count(), 3);
+    let append = Append {
+        previous: entry(2, 1),
+        runs: vec![Run { term: term(3), count: 2 }],
+        memberships: vec![(index(4), voters(&[1, 2, 3, 5]))],
+        commit_index: Index::ZERO,
+    };
+    // First without, then with the new membership: both take effect on append.
+    let shorter = Append {
+        runs: vec![Run { term: term(3), count: 1 }],
+        memberships: Vec::new(),
+        ..append.clone()
+    };
+    for (append, expected) in [(shorter, voters(&[1, 2, 3])), (append, voters(&[1, 2, 3, 5]))] {
+        let message = Message::Append(append);
+        let envelope = Envelope { from: node(2), to: node(1), term: term(3), message };
+        raft.step(Instant::default(), Input::Receive(envelope));
+        assert_eq!(raft.membership(), &expected);
+    }
+}
+
+/// The election timer follows the membership *after* an append. Otherwise a promoted learner would
+/// wait forever if its leader crashed right then.
+#[test]
+fn a_learner_promoted_by_an_append_has_a_timer_at_once() {
+    let mut learner = voters(&[2, 3]);
+    learner.learners = [node(1)].into();
+    let mut raft =
+        start(Restored { memberships: vec![(Index::ZERO, learner)], ..restored(1, &[]) })
+            .expect("a valid disk");
+    assert_eq!(raft.deadline(), Instant::NEVER);
+    let append = Append {
+        previous: EntryId::ZERO,
+        runs: vec![Run { term: term(1), count: 1 }],
+        memberships: vec![(index(1), voters(&[1, 2, 3]))],
+        commit_index: Index::ZERO,
+    };
+    let message = Message::Append(append);
+    let envelope = Envelope { from: node(2), to: node(1), term: term(1), message };
+    raft.step(Instant::default(), Input::Receive(envelope));
+    let timeouts = valid_config().election_timeout_min..=valid_config().election_timeout_max;
+    assert!(timeouts.contains(&raft.deadline().since_epoch()), "{:?}", raft.deadline());
+}
+
+/// An election in a joint membership needs both majorities. The winner completes the change.
+#[test]
+fn a_joint_membership_elects_with_both_halves() {
+    let joint = Membership {
+        incoming: [node(1), node(2), node(3)].into(),
+        outgoing: [node(1), node(4), node(5)].into(),
+        ..Membership::default()
+    };
+    let mut cluster = rig::Cluster::with_membership(&joint, 1);
+    // All of the incoming half and a minority of the outgoing one.
+    for id in [1, 2, 3] {
+        cluster.start(node(id));
+    }
+    for _ in 0..5 {
+        cluster.time_out(node(1));
+        cluster.settle();
+        assert_eq!(cluster.leader(), None);
+    }
+    cluster.start(node(4));
+    cluster.elect(1);
+    assert_eq!(cluster.raft(node(1)).membership(), &voters(&[1, 2, 3]));
+    assert_eq!(cluster.raft(node(1)).membership_index(), index(2), "after the term's first entry");
+    assert!(!cluster.raft(node(1)).is_change_pending());
+}
+
+/// No sequence of messages makes a member panic.
+#[test]
+fn random_messages_never_stop_a_member() {
+    for seed in 0..200 {
+        let mut state: u64 = seed;
+        let mut below = |sides: u64| {
+            state = state.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888);
+            (state >> 33) % sides
+        };
+        let mut raft = start(restored(3, &[(1, 2), (3, 3)])).expect("a valid disk");
+        for step in 1..200_u64 {
+            let mut number = || [0, 1, 2, 3, 5, 8, 1 << 62, u64::MAX][usize_of(below(8))];
+            let (a, b, c, d) = (number(), number(), number(), number());
+            let message = message(below(12), a, b, c, d);
+            // Use a single sender per term.
+            let of = 3 + below(3);
+            let envelope =
+                Envelope { from: node(2 + of % 2), to: node(1), term: term(of), message };
+            let now = Instant::new(Duration::from_millis(step));
+            raft.step(now, Input::Receive(envelope));
+            quorate_raft::invariants::check_state(&raft);
+            while raft.has_ready() {
+                let ready = raft.ready();
+                if let Some(write) = ready.write
+                    && below(2) == 0
+                {
+                    raft.step(now, Input::Persisted(write.receipt));
+                }
+                let _: Vec<Event> = ready.events;
+            }
+        }
+    }
+}
+
+fn usize_of(number: u64) -> usize {
+    usize::try_from(number).expect("small")
+}
+
+fn message(kind: u64, a: u64, b: u64, c: u64, d: u64) -> Message {
+    let granted = if d < 3 { VoteResult::Granted } else { VoteResult::Refused };
+    let position = EntryId::new(term(b), index(a));
+    match kind {
+        // These appends never contradict each other; they only exercise validation.
+        0 | 1 => Message::Append(Append {
+            previous: position,
+            runs: if c == 1 || c == 0 { vec![Run { term: term(c), count: d }] } else { Vec::new() },
+            memberships: vec![(index(c), voters(&[1, 2]))],
+            commit_index: Index::ZERO,
+        }),
+        2 => Message::AppendAccepted { match_index: index(a) },
+        3 => Message::AppendRejected { rejected: index(c), hint: position },
+        4 => {
+            Message::Heartbeat { commit_index: Index::ZERO, round: c, sent_at: Instant::default() }
+        }
+        5 => Message::HeartbeatReply {
+            round: a,
+            sent_at: Instant::new(Duration::from_millis(b)),
+            support: Duration::from_secs(d),
+        },
+        6 => Message::PreVote { last: position },
+        7 => Message::PreVoteReply { next_term: term(a), granted },
+        8 => Message::Vote { last: position, by_transfer: false },
+        9 => Message::VoteReply { granted },
+        11 => Message::Vote { last: position, by_transfer: true },
+        12 => Message::TimeoutNow,
+        10 => Message::ReadIndex { ticket: ReadTicket(a) },
+        _ => Message::ReadIndexReply { ticket: ReadTicket(a), index: index(b) },
+    }
+}
+
+/// The peers are all other members, without duplicates.
+#[test]
+fn peers_are_the_others() {
+    let raft = start(restored(0, &[])).expect("a valid disk");
+    assert_eq!(raft.peers().collect::<Vec<NodeId>>(), [node(2), node(3)]);
+}
+
+/// Returns one of three members, with three committed entries of term 1.
+fn survivor() -> Raft {
+    start(Restored { commit_index: index(3), ..restored(1, &[(1, 3)]) }).expect("a valid disk")
+}
+
+/// Returns the violation that the survivor reports for an append of term 2. Checks that the append
+/// changes nothing.
+fn violation(append: Append) -> Misbehaviour {
+    let message = Message::Append(append);
+    let envelope = Envelope { from: node(2), to: node(1), term: term(2), message };
+    let mut survivor = survivor();
+    survivor.step(Instant::default(), Input::Receive(envelope));
+    let ready = survivor.ready();
+    assert!(ready.write.is_none() && ready.messages.is_empty(), "{ready:?}");
+    assert_eq!((survivor.term(), survivor.leader(), survivor.last()), (term(1), None, entry(3, 1)));
+    let [Event::PeerMisbehaved { peer, what }] = ready.events[..] else {
+        panic!("one complaint is expected: {:?}", ready.events);
+    };
+    assert_eq!(peer, node(2));
+    assert!(what.is_proof_of_lost_safety());
+    what
+}
+
+/// The other two members lost their disks and started a new history. The survivor keeps its
+/// committed entries.
+#[test]
+fn a_leader_with_a_diverged_history_is_ignored() {
+    let (runs, memberships) = (vec![Run { term: term(2), count: 1 }], vec![]);
+    let first = Append { previous: EntryId::ZERO, runs, memberships, commit_index: index(0) };
+    assert_eq!(violation(first), Misbehaviour::CommittedContradicted { index: index(1) });
+    let (runs, memberships) = (vec![], vec![]);
+    let later = Append { previous: entry(2, 2), runs, memberships, commit_index: index(2) };
+    assert_eq!(violation(later), Misbehaviour::CommittedContradicted { index: index(2) });
+}
+
+/// A member with a new history leads, and the survivor receives its heartbeats. A read that this
+/// leader confirms would return the old history.
+#[test]
+fn a_leader_with_a_diverged_history_confirms_no_read() {
+    let (mut survivor, now) = (survivor(), Instant::default());
+    let ticket = survivor.read(now);
+    let mut hear = |message| {
+        let envelope = Envelope { from: node(2), to: node(1), term: term(2), message };
+        survivor.step(now, Input::Receive(envelope));
+        let ready = survivor.ready();
+        assert!(ready.reads.is_empty(), "{ready:?}");
+        if let Some(write) = ready.write {
+            survivor.step(now, Input::Persisted(write.receipt));
+        }
+    };
+    let heartbeat = Message::Heartbeat { commit_index: index(0), round: 0, sent_at: now };
+    hear(heartbeat.clone());
+    let (runs, memberships) = (vec![Run { term: term(2), count: 1 }], vec![]);
+    let append = Append { previous: EntryId::ZERO, runs, memberships, commit_index: index(1) };
+    hear(Message::Append(append));
+    hear(heartbeat);
+    hear(Message::ReadIndexReply { ticket, index: index(1) });
+}
+
+/// An append can conflict with committed entries indirectly: through a lower term at a later index,
+/// or through a different term at the base.
+#[test]
+fn a_log_that_cannot_have_the_committed_entries_is_refused() {
+    let restored = Restored {
+        hard_state: HardState { term: term(5), ..HardState::default() },
+        base: entry(10, 4),
+        runs: vec![Run { term: term(5), count: 2 }],
+        memberships: vec![(Index::ZERO, Membership::of_voters([1, 2, 3].map(node)))],
+        founders: Membership::default(),
+        commit_index: index(11),
+    };
+    let append = |previous, runs: &[(u64, u64)]| {
+        let runs = runs.iter().map(|&(of, count)| Run { term: term(of), count }).collect();
+        Message::Append(Append { previous, runs, memberships: vec![], commit_index: index(0) })
+    };
+    for (message, at) in [
+        (append(entry(20, 3), &[]), 11),
+        (append(entry(8, 1), &[(1, 5)]), 10),
+        (append(entry(8, 1), &[(4, 2), (6, 1)]), 11),
+        (Message::InstallSnapshot { last: entry(20, 3) }, 11),
+        (Message::InstallSnapshot { last: entry(11, 6) }, 11),
+    ] {
+        let now = Instant::default();
+        let mut raft = Raft::new(config(node(1), 7), restored.clone(), now).expect("it is valid");
+        let envelope = Envelope { from: node(2), to: node(1), term: term(6), message };
+        raft.step(now, Input::Receive(envelope));
+        let what = Misbehaviour::CommittedContradicted { index: index(at) };
+        assert_eq!(raft.ready().events, [Event::PeerMisbehaved { peer: node(2), what }]);
+    }
+}
+
+fn at(milliseconds: u64) -> Instant {
+    Instant::new(Duration::from_millis(milliseconds))
+}
+
+/// Returns one of three members, with an empty log.
+fn member() -> Raft {
+    Raft::new(valid_config(), restored(1, &[]), at(1000)).expect("a valid disk")
+}
+
+fn timer(raft: &Raft) -> ElectionTimer {
+    raft.election_timer().expect("a member that does not lead has a timer")
+}
+
+/// Confirms all pending writes.
+fn persist(raft: &mut Raft, now: Instant) {
+    while let Some(write) = raft.ready().write {
+        raft.step(now, Input::Persisted(write.receipt));
+    }
+}
+
+#[test]
+fn a_heartbeat_resets_the_election_timer() {
+    let mut raft = member();
+    assert_eq!(timer(&raft).set_at, at(1000));
+    let first = timer(&raft).due_at;
+    assert!(at(1000) < first, "{first:?}");
+    let heartbeat = Message::Heartbeat { commit_index: Index::ZERO, round: 1, sent_at: at(0) };
+    let envelope = Envelope { from: node(2), to: node(1), term: term(1), message: heartbeat };
+    raft.step(at(1010), Input::Receive(envelope));
+    assert_eq!(timer(&raft).set_at, at(1010));
+    assert!(first < timer(&raft).due_at);
+    let due = timer(&raft).due_at;
+    raft.step(due, Input::Timeout);
+    assert_eq!(raft.role(), RoleName::PreCandidate);
+    assert_eq!(timer(&raft).set_at, due);
+    assert!(due < timer(&raft).due_at);
+    assert_eq!(raft.peer_views(), []);
+}
+
+#[test]
+fn a_leader_has_no_timer_and_a_view_of_its_peers() {
+    let mut raft = member();
+    let now = timer(&raft).due_at;
+    raft.step(now, Input::Timeout);
+    let grants = [
+        Message::PreVoteReply { next_term: term(2), granted: VoteResult::Granted },
+        Message::VoteReply { granted: VoteResult::Granted },
+    ];
+    for (message, of) in grants.into_iter().zip([1, 2]) {
+        let envelope = Envelope { from: node(2), to: node(1), term: term(of), message };
+        raft.step(now, Input::Receive(envelope));
+        persist(&mut raft, now);
+    }
+    assert_eq!(raft.role(), RoleName::Leader);
+    assert_eq!(raft.election_timer(), None);
+    let views = raft.peer_views();
+    let seen: Vec<_> = views.iter().map(|view| (view.id, view.match_index, view.state)).collect();
+    let probing = ReplicationState::Probing;
+    assert_eq!(seen, [(node(2), Index::ZERO, probing), (node(3), Index::ZERO, probing)]);
+}
