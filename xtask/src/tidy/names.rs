@@ -24,7 +24,7 @@ const OBSOLETE: &[(&str, &str, &str)] = &[
     ("", "departure departed retire retired", "removed"),
     ("", "take_up_members", "add_peers"),
     ("", "=matched", "match_index"),
-    ("crates/raft/src/invariants", "=Snapshot", "StateBefore"),
+    ("crates/raft/src/invariants", "=Snapshot{}", "StateBefore"),
     ("", "anew set_aside", "quarantine or again"),
     ("", "beyond", "tail_scan or past"),
     ("", "shelf", "snapshot_io or directory"),
@@ -40,7 +40,7 @@ const OBSOLETE: &[(&str, &str, &str)] = &[
     ("crates/replica/", "=check.rs =checks.rs", "consistency"),
     ("", "intake", "dedup"),
     ("", "decided undecided fate", "applied or outcome"),
-    ("", "missed miss_it =Opening", "rejoin"),
+    ("", "=missed =missed.rs is_missed miss_it =Opening", "rejoin"),
     ("", "alone", "force_new_cluster or only"),
     ("", "roster", "membership_history or lru"),
     ("", "board", "shared_status"),
@@ -78,7 +78,8 @@ pub(super) fn identifiers(tree: &Tree) -> Vec<Finding> {
     findings
 }
 
-/// Checks each identifier. The definition of a function `f` is also checked as `f()`.
+/// Checks each identifier. The definition of a function `f` is also checked as `f()`, and that of a
+/// struct `S` as `S{}`.
 fn check_tokens(path: &str, tokens: TokenStream, findings: &mut Vec<Finding>) {
     let mut previous = String::new();
     for token in tokens {
@@ -89,6 +90,8 @@ fn check_tokens(path: &str, tokens: TokenStream, findings: &mut Vec<Finding>) {
                 let mut finding = check_name(path, line, &name);
                 if previous == "fn" {
                     finding = finding.or_else(|| check_name(path, line, &format!("{name}()")));
+                } else if previous == "struct" {
+                    finding = finding.or_else(|| check_name(path, line, &format!("{name}{{}}")));
                 }
                 findings.extend(finding);
                 previous = name;

@@ -188,9 +188,7 @@ impl<W: Workload> World<W> {
                 self.safety.on_vote(message.from, message.term, message.to);
                 self.on_voted(member);
             }
-            Body::Raft(Message::AppendAccepted { match_index: matched })
-                if Index::ZERO < *matched =>
-            {
+            Body::Raft(Message::AppendAccepted { match_index }) if Index::ZERO < *match_index => {
                 self.on_stored(member, message);
             }
             Body::Raft(Message::TimeoutNow) => self.on_timeout_now(member),
