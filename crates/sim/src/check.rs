@@ -8,11 +8,8 @@ use std::ops::ControlFlow;
 use std::path::PathBuf;
 use std::thread::available_parallelism;
 
-use crate::runner::batch::{Batch, SeedFailure, Summary};
-use crate::runner::shrink::shrink_workload;
-use crate::runner::{Failure, run_workload};
-use crate::schedule::Schedule;
-use crate::schedule::profile::Profile;
+use crate::runner::{Batch, Failure, SeedFailure, Summary, run_workload, shrink_workload};
+use crate::schedule::{Profile, Schedule};
 use crate::workload::Workload;
 
 /// The maximum number of runs used to shrink a schedule.

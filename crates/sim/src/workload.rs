@@ -9,9 +9,8 @@ use std::fmt::Debug;
 use bytes::Bytes;
 use quorate_replica::StateMachine;
 
-use crate::runner::marks::Mark;
-use crate::schedule::Settings;
-use crate::schedule::random::Random;
+use crate::runner::Mark;
+use crate::schedule::{Random, Settings};
 
 /// A state machine and the behaviour of its clients. See [`check`](crate::check()) for an example.
 ///

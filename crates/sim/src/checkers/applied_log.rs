@@ -10,9 +10,8 @@ use bytes::Bytes;
 use quorate_replica::Command;
 use quorate_replica::sessions::{Limits, SessionError};
 
-use crate::checkers::ensure;
-use crate::checkers::sessions::{Model, Verdict};
-use crate::runner::marks::{Mark, Marks};
+use crate::checkers::{Model, Verdict, ensure};
+use crate::runner::{Mark, Marks};
 
 /// The commands applied by any member, and their results.
 #[derive(Debug)]
@@ -117,7 +116,7 @@ impl<R: Clone + Debug + PartialEq> AppliedLog<R> {
                 known.digest
             );
         } else {
-            let verdict = self.expected_verdict(index, report);
+            let verdict = self.predict(index, report);
             self.applied[position] = Some(Applied {
                 operation: report.operation,
                 // Copy the body, because it would keep a much larger buffer alive.
@@ -131,7 +130,7 @@ impl<R: Clone + Debug + PartialEq> AppliedLog<R> {
     }
 
     /// Returns the expected verdict for the next command in the log.
-    fn expected_verdict(&mut self, index: u64, report: &ApplyReport<'_>) -> Verdict {
+    fn predict(&mut self, index: u64, report: &ApplyReport<'_>) -> Verdict {
         let evictions = self.sessions.evictions();
         let verdict = self.sessions.command(index, &report.command.body, report.operation);
         if evictions < self.sessions.evictions() {

@@ -16,20 +16,14 @@ use quorate_log::Room;
 use quorate_raft::{Index, Membership, NodeId};
 use quorate_replica::{Replica, StateMachine};
 
-use crate::checkers::membership::{has_number, is_quorum, slots};
-use crate::checkers::reference::Reference;
-use crate::checkers::sessions::Verdict;
-use crate::checkers::{Checker, ensure, real_time, violated};
-use crate::clients::sessions::limits;
-use crate::runner::marks::Mark;
-use crate::schedule::fault::{Action, Fault};
-use crate::schedule::random::Random;
-use crate::schedule::wide;
+use crate::checkers::{
+    Checker, Reference, Verdict, ensure, has_number, is_quorum, real_time, slots, violated,
+};
+use crate::clients::limits;
+use crate::runner::Mark;
+use crate::schedule::{Action, Fault, Random, wide};
 use crate::workload::{History, Operation, Outcome, Request, Workload};
-use crate::world::member::{Crash, Health};
-use crate::world::network::slot_of;
-use crate::world::time::Time;
-use crate::world::{Event, World};
+use crate::world::{Crash, Event, Health, Time, World, slot_of};
 
 /// The time within which the healed members must converge.
 const CONVERGENCE_MAX: Time = 60_000_000;

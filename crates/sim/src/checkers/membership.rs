@@ -12,12 +12,9 @@ use quorate_raft::{Event as CoreEvent, Index, Membership, NodeId, Raft, Term};
 use quorate_replica::Members;
 
 use crate::checkers::{Checker, ensure, violated};
-use crate::runner::marks::Mark;
+use crate::runner::Mark;
 use crate::workload::Workload;
-use crate::world::member::{Health, id};
-use crate::world::network::slot_of;
-use crate::world::process::RESTART;
-use crate::world::{Event, World};
+use crate::world::{Event, Health, RESTART, World, id, slot_of};
 
 /// The index and term of an entry.
 pub(crate) type Key = (Index, Term);

@@ -12,7 +12,13 @@ pub(crate) mod sessions;
 
 use std::fmt;
 
-use crate::runner::trace::named;
+use crate::runner::named;
+
+pub(crate) use applied_log::{Applied, AppliedLog, ApplyReport};
+pub(crate) use membership::{Key, MembershipChecker, has_number, is_quorum, slots};
+pub(crate) use reference::Reference;
+pub(crate) use safety::{Durable, SafetyChecker};
+pub(crate) use sessions::{Model, Verdict};
 
 named! {
     /// A property that is checked in every run.

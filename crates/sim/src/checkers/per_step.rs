@@ -8,12 +8,10 @@ use quorate_raft::{
 use quorate_replica::Note;
 
 use crate::checkers::{Checker, ensure, violated};
-use crate::runner::marks::Mark;
-use crate::schedule::fault::{Action, Fault};
-use crate::schedule::{Rates, Schedule};
+use crate::runner::Mark;
+use crate::schedule::{Action, Fault, Rates, Schedule};
 use crate::workload::Workload;
-use crate::world::member::{Health, setup};
-use crate::world::{Event, INSPECT_INTERVAL, World};
+use crate::world::{Event, Health, INSPECT_INTERVAL, World, setup};
 
 /// The lag, in entries, above which a member is considered far behind.
 const FAR_BEHIND: u64 = 300;

@@ -12,13 +12,11 @@ use quorate_raft::Index;
 use quorate_replica::sessions::{Limits, SessionError, Sessions};
 use quorate_replica::{Command, StateMachine, Wants, WriteOut};
 
-use crate::checkers::applied_log::Applied;
-use crate::checkers::sessions::Verdict;
-use crate::checkers::{Checker, ensure, violated};
-use crate::clients::sessions::Token;
-use crate::schedule::random::Random;
+use crate::checkers::{Applied, Checker, Verdict, ensure, violated};
+use crate::clients::Token;
+use crate::schedule::Random;
 use crate::workload::{Operation, Outcome, Reply, Request, Response, Workload};
-use crate::world::state_machine::{Tested, split_command};
+use crate::world::{Tested, split_command};
 
 /// The maximum number of commands in a batch.
 const BATCH_MAX: u64 = 64;

@@ -8,10 +8,9 @@ use std::collections::BTreeMap;
 use quorate_raft::{EntryId, HardState, Index, Membership, NodeId, Raft, RoleName, Term};
 use quorate_replica::Members;
 
-use crate::checkers::ensure;
-use crate::checkers::membership::{Key, MembershipChecker, is_quorum};
-use crate::runner::marks::{Mark, Marks};
-use crate::world::network::slot_of;
+use crate::checkers::{Key, MembershipChecker, ensure, is_quorum};
+use crate::runner::{Mark, Marks};
+use crate::world::slot_of;
 
 /// The state that must survive a member's crash.
 #[derive(Clone, Copy, Debug, Default)]

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use quorate_raft::Index;
 use quorate_replica::sessions::{Limits, SavedReply, SessionError};
 
-use crate::clients::sessions::Token;
+use crate::clients::Token;
 
 /// The expected result of a command.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -98,7 +98,7 @@ impl Model {
         if head.sequence == 0 {
             return self.keys.command(&self.limits, head.client, operation);
         }
-        match self.expected_verdict(index, &head, operation) {
+        match self.predict(index, &head, operation) {
             Ok(Verdict::Applied) => {
                 self.keep(&head, operation);
                 Verdict::Applied
@@ -108,7 +108,7 @@ impl Model {
         }
     }
 
-    fn expected_verdict(
+    fn predict(
         &mut self,
         index: u64,
         head: &Head,

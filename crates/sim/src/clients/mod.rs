@@ -13,12 +13,14 @@ use std::fmt;
 use quorate_raft::{Index, Term};
 use quorate_replica::sessions::{Head, SessionError};
 
-use crate::clients::requests::RedundantRetry;
-use crate::clients::sessions::{ClientSessions, Ticket};
-use crate::schedule::Settings;
-use crate::schedule::random::Random;
+use crate::schedule::{Random, Settings};
 use crate::workload::{Operation, Outcome, Reply, Request, Response, Turn, Workload};
-use crate::world::time::Time;
+use crate::world::Time;
+
+pub(crate) use requests::RedundantRetry;
+pub(crate) use sessions::{
+    BYTES_ENOUGH, ClientSessions, SESSIONS_ENOUGH, TOKEN_BYTES_END, Ticket, Token, limits,
+};
 
 /// All clients and their history. The methods for retries are in `requests.rs`.
 pub(crate) struct Clients<W: Workload> {

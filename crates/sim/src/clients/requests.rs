@@ -6,11 +6,9 @@ use quorate_replica::sessions::SessionError;
 
 use crate::checkers::ensure;
 use crate::clients::{Answer, AnswerStatus, Clients};
-use crate::runner::marks::Mark;
+use crate::runner::Mark;
 use crate::workload::{Outcome, Request, Response, Workload};
-use crate::world::state_machine::encode_command;
-use crate::world::time::Time;
-use crate::world::{Event, World};
+use crate::world::{Event, Time, World, encode_command};
 
 /// The maximum time between an answer and a redundant retry.
 const LATE_MAX: Time = 20_000_000;

@@ -11,8 +11,7 @@ use std::collections::BTreeSet;
 use quorate_raft::Index;
 use quorate_replica::sessions::{ClientId, Head, Limits, SavedReply};
 
-use crate::schedule::Settings;
-use crate::schedule::random::Random;
+use crate::schedule::{Random, Settings};
 
 /// A session limit that no run reaches.
 pub(crate) const SESSIONS_ENOUGH: u64 = 10_000;

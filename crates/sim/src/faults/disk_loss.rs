@@ -12,14 +12,11 @@ use std::collections::BTreeSet;
 use quorate_raft::{Index, Membership, NodeId, Term};
 use quorate_replica::Replica;
 
-use crate::checkers::membership::{has_number, is_quorum};
-use crate::runner::marks::Mark;
+use crate::checkers::{has_number, is_quorum};
+use crate::runner::Mark;
 use crate::schedule::Settings;
 use crate::workload::Workload;
-use crate::world::member::{Crash, Health};
-use crate::world::network::slot_of;
-use crate::world::time::Time;
-use crate::world::{Event, World};
+use crate::world::{Crash, Event, Health, Time, World, slot_of};
 
 /// The state that bounds disk losses before the cluster is founded.
 #[derive(Debug, Default)]

@@ -14,16 +14,11 @@ use quorate_raft::{ChangeError, EntryId, Index, Membership, NodeId, Standing, Ta
 use quorate_replica::{ChangeOutcome, ChangeRefused, Members};
 use serde::{Deserialize, Serialize};
 
-use crate::checkers::membership::has_number;
-use crate::checkers::{Checker, ensure, violated};
-use crate::runner::marks::Mark;
-use crate::schedule::fault::Action;
-use crate::schedule::random::Random;
+use crate::checkers::{Checker, ensure, has_number, violated};
+use crate::runner::Mark;
+use crate::schedule::{Action, Random};
 use crate::workload::Workload;
-use crate::world::member::{Crash, Health, id};
-use crate::world::network::slot_of;
-use crate::world::time::Time;
-use crate::world::{Event, World};
+use crate::world::{Crash, Event, Health, Time, World, id, slot_of};
 
 /// The maximum number of voters that the operator requests.
 const VOTERS_MAX: usize = 7;
@@ -349,14 +344,16 @@ struct ChangeRequest<'a> {
     member: usize,
     target: &'a Target,
     plan: &'a Plan,
-    change: ChangeKind,
+    kind: ChangeKind,
 }
 
 impl<W: Workload> World<W> {
     /// Requests or retries the change of a fault.
     pub(crate) fn run_operator(&mut self, number: usize) {
         let fault = &self.schedule.faults[number];
-        let Action::Change { change, of_any, lasting, down, salt } = fault.action else { return };
+        let Action::Change { change: kind, of_any, lasting, down, salt } = fault.action else {
+            return;
+        };
         let until = fault.at + lasting;
         self.check_outcomes();
         let mut random = Random::new(u64::from(salt), 12);
@@ -369,8 +366,7 @@ impl<W: Workload> World<W> {
             self.members[*member].is_up() && self.members[*member].paused_until <= self.now
         };
         let recipient = recipient.filter(is_awake);
-        let is_done =
-            recipient.is_some_and(|member| self.request_change(member, change, down, &mut random));
+        let is_done = recipient.is_some_and(|member| self.attempt(member, kind, down, &mut random));
         let pause = self.schedule.settings.election_timeout / 4;
         let again = self.now + random.between(pause / 4, pause * 2);
         if !is_done && again < until {
@@ -379,39 +375,33 @@ impl<W: Workload> World<W> {
     }
 
     /// Sends a change request to a member. Returns true if no further request is needed.
-    fn request_change(
+    fn attempt(
         &mut self,
         member: usize,
-        change: ChangeKind,
+        kind: ChangeKind,
         down: Time,
         random: &mut Random,
     ) -> bool {
-        let Some(plan) = self.plan(member, change, random) else { return true };
+        let Some(plan) = self.plan(member, kind, random) else { return true };
         self.start_new_members(member, &plan, random);
         let (voters, learners) = (plan.voters.clone(), plan.learners.clone());
         let expected = (random.below(3) == 0).then(|| self.expected_index(random)).flatten();
         let target = Target { voters, learners, expected };
-        let request = ChangeRequest { member, target: &target, plan: &plan, change };
+        let request = ChangeRequest { member, target: &target, plan: &plan, kind };
         let is_accepted = self.submit(&request);
         if is_accepted && random.below(2) == 0 {
             self.submit_second(&request);
         }
         if is_accepted && down > 0 {
-            self.crash_after_change(member, change, down, random);
+            self.plan_crash(member, kind, down, random);
         }
         self.process_effects(member);
-        change.is_forbidden() || is_accepted && !plan.is_first_step
+        kind.is_forbidden() || is_accepted && !plan.is_first_step
     }
 
     /// Schedules a crash of the member that accepted a change, or of its successor.
-    fn crash_after_change(
-        &mut self,
-        member: usize,
-        change: ChangeKind,
-        down: Time,
-        random: &mut Random,
-    ) {
-        if change == ChangeKind::RemoveLeader && random.below(2) == 0 {
+    fn plan_crash(&mut self, member: usize, kind: ChangeKind, down: Time, random: &mut Random) {
+        if kind == ChangeKind::RemoveLeader && random.below(2) == 0 {
             self.operator.successor_down = Some(down);
             return;
         }
@@ -435,7 +425,7 @@ impl<W: Workload> World<W> {
     }
 
     /// Plans a change based on the membership known to `member`.
-    fn plan(&self, member: usize, change: ChangeKind, random: &mut Random) -> Option<Plan> {
+    fn plan(&self, member: usize, kind: ChangeKind, random: &mut Random) -> Option<Plan> {
         let members = self.members[member].replica.as_ref()?.members();
         let is_new = |id: &NodeId| {
             let mut removed = members.removed.iter();
@@ -454,7 +444,7 @@ impl<W: Workload> World<W> {
         let unreliable = all().filter(|id| !self.keeps_disk(*id)).collect();
         let leader = self.leader().map(|leader| self.members[leader].id);
         let known = ClusterView { leader, spares: &spares, lost: &lost, unreliable: &unreliable };
-        change.plan(members, known, random)
+        kind.plan(members, known, random)
     }
 
     /// Starts new members after a random delay. Their initial membership may include them or not.
@@ -519,7 +509,7 @@ impl<W: Workload> World<W> {
         let mark = match rejected {
             ChangeRefused::WasRemoved { member } => {
                 ensure!(
-                    request.change == ChangeKind::Former,
+                    request.kind == ChangeKind::Former,
                     Membership,
                     "member {member} was never removed, but member {} rejected it as removed",
                     request.member + 1
@@ -535,7 +525,7 @@ impl<W: Workload> World<W> {
                 ChangeError::Lagging { .. } => Mark::PromotedLagging,
                 ChangeError::Silent { .. } => Mark::PromotedSilent,
                 ChangeError::QuorumUnreachable => Mark::ChangeUnreachable,
-                ChangeError::NotALearner { .. } if request.change == ChangeKind::NonMember => {
+                ChangeError::NotALearner { .. } if request.kind == ChangeKind::NonMember => {
                     Mark::ChangeOfNonMember
                 }
                 ChangeError::NotLeader { .. } => return,
@@ -613,11 +603,11 @@ impl<W: Workload> World<W> {
 
 /// Checks that an accepted change matches its request.
 fn check_accepted(request: &ChangeRequest<'_>, index: Index, before: &Members, after: &Members) {
-    let ChangeRequest { member, target, plan, change } = request;
+    let ChangeRequest { member, target, plan, kind } = request;
     ensure!(
-        !change.is_forbidden(),
+        !kind.is_forbidden(),
         Membership,
-        "member {} accepted the forbidden change {target:?} ({change:?}) to the members {before:?}",
+        "member {} accepted the forbidden change {target:?} ({kind:?}) to the members {before:?}",
         member + 1
     );
     ensure!(
@@ -659,7 +649,7 @@ mod tests {
             let mut random = Random::new(seed, 1);
             let mut members = founders(5);
             for _ in 0..20 {
-                let change = ChangeKind::draw(&mut random);
+                let kind = ChangeKind::draw(&mut random);
                 let spares: Vec<NodeId> = spares
                     .into_iter()
                     .filter(|id| !members.membership.is_member(*id))
@@ -671,15 +661,15 @@ mod tests {
                     lost: &[id(0)],
                     unreliable: &unreliable,
                 };
-                let Some(plan) = change.plan(&members, known, &mut random) else { continue };
+                let Some(plan) = kind.plan(&members, known, &mut random) else { continue };
                 plans += 1;
                 let of_them = plan.voters.intersection(&unreliable).count();
-                assert!(2 * of_them < plan.voters.len(), "{change:?} {plan:?}");
-                assert!(plan.voters.is_disjoint(&plan.learners), "{change:?} {plan:?}");
+                assert!(2 * of_them < plan.voters.len(), "{kind:?} {plan:?}");
+                assert!(plan.voters.is_disjoint(&plan.learners), "{kind:?} {plan:?}");
                 let is_requested =
                     |id: &NodeId| plan.voters.contains(id) || plan.learners.contains(id);
-                assert!(plan.contexts.keys().all(is_requested), "{change:?} {plan:?}");
-                if !change.is_forbidden() {
+                assert!(plan.contexts.keys().all(is_requested), "{kind:?} {plan:?}");
+                if !kind.is_forbidden() {
                     members.membership.incoming = plan.voters;
                     members.membership.learners = plan.learners;
                 }

@@ -9,14 +9,14 @@ use quorate_raft::{EntryId, Index, Message, NodeId, Term};
 use quorate_replica::{Append, Body, PeerMessage};
 
 use crate::checkers::ensure;
-use crate::runner::marks::Mark;
-use crate::schedule::fault::{Action, Fault};
-use crate::schedule::random::{Random, mix};
+use crate::runner::Mark;
+use crate::schedule::{Action, Fault, Random, mix};
 use crate::workload::Workload;
-use crate::world::member::{Crash, Health};
-use crate::world::network::slot_of;
-use crate::world::time::{NORMAL_RATE, Time};
-use crate::world::{Event, World};
+use crate::world::{Crash, Event, Health, NORMAL_RATE, Time, World, slot_of};
+
+pub(crate) use disk_loss::Losses;
+pub(crate) use membership::{ChangeKind, Operator, founders};
+pub(crate) use triggered::Triggers;
 
 /// One day. Drift cannot explain a larger clock jump.
 const DAY: u64 = 24 * 3600 * 1_000_000;

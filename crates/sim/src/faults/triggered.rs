@@ -6,14 +6,10 @@
 
 use quorate_log::{Log, MemDisk, snapshots};
 
-use crate::runner::marks::Mark;
-use crate::schedule::Settings;
-use crate::schedule::fault::Action;
-use crate::schedule::random::Random;
+use crate::runner::Mark;
+use crate::schedule::{Action, Random, Settings};
 use crate::workload::Workload;
-use crate::world::World;
-use crate::world::member::{Crash, Health, setup};
-use crate::world::time::{NORMAL_RATE, Time};
+use crate::world::{Crash, Health, NORMAL_RATE, Time, World, setup};
 
 /// The active triggered faults, identified by their numbers in the schedule.
 #[derive(Debug, Default)]

@@ -10,14 +10,11 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
 use std::thread;
 
-use crate::runner::marks::Marks;
-use crate::runner::{Failure, Outcome, run_workload};
-use crate::schedule::Schedule;
-use crate::schedule::profile::Profile;
-use crate::schedule::random::mix;
+use crate::runner::{Failure, Marks, Outcome, run_workload};
+use crate::schedule::{Profile, Schedule, mix};
 use crate::workload::Workload;
 use crate::workloads::server::ServerWorkload;
-use crate::world::time::Time;
+use crate::world::Time;
 
 /// The number of events between the hashes used to compare two runs.
 const COMPARED_EVERY: u64 = 256;

@@ -12,12 +12,15 @@ use std::panic::{AssertUnwindSafe, PanicHookInfo, catch_unwind};
 use std::sync::Once;
 
 use crate::checkers::{Checker, Violation};
-use crate::runner::marks::Marks;
 use crate::schedule::{Recording, Schedule};
 use crate::workload::Workload;
 use crate::workloads::server::ServerWorkload;
-use crate::world::World;
-use crate::world::time::Time;
+use crate::world::{Time, World};
+
+pub(crate) use batch::{Batch, SeedFailure, Summary};
+pub(crate) use marks::{Mark, Marks};
+pub(crate) use shrink::shrink_workload;
+pub(crate) use trace::{EventSummary, MemberSummary, Trace, named};
 
 /// The outcome of a run.
 #[derive(Debug)]

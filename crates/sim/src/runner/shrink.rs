@@ -11,14 +11,12 @@
 use std::collections::BTreeSet;
 
 use crate::checkers::Checker;
-use crate::clients::sessions::{BYTES_ENOUGH, SESSIONS_ENOUGH};
+use crate::clients::{BYTES_ENOUGH, SESSIONS_ENOUGH};
 use crate::runner::{Failure, record_workload, run_workload};
-use crate::schedule::fault::{Action, Fault};
-use crate::schedule::random::mix;
-use crate::schedule::{Rates, Schedule, Settings};
+use crate::schedule::{Action, Fault, Rates, Schedule, Settings, mix};
 use crate::workload::Workload;
 use crate::workloads::server::ServerWorkload;
-use crate::world::time::Time;
+use crate::world::Time;
 
 /// The progress of shrinking.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

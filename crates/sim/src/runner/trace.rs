@@ -13,11 +13,9 @@ use quorate_log::MemDisk;
 use quorate_raft::{Index, Membership, NodeId, RoleName};
 use quorate_replica::{Body, PeerMessage, Replica, StateMachine};
 
-use crate::schedule::random::mix;
+use crate::schedule::mix;
 use crate::workload::Workload;
-use crate::world::state_machine::{Machine, Tested};
-use crate::world::time::Time;
-use crate::world::{Event, World};
+use crate::world::{Event, Machine, Tested, Time, World};
 
 /// The trace of a run.
 pub(crate) struct Trace {

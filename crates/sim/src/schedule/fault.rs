@@ -5,9 +5,9 @@ use std::str::FromStr;
 
 use serde::{Deserialize, Serialize};
 
-use crate::faults::membership::ChangeKind;
-use crate::runner::trace::named;
-use crate::world::time::Time;
+use crate::faults::ChangeKind;
+use crate::runner::named;
+use crate::world::Time;
 
 /// The upper limit for the numbers in a fault: ten years in microseconds.
 const NUMBER_MAX: u64 = 10 * 365 * 24 * 3600 * 1_000_000;

@@ -7,16 +7,14 @@
 //! Any disk may be lost or damaged at any time. The world skips the losses that the cluster could
 //! not survive (see `faults/disk_loss.rs`).
 
-use crate::clients::sessions::{BYTES_ENOUGH, SESSIONS_ENOUGH, TOKEN_BYTES_END};
-use crate::faults::membership::ChangeKind;
-use crate::schedule::fault::{Action, Fault, Kind};
-use crate::schedule::leases::{Clocks, draw_lease};
-use crate::schedule::profile::Profile;
-use crate::schedule::random::{MILLION, Random};
-use crate::schedule::{MEMBERS_MAX, Rates, Schedule, Settings, VERSION, wide};
-use crate::world::time::{NORMAL_RATE, Time};
+use crate::clients::{BYTES_ENOUGH, SESSIONS_ENOUGH, TOKEN_BYTES_END};
+use crate::faults::ChangeKind;
+use crate::schedule::{
+    Action, Clocks, Fault, Kind, MEMBERS_MAX, MILLION, Profile, Random, Rates, Schedule, Settings,
+    VERSION, draw_lease, wide,
+};
+use crate::world::{NORMAL_RATE, SECOND, Time};
 
-const SECOND: Time = 1_000_000;
 const MILLISECOND: Time = 1000;
 const HOUR: Time = 3600 * SECOND;
 

@@ -5,11 +5,8 @@
 //! bound but never exceed it, so no read may be stale. The profile `lease-drift` exceeds the bound
 //! to show that it is needed.
 
-use crate::schedule::Settings;
-use crate::schedule::fault::Kind;
-use crate::schedule::profile::Profile;
-use crate::schedule::random::Random;
-use crate::world::time::NORMAL_RATE;
+use crate::schedule::{Kind, Profile, Random, Settings};
+use crate::world::NORMAL_RATE;
 
 const YEAR: u64 = 365 * 24 * 3600 * 1_000_000;
 

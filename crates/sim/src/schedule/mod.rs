@@ -12,11 +12,12 @@ pub(crate) mod random;
 
 use serde::{Deserialize, Serialize};
 
-use crate::schedule::fault::Fault;
-use crate::schedule::profile::Profile;
-use crate::schedule::random::MILLION;
-use crate::world::member::{id, setup};
-use crate::world::time::{NORMAL_RATE, Time};
+use crate::world::{NORMAL_RATE, Time, id, setup};
+
+pub(crate) use fault::{Action, Fault, Kind};
+pub(crate) use leases::{Clocks, draw_lease};
+pub(crate) use profile::Profile;
+pub(crate) use random::{MILLION, Random, mix};
 
 /// The version of the format. Increase it if an old file would produce a different run.
 pub(crate) const VERSION: u32 = 6;

@@ -2,12 +2,8 @@
 
 use std::str::FromStr;
 
-use crate::schedule::fault::Kind;
-use crate::schedule::leases;
-use crate::schedule::random::Random;
-use crate::world::time::Time;
-
-const SECOND: Time = 1_000_000;
+use crate::schedule::{Kind, Random, leases};
+use crate::world::{SECOND, Time};
 
 /// A family of schedules.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

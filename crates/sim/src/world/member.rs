@@ -7,12 +7,10 @@ use quorate_log::{Identity, MemDisk, Options, SyncJob};
 use quorate_raft::{Config, LeaseConfig, NodeId, ReadTicket, Term};
 use quorate_replica::{CheckPolicy, Members, Replica, Setup, SnapshotJob, SnapshotPolicy};
 
-use crate::checkers::safety::Durable;
-use crate::faults::membership::founders;
-use crate::schedule::Settings;
-use crate::schedule::random::mix;
-use crate::world::state_machine::{Machine, Tested};
-use crate::world::time::{Clock, Time};
+use crate::checkers::Durable;
+use crate::faults::founders;
+use crate::schedule::{Settings, mix};
+use crate::world::{Clock, Machine, Tested, Time};
 
 /// An upper bound on the ids of data directories.
 const DIRECTORY_MAX: u64 = 1 << 20;

@@ -21,22 +21,20 @@ use std::rc::Rc;
 use quorate_raft::{Message, NodeId};
 use quorate_replica::{Body, PeerMessage};
 
-use crate::checkers::applied_log::AppliedLog;
-use crate::checkers::safety::SafetyChecker;
-use crate::checkers::{Checker, ensure, violated};
-use crate::clients::Clients;
-use crate::clients::sessions::limits;
-use crate::faults::disk_loss::Losses;
-use crate::faults::membership::{Operator, founders};
-use crate::faults::triggered::Triggers;
-use crate::runner::marks::{Mark, Marks};
-use crate::runner::trace::{EventSummary, MemberSummary, Trace};
-use crate::schedule::Schedule;
-use crate::schedule::random::Random;
+use crate::checkers::{AppliedLog, Checker, SafetyChecker, ensure, violated};
+use crate::clients::{Clients, limits};
+use crate::faults::{Losses, Operator, Triggers, founders};
+use crate::runner::{EventSummary, Mark, Marks, MemberSummary, Trace};
+use crate::schedule::{Random, Schedule};
 use crate::workload::{Reply, Workload};
-use crate::world::member::Member;
-use crate::world::network::{Delivery, Network, slot_of};
-use crate::world::time::{Queue, Time};
+
+pub(crate) use member::{Crash, Health, Job, Member, PendingSnapshotJob, id, setup};
+pub(crate) use network::{Delivery, Network, SendResult, slot_of};
+pub(crate) use process::{RESTART, RETRY};
+pub(crate) use state_machine::{
+    CommandResponse, Machine, ReplySource, Tested, encode_command, split_command,
+};
+pub(crate) use time::{Clock, NORMAL_RATE, Queue, SECOND, Time};
 
 /// The number of events at a single instant that indicates a livelock.
 const MOMENT_EVENTS_MAX: u64 = 200_000;

@@ -10,17 +10,13 @@
 use quorate_raft::{Message, NodeId};
 use quorate_replica::{Body, ConnectionClass, PeerMessage};
 
-use crate::runner::marks::{Mark, Marks};
-use crate::schedule::random::Random;
-use crate::schedule::{Rates, Settings};
+use crate::runner::{Mark, Marks};
+use crate::schedule::{Random, Rates, Settings};
 use crate::workload::Workload;
-use crate::world::time::Time;
-use crate::world::{Event, World};
+use crate::world::{Event, SECOND, Time, World};
 
 /// The number of old messages kept for replay.
 const REMEMBERED: usize = 128;
-
-const SECOND: Time = 1_000_000;
 
 /// The factor by which a delayed message is slower.
 const DELAY_FACTOR: u64 = 40;

@@ -8,17 +8,13 @@ use quorate_log::{Choices, OpenError, identity};
 use quorate_raft::Index;
 use quorate_replica::{Members, Note, Replica};
 
-use crate::checkers::ensure;
-use crate::checkers::safety::{Durable, SafetyChecker};
-use crate::clients::sessions::limits;
+use crate::checkers::{Durable, SafetyChecker, ensure};
+use crate::clients::limits;
 use crate::faults::fail;
-use crate::runner::marks::Mark;
-use crate::schedule::random::{Random, mix};
+use crate::runner::Mark;
+use crate::schedule::{Random, mix};
 use crate::workload::Workload;
-use crate::world::member::{Crash, Health, Job, setup};
-use crate::world::state_machine::Machine;
-use crate::world::time::Time;
-use crate::world::{Event, World};
+use crate::world::{Crash, Event, Health, Job, Machine, Time, World, setup};
 
 /// The delay before retrying a write to a full disk, or a failed start.
 pub(crate) const RETRY: Time = 200_000;

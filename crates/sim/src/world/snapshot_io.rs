@@ -6,10 +6,9 @@ use quorate_raft::{EntryId, Index};
 use quorate_replica::{Note, SnapshotDone, SnapshotJob};
 
 use crate::checkers::{Checker, ensure, violated};
-use crate::runner::marks::Mark;
+use crate::runner::Mark;
 use crate::workload::Workload;
-use crate::world::member::{Health, PendingSnapshotJob, setup};
-use crate::world::{Event, World};
+use crate::world::{Event, Health, PendingSnapshotJob, World, setup};
 
 /// The maximum time to write a snapshot, in multiples of one log write.
 const WRITE_FACTOR: u64 = 20;

@@ -14,9 +14,8 @@ use bytes::{BufMut, Bytes, BytesMut};
 use quorate_replica::sessions::{Head, Limits, SessionError, Sessions, plain};
 use quorate_replica::{Command, StateMachine, Wants, WriteOut};
 
-use crate::checkers::applied_log::{AppliedLog, ApplyReport};
-use crate::checkers::ensure;
-use crate::clients::sessions::Token;
+use crate::checkers::{AppliedLog, ApplyReport, ensure};
+use crate::clients::Token;
 
 /// The size of an encoded operation number.
 const NUMBER_BYTES: usize = 8;

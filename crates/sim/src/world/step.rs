@@ -8,16 +8,13 @@ use quorate_raft::{Index, Message, Verdict};
 use quorate_replica::{Body, Effects, PeerMessage};
 use quorate_wire::Route;
 
-use crate::checkers::safety::Durable;
-use crate::checkers::{Checker, ensure, violated};
+use crate::checkers::{Checker, Durable, ensure, violated};
 use crate::clients::Answer;
-use crate::runner::marks::Mark;
+use crate::runner::Mark;
 use crate::workload::{Response, Workload};
-use crate::world::member::{Health, Job};
-use crate::world::network::{SendResult, slot_of};
-use crate::world::process::{RESTART, RETRY};
-use crate::world::state_machine::{CommandResponse, ReplySource};
-use crate::world::{Event, World};
+use crate::world::{
+    CommandResponse, Event, Health, Job, RESTART, RETRY, ReplySource, SendResult, World, slot_of,
+};
 
 impl<W: Workload> World<W> {
     /// Advances a pending crash by one step. Returns true if the member crashes now.

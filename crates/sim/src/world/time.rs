@@ -12,6 +12,8 @@ use quorate_raft::Instant;
 /// Simulated time in microseconds since the run began.
 pub(crate) type Time = u64;
 
+pub(crate) const SECOND: Time = 1_000_000;
+
 /// A queue of events, ordered by time and then by insertion.
 #[derive(Debug)]
 pub(crate) struct Queue<E> {

@@ -60,10 +60,8 @@ impl Difference<'_> {
         let equal = seen.iter().zip(expected).take_while(|(seen, expected)| seen == expected);
         let equal = equal.count();
         match (seen.get(equal), expected.get(equal)) {
-            (Some(seen), Some(expected)) if seen.key > expected.key => {
-                self.describe_missing(expected.key)
-            }
-            (None, Some(expected)) => self.describe_missing(expected.key),
+            (Some(seen), Some(expected)) if seen.key > expected.key => self.missing(expected.key),
+            (None, Some(expected)) => self.missing(expected.key),
             (Some(seen), _) if self.pair(seen.key) == Some(seen) => {
                 format!("it saw {seen}, which was not requested")
             }
@@ -72,7 +70,7 @@ impl Difference<'_> {
         }
     }
 
-    fn describe_missing(&self, key: Key) -> String {
+    fn missing(&self, key: Key) -> String {
         format!("it missed key {key}, but {}", self.state(key))
     }
 

@@ -17,7 +17,7 @@ use super::topics::{Answer, Query};
 
 /// An operation on topics.
 #[derive(Clone, Debug)]
-pub(super) struct TopicOperation {
+pub(super) struct Call {
     pub(super) invoked: u64,
     /// The time of the response, if one arrived.
     pub(super) returned: Option<u64>,
@@ -35,26 +35,20 @@ pub(super) enum Exchange {
 }
 
 /// Checks a history. An error describes the violation in one line.
-pub(super) fn check(operations: &[TopicOperation]) -> Result<(), String> {
-    Ledger::default().check(operations)?;
-    let mut order: Vec<_> = operations
-        .iter()
-        .filter_map(|operation| Some((operation.position()?, operation)))
-        .collect();
+pub(super) fn check(calls: &[Call]) -> Result<(), String> {
+    Ledger::default().check(calls)?;
+    let mut order: Vec<_> =
+        calls.iter().filter_map(|call| Some((call.position()?, call))).collect();
     order.sort_by_key(|(position, _)| *position);
     let mut model = Model::default();
-    for (_, operation) in order {
-        model.compare(operation)?;
+    for (_, call) in order {
+        model.compare(call)?;
     }
-    let never = operations
-        .iter()
-        .find(|operation| operation.returned.is_some() && operation.index.is_none());
-    never.map_or(Ok(()), |operation| {
-        Err(format!("{:?} was answered but never applied", operation.exchange))
-    })
+    let never = calls.iter().find(|call| call.returned.is_some() && call.index.is_none());
+    never.map_or(Ok(()), |call| Err(format!("{:?} was answered but never applied", call.exchange)))
 }
 
-impl TopicOperation {
+impl Call {
     /// Returns the operation's position in log order.
     fn position(&self) -> Option<(u64, bool)> {
         let is_query = matches!(self.exchange, Exchange::Query(..));
@@ -71,38 +65,33 @@ struct Ledger {
 }
 
 impl Ledger {
-    fn check(&mut self, operations: &[TopicOperation]) -> Result<(), String> {
-        for operation in operations {
-            if let Exchange::Command(Command::Append(append), _) = &operation.exchange {
+    fn check(&mut self, calls: &[Call]) -> Result<(), String> {
+        for call in calls {
+            if let Exchange::Command(Command::Append(append), _) = &call.exchange {
                 for message in &append.messages {
-                    self.appended.insert(message.clone(), operation.invoked);
+                    self.appended.insert(message.clone(), call.invoked);
                 }
             }
         }
-        for (number, operation) in operations.iter().enumerate() {
+        for (number, call) in calls.iter().enumerate() {
             let Exchange::Command(_, Some(Reply::Take(Ok(taken)) | Reply::TakeWait(Ok(taken)))) =
-                &operation.exchange
+                &call.exchange
             else {
                 continue;
             };
             for message in &taken.messages {
-                self.deliver(number, operation, message)?;
+                self.deliver(number, call, message)?;
             }
         }
         Ok(())
     }
 
-    fn deliver(
-        &mut self,
-        number: usize,
-        operation: &TopicOperation,
-        message: &Message,
-    ) -> Result<(), String> {
+    fn deliver(&mut self, number: usize, call: &Call, message: &Message) -> Result<(), String> {
         let label = describe(message);
         let Some(appended) = self.appended.get(&message.body) else {
             return Err(format!("{label} was taken but never appended"));
         };
-        if operation.returned.is_some_and(|returned| returned < *appended) {
+        if call.returned.is_some_and(|returned| returned < *appended) {
             return Err(format!("{label} was taken before it was appended"));
         }
         match self.delivered.insert(message.body.clone(), number) {
@@ -130,15 +119,15 @@ struct Model {
 }
 
 impl Model {
-    fn compare(&mut self, operation: &TopicOperation) -> Result<(), String> {
-        match &operation.exchange {
+    fn compare(&mut self, call: &Call) -> Result<(), String> {
+        match &call.exchange {
             Exchange::Command(command, reply) => {
                 let expected = self.apply(command);
                 match reply {
                     Some(reply) if *reply != expected => Err(format!(
                         "{command:?} at {:?} was answered {reply:?}; the model expects \
                          {expected:?}",
-                        operation.index
+                        call.index
                     )),
                     Some(_) | None => Ok(()),
                 }
@@ -149,7 +138,7 @@ impl Model {
                     Some(answer) if *answer != expected => Err(format!(
                         "{query:?} after {:?} was answered {answer:?}; the model expects \
                          {expected:?}",
-                        operation.index
+                        call.index
                     )),
                     Some(_) | None => Ok(()),
                 }
@@ -237,23 +226,23 @@ mod tests {
     use super::*;
 
     /// Returns a command that is applied at index `at` and overlaps no other.
-    fn done(at: u64, command: Command, reply: Reply) -> TopicOperation {
+    fn done(at: u64, command: Command, reply: Reply) -> Call {
         let exchange = Exchange::Command(command, Some(reply));
-        TopicOperation { invoked: at * 10, returned: Some(at * 10 + 5), index: Some(at), exchange }
+        Call { invoked: at * 10, returned: Some(at * 10 + 5), index: Some(at), exchange }
     }
 
-    fn create(at: u64) -> TopicOperation {
+    fn create(at: u64) -> Call {
         let command = Command::CreateTopic(CreateTopicRequest { topic: "t".into() });
         done(at, command, Reply::CreateTopic(Ok(CreateTopicResponse { created: 1 })))
     }
 
-    fn append(at: u64, first_id: u64, messages: &[&'static str]) -> TopicOperation {
+    fn append(at: u64, first_id: u64, messages: &[&'static str]) -> Call {
         let messages = messages.iter().map(|message| (*message).into()).collect();
         let command = Command::Append(AppendRequest { topic: "t".into(), messages });
         done(at, command, Reply::Append(Ok(AppendResponse { first_id })))
     }
 
-    fn take(at: u64, max: u32, messages: &[(u64, &'static str)]) -> TopicOperation {
+    fn take(at: u64, max: u32, messages: &[(u64, &'static str)]) -> Call {
         let message = |(id, body): &(u64, &'static str)| Message { id: *id, body: (*body).into() };
         let messages = messages.iter().map(message).collect();
         let command = Command::Take(TakeRequest { topic: "t".into(), max });
@@ -261,8 +250,8 @@ mod tests {
     }
 
     #[track_caller]
-    fn is_wrong(operations: &[TopicOperation], part: &str) {
-        let error = check(operations).expect_err("it is wrong");
+    fn is_wrong(calls: &[Call], part: &str) {
+        let error = check(calls).expect_err("it is wrong");
         assert!(error.contains(part), "{error}");
     }
 
@@ -272,7 +261,7 @@ mod tests {
         unknown.returned = None;
         unknown.exchange =
             Exchange::Command(Command::Take(TakeRequest { topic: "t".into(), max: 1 }), None);
-        let operations = [
+        let calls = [
             create(1),
             append(2, 1, &["a", "b", "c"]),
             take(3, 1, &[(1, "a")]),
@@ -280,16 +269,16 @@ mod tests {
             take(5, 9, &[(3, "c")]),
             take(6, 1, &[]),
         ];
-        assert_eq!(check(&operations), Ok(()));
+        assert_eq!(check(&calls), Ok(()));
     }
 
     #[test]
     fn a_message_that_is_taken_twice_is_seen_without_the_log() {
-        let mut operations =
+        let mut calls =
             [create(1), append(2, 1, &["a"]), take(3, 1, &[(1, "a")]), take(4, 1, &[(1, "a")])];
-        is_wrong(&operations, "taken twice, by 2 and 3");
-        operations[3].index = None;
-        is_wrong(&operations, "taken twice, by 2 and 3");
+        is_wrong(&calls, "taken twice, by 2 and 3");
+        calls[3].index = None;
+        is_wrong(&calls, "taken twice, by 2 and 3");
     }
 
     #[test]
@@ -302,14 +291,14 @@ mod tests {
     #[test]
     fn lost_and_reordered_messages_are_detected() {
         let appended = || [create(1), append(2, 1, &["a", "b"])].to_vec();
-        let with = |taken: &[TopicOperation]| [appended(), taken.to_vec()].concat();
+        let with = |taken: &[Call]| [appended(), taken.to_vec()].concat();
         is_wrong(&with(&[take(3, 1, &[(2, "b")])]), "the model expects");
         is_wrong(&with(&[take(3, 2, &[(1, "b"), (2, "a")])]), "the model expects");
         is_wrong(&with(&[take(3, 1, &[])]), "the model expects");
         is_wrong(&[create(1), append(2, 2, &["a"])], "the model expects");
         let (query, answer) = (Query::Topics, Some(Answer::Topics(vec![])));
         let exchange = Exchange::Query(query, answer);
-        let list = TopicOperation { invoked: 30, returned: Some(35), index: Some(2), exchange };
+        let list = Call { invoked: 30, returned: Some(35), index: Some(2), exchange };
         is_wrong(&with(&[list]), "Topics after Some(2) was answered");
         let mut never = take(3, 1, &[(1, "a")]);
         never.index = None;

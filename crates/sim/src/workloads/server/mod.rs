@@ -10,12 +10,12 @@ mod topics;
 use bytes::Bytes;
 
 use crate::history;
-use crate::runner::marks::Mark;
-use crate::schedule::random::Random;
+use crate::runner::Mark;
+use crate::schedule::Random;
 use crate::workload::{History, Operation, Outcome, Request, Response, Turn, Workload};
 use crate::workloads::store::{Change, StoreWorkload};
 
-use checker::{Exchange, TopicOperation};
+use checker::{Call, Exchange};
 use state_machine::{Reply, ServerMachine};
 
 /// The server's state machine and its clients.
@@ -176,7 +176,7 @@ fn response_of_store(response: &Response<Reply, Answer>) -> Option<ResponseOfSto
 }
 
 /// Converts an operation on topics. Returns `None` for other operations and for rejected ones.
-fn of_topics(operation: &Operation<ServerWorkload>) -> Option<TopicOperation> {
+fn of_topics(operation: &Operation<ServerWorkload>) -> Option<Call> {
     let (reply, answer) = match &operation.outcome {
         Outcome::Returned { response: Response::Reply(Reply::Topics(reply)), .. }
         | Outcome::Unknown { reply: Some(Reply::Topics(reply)) } => (Some(reply.clone()), None),
@@ -196,5 +196,5 @@ fn of_topics(operation: &Operation<ServerWorkload>) -> Option<TopicOperation> {
         | Request::LocalQuery(Query::Store(_)) => return None,
     };
     let (invoked, returned, index) = (operation.invoked, operation.returned(), operation.index);
-    Some(TopicOperation { invoked, returned, index, exchange })
+    Some(Call { invoked, returned, index, exchange })
 }

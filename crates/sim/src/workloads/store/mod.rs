@@ -11,8 +11,8 @@ use bytes::Bytes;
 
 use crate::checkers::{Checker, ensure, violated};
 use crate::history::{self, Key, Verdict, by_revision, prefix, search};
-use crate::runner::marks::Mark;
-use crate::schedule::random::{MILLION, Random};
+use crate::runner::Mark;
+use crate::schedule::{MILLION, Random};
 use crate::workload::{History, Operation, Outcome, Request, Response, Turn, Workload};
 
 pub(crate) use state_machine::{StoreMachine, StoreReply};

@@ -4,14 +4,10 @@
 //! is alive, neither the term nor the leader may change. A lease must not end early either: the
 //! follower waits until its promise expires.
 
-use crate::runner::marks::Mark;
-use crate::schedule::Schedule;
-use crate::schedule::fault::{Action, Fault, Kind};
-use crate::schedule::profile::Profile;
+use crate::runner::Mark;
+use crate::schedule::{Action, Fault, Kind, Profile, Schedule};
 use crate::workloads::store::StoreWorkload;
-use crate::world::World;
-
-const SECOND: u64 = 1_000_000;
+use crate::world::{SECOND, World};
 
 /// The time by which a leader is certainly elected.
 const SETTLED: u64 = 5 * SECOND;

@@ -10,8 +10,8 @@ use crate::history::operations::{
     Shown, any, effect, is_range, is_serializable, makes, response, response_mut, returned,
     revision_mut, seen,
 };
+use crate::history::oracle::{Kinds, Oracle, Plan};
 use crate::history::random::Random;
-use crate::history::valid::{Kinds, Plan, ValidHistory};
 
 /// The search accepts every history that `by_revision` accepts. Without unknown writes and
 /// serializable reads, they agree exactly. Otherwise `by_revision` is stricter, because it uses the
@@ -23,10 +23,10 @@ fn both_checkers_agree_on_random_corruptions() {
         let mut random = Random(seed);
         let kinds = if seed % 2 == 0 { Kinds::Certain } else { Kinds::All };
         let plan = Plan { kinds, ..Plan::small(&mut random) };
-        let valid = ValidHistory::new(&plan, &mut random);
-        let mut corrupted = valid.operations.clone();
+        let oracle = Oracle::new(&plan, &mut random);
+        let mut corrupted = oracle.operations.clone();
         for _ in 0..=random.below(3) {
-            mutate(&mut corrupted, &valid, &mut random);
+            mutate(&mut corrupted, &oracle, &mut random);
         }
         let is_certain = corrupted.iter().all(|operation| {
             let is_compaction = matches!(operation.request, Request::Compact { .. });
@@ -54,16 +54,16 @@ fn both_checkers_agree_on_random_corruptions() {
 }
 
 /// Makes a random change, which usually invalidates the history.
-fn mutate(history: &mut [Operation], valid: &ValidHistory, random: &mut Random) {
+fn mutate(history: &mut [Operation], oracle: &Oracle, random: &mut Random) {
     let at = random.index(history.len());
     match random.below(10) {
         0 => change_invocation(&mut history[at], random),
         1 => change_return(&mut history[at], random),
         2 => change_outcome(&mut history[at], random),
         3 => change_request(&mut history[at], random),
-        4 => change_pairs(&mut history[at], valid, random),
+        4 => change_pairs(&mut history[at], oracle, random),
         5 => change_revision(&mut history[at], random),
-        6 => change_verdict(&mut history[at], valid, random),
+        6 => change_verdict(&mut history[at], oracle, random),
         7 => {
             let other = random.index(history.len());
             if let (Some(one), Some(another)) = (response(&history[at]), response(&history[other]))
@@ -78,12 +78,12 @@ fn mutate(history: &mut [Operation], valid: &ValidHistory, random: &mut Random) 
         _ => {
             let Some(read) = any(history, random, is_range) else { return };
             let seen = seen(&history[read]).unwrap();
-            let last = valid.uncompacted.revision();
+            let last = oracle.uncompacted.revision();
             let now = random.between((seen - 3).max(1), (seen + 3).min(last));
             if let Request::Range { at: Some(at), .. } = &mut history[read].request {
                 *at = (*at).min(now);
             }
-            let answer = valid.answer(&history[read].request, now);
+            let answer = oracle.answer(&history[read].request, now);
             *response_mut(&mut history[read]).unwrap() = answer;
         }
     }
@@ -128,10 +128,10 @@ fn change_request(operation: &mut Operation, random: &mut Random) {
     }
 }
 
-fn change_pairs(operation: &mut Operation, valid: &ValidHistory, random: &mut Random) {
+fn change_pairs(operation: &mut Operation, oracle: &Oracle, random: &mut Random) {
     let by = random.between(-1, 1);
-    let key = random.key(valid.keys);
-    let other = valid.pair(key, random.between(1, valid.uncompacted.revision()));
+    let key = random.key(oracle.keys);
+    let other = oracle.pair(key, random.between(1, oracle.uncompacted.revision()));
     let change = |pair: &mut Pair, random: &mut Random| match random.below(5) {
         0 => pair.key ^= 1,
         1 => pair.value ^= 1,
@@ -170,15 +170,15 @@ fn change_revision(operation: &mut Operation, random: &mut Random) {
 }
 
 /// Turns a success into an error, or the reverse.
-fn change_verdict(operation: &mut Operation, valid: &ValidHistory, random: &mut Random) {
-    let revision = random.between(1, valid.uncompacted.revision());
+fn change_verdict(operation: &mut Operation, oracle: &Oracle, random: &mut Random) {
+    let revision = random.between(1, oracle.uncompacted.revision());
     let error = random.percent(50);
     let error = if error { Response::Compacted } else { Response::FutureRevision };
     let answer = match (&operation.request, response(operation)) {
         (Request::Range { at: Some(_), .. }, Some(Response::Range { .. }))
         | (Request::Compact { .. }, Some(Response::Compact { .. })) => error,
         (Request::Range { at: Some(at), .. }, Some(_)) => {
-            valid.answer(&operation.request, revision.max(*at))
+            oracle.answer(&operation.request, revision.max(*at))
         }
         (Request::Compact { .. }, Some(_)) => Response::Compact { revision },
         (Request::Swap { .. }, Some(Response::Swap { succeeded, revision, found })) => {

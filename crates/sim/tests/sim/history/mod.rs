@@ -9,10 +9,10 @@
 
 mod corrupted;
 mod operations;
+mod oracle;
 mod planted;
 mod random;
 mod store;
-mod valid;
 
 /// The budget of one search, far more than any test needs.
 const BUDGET: u64 = 2_000_000;

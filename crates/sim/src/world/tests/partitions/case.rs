@@ -7,13 +7,9 @@ use quorate_replica::StateMachine;
 
 use super::digraph::Digraph;
 use crate::checkers::Violation;
-use crate::schedule::fault::{Action, Fault};
-use crate::schedule::profile::Profile;
-use crate::schedule::random::Random;
-use crate::schedule::{Schedule, Settings};
+use crate::schedule::{Action, Fault, Profile, Random, Schedule, Settings};
 use crate::workloads::store::StoreWorkload;
-use crate::world::time::Time;
-use crate::world::{Event, World};
+use crate::world::{Event, Time, World};
 
 /// The longest election timeout, which is the unit of time in these tests.
 pub(super) const TIMEOUT: Time = 400_000;
@@ -32,7 +28,7 @@ const FOREVER: Time = 100 * 3_600_000_000;
 
 /// The network conditions and the client load of a case.
 #[derive(Clone, Copy, Debug)]
-pub(super) enum Conditions {
+pub(super) enum Mode {
     /// Messages are fast and ordered. Members are not notified of cuts.
     Near,
     /// Messages may need a tenth of an election timeout or more, and are reordered.
@@ -44,7 +40,7 @@ pub(super) enum Conditions {
     Quiet,
 }
 
-impl Conditions {
+impl Mode {
     pub(super) const ALL: [Self; 4] = [Self::Near, Self::Far, Self::Noticed, Self::Quiet];
 }
 
@@ -55,7 +51,7 @@ pub(super) struct Case {
     /// The partitions that precede `digraph`, each with its duration.
     pub(super) preceding: Vec<(Digraph, Time)>,
     pub(super) digraph: Digraph,
-    pub(super) conditions: Conditions,
+    pub(super) mode: Mode,
     pub(super) seed: u64,
     /// The observation period, in election timeouts.
     pub(super) lasting: Time,
@@ -63,7 +59,7 @@ pub(super) struct Case {
 
 /// The observations of one case.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Observations {
+pub(super) struct Report {
     /// The last time at which no leader had a majority, measured from the cut.
     pub(super) leaderless: Time,
     /// True if a leader had a majority at the end.
@@ -82,8 +78,8 @@ pub(super) struct Observations {
 
 impl fmt::Display for Case {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { name, preceding, digraph, conditions, seed, lasting: _ } = self;
-        write!(f, "{name} ({conditions:?}, seed {seed}): ")?;
+        let Self { name, preceding, digraph, mode, seed, lasting: _ } = self;
+        write!(f, "{name} ({mode:?}, seed {seed}): ")?;
         for (before, lasting) in preceding {
             write!(f, "{before} for {lasting} us, then ")?;
         }
@@ -93,7 +89,7 @@ impl fmt::Display for Case {
 
 impl Case {
     /// Runs the case. An error contains the violation and a schedule that reproduces it.
-    pub(super) fn run(&self) -> Result<Observations, String> {
+    pub(super) fn run(&self) -> Result<Report, String> {
         let mut world = World::new(StoreWorkload::default(), self.schedule(), None, 0);
         let seen = catch_unwind(AssertUnwindSafe(|| self.observe(&mut world)));
         let failure = match seen {
@@ -114,9 +110,9 @@ impl Case {
     fn schedule(&self) -> Schedule {
         let schedule = Schedule::generate(&Profile::Calm, self.seed, Some(FOREVER));
         let election_timeout = TIMEOUT / 2;
-        let (latency, jitter, in_order) = match self.conditions {
-            Conditions::Near | Conditions::Noticed | Conditions::Quiet => (1000, 100, true),
-            Conditions::Far => (election_timeout / 20, election_timeout / 40, false),
+        let (latency, jitter, in_order) = match self.mode {
+            Mode::Near | Mode::Noticed | Mode::Quiet => (1000, 100, true),
+            Mode::Far => (election_timeout / 20, election_timeout / 40, false),
         };
         let settings = Settings {
             members: self.digraph.members,
@@ -136,9 +132,9 @@ impl Case {
         Schedule { settings, ..schedule }
     }
 
-    fn observe(&self, world: &mut World<StoreWorkload>) -> Result<Observations, String> {
+    fn observe(&self, world: &mut World<StoreWorkload>) -> Result<Report, String> {
         let mut random = Random::new(self.seed, 8);
-        world.is_closing = matches!(self.conditions, Conditions::Quiet);
+        world.is_closing = matches!(self.mode, Mode::Quiet);
         let first = self.wait_for_leader(world, &mut random)?;
         let members = self.digraph.members;
         // Rotate the members so that the leader is the digraph's first member.
@@ -150,7 +146,7 @@ impl Case {
         }
         let digraph = self.digraph.renamed(&names);
         self.cut(world, digraph);
-        let seen = self.observe_partition(world, digraph)?;
+        let seen = self.measure(world, digraph)?;
         self.restore_links(world);
         self.heal(world, seen)
     }
@@ -163,7 +159,7 @@ impl Case {
         let start = 2 * TIMEOUT + random.below(TIMEOUT);
         for _ in 0..LEADER_WITHIN {
             world.run_until(world.now + start);
-            if let Some(leader) = leader_with_majority(world) {
+            if let Some(leader) = quorum_leader(world) {
                 return Ok(leader);
             }
         }
@@ -175,7 +171,7 @@ impl Case {
         let action = Action::Cut { links: digraph.cut(), lasting: FOREVER };
         world.schedule.faults.push(Fault { at: world.now, action });
         world.inject(world.schedule.faults.len() - 1);
-        if let Conditions::Noticed = self.conditions {
+        if let Mode::Noticed = self.mode {
             for (one, other) in digraph.pairs().filter(|(one, other)| one < other) {
                 if !digraph.is_two_way(one, other) {
                     world.network.reset(one, other);
@@ -198,13 +194,13 @@ impl Case {
     }
 
     /// Observes the partitioned cluster and checks the result.
-    fn observe_partition(
+    fn measure(
         &self,
         world: &mut World<StoreWorkload>,
         digraph: Digraph,
-    ) -> Result<Observations, String> {
+    ) -> Result<Report, String> {
         let (start, term) = (world.now, highest_term(world));
-        let mut seen = Observations::default();
+        let mut seen = Report::default();
         let (mut settled, mut committed) = (term, 0);
         let step = world.schedule.settings.heartbeat;
         for at in (0..self.lasting * TIMEOUT).step_by(usize::try_from(step).expect("small")) {
@@ -219,7 +215,7 @@ impl Case {
                 }
             }
             world.run_until(start + at + step);
-            seen.has_leader = leader_with_majority(world).is_some();
+            seen.has_leader = quorum_leader(world).is_some();
             if !seen.has_leader {
                 seen.leaderless = at + step;
             }
@@ -233,7 +229,7 @@ impl Case {
     }
 
     /// Checks that the observations are allowed for this digraph.
-    pub(super) fn check(&self, seen: &Observations) -> Result<(), String> {
+    pub(super) fn check(&self, seen: &Report) -> Result<(), String> {
         let digraph = self.digraph;
         if seen.terms_after > 0 {
             return Err("terms keep rising".to_owned());
@@ -260,13 +256,9 @@ impl Case {
     }
 
     /// Checks that all members converge after the links are restored.
-    fn heal(
-        &self,
-        world: &mut World<StoreWorkload>,
-        mut seen: Observations,
-    ) -> Result<Observations, String> {
+    fn heal(&self, world: &mut World<StoreWorkload>, mut seen: Report) -> Result<Report, String> {
         let start = world.now;
-        if let Conditions::Noticed = self.conditions {
+        if let Mode::Noticed = self.mode {
             for (one, other) in self.digraph.pairs() {
                 let at = start + world.network.latency() * 2;
                 let incarnation = world.members[one].incarnation;
@@ -274,10 +266,7 @@ impl Case {
             }
         }
         world.is_closing = true;
-        while leader_with_majority(world).is_none()
-            || world.clients.outstanding() > 0
-            || !agree(world)
-        {
+        while quorum_leader(world).is_none() || world.clients.outstanding() > 0 || !agree(world) {
             world.run_until(world.now + 50_000);
             if world.now > start + CONVERGENCE_MAX {
                 return Err("the members still differ a minute after the healing".to_owned());
@@ -297,7 +286,7 @@ fn disconnect(world: &mut World<StoreWorkload>, member: usize, peer: usize) {
 }
 
 /// Returns the leader that a majority follows, if any.
-fn leader_with_majority(world: &World<StoreWorkload>) -> Option<usize> {
+fn quorum_leader(world: &World<StoreWorkload>) -> Option<usize> {
     let rafts = || world.members.iter().map(|member| member.replica.as_ref().map(|r| r.raft()));
     (0..world.members.len()).find(|leader| {
         let Some(leader) = world.members[*leader].replica.as_ref().map(|r| r.raft()) else {

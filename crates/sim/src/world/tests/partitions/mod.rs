@@ -24,11 +24,11 @@ mod named;
 
 use std::collections::BTreeSet;
 
-use case::{Case, Conditions, Observations, TIMEOUT};
+use case::{Case, Mode, Report, TIMEOUT};
 use digraph::Digraph;
 
-use crate::schedule::random::{MILLION, Random};
-use crate::world::time::Time;
+use crate::schedule::{MILLION, Random};
+use crate::world::Time;
 
 /// The length of a short observation, in election timeouts.
 const SHORT: Time = 40;
@@ -59,46 +59,41 @@ fn three_members_have_sixteen_digraphs_up_to_renaming() {
 
 #[test]
 fn forbidden_observations_are_rejected() {
-    let check = |links: &str, seen: Observations| {
+    let check = |links: &str, seen: Report| {
         let digraph = Digraph::parse(3, links);
         assert_eq!(digraph.to_string(), links);
         let case = Case {
             name: String::new(),
             preceding: Vec::new(),
             digraph,
-            conditions: Conditions::Near,
+            mode: Mode::Near,
             seed: 0,
             lasting: SHORT,
         };
         case.check(&seen)
     };
-    let good = Observations {
-        has_leader: true,
-        is_electable: true,
-        committed: SHORT,
-        ..Observations::default()
-    };
+    let good =
+        Report { has_leader: true, is_electable: true, committed: SHORT, ..Report::default() };
     assert_eq!(check("1-2 3>1", good.clone()), Ok(()));
     let bad = [
-        Observations { has_leader: false, ..good.clone() },
-        Observations { has_leader: false, is_electable: false, ..good.clone() },
-        Observations { leaderless: 11 * TIMEOUT, ..good.clone() },
-        Observations { terms_after: 1, ..good.clone() },
-        Observations { committed: 1, ..good.clone() },
+        Report { has_leader: false, ..good.clone() },
+        Report { has_leader: false, is_electable: false, ..good.clone() },
+        Report { leaderless: 11 * TIMEOUT, ..good.clone() },
+        Report { terms_after: 1, ..good.clone() },
+        Report { committed: 1, ..good.clone() },
     ];
     for seen in bad {
         assert!(check("1>3 2-3", seen.clone()).is_err(), "{seen:?}");
     }
-    for seen in [
-        Observations { leaderless: 1, ..good.clone() },
-        Observations { terms_before: 1, ..good.clone() },
-    ] {
+    for seen in
+        [Report { leaderless: 1, ..good.clone() }, Report { terms_before: 1, ..good.clone() }]
+    {
         assert_eq!(check("1>3 2-3", seen.clone()), Ok(()));
         assert!(check("1-2 3>1", seen.clone()).is_err(), "{seen:?}");
     }
-    let nobody = Observations::default();
+    let nobody = Report::default();
     assert_eq!(check("1>2 2>3 3>1", nobody.clone()), Ok(()));
-    let rising = Observations { terms_after: 1, ..nobody };
+    let rising = Report { terms_after: 1, ..nobody };
     for seen in [good, rising] {
         assert!(check("1>2 2>3 3>1", seen.clone()).is_err(), "{seen:?}");
     }
@@ -107,11 +102,11 @@ fn forbidden_observations_are_rejected() {
 #[test]
 fn all_partitions_of_three() {
     let cases = all_of_three().zip(0..).flat_map(|(digraph, number)| {
-        Conditions::ALL.map(|conditions| Case {
+        Mode::ALL.map(|mode| Case {
             name: "three".to_owned(),
             preceding: Vec::new(),
             digraph,
-            conditions,
+            mode,
             seed: number,
             lasting: SHORT,
         })
@@ -129,15 +124,8 @@ fn a_sample_of_the_partitions_of_five() {
             0 => vec![(draw(&mut random), random.below(6 * TIMEOUT))],
             _ => Vec::new(),
         };
-        let conditions = Conditions::ALL[random.index(Conditions::ALL.len())];
-        Case {
-            name: "five".to_owned(),
-            preceding,
-            digraph,
-            conditions,
-            seed: number,
-            lasting: SHORT,
-        }
+        let mode = Mode::ALL[random.index(Mode::ALL.len())];
+        Case { name: "five".to_owned(), preceding, digraph, mode, seed: number, lasting: SHORT }
     });
     try_all("five", cases);
 }
@@ -167,8 +155,7 @@ fn draw(random: &mut Random) -> Digraph {
 #[test]
 fn partitions_with_a_name() {
     let cases = named::ALL.iter().zip(0..).flat_map(|(named, number)| {
-        Conditions::ALL
-            .map(|conditions| (named.case(conditions, number, SHORT), named.has_leader(conditions)))
+        Mode::ALL.map(|mode| (named.case(mode, number, SHORT), named.has_leader(mode)))
     });
     let mut wrong = Vec::new();
     for (case, has_leader) in cases {
@@ -184,10 +171,8 @@ fn partitions_with_a_name() {
 #[test]
 fn partitions_of_ten_minutes() {
     let named = named::ALL.iter().filter(|named| named.is_long).zip(1000..);
-    let all_conditions = Conditions::ALL.into_iter().cycle();
-    let cases = named
-        .zip(all_conditions)
-        .map(|((named, seed), conditions)| named.case(conditions, seed, LONG));
+    let modes = Mode::ALL.into_iter().cycle();
+    let cases = named.zip(modes).map(|((named, seed), mode)| named.case(mode, seed, LONG));
     try_all("ten minutes", cases);
 }
 
@@ -224,7 +209,7 @@ struct Summary {
 }
 
 impl Summary {
-    fn add(&mut self, case: &Case, seen: &Observations) {
+    fn add(&mut self, case: &Case, seen: &Report) {
         self.cases += 1;
         if case.digraph.has_quorum() {
             self.promised += 1;

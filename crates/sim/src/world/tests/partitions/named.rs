@@ -3,9 +3,9 @@
 //! Member 1 leads when the links are cut. `1-2` is a two-way link, and `1>2` leads only from 1 to
 //! 2.
 
-use super::case::{Case, Conditions};
+use super::case::{Case, Mode};
 use super::digraph::Digraph;
-use crate::world::time::Time;
+use crate::world::Time;
 
 /// A partition and its expected result.
 pub(super) struct Named {
@@ -92,17 +92,17 @@ pub(super) const ALL: &[Named] = &[
 impl Named {
     /// Returns whether the cluster must have a leader at the end. With idle clients, no member can
     /// lack entries.
-    pub(super) fn has_leader(&self, conditions: Conditions) -> bool {
-        self.has_leader || self.before.is_some() && matches!(conditions, Conditions::Quiet)
+    pub(super) fn has_leader(&self, mode: Mode) -> bool {
+        self.has_leader || self.before.is_some() && matches!(mode, Mode::Quiet)
     }
 
-    pub(super) fn case(&self, conditions: Conditions, seed: u64, lasting: Time) -> Case {
+    pub(super) fn case(&self, mode: Mode, seed: u64, lasting: Time) -> Case {
         let before = self.before.map(|links| Digraph::parse(self.members, links));
         Case {
             name: self.name.to_owned(),
             preceding: before.map(|digraph| (digraph, 1_000_000)).into_iter().collect(),
             digraph: Digraph::parse(self.members, self.links),
-            conditions,
+            mode,
             seed,
             lasting,
         }

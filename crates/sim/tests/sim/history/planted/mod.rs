@@ -8,8 +8,8 @@ use quorate_sim::history::{Operation, Verdict, by_revision, search};
 
 use crate::history::BUDGET;
 use crate::history::operations::Shown;
+use crate::history::oracle::{Kinds, Oracle, Plan};
 use crate::history::random::Random;
-use crate::history::valid::{Kinds, Plan, ValidHistory};
 
 /// The number of times that each kind of anomaly is planted.
 const PLANTED: u64 = 20;
@@ -17,10 +17,7 @@ const PLANTED: u64 = 20;
 #[test]
 fn planted_anomalies_are_found() {
     let corruptions: Vec<&Corruption> =
-        [reads::CORRUPTIONS, writes::CORRUPTIONS, times::CORRUPTIONS]
-            .into_iter()
-            .flatten()
-            .collect();
+        [reads::ALL, writes::ALL, times::ALL].into_iter().flatten().collect();
     for Corruption { what, seen_by, plant } in &corruptions {
         let mut planted = 0;
         for seed in 0.. {
@@ -29,9 +26,9 @@ fn planted_anomalies_are_found() {
             // Without unknown outcomes, the search cannot find another explanation for the anomaly.
             let kinds = if *seen_by == SeenBy::Both { Kinds::Certain } else { Kinds::All };
             let plan = Plan { kinds, ..Plan::small(&mut random) };
-            let valid = ValidHistory::new(&plan, &mut random);
-            let mut corrupted = valid.operations.clone();
-            if plant(&mut corrupted, &valid, &mut random).is_none() {
+            let oracle = Oracle::new(&plan, &mut random);
+            let mut corrupted = oracle.operations.clone();
+            if plant(&mut corrupted, &oracle, &mut random).is_none() {
                 continue;
             }
             let found = by_revision(&corrupted);
@@ -58,7 +55,7 @@ struct Corruption {
 }
 
 /// A function that plants an anomaly. It returns `None` if the history has no suitable operation.
-type Plant = fn(&mut [Operation], &ValidHistory, &mut Random) -> Option<()>;
+type Plant = fn(&mut [Operation], &Oracle, &mut Random) -> Option<()>;
 
 #[derive(PartialEq, Eq)]
 enum SeenBy {

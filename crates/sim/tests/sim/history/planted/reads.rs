@@ -6,12 +6,12 @@ use crate::history::operations::{
     answer_with, any, any_two, compacted, is_range, is_serializable, list_mut, makes, pairs_of,
     precedes, response, returned, seen,
 };
+use crate::history::oracle::Oracle;
 use crate::history::random::Random;
-use crate::history::valid::ValidHistory;
 
 use super::{Corruption, hidden, visible};
 
-pub(crate) const CORRUPTIONS: &[Corruption] = &[
+pub(crate) const ALL: &[Corruption] = &[
     visible("a read is older than a write", stale_read),
     visible("a read is older than an earlier read", read_back),
     visible("a read sees the future", read_ahead),
@@ -19,39 +19,39 @@ pub(crate) const CORRUPTIONS: &[Corruption] = &[
     visible("a key is listed twice", key_twice),
     visible("a historical read is wrong", wrong_history),
     visible("a compacted revision is read", read_compacted),
-    visible("Compacted without a compaction", compacted_by_nobody),
+    visible("Compacted without a compaction", never_compacted),
     visible("a past revision as future", past_as_future),
     visible("a future revision as past", future_as_past),
     hidden("a serializable read is wrong", wrong_old_read),
     hidden("a serializable read sees the future", old_read_ahead),
 ];
 
-fn stale_read(history: &mut [Operation], valid: &ValidHistory, random: &mut Random) -> Option<()> {
+fn stale_read(history: &mut [Operation], oracle: &Oracle, random: &mut Random) -> Option<()> {
     let (write, read) = any_two(history, random, |write, read| {
         is_read_now(read) && makes(write).is_some() && precedes(write, read)
     })?;
-    let answer = valid.answer(&history[read].request, makes(&history[write])? - 1);
+    let answer = oracle.answer(&history[read].request, makes(&history[write])? - 1);
     answer_with(&mut history[read], answer)
 }
 
-fn read_back(history: &mut [Operation], valid: &ValidHistory, random: &mut Random) -> Option<()> {
+fn read_back(history: &mut [Operation], oracle: &Oracle, random: &mut Random) -> Option<()> {
     let (first, second) = any_two(history, random, |first, second| {
         let is_ordered = seen(first).is_some_and(|seen| seen > 1) && precedes(first, second);
         is_read_now(first) && is_read_now(second) && is_ordered
     })?;
-    let answer = valid.answer(&history[second].request, seen(&history[first])? - 1);
+    let answer = oracle.answer(&history[second].request, seen(&history[first])? - 1);
     answer_with(&mut history[second], answer)
 }
 
-fn read_ahead(history: &mut [Operation], valid: &ValidHistory, random: &mut Random) -> Option<()> {
+fn read_ahead(history: &mut [Operation], oracle: &Oracle, random: &mut Random) -> Option<()> {
     let (read, write) = any_two(history, random, |read, write| {
         is_read_now(read) && makes(write).is_some() && precedes(read, write)
     })?;
-    let answer = valid.answer(&history[read].request, makes(&history[write])?);
+    let answer = oracle.answer(&history[read].request, makes(&history[write])?);
     answer_with(&mut history[read], answer)
 }
 
-fn missing_key(history: &mut [Operation], _: &ValidHistory, random: &mut Random) -> Option<()> {
+fn missing_key(history: &mut [Operation], _: &Oracle, random: &mut Random) -> Option<()> {
     let read = any(history, random, |read| {
         is_read_now(read) && response(read).is_some_and(|answer| !pairs_of(answer).is_empty())
     })?;
@@ -60,7 +60,7 @@ fn missing_key(history: &mut [Operation], _: &ValidHistory, random: &mut Random)
     Some(())
 }
 
-fn key_twice(history: &mut [Operation], _: &ValidHistory, random: &mut Random) -> Option<()> {
+fn key_twice(history: &mut [Operation], _: &Oracle, random: &mut Random) -> Option<()> {
     let read = any(
         history,
         random,
@@ -71,26 +71,18 @@ fn key_twice(history: &mut [Operation], _: &ValidHistory, random: &mut Random) -
     Some(())
 }
 
-fn wrong_history(
-    history: &mut [Operation],
-    valid: &ValidHistory,
-    random: &mut Random,
-) -> Option<()> {
+fn wrong_history(history: &mut [Operation], oracle: &Oracle, random: &mut Random) -> Option<()> {
     let read = any(history, random, |read| read_at(read).is_some() && !is_serializable(read))?;
     let Request::Range { first, end, .. } = history[read].request else { return None };
     let revision = seen(&history[read])?;
     let at = read_at(&history[read])?;
-    let right = valid.pairs(first, end, at);
-    let others = (1..=revision).map(|at| valid.pairs(first, end, at));
+    let right = oracle.pairs(first, end, at);
+    let others = (1..=revision).map(|at| oracle.pairs(first, end, at));
     let pairs = random.pick(others.filter(|pairs| *pairs != right))?;
     answer_with(&mut history[read], Response::Range { revision, pairs })
 }
 
-fn read_compacted(
-    history: &mut [Operation],
-    valid: &ValidHistory,
-    random: &mut Random,
-) -> Option<()> {
+fn read_compacted(history: &mut [Operation], oracle: &Oracle, random: &mut Random) -> Option<()> {
     let (compaction, read) = any_two(history, random, |compaction, read| {
         let Request::Range { at: Some(at), .. } = read.request else { return false };
         let rejected = matches!(response(read), Some(Response::Compacted));
@@ -98,15 +90,11 @@ fn read_compacted(
     })?;
     let before = history.iter().filter(|first| precedes(first, &history[read]));
     let revision = before.filter_map(seen).max().max(seen(&history[compaction]))?;
-    let answer = valid.answer(&history[read].request, revision);
+    let answer = oracle.answer(&history[read].request, revision);
     answer_with(&mut history[read], answer)
 }
 
-fn compacted_by_nobody(
-    history: &mut [Operation],
-    _: &ValidHistory,
-    random: &mut Random,
-) -> Option<()> {
+fn never_compacted(history: &mut [Operation], _: &Oracle, random: &mut Random) -> Option<()> {
     let read = any(history, random, |read| {
         let Some(at) = read_at(read) else { return false };
         let mut before = history.iter().filter(|first| Some(first.invoked) <= returned(read));
@@ -115,14 +103,14 @@ fn compacted_by_nobody(
     answer_with(&mut history[read], Response::Compacted)
 }
 
-fn past_as_future(history: &mut [Operation], _: &ValidHistory, random: &mut Random) -> Option<()> {
+fn past_as_future(history: &mut [Operation], _: &Oracle, random: &mut Random) -> Option<()> {
     let (_, read) = any_two(history, random, |first, read| {
         read_at(read).is_some_and(|at| at > 1 && seen(first) >= Some(at)) && precedes(first, read)
     })?;
     answer_with(&mut history[read], Response::FutureRevision)
 }
 
-fn future_as_past(history: &mut [Operation], _: &ValidHistory, random: &mut Random) -> Option<()> {
+fn future_as_past(history: &mut [Operation], _: &Oracle, random: &mut Random) -> Option<()> {
     let read = any(history, random, |read| read_at(read).is_some() && !is_serializable(read))?;
     let revision = seen(&history[read])?;
     let Request::Range { at, .. } = &mut history[read].request else { return None };
@@ -130,7 +118,7 @@ fn future_as_past(history: &mut [Operation], _: &ValidHistory, random: &mut Rand
     Some(())
 }
 
-fn wrong_old_read(history: &mut [Operation], _: &ValidHistory, random: &mut Random) -> Option<()> {
+fn wrong_old_read(history: &mut [Operation], _: &Oracle, random: &mut Random) -> Option<()> {
     let read = any(history, random, |read| {
         is_serializable(read) && response(read).is_some_and(|answer| !pairs_of(answer).is_empty())
     })?;
@@ -139,15 +127,11 @@ fn wrong_old_read(history: &mut [Operation], _: &ValidHistory, random: &mut Rand
     Some(())
 }
 
-fn old_read_ahead(
-    history: &mut [Operation],
-    valid: &ValidHistory,
-    random: &mut Random,
-) -> Option<()> {
+fn old_read_ahead(history: &mut [Operation], oracle: &Oracle, random: &mut Random) -> Option<()> {
     let (read, write) = any_two(history, random, |read, write| {
         is_range(read) && is_serializable(read) && makes(write).is_some() && precedes(read, write)
     })?;
-    let answer = valid.answer(&history[read].request, makes(&history[write])?);
+    let answer = oracle.answer(&history[read].request, makes(&history[write])?);
     answer_with(&mut history[read], answer)
 }
 

@@ -5,12 +5,12 @@ use quorate_sim::history::{Operation, Outcome, Request};
 use crate::history::operations::{
     any, any_two, compacted, effect, is_serializable, precedes, returned, seen,
 };
+use crate::history::oracle::Oracle;
 use crate::history::random::Random;
-use crate::history::valid::ValidHistory;
 
 use super::{Corruption, hidden, visible};
 
-pub(crate) const CORRUPTIONS: &[Corruption] = &[
+pub(crate) const ALL: &[Corruption] = &[
     visible("a compaction goes back", compaction_back),
     visible("a compaction of the future", compaction_ahead),
     visible("an answer before the request", early_answer),
@@ -20,7 +20,7 @@ pub(crate) const CORRUPTIONS: &[Corruption] = &[
     hidden("a read creates a revision", effect_of_read),
 ];
 
-fn compaction_back(history: &mut [Operation], _: &ValidHistory, random: &mut Random) -> Option<()> {
+fn compaction_back(history: &mut [Operation], _: &Oracle, random: &mut Random) -> Option<()> {
     let (first, second) = any_two(history, random, |first, second| {
         compacted(first).is_some() && compacted(second).is_some() && precedes(first, second)
     })?;
@@ -29,18 +29,14 @@ fn compaction_back(history: &mut [Operation], _: &ValidHistory, random: &mut Ran
     Some(())
 }
 
-fn compaction_ahead(
-    history: &mut [Operation],
-    _: &ValidHistory,
-    random: &mut Random,
-) -> Option<()> {
+fn compaction_ahead(history: &mut [Operation], _: &Oracle, random: &mut Random) -> Option<()> {
     let compaction = any(history, random, |compaction| compacted(compaction).is_some())?;
     let revision = seen(&history[compaction])? + 1;
     history[compaction].request = Request::Compact { revision };
     Some(())
 }
 
-fn early_answer(history: &mut [Operation], _: &ValidHistory, random: &mut Random) -> Option<()> {
+fn early_answer(history: &mut [Operation], _: &Oracle, random: &mut Random) -> Option<()> {
     let early = any(history, random, |operation| {
         returned(operation).is_some() && operation.invoked > 0 && !is_serializable(operation)
     })?;
@@ -50,14 +46,14 @@ fn early_answer(history: &mut [Operation], _: &ValidHistory, random: &mut Random
     Some(())
 }
 
-fn effect_missing(history: &mut [Operation], _: &ValidHistory, random: &mut Random) -> Option<()> {
+fn effect_missing(history: &mut [Operation], _: &Oracle, random: &mut Random) -> Option<()> {
     let highest = history.iter().filter_map(seen).max();
     let write = any(history, random, |write| effect(write).is_some() && effect(write) <= highest)?;
     history[write].outcome = Outcome::Unknown { effect: None };
     Some(())
 }
 
-fn effect_twice(history: &mut [Operation], _: &ValidHistory, random: &mut Random) -> Option<()> {
+fn effect_twice(history: &mut [Operation], _: &Oracle, random: &mut Random) -> Option<()> {
     let (first, second) = any_two(history, random, |first, second| {
         effect(first).is_some() && effect(second).is_some()
     })?;
@@ -65,7 +61,7 @@ fn effect_twice(history: &mut [Operation], _: &ValidHistory, random: &mut Random
     Some(())
 }
 
-fn effect_early(history: &mut [Operation], _: &ValidHistory, random: &mut Random) -> Option<()> {
+fn effect_early(history: &mut [Operation], _: &Oracle, random: &mut Random) -> Option<()> {
     let (read, write) = any_two(history, random, |read, write| {
         effect(write).is_some() && seen(read) >= effect(write) && !is_serializable(read)
     })?;
@@ -73,7 +69,7 @@ fn effect_early(history: &mut [Operation], _: &ValidHistory, random: &mut Random
     Some(())
 }
 
-fn effect_of_read(history: &mut [Operation], _: &ValidHistory, random: &mut Random) -> Option<()> {
+fn effect_of_read(history: &mut [Operation], _: &Oracle, random: &mut Random) -> Option<()> {
     let read = any(history, random, |read| {
         let is_read = matches!(read.request, Request::Range { .. } | Request::Compact { .. });
         is_read && matches!(read.outcome, Outcome::Unknown { .. })

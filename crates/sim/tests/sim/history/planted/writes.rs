@@ -6,14 +6,14 @@ use crate::history::operations::{
     answer_with, any, any_two, list_mut, makes, pairs_mut, pairs_of, response, response_mut,
     revision_mut, seen,
 };
+use crate::history::oracle::Oracle;
 use crate::history::random::Random;
-use crate::history::valid::ValidHistory;
 
 use super::{Corruption, visible};
 
-pub(crate) const CORRUPTIONS: &[Corruption] = &[
+pub(crate) const ALL: &[Corruption] = &[
     visible("a value was never written", unknown_value),
-    visible("a version continues after a delete", version_continues),
+    visible("a version continues after a delete", stale_version),
     visible("a write is lost", lost_write),
     visible("a write is applied twice", write_twice),
     visible("a rejected write is applied", rejected_write),
@@ -28,18 +28,14 @@ pub(crate) const CORRUPTIONS: &[Corruption] = &[
     visible("the answer of another operation", other_answer),
 ];
 
-fn unknown_value(history: &mut [Operation], _: &ValidHistory, random: &mut Random) -> Option<()> {
+fn unknown_value(history: &mut [Operation], _: &Oracle, random: &mut Random) -> Option<()> {
     any_pair(history, random, |_| true)?.value = 1_000_000;
     Some(())
 }
 
-fn version_continues(
-    history: &mut [Operation],
-    valid: &ValidHistory,
-    random: &mut Random,
-) -> Option<()> {
+fn stale_version(history: &mut [Operation], oracle: &Oracle, random: &mut Random) -> Option<()> {
     let before =
-        |pair: &Pair| (1..pair.created).rev().find_map(|revision| valid.pair(pair.key, revision));
+        |pair: &Pair| (1..pair.created).rev().find_map(|revision| oracle.pair(pair.key, revision));
     let pair = any_pair(history, random, |pair| before(pair).is_some())?;
     let before = before(pair)?;
     pair.created = before.created;
@@ -47,27 +43,27 @@ fn version_continues(
     Some(())
 }
 
-fn lost_write(history: &mut [Operation], _: &ValidHistory, random: &mut Random) -> Option<()> {
+fn lost_write(history: &mut [Operation], _: &Oracle, random: &mut Random) -> Option<()> {
     let lost = any(history, random, |write| is_counted_on(write, history))?;
     let at = seen(&history[lost])?;
     renumber(history, |revision| if revision > at { revision - 1 } else { revision });
     Some(())
 }
 
-fn write_twice(history: &mut [Operation], _: &ValidHistory, random: &mut Random) -> Option<()> {
+fn write_twice(history: &mut [Operation], _: &Oracle, random: &mut Random) -> Option<()> {
     let twice = any(history, random, |write| is_counted_on(write, history))?;
     let at = seen(&history[twice])?;
     renumber(history, |revision| if revision > at { revision + 1 } else { revision });
     Some(())
 }
 
-fn rejected_write(history: &mut [Operation], _: &ValidHistory, random: &mut Random) -> Option<()> {
+fn rejected_write(history: &mut [Operation], _: &Oracle, random: &mut Random) -> Option<()> {
     let rejected = any(history, random, |write| is_counted_on(write, history))?;
     history[rejected].outcome = Outcome::Rejected;
     Some(())
 }
 
-fn one_revision(history: &mut [Operation], _: &ValidHistory, random: &mut Random) -> Option<()> {
+fn one_revision(history: &mut [Operation], _: &Oracle, random: &mut Random) -> Option<()> {
     let (first, second) = any_two(history, random, |first, second| {
         makes(first).is_some() && makes(second).is_some()
     })?;
@@ -76,7 +72,7 @@ fn one_revision(history: &mut [Operation], _: &ValidHistory, random: &mut Random
     Some(())
 }
 
-fn wrong_previous(history: &mut [Operation], _: &ValidHistory, random: &mut Random) -> Option<()> {
+fn wrong_previous(history: &mut [Operation], _: &Oracle, random: &mut Random) -> Option<()> {
     let is_put = |put: &Operation| matches!(response(put), Some(Response::Put { .. }));
     let put = any(history, random, is_put)?;
     let Operation { request: Request::Put { key, value }, .. } = history[put] else { return None };
@@ -94,26 +90,22 @@ fn wrong_previous(history: &mut [Operation], _: &ValidHistory, random: &mut Rand
     Some(())
 }
 
-fn swap_sees_itself(
-    history: &mut [Operation],
-    valid: &ValidHistory,
-    random: &mut Random,
-) -> Option<()> {
+fn swap_sees_itself(history: &mut [Operation], oracle: &Oracle, random: &mut Random) -> Option<()> {
     let swap = any_swap(history, random, true)?;
     let revision = seen(&history[swap])?;
     let Request::Swap { key, .. } = history[swap].request else { return None };
-    let found = valid.pair(key, revision);
+    let found = oracle.pair(key, revision);
     answer_with(&mut history[swap], Response::Swap { revision, succeeded: false, found })
 }
 
-fn swap_succeeds(history: &mut [Operation], _: &ValidHistory, random: &mut Random) -> Option<()> {
+fn swap_succeeds(history: &mut [Operation], _: &Oracle, random: &mut Random) -> Option<()> {
     let swap = any_swap(history, random, true)?;
     let Request::Swap { expected, .. } = &mut history[swap].request else { return None };
     *expected += 1;
     Some(())
 }
 
-fn swap_fails(history: &mut [Operation], _: &ValidHistory, random: &mut Random) -> Option<()> {
+fn swap_fails(history: &mut [Operation], _: &Oracle, random: &mut Random) -> Option<()> {
     let swap = any_swap(history, random, false)?;
     let modified = pairs_of(response(&history[swap])?).first().map_or(0, |pair| pair.modified);
     let Request::Swap { expected, .. } = &mut history[swap].request else { return None };
@@ -121,11 +113,7 @@ fn swap_fails(history: &mut [Operation], _: &ValidHistory, random: &mut Random) 
     Some(())
 }
 
-fn deleted_too_much(
-    history: &mut [Operation],
-    _: &ValidHistory,
-    random: &mut Random,
-) -> Option<()> {
+fn deleted_too_much(history: &mut [Operation], _: &Oracle, random: &mut Random) -> Option<()> {
     let delete = any_delete(history, random, 1)?;
     let Request::Delete { end, .. } = history[delete].request else { return None };
     let deleted = list_mut(&mut history[delete])?;
@@ -134,24 +122,20 @@ fn deleted_too_much(
     Some(())
 }
 
-fn deleted_too_little(
-    history: &mut [Operation],
-    _: &ValidHistory,
-    random: &mut Random,
-) -> Option<()> {
+fn deleted_too_little(history: &mut [Operation], _: &Oracle, random: &mut Random) -> Option<()> {
     let delete = any_delete(history, random, 2)?;
     let deleted = list_mut(&mut history[delete])?;
     deleted.remove(random.index(deleted.len()));
     Some(())
 }
 
-fn deleted_nothing(history: &mut [Operation], _: &ValidHistory, random: &mut Random) -> Option<()> {
+fn deleted_nothing(history: &mut [Operation], _: &Oracle, random: &mut Random) -> Option<()> {
     let delete = any_delete(history, random, 1)?;
     let revision = seen(&history[delete])? - 1;
     answer_with(&mut history[delete], Response::Delete { revision, deleted: Vec::new() })
 }
 
-fn other_answer(history: &mut [Operation], _: &ValidHistory, random: &mut Random) -> Option<()> {
+fn other_answer(history: &mut [Operation], _: &Oracle, random: &mut Random) -> Option<()> {
     let kind = |operation: &Operation| response(operation).map(std::mem::discriminant);
     let (first, second) = any_two(history, random, |first, second| {
         let is_put = matches!(second.request, Request::Put { .. });

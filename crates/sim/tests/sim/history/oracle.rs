@@ -14,8 +14,8 @@ fn true_histories_are_accepted() {
     for seed in 0..3_000 {
         let mut random = Random(seed);
         let plan = Plan::small(&mut random);
-        let valid = ValidHistory::new(&plan, &mut random);
-        check_valid(&valid.operations, &format!("seed {seed}"));
+        let oracle = Oracle::new(&plan, &mut random);
+        check_valid(&oracle.operations, &format!("seed {seed}"));
     }
 }
 
@@ -24,17 +24,17 @@ fn prefixes_of_true_histories_are_accepted() {
     for seed in 0..40 {
         let mut random = Random(seed);
         let plan = Plan { operations: 300, ..Plan::small(&mut random) };
-        let valid = ValidHistory::new(&plan, &mut random);
+        let oracle = Oracle::new(&plan, &mut random);
         for operations in (0..60).step_by(3) {
-            let cut = prefix(&valid.operations, operations);
+            let cut = prefix(&oracle.operations, operations);
             assert!(cut.len() <= operations, "seed {seed}");
             check_valid(&cut, &format!("seed {seed}, {operations} operations"));
         }
         for operations in (60..=300).step_by(20) {
-            let cut = prefix(&valid.operations, operations);
+            let cut = prefix(&oracle.operations, operations);
             assert_eq!(by_revision(&cut), Ok(()), "seed {seed}, {operations} operations");
         }
-        assert_eq!(prefix(&valid.operations, 300).len(), valid.operations.len());
+        assert_eq!(prefix(&oracle.operations, 300).len(), oracle.operations.len());
     }
 }
 
@@ -42,8 +42,8 @@ fn prefixes_of_true_histories_are_accepted() {
 fn long_true_histories_are_accepted() {
     let plan =
         Plan { operations: 10_000, clients: 12, keys: 200, compactions: 8, kinds: Kinds::All };
-    let valid = ValidHistory::new(&plan, &mut Random(1));
-    assert_eq!(by_revision(&valid.operations), Ok(()));
+    let oracle = Oracle::new(&plan, &mut Random(1));
+    assert_eq!(by_revision(&oracle.operations), Ok(()));
 }
 
 fn check_valid(operations: &[Operation], what: &str) {
@@ -82,13 +82,13 @@ impl Plan {
 }
 
 /// A valid history and an uncompacted copy of its store.
-pub(crate) struct ValidHistory {
+pub(crate) struct Oracle {
     pub(crate) operations: Vec<Operation>,
     pub(crate) uncompacted: StoreAdapter,
     pub(crate) keys: Key,
 }
 
-impl ValidHistory {
+impl Oracle {
     pub(crate) fn new(plan: &Plan, random: &mut Random) -> Self {
         let mut cluster = Cluster {
             now: 0,
