@@ -4,9 +4,10 @@ use std::num::NonZero;
 use std::sync::Mutex;
 use std::thread;
 
-use quorate_sim::{Action, Fault, Kind, Mark, Marks, Profile, Rates, Schedule, run};
+use quorate_sim::{Action, Fault, Kind, Mark, Profile, Rates, Schedule, run};
 
 use crate::SECOND;
+use crate::membership::run_all;
 
 /// The duration of the fault phase, in seconds.
 const SECONDS: u64 = 12;
@@ -93,12 +94,7 @@ fn a_lagging_member_has_time_to_catch_up() {
 /// Large entries need longer than an election timeout on these links.
 #[test]
 fn a_healthy_leader_keeps_its_leadership_on_slow_links() {
-    let mut marks = Marks::default();
-    for seed in 1..=8 {
-        let schedule = Schedule::generate(&Profile::Only(Kind::SlowLink), seed, Some(20 * SECOND));
-        let outcome = run(&schedule);
-        assert_eq!(outcome.failure, None, "seed {seed}");
-        marks.merge(&outcome.marks);
-    }
+    let profile = Profile::Only(Kind::SlowLink);
+    let marks = run_all((1..=8).map(|seed| Schedule::generate(&profile, seed, Some(20 * SECOND))));
     assert!(0 < marks.count(Mark::Queued), "no link was so busy that entries waited");
 }

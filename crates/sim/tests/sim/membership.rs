@@ -9,7 +9,7 @@ fn changes(schedule: &Schedule) -> usize {
 }
 
 /// Runs schedules that must all pass, and returns their marks.
-fn run_all(schedules: impl Iterator<Item = Schedule>) -> Marks {
+pub(crate) fn run_all(schedules: impl Iterator<Item = Schedule>) -> Marks {
     let mut marks = Marks::default();
     for schedule in schedules {
         let outcome = run(&schedule);

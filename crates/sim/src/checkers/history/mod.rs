@@ -4,7 +4,7 @@
 //!
 //! - [`by_revision`] handles long histories. Each answer contains a revision, so the order of the
 //!   operations is known and only needs to be verified.
-//! - [`search`] handles short histories. It searches for any order that explains the answers, and
+//! - [`search()`] handles short histories. It searches for any order that explains the answers, and
 //!   relies on nothing else.
 //!
 //! [`prefix`] shortens a long history so that both checkers can handle it.
@@ -15,7 +15,7 @@
 //!   revision, and all other requests return the current one.
 //! - All times come from one counter. An operation precedes another if it returned strictly before
 //!   the other was invoked. Operations with equal times are concurrent.
-//! - If [`by_revision`] accepts a history, [`search`] finds it linearizable. The reverse holds for
+//! - If [`by_revision`] accepts a history, [`search()`] accepts it too. The reverse holds for
 //!   histories without unknown writes and serializable reads.
 //!
 //! # Not checked
@@ -164,7 +164,7 @@ pub enum Outcome {
     },
     /// No answer arrived. The operation may have run at any time after its invocation, or never.
     Unknown {
-        /// The revision that the write created according to the log. [`search`] ignores it.
+        /// The revision that the write created according to the log. [`search()`] ignores it.
         effect: Option<i64>,
     },
     /// The operation was rejected before it was proposed, so it had no effect.
