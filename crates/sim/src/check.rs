@@ -124,7 +124,7 @@ impl Options {
 /// Implement [`Workload::check`] to add your own checks.
 ///
 /// ```
-/// use quorate_replica::{Command, StateMachine, Wants, WriteOut};
+/// use quorate_replica::{Command, StateMachine, ReplyMode, WriteSnapshot};
 /// use quorate_sim::{Options, Request, Turn, Workload, check};
 ///
 /// #[derive(Default)]
@@ -136,11 +136,11 @@ impl Options {
 ///     fn apply(&mut self, commands: &[Command], replies: &mut Vec<u64>) {
 ///         for command in commands {
 ///             self.0 += u64::from(command.body[0]);
-///             replies.extend((command.wants == Wants::Reply).then_some(self.0));
+///             replies.extend((command.reply_mode == ReplyMode::Reply).then_some(self.0));
 ///         }
 ///     }
 ///
-///     fn snapshot(&self) -> WriteOut {
+///     fn snapshot(&self) -> WriteSnapshot {
 ///         let count = self.0;
 ///         Box::new(move |out| out.write_all(&count.to_le_bytes()))
 ///     }

@@ -2,7 +2,7 @@
 //! few keys.
 //!
 //! In addition to the generic checks, the history is checked by revision, and its prefix by search
-//! (see [`history`](crate::history)).
+//! (see [`crate::history`]).
 
 mod state_machine;
 mod translate;
