@@ -1,19 +1,19 @@
-# The image of a member, on any Debian base:
+# To build a member's image from source, on any Debian base:
 #
 #   docker build -f deploy/Dockerfile -t quorate .
 #
-# and of a program that was built before, in a directory of its own:
+# To build it from a directory that contains a prebuilt binary:
 #
 #   docker build -f deploy/Dockerfile -t quorate --target prebuilt target/release
 #
-# Both end in the same image: the program and its base, and no root. docs/operations.md says more.
+# Both images contain only the base and the binary, and run as non-root. See docs/operations.md.
 
-# What it is built with, and what it runs on. Their C libraries must be of the same age.
+# The build image and the runtime image must have matching C library versions.
 ARG BUILD_BASE=rust:1-bookworm
 ARG RUNTIME_BASE=debian:bookworm-slim
 
 FROM ${RUNTIME_BASE} AS member
-# A number, so that Kubernetes can see that it is not root's; the user needs no name.
+# The user ID is numeric so that Kubernetes can verify that it is not root.
 RUN install -d -o 65532 -g 65532 -m 0700 /var/lib/quorate
 ENV QUORATE_DATA_DIR=/var/lib/quorate/data \
     QUORATE_LISTEN_CLIENT_URLS=http://0.0.0.0:2379 \
@@ -22,7 +22,7 @@ USER 65532:65532
 WORKDIR /var/lib/quorate
 VOLUME /var/lib/quorate
 EXPOSE 2379 2380
-# It hands over its leadership and stops in order.
+# On this signal, the member transfers leadership and shuts down gracefully.
 STOPSIGNAL SIGTERM
 ENTRYPOINT ["/usr/local/bin/quorate"]
 CMD ["serve"]

@@ -3,7 +3,7 @@
 #   docker compose -f deploy/compose.yaml up --build -d
 #   quorate --endpoints 127.0.0.1:2379,127.0.0.1:22379,127.0.0.1:32379 status
 #
-# For a look and for tests: what this machine loses, all three lose.
+# Use this only for evaluation and tests: a failure of this machine affects all three members.
 
 x-member: &member
   image: ${QUORATE_IMAGE:-quorate}
@@ -11,10 +11,10 @@ x-member: &member
     context: ..
     dockerfile: deploy/Dockerfile
   restart: unless-stopped
-  # Time to hand the leadership over.
+  # Allows time for a leadership transfer.
   stop_grace_period: 30s
   healthcheck:
-    # A read that a majority confirms.
+    # The check is a read that a majority must confirm.
     test: ["CMD", "quorate", "get", "health"]
     interval: 5s
     timeout: 5s

@@ -1,4 +1,4 @@
-"""What the tests share: a cluster for all of them, and names that no other test uses."""
+"""Fixtures: a shared cluster and a unique key prefix for each test."""
 
 from __future__ import annotations
 
@@ -15,13 +15,13 @@ from quorate import Cluster, DistDict
 def program() -> Path:
     path = processes.binary()
     if path is None:
-        pytest.skip("no quorate to test with: run cargo build, or set QUORATE_BINARY")
+        pytest.skip("quorate binary not found: run cargo build, or set QUORATE_BINARY")
     return path
 
 
 @pytest.fixture(scope="session")
 def shared(program: Path, tmp_path_factory: pytest.TempPathFactory) -> Iterator[processes.Members]:
-    """Three members; whoever kills one starts it again."""
+    """Three members that all tests share."""
     members = processes.Members(program, tmp_path_factory.mktemp("cluster"))
     try:
         members.start()
@@ -32,20 +32,20 @@ def shared(program: Path, tmp_path_factory: pytest.TempPathFactory) -> Iterator[
 
 @pytest.fixture
 def members(shared: processes.Members) -> processes.Members:
-    """The same, all of them running."""
+    """The shared members, restarted if necessary."""
     shared.start()
     return shared
 
 
 @pytest.fixture
 def cluster(members: processes.Members) -> Iterator[Cluster]:
-    with Cluster(members.endpoints, timeout=processes.PATIENCE) as cluster:
+    with Cluster(members.endpoints, timeout=processes.TIMEOUT) as cluster:
         yield cluster
 
 
 @pytest.fixture
 def prefix(request: pytest.FixtureRequest) -> str:
-    """Keys that no other test has."""
+    """A key prefix that is unique to the test."""
     return f"{request.node.name}/"
 
 

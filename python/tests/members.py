@@ -12,15 +12,15 @@ from typing import Iterable, List, Optional
 
 from quorate import Cluster
 
-#: How long anything may take on a busy machine.
-PATIENCE = 60.0
+#: A timeout that is long enough for a busy machine.
+TIMEOUT = 60.0
 #: Timers fast enough for a test, slow enough for a busy machine.
 _TIMERS = ["--heartbeat-interval", "30", "--election-timeout", "300"]
 _READY = "ready to serve client requests"
 
 
 def binary() -> Optional[Path]:
-    """The program under test: ``QUORATE_BINARY``, else what cargo built last."""
+    """Returns ``QUORATE_BINARY`` if it is set, and otherwise cargo's latest build."""
     named = os.environ.get("QUORATE_BINARY")
     if named:
         path = Path(named)
@@ -32,16 +32,15 @@ def binary() -> Optional[Path]:
     return max(built, key=lambda path: path.stat().st_mtime, default=None)
 
 
-#: Below the ports that the system gives to outgoing connections: one of those could take a member's
-#: port while the member is down.
+#: These ports are below the ephemeral range, so outgoing connections cannot occupy them.
 _PORTS = range(12_000, 30_000)
-#: The UDP ports of the same numbers, held as the sign that a test has them: see ``crates/ports``.
+#: A test reserves a TCP port by holding the same UDP port: see ``crates/ports``.
 _signs: List[socket.socket] = []
 
 
 def free_ports(count: int) -> List[int]:
-    """Ports that nobody listens on and no other test has, all different."""
-    # Test processes that run side by side begin at different places.
+    """Reserves and returns distinct unused ports."""
+    # Concurrent test processes start at different offsets.
     start = os.getpid() * 131 % len(_PORTS)
     free: List[int] = []
     for step in range(len(_PORTS)):
@@ -67,7 +66,7 @@ def free_ports(count: int) -> List[int]:
 
 
 class Member:
-    """One member: how to start it, and its process while it runs."""
+    """A member's command line and process."""
 
     def __init__(self, command: List[str], port: int, output: Path) -> None:
         self.endpoint = f"127.0.0.1:{port}"
@@ -76,19 +75,19 @@ class Member:
         self._process: Optional[subprocess.Popen[bytes]] = None
 
     def start(self) -> None:
-        assert self._process is None, "it runs already"
+        assert self._process is None, "the member is already running"
         with self._output.open("ab") as output:
             self._process = subprocess.Popen(self._command, stdout=output, stderr=output)
 
     def wait_until_ready(self) -> None:
-        """Waits for its word in what this process has written."""
-        end = time.monotonic() + PATIENCE
+        """Waits for the ready message in the process's output."""
+        end = time.monotonic() + TIMEOUT
         while time.monotonic() < end:
-            assert self._process is not None and self._process.poll() is None, self.said()
-            if _READY in self.said():
+            assert self._process is not None and self._process.poll() is None, self.read_output()
+            if _READY in self.read_output():
                 return
             time.sleep(0.02)
-        raise AssertionError(f"{self.endpoint} is not ready: {self.said()}")
+        raise AssertionError(f"{self.endpoint} is not ready: {self.read_output()}")
 
     def kill(self) -> None:
         """``kill -9``."""
@@ -106,7 +105,7 @@ class Member:
         assert self._process is not None
         self._process.send_signal(signal.SIGCONT)
 
-    def said(self) -> str:
+    def read_output(self) -> str:
         return self._output.read_text(errors="replace")
 
     def is_running(self) -> bool:
@@ -114,7 +113,7 @@ class Member:
 
 
 class Members:
-    """All of them."""
+    """The members of a test cluster."""
 
     def __init__(self, program: Path, directory: Path, count: int = 3) -> None:
         ports = free_ports(2 * count)
@@ -148,8 +147,8 @@ class Members:
             member.wait_until_ready()
 
     def leader(self) -> Member:
-        """The one that leads, as it says itself."""
-        end = time.monotonic() + PATIENCE
+        """Returns the member that reports being the leader."""
+        end = time.monotonic() + TIMEOUT
         with Cluster(self.endpoints) as cluster:
             while time.monotonic() < end:
                 leader = cluster.leader()
@@ -157,7 +156,7 @@ class Members:
                     if member.endpoint == leader:
                         return member
                 time.sleep(0.02)
-        raise AssertionError("nobody leads")
+        raise AssertionError("no leader was elected")
 
     def kill_leader(self) -> Member:
         leader = self.leader()

@@ -1,4 +1,4 @@
-"""What a client makes of each answer, with members that say what the test wants."""
+"""Tests of response handling, with scripted members."""
 
 from __future__ import annotations
 
@@ -17,19 +17,19 @@ from quorate import Cluster, DistDict, OutcomeUnknown, QuorateError, Refused, Ti
 from quorate._session import Sessions
 
 #: Status, headers and body; or nothing: the connection ends without an answer.
-Said = Tuple[int, Dict[str, str], Any]
-DONE: Said = (200, {"etag": '"7"'}, {"success": True})
-BUSY: Said = (503, {}, {"success": False, "error": "no leader"})
-HANG_UP: Said = (0, {}, None)
+Response = Tuple[int, Dict[str, str], Any]
+DONE: Response = (200, {"etag": '"7"'}, {"success": True})
+BUSY: Response = (503, {}, {"success": False, "error": "no leader"})
+HANG_UP: Response = (0, {}, None)
 
 
 class Fake:
-    """A member that says what it is told to, one thing after the other, and then the last again."""
+    """A member that returns scripted responses in order, and then repeats the last one."""
 
     def __init__(self, role: str = "Follower", term: int = 1) -> None:
-        self.script: List[Said] = []
+        self.script: List[Response] = []
         self.heard: List[Tuple[str, str, Dict[str, str]]] = []
-        self.status: Said = (200, {"quorate-index": "5"}, {"role": role, "term": term})
+        self.status: Response = (200, {"quorate-index": "5"}, {"role": role, "term": term})
         fake = self
 
         class Handler(BaseHTTPRequestHandler):
@@ -62,7 +62,7 @@ class Fake:
         self._thread = threading.Thread(target=self._server.serve_forever, args=(0.01,))
         self._thread.start()
 
-    def next(self, request: BaseHTTPRequestHandler) -> Said:
+    def next(self, request: BaseHTTPRequestHandler) -> Response:
         self.heard.append((request.command, request.path, dict(request.headers.items())))
         return self.script.pop(0) if len(self.script) > 1 else self.script[0]
 
@@ -78,7 +78,7 @@ class Fake:
 
 @contextmanager
 def fakes(
-    *scripts: List[Said], leader: int = 0, timeout: float = 10.0
+    *scripts: List[Response], leader: int = 0, timeout: float = 10.0
 ) -> Iterator[Tuple[List[Fake], DistDict[str]]]:
     members = [Fake("Leader" if at == leader else "Follower") for at in range(len(scripts))]
     for member, script in zip(members, scripts):
@@ -103,7 +103,7 @@ def test_all_attempts_of_a_change_carry_the_same_number() -> None:
 
 
 def test_a_read_has_no_number() -> None:
-    found: Said = (200, {"etag": '"7"'}, {"success": True, "key": "a", "value": "1"})
+    found: Response = (200, {"etag": '"7"'}, {"success": True, "key": "a", "value": "1"})
     with fakes([found]) as ([member], d):
         assert d["a"] == "1"
         assert not any(name.startswith("quorate-") for name in member.heard[0][2])
@@ -120,7 +120,7 @@ def test_the_leader_is_asked_first_and_another_if_it_fails() -> None:
         assert len(members[0].heard) + len(members[2].heard) == 1
 
 
-def test_of_two_leaders_the_later_is_the_one() -> None:
+def test_the_leader_with_the_higher_term_wins() -> None:
     with fakes([DONE], [DONE]) as (members, d):
         members[0].status = (200, {}, {"role": "Leader", "term": 6})
         members[1].status = (200, {}, {"role": "Leader", "term": 7})
@@ -128,15 +128,15 @@ def test_of_two_leaders_the_later_is_the_one() -> None:
 
 
 def test_a_client_whose_answers_are_too_many_is_replaced() -> None:
-    """One change under way keeps the cluster from forgetting the answers to those behind it."""
-    full: Said = (409, {"quorate-session": "full"}, {"error": "full"})
+    """A write in flight prevents the cluster from discarding the replies to later writes."""
+    full: Response = (409, {"quorate-session": "full"}, {"error": "full"})
     with fakes([full, DONE]) as ([member], d):
         d["a"] = "1"
         (first, *_), (second, number, acknowledged, _) = member.numbers()
         assert first != second and (number, acknowledged) == ("1", "0")
         d["b"] = "2"
         assert member.numbers()[-1][:2] == (second, "2")
-    # An attempt of unknown fate may have been applied: the number stays, but is the last one.
+    # An attempt with an unknown outcome keeps its number. Later writes use a new client.
     with fakes([HANG_UP, full, DONE]) as ([member], d):
         d["a"] = "1"
         assert len(set(member.numbers())) == 1
@@ -145,7 +145,7 @@ def test_a_client_whose_answers_are_too_many_is_replaced() -> None:
 
 
 def test_an_expired_session_is_renewed_while_nothing_was_sent_before() -> None:
-    expired: Said = (
+    expired: Response = (
         409,
         {"quorate-session": "expired", "quorate-index": "90"},
         {"error": "expired"},
@@ -160,19 +160,19 @@ def test_an_expired_session_is_renewed_while_nothing_was_sent_before() -> None:
 
 
 def test_a_full_session_is_waited_for() -> None:
-    full: Said = (409, {"quorate-session": "full"}, {"error": "full"})
+    full: Response = (409, {"quorate-session": "full"}, {"error": "full"})
     with fakes([full, full, DONE]) as ([member], d):
         d["a"] = "1"
         assert len(member.heard) == 3
 
 
-def test_what_is_final_is_not_asked_again() -> None:
-    too_large: Said = (413, {}, {"success": False, "error": "too large; cut it up"})
+def test_final_errors_are_not_retried() -> None:
+    too_large: Response = (413, {}, {"success": False, "error": "too large; cut it up"})
     with fakes([too_large]) as ([member], d):
         with pytest.raises(Refused, match="cut it up") as error:
             d["a"] = "1"
         assert error.value.status == 413 and len(member.heard) == 1
-    lost: Said = (410, {"quorate-session": "reply-too-large"}, {"error": "applied, once"})
+    lost: Response = (410, {"quorate-session": "reply-too-large"}, {"error": "applied, once"})
     with fakes([lost]) as ([member], d), pytest.raises(OutcomeUnknown, match="applied, once"):
         d.pop("a")
 
@@ -187,7 +187,7 @@ def test_time_runs_out_with_a_reason() -> None:
         assert not read.value.maybe_applied
 
 
-def test_nobody_there() -> None:
+def test_unreachable_endpoint() -> None:
     with socket.socket() as unused:
         unused.bind(("127.0.0.1", 0))
         endpoint = "127.0.0.1:%d" % unused.getsockname()[1]
@@ -198,7 +198,7 @@ def test_nobody_there() -> None:
             assert 0.5 <= time.monotonic() - begun < 5
 
 
-def test_somebody_else_is_there() -> None:
+def test_endpoint_of_another_service() -> None:
     with fakes([(200, {}, b"<html>")]) as ([member], d):
         with pytest.raises(QuorateError, match="is it a client address of quorate"):
             d["a"] = "1"
@@ -207,7 +207,7 @@ def test_somebody_else_is_there() -> None:
 @pytest.mark.parametrize(
     "bad", ["", "host", ":1", "ftp://h:1", "h:1/path", "http://u:p@h:1", "h:x", []]
 )
-def test_endpoints_that_are_none(bad: Any) -> None:
+def test_invalid_endpoints(bad: Any) -> None:
     with pytest.raises(ValueError):
         Cluster(bad if isinstance(bad, list) else [bad])
 
@@ -218,7 +218,7 @@ def test_endpoints_as_they_are_written() -> None:
         Cluster("h:1", timeout=0)
 
 
-def test_what_has_ended_is_acknowledged() -> None:
+def test_finished_writes_are_acknowledged() -> None:
     sessions = Sessions()
     one, two = sessions.ticket(), sessions.ticket()
     assert two.header().endswith("-2-0-0")
@@ -241,7 +241,7 @@ def test_a_slow_change_does_not_hold_up_the_others() -> None:
 @pytest.mark.skipif(not hasattr(os, "fork"), reason="this system has no fork")
 @pytest.mark.filterwarnings("ignore:.*fork.*:DeprecationWarning")
 def test_a_forked_process_is_another_client() -> None:
-    """With the numbers of its parent it would be given the answers of its parent's changes."""
+    """A child that reused its parent's numbers would receive its parent's replies."""
     with fakes([DONE]) as ([member], d):
         d["a"] = "1"
         in_child(lambda: d.__setitem__("a", "2"))
@@ -252,7 +252,7 @@ def test_a_forked_process_is_another_client() -> None:
 
 
 def in_child(work: Callable[[], None]) -> None:
-    """Does it in a child process, which must succeed."""
+    """Runs ``work`` in a child process, which must succeed."""
     child = os.fork()
     if child == 0:
         code = 1

@@ -1,4 +1,4 @@
-"""What a dictionary does, with a cluster that is well."""
+"""Tests of the dictionary on a healthy cluster."""
 
 from __future__ import annotations
 
@@ -80,7 +80,7 @@ def test_keys_may_have_any_letters(cluster: Cluster, d: DistDict[str]) -> None:
         assert bare.pop(key) == key
 
 
-def test_what_is_no_key_or_value_is_refused_here(cluster: Cluster, d: DistDict[str]) -> None:
+def test_invalid_keys_and_values_are_rejected(cluster: Cluster, d: DistDict[str]) -> None:
     with pytest.raises(TypeError):
         d[1] = "x"  # type: ignore[index]
     with pytest.raises(TypeError, match="codec"):
@@ -161,7 +161,7 @@ def test_listings_go_by_prefix(d: DistDict[str]) -> None:
     assert d == {"a": "0", "a/1": "1", "a/2": "2", "b/1": "3"}
 
 
-def test_dictionaries_with_other_prefixes_are_others(cluster: Cluster, prefix: str) -> None:
+def test_prefixes_isolate_dictionaries(cluster: Cluster, prefix: str) -> None:
     one: DistDict[str] = DistDict(cluster, prefix=f"{prefix}one/")
     other: DistDict[str] = DistDict(cluster, prefix=f"{prefix}other/")
     one["a"] = "1"
@@ -170,8 +170,8 @@ def test_dictionaries_with_other_prefixes_are_others(cluster: Cluster, prefix: s
     assert dict(one) == {} and dict(other) == {"a": "2"}
 
 
-def test_an_iteration_is_of_one_moment(d: DistDict[str]) -> None:
-    """A long one comes in parts, and what happens between them does not show."""
+def test_an_iteration_reads_one_revision(d: DistDict[str]) -> None:
+    """Writes between the pages of an iteration are not visible."""
     for begin in range(0, 2400, 120):
         d.update({f"{number:04}": "old" for number in range(begin, begin + 120)})
     pairs = d.pairs()

@@ -1,4 +1,4 @@
-"""What a dictionary and a queue are promised while members die: nothing lost, nothing twice."""
+"""Tests that member failures neither lose nor duplicate writes."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from pathlib import Path
 from typing import Callable, Dict, List
 
 import pytest
-from members import PATIENCE, Members
+from members import TIMEOUT, Members
 
 from quorate import Cluster, DistDict, Queue, Timeout, Unavailable
 
@@ -17,7 +17,7 @@ from quorate import Cluster, DistDict, Queue, Timeout, Unavailable
 def test_a_dictionary_outlives_its_leader(
     members: Members, cluster: Cluster, d: DistDict[str]
 ) -> None:
-    """Kill it between two lines: the next line works all the same."""
+    """The next operation succeeds after the leader is killed."""
     d["before"] = "1"
     killed = members.kill_leader()
     d["after"] = "2"
@@ -43,7 +43,7 @@ def test_nothing_is_lost_and_nothing_is_done_twice(members: Members, d: DistDict
             entry = d.entry(name)
             assert entry is not None
             revision = d.compare_and_set(name, str(int(entry.value) + 1), entry.revision)
-            # Nobody else writes this key: only a change that was made twice could be in the way.
+            # This key has one writer, so only a duplicated write could cause a conflict.
             assert revision is not None
             counted[name] += 1
             d[f"{name}/{counted[name]}"] = "x"
@@ -52,9 +52,9 @@ def test_nothing_is_lost_and_nothing_is_done_twice(members: Members, d: DistDict
         threads = [pool.submit(count, f"t{number}") for number in range(4)]
         try:
             for _ in range(2):
-                come_on(counted, 4)
+                wait_for_progress(counted, 4)
                 killed = members.kill_leader()
-                come_on(counted, 4)
+                wait_for_progress(counted, 4)
                 members.start([killed])
         finally:
             done.set()
@@ -66,11 +66,11 @@ def test_nothing_is_lost_and_nothing_is_done_twice(members: Members, d: DistDict
 
 
 def test_a_queue_gives_each_message_once(members: Members, cluster: Cluster, prefix: str) -> None:
-    """Producers and consumers go on while the leader dies: nothing lost, nothing twice, in order."""
+    """A leader failure does not lose, duplicate or reorder messages."""
     topic = prefix.rstrip("/")
     producers, each = 3, 60
     taken: List[List[str]] = [[], []]
-    with Cluster(members.endpoints, timeout=PATIENCE) as other:
+    with Cluster(members.endpoints, timeout=TIMEOUT) as other:
         queues = [Queue(cluster, topic), Queue(other, topic)]
 
         def produce(name: int) -> None:
@@ -78,7 +78,7 @@ def test_a_queue_gives_each_message_once(members: Members, cluster: Cluster, pre
                 queues[name % 2].put(f"{name} {number}")
 
         def consume(me: int) -> None:
-            while (message := queues[me].get(timeout=PATIENCE)) != "end":
+            while (message := queues[me].get(timeout=TIMEOUT)) != "end":
                 taken[me].append(message)
 
         with ThreadPoolExecutor() as pool:
@@ -104,7 +104,7 @@ def test_a_queue_gives_each_message_once(members: Members, cluster: Cluster, pre
 
 
 def test_a_paused_leader_is_left_for_another(members: Members, d: DistDict[str]) -> None:
-    """It accepts connections, and says nothing."""
+    """A paused leader accepts connections but does not respond."""
     leader = members.leader()
     d["a"] = "1"
     leader.pause()
@@ -139,14 +139,14 @@ def test_without_a_majority_there_is_a_clear_error(program: Path, tmp_path: Path
             members.start()
             d["b"] = "1"
             assert d["b"] == "1"
-            # Given up: it was made before the members died, or never will be.
+            # The abandoned write was either applied before the members died, or never will be.
             assert d["a"] in ("1", "2")
     finally:
         members.stop()
 
 
-def come_on(counted: Dict[str, int], threads: int) -> None:
-    """Waits until every thread has counted some more."""
+def wait_for_progress(counted: Dict[str, int], threads: int) -> None:
+    """Waits until every thread has made progress."""
     start = dict(counted)
     wait_for(
         lambda: (
@@ -157,8 +157,8 @@ def come_on(counted: Dict[str, int], threads: int) -> None:
 
 
 def wait_for(condition: Callable[[], bool]) -> None:
-    """Polls: there is no event for what other threads have done."""
-    end = time.monotonic() + PATIENCE
+    """Polls until the condition holds."""
+    end = time.monotonic() + TIMEOUT
     while not condition():
-        assert time.monotonic() < end, "it does not come to be"
+        assert time.monotonic() < end, "timed out waiting for the condition"
         time.sleep(0.01)

@@ -1,4 +1,4 @@
-"""What a queue does, with a cluster that is well."""
+"""Tests of the queue on a healthy cluster."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from pathlib import Path
 from typing import Any, List
 
 import pytest
-from members import PATIENCE, Members
+from members import TIMEOUT, Members
 
 from quorate import Cluster, Codec, CodecError, Queue, Refused, TopicNotFound
 
@@ -29,7 +29,7 @@ def test_first_in_first_out(q: Queue[Any]) -> None:
     assert q.empty()
 
 
-def test_an_empty_queue_says_so_in_pythons_word(q: Queue[Any]) -> None:
+def test_an_empty_queue_raises_empty(q: Queue[Any]) -> None:
     with pytest.raises(queue.Empty):
         q.get_nowait()
     with pytest.raises(queue.Empty):
@@ -52,14 +52,14 @@ def test_a_deleted_topic_is_not_waited_for(
 
 
 def test_get_waits_for_a_message(members: Members, q: Queue[Any]) -> None:
-    """Of whichever member it asks."""
+    """Waiting works on any member."""
     for endpoint in members.endpoints:
         with Queue([endpoint], q.topic) as other:
             got: List[Any] = []
-            consumer = threading.Thread(target=lambda: got.append(other.get(timeout=PATIENCE)))
+            consumer = threading.Thread(target=lambda: got.append(other.get(timeout=TIMEOUT)))
             consumer.start()
             q.put(endpoint)
-            consumer.join(PATIENCE)
+            consumer.join(TIMEOUT)
             assert got == [endpoint]
 
 
@@ -67,7 +67,7 @@ def test_each_message_is_given_to_one_consumer(q: Queue[Any]) -> None:
     got: List[Any] = []
 
     def consume() -> None:
-        while (message := q.get(timeout=PATIENCE)) is not None:
+        while (message := q.get(timeout=TIMEOUT)) is not None:
             got.append(message)
 
     consumers = [threading.Thread(target=consume) for _ in range(4)]
@@ -78,13 +78,13 @@ def test_each_message_is_given_to_one_consumer(q: Queue[Any]) -> None:
     for _ in consumers:
         q.put(None)
     for consumer in consumers:
-        consumer.join(PATIENCE)
+        consumer.join(TIMEOUT)
     assert sorted(got) == list(range(60))
 
 
 def test_the_queue_is_the_topic_of_its_name(cluster: Cluster, q: Queue[Any]) -> None:
     q.put("x")
-    assert Queue(cluster, q.topic).get(timeout=PATIENCE) == "x", "there already"
+    assert Queue(cluster, q.topic).get(timeout=TIMEOUT) == "x", "there already"
     for bad in ["", "x" * 256]:
         with pytest.raises(Refused):
             Queue(cluster, bad)
@@ -98,7 +98,7 @@ def test_the_queue_is_the_topic_of_its_name(cluster: Cluster, q: Queue[Any]) -> 
 )
 def test_json_messages_come_back_as_they_went_in(q: Queue[Any], message: Any) -> None:
     q.put(message)
-    back = q.get(timeout=PATIENCE)
+    back = q.get(timeout=TIMEOUT)
     assert back == message and type(back) is type(message)
 
 

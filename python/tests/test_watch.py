@@ -1,4 +1,4 @@
-"""Following: every change once, in order, whoever dies."""
+"""Tests that watches deliver every change once and in order, despite failures."""
 
 from __future__ import annotations
 
@@ -8,14 +8,14 @@ import time
 from typing import List, Tuple
 
 import pytest
-from members import PATIENCE, Members, binary
+from members import TIMEOUT, Members, binary
 
 from quorate import Change, Compacted, DistDict, Watch
 
 
 def take(watch: Watch[str], count: int) -> List[Tuple[str, object]]:
-    """The next changes."""
-    changes = [watch.poll(PATIENCE) for _ in range(count)]
+    """Returns the next changes."""
+    changes = [watch.poll(TIMEOUT) for _ in range(count)]
     return [(change.key, change.value) for change in changes if change is not None]
 
 
@@ -33,7 +33,7 @@ def test_a_change_says_what_it_was(d: DistDict[str]) -> None:
     with d.watch() as watch:
         revision = d.compare_and_set("a", "", None)
         d.pop("a")
-        first, second = watch.poll(PATIENCE), watch.poll(PATIENCE)
+        first, second = watch.poll(TIMEOUT), watch.poll(TIMEOUT)
     assert first == Change("a", "", revision or 0, is_removal=False)
     assert second is not None and second.is_removal and second.revision > first.revision
 
@@ -47,7 +47,7 @@ def test_only_keys_with_the_prefix_are_seen(d: DistDict[str]) -> None:
 
 
 def test_a_copy_is_kept_up_to_date(d: DistDict[str]) -> None:
-    """What was there at a moment, and what happened since."""
+    """A snapshot and the later changes reproduce the current state."""
     d.update({"a": "1", "b": "1"})
     copy, revision = d.snapshot()
     d["a"] = "2"
@@ -55,7 +55,7 @@ def test_a_copy_is_kept_up_to_date(d: DistDict[str]) -> None:
     d["c"] = "1"
     with d.watch(since=revision + 1) as watch:
         for _ in range(3):
-            change = watch.poll(PATIENCE)
+            change = watch.poll(TIMEOUT)
             assert change is not None
             if change.value is None:
                 del copy[change.key]
@@ -65,9 +65,7 @@ def test_a_copy_is_kept_up_to_date(d: DistDict[str]) -> None:
 
 
 def test_a_watch_outlives_its_members(members: Members, d: DistDict[str]) -> None:
-    """Steps of several keys are made while one leader after the other dies: no change is missed, and
-    none is seen twice.
-    """
+    """Repeated leader failures neither lose nor duplicate the changes of multi-key writes."""
     rounds = 2
     written: List[Tuple[str, object]] = []
     with d.watch() as watch:
@@ -93,12 +91,12 @@ def test_many_changes_come_through_while_a_member_dies(members: Members, d: Dist
             if number == 60:
                 members.kill_leader()
         d.clear()
-        reader.join(PATIENCE)
+        reader.join(TIMEOUT)
     keys = [f"{number:03}" for number in range(200)]
     assert seen == [(key, "x") for key in keys] + [(key, None) for key in keys]
 
 
-def test_what_is_forgotten_is_said(d: DistDict[str], members: Members) -> None:
+def test_compaction_is_reported(d: DistDict[str], members: Members) -> None:
     d["a"] = "1"
     first = d.entry("a")
     assert first is not None
@@ -113,14 +111,14 @@ def test_what_is_forgotten_is_said(d: DistDict[str], members: Members) -> None:
         assert take(watch, 1) == [("a", "2")]
 
 
-def test_closing_wakes_who_waits(d: DistDict[str]) -> None:
+def test_closing_wakes_waiters(d: DistDict[str]) -> None:
     watch = d.watch()
     seen: List[object] = []
     reader = threading.Thread(target=lambda: seen.extend(watch))
     reader.start()
     begun = time.monotonic()
     watch.close()
-    reader.join(PATIENCE)
+    reader.join(TIMEOUT)
     assert not reader.is_alive() and seen == []
     assert time.monotonic() - begun < 3
     assert watch.poll(None) is None
@@ -131,11 +129,11 @@ def test_a_watch_of_one_member_ends_with_it(members: Members) -> None:
     with DistDict([member.endpoint], timeout=2.0) as alone, alone.watch() as watch:
         member.kill()
         with pytest.raises(ConnectionError):
-            watch.poll(PATIENCE)
+            watch.poll(TIMEOUT)
 
 
 def compact(members: Members, revision: int) -> None:
-    """Over etcd's API, by the program itself: HTTP has no call for it."""
+    """Compacts with the command line, because the REST API has no such call."""
     program = binary()
     assert program is not None
     endpoints = ",".join(members.endpoints)
@@ -143,5 +141,5 @@ def compact(members: Members, revision: int) -> None:
         [str(program), "compact", str(revision), "--endpoints", endpoints],
         check=True,
         capture_output=True,
-        timeout=PATIENCE,
+        timeout=TIMEOUT,
     )

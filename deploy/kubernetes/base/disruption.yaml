@@ -1,4 +1,4 @@
-# Nodes may be drained, but not so many at a time that the majority is lost.
+# Keeps a majority of the members running while nodes are drained.
 apiVersion: policy/v1
 kind: PodDisruptionBudget
 metadata:

@@ -1,4 +1,4 @@
-# A cluster of quorate, but for its size: see the overlays, and docs/operations.md.
+# The base of a quorate cluster. The overlays set its size. See docs/operations.md.
 apiVersion: kustomize.config.k8s.io/v1beta1
 kind: Kustomization
 labels:

@@ -1,5 +1,5 @@
-# Members alone may speak to members: there is no TLS yet, and a peer is trusted. Clients come from
-# anywhere in the Kubernetes cluster; narrow it where you can.
+# Only members may use the peer port, because peers are trusted and there is no TLS yet. Clients may
+# connect from anywhere in the Kubernetes cluster. Restrict this if you can.
 apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy
 metadata:

@@ -1,5 +1,5 @@
-# The names of the pods, for the members among themselves. A member must be found before it is
-# ready: it is ready only once others have found it.
+# DNS names for peer traffic. A name must resolve before its pod is ready, because a member becomes
+# ready only after its peers reach it.
 apiVersion: v1
 kind: Service
 metadata:
@@ -15,7 +15,7 @@ spec:
       port: 2380
       targetPort: peer
 ---
-# Any member that is ready, for clients.
+# Routes clients to any ready member.
 apiVersion: v1
 kind: Service
 metadata:

@@ -1,8 +1,7 @@
 #!/bin/sh
-# Starts the member that this pod is. Members find each other by the names of their pods, which stay
-# the same wherever a pod runs. The cluster was founded by the first FOUNDERS pods; each later pod
-# joins it, once somebody has added it ('quorate member add'). So do those of the first pods whose
-# numbers are in JOINED: their members were removed, and added again.
+# Starts this pod's member. Members find each other by their stable pod names. The first FOUNDERS
+# pods found the cluster. Each later pod joins after 'quorate member add'. Founding pods listed in
+# JOINED also join, because their members were removed and added again.
 set -eu
 url() { echo "http://quorate-$1.quorate-peers.$POD_NAMESPACE.svc:2380"; }
 
@@ -17,7 +16,7 @@ if [ "$ordinal" -ge "$FOUNDERS" ]; then
     cluster="$cluster,$POD_NAME=$(url "$ordinal")"
     JOINED="$ordinal"
 fi
-# For a member that has data already this changes nothing.
+# This has no effect on a member that already has data.
 for joined in ${JOINED:-}; do
     if [ "$joined" = "$ordinal" ]; then
         export QUORATE_INITIAL_CLUSTER_STATE=existing

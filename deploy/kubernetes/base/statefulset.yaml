@@ -4,9 +4,9 @@ metadata:
   name: quorate
 spec:
   serviceName: quorate-peers
-  # All at once: a new cluster begins when all its members run.
+  # Pods start in parallel, because founding a cluster requires all members.
   podManagementPolicy: Parallel
-  # One after the other, each once the one before is ready.
+  # Each pod is updated after the previous one is ready.
   updateStrategy:
     type: RollingUpdate
   template:
@@ -17,7 +17,7 @@ spec:
         prometheus.io/path: /metrics
     spec:
       automountServiceAccountToken: false
-      # For the preStop hook and the stop in order together.
+      # This period covers both the preStop hook and the graceful shutdown.
       terminationGracePeriodSeconds: 60
       securityContext:
         runAsNonRoot: true
@@ -29,7 +29,7 @@ spec:
           type: RuntimeDefault
       affinity:
         podAntiAffinity:
-          # What one host loses, only one member may lose.
+          # A host failure should affect only one member.
           requiredDuringSchedulingIgnoredDuringExecution:
             - topologyKey: kubernetes.io/hostname
               labelSelector:
@@ -56,13 +56,13 @@ spec:
               valueFrom:
                 fieldRef:
                   fieldPath: metadata.namespace
-            # How many pods founded the cluster; the overlay says it, once and for ever.
+            # The number of founding pods. The overlay sets it, and it must never change.
             - name: FOUNDERS
               valueFrom:
                 configMapKeyRef:
                   name: quorate-founding
                   key: founders
-            # Which of them were removed and added again, if any.
+            # The founding pods that were removed and added again, if any.
             - name: JOINED
               valueFrom:
                 configMapKeyRef:
@@ -76,7 +76,7 @@ spec:
               containerPort: 2379
             - name: peer
               containerPort: 2380
-          # A member first takes in its log; it is given ten minutes.
+          # A member has ten minutes to recover its log at startup.
           startupProbe:
             httpGet:
               path: /livez
@@ -99,8 +99,8 @@ spec:
             failureThreshold: 3
           lifecycle:
             preStop:
-              # Clients are sent elsewhere meanwhile. The stop that follows would do it as well, but
-              # then within its own time.
+              # Clients are routed to other members during this hook. The shutdown would do the same
+              # work, but within its own time limit.
               exec:
                 command: ["/bin/sh", "-c", "quorate move-leader --from \"$POD_NAME\""]
           resources:

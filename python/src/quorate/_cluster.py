@@ -1,4 +1,4 @@
-"""A cluster: its members, the leader among them, and calls that outlive any one of them."""
+"""Leader discovery, retries and failover."""
 
 from __future__ import annotations
 
@@ -18,21 +18,21 @@ from ._endpoint import Endpoint, is_unsent
 from ._session import INDEX, OUTCOME, REQUEST, Sessions, Ticket
 from .errors import OutcomeUnknown, QuorateError, Refused, Timeout, Unavailable
 
-#: How long one member may take for a call, before another is asked.
+#: The timeout of one attempt on one member.
 _ATTEMPT_SECONDS = 5.0
-#: How long it may take to say who leads.
+#: The timeout of a status request.
 _STATUS_SECONDS = 1.0
-#: The leader is looked for this often at most.
-_LOOK_SECONDS = 0.5
-#: The pause when all members failed: it doubles, up to the second.
+#: The minimum interval between leader lookups.
+_LOOKUP_SECONDS = 0.5
+#: The initial and maximum backoff after all members have failed.
 _PAUSE_SECONDS = (0.05, 0.5)
-#: What may be better at another member, or a little later.
-_PASSING = frozenset([408, 429, 500, 502, 503, 504])
+#: The HTTP statuses that are retried.
+_RETRYABLE = frozenset([408, 429, 500, 502, 503, 504])
 
 
 @dataclass(frozen=True)
 class Answer:
-    """What a member said."""
+    """A member's response."""
 
     status: int
     headers: Mapping[str, str]
@@ -43,57 +43,57 @@ class Answer:
         """The revision in the entity tag."""
         tag = self.headers.get("etag", "").strip('"')
         if not tag.isdigit():
-            raise QuorateError("the member names no revision; it may be of an earlier version")
+            raise QuorateError("the response has no revision; the member may run an older version")
         return int(tag)
 
     def refusal(self) -> Refused:
-        """The error, if there is nothing better to make of the answer."""
+        """Returns the generic error for this response."""
         return Refused(str(self.body.get("error", f"status {self.status}")), status=self.status)
 
 
 class Deadline:
-    """When to give up."""
+    """The time at which a call times out."""
 
     def __init__(self, seconds: float) -> None:
         self.seconds = seconds
         self._end = time.monotonic() + seconds
 
     def left(self) -> float:
-        """The seconds until then."""
+        """Returns the remaining seconds."""
         return self._end - time.monotonic()
 
 
 def path(*parts: str) -> str:
-    """A path of these parts, whatever letters they have."""
+    """Returns a URL path with each part percent-encoded."""
     return "".join("/" + quote(part, safe="", errors="surrogateescape") for part in parts)
 
 
 class Cluster:
     """The members of a cluster.
 
-    A :class:`DistDict` and a :class:`Queue` make one from the addresses that they are given. To have
-    several of them share their connections, give them one:
+    By default, each :class:`DistDict` and :class:`Queue` creates its own. To share connections,
+    pass them the same instance:
 
     >>> cluster = Cluster(["127.0.0.1:2379", "127.0.0.1:22379", "127.0.0.1:32379"])  # doctest: +SKIP
     >>> settings, jobs = DistDict(cluster), Queue(cluster, "jobs")  # doctest: +SKIP
 
-    Any number of threads may use it. A call goes to the leader if it is known, else to any member,
-    which passes it on; it goes on to the next until one answers, for ``timeout`` seconds in all.
-    A child process that was forked may use it too, on connections of its own.
+    This class is thread-safe. A call goes to the leader if it is known, and otherwise to any
+    member, which forwards it. Failed calls are retried on other members for up to ``timeout``
+    seconds. A forked child process opens its own connections.
     """
 
     def __init__(self, endpoints: Union[str, Iterable[str]], *, timeout: float = 15.0) -> None:
         texts = endpoints.split(",") if isinstance(endpoints, str) else list(endpoints)
         if not texts:
-            raise ValueError("no endpoints: give the addresses of the members' clients")
+            raise ValueError("no endpoints: pass the client addresses of the members")
         if not timeout > 0:
-            raise ValueError(f"timeout {timeout}: write seconds, more than 0")
+            raise ValueError(f"timeout {timeout}: must be a positive number of seconds")
         self.timeout = timeout
         self._endpoints = [Endpoint(text.strip()) for text in texts]
         self._sessions = Sessions()
         self._lock = threading.Lock()
         self._preferred: Optional[Endpoint] = None
-        self._looked_at: Optional[float] = None
+        self._last_lookup: Optional[float] = None
         _ALIVE.add(self)
 
     def __repr__(self) -> str:
@@ -106,14 +106,14 @@ class Cluster:
         self.close()
 
     def close(self) -> None:
-        """Ends the connections. The next call makes new ones."""
+        """Closes the connections. The next call reconnects."""
         for endpoint in self._endpoints:
             endpoint.close()
             endpoint.reconnect()
 
     def leader(self) -> Optional[str]:
-        """The address of the member that leads, of those that were given; none if none says so."""
-        self._look()
+        """Returns the configured endpoint that reports being the leader, or ``None``."""
+        self._find_leader()
         preferred = self._preferred
         return preferred.text if preferred is not None else None
 
@@ -129,9 +129,9 @@ class Cluster:
         waits: float = 0.0,
         timeout: Optional[float] = None,
     ) -> Answer:
-        """Has a member answer, whichever. What ``changes`` something does so once.
+        """Sends a request with retries. If ``changes`` is true, it is applied at most once.
 
-        ``waits`` is how long the member itself may wait, before it is late.
+        ``waits`` is the time in seconds that the member may block. It extends the timeouts.
         """
         ticket = self._sessions.ticket() if changes else None
         try:
@@ -150,9 +150,9 @@ class Cluster:
                 ticket.end()
 
     def order(self) -> List[Endpoint]:
-        """The members in the order in which to ask them."""
-        if self._is_due():
-            self._look()
+        """Returns the members in the order in which to try them."""
+        if self._is_lookup_due():
+            self._find_leader()
         preferred = self._preferred
 
         def rank(endpoint: Endpoint) -> int:
@@ -164,7 +164,7 @@ class Cluster:
         return sorted(endpoints, key=rank)
 
     def fail(self, endpoint: Endpoint) -> None:
-        """A member did not answer as it should."""
+        """Records that a member has failed."""
         endpoint.fail()
         with self._lock:
             if self._preferred is endpoint:
@@ -175,16 +175,16 @@ class Cluster:
         while True:
             for endpoint in self.order():
                 if call.deadline.left() <= 0:
-                    raise call.given_up()
+                    raise call.timeout_error()
                 answer = self._attempt(call, endpoint)
                 if answer is not None:
                     return answer
-            # All of them failed: perhaps they elect a leader. There is no event for its end.
+            # All members failed, perhaps because of an election. Back off and retry.
             time.sleep(max(0.0, min(pause * random.uniform(0.5, 1.0), call.deadline.left())))
             pause = min(2 * pause, _PAUSE_SECONDS[1])
 
     def _attempt(self, call: _Call, endpoint: Endpoint) -> Optional[Answer]:
-        """None if another attempt may do better."""
+        """Makes one attempt. Returns ``None`` if the call should be retried."""
         try:
             response = call.send(endpoint)
         except (urllib3.exceptions.HTTPError, OSError) as error:
@@ -203,27 +203,27 @@ class Cluster:
         elif outcome == "reply-too-large":
             raise OutcomeUnknown(answer.refusal().args[0])
         elif outcome == "full" and call.ticket is not None:
-            # A change that takes long keeps the answers to all behind it from being forgotten.
-            call.ticket.retire_client()
+            # A slow write prevents the cluster from discarding the replies to later writes.
+            call.ticket.rotate_client()
             if call.sent == 1:
                 call.sent = 0
-                call.ticket.begin_anew()
-        elif answer.status not in _PASSING:
+                call.ticket.move_to_new_client()
+        elif answer.status not in _RETRYABLE:
             return answer
         call.problem = f"{endpoint.text}: {answer.refusal()}"
         if answer.status >= 500:
             self.fail(endpoint)
         return None
 
-    def _is_due(self) -> bool:
-        """Whether the leader should be looked for: it is not known, and was not just looked for."""
-        looked_at = self._looked_at
-        is_late = looked_at is None or time.monotonic() - looked_at > _LOOK_SECONDS
+    def _is_lookup_due(self) -> bool:
+        """Returns whether the leader is unknown and the last lookup is old enough."""
+        last_lookup = self._last_lookup
+        is_late = last_lookup is None or time.monotonic() - last_lookup > _LOOKUP_SECONDS
         return self._preferred is None and is_late
 
-    def _look(self) -> None:
-        """Asks the members who leads. Of two who say so, the one of the later term does."""
-        self._looked_at = time.monotonic()
+    def _find_leader(self) -> None:
+        """Finds the leader. If two members claim leadership, the higher term wins."""
+        self._last_lookup = time.monotonic()
         best, leader = -1, None
         for endpoint in sorted(self._endpoints, key=Endpoint.is_suspect):
             try:
@@ -237,7 +237,7 @@ class Cluster:
                 endpoint.fail()
                 continue
             except (QuorateError, KeyError, TypeError, ValueError):
-                # Whatever it is, the call itself will tell.
+                # The call itself will report the problem.
                 continue
             self._sessions.learn(response.headers.get(INDEX))
             if is_leader and best < term:
@@ -254,7 +254,7 @@ class Cluster:
 
 @dataclass
 class _Call:
-    """A call, through all its attempts."""
+    """The state of a call across its attempts."""
 
     method: str
     target: str
@@ -265,7 +265,7 @@ class _Call:
     deadline: Deadline
     #: The attempts that may have reached a member.
     sent: int = 0
-    problem: str = "no member was asked"
+    problem: str = "no member was contacted"
 
     def send(self, endpoint: Endpoint) -> urllib3.BaseHTTPResponse:
         headers = dict(self.headers)
@@ -279,22 +279,22 @@ class _Call:
             self.method, self.target, seconds=seconds, headers=headers, body=self.body
         )
 
-    def given_up(self) -> QuorateError:
-        """What to say at the deadline."""
+    def timeout_error(self) -> QuorateError:
+        """Returns the error to raise at the deadline."""
         seconds = f"{self.deadline.seconds:g} s"
         if self.sent == 0:
             return Unavailable(f"no member could be reached within {seconds}; {self.problem}")
         if self.ticket is None:
             return Timeout(f"no answer within {seconds}; {self.problem}")
         text = (
-            f"no answer within {seconds}: the change may have been made, once, or not at all; "
+            f"no answer within {seconds}: the change may or may not have been applied; "
             f"{self.problem}"
         )
         return Timeout(text, maybe_applied=True)
 
 
 def target(path: str, query: Optional[Mapping[str, str]]) -> str:
-    """What stands in the first line of a request."""
+    """Returns the HTTP request target."""
     if not query:
         return path
     return f"{path}?{urlencode(query, errors='surrogateescape')}"
@@ -307,16 +307,16 @@ def _body(response: urllib3.BaseHTTPResponse, endpoint: Endpoint) -> Dict[str, A
         body = None
     if isinstance(body, dict):
         return body
-    if response.status in _PASSING:
-        # A proxy on the way has other words.
+    if response.status in _RETRYABLE:
+        # A proxy may return an error that is not JSON.
         return {"error": f"status {response.status}"}
     raise QuorateError(
-        f"{endpoint.text} answers with status {response.status} and no JSON; is it a client address "
+        f"{endpoint.text} returned status {response.status} and no JSON; is it a client address "
         "of quorate?"
     )
 
 
-#: Those whose connections a child process must not share.
+#: The clusters that must reconnect in a forked child process.
 _ALIVE: weakref.WeakSet[Cluster] = weakref.WeakSet()
 
 

@@ -1,4 +1,4 @@
-"""A dictionary that a cluster keeps."""
+"""A dictionary stored in a cluster."""
 
 from __future__ import annotations
 
@@ -31,11 +31,11 @@ T = TypeVar("T")
 
 
 class _Token(Enum):
-    """Told from every value."""
+    """Sentinels that differ from every value."""
 
     #: A missing key is a ``KeyError``.
     RAISE = 0
-    #: Another was faster.
+    #: Another client removed the key first.
     GONE = 1
 
 
@@ -63,7 +63,7 @@ class Entry(Generic[V]):
 
 
 class DistDict(MutableMapping[str, V]):
-    """A dictionary over a cluster: replicated, durable, and the same for all who use it.
+    """A replicated, durable and consistent dictionary.
 
     >>> d = DistDict(["127.0.0.1:2379", "127.0.0.1:22379", "127.0.0.1:32379"])  # doctest: +SKIP
     >>> d["a"] = "b"  # doctest: +SKIP
@@ -71,15 +71,15 @@ class DistDict(MutableMapping[str, V]):
     'b'
     >>> del d["a"]  # doctest: +SKIP
 
-    Each operation is linearizable: it sees everything that was done before it began, by whomever, and
-    each change is made exactly once, whatever happens to members and connections meanwhile. If no
-    answer comes within ``timeout`` seconds, it raises :class:`Unavailable` or :class:`Timeout`.
+    Each operation is linearizable. Each write is applied exactly once, even if members or
+    connections fail. After ``timeout`` seconds without a response, a call raises
+    :class:`Unavailable` or :class:`Timeout`.
 
-    - ``prefix``: the dictionary is of the keys that begin so, and names them without it.
-    - ``codec``: what values are, ``"text"``, ``"json"``, ``"bytes"`` or a :class:`Codec`.
-    - ``missing``: what ``d[key]`` gives for a key that is not there, instead of a ``KeyError``.
+    - ``prefix``: a prefix that is added to every stored key and removed from returned keys.
+    - ``codec``: the value encoding: ``"text"``, ``"json"``, ``"bytes"`` or a :class:`Codec`.
+    - ``missing``: the result of ``d[key]`` for a missing key, instead of a ``KeyError``.
 
-    Any number of threads may use it.
+    This class is thread-safe.
     """
 
     @overload
@@ -150,12 +150,12 @@ class DistDict(MutableMapping[str, V]):
         self.close()
 
     def close(self) -> None:
-        """Ends the connections, unless they are those of a :class:`Cluster` that was given."""
+        """Closes the connections, unless they belong to a shared :class:`Cluster`."""
         if self._is_owner:
             self._cluster.close()
 
     def leader(self) -> Optional[str]:
-        """The address of the member that leads at the moment, if one does."""
+        """Returns the address of the current leader, or ``None``."""
         return self._cluster.leader()
 
     # One key.
@@ -185,19 +185,19 @@ class DistDict(MutableMapping[str, V]):
     @overload
     def get(self, key: str, default: Union[V, T]) -> Union[V, T]: ...
     def get(self, key: str, default: Any = None) -> Any:
-        """The value of a key, or ``default``."""
+        """Returns the value of a key, or ``default``."""
         entry = self.entry(key)
         return default if entry is None else entry.value
 
     def entry(self, key: str) -> Optional[Entry[V]]:
-        """The value of a key with its revision; ``None`` if there is none."""
+        """Returns the value and revision of a key, or ``None`` if it is missing."""
         answer = self._find(key)
         if answer is None:
             return None
         return Entry(self._codec.read(_pairs.raw(answer.body, "value")), answer.revision)
 
     def setdefault(self, key: str, default: Optional[V] = None) -> V:
-        """Sets a key unless it is there, in one step. The value that it has then."""
+        """Atomically sets a key if it is missing. Returns the resulting value."""
         value = cast(V, default)
         answer = self._put(key, value, {"if-none-match": "*"})
         if answer.status == 412:
@@ -206,8 +206,10 @@ class DistDict(MutableMapping[str, V]):
         return value
 
     def compare_and_set(self, key: str, value: V, revision: Optional[int]) -> Optional[int]:
-        """Sets a key if its :attr:`Entry.revision` is still this one, or, for ``None``, if it is not
-        there. Its new revision; ``None`` if it was not set.
+        """Sets a key if its :attr:`Entry.revision` equals ``revision``.
+
+        If ``revision`` is ``None``, the key must be missing. Returns the new revision, or ``None``
+        if the condition failed.
 
         >>> entry = d.entry("hits")  # doctest: +SKIP
         >>> d.compare_and_set("hits", str(int(entry.value) + 1), entry.revision)  # doctest: +SKIP
@@ -225,7 +227,7 @@ class DistDict(MutableMapping[str, V]):
     @overload
     def pop(self, key: str, default: Union[V, T]) -> Union[V, T]: ...
     def pop(self, key: str, default: Any = _RAISE) -> Any:
-        """Removes a key, and gives the value that it had, in one step."""
+        """Atomically removes a key and returns its value."""
         query = {"previous": "true", "encoding": "text"}
         answer = self._cluster.call("DELETE", self._path(key), query=query, changes=True)
         if answer.status == 404:
@@ -244,40 +246,40 @@ class DistDict(MutableMapping[str, V]):
         return self.iterate()
 
     def count(self, prefix: str = "") -> int:
-        """How many keys begin with ``prefix``."""
+        """Returns the number of keys with ``prefix``."""
         query = {"prefix": self._prefix + prefix, "count_only": "true"}
         answer = self._cluster.call("GET", "/kv", query=query)
         self._expect(answer)
         return int(answer.body["count"])
 
     def iterate(self, prefix: str = "") -> Iterator[str]:
-        """The keys that begin with ``prefix``, in order, all of one moment."""
+        """Yields the keys with ``prefix`` in order, at a single revision."""
         for part in _pairs.pages(self._cluster, self._prefix + prefix, values=False):
             for pair in part.pairs:
                 yield self._name(pair.key)
 
     def pairs(self, prefix: str = "") -> Iterator[Tuple[str, V]]:
-        """The keys that begin with ``prefix`` with their values, in order, all of one moment."""
+        """Yields the pairs under ``prefix`` in key order, at a single revision."""
         for part in _pairs.pages(self._cluster, self._prefix + prefix):
             for pair in part.pairs:
                 yield self._name(pair.key), self._codec.read(pair.value)
 
     def keys(self, prefix: str = "") -> Keys:
-        """A view of the keys, of those that begin with ``prefix``."""
+        """Returns a view of the keys with ``prefix``."""
         return Keys(self, prefix)
 
     def items(self, prefix: str = "") -> Items[V]:
-        """A view of the pairs, of those whose keys begin with ``prefix``."""
+        """Returns a view of the pairs under ``prefix``."""
         return Items(self, prefix)
 
     def values(self, prefix: str = "") -> Values[V]:
-        """A view of the values, of those whose keys begin with ``prefix``."""
+        """Returns a view of the values under ``prefix``."""
         return Values(self, prefix)
 
     def snapshot(self, prefix: str = "") -> Tuple[Dict[str, V], int]:
-        """All pairs of one moment as a ``dict``, and the revision of that moment.
+        """Returns a consistent copy as a ``dict``, and its revision.
 
-        With the changes since then it can be kept up to date:
+        A watch can keep the copy up to date:
 
         >>> copy, revision = d.snapshot()  # doctest: +SKIP
         >>> with d.watch(since=revision + 1) as changes:  # doctest: +SKIP
@@ -292,12 +294,12 @@ class DistDict(MutableMapping[str, V]):
         return copy, revision
 
     def update(self, other: Any = (), /, **pairs: V) -> None:
-        """Sets many keys in one step: everybody sees all of them or none.
+        """Sets several keys atomically.
 
-        One step takes 128 pairs, unless the members were started with another ``--max-txn-ops``; more
-        are :class:`Refused`, and nothing is set.
+        The limit is the members' ``--max-txn-ops`` (default 128). A larger update raises
+        :class:`Refused` and sets nothing.
         """
-        # All of one moment, where dict() would ask for one key after the other.
+        # items() reads at a single revision, whereas dict() would read each key separately.
         source = other.items() if isinstance(other, DistDict) else other
         merged: Dict[str, V] = dict(source, **pairs)
         if not merged:
@@ -310,29 +312,27 @@ class DistDict(MutableMapping[str, V]):
         self._expect(answer)
 
     def popitem(self) -> Tuple[str, V]:
-        """Removes the first key, and gives it with its value. Nobody else is given the same."""
+        """Removes and returns the first pair. No other client receives the same pair."""
         while True:
             part = _pairs.page(self._cluster, self._prefix, limit=1, values=False)
             if not part.pairs:
                 raise KeyError("the dictionary is empty")
             key = self._name(part.pairs[0].key)
-            # Should another be faster, then the next is tried.
+            # If another client removes this key first, try the next one.
             value = self.pop(key, _Token.GONE)
             if not isinstance(value, _Token):
                 return key, value
 
     def clear(self) -> None:
-        """Removes all keys of this dictionary in one step: those with its prefix."""
+        """Atomically removes all keys with this dictionary's prefix."""
         answer = self._cluster.call("DELETE", "/kv", query={"prefix": self._prefix}, changes=True)
         self._expect(answer)
 
     def watch(self, prefix: str = "", *, since: Optional[int] = None) -> Watch[V]:
-        """Follows what happens to the keys that begin with ``prefix``, from now on, or from the
-        revision ``since`` on. See :class:`Watch`.
-        """
+        """Returns a :class:`Watch` on ``prefix``, starting now or at revision ``since``."""
         return Watch(self._cluster, self._prefix, prefix, self._codec, since)
 
-    # What is below.
+    # Helpers.
 
     def _full(self, key: str) -> str:
         if not isinstance(key, str):
@@ -348,14 +348,14 @@ class DistDict(MutableMapping[str, V]):
         return path("kv", self._full(key))
 
     def _find(self, key: str) -> Optional[Answer]:
-        # There never is one, so it is no mistake to ask.
+        # The empty key never exists, but looking it up is allowed.
         if key == "" and not self._prefix:
             return None
         answer = self._cluster.call("GET", self._path(key), query={"encoding": "text"})
         if answer.status == 404:
             return None
         if answer.status == 406:
-            # No text: then it is asked for as bytes.
+            # The value is not UTF-8, so request it as base64.
             answer = self._cluster.call("GET", self._path(key), query={"encoding": "base64"})
             if answer.status == 404:
                 return None
@@ -378,7 +378,7 @@ class DistDict(MutableMapping[str, V]):
             changes=True,
         )
         if encoding == "base64" and "value" in answer.body:
-            # What is there already is told in the same form.
+            # The existing value is returned in the request's encoding.
             answer.body["value_base64"] = answer.body.pop("value")
         return answer
 

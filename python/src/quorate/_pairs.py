@@ -1,4 +1,4 @@
-"""How keys, values and revisions stand in answers."""
+"""Encoding and pagination of key-value pairs."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from typing import Any, Dict, Iterator, Mapping, NamedTuple, Optional, Tuple
 from ._cluster import Answer, Cluster
 from .errors import Compacted, QuorateError
 
-#: How many pairs are asked for at a time; a member gives fewer if they are large.
+#: The number of pairs requested per page. A member returns fewer if they are large.
 _PAGE = 1000
 
 
@@ -26,12 +26,12 @@ class Page(NamedTuple):
 
     pairs: Tuple[Pair, ...]
     revision: int
-    #: Names the next part, of the same moment.
+    #: The token for the next page, at the same revision.
     next: Optional[str]
 
 
 def raw(of: Mapping[str, Any], name: str) -> bytes:
-    """A value or key, which stands in base64 if it is no text."""
+    """Returns a key or value as bytes, decoding base64 if necessary."""
     try:
         if name in of:
             text: str = of[name]
@@ -39,17 +39,17 @@ def raw(of: Mapping[str, Any], name: str) -> bytes:
         return base64.b64decode(of[f"{name}_base64"], validate=True)
     except (KeyError, AttributeError, TypeError, binascii.Error) as error:
         raise QuorateError(
-            f"the member's answer has no {name} that can be read: {error}"
+            f"the member's response has no valid {name}: {error}"
         ) from error
 
 
 def key_of(of: Mapping[str, Any]) -> str:
-    """A key. What is no UTF-8 in it is kept as :func:`os.fsdecode` keeps it."""
+    """Returns the key. Invalid UTF-8 is preserved as in :func:`os.fsdecode`."""
     return raw(of, "key").decode(errors="surrogateescape")
 
 
 def encoded(value: bytes) -> Tuple[str, str]:
-    """A value as it is sent, and what the query says of it."""
+    """Returns the encoded value and the name of its encoding."""
     try:
         return value.decode(), "text"
     except UnicodeDecodeError:
@@ -57,7 +57,7 @@ def encoded(value: bytes) -> Tuple[str, str]:
 
 
 def all_encoded(values: Mapping[str, bytes]) -> Tuple[Dict[str, str], str]:
-    """The same of many, of which the query says one thing."""
+    """Returns the values in one common encoding, and the name of that encoding."""
     try:
         return {key: value.decode() for key, value in values.items()}, "text"
     except UnicodeDecodeError:
@@ -74,7 +74,7 @@ def page(
     values: bool = True,
     timeout: Optional[float] = None,
 ) -> Page:
-    """One part of the keys under a prefix; the first, or what ``after`` names."""
+    """Returns the first page under a prefix, or the page for the token ``after``."""
     query: Dict[str, str] = {"prefix": prefix, "limit": str(limit), "encoding": "text"}
     if not values:
         query["keys_only"] = "true"
@@ -94,7 +94,7 @@ def page(
 
 
 def pages(cluster: Cluster, prefix: str, *, values: bool = True) -> Iterator[Page]:
-    """All keys under a prefix, in their order, as they were at one moment: that of the first part."""
+    """Yields all pages under a prefix in key order, at the revision of the first page."""
     part = page(cluster, prefix, values=values)
     yield part
     while part.next is not None:
@@ -103,6 +103,6 @@ def pages(cluster: Cluster, prefix: str, *, values: bool = True) -> Iterator[Pag
 
 
 def compacted(answer: Answer) -> Compacted:
-    """The history is not kept any more."""
-    text = str(answer.body.get("error", "the history is not kept any more"))
+    """Returns the error for a compacted revision."""
+    text = str(answer.body.get("error", "the history has been compacted"))
     return Compacted(text, oldest=answer.body.get("compacted"))

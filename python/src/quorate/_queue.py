@@ -1,4 +1,4 @@
-"""A queue that a cluster keeps."""
+"""A queue stored in a cluster."""
 
 from __future__ import annotations
 
@@ -14,28 +14,27 @@ from .errors import CodecError, TopicNotFound
 
 V = TypeVar("V")
 
-#: How long a member is asked to wait for a message at a time.
+#: The maximum time that one request waits for a message.
 _WAIT_SECONDS = 5.0
 
 
 class Queue(Generic[V]):
-    """A queue over a cluster, with ``put`` and ``get`` as :class:`queue.Queue` has them.
+    """A replicated queue whose ``put`` and ``get`` work as in :class:`queue.Queue`.
 
     >>> q = Queue(["127.0.0.1:2379", "127.0.0.1:22379", "127.0.0.1:32379"], "jobs")  # doctest: +SKIP
     >>> q.put({"build": 7})  # doctest: +SKIP
     >>> q.get()  # doctest: +SKIP
     {'build': 7}
 
-    First in, first out; each message is given to exactly one consumer, once, also when members and
-    connections are lost on the way. A message is gone when it is given: a consumer that dies with one
-    takes it along, as with :class:`queue.Queue`; there are no ``task_done`` and ``join``.
+    Messages are delivered in FIFO order, each once and to one consumer, even if members or
+    connections fail. Delivery removes a message, so it is lost if its consumer crashes. There is no
+    ``task_done`` or ``join``.
 
-    - ``topic``: the name of the queue, 1 to 255 bytes. It is made if it is not there.
-    - ``codec``: what messages are: ``"json"``, ``"text"``, ``"bytes"`` or a :class:`Codec`. With
-      ``"json"`` and ``"text"`` a message is the same JSON for everybody who uses the topic; others
-      stand in it as a string in base64.
+    - ``topic``: the queue's name, 1 to 255 bytes. A missing topic is created.
+    - ``codec``: the message encoding. ``"json"`` and ``"text"`` store plain JSON. ``"bytes"`` and a
+      :class:`Codec` store a base64 string.
 
-    Any number of threads may use it.
+    This class is thread-safe.
     """
 
     @overload
@@ -89,10 +88,10 @@ class Queue(Generic[V]):
         )
         self._topic = topic
         self._codec: Codec[V] = named(codec)
-        # A text is a JSON string, and JSON is itself.
+        # Text and JSON messages need no base64.
         self._is_json = codec in ("json", "text")
         answer = self._cluster.call("PUT", "/topic", body={"topic": topic}, changes=True)
-        # 409: it is there.
+        # Status 409 means that the topic already exists.
         if answer.status not in (200, 409) or "quorate-session" in answer.headers:
             raise answer.refusal()
 
@@ -106,34 +105,36 @@ class Queue(Generic[V]):
         self.close()
 
     def close(self) -> None:
-        """Ends the connections, unless they are those of a :class:`Cluster` that was given."""
+        """Closes the connections, unless they belong to a shared :class:`Cluster`."""
         if self._is_owner:
             self._cluster.close()
 
     @property
     def topic(self) -> str:
-        """Its name."""
+        """The name of the topic."""
         return self._topic
 
     def put(self, item: V, block: bool = True, timeout: Optional[float] = None) -> None:
-        """Appends a message. A queue is never full, so ``block`` changes nothing; ``timeout`` bounds
-        the call in place of the queue's own.
+        """Appends a message.
+
+        A queue is never full, so ``block`` is ignored. ``timeout`` overrides the queue's timeout.
         """
         body = {"topic": self._topic, "message": self._dump(item)}
         answer = self._cluster.call("PUT", "/message", body=body, changes=True, timeout=timeout)
         if answer.status == 404:
-            raise TopicNotFound(f"there is no topic {self._topic!r} any more; make the Queue again")
+            raise TopicNotFound(f"topic {self._topic!r} no longer exists; create a new Queue")
         if answer.status != 200:
             raise answer.refusal()
 
     def put_nowait(self, item: V) -> None:
-        """As :meth:`put`."""
+        """Appends a message, like :meth:`put`."""
         self.put(item)
 
     def get(self, block: bool = True, timeout: Optional[float] = None) -> V:
-        """Takes the oldest message. While there is none it waits, for ``timeout`` seconds at most if
-        there is one, and then raises :class:`queue.Empty`; so it does at once without ``block``.
-        While it waits, it raises :class:`TopicNotFound` if the topic is deleted.
+        """Removes and returns the oldest message, waiting for one if necessary.
+
+        Raises :class:`queue.Empty` after ``timeout`` seconds, or immediately if ``block`` is false.
+        Raises :class:`TopicNotFound` if the topic is deleted during the wait.
         """
         if timeout is not None and timeout < 0:
             raise ValueError("'timeout' must be a non-negative number")
@@ -148,28 +149,28 @@ class Queue(Generic[V]):
                 raise answer.refusal()
             if not block or (left <= wait and end is not None):
                 raise queue.Empty
-            # No message and no topic are told alike, and a topic that is gone is not waited for.
+            # Empty and deleted topics both return 404. qsize() raises if the topic was deleted.
             self.qsize()
 
     def get_nowait(self) -> V:
-        """Takes the oldest message, or raises :class:`queue.Empty`."""
+        """Removes and returns the oldest message, or raises :class:`queue.Empty`."""
         return self.get(block=False)
 
     def qsize(self) -> int:
-        """How many messages there are."""
+        """Returns the number of messages."""
         answer = self._cluster.call("GET", path("topic", self._topic))
         if answer.status == 404:
-            raise TopicNotFound(f"there is no topic {self._topic!r} any more; make the Queue again")
+            raise TopicNotFound(f"topic {self._topic!r} no longer exists; create a new Queue")
         if answer.status != 200:
             raise answer.refusal()
         return int(answer.body["length"])
 
     def empty(self) -> bool:
-        """Whether there is no message."""
+        """Returns whether the queue is empty."""
         return self.qsize() == 0
 
     def full(self) -> bool:
-        """Never."""
+        """Returns ``False``, because a queue has no maximum size."""
         return False
 
     def _take(self, wait: float) -> Answer:
@@ -181,7 +182,7 @@ class Queue(Generic[V]):
         stored = self._codec.dump(item)
         if not self._is_json:
             return base64.b64encode(stored).decode()
-        # What is written is checked, and told from what cannot be.
+        # The codec has validated the item. Decode it again for the JSON request body.
         return JSON.load(stored) if self._codec is JSON else stored.decode()
 
     def _load(self, message: Any) -> V:
@@ -192,5 +193,5 @@ class Queue(Generic[V]):
                 raise TypeError(f"it is {type(message).__name__}")
             stored = message.encode() if self._is_json else base64.b64decode(message, validate=True)
         except (TypeError, binascii.Error) as error:
-            raise CodecError(f"the message is not what the codec writes: {error}") from error
+            raise CodecError(f"the codec cannot decode the message: {error}") from error
         return self._codec.read(stored)

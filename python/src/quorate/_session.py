@@ -1,11 +1,13 @@
-"""Exactly once: a client that names itself and numbers its changes.
+"""Client IDs and sequence numbers for exactly-once writes.
 
-Each attempt of a change carries the same client, number and *since*; so the cluster makes it once,
-and gives its answer again to whoever asks again. The rules are those of docs/sessions.md.
+Every attempt of a write carries the same client ID, sequence number and *since* index. The cluster
+applies the write once and repeats its reply for retries. See docs/sessions.md.
 
-What must hold: a number is acknowledged only when its change has ended here and is never sent again;
-*since* is an index that a member told before the change was first sent; no two processes share a
-client.
+Invariants:
+
+- A number is acknowledged only after its write has finished and will never be resent.
+- *since* is an index that a member reported before the write was first sent.
+- No two processes share a client ID.
 """
 
 from __future__ import annotations
@@ -19,8 +21,8 @@ REQUEST = "quorate-request"
 INDEX = "quorate-index"
 OUTCOME = "quorate-session"
 
-#: How far the numbers may run ahead of the oldest change under way. A cluster keeps 1024 answers of a
-#: client; one slow change must not hold up those behind it, so a new client begins before.
+#: The maximum distance from the oldest write in flight to the newest. The cluster stores 1024
+#: replies per client. Switching to a new client earlier keeps a slow write from blocking others.
 _SPAN_MAX = 512
 
 
@@ -31,16 +33,16 @@ class _Client:
         self.name = secrets.token_hex(16)
         self.process = os.getpid()
         self.last = 0
-        self.under_way: Set[int] = set()
+        self.in_flight: Set[int] = set()
 
-    def is_worn(self) -> bool:
-        """Whether another client should begin: this one is too far ahead, or a parent process's."""
-        ahead = self.last - min(self.under_way, default=self.last)
+    def needs_rotation(self) -> bool:
+        """Returns whether this client has reached the span limit or belongs to a parent process."""
+        ahead = self.last - min(self.in_flight, default=self.last)
         return ahead >= _SPAN_MAX or self.process != os.getpid()
 
 
 class Ticket:
-    """The number of one change, from its first attempt to its end."""
+    """The sequence number of one write, shared by all its attempts."""
 
     def __init__(self, sessions: Sessions, client: _Client, number: int, acknowledged: int) -> None:
         self._sessions = sessions
@@ -50,35 +52,33 @@ class Ticket:
         self._since: Optional[int] = None
 
     def header(self) -> str:
-        """What an attempt carries in the header *REQUEST*."""
+        """Returns the value of the *REQUEST* header."""
         if self._since is None:
             self._since = self._sessions.index
         return f"{self._client.name}-{self._number}-{self._acknowledged}-{self._since}"
 
     def renew(self) -> None:
-        """The only attempt so far was refused for its *since*: the next has a later one."""
+        """Refreshes *since* after the only attempt was rejected as expired."""
         self._since = None
 
-    def begin_anew(self) -> None:
-        """The cluster keeps no more answers of this client, and has refused the only attempt so far
-        for that: the change gets the number of another client.
-        """
+    def move_to_new_client(self) -> None:
+        """Moves the write to a new client after a full session rejected its only attempt."""
         self.end()
         other = self._sessions.ticket()
         self._client, self._number = other._client, other._number
         self._acknowledged, self._since = other._acknowledged, None
 
-    def retire_client(self) -> None:
-        """Later changes are those of another client."""
-        self._sessions.retire(self._client)
+    def rotate_client(self) -> None:
+        """Makes later writes use a new client."""
+        self._sessions.rotate(self._client)
 
     def end(self) -> None:
-        """It is never sent again."""
+        """Marks the write as finished. It must not be sent again."""
         self._sessions.end(self._client, self._number)
 
 
 class Sessions:
-    """The clients of one connection to a cluster; any thread may draw numbers."""
+    """A thread-safe source of client IDs and sequence numbers for one cluster."""
 
     def __init__(self) -> None:
         self._lock = threading.Lock()
@@ -87,35 +87,35 @@ class Sessions:
 
     @property
     def index(self) -> int:
-        """The highest index that a member told."""
+        """The highest index that any member has reported."""
         return self._index
 
-    def learn(self, told: Optional[str]) -> None:
-        """A member has told an index, or none."""
-        if told is None or not told.isascii() or not told.isdigit():
+    def learn(self, reported: Optional[str]) -> None:
+        """Records the index that a member reported, if any."""
+        if reported is None or not reported.isascii() or not reported.isdigit():
             return
         with self._lock:
-            self._index = max(self._index, int(told))
+            self._index = max(self._index, int(reported))
 
     def ticket(self) -> Ticket:
-        """The number of a new change."""
+        """Allocates the sequence number for a new write."""
         with self._lock:
-            if self._client.is_worn():
+            if self._client.needs_rotation():
                 self._client = _Client()
             client = self._client
             client.last += 1
-            client.under_way.add(client.last)
-            return Ticket(self, client, client.last, min(client.under_way) - 1)
+            client.in_flight.add(client.last)
+            return Ticket(self, client, client.last, min(client.in_flight) - 1)
 
-    def retire(self, client: _Client) -> None:
+    def rotate(self, client: _Client) -> None:
         with self._lock:
             if self._client is client:
                 self._client = _Client()
 
     def end(self, client: _Client, number: int) -> None:
         with self._lock:
-            client.under_way.discard(number)
+            client.in_flight.discard(number)
 
     def after_fork(self) -> None:
-        """A lock that another thread of the parent held stays held in the child for ever."""
+        """Replaces the lock, which another thread may have held during the fork."""
         self._lock = threading.Lock()

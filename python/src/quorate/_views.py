@@ -1,4 +1,4 @@
-"""What ``keys``, ``values`` and ``items`` give: live views, each iteration of which is of one moment."""
+"""Live views for ``keys``, ``values`` and ``items``. Each iteration reads a single revision."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Following what happens to keys."""
+"""Watches on key prefixes."""
 
 from __future__ import annotations
 
@@ -20,13 +20,13 @@ from .errors import QuorateError, Timeout, Unavailable
 
 V = TypeVar("V")
 
-#: A member says so often that it has nothing to say.
+#: The heartbeat interval of an idle stream.
 _HEARTBEAT_SECONDS = 1.0
-#: One that is silent for so long is left for another.
+#: The period of silence after which the watch switches to another member.
 _SILENCE_SECONDS = 5.0
 #: The pause when all members failed.
 _PAUSE_SECONDS = 0.2
-#: Changes that are read ahead. A watch that nobody asks holds back its member, not its memory.
+#: The maximum number of buffered changes. A full buffer applies backpressure to the member.
 _AHEAD_MAX = 1000
 
 
@@ -35,28 +35,26 @@ class Change(Generic[V]):
     """One change of one key."""
 
     key: str
-    #: What it was set to; ``None`` if it was removed.
+    #: The new value, or ``None`` if the key was removed.
     value: Optional[V]
-    #: The revision that did it. Changes that were made in one step have the same.
+    #: The revision of the change. All changes of one atomic write share it.
     revision: int
-    #: Whether it was removed.
+    #: True if the key was removed.
     is_removal: bool
 
 
 class Watch(Generic[V]):
-    """What happens to keys, as it happens: every change once, in the order in which it was made, also
-    across the loss of members and of connections.
+    """A stream that delivers every change once and in order, even if members or connections fail.
 
-    Made by :meth:`DistDict.watch`, which returns when the watch has begun: what is changed after that
-    will be seen.
+    :meth:`DistDict.watch` returns after the watch has started, so all later changes are delivered.
 
     >>> with d.watch("jobs/") as changes:  # doctest: +SKIP
     ...     for change in changes:
     ...         print(change.key, change.value, change.revision)
 
-    Iterating waits, for as long as it takes; :meth:`poll` waits for a while. Both raise
-    :class:`Compacted` if the cluster forgot what was not read yet, and :class:`Unavailable` if no member
-    has said anything for the dictionary's ``timeout``.
+    Iteration blocks indefinitely, whereas :meth:`poll` accepts a timeout. Both raise
+    :class:`Compacted` if unread changes were compacted. They raise :class:`Unavailable` if no
+    member responds within the dictionary's ``timeout``.
     """
 
     def __init__(
@@ -69,7 +67,7 @@ class Watch(Generic[V]):
         self._is_closed = False
         self._reader = _Reader(cluster, base + prefix, since, self._items)
         self._reader.start()
-        # It gives up by itself; an attempt that is under way then has to end first.
+        # The reader has its own timeout. Allow extra time for its last attempt.
         if not self._reader.begun.wait(cluster.timeout + 2 * _SILENCE_SECONDS):
             self.close()
             raise Timeout(f"the watch did not begin within {cluster.timeout:g} s")
@@ -86,8 +84,7 @@ class Watch(Generic[V]):
             yield change
 
     def poll(self, timeout: Optional[float] = 0.0) -> Optional[Change[V]]:
-        """The next change. ``None`` if there is none within ``timeout`` seconds, or, without a
-        timeout, when the watch is closed.
+        """Returns the next change, or ``None`` after ``timeout`` seconds or if the watch is closed.
         """
         if self._end is not None:
             raise self._end
@@ -98,7 +95,7 @@ class Watch(Generic[V]):
         except queue.Empty:
             return None
         if item is None:
-            # For whoever else waits.
+            # Wake the next waiting thread.
             self._wake()
             return None
         if isinstance(item, QuorateError):
@@ -109,19 +106,20 @@ class Watch(Generic[V]):
 
     @property
     def revision(self) -> int:
-        """All changes up to this revision have been received, if not given out yet. To go on after a
-        restart of the program, keep :attr:`Change.revision` of the last change that was dealt with.
+        """The revision up to which all changes were received. Some may still be buffered.
+
+        To resume after a restart, save the :attr:`Change.revision` of the last processed change.
         """
-        return self._reader.place.revision - 1
+        return self._reader.position.revision - 1
 
     def close(self) -> None:
-        """Ends the watch. Whoever waits for a change is told that there is none."""
+        """Closes the watch and wakes all waiting threads."""
         self._is_closed = True
         self._reader.stop()
         self._wake()
 
     def _wake(self) -> None:
-        # Where there is no room nobody waits.
+        # If the buffer is full, no thread is waiting.
         with contextlib.suppress(queue.Full):
             self._items.put_nowait(None)
 
@@ -139,28 +137,28 @@ class _Pair:
     revision: int
 
 
-class _Place:
-    """How far the changes were received: those of earlier revisions, and some of this one's."""
+class _Position:
+    """A stream position: a revision and the number of its changes received so far."""
 
     def __init__(self, revision: int) -> None:
         self.revision = revision
         self.seen = 0
 
     def is_new(self, revision: int, number: int) -> bool:
-        """Takes in a change, the so-manieth of its revision. Whether it was not received before."""
+        """Records change ``number`` of a revision. Returns whether it is new."""
         if revision < self.revision or (revision == self.revision and number < self.seen):
             return False
         self.revision, self.seen = revision, number + 1
         return True
 
-    def is_through(self, revision: int) -> None:
-        """All changes up to a revision were received."""
+    def advance_past(self, revision: int) -> None:
+        """Records that all changes up to ``revision`` were received."""
         if self.revision <= revision:
             self.revision, self.seen = revision + 1, 0
 
 
 class _Reader(threading.Thread):
-    """Reads from one member after the other."""
+    """A thread that reads the stream and switches members after a failure."""
 
     def __init__(
         self,
@@ -172,7 +170,7 @@ class _Reader(threading.Thread):
         super().__init__(name="quorate-watch", daemon=True)
         self.begun = threading.Event()
         self.failure: Optional[QuorateError] = None
-        self.place = _Place(0 if since is None else since)
+        self.position = _Position(0 if since is None else since)
         self._is_fresh = since is None
         self._cluster = cluster
         self._prefix = prefix
@@ -183,14 +181,14 @@ class _Reader(threading.Thread):
         self._heard_at = time.monotonic()
 
     def stop(self) -> None:
-        """Ends it, wherever it is, and waits for that."""
+        """Stops the thread and waits for it to exit."""
         self._stopped.set()
         with self._lock:
             if self._response is not None:
-                # Ends a read that is under way.
+                # Interrupt a read in progress.
                 self._response.shutdown()
         while self.is_alive() and threading.current_thread() is not self:
-            # It may be waiting for room: what it has is of no use any more.
+            # The thread may be blocked on a full buffer, so discard an item.
             with contextlib.suppress(queue.Empty):
                 self._items.get_nowait()
             self.join(0.01)
@@ -208,7 +206,7 @@ class _Reader(threading.Thread):
             self._items.put(error)
 
     def _read(self) -> None:
-        problem = "no member was asked"
+        problem = "no member was contacted"
         while not self._stopped.is_set():
             for endpoint in self._cluster.order():
                 if self._stopped.is_set():
@@ -222,19 +220,19 @@ class _Reader(threading.Thread):
                     self._cluster.fail(endpoint)
                 if self._cluster.timeout < time.monotonic() - self._heard_at:
                     raise Unavailable(
-                        f"no member has let the watch go on for {self._cluster.timeout:g} s; {problem}"
+                        f"no member has served the watch for {self._cluster.timeout:g} s; {problem}"
                     )
             self._stopped.wait(_PAUSE_SECONDS)
 
     def _read_from(self, endpoint: Endpoint) -> str:
-        """Reads for as long as it goes. Why it ended."""
+        """Reads until the stream ends, and returns the reason."""
         query = {
             "prefix": self._prefix,
             "encoding": "text",
             "heartbeat_ms": str(int(1000 * _HEARTBEAT_SECONDS)),
         }
         if not self._is_fresh:
-            query["revision"] = str(self.place.revision)
+            query["revision"] = str(self.position.revision)
         response = endpoint.send(
             "GET", target("/watch", query), seconds=_SILENCE_SECONDS, streams=True
         )
@@ -244,8 +242,8 @@ class _Reader(threading.Thread):
             if response.status != 200:
                 return self._refused(response, endpoint)
             rest = b""
-            # What stands on the line before says which of its revision a change is.
-            number = _Number()
+            # A change's position within its revision is derived from the preceding lines.
+            number = _ChangeCounter()
             while not self._stopped.is_set():
                 part = response.read1()
                 if not part:
@@ -268,20 +266,20 @@ class _Reader(threading.Thread):
             raise answer.refusal()
         return f"{endpoint.text}: {answer.refusal()}"
 
-    def _take(self, line: Dict[str, Any], number: _Number) -> None:
+    def _take(self, line: Dict[str, Any], number: _ChangeCounter) -> None:
         kind, revision = line["type"], line.get("revision", 0)
         if kind in ("put", "delete"):
             at = number.of(revision)
-            if self.place.is_new(revision, at):
+            if self.position.is_new(revision, at):
                 value = _pairs.raw(line, "value") if kind == "put" else None
                 self._put(_Pair(_pairs.key_of(line), value, revision))
         elif kind == "progress":
-            self.place.is_through(revision)
+            self.position.advance_past(revision)
         elif kind == "compacted":
             raise _pairs.compacted(Answer(410, {}, line))
         elif kind == "error":
-            raise ValueError(line.get("error", "the member ends the watch"))
-        # Other kinds may come to be.
+            raise ValueError(line.get("error", "the member closed the watch"))
+        # Unknown types are ignored for forward compatibility.
         self._heard_at = time.monotonic()
         self._is_fresh = False
         self.begun.set()
@@ -292,11 +290,11 @@ class _Reader(threading.Thread):
                 self._items.put(pair, timeout=1.0)
                 return
             except queue.Full:
-                # Waiting for its own program is not the member's silence.
+                # Time spent waiting for the consumer must not cause a member timeout.
                 self._heard_at = time.monotonic()
 
 
-class _Number:
+class _ChangeCounter:
     """Counts the changes of each revision in one stream, which begins with a whole revision."""
 
     def __init__(self) -> None:

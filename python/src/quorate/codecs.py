@@ -1,4 +1,4 @@
-"""How values become bytes and come back.
+"""Conversion between values and bytes.
 
 =============  =================================  ============================================
 name           values                             stored as
@@ -9,8 +9,8 @@ name           values                             stored as
 :class:`Codec` whatever its two functions take    the bytes that they make
 =============  =================================  ============================================
 
-All of them give back exactly what went in. What others have stored is read as far as it fits:
-``"text"`` reads everything that is UTF-8, ``"json"`` needs JSON.
+Each codec returns exactly the value that was stored. Values from other clients must be valid UTF-8
+for ``"text"``, and valid JSON for ``"json"``.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ V = TypeVar("V")
 
 @dataclass(frozen=True)
 class Codec(Generic[V]):
-    """Two functions, the one undoing the other.
+    """An encoding function and its inverse.
 
     >>> numbers = Codec(lambda n: n.to_bytes(8, "big"), lambda b: int.from_bytes(b, "big"))
     >>> numbers.load(numbers.dump(7))
@@ -37,24 +37,24 @@ class Codec(Generic[V]):
     load: Callable[[bytes], V]
 
     def read(self, stored: bytes) -> V:
-        """:attr:`load`, with an error that says what is wrong."""
+        """Calls :attr:`load`, and raises :class:`CodecError` if decoding fails."""
         try:
             return self.load(stored)
         except (ValueError, TypeError, KeyError, IndexError) as error:
-            text = f"the value is not what the codec writes: {error}; choose the codec it was written with"
+            text = f"cannot decode the value: {error}; choose the codec it was written with"
             raise CodecError(text) from error
 
 
 def _dump_text(value: str) -> bytes:
     if not isinstance(value, str):
         raise TypeError(
-            f'a value must be a str, not {type(value).__name__}; for other values give codec="json"'
+            f'a value must be a str, not {type(value).__name__}; for other values pass codec="json"'
         )
     return value.encode()
 
 
 def _dump_json(value: Any) -> bytes:
-    # NaN and infinity are no JSON, and what nobody else can read is not stored.
+    # NaN and infinity are invalid JSON, which other clients could not read.
     return json.dumps(value, ensure_ascii=False, allow_nan=False, separators=(",", ":")).encode()
 
 
@@ -72,12 +72,12 @@ _NAMED = {"text": TEXT, "json": JSON, "bytes": BYTES}
 
 
 def named(codec: Union[str, Codec[Any]]) -> Codec[Any]:
-    """The codec that is meant."""
+    """Resolves a codec name. Returns a :class:`Codec` unchanged."""
     if isinstance(codec, Codec):
         return codec
     try:
         return _NAMED[codec]
     except KeyError:
         raise ValueError(
-            f"there is no codec {codec!r}; there are {', '.join(_NAMED)}, and Codec"
+            f"unknown codec {codec!r}; use {', '.join(_NAMED)}, or a Codec"
         ) from None

@@ -1,7 +1,7 @@
-"""What can go wrong, from the general to the particular.
+"""Exceptions.
 
-A key that is not there is a :class:`KeyError`, and a queue without a message is a
-:class:`queue.Empty`, as everywhere in Python. All else is a :class:`QuorateError`.
+A missing key raises :class:`KeyError`, and an empty queue raises :class:`queue.Empty`. Other
+failures raise a :class:`QuorateError`.
 """
 
 from __future__ import annotations
@@ -10,7 +10,7 @@ from typing import Optional
 
 
 class QuorateError(Exception):
-    """Everything that goes wrong with the cluster or on the way to it."""
+    """The base class of cluster and connection errors."""
 
 
 class Unavailable(QuorateError, ConnectionError):
@@ -18,10 +18,10 @@ class Unavailable(QuorateError, ConnectionError):
 
 
 class Timeout(QuorateError, TimeoutError):
-    """The call ran out of time while a member was at work on it.
+    """The call timed out after it may have reached a member.
 
-    ``maybe_applied`` says whether a change that was asked for may have been made, or may still be:
-    then read back before you ask for it again.
+    If ``maybe_applied`` is true, the write may have been applied or may be applied later. Read the
+    current state before you retry.
     """
 
     def __init__(self, text: str, *, maybe_applied: bool = False) -> None:
@@ -30,14 +30,15 @@ class Timeout(QuorateError, TimeoutError):
 
 
 class OutcomeUnknown(QuorateError):
-    """The change was made once or not at all, and the cluster cannot tell any more which.
+    """The write was applied at most once, but the cluster no longer has its result.
 
-    Only after answers were lost, and ten thousand other clients were served meanwhile.
+    This happens only after a lost response. Either ten thousand other clients have since displaced
+    the session, or the reply was too large to store.
     """
 
 
 class Refused(QuorateError, ValueError):
-    """The cluster refuses the request as it is: too large, too many pairs, a bad name."""
+    """The cluster rejected the request, for example because of its size or an invalid name."""
 
     def __init__(self, text: str, *, status: int) -> None:
         super().__init__(text)
@@ -45,9 +46,9 @@ class Refused(QuorateError, ValueError):
 
 
 class Compacted(QuorateError):
-    """The history that was asked for is not kept any more.
+    """The requested revision has been compacted.
 
-    ``oldest`` is the oldest revision that is, if the member told it.
+    ``oldest`` is the oldest available revision, if the member reported it.
     """
 
     def __init__(self, text: str, *, oldest: Optional[int] = None) -> None:
@@ -56,8 +57,8 @@ class Compacted(QuorateError):
 
 
 class CodecError(QuorateError, ValueError):
-    """A stored value is not what the codec writes; somebody else wrote it."""
+    """The codec cannot decode a stored value."""
 
 
 class TopicNotFound(QuorateError, LookupError):
-    """The topic of a queue is gone, or was never made."""
+    """The queue's topic does not exist."""

@@ -1,4 +1,4 @@
-# Five members: two may be lost.
+# Five members tolerate two failures.
 apiVersion: kustomize.config.k8s.io/v1beta1
 kind: Kustomization
 resources:
@@ -8,7 +8,7 @@ replicas:
     count: 5
 configMapGenerator:
   - name: quorate-founding
-    # Never changes, whatever the size is later: docs/operations.md, *Scale*.
+    # Never change this value, even when you resize the cluster: docs/operations.md, *Scale*.
     literals:
       - founders=5
     options:

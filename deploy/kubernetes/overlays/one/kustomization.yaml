@@ -1,4 +1,4 @@
-# A cluster of one, for trying out: it is down while its pod is.
+# A single member, for evaluation. The cluster is unavailable while its pod is down.
 apiVersion: kustomize.config.k8s.io/v1beta1
 kind: Kustomization
 resources:
@@ -8,7 +8,7 @@ replicas:
     count: 1
 configMapGenerator:
   - name: quorate-founding
-    # Never changes, whatever the size is later: docs/operations.md, *Scale*.
+    # Never change this value, even when you resize the cluster: docs/operations.md, *Scale*.
     literals:
       - founders=1
     options:

@@ -1,4 +1,4 @@
-# Three members: one may be lost.
+# Three members tolerate one failure.
 apiVersion: kustomize.config.k8s.io/v1beta1
 kind: Kustomization
 resources:
@@ -8,7 +8,7 @@ replicas:
     count: 3
 configMapGenerator:
   - name: quorate-founding
-    # Never changes, whatever the size is later: docs/operations.md, *Scale*.
+    # Never change this value, even when you resize the cluster: docs/operations.md, *Scale*.
     literals:
       - founders=3
     options:
