@@ -16,7 +16,7 @@ import pytest
 from quorate import Cluster, DistDict, OutcomeUnknown, QuorateError, Refused, Timeout, Unavailable
 from quorate._session import Sessions
 
-#: Status, headers and body; or nothing: the connection ends without an answer.
+#: The status, headers and body. ``None`` closes the connection without a response.
 Response = Tuple[int, Dict[str, str], Any]
 DONE: Response = (200, {"etag": '"7"'}, {"success": True})
 BUSY: Response = (503, {}, {"success": False, "error": "no leader"})

@@ -30,8 +30,8 @@ def test_a_dictionary_outlives_its_leader(
 def test_nothing_is_lost_and_nothing_is_done_twice(members: Members, d: DistDict[str]) -> None:
     """Several threads write while two leaders die, one after the other.
 
-    Each counts a key up by compare-and-set. Were a change made twice, or its answer that of another,
-    then the count would not be the number of calls that said that they counted.
+    Each increments a key by compare-and-set. A duplicated write or a wrong reply would make the
+    count differ from the number of successful calls.
     """
     counted: Dict[str, int] = {}
     done = threading.Event()
