@@ -409,7 +409,7 @@ impl Clock {
     pub(crate) fn at(self, instant: Instant) -> tokio::time::Instant {
         // Cap distant deadlines, so that they stay within the range of the timer.
         const FAR: Duration = Duration::from_secs(60 * 60 * 24 * 365);
-        self.epoch + instant.since_epoch().min(FAR)
+        self.epoch + instant.since_epoch().min(self.epoch.elapsed() + FAR)
     }
 }
 
@@ -435,5 +435,19 @@ impl StateMachine for EmptyMachine {
 
     fn restore(&mut self, _: &mut dyn std::io::Read) -> std::io::Result<()> {
         Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn deadlines_are_exact_after_years_of_uptime() {
+        let uptime = Duration::from_hours(24 * 365 * 2);
+        let clock = Clock { epoch: tokio::time::Instant::now() - uptime };
+        let due = uptime + Duration::from_secs(1);
+        assert_eq!(clock.at(Instant::new(due)), clock.epoch + due);
+        assert!(clock.at(Instant::new(Duration::MAX)) > clock.epoch + due);
     }
 }
