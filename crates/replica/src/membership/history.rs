@@ -158,8 +158,9 @@ impl<D: Disk, M: StateMachine> Replica<D, M> {
     #[must_use]
     pub fn change_outcome(&self, entry: EntryId) -> ChangeOutcome {
         match self.raft.term_at(entry.index) {
-            Some(term) if term != entry.term => ChangeOutcome::Lost,
+            // Even if the entry was overwritten, a later leader can still restore it (Figure 8).
             Some(_) if self.raft.commit_index() < entry.index => ChangeOutcome::Pending,
+            Some(term) if term != entry.term => ChangeOutcome::Lost,
             Some(_) if self.raft.is_change_pending() => ChangeOutcome::Pending,
             Some(_) => ChangeOutcome::Done,
             // The entry was truncated, and its index has not been reused yet.

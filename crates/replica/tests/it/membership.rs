@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use quorate_log::{Identity, MemDisk};
-use quorate_raft::{Config, Index, Instant, Membership, MembershipChange, NodeId};
-use quorate_replica::{ChangeRejected, Members, Replica, Setup};
+use quorate_raft::{Config, EntryId, Index, Instant, Membership, MembershipChange, NodeId, Term};
+use quorate_replica::{ChangeOutcome, ChangeRejected, Members, Replica, Setup};
 
 use crate::{ELECTION_TIMEOUT, IDENTITY, Stateless};
 
@@ -201,4 +201,23 @@ fn a_learner_is_not_promoted_and_cannot_rejoin_after_its_removal() {
     assert_eq!(set_learners(&[new]), Ok(true), "the learner catches up");
     set_learners(&[]).expect("the learner can be removed");
     assert_eq!(set_learners(&[new]), Err(ChangeRejected::WasRemoved { member: new }));
+}
+
+/// Until the replacing entry is committed, a later leader can restore the original (Figure 8).
+#[test]
+fn a_change_is_lost_only_after_another_entry_is_committed_at_its_index() {
+    let mut cluster = Cluster::founded(3);
+    (0..50).for_each(|_| cluster.step());
+    let voters = cluster.membership().incoming;
+    let change = MembershipChange { voters, learners: [member(4, 1)].into(), expected: None };
+    let leader = cluster.members.values_mut().find(|replica| replica.raft().is_leader());
+    let leader = leader.expect("a leader");
+    let entry = leader.change_membership(cluster.now, &change, BTreeMap::new()).expect("accepted");
+    let replaced = EntryId::new(Term::new(entry.term.value() - 1), entry.index);
+    assert_eq!(leader.change_outcome(replaced), ChangeOutcome::Pending);
+
+    (0..50).for_each(|_| cluster.step());
+    let leader = cluster.leader().expect("a leader");
+    assert_eq!(leader.change_outcome(replaced), ChangeOutcome::Lost);
+    assert_eq!(leader.change_outcome(entry), ChangeOutcome::Done);
 }
