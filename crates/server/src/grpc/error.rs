@@ -104,6 +104,15 @@ pub(crate) fn too_many_requests() -> Status {
     Status::resource_exhausted("etcdserver: too many requests")
 }
 
+/// Returns the error for a response that exceeds the memory budget. The request has already run,
+/// so the code must not suggest that it had no effect.
+pub(crate) fn response_dropped() -> Status {
+    Status::unavailable(
+        "the member is overloaded and dropped the response; a write may have been applied, so \
+         retry it only within its session",
+    )
+}
+
 /// Returns the error for a request body that arrives too slowly.
 pub(crate) fn too_slow(received: usize) -> Status {
     Status::deadline_exceeded(format!(

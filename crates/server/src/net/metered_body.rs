@@ -214,7 +214,7 @@ impl ResponseMeter {
         if !self.charge.try_replace(length) {
             self.is_rejected = true;
             let mut trailers = HeaderMap::new();
-            let written = error::too_many_requests().add_header(&mut trailers);
+            let written = error::response_dropped().add_header(&mut trailers);
             frame = Some(written.map(|()| Frame::trailers(trailers)).map_err(Into::into));
         } else if length > 0 {
             self.traffic.sent.fetch_add(length as u64, Ordering::Relaxed);
@@ -317,6 +317,18 @@ mod tests {
         assert_eq!(next(&mut fourth).await, Err(Code::ResourceExhausted));
         drop(third);
         assert!(next(&mut begin(&[b"1234567890"])).await.is_ok(), "all bytes are released");
+    }
+
+    #[tokio::test]
+    async fn a_dropped_response_reports_an_unknown_outcome() {
+        let budget = Budget::new(10);
+        let other_client = Charge::new(&budget);
+        other_client.add(10);
+        let response = Response::new("applied".to_owned());
+        let mut body = Metered::grpc_response(response, budget, None, Arc::default()).into_body();
+        let frame = poll_fn(|context| Pin::new(&mut body).poll_frame(context)).await;
+        let trailers = frame.unwrap().unwrap().into_trailers().expect("the data is dropped");
+        assert_eq!(Status::from_header_map(&trailers).unwrap().code(), Code::Unavailable);
     }
 
     #[tokio::test]
