@@ -232,7 +232,7 @@ fn random_messages_never_stop_a_member() {
         for step in 1..200_u64 {
             let mut number = || [0, 1, 2, 3, 5, 8, 1 << 62, u64::MAX][usize_of(below(8))];
             let (a, b, c, d) = (number(), number(), number(), number());
-            let message = message(below(12), a, b, c, d);
+            let message = message(below(14), a, b, c, d);
             // Use a single sender per term.
             let of = 3 + below(3);
             let envelope =
