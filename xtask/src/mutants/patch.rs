@@ -242,6 +242,18 @@ group: election
     }
 
     #[test]
+    fn every_mutant_of_this_repository_applies() {
+        let (mutants, _) = load(&crate::root().join("mutants")).expect("the folder exists");
+        let is_stale = |file: &String| {
+            let mut git = std::process::Command::new("git");
+            git.args(["apply", "--check", file]).current_dir(crate::root());
+            !git.status().expect("git is installed").success()
+        };
+        let stale: Vec<String> = mutants.iter().map(Mutant::file).filter(is_stale).collect();
+        assert_eq!(stale, [""; 0], "port these patches with mutants/reanchor.py");
+    }
+
+    #[test]
     fn the_mutants_of_this_repository_can_be_read() {
         let (mutants, errors) = load(&crate::root().join("mutants")).expect("the folder is there");
         assert_eq!(errors.iter().map(|error| format!("{error:#}")).collect::<String>(), "");
