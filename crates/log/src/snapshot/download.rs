@@ -222,7 +222,7 @@ impl<D: Disk> SnapshotDownload<D> {
 
 impl<D: Disk> fmt::Debug for SnapshotDownload<D> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("SnapshotPart")
+        f.debug_struct("SnapshotDownload")
             .field("path", &self.path)
             .field("file_bytes", &self.file_bytes)
             .field("received", &self.received)

@@ -108,8 +108,8 @@ impl<M: Machine> Driver<M> {
                 let names = missing.iter().map(|id| self.shared.peers.name(*id));
                 let names = names.collect::<Vec<_>>().join(", ");
                 tracing::warn!(
-                    "waiting for a leader, or for {names}: a new cluster begins when all its \
-                     initial members run"
+                    "waiting for a leader, or for {names}: a new cluster starts once all \
+                     initial members are running"
                 );
             }
             Some(Report::Missing(missing)) => {

@@ -92,8 +92,8 @@ impl PeerWarnings {
                 tracing::error!(
                     %peer,
                     ?what,
-                    "a message in the name of a peer contradicts what this member knows to be \
-                     committed, and was ignored: it was forged, or the members have two histories. \
+                    "ignored a peer message that contradicts committed entries: it was forged, or \
+                     the members' histories have diverged. \
                      See 'Members whose states differ' in docs/operations.md"
                 );
             } else {
@@ -118,7 +118,7 @@ fn lost_leader(term: u64, cause: CampaignCause, name: impl Fn(&NodeId) -> String
             tracing::warn!(term, reason, "lost the leader {}", name(&leader));
         }
         CampaignCause::LeaderDisconnected { leader } => {
-            let reason = "the connection to it broke";
+            let reason = "connection lost";
             tracing::warn!(term, reason, "lost the leader {}", name(&leader));
         }
     }

@@ -179,7 +179,7 @@ impl<M: Machine> Driver<M> {
         for id in self.membership.to_promote.clone() {
             match self.begin_change(now, &Change::Promote { id }, &members) {
                 Ok(_) => return,
-                Err(error) => tracing::debug!(%error, "a learner is not promoted yet"),
+                Err(error) => tracing::debug!(%error, "cannot promote the learner yet"),
             }
         }
     }

@@ -77,9 +77,7 @@ pub struct Joined {
 #[derive(Debug, thiserror::Error)]
 pub enum JoinError {
     /// No member responded.
-    #[error(
-        "no member of the cluster answers ({reason}); specify the peer URL of a running member"
-    )]
+    #[error("no cluster member responded ({reason}); specify the peer URL of a running member")]
     Unreachable {
         /// The last error.
         reason: String,

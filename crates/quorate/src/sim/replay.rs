@@ -86,7 +86,7 @@ fn comparison(recording: &Recording, outcome: &Outcome) -> String {
         indented(&before).trim_start(),
     );
     if outcome.failure.is_none() && !recording.failure.is_empty() {
-        text += "this pass may be luck: rerun the original seed to confirm the fix\n";
+        text += "it may have passed by chance: rerun the original seed to confirm the fix\n";
     }
     text
 }
@@ -112,6 +112,6 @@ mod tests {
         let text = comparison(&other, &outcome);
         assert!(text.contains(&format!("diverge between events {first} and {last}\n")), "{text}");
         assert!(text.contains("the recorded run failed: liveness: two\n  lines\n"), "{text}");
-        assert!(text.contains("may be luck"), "{text}");
+        assert!(text.contains("passed by chance"), "{text}");
     }
 }

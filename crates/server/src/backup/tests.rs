@@ -272,7 +272,10 @@ fn a_rejected_restore_changes_nothing() {
     assert!(error.to_string().contains("a different --initial-cluster-token"), "{error}");
     for revision_bump in [-1, i64::MAX] {
         let error = rejected(&RestoreOptions { revision_bump, ..options(&directory, "new") });
-        assert!(error.to_string().contains("--bump-revision: revision 4 cannot"), "{error}");
+        assert!(
+            error.to_string().contains("--bump-revision: cannot advance revision 4"),
+            "{error}"
+        );
     }
     let taken = options(&directory, "new");
     fs::create_dir(&taken.data_dir).unwrap();

@@ -185,10 +185,10 @@ impl StateMachine for ServerState {
 
     fn apply(&mut self, commands: &[Command], replies: &mut Vec<Reply>) {
         for command in commands {
-            let reply_mode = command.reply_mode == ReplyMode::Reply;
+            let needs_reply = command.reply_mode == ReplyMode::Reply;
             if is_publish(&command.body) {
                 self.publish(&command.body);
-                if reply_mode {
+                if needs_reply {
                     replies.push(Reply::Published);
                 }
                 continue;
@@ -197,12 +197,12 @@ impl StateMachine for ServerState {
                 self.apply_to_topics(command, replies);
                 continue;
             }
-            let store_wants = if reply_mode {
+            let reply_mode = if needs_reply {
                 quorate_store::ReplyMode::Reply
             } else {
                 quorate_store::ReplyMode::NoReply
             };
-            let reply = self.store.apply(&command.body, store_wants);
+            let reply = self.store.apply(&command.body, reply_mode);
             replies.extend(reply.map(Reply::Store));
         }
         self.notify_watchers();

@@ -91,7 +91,7 @@ fn no_leader(web: &Web) -> String {
     }
     let missing: Vec<_> = missing.iter().map(|id| web.member.names.of(*id)).collect();
     let missing = missing.join(", ");
-    format!("waiting for {missing}: a new cluster begins when all its initial members run")
+    format!("waiting for {missing}: a new cluster starts once all initial members are running")
 }
 
 fn running(web: &Web) -> Check {
