@@ -29,7 +29,8 @@ use crate::request::{
 use crate::retry::{self, Kind};
 use crate::txn::{Txn, is_read_only};
 
-/// The maximum size of a response, as in etcd's own client. A range has no other limit.
+/// The maximum size of a response, as in etcd's own client. The client does not otherwise limit the
+/// size of a range read.
 pub(crate) const RESPONSE_BYTES_MAX: usize = 0x7fff_ffff;
 
 /// A client of one cluster; clones share its connections.
@@ -62,7 +63,7 @@ impl Client {
         self.pool.endpoints()
     }
 
-    /// Reads a key, or a range that begins with it.
+    /// Reads `key`, or the range of keys that starts at `key` if `options` selects one.
     ///
     /// # Errors
     ///
@@ -104,7 +105,7 @@ impl Client {
         .await
     }
 
-    /// Deletes a key, or a range that begins with it.
+    /// Deletes `key`, or the range of keys that starts at `key` if `options` selects one.
     ///
     /// # Errors
     ///
@@ -191,8 +192,8 @@ impl Client {
         Ok(())
     }
 
-    /// Starts to download a snapshot from one member. The request timeout applies to the start, and
-    /// then to each chunk.
+    /// Starts to download a snapshot from one member. The request timeout applies separately to the
+    /// initial call and to each chunk.
     ///
     /// # Errors
     ///

@@ -22,11 +22,12 @@
 //! - If a member is unavailable or slow, a read is retried at the next endpoint, until the
 //!   deadline.
 //! - If the client cannot connect, a write is sent to the next endpoint.
-//! - If the response to a write is lost, the write is retried like a read. This is safe because of
-//!   sessions: the client numbers its writes, and quorate applies each number once and repeats the
-//!   first response. The client checks once per connection whether the member supports sessions.
-//! - Without sessions, a write is never sent twice. etcd has no sessions, and [`Options::sessions`]
-//!   disables them.
+//! - If the response to a write is lost, the write is retried like a read. Sessions make this safe:
+//!   the client assigns a sequence number to each write. The server applies the write once, and
+//!   answers every retry with the saved response. The client checks once per connection whether the
+//!   member supports sessions.
+//! - Without sessions, a write is never sent twice. This is the case if the server is etcd, or if
+//!   sessions are disabled with [`Options::sessions`].
 //! - If the result of a write remains unknown, the client returns [`Error::OutcomeUnknown`]. The
 //!   caller can then read the key back, or retry if the write is idempotent.
 //!

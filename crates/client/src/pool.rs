@@ -94,8 +94,8 @@ struct State {
     /// The channel, which reconnects automatically. `None` before the first connection and after
     /// [`Slot::forget`].
     channel: Option<Channel>,
-    /// The index that the member reported on this connection. `Some(None)` if it does not support
-    /// sessions, and `None` before the client has checked.
+    /// The committed log index that the member reported on this connection. It is `Some(None)` if
+    /// the member does not support sessions, and `None` before the client has checked.
     session_index: Option<Option<u64>>,
     /// The time and cause of the last failed connection attempt.
     failed: Option<(Instant, String)>,
@@ -108,15 +108,16 @@ impl Slot {
 
     /// Returns the channel, connecting first if necessary.
     ///
-    /// Concurrent requests share one connection attempt, so a dead member costs them one timeout in
-    /// total.
+    /// Concurrent requests share one connection attempt. If the member is dead, they all fail after
+    /// one timeout instead of timing out one after another.
     pub(crate) async fn channel(&self, timeout: Duration) -> Result<Channel, String> {
         let started_at = Instant::now();
         self.connected(&mut *self.state.lock().await, started_at, timeout).await
     }
 
-    /// Like [`Self::channel`], but also returns the index that the member reported, or `None` if it
-    /// does not support sessions. The index is fetched once per connection.
+    /// Like [`Self::channel`], but also returns a committed log index from the member, for the
+    /// session header. The index is fetched once per connection, and is `None` if the member does
+    /// not support sessions.
     pub(crate) async fn channel_and_index(
         &self,
         timeout: Duration,
@@ -186,7 +187,8 @@ async fn connect(endpoint: &Endpoint, timeout: Duration) -> Result<Channel, Stri
         .keep_alive_timeout(PING_TIMEOUT)
         .keep_alive_while_idle(true)
         .tcp_nodelay(true);
-    // The transport's own timeout covers reconnects. This timeout also covers the first handshake.
+    // `connect_timeout` above limits each TCP connect, including automatic reconnects. The timeout
+    // below also covers the first HTTP/2 handshake.
     match tokio::time::timeout(timeout, transport.connect()).await {
         Ok(Ok(channel)) => Ok(channel),
         Ok(Err(error)) => Err(root_cause(&error)),
@@ -195,7 +197,8 @@ async fn connect(endpoint: &Endpoint, timeout: Duration) -> Result<Channel, Stri
 }
 
 /// Checks for session support with a status request, which needs no quorum. A member that supports
-/// sessions adds an index to its response. An error means that the member is unavailable.
+/// sessions adds a committed log index to its response, and this function returns that index. An
+/// error means that the member is unavailable.
 async fn probe_sessions(channel: Channel, timeout: Duration) -> Result<Option<u64>, String> {
     let status = async move { MaintenanceClient::new(channel).status(StatusRequest {}).await };
     let error = match tokio::time::timeout(timeout, status).await {
@@ -203,7 +206,7 @@ async fn probe_sessions(channel: Channel, timeout: Duration) -> Result<Option<u6
         Ok(Err(error)) => error,
         Err(_) => return Err(format!("no answer within {timeout:?}")),
     };
-    // A status with a source was created locally, from a broken connection.
+    // If the status wraps a source error, the server did not send it: the connection broke.
     if let Some(source) = error.source() {
         return Err(root_cause(source));
     }
@@ -211,7 +214,7 @@ async fn probe_sessions(channel: Channel, timeout: Duration) -> Result<Option<u6
         Code::Unavailable | Code::DeadlineExceeded | Code::Cancelled | Code::ResourceExhausted => {
             Err(error.message().to_owned())
         }
-        // A server that lacks or forbids this call is not a quorate member.
+        // A server that lacks or forbids the status call is not quorate, so it has no sessions.
         Code::Ok
         | Code::Unknown
         | Code::InvalidArgument

@@ -35,7 +35,7 @@ const ZERO: Bytes = Bytes::from_static(b"\0");
 impl Span {
     /// Returns the start and end of the range in etcd's notation.
     fn bounds(&self, key: Bytes) -> (Bytes, Bytes) {
-        // etcd rejects an empty key, but an empty prefix selects all keys.
+        // etcd rejects an empty key, so a range from the empty key must start at `ZERO` instead.
         let first = |key: Bytes| if key.is_empty() { ZERO } else { key };
         match self {
             Self::One => (key, Bytes::new()),
@@ -152,7 +152,8 @@ impl RangeOptions {
             SortBy::Value => range_request::SortTarget::Value,
         };
         let order = match (by, order) {
-            // This is the default order. Requesting it would make the server sort again.
+            // The server already returns keys in ascending order. Requesting that order explicitly
+            // would cause a needless sort.
             (SortBy::Key, SortOrder::Ascending) => range_request::SortOrder::None,
             (_, SortOrder::Ascending) => range_request::SortOrder::Ascend,
             (_, SortOrder::Descending) => range_request::SortOrder::Descend,

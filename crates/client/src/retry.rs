@@ -18,8 +18,9 @@ use crate::session::{self, SessionHeader, SessionOutcome, Ticket};
 const BACKOFF_MIN: Duration = Duration::from_millis(25);
 const BACKOFF_MAX: Duration = Duration::from_millis(400);
 
-/// The maximum number of attempts at one endpoint that fail because `since` is too old. The first
-/// rejection supplies a current index, which only a burst of new clients can outdate again.
+/// The maximum number of attempts at one endpoint while the server rejects the session header's
+/// `since` index as too old. Each rejection includes a current index for the next attempt. That
+/// attempt is rejected too only if many new clients have caused session evictions in between.
 const RENEWALS_MAX: u32 = 3;
 
 /// The effect of a request on the store.
@@ -42,9 +43,10 @@ enum FailureKind {
     Rejected,
     /// The write may have been applied.
     Unknown,
-    /// The write may have been applied, and a retry at another member can find out.
+    /// The write may have been applied. A retry with the same sequence number reveals the result.
     RetryInSession,
-    /// The only attempt was rejected because its `since` index is too old.
+    /// The write was rejected because its `since` index is too old, and no earlier attempt can have
+    /// been applied. It may be retried with a newer index.
     Renew,
 }
 
@@ -62,7 +64,7 @@ fn classify(kind: Kind, status: &Status) -> FailureKind {
     if is_connect_error(status) {
         return FailureKind::NeverSent;
     }
-    // A status with a source was created locally, from a broken connection.
+    // If the status wraps a source error, the server did not send it: the connection broke.
     let is_local = std::error::Error::source(status).is_some();
     match (kind, is_local) {
         (Kind::Read, true) => FailureKind::TryNext,
@@ -75,8 +77,9 @@ fn classify(kind: Kind, status: &Status) -> FailureKind {
     }
 }
 
-/// Classifies a failed attempt of a write in a session. If an earlier attempt may have been applied
-/// (`may_be_applied`), only a result that went through the log is final.
+/// Classifies a failed attempt of a write in a session. `may_be_applied` is true if an earlier
+/// attempt may have been applied. In that case, a rejection is final only if it comes from a
+/// committed log entry.
 fn classify_in_session(may_be_applied: bool, status: &Status) -> FailureKind {
     if is_connect_error(status) {
         return FailureKind::NeverSent;
@@ -87,7 +90,7 @@ fn classify_in_session(may_be_applied: bool, status: &Status) -> FailureKind {
         Some(SessionOutcome::ReplyLost) => FailureKind::Unknown,
         Some(SessionOutcome::Full) if may_be_applied => FailureKind::RetryInSession,
         Some(SessionOutcome::Full | SessionOutcome::Final) => FailureKind::Rejected,
-        // Every member has the same reply, so no other one can help.
+        // Every member would return the same undecodable reply, so a retry cannot help.
         None if is_undecodable(status) => FailureKind::Unknown,
         None if may_be_applied => FailureKind::RetryInSession,
         None => {
@@ -121,8 +124,8 @@ fn is_ambiguous(code: Code) -> bool {
     }
 }
 
-/// Returns whether a message could not be decoded: the reply here, or the request at the server.
-/// Both failures have the same code and text.
+/// Returns whether the client failed to decode the reply, or the server failed to decode the
+/// request. These cases cannot be distinguished, because they have the same code and text.
 fn is_undecodable(status: &Status) -> bool {
     status.code() == Code::Internal
         && status.message().starts_with("failed to decode Protobuf message")
@@ -144,7 +147,7 @@ struct RetryState<'a> {
     pool: &'a Pool,
     kind: Kind,
     deadline: Instant,
-    /// The time for which a member may deliberately delay its response.
+    /// The time for which a member may delay its response to a long poll.
     hold: Duration,
     /// The sequence number of a write in a session.
     ticket: Option<Ticket>,
@@ -262,7 +265,7 @@ impl<'a> RetryState<'a> {
             Err(_) => return self.not_connected(slot, self.out_of_time()),
         };
         if self.may_be_applied && !supports_sessions {
-            // This member could apply the write a second time.
+            // This member has no sessions, so it could apply the write a second time.
             return None;
         }
         for _ in 0..RENEWALS_MAX {
@@ -311,7 +314,8 @@ impl<'a> RetryState<'a> {
         Ok((channel, index.is_some()))
     }
 
-    /// Returns the deadline of one attempt. If other endpoints remain, it reserves time for them.
+    /// Returns the deadline of one attempt. Unless this is the last endpoint, half of the time left
+    /// after `hold` is reserved for the other endpoints.
     fn attempt_deadline(&self, is_last: bool) -> Instant {
         match is_last {
             true => self.deadline,
@@ -440,7 +444,7 @@ mod tests {
         assert_eq!(classify(Status::unknown("raft: stopped")), FailureKind::Unknown);
     }
 
-    /// Returns the status for a request that went through the log with this outcome.
+    /// Returns an error that comes from a committed log entry and has this session outcome.
     fn session_status(outcome: &'static str) -> Status {
         let mut status = Status::failed_precondition("quorate: session");
         let outcome = tonic::metadata::MetadataValue::from_static(outcome);
@@ -462,7 +466,8 @@ mod tests {
             assert_eq!(classify(session_status("went-back")), FailureKind::Rejected);
             assert_eq!(classify(session_status("reply-too-large")), FailureKind::Unknown);
         }
-        // A local rejection reveals nothing about an earlier attempt.
+        // A busy member rejects a write without proposing it, so an earlier attempt may still have
+        // been applied.
         let busy = || Status::unknown("etcdserver: too many requests");
         assert_eq!(classify_in_session(false, &busy()), FailureKind::Rejected);
         assert_eq!(classify_in_session(true, &busy()), FailureKind::RetryInSession);

@@ -1,7 +1,12 @@
 //! The client side of sessions: client ids, sequence numbers and acknowledgements.
 //!
-//! **Invariants:** all attempts of a request carry the same client, sequence and `since`. A
-//! sequence is acknowledged only after its request has finished and will never be sent again.
+//! Each write also carries `since`, a log index that a member reported before the write's first
+//! attempt. If the server may have evicted the session after that index, it cannot detect a
+//! duplicate, and rejects the write.
+//!
+//! **Invariants:** all attempts of a request carry the same client id, sequence number and `since`.
+//! The client acknowledges a sequence number only after its request has finished and will never be
+//! sent again.
 
 use std::collections::BTreeSet;
 use std::hash::{BuildHasher, RandomState};
@@ -13,24 +18,24 @@ use tonic::{Request, Status};
 
 /// The request metadata: client id, sequence, acknowledged sequence, and `since`.
 const REQUEST: &str = "quorate-request";
-/// The response metadata.
+/// The response metadata keys for a committed log index and for the session outcome of an error.
 const INDEX: &str = "quorate-index";
 const OUTCOME: &str = "quorate-session";
 
-/// The maximum distance between the newest sequence and the oldest one in flight. A server keeps
-/// 1024 replies per session. The client starts a new session well before that limit, so that one
-/// slow request cannot block later ones.
+/// The maximum distance between the newest sequence number and the oldest one in flight. One slow
+/// request prevents the acknowledgement of all later ones, and a server keeps only 1024
+/// unacknowledged replies per session. At this distance, the client therefore starts a new session.
 const SPAN_MAX: u64 = 512;
 
 /// The current session of a client. Older sessions live on while they have requests in flight.
 #[derive(Debug)]
 pub(crate) struct Sessions {
     current: Mutex<Arc<Session>>,
-    /// The highest index that any member has reported.
+    /// The highest log index that any member has reported. New requests use it as `since`.
     index: AtomicU64,
 }
 
-/// One client, as servers see it.
+/// One session. Servers treat each session as a separate client.
 #[derive(Debug)]
 struct Session {
     /// The client id, in hexadecimal.
@@ -111,7 +116,8 @@ impl Ticket {
         SessionHeader(Some(value))
     }
 
-    /// Makes the next attempt use a newer `since`, after the only attempt was rejected as expired.
+    /// Makes the next attempt use a newer `since`. This is safe only if no earlier attempt can have
+    /// been applied.
     pub(crate) fn renew(&mut self) {
         self.since = None;
     }
@@ -146,20 +152,22 @@ pub(crate) fn index(metadata: &MetadataMap) -> Option<u64> {
     metadata.get(INDEX)?.to_str().ok()?.parse().ok()
 }
 
-/// The outcome of a failed request that went through the log.
+/// The session outcome that a server attaches to an error from a committed log entry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum SessionOutcome {
-    /// It is unknown whether an earlier attempt was applied; this one was not.
+    /// The session may have been evicted. This attempt was not applied, but an earlier one may have
+    /// been.
     Expired,
-    /// An attempt was applied; its reply is lost.
+    /// An attempt was applied, but the server could not keep its reply.
     ReplyLost,
-    /// This attempt was not applied, and a later one may be.
+    /// The session has too many unacknowledged replies. This attempt was not applied, but a retry
+    /// may succeed.
     Full,
     /// The error is the final result of the request.
     Final,
 }
 
-/// Returns the session outcome in `status`, if the request went through the log.
+/// Returns the session outcome in `status`. Only errors from a committed log entry have one.
 pub(crate) fn outcome(status: &Status) -> Option<SessionOutcome> {
     let outcome = status.metadata().get(OUTCOME)?;
     Some(match outcome.as_bytes() {
@@ -170,7 +178,8 @@ pub(crate) fn outcome(status: &Status) -> Option<SessionOutcome> {
     })
 }
 
-/// Returns a unique client id. The standard library seeds its hasher from the operating system.
+/// Returns a random client id. The randomness comes from `RandomState`, which the operating system
+/// seeds.
 fn random() -> u128 {
     let keys = RandomState::new();
     let now = std::time::SystemTime::now();

@@ -65,7 +65,8 @@ pub fn fold(left: u64, right: u64) -> u64 {
     low ^ high
 }
 
-/// Extends `hash` with `bytes` and their length. The length separates adjacent fields.
+/// Extends `hash` with `bytes` and their length. With the length included, the boundary between
+/// adjacent fields affects the hash.
 ///
 /// The first two seeds are mixed into the halves of each 16-byte block, and the third into the
 /// length.

@@ -1,12 +1,13 @@
 //! Conversion between JSON and stored bytes.
 //!
-//! **Values of keys** are shared with etcd's clients, so they cannot carry a type marker. A JSON
-//! string is stored without its quotes, and any other value as its unchanged JSON text
-//! ([`stored`]). On reading ([`shown`]), bytes that form exactly one non-string JSON value are
-//! returned as that value. Any other text is returned as a string.
+//! **Values of keys** are also read by etcd clients, so the stored bytes cannot include a type
+//! marker. A JSON string is stored without its quotes, and any other value as its unchanged JSON
+//! text ([`stored`]). On reading ([`shown`]), the bytes are returned as JSON if they are a number,
+//! boolean, null, array or object. Any other text is returned as a string.
 //!
 //! So `7`, `[1, 2.50]` and `"blue"` survive a round trip. But `"7"` and `7` are stored as the same
-//! bytes, and both are returned as `7`. A client that needs the string requests the text encoding.
+//! bytes, and both are returned as `7`. To receive the string `"7"`, an HTTP client reads with
+//! `?encoding=text`.
 //!
 //! **Messages** are not part of etcd's API. Their JSON text is stored and returned byte for byte,
 //! including quotes. A message that is not JSON, such as one appended over gRPC, is shown as text.
@@ -104,8 +105,9 @@ pub fn message_of_text(text: &str) -> Bytes {
     json.into()
 }
 
-/// Returns a message as text: the content of a JSON string, or else the raw bytes. Invalid UTF-8 is
-/// replaced, because an error would lose a message that is already consumed.
+/// Returns a message as text: the content of a JSON string, or else the raw bytes. Invalid UTF-8
+/// becomes U+FFFD. The message was already removed from its topic, so returning an error would lose
+/// it.
 #[must_use]
 pub fn text_of_message(message: &[u8]) -> String {
     match serde_json::from_slice(message) {
@@ -220,7 +222,7 @@ mod tests {
         }
     }
 
-    /// This is the only lossy case, and it is documented.
+    /// The string `"7"` is read back as the number `7`. Only such strings change in a round trip.
     #[test]
     fn a_string_that_reads_like_a_value_comes_back_as_the_value() {
         for (value, back) in [("\"7\"", "7"), ("\"null\"", "null"), ("\"[1]\"", "[1]")] {

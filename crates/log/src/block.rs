@@ -50,8 +50,8 @@ pub struct Entry {
     pub id: EntryId,
     /// The purpose of the entry.
     pub kind: EntryKind,
-    /// The incarnation of the proposing member. Together with `sequence`, it identifies the
-    /// proposal.
+    /// The incarnation of the proposing member: a number that is new after each restart. Together
+    /// with `sequence`, it identifies the proposal.
     pub incarnation: u64,
     /// The sequence number assigned by the proposer.
     pub sequence: u64,
@@ -121,7 +121,7 @@ impl Block {
     }
 
     /// Checks that `bytes` hold `count` entries, and calls `visit` with the index, kind and body of
-    /// each. On an error, the caller must discard the visited entries.
+    /// each. An error may follow some calls of `visit`; the caller must then discard their results.
     pub(crate) fn walk<'a>(
         first: Index,
         count: u32,

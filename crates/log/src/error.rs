@@ -60,7 +60,7 @@ pub enum OpenError {
         /// The kind of damage.
         what: FormatError,
     },
-    /// There is no disk space for the first record of the new incarnation.
+    /// There is no disk space for the record that the log writes each time it is opened.
     #[error("{file} cannot grow because the disk or the quota is full ({error}); free some space")]
     Full {
         /// The path of the file.
@@ -97,7 +97,8 @@ pub enum FormatError {
     /// Valid bytes were found at the wrong position: a write or a read was misdirected.
     #[error("the record belongs at another position")]
     Misplaced,
-    /// Valid bytes are left over from an earlier incarnation.
+    /// The bytes are valid, but are left over from an earlier incarnation (an earlier opening of
+    /// the log).
     #[error("the record is left over from an earlier run")]
     Stale,
     /// Valid bytes contradict the preceding records.

@@ -79,13 +79,15 @@ pub(crate) const fn record_bytes(body: u64) -> u64 {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum RecordKind {
-    /// The first record of an incarnation. It is durable before the second one is written.
+    /// The first record of an incarnation, which begins each time the log is opened. This record is
+    /// durable before any further record is written.
     Opened,
     /// A term and vote.
     HardState,
     /// A block of entries.
     Block,
-    /// Proof that everything before it is durable. The next record overwrites it.
+    /// A record that proves that all earlier records are durable. The next record overwrites the
+    /// marker.
     Marker,
     /// A reset: all earlier entries are discarded, and the log continues after a given entry.
     Base,
@@ -105,8 +107,9 @@ pub(crate) struct RecordHeader {
     pub(crate) body_crc: u32,
     /// The number of entries, or the flags of a hard state.
     pub(crate) count: u32,
-    /// The index of the first entry or of the base. In a hard state, this is the number of the
-    /// member voted for. The body then holds that member's directory id, unless the id is 0.
+    /// The index of a block's first entry, or the index of a reset's base. In a hard state record,
+    /// this field holds the number of the member voted for. The record's body then holds that
+    /// member's directory id, unless the id is 0.
     pub(crate) first: u64,
     /// The term of the entries, of the base or of the hard state.
     pub(crate) term: u64,
@@ -294,7 +297,8 @@ pub(crate) fn decode_identity(bytes: &[u8]) -> Result<Identity, FormatError> {
     Ok(Identity { cluster, member, directory })
 }
 
-/// Checks the magic, checksum and version of a file. Their offsets must never change.
+/// Checks the magic, checksum and version of a file. These three fields must have the same offsets
+/// in all format versions.
 fn check_file_header(bytes: &[u8], magic: [u8; 8]) -> Result<(), FormatError> {
     if bytes[0..8] != magic {
         return Err(blank_or_bad(bytes));
@@ -315,9 +319,9 @@ fn blank_or_bad(bytes: &[u8]) -> FormatError {
 
 /// The hard state flag that is set if the member has voted.
 const HAS_VOTE: u32 = 1;
-/// A hard state flag of version 0.1.0: the member had lost its disk, or its cluster was not yet
-/// founded. The member may have forgotten a vote. If the last hard state has this flag, the log is
-/// unusable.
+/// A hard state flag that only version 0.1.0 wrote. It means that the member had lost its disk, or
+/// that its cluster was not yet founded. Such a member may have forgotten a vote, so the log is
+/// unusable if its last hard state has this flag.
 const REJOINING: u32 = 2;
 
 fn hard_state(term: u64, flags: u32, vote: NodeId) -> HardState {

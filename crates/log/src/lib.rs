@@ -17,7 +17,8 @@
 //! - Data that `finish_sync` has reported as durable survives every crash.
 //! - After a crash, the log holds a prefix of the appended records.
 //! - Bytes with a wrong checksum or position are never returned as data.
-//! - If damaged data is proven to have been durable, opening fails. Such data is never dropped.
+//! - If data is damaged and the log proves that it was once durable, opening fails. Recovery never
+//!   drops such data.
 //! - After a failed sync, nothing is reported as durable again.
 //!
 //! [`Log::compact`] discards entries that a snapshot covers, and [`Log::reset`] continues the log

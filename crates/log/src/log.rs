@@ -49,12 +49,13 @@ impl Sequence {
 pub enum DiskSpace {
     /// Proposals can be accepted.
     Enough,
-    /// The disk or the quota is full. The remaining reserve is for terms, votes, and entries that
-    /// [`Log::has_space_for`] accepts.
+    /// The disk or the quota is full. Only a preallocated reserve remains. It is used for terms and
+    /// votes, and for entries that [`Log::has_space_for`] accepts.
     Full,
 }
 
-/// The divisor for the part of the reserve that only terms and votes may use.
+/// The share of the disk reserve that only terms and votes may use, as a divisor: 4 means a
+/// quarter.
 const VOTES_SHARE: u64 = 4;
 
 /// A durable Raft log; see the crate documentation.
@@ -158,8 +159,8 @@ impl<D: Disk> Log<D> {
         self.durable
     }
 
-    /// Returns whether there is disk space for proposals. The result reflects the latest job and
-    /// all appends since.
+    /// Returns whether there is disk space for proposals. The result is based on the space that the
+    /// latest sync job found, minus all later appends.
     #[must_use]
     pub fn disk_space(&self) -> DiskSpace {
         let reserve = self.options.reserve_bytes;
@@ -248,8 +249,9 @@ impl<D: Disk> Log<D> {
         self.durable
     }
 
-    /// Syncs and seals the log, so that later damage to the last record is not mistaken for a torn
-    /// write. A log that is simply dropped can also be opened again.
+    /// Syncs the log and records its durable end in the seal file. Recovery then cannot mistake
+    /// later damage to the last record for a torn write. A log that is dropped without this call
+    /// can also be opened again.
     pub fn close(mut self) -> Result<(), CloseError> {
         if self.is_stopped() {
             return Err(CloseError::Stopped);

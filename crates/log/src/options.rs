@@ -31,10 +31,10 @@ pub struct Options {
     /// The disk space preallocated after the last record in one step. It must be at least twice
     /// `reserve_bytes`.
     pub ahead_bytes: u64,
-    /// The reserve for a full disk. If preallocation fails and less than this remains,
-    /// [`crate::Log::disk_space`] returns [`crate::DiskSpace::Full`]. A quarter is only for terms
-    /// and votes. The rest must hold everything appended before the caller checks the disk space
-    /// again.
+    /// The preallocated space that is reserved for when the disk fills up. If preallocation fails
+    /// and less than this remains, [`crate::Log::disk_space`] returns [`crate::DiskSpace::Full`]. A
+    /// quarter of the reserve is only for terms and votes. The rest must hold everything that the
+    /// caller appends between two checks of the disk space.
     pub reserve_bytes: u64,
 }
 
@@ -50,8 +50,8 @@ impl Default for Options {
 }
 
 impl Options {
-    /// The upper limit for [`Self::segment_bytes`]. Offsets have 32 bits, and must allow for one
-    /// record past the limit.
+    /// The upper limit for [`Self::segment_bytes`]. Offsets in a segment have 32 bits, and must not
+    /// overflow even if one record extends past this limit.
     pub const SEGMENT_BYTES_MAX: u64 = 1 << 30;
 
     /// Panics if the sizes are inconsistent. They are set by the program, not by the user.

@@ -14,15 +14,16 @@
 //!   first. A restart replays the log from its beginning or from the last snapshot.
 //!   [`Table::apply`] skips commands at or below the applied index, because the file already
 //!   contains them.
-//! - **No caller waits for a skipped command**, because it was proposed before the restart. If a
-//!   caller does wait, the state or the log was deleted or replaced, and the member must stop.
+//! - **No caller waits for a skipped command**, because that command was proposed before the
+//!   restart. A waiting caller means that the state or the log was deleted or replaced, so the
+//!   member must stop.
 //! - **A snapshot includes the applied index**, so a member that restores it skips the commands it
 //!   covers. The snapshot reads a fixed prefix of the file through its own handle. The file only
 //!   grows, so `apply` can run concurrently.
 //! - **`restore` replaces the state atomically.** It writes a new file, syncs it, and renames it. A
 //!   crash leaves either the old state or the new one.
-//! - **There is no `digest`.** During replay the state is ahead of the log, so its digest would
-//!   differ from those of other members.
+//! - **There is no `digest`.** During replay, the state already includes later commands. Its digest
+//!   would therefore differ from those of other members at the same index.
 //!
 //! The example does not reclaim the space of old values. To do so, rewrite the file periodically,
 //! as `restore` does.
@@ -181,7 +182,7 @@ impl StateMachine for Table {
 
     fn snapshot(&self) -> WriteSnapshot {
         let (path, end) = (self.path.clone(), self.end);
-        // Open the file now, because a later restore replaces it.
+        // Open the file now, because a restore may replace it before the closure runs.
         let file = File::open(path);
         Box::new(move |out| {
             let copied = io::copy(&mut file?.take(end), out)?;

@@ -26,7 +26,8 @@
 //! - **Retries.** An owner that requests a lock it already holds receives the same token, so a
 //!   client can safely retry.
 //!
-//! Proposals wait while there is no leader, so requests time out with the response "unknown".
+//! Proposals wait while there is no leader, so the service limits each request with a timeout.
+//! After a timeout, it responds with "unknown".
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -125,7 +126,7 @@ impl StateMachine for Locks {
 
     fn apply(&mut self, commands: &[Command], replies: &mut Vec<Answer>) {
         for command in commands {
-            // A command is the time of the member that proposed it, then the client's line.
+            // A command consists of the proposer's timestamp, followed by the client's line.
             let parsed = command.body.split_first_chunk().and_then(|(time, line)| {
                 let change = parse(std::str::from_utf8(line).ok()?).ok()?;
                 Some((u64::from_be_bytes(*time), change))

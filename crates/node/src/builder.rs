@@ -123,7 +123,8 @@ impl<M> NodeBuilder<M> {
     /// Makes this member the only member, after the others were permanently lost. The others are
     /// removed, and are rejected if they return. Add new members in the usual way.
     ///
-    /// Remove this option before the next start. Repeating it has no further effect.
+    /// Remove this option before the next start. If it is still set at a later start, it has no
+    /// further effect.
     ///
     /// Committed entries that this member never received are lost.
     pub const fn force_new_cluster(mut self) -> Self {

@@ -17,8 +17,8 @@ use crate::membership::join::Joined;
 #[derive(Debug)]
 pub struct NodeConfig {
     /// The cluster id, which is unique, permanent, and the same on all members. A member rejects
-    /// peers and logs of other clusters. An existing data directory determines the id
-    /// ([`crate::StoredIdentity`]).
+    /// peers and logs of other clusters. If the data directory already exists, use the id stored
+    /// there ([`crate::StoredIdentity`]).
     pub cluster: u64,
     /// The number of this member. It must not be 0 and must never be reused.
     pub member: NodeId,
@@ -27,7 +27,7 @@ pub struct NodeConfig {
     /// The other initial members. Once the log has data, the log determines the membership.
     pub peers: Vec<Peer>,
     /// True if this member and `peers` are the initial members. Otherwise this member catches up
-    /// from a running cluster, and `peers` are only contacts.
+    /// from a running cluster, and uses `peers` only to contact that cluster.
     pub founds: bool,
     /// The initial state of a member that joins a running cluster ([`Joined::find`]).
     pub joined: Option<Joined>,
@@ -80,7 +80,8 @@ impl Default for Timing {
 }
 
 impl Timing {
-    /// The upper limit of the election timeout, which guards against a wrong unit.
+    /// The upper limit of the election timeout. It catches a value that was specified in the wrong
+    /// unit.
     pub const ELECTION_TIMEOUT_MAX: Duration = Duration::from_secs(30 * 60);
 
     /// The minimum number of heartbeats per election timeout. With fewer, late heartbeats would
@@ -295,8 +296,8 @@ pub enum ConfigError {
 
 type Lookup = dyn Fn(NodeId) -> Option<String> + Send + Sync;
 
-/// Looks up the names of members, so that the log shows `peer=n2` and not an id. The log shows the
-/// id in hexadecimal if a member has no name.
+/// A lookup of member names, so that log messages show `peer=n2` instead of an id. A member without
+/// a name is shown by its id in hexadecimal.
 #[derive(Clone, Default)]
 pub struct Names(Option<Arc<Lookup>>);
 

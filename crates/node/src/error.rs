@@ -18,8 +18,8 @@ pub enum Error {
     /// The command was rejected; it will not be applied.
     #[error(transparent)]
     Rejected(#[from] EnqueueError),
-    /// The outcome is unknown, because a snapshot replaced the log range that may have contained
-    /// the command.
+    /// The outcome is unknown. This member installed a snapshot instead of applying the entries
+    /// that may have contained the command.
     #[error("the outcome is unknown: the command may or may not have been applied")]
     Unknown,
     /// The command has more than [`COMMAND_BYTES_MAX`] bytes; it will not be applied.

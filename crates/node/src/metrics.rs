@@ -74,7 +74,8 @@ const fn micros(micros: u64) -> Duration {
     Duration::from_micros(micros)
 }
 
-/// etcd's buckets from 1 ms to 8 s, so that its dashboards work, and three smaller ones.
+/// The histogram buckets for sync durations. Those from 1 ms to 8 s match etcd's, so that its
+/// dashboards work. Three smaller buckets precede them.
 static SYNC_BOUNDS: [Duration; 17] = [
     micros(125),
     micros(250),
@@ -239,7 +240,7 @@ pub(crate) struct PeerCounters {
     sent_bytes: AtomicU64,
     received_bytes: AtomicU64,
     dropped: AtomicU64,
-    /// [`NOT_LEADING`], or an index.
+    /// The peer's match index, or [`NOT_LEADING`] if this member is not the leader.
     match_index: AtomicU64,
     round_trips: DurationHistogram,
 }
@@ -294,8 +295,8 @@ impl PeerCounters {
     }
 }
 
-/// A guard that records a failure unless the request succeeds. It also covers a future that a
-/// timeout drops.
+/// A guard that records a failure unless the request succeeds. It also records one if the request's
+/// future is dropped, for example by a timeout.
 #[derive(Debug)]
 pub(crate) struct Attempt<'a> {
     failed: &'a AtomicU64,
@@ -336,7 +337,7 @@ pub struct DurationHistogram {
     nanos: AtomicU64,
 }
 
-/// The values of a [`DurationHistogram`] histogram.
+/// The values read from a [`DurationHistogram`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Durations {
     /// The cumulative buckets in ascending order: each upper bound, with the number of durations up

@@ -24,8 +24,8 @@ use crate::metrics::{Attempt, Counters, NodeMetrics};
 use crate::status::{NodeDetail, NodeStatus, SharedStatus};
 use crate::transport::{LocalIdentity, Peers, SharedPeers, Timeouts, member_number, members};
 
-/// The maximum size of a command. Heartbeats can be delayed behind a command, so handling one must
-/// take far less than an election timeout.
+/// The maximum size of a command. Heartbeats can be delayed behind a command, so handling a command
+/// must take far less than an election timeout.
 pub const COMMAND_BYTES_MAX: usize = 16 * 1024 * 1024;
 
 /// The retry interval of a membership change while there is no leader.
@@ -88,8 +88,8 @@ where
     /// `machine` must be in its initial state, because the log is replayed into it.
     ///
     /// A data directory belongs to one id forever. If the directory is lost, start the member with
-    /// an empty one. The member catches up and then becomes a voter again. If a majority loses its
-    /// directories at once, those members wait for the ones that have the data.
+    /// an empty one. The member catches up and then becomes a voter again. If a majority of the
+    /// members lose their directories at once, they wait for the members that still have the data.
     pub fn builder(id: u64, data_dir: impl Into<PathBuf>, machine: M) -> NodeBuilder<M> {
         NodeBuilder::new(id, data_dir.into(), machine)
     }
@@ -245,7 +245,8 @@ where
         let numbers =
             |ids: BTreeSet<NodeId>| ids.into_iter().map(member_number).collect::<BTreeSet<_>>();
         let (incoming, mut learners) = (numbers(incoming), numbers(learners));
-        // Hide a learner that is only the new data directory of a voter.
+        // A voter that replaces its data directory is temporarily also a learner. List it only as a
+        // voter.
         learners.retain(|id| !incoming.contains(id));
         let (outgoing, learners_next) = (numbers(outgoing), numbers(learners_next));
         Ok(Membership { incoming, outgoing, learners, learners_next })
@@ -383,7 +384,8 @@ where
     }
 
     /// Returns the members whose disks are known to be full, without waiting for the driver thread.
-    /// A member keeps reporting a full disk to all its peers.
+    /// The list includes peers, because a member with a full disk keeps reporting it to all other
+    /// members.
     #[must_use]
     pub fn members_without_space(&self) -> Vec<NodeId> {
         self.inner.status.full()

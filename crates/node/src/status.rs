@@ -261,7 +261,8 @@ impl NodeDetail {
 }
 
 /// Returns the last entries of the log, within [`SHOWN_BYTES_MAX`]. If the log cannot be read, the
-/// result is empty; replication or apply reports the error.
+/// result is empty. The error is reported when the replica reads these entries to replicate or
+/// apply them.
 fn last_entries(log: &Log<RealDisk>, commit_index: Index, entries_max: u64) -> Vec<EntryDetail> {
     let (base, end) = (log.base().index, log.last().index.next());
     let oldest = end.value().saturating_sub(entries_max).max(base.value() + 1);

@@ -21,8 +21,8 @@ pub const MESSAGES_MAX: usize = 10_000;
 
 /// The maximum size of a reply, including [`MESSAGE_OVERHEAD`] for each message.
 ///
-/// This is just below the largest reply that sessions cache. A larger reply could not be returned
-/// to a retry, so its messages would be lost.
+/// This is just below the largest reply that sessions cache. A larger reply would not be cached, so
+/// a client that retried would lose the messages already removed for it.
 pub const REPLY_BYTES_MAX: usize = (1 << 20) - 16;
 
 /// The maximum protobuf overhead of a message in a reply, in bytes. It covers three tags, the

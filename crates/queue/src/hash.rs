@@ -11,8 +11,8 @@ use quorate_codec::{SEEDS, fold, hash_bytes};
 pub(crate) struct StateHash(u64);
 
 impl StateHash {
-    /// The hash before the first change. It must be 0, so that releases with and without topics
-    /// agree while topics are unused.
+    /// The hash before the first change. It must be 0, so that an unused queue leaves the member's
+    /// digest unchanged. The digest then matches that of releases without topics.
     pub(crate) const UNTOUCHED: Self = Self(0);
 
     /// Resumes from a saved [`value`](Self::value).
@@ -78,7 +78,8 @@ mod tests {
         hash.value()
     }
 
-    /// Snapshots store these hashes, and members of different releases compare them.
+    /// The hash function must never change, because snapshots store its results and members of
+    /// different releases compare them.
     #[test]
     fn the_hash_is_stable_across_releases() {
         let bytes: Vec<u8> = (1..=70).collect();

@@ -1,8 +1,8 @@
 //! The messages of one topic.
 //!
 //! Messages are stored contiguously in chunks. A chunk that a snapshot shares is immutable, so the
-//! next append starts a new chunk. Chunk boundaries therefore differ between members, and must not
-//! affect any visible result.
+//! next append starts a new chunk. Members create snapshots at different times, so their chunk
+//! boundaries differ. The boundaries must therefore not affect any visible result.
 
 use std::collections::VecDeque;
 use std::sync::Arc;

@@ -134,7 +134,8 @@ fn error(number: u8) -> Option<Error> {
 
 const OK: u8 = 0;
 
-/// The last tag in the queue's range. No command may use it.
+/// The tag of the reply to a malformed command. It is the last tag in the queue's range, and no
+/// command may use it.
 const TAG_MALFORMED: u8 = 0x9f;
 
 #[cfg(test)]

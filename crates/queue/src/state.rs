@@ -135,6 +135,7 @@ impl Topic {
     }
 }
 
-/// A panic ends the process, so no lock is ever poisoned outside of a test that fails anyway.
+/// The message for a poisoned lock. It can appear only in tests, because in production a panic ends
+/// the process.
 const NO_PANIC: &str = "no thread panicked while it held the lock";
 const BOTH: &str = "every name maps to a topic";

@@ -3,10 +3,10 @@
 //!
 //!     QUORATE_TEST_ETCD=/path/to/etcd cargo bench -p quorate --bench beside_etcd
 //!
-//! Without that variable, only quorate is measured. The servers alternate and start with empty data
-//! directories, so compare only the ratios within one run. `BENCH_SECONDS` (4) and `BENCH_ROUNDS`
-//! (3) set the duration. `BENCH_ONLY` filters the workloads by name. The data is stored in the
-//! target directory, which must be on a real disk.
+//! Without that variable, only quorate is measured. The two servers run alternately, each time with
+//! empty data directories. Compare only the quorate-to-etcd ratios within one run. `BENCH_SECONDS`
+//! (default 4) and `BENCH_ROUNDS` (default 3) set the duration. `BENCH_ONLY` filters the workloads
+//! by name. The data is stored in Cargo's target directory, which must be on a real disk.
 
 mod support;
 

@@ -2,9 +2,10 @@
 //!
 //!     cargo bench -p quorate --bench puts_in_sessions
 //!
-//! Short runs with and without sessions form pairs, in alternating order. Background load and data
-//! growth therefore affect both sides equally. The result is the median of the pairs' ratios, with
-//! quartiles. `BENCH_PAIRS` (20) sets the number of pairs, and `BENCH_CLIENTS` selects one client
+//! The benchmark measures pairs of short runs, one with sessions and one without, and alternates
+//! which comes first. Background load and data growth therefore affect both kinds equally. Each
+//! pair yields a ratio, and the output shows the median and quartiles of these ratios.
+//! `BENCH_PAIRS` (default 20) sets the number of pairs, and `BENCH_CLIENTS` selects one client
 //! count. Snapshots are disabled.
 
 mod support;

@@ -97,8 +97,9 @@ fn without_empty_variables(command: clap::Command) -> clap::Command {
     command.mut_subcommands(without_empty_variables)
 }
 
-/// Runs a server command. The client runtime gets one thread per two cores, because the members'
-/// own threads need the rest. On two cores, a second runtime thread lowers performance.
+/// Runs a server command. The Tokio runtime that serves clients gets one thread per two cores,
+/// which leaves the other cores to the member's own threads. On two cores, a second runtime thread
+/// lowers performance.
 fn serve(
     logging: &output::Logging,
     level: &str,
@@ -143,7 +144,8 @@ mod tests {
     use std::process::Command;
     use std::thread;
 
-    /// The variable that marks the child process, which must abort.
+    /// The environment variable that the test sets when it reruns itself as a child process. The
+    /// child panics and must abort.
     const VICTIM: &str = "QUORATE_TEST_PANICS";
 
     #[test]

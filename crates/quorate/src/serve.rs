@@ -114,8 +114,9 @@ fn warn_of_unspecified(urls: &[String]) {
     }
 }
 
-/// Returns the result for a member that stopped by itself. A removal while serving is a success, so
-/// that a supervisor does not restart the member. A removal before the start is an error.
+/// Returns the command's result for a member that stopped without a signal. If the member was
+/// removed from the cluster while serving, the command succeeds, so that a supervisor does not
+/// restart it. If the member was removed before it became ready, the command fails.
 fn ended(halted: &Halted, was_ready: bool) -> Result<()> {
     match halted {
         Halted::Removed if was_ready => {

@@ -27,7 +27,8 @@ pub(crate) struct Core {
     pub(crate) config: Config,
     /// The latest time passed by the caller. Only [`Core::advance`] changes it, never backwards.
     pub(crate) now: Instant,
-    /// The value of `now` when the caller's clock was last seen to be behind it.
+    /// The value that `now` had when the caller last passed an earlier time. Such a call shows that
+    /// the caller's clock jumped backwards.
     pub(crate) clock_rewound_at: Option<Instant>,
     /// The lease promise made to a leader. It survives role changes.
     pub(crate) promise: Promise,
@@ -98,9 +99,9 @@ impl Core {
     /// Returns whether this member may start an election. A member with a blank log may only
     /// campaign to found a cluster.
     ///
-    /// Voters may campaign. So may a former voter whose removal is not known to be committed
-    /// (thesis 4.2.2). It may have the longest log and be the only electable member. Its own vote
-    /// is not part of the quorum.
+    /// Voters may campaign. A former voter may also campaign until its removal is known to be
+    /// committed (thesis 4.2.2). That member may have the longest log, so that no other member can
+    /// win. Its own vote is not part of the quorum.
     pub(crate) fn can_campaign(&self) -> bool {
         if self.is_blank() {
             return !self.founders.incoming.is_empty();
@@ -167,7 +168,7 @@ impl Core {
         }
     }
 
-    /// Emits events for the newly committed memberships after `before`.
+    /// Emits events for the memberships committed since `before`, the previous commit index.
     fn announce_memberships(&mut self, before: Index) {
         for (index, is_removed) in self.memberships.removals(before, self.commit_index, self.id()) {
             self.emit(Event::MembershipCommitted { index });
@@ -191,7 +192,7 @@ impl Core {
     }
 
     /// Sends a message without waiting for the disk. Only `HigherTerm` and pre-vote replies may use
-    /// this, because they make no promise.
+    /// this method, because they stay harmless if a crash loses the current term.
     pub(crate) fn send_at_once(&mut self, to: NodeId, message: Message) {
         let envelope = self.envelope(to, message);
         self.outbox.messages.push(envelope);

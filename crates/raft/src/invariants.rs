@@ -1,4 +1,5 @@
-//! Invariants of a member's state, and of its state changes within one incarnation.
+//! Invariants of a member's state, and of its state changes within one incarnation (one run between
+//! restarts).
 //!
 //! The core checks the cheap invariants after every input, even in release builds. Tests and the
 //! simulator check all of them. A violation is a bug in this crate and panics.

@@ -7,9 +7,9 @@
 //! The core tracks only the terms of entries. The caller keeps the payloads, pulls appends for each
 //! peer with [`Raft::pull`], and attaches the bytes. [`Sizes`] reports their sizes to the core.
 //!
-//! Votes, acknowledgements and the messages of a new term wait until their write is durable. So
-//! does the leader's own share of a quorum. The caller confirms a write by passing its [`Receipt`]
-//! in [`Input::Persisted`].
+//! Votes, acknowledgements and the messages of a new term are sent only once the state that they
+//! report is durable. Likewise, the leader includes itself in an entry's quorum only once its own
+//! copy is durable. The caller confirms a write by passing its [`Receipt`] in [`Input::Persisted`].
 //!
 //! Search the sources for "Figure 2" to find the rules of the Raft paper; `docs/raft.md` lists
 //! them. Witnesses are not supported.

@@ -212,8 +212,8 @@ impl Raft {
         }
     }
 
-    /// Returns the time at which the next [`Input::Timeout`] is due. Any mutating call may change
-    /// it. An early or slightly late timeout is harmless.
+    /// Returns the time at which the next [`crate::Input::Timeout`] is due. Any mutating call may
+    /// change this time. An early or slightly late timeout is harmless.
     #[must_use]
     pub fn deadline(&self) -> Instant {
         match &self.role {

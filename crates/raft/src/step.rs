@@ -170,7 +170,8 @@ impl Raft {
                 && was_pre_candidate
                 && self.core.can_campaign()
             {
-                // Retry soon, because the refusal only showed that the term was stale.
+                // Retry soon. The refusal showed only that this member's term was stale, not that a
+                // leader exists.
                 let interval = self.core.config.heartbeat_interval;
                 follower.election_due = self.core.random_deadline(interval / 2, interval);
             }
@@ -255,8 +256,7 @@ impl Raft {
     }
 
     /// Checks that a legitimate leader of `term` can have sent this message. The check runs before
-    /// the term is adopted, so that a message that fails it cannot depose a leader or change the
-    /// log.
+    /// the term is adopted, so an invalid message cannot depose a leader or change the log.
     fn check_leader(
         &mut self,
         from: NodeId,
@@ -281,7 +281,9 @@ impl Raft {
         {
             return Err(Misbehaviour::SecondLeader { leader });
         }
-        // A leader has every committed entry (§5.4), and never changes its own log.
+        // A leader has every committed entry (§5.4), and never overwrites its own entries. Its
+        // message must therefore agree with all entries that are committed or known to match its
+        // log.
         let verified = following.as_ref().map_or(Index::ZERO, |following| following.verified);
         let (log_terms, settled) = (&self.core.log_terms, self.core.commit_index.max(verified));
         let contradicted = if let Message::Append(append) = message {

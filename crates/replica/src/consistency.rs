@@ -11,26 +11,28 @@
 //! 5. A member that recorded a different digest stops, even if it is the leader. It sends no
 //!    replies for commands applied in the same step. A marker file prevents it from restarting.
 //!
-//! **Guarantee.** A diverged member stops serving when it applies the deciding report. Until then
-//! it serves from the wrong state. The policy limits how much is applied between two checks.
+//! **Guarantee.** A diverged member stops serving when it applies the report that completes the
+//! majority. Until then it serves from the wrong state. The policy limits the commands applied
+//! between two checks.
 //!
 //! **Invariants**
 //! - A report is resent until it appears in the log. If it appears twice, the first one is used.
-//!   Reports therefore need no sequence numbers, which would leave gaps among the client proposals.
+//!   Reports therefore need no sequence numbers for deduplication, and the numbers of client
+//!   proposals stay consecutive.
 //! - A member reports only for the latest request, and only while its outcome is open.
-//! - A member never reports for a request that was in its log at startup. A replay compares the old
-//!   reports with the recomputed digests and appends nothing.
+//! - A member never reports for a request that was in its log at startup. While replaying the log,
+//!   it only compares the logged reports with the digests that it recomputes.
 //! - Installing a snapshot discards the recorded digests, because they describe the previous state.
 //! - Only client commands trigger checks, so the log of an idle cluster does not grow.
 //! - The state of this module is derived from the log and is not stored in snapshots.
 //! - A client cannot forge a report, because a leader accepts only commands as proposals.
-//! - An inbound connection cannot forge a report either. Reports arrive on the connection that the
-//!   leader opened to the member's address.
+//! - A process that connects to the leader cannot forge a report either. Reports arrive only on the
+//!   connection that the leader itself opened to the member's address.
 //!
 //! **No majority.** If no digest has a majority, safety is lost and the correct state is unknown.
-//! Every member logs a warning, but keeps running. Stopping all members would cause an outage that
-//! no restart ends, possibly over data that no client reads. It would also prevent the operator
-//! from inspecting and saving the states. With two voters, every difference is of this kind.
+//! Every member logs a warning, but keeps running. Stopping all members would cause a lasting
+//! outage, even if no client reads the data that differs. It would also prevent the operator from
+//! inspecting and saving the states. With two voters, differing digests never have a majority.
 //!
 //! **Limitation.** A wrong state can spread through a snapshot before the next check. If it reaches
 //! a majority in this way, the correct members stop.
@@ -73,8 +75,8 @@ pub(crate) struct Checks {
     policy: CheckPolicy,
     /// The last log index when this incarnation started.
     startup_index: Index,
-    /// True if an operator has cleared the marker. Checks up to `startup_index` are then not
-    /// enforced.
+    /// True if an operator has cleared the `diverged` marker file. A mismatch in a check up to
+    /// `startup_index` then does not stop this member.
     is_cleared: bool,
     /// The number and size of the commands applied since the last request.
     entries: u64,
@@ -96,7 +98,8 @@ struct Check {
     own: u64,
     /// The reports applied from the log.
     reports: BTreeMap<NodeId, u64>,
-    /// The members whose reports this member appended as leader, with the term.
+    /// The members whose reports this member appended as leader, each with the term in which the
+    /// report was appended.
     appended: BTreeMap<NodeId, Term>,
     outcome: CheckOutcome,
 }

@@ -32,9 +32,9 @@ pub struct Setup {
     /// The membership before the first log entry, used if `founders` is empty. Ignored once a
     /// snapshot exists.
     pub bootstrap: Members,
-    /// Makes this member the only member of a new cluster, keeping its data. Use it only if the
-    /// other members are lost permanently. It takes effect once, and again only after a start
-    /// without it.
+    /// Makes this member the only member of a new cluster, keeping its data. Use this flag only if
+    /// the other members are lost permanently. Once it has taken effect, the flag is ignored until
+    /// the member has been started without it.
     pub force_new_cluster: bool,
     /// A random number that identifies this run of the process. It must be unique across all runs
     /// of all members.
@@ -42,7 +42,8 @@ pub struct Setup {
     /// The maximum number of pending proposals from this member's clients. A leader accepts twice
     /// this number of uncommitted proposals from all members together.
     pub proposals_max: u64,
-    /// The maximum payload bytes of pending proposals. A leader again accepts twice this amount.
+    /// The maximum payload bytes of this member's pending proposals. A leader accepts twice this
+    /// amount from all members together.
     pub proposal_bytes_max: u64,
 }
 
@@ -55,9 +56,9 @@ pub struct Effects<D: Disk, R> {
     pub job: Option<SyncJob<D>>,
     /// Jobs to run concurrently in the background. Pass each result to `Replica::snapshot_done`.
     pub snapshot_jobs: Vec<SnapshotJob<D>>,
-    /// The sequence number up to which proposals will get no further replies after those in
-    /// `replies`. Their outcome is unknown: a snapshot replaced the log range that may have
-    /// contained them.
+    /// The highest sequence number of the proposals whose outcome is unknown, because an installed
+    /// snapshot may contain them. Proposals up to this number receive no reply, unless it is in
+    /// `replies`.
     pub unanswered: Option<u64>,
     /// The replies to proposals, in ascending order of sequence number.
     pub replies: Vec<(u64, R)>,
@@ -105,7 +106,7 @@ pub enum Notice {
         /// The cause.
         error: String,
     },
-    /// No usable local snapshot reaches the start of the log.
+    /// No usable local snapshot covers the entries that were compacted from the log.
     StateMissing {
         /// The entry before the first entry of the log.
         base: EntryId,
@@ -121,7 +122,8 @@ pub enum Notice {
     },
     /// [`Setup::force_new_cluster`] was ignored because it took effect at an earlier start.
     NewClusterAlreadyForced,
-    /// A member lost its data directory, and this leader started to replace it with the new one.
+    /// A member lost its data directory. This leader started the membership changes that replace
+    /// the lost directory with the member's new one.
     Replaced {
         /// The member, with its new data directory.
         member: NodeId,

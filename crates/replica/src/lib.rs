@@ -97,7 +97,8 @@
 //! - A proposal gets its reply only after it is applied locally. It is applied at most once, even
 //!   if it was resent (see [`Replica::enqueue`]).
 //! - A message that promises durability is sent only after its [`quorate_log::SyncJob`] has
-//!   completed. The core enforces this rule, and the replica only passes receipts to it.
+//!   completed. The Raft core enforces this rule; the replica only reports completed writes to the
+//!   core.
 //!
 //! Snapshots are written in the background, and the log is compacted afterwards. A member that
 //! needs compacted entries fetches a snapshot instead. Snapshot I/O is returned to the driver as

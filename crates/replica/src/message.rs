@@ -35,7 +35,8 @@ impl PeerMessage {
     #[must_use]
     pub const fn connection_class(&self) -> ConnectionClass {
         match &self.body {
-            // An append without entries is small, but it has to follow those with entries.
+            // Even an empty append uses the data connection, so that it cannot overtake earlier
+            // appends.
             Body::Append(_) | Body::Proposals(_) | Body::SnapshotChunk(_) => ConnectionClass::Data,
             Body::Raft(_)
             | Body::ProposalsRejected { .. }
@@ -54,8 +55,8 @@ pub enum Body {
     Append(Append),
     /// Proposals forwarded to the leader of the message's term.
     Proposals(Proposals),
-    /// The sender does not currently accept proposals. The receiver keeps any that it has
-    /// forwarded, and resends them.
+    /// The sender does not currently accept proposals. The receiver keeps the proposals that it has
+    /// already forwarded, and resends them later.
     ProposalsRejected {
         /// The cause, which determines how the receiver retries.
         reason: RejectReason,
@@ -70,8 +71,9 @@ pub enum Body {
     /// A part of the requested snapshot. If that snapshot no longer exists, this is the first part
     /// of the newest one. The message's term is ignored.
     SnapshotChunk(SnapshotChunk),
-    /// The sender's digest for a consistency check, which the leader appends to the log. It is sent
-    /// on the leader's connection, like a response to an append. The message's term is ignored.
+    /// The sender's digest for a consistency check, which the leader appends to the log. The digest
+    /// is sent on the connection that the leader opened, like a response to an append. The
+    /// message's term is ignored.
     Digest {
         /// The index of the check request.
         index: Index,
@@ -106,7 +108,8 @@ pub struct Append {
 }
 
 /// A batch of proposals that a follower forwards. The leader accepts the batches of one incarnation
-/// in order, each once per term. It uses `previous` to detect lost and duplicate batches.
+/// (one run of the follower's process) in order, and each only once per term. The leader uses
+/// `previous` to detect lost and duplicate batches.
 #[derive(Clone, Debug)]
 pub struct Proposals {
     /// The sender's incarnation, which each entry also contains.

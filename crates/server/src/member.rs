@@ -1,8 +1,9 @@
 //! The state that a member's services share, and the paths of writes and reads.
 //!
-//! One thread serves many clients and their health probes, so reads must not block it. A read of a
-//! few keys is faster than a thread switch, and runs inline. Longer reads run on a blocking thread.
-//! They use an immutable view of the store, so they do not delay writes.
+//! One runtime thread serves many clients and health probes, so a read must not block that thread
+//! for long. Reading a few keys is faster than switching threads, so such reads run inline. Longer
+//! reads run on a blocking thread. They use an immutable view of the store, so they do not delay
+//! writes.
 
 use std::sync::{Arc, PoisonError};
 use std::time::Duration;
@@ -48,7 +49,8 @@ pub(crate) struct Member {
     pub(crate) request_bytes_max: usize,
     pub(crate) limits: quorate_store::check::Limits,
     pub(crate) long_reads: LongReads,
-    /// Set once this incarnation has applied all entries committed before it started.
+    /// A flag that is set once the member has applied all entries committed before its latest
+    /// start.
     pub(crate) caught_up: SetOnce<()>,
     /// The gRPC metrics.
     pub(crate) calls: Calls,
@@ -112,7 +114,7 @@ impl Member {
         Ok(())
     }
 
-    /// Proposes a command like [`Self::propose`], but returns session errors separately.
+    /// Proposes a command like [`Self::propose`], but returns session errors in the inner `Result`.
     pub(crate) async fn try_propose(
         &self,
         head: Option<&RequestHeader>,
@@ -132,7 +134,7 @@ impl Member {
         head: Option<&RequestHeader>,
         command: &impl Encode,
     ) -> Result<Reply, RequestError> {
-        // The limit excludes the tag byte, which the server adds.
+        // The server prefixes each command with a one-byte type tag, which the size limit excludes.
         if command.encoded_len() - 1 > self.request_bytes_max {
             return Err(RequestError::TooLarge);
         }

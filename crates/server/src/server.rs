@@ -272,7 +272,8 @@ struct Identity {
     /// The id that the cluster was founded with.
     cluster: u64,
     member: NodeId,
-    /// True if the cluster is, or was, founded with the configured members.
+    /// True if this member is a founding member, and `--initial-cluster` matches the cluster's
+    /// original membership.
     founds: bool,
     joined: Option<Joined>,
 }
@@ -288,7 +289,8 @@ impl Identity {
         {
             let owns_directory =
                 |initial: &InitialMember| owned == *cluster && initial.id == member.value();
-            // If the directory belongs to another listed member, the replica rejects it.
+            // If the directory belongs to another member of `--initial-cluster`, keep the
+            // configured id. The replica then detects the mismatch and refuses to start.
             let member = match initial {
                 Some(initial) if members.iter().any(owns_directory) => NodeId::new(initial.id),
                 Some(_) | None => member,

@@ -28,8 +28,8 @@ impl Default for Limits {
 }
 
 /// The maximum nesting depth of transactions. The protobuf decoder accepts 100 levels of messages,
-/// and each transaction uses two. The reply must stay well below that limit, because members cache
-/// it and decode it again.
+/// and each nested transaction uses two levels. The reply is nested as deeply as the request. It
+/// must stay decodable, because members cache it in encoded form.
 pub const TXN_DEPTH_MAX: usize = 32;
 
 /// Checks a range request.
@@ -130,8 +130,9 @@ struct Writes<'r> {
 }
 
 impl<'r> Writes<'r> {
-    /// Collects the list's own deletes, then its nested transactions, then its own puts. A nested
-    /// transaction may therefore delete a key that an earlier nested transaction sets.
+    /// Collects the list's own deletes, then its nested transactions, then its own puts. Each put
+    /// is checked only against the writes collected before it. A nested transaction may therefore
+    /// delete a key that an earlier nested transaction sets.
     fn of(ops: &'r [RequestOp]) -> Result<Self, Error> {
         let mut writes = Self::default();
         for op in ops {

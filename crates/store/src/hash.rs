@@ -65,8 +65,8 @@ impl StateHash {
         self.0 = fold(self.0 ^ first ^ SEEDS[1], second.cast_unsigned() ^ SEEDS[2]);
     }
 
-    /// Hashes the bytes and their length, which separates adjacent fields. Two lanes let the
-    /// processor run the multiplications in parallel.
+    /// Hashes the bytes and their length, so that the boundary between adjacent fields affects the
+    /// hash. Two independent accumulators let the processor run the multiplications in parallel.
     fn bytes(&mut self, bytes: &[u8]) {
         let (blocks, rest) = bytes.as_chunks::<32>();
         let (mut left, mut right) = (self.0 ^ SEEDS[3], self.0.rotate_left(32) ^ SEEDS[4]);

@@ -47,8 +47,8 @@ impl Store {
     /// A malformed command changes nothing on any member, so members cannot diverge.
     pub fn apply(&mut self, command: &Bytes, reply_mode: ReplyMode) -> Option<Reply> {
         let budget = is_limited(command).then(|| Budget::of_command(self.shared.limits));
-        // The limits cover the reply size, so every member must build the reply to reach the same
-        // result.
+        // A command fails if its reply exceeds the limit. Every member must therefore build the
+        // reply to reach the same result, even if no caller wants it.
         let built = if budget.is_some() { ReplyMode::Reply } else { reply_mode };
         let reply = match Command::decode(command) {
             Ok(Command::Put(request)) => Reply::Put(self.put(&request, reply_mode)),
@@ -182,7 +182,8 @@ impl Store {
         }
         self.compact_to(request.revision);
         if request.physical {
-            // Bound the work so that other commands are not delayed. Later commands finish it.
+            // Bound the work so that other commands are not delayed. The remaining compaction steps
+            // run after later commands.
             (0..PHYSICAL_STEPS_MAX).all(|_| self.compactor.step(&self.shared));
         }
         Ok(CompactionResponse { header: header(status.revision) })

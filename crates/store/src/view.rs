@@ -44,7 +44,8 @@ impl Reader {
         if !is_get(request) {
             return self.view().range(request);
         }
-        // One key is read under one lock, so there is nothing to pin.
+        // A single key is read without releasing the lock, so no view is needed to pin the
+        // revision.
         let versions = self.shared.read();
         get(|key, revision| versions.tree.at(key, revision), &versions.status, request)
     }

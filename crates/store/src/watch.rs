@@ -4,9 +4,10 @@
 //! slow watcher uses no extra memory. If a compaction overtakes a watcher, the watcher returns an
 //! error.
 //!
-//! Changes have two equivalent sources. While any watcher exists, the [`Journal`] holds the latest
-//! changes in order. Older changes are found by searching the tree, which skips leaves without
-//! newer versions.
+//! A watcher reads changes either from the journal or from the tree, with the same result. While
+//! any watcher exists, the [`Journal`] holds the latest changes in order. Older changes are found
+//! by searching the tree. The search skips leaves that have no version at or after the watcher's
+//! revision.
 //!
 //! # Invariants
 //!
@@ -176,7 +177,7 @@ impl Position {
 pub(crate) struct SearchCursor {
     /// The key to resume at. If it no longer exists, the search resumes at the next key.
     pub(crate) key: Box<[u8]>,
-    /// A lower bound on the next change to that key.
+    /// The position in that key's history at which the search resumes.
     pub(crate) position: Position,
 }
 
@@ -197,8 +198,8 @@ impl EarliestChanges {
         self.from
     }
 
-    /// Returns the exclusive upper bound of the search. The bound tightens once the collector is
-    /// full.
+    /// Returns the exclusive upper bound of the search. Once the collector is full, the bound is
+    /// the position of its latest change.
     pub(crate) fn end(&self) -> Position {
         match self.found.peek() {
             Some(ByPosition(latest)) if self.is_full() => latest.position(),
@@ -257,7 +258,8 @@ impl Journal {
     /// Registers a watcher at the current revision.
     fn add_watcher(&mut self, revision: i64) {
         if self.watchers == 0 {
-            // A command may already have written part of the next revision.
+            // A running command may already have written part of the next revision, so the journal
+            // may be incomplete for that revision.
             self.after = revision + 1;
         }
         self.watchers += 1;
@@ -328,7 +330,8 @@ impl Journal {
 /// tree.
 const JOURNAL_LENGTH_MAX: usize = 4096;
 
-/// The maximum size of the versions in the journal, including compacted ones.
+/// The maximum size of the versions in the journal. This includes versions that compaction has
+/// already removed from the tree.
 const JOURNAL_BYTES_MAX: i64 = 8 << 20;
 
 #[cfg(test)]
@@ -378,7 +381,8 @@ mod tests {
         assert_eq!(length(&late), 0, "dropping the last watcher clears the journal");
     }
 
-    /// A command may have written part of the next revision when a watcher is created.
+    /// A new journal does not cover the next revision, because a running command may already have
+    /// written part of that revision.
     #[test]
     fn the_journal_reaches_back_to_the_revision_after_the_next() {
         let mut store = Store::new();

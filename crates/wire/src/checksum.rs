@@ -1,9 +1,9 @@
 //! The checksum of a frame: a CRC-32C of its canonical form, which `peer.proto` describes.
 //!
-//! The encoded bytes are unsuitable, because a protobuf message has several encodings and gRPC
-//! hides them. The canonical form is hashed incrementally and never built in memory. It is
-//! unambiguous: the frame and each variant begin with a tag, and variable-length data begins with
-//! its length.
+//! The checksum cannot cover the encoded bytes: a protobuf message has several valid encodings, and
+//! gRPC does not expose the bytes. The canonical form is hashed incrementally and never built in
+//! memory. It is unambiguous: the frame and each variant begin with a tag, and variable-length data
+//! begins with its length.
 //!
 //! Frames are destructured exhaustively, so a new field in the `.proto` file does not compile until
 //! the checksum covers it.
@@ -64,7 +64,7 @@ pub(crate) fn verify(
     frame: &impl Checked,
     route: Route,
 ) -> Result<(), Malformed> {
-    // All releases send checksums, so no fallback is needed.
+    // Every release sends checksums, so a frame without one is never valid.
     let received = received.ok_or(Malformed(
         "it has no checksum: it was damaged in transit, or its sender runs another release",
     ))?;
@@ -77,7 +77,7 @@ pub(crate) fn verify(
     Ok(())
 }
 
-/// A checksum to which the canonical form is fed.
+/// A running checksum over the canonical form of a frame.
 #[derive(Clone, Copy)]
 struct Sum(u32);
 

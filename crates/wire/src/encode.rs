@@ -49,7 +49,8 @@ impl Outgoing {
 ///
 /// # Panics
 ///
-/// Panics if the body is a raw append of the core. The replica must attach the payload first.
+/// Panics if the body is the Raft core's `Message::Append`, which has no entry payloads. The
+/// replica must first convert it to `Body::Append`.
 #[must_use]
 pub fn encode(message: PeerMessage) -> Outgoing {
     let PeerMessage { from, to, term, body } = message;
@@ -178,8 +179,8 @@ fn encode_raft(term: u64, message: Message) -> Outgoing {
     }
 }
 
-/// Converts to nanoseconds, saturating at 584 years. This is safe: it only makes a heartbeat look
-/// older or a lease promise shorter.
+/// Converts to nanoseconds, saturating at 584 years. Saturation is safe: an earlier heartbeat time
+/// or a shorter promise can only shorten the leader's lease.
 fn nanoseconds(duration: Duration) -> u64 {
     u64::try_from(duration.as_nanos()).unwrap_or(u64::MAX)
 }

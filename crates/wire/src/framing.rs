@@ -12,7 +12,7 @@ use crate::{Incoming, Malformed, Outgoing, Route, encode};
 ///
 /// # Panics
 ///
-/// As [`encode`].
+/// Panics in the same case as [`encode`].
 #[must_use]
 pub fn to_bytes(message: &PeerMessage) -> Vec<u8> {
     match encode(message.clone()) {

@@ -1,8 +1,9 @@
 //! The codec between a replica's messages and the frames that carry them.
 //!
-//! A message becomes a protobuf frame of one of six kinds, three for requests and three for the
-//! answers to them; `peer.proto` describes them. The node sends frames over gRPC, a simulator as
-//! plain bytes: [`to_bytes`] and [`from_bytes`] are built on the same [`encode`] and [`Incoming`].
+//! Each message becomes a protobuf frame. `peer.proto` describes the six kinds of frames: three
+//! requests and their responses. The node sends frames over gRPC, using [`encode`] and
+//! [`Incoming`]. The simulator sends them as plain bytes, using the wrappers [`to_bytes`] and
+//! [`from_bytes`].
 //!
 //! **Invariant:** decoding returns either the original message, with its sender and receiver, or
 //! [`Malformed`]. Each frame has a checksum that misses damage with a probability of one in 2^32.

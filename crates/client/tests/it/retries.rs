@@ -233,7 +233,8 @@ async fn a_read_fails_over_from_a_stopped_member() {
     let client = client(&[&first.address, &second.address]);
     client.put("k", "v", PutOptions::new()).await.unwrap();
     first.task.abort();
-    // The listener closes now and the connections later. Either failure causes a failover.
+    // The aborted server closes its listener now and its connections later. The read must succeed
+    // whether or not the old connection is still open.
     let answer = client.get("k", RangeOptions::new()).await.unwrap();
     assert_eq!(answer.count, 1);
 }
@@ -253,7 +254,8 @@ async fn round_robin_spreads() {
 async fn a_large_response_is_accepted() {
     let member = Member::start([]).await;
     let client = client(&[&member.address]);
-    // The scripted server answers with the key; tonic's own limits would be 4 MiB.
+    // The scripted server returns the key as both key and value. The 6 MiB response exceeds tonic's
+    // default limit of 4 MiB.
     let key = vec![b'k'; 3 << 20];
     let answer = client.get(key, RangeOptions::new()).await.unwrap();
     assert_eq!(answer.kvs[0].value.len(), 3 << 20);

@@ -106,7 +106,7 @@ impl Kv for Fake {
         Err(Status::unimplemented("not in this test"))
     }
 
-    /// Returns a reply with more levels than any decoder reads.
+    /// Returns a reply that is nested too deeply for the client to decode.
     async fn txn(&self, _: Request<TxnRequest>) -> Result<Response<TxnResponse>, Status> {
         self.log.lock().expect("it works").applied += 1;
         let nested = (0..100).fold(TxnResponse::default(), |inner, _| {
@@ -290,7 +290,7 @@ async fn an_expired_session_is_renewed_unless_an_attempt_is_unresolved() {
     assert_eq!(error.code(), Some(Code::FailedPrecondition));
 }
 
-/// The client used to ask one member after the other until the deadline.
+/// Regression test: the client used to retry such a write at every member until the deadline.
 #[tokio::test]
 async fn an_undecodable_reply_is_not_retried() {
     let log = Arc::default();

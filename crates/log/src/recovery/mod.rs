@@ -49,7 +49,8 @@ struct Recovery {
 enum EndReason {
     /// The next record is missing or invalid.
     End(FormatError),
-    /// A marker was found. A further record would have overwritten it.
+    /// A marker was found. It ends the segment's records, because the next record would have
+    /// overwritten it.
     Marker,
 }
 
@@ -117,8 +118,8 @@ impl Recovery {
     }
 
     /// Rewrites and syncs the records that are not proven durable. If a sync failed in an earlier
-    /// process, the page cache may hold data that the disk lacks. Only a new write makes the kernel
-    /// retry.
+    /// process, the page cache may hold data that the disk lacks. The kernel flushes that data only
+    /// if it is written again.
     fn rewrite_tail<D: Disk>(&self, disk: &D) -> Result<(), OpenError> {
         if self.synced == self.tail {
             return Ok(());
@@ -142,7 +143,7 @@ impl Recovery {
         disk.sync_dir().map_err(io_error(disk, ""))
     }
 
-    /// Reads a segment header. An inner error means that the log does not continue in this segment.
+    /// Reads a segment header. Returns `Ok(Err(_))` if the log does not continue in this segment.
     fn read_header<D: Disk>(
         &mut self,
         disk: &D,
@@ -189,8 +190,9 @@ impl Recovery {
         Ok(Ok(()))
     }
 
-    /// Adopts the base and hard state from the first segment of a compacted log. Does nothing if
-    /// the header's `previous_end` is impossible.
+    /// Adopts the base and hard state from the first segment of a compacted log. Does nothing
+    /// unless the header's `previous_end` points into the preceding segment, past that segment's
+    /// header.
     fn adopt_base(&mut self, header: &SegmentHeader) {
         let end = header.previous_end;
         let has_header = end.offset() >= wide(SEGMENT_HEADER_BYTES);
@@ -344,7 +346,8 @@ impl Recovery {
         };
         let has_next = segments.contains(&(self.tail.segment() + 1));
         let is_next_bad = has_next && next != FormatError::Blank && next != FormatError::Stale;
-        // Report the likelier location: the tail, or the header of the next segment.
+        // Report the location that is more likely to be damaged: the tail, or the header of the
+        // next segment.
         let is_end_here = matches!(here, None | Some(FormatError::Blank | FormatError::Stale));
         let (position, what) = if is_end_here && is_next_bad && next != FormatError::OutOfOrder {
             (Position::new(self.tail.segment() + 1, 0), next)
@@ -352,7 +355,8 @@ impl Recovery {
             (self.tail, here.unwrap_or(next))
         };
         let name = segment_name(position.segment());
-        // The identity file is written last, so an intact log has at least one incarnation.
+        // A new log persists its `Opened` record before its identity file. A log without any
+        // incarnation is therefore damaged.
         let is_created = self.incarnation > 0;
         let evidence = self.scan_past_tail(disk, identity, segments)?;
         if evidence.was_durable || self.synced > self.tail || !is_created {
@@ -366,8 +370,8 @@ impl Recovery {
         Ok(())
     }
 
-    /// Scans everything past the tail for valid headers, and for proof that the durable log was
-    /// longer.
+    /// Scans everything past the tail for valid headers. Such a header may prove that the durable
+    /// log once extended past the tail.
     fn scan_past_tail<D: Disk>(
         &self,
         disk: &D,
@@ -414,7 +418,8 @@ fn read_seal<D: Disk>(disk: &D) -> Result<Position, OpenError> {
     };
     let mut bytes = [0; RECORD_HEADER_BYTES];
     let read = file.read_at(&mut bytes, 0).map_err(io_error(disk, SEAL_FILE))?;
-    // A torn seal is ignored, because the seal is only additional evidence.
+    // A torn seal file is ignored, because recovery also works without it. The seal only helps to
+    // detect a lost tail.
     let seal = RecordHeader::decode(&bytes[..read], Position::ZERO);
     Ok(seal.map_or(Position::ZERO, |seal| seal.synced))
 }
@@ -424,7 +429,7 @@ fn open_segment<D: Disk>(disk: &D, number: u32) -> Result<D::File, OpenError> {
     disk.open(&name).map_err(io_error(disk, &name))
 }
 
-/// Returns true if the first segment holds more than an interrupted creation could have written.
+/// Returns true if the first segment holds any record beyond those that creating a log writes.
 fn has_been_used<F: DiskFile>(file: &F) -> io::Result<bool> {
     let mut found = false;
     for_each_header(&mut Window::new(file), 1, 0, |header| {
@@ -504,7 +509,7 @@ impl<'a, F: DiskFile> Window<'a, F> {
         } else {
             0
         };
-        // Update these first, so that the buffer stays valid if the read fails.
+        // Update `start` and `held` first, so that they match the buffer even if the read fails.
         (self.start, self.held) = (offset, kept);
         let left = self.file.length()?.saturating_sub(offset);
         let wanted = narrow(wide(length.max(WINDOW_BYTES)).min(left));

@@ -1,7 +1,8 @@
 //! Opening a log: locking, checking the identity, recovering, and starting a new incarnation.
 //!
-//! **Invariants.** The identity file is created last, so a directory that has one is complete. An
-//! incarnation writes no other record until its first record is durable.
+//! **Invariants.** The identity file is created last, so a directory with an identity file holds a
+//! fully created log. Each opening starts an *incarnation*, whose first record is durable before
+//! any other record is written.
 
 use std::fmt;
 use std::io;
@@ -27,8 +28,8 @@ use crate::snapshot::format::parse_name;
 pub struct Recovered {
     /// The latest term and vote.
     pub hard_state: HardState,
-    /// The entry just before the first one, or [`EntryId::ZERO`] if the log is complete. If no
-    /// snapshot covers the base, the member has lost entries and must not start.
+    /// The entry just before the first one, or [`EntryId::ZERO`] if the log starts at index 1. If
+    /// no snapshot covers the base, the member has lost entries and must not start.
     pub base: EntryId,
     /// The terms of the entries after the base.
     pub runs: Vec<Run>,
@@ -171,7 +172,7 @@ pub fn identity<D: Disk>(disk: &D) -> Result<Option<Identity>, OpenError> {
     name.map(|name| read_identity(disk, name)).transpose()
 }
 
-/// Removes the log if it is blank, which means that it holds at most the founding entry. Another
+/// Removes the log if it is blank: it holds at most the cluster's initial membership entry. Another
 /// member can then use the directory. Returns true if the log was removed.
 ///
 /// # Errors
@@ -181,7 +182,7 @@ pub fn remove_blank<D: Disk>(disk: &D) -> Result<bool, OpenError> {
     names.retain(|name| *name == SEAL_FILE || segment_number(name).is_some());
     let segments = names.iter().filter(|name| **name != SEAL_FILE).count();
     let Some(identity) = identity(disk)? else { return Ok(false) };
-    // A log with several segments has entries, and reading it would be slow.
+    // A log with several segments is not blank, so skip the slow step of reading it.
     if 1 < segments {
         return Ok(false);
     }
@@ -190,7 +191,8 @@ pub fn remove_blank<D: Disk>(disk: &D) -> Result<bool, OpenError> {
     let is_blank = log.last().index <= founding.min(Index::new(1));
     drop(log);
     if is_blank {
-        // Durably remove the identity first. The other files then look like an unfinished creation.
+        // Durably remove the identity file first. After a crash, the remaining files then look like
+        // a log whose creation was interrupted.
         names.insert(0, IDENTITY_FILE.to_owned());
         for name in names {
             disk.remove(&name).map_err(io_error(disk, &name))?;
@@ -243,8 +245,9 @@ fn read_identity<D: Disk>(disk: &D, name: &str) -> Result<Identity, OpenError> {
     })
 }
 
-/// Checks that a directory without an identity holds at most the remains of an interrupted
-/// creation. A quarantined log or any snapshot file, even a partial one, proves that a log existed.
+/// Checks that a directory without an identity file never held a used log. Files from an
+/// interrupted creation of the log are allowed. A quarantined log or any snapshot file, even a
+/// partial one, proves that a log existed.
 fn check_empty<D: Disk>(disk: &D, names: &[String], segments: &[u32]) -> Result<(), OpenError> {
     let has_history =
         names.iter().any(|name| parse_name(name).is_some() || name == QUARANTINE_FILE);

@@ -1,7 +1,8 @@
 //! Log compaction, and resetting the log after a snapshot is installed.
 //!
-//! **Invariants.** Only whole segments are removed. Nothing on disk depends on them when
-//! [`Log::compact`] is called. A sync job may therefore remove them even if its own write fails.
+//! **Invariants.** Only whole segments are removed. [`Log::compact`] selects only segments that the
+//! durable log no longer needs, regardless of any pending write. A sync job may therefore remove
+//! them even if the job's own write fails.
 
 use quorate_raft::{EntryId, Index};
 
@@ -10,7 +11,8 @@ use crate::format::{RecordHeader, RecordKind};
 use crate::log::{Log, Sequence};
 
 impl<D: Disk> Log<D> {
-    /// Returns the entry just before the first one, or [`EntryId::ZERO`] if the log is complete.
+    /// Returns the entry just before the first one, or [`EntryId::ZERO`] if the log starts at index
+    /// 1.
     #[must_use]
     pub const fn base(&self) -> EntryId {
         self.records.base()
@@ -48,9 +50,9 @@ impl<D: Disk> Log<D> {
     /// Discards all entries and continues the log after `base`, the last entry of a durable
     /// snapshot. This call does no I/O.
     ///
-    /// A reset is ordered with the appends. It is visible immediately, and durable once
-    /// [`Self::finish_sync`] reports it. Only then may you call [`Self::compact`] with `base` to
-    /// free the disk space.
+    /// Resets and appends are persisted in the order of their calls. A reset is visible
+    /// immediately, and durable once [`Self::finish_sync`] reports it. Only then may you call
+    /// [`Self::compact`] with `base` to free the disk space.
     ///
     /// # Panics
     /// If the index of `base` is zero or is below the current base.

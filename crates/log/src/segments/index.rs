@@ -1,8 +1,9 @@
 //! The in-memory index, which maps log indexes to records and terms.
 //!
-//! **Invariants.** The records cover every entry after the base, without gaps or overlaps. Terms
-//! never decrease. A record on disk may end with entries that a later record has replaced. The
-//! first record may start with the base itself.
+//! **Invariants.** The *base* is the entry just before the log's first entry. The records cover
+//! every entry after the base, without gaps or overlaps. Terms never decrease. A record on disk may
+//! end with entries that a later record has replaced. The first record may also contain the base
+//! entry.
 
 use quorate_raft::{EntryId, Index, Run, Term};
 
@@ -35,7 +36,8 @@ impl Record {
 pub(crate) struct Records {
     /// The entry before the first one.
     base: EntryId,
-    /// The position of the reset record that set the base, or zero if a segment header set it.
+    /// The position of the reset record that set the base. It is zero if the base comes from a
+    /// segment header instead.
     base_position: Position,
     records: Vec<Record>,
     /// The first index of each term, ascending.
@@ -95,16 +97,16 @@ impl Records {
         self.add(record);
     }
 
-    /// Returns true if a record that starts at `first` may replace the base itself. This happens
-    /// only in recovery, if the header of the first segment names an entry that was replaced
-    /// afterwards.
+    /// Returns true if a record that starts at `first` may replace the base entry. This happens
+    /// only in recovery, which reads the base from the first segment's header. A conflicting append
+    /// may have replaced that entry after the header was written.
     pub(crate) fn may_replace_base(&self, first: Index) -> bool {
         let is_header = self.base_position == Position::ZERO;
         is_header && first > Index::ZERO && first <= self.base.index
     }
 
-    /// Adds a record that replaces the base itself. The preceding entry is unknown, so the record's
-    /// first entry becomes the base.
+    /// Adds a record that replaces the base entry. The term of the entry before the record is
+    /// unknown, so the record's first entry becomes the new base.
     pub(crate) fn push_over_base(&mut self, record: Record) {
         assert!(self.may_replace_base(record.first), "a record does not replace the base");
         self.clear(EntryId::new(record.term, record.first));
@@ -123,8 +125,9 @@ impl Records {
         self.segments.on_reset(base);
     }
 
-    /// Drops the segments before `written` that no entry after `through` needs. Returns true if any
-    /// segment was dropped.
+    /// Drops the leading segments that the entries after `through` do not need. Always keeps
+    /// segment number `written`, in which the durable log ends. Returns true if any segment was
+    /// dropped.
     pub(crate) fn compact(&mut self, through: Index, written: u32) -> bool {
         let Some(base) = self.segments.compact(through, written) else { return false };
         if base != self.base {
@@ -141,7 +144,7 @@ impl Records {
     }
 
     /// Returns the position of the record that holds `index`. For the base, returns the position of
-    /// the reset record, or zero without one.
+    /// the reset record that set it, or zero if no reset did.
     pub(crate) fn position_of(&self, index: Index) -> Option<Position> {
         if index == self.base.index {
             return Some(self.base_position);

@@ -1,8 +1,8 @@
 //! The segment files of an open log. This file tracks which segments can be compacted, and removes
 //! them.
 //!
-//! The *base* of a segment is the log base that recovery would find if all earlier segments were
-//! removed. Later records can therefore change it.
+//! The *base* of a segment is the entry after which the log would start if all earlier segments
+//! were removed. A later record changes this base if it replaces that entry or resets the log.
 //!
 //! **Invariant.** Segments are in ascending order, and so are their bases.
 
@@ -32,7 +32,7 @@ pub(crate) struct Segments {
 #[derive(Clone, Copy, Debug)]
 struct Start {
     number: u32,
-    /// The base of the log in that case.
+    /// The base that the log would have if this segment were the first.
     base: EntryId,
 }
 
@@ -52,8 +52,9 @@ impl Segments {
         }
     }
 
-    /// Records a block. If it replaces a segment's base, its first entry becomes that base.
-    /// Recovery from that segment would not know the term of any earlier entry.
+    /// Records a block. If the block replaces a segment's base entry, the block's first entry
+    /// becomes the segment's new base. An earlier entry cannot be the base, because recovery from
+    /// that segment would not know its term.
     pub(crate) fn on_block(&mut self, first: Index, term: Term) {
         for start in self.starts.iter_mut().rev() {
             if start.base.index < first {
@@ -70,8 +71,8 @@ impl Segments {
         }
     }
 
-    /// Drops as many leading segments as possible, keeping segment `written` and all entries after
-    /// `through`. Returns the new base, or `None` if no segment can be dropped.
+    /// Drops as many leading segments as possible, but keeps segment number `written` and all
+    /// entries after `through`. Returns the new base, or `None` if no segment can be dropped.
     pub(crate) fn compact(&mut self, through: Index, written: u32) -> Option<EntryId> {
         let may_begin = |start: &Start| start.number <= written && start.base.index <= through;
         let count = self.starts.partition_point(may_begin);

@@ -7,7 +7,7 @@ use crate::log::Sequence;
 use crate::segments::writer::{Pending, Writer};
 
 /// A batch of pending writes, which any thread may run. If a job is dropped, its log can never sync
-/// again, because a write with an unknown outcome must not be repeated.
+/// again. The outcome of the job's writes would be unknown, and such writes must not be repeated.
 #[derive(Debug)]
 #[must_use = "nothing becomes durable unless the job is run"]
 pub struct SyncJob<D: Disk> {
@@ -17,7 +17,8 @@ pub struct SyncJob<D: Disk> {
     pub(crate) sequence: Sequence,
     /// The durable end of the log before this job.
     pub(crate) synced: Position,
-    /// The marker to write after the sync. Its position is the end of the batch.
+    /// The marker record, which is written after the sync as proof that the batch is durable. Its
+    /// position is the end of the batch.
     pub(crate) marker: RecordHeader,
     /// The first segment to keep. The job removes all earlier ones.
     pub(crate) keep_from: u32,

@@ -1,4 +1,5 @@
-//! The writer, which encodes pending records, preallocates space, writes, syncs and adds markers.
+//! The writer, which encodes pending records, preallocates space, writes and syncs. After each sync
+//! it writes a *marker*: a record that proves that the data before it is durable.
 //!
 //! A sync job owns the writer while it runs, so the log and the writer need no lock.
 //!
@@ -36,8 +37,8 @@ pub(crate) enum Pending {
 /// The state shared by the log and the writer.
 #[derive(Debug)]
 pub(crate) struct Shared {
-    /// The number of bytes guaranteed to fit, measured from when the log was opened. It is
-    /// `u64::MAX` while preallocation succeeds.
+    /// The total number of bytes that the log is sure to have space for, including all bytes
+    /// consumed since it was opened. It is `u64::MAX` while preallocation succeeds.
     consumed_max: AtomicU64,
     stopped: AtomicBool,
 }
@@ -49,7 +50,8 @@ impl Default for Shared {
 }
 
 impl Shared {
-    /// Returns true if the disk lacks space for `consumed` bytes, measured like `consumed_max`.
+    /// Returns true if the disk lacks space for a total of `consumed` bytes since the log was
+    /// opened.
     pub(crate) fn is_full(&self, consumed: u64) -> bool {
         self.consumed_max.load(Ordering::Acquire) < consumed
     }
@@ -166,8 +168,8 @@ impl<D: Disk> Writer<D> {
         result
     }
 
-    /// Persists the final marker, and copies it to the seal file. The copy survives the loss of the
-    /// last segment.
+    /// Persists the last marker when the log is closed, and copies it to the seal file. Recovery
+    /// then knows the durable end of the log even if the last segment is lost.
     pub(crate) fn seal(&mut self, marker: RecordHeader) -> Result<(), CloseError> {
         let result = self.mark(marker).and_then(|()| self.sync_current()).and_then(|()| {
             let seal = RecordHeader { position: Position::ZERO, ..marker };
@@ -201,14 +203,16 @@ impl<D: Disk> Writer<D> {
             self.has_new_names = false;
         }
         match self.write_markers(chunks, marker) {
-            // If there is no space for the marker, the next job's records provide the proof.
+            // A full disk may prevent the marker. That is harmless, because the next job's records
+            // also prove that this batch is durable.
             Err(failure) if !failure.is_fatal => Ok(()),
             result => result,
         }
     }
 
-    /// Removes the segments before `first`, unless the write's `result` is fatal. If the disk was
-    /// full, retries the write or the preallocation with the freed space.
+    /// Removes the segments before `first`. `result` is the outcome of the job's write; after a
+    /// fatal error, nothing is removed. If the disk was full, retries the write or the
+    /// preallocation with the freed space.
     fn remove(
         &mut self,
         first: u32,
@@ -229,8 +233,9 @@ impl<D: Disk> Writer<D> {
         }
     }
 
-    /// Writes markers after a sync: at the tail, and at the end of each finished segment. The
-    /// latter reveal the loss of the following segment. Markers are not synced.
+    /// Writes markers after a sync: at the tail, and at the end of each finished segment. A marker
+    /// in a finished segment lets recovery detect that the next segment is missing. Markers are not
+    /// synced.
     fn write_markers(&self, chunks: &[Chunk], marker: RecordHeader) -> Result<(), WriteError> {
         for position in chunks.iter().filter_map(|chunk| chunk.previous_end) {
             if position.offset() > 0 {
@@ -335,8 +340,8 @@ impl<D: Disk> Writer<D> {
 
     /// Writes a chunk. After a small chunk, prefills the space for the next ones with zeros.
     ///
-    /// The zeros are written page by page. One large write would create a large folio in the page
-    /// cache, and every small record would dirty all of it.
+    /// The zeros are written page by page. After one large write, Linux would cache the range as a
+    /// single unit (a folio). Every small record would then dirty that whole unit.
     fn put(&mut self, chunk: &Chunk) -> Result<(), WriteError> {
         let name = segment_name(chunk.number);
         let segment = self.current.as_mut().expect("a segment is open");
@@ -408,14 +413,14 @@ fn encode(pending: &[Pending], synced: Position) -> Vec<Chunk> {
     chunks
 }
 
-/// The number of zeros written after a small chunk. Later chunks then change no file extent, which
-/// makes their sync cheaper.
+/// The number of zeros written after a small chunk. Later chunks overwrite these zeros, so their
+/// sync need not update the file's extent metadata and is cheaper.
 const ZERO_BYTES: u64 = 256 << 10;
 
 /// The size of one write of zeros.
 const PAGE_BYTES: u64 = 4 << 10;
 static ZEROS: [u8; 4 << 10] = [0; 4 << 10];
 
-/// The largest chunk that is followed by zeros. For larger ones, writing twice costs more than it
-/// saves.
+/// The largest chunk that is followed by zeros. For larger chunks, writing first the zeros and then
+/// the data costs more than the cheaper sync saves.
 const ZEROED_CHUNK_BYTES_MAX: u64 = 32 << 10;

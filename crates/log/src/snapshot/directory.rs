@@ -42,8 +42,9 @@ pub fn snapshots<D: Disk>(disk: &D, identity: Identity) -> io::Result<Vec<FoundS
     Ok(names.into_iter().rev().map(found).collect())
 }
 
-/// Removes all snapshots older than `keep`, oldest first. Also removes unfinished files that are
-/// not newer than `keep`. A writer or download that still uses such a file fails when it finishes.
+/// Removes all snapshots older than `keep`, oldest first. Also removes the unfinished writes and
+/// downloads of snapshots at or before `keep`. A writer or download that still uses such a file
+/// fails when it finishes.
 ///
 /// # Errors
 /// If the disk fails; some files may already be removed. If snapshots exist but all are older than
@@ -75,7 +76,7 @@ pub fn sweep_snapshots<D: Disk>(disk: &D) -> io::Result<()> {
     Ok(remove_where(disk, |kind, _| kind == NameKind::Temporary)?)
 }
 
-/// Returns the point of a partly downloaded snapshot, if one exists.
+/// Returns the last entry that a partly downloaded snapshot will cover, if such a download exists.
 /// [`SnapshotDownload::begin`](crate::SnapshotDownload::begin) resumes the download.
 ///
 /// # Errors

@@ -1,8 +1,8 @@
 //! Downloading a snapshot from a peer. A download can resume after a restart.
 //!
-//! **Invariants.** All bytes up to [`SnapshotDownload::received`] were written by this process.
-//! Bytes from an earlier process are verified and rewritten. A file gets its final name only after
-//! it is fully verified.
+//! **Invariants.** All bytes up to [`SnapshotDownload::received`] were written by this process: if
+//! an earlier process left bytes, this one verifies and rewrites them. A file gets its final name
+//! only after it is fully verified.
 
 use std::fmt;
 use std::io;
@@ -131,7 +131,7 @@ impl<D: Disk> SnapshotDownload<D> {
     }
 
     /// Verifies the whole file, syncs it and renames it to its final name. Replaces any snapshot
-    /// with the same point.
+    /// that ends at the same entry.
     ///
     /// # Errors
     /// If the file is incomplete or damaged, if its cluster, version or point is wrong, or if the
@@ -141,7 +141,8 @@ impl<D: Disk> SnapshotDownload<D> {
         let name = file_name(NameKind::Complete, self.point);
         let path = self.disk.path_of(&name);
         let checked = self.check(identity).and_then(|checked| {
-            // A failed sync leaves the content unknown, so it also leads to removal.
+            // After a failed sync the content on disk is unknown, so the file is removed like a
+            // damaged one.
             self.file.sync_data().map_err(in_file(&self.path, 0))?;
             self.disk.rename(&self.name, &name).map_err(in_file(&path, 0))?;
             Ok(checked)
@@ -153,7 +154,8 @@ impl<D: Disk> SnapshotDownload<D> {
             }
             Err(error) => match self.disk.remove(&self.name) {
                 Ok(()) => Err(error.removed()),
-                // The next `begin` verifies the remaining file.
+                // The partial file could not be removed. This is safe, because the next `begin`
+                // verifies it.
                 Err(_) => Err(error),
             },
         }

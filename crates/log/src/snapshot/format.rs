@@ -124,7 +124,8 @@ pub(crate) enum HeaderError {
     Version(u32),
 }
 
-/// Fills in the header at the start of `chunk`. Returns the checksum, which seeds the next one.
+/// Fills in the header at the start of `chunk`. Returns the chunk's checksum, which seeds the
+/// checksum of the next chunk.
 pub(crate) fn seal_chunk(chunk: &mut [u8], number: u64, previous: u32) -> u32 {
     let payload = field(chunk.len() - CHUNK_HEADER_BYTES);
     put_u64(chunk, 0, number);

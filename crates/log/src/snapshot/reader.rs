@@ -45,7 +45,7 @@ impl<D: Disk> SnapshotFile<D> {
         Ok(found)
     }
 
-    /// Opens a file without checking its name, cluster or point.
+    /// Opens a file without checking its name, its cluster id or the entry at which it ends.
     pub(crate) fn open_any(disk: &D, name: &str) -> Result<Self, SnapshotError> {
         let path = disk.path_of(name);
         let file = disk.open(name).map_err(|error| SnapshotError::io(&path, 0, error))?;

@@ -39,7 +39,8 @@ pub struct SnapshotSource<R> {
 }
 
 impl<R: Read> SnapshotSource<R> {
-    /// Reads the header and metadata of a snapshot of size `file_bytes`. Messages use `path`.
+    /// Reads the header and metadata of a snapshot of size `file_bytes`. Error messages name the
+    /// stream as `path`.
     ///
     /// # Errors
     /// If reading fails, or if the header or metadata is damaged, from a later version, or

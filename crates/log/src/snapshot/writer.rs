@@ -19,8 +19,8 @@ use crate::snapshot::format::{
 };
 use crate::snapshot::reader::SnapshotFile;
 
-/// The number of bytes between syncs. The file system may flush all dirty snapshot data before it
-/// syncs the log, which delays clients.
+/// The number of bytes between syncs of the snapshot file. A sync of the log may have to wait for
+/// all unsynced snapshot data. Frequent syncs keep that delay short for clients.
 const SYNC_BYTES: u64 = 4 * 1024 * 1024;
 
 /// A writer for a snapshot file. Write the body through [`Write`], then call
@@ -97,8 +97,8 @@ impl<D: Disk> SnapshotWriter<D> {
         Ok(writer)
     }
 
-    /// Syncs the snapshot and renames it to its final name. Replaces any snapshot with the same
-    /// point.
+    /// Syncs the snapshot and renames it to its final name. Replaces any snapshot that ends at the
+    /// same entry.
     ///
     /// # Errors
     /// If the disk fails or is full. The snapshot is then discarded, unless only the final
@@ -109,7 +109,8 @@ impl<D: Disk> SnapshotWriter<D> {
         }
         self.write_footer()?;
         self.sync()?;
-        // Reopen by name: a second writer, although forbidden, could have replaced the file.
+        // Check the file that has the temporary name now. If the caller wrongly started a second
+        // writer, that writer may have replaced this writer's file.
         let written = SnapshotFile::open_any(&self.disk, &self.name)?;
         let name = file_name(NameKind::Complete, self.point);
         let path = self.disk.path_of(&name);

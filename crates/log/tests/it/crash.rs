@@ -69,8 +69,9 @@ pub fn crash_recovery_everywhere(steps: &[Step], seeds: u64) {
 
 #[test]
 fn a_dropped_tail_never_comes_back() {
-    // One write holds two records, and only the second survives. New records then exactly fill the
-    // space of the first. The old second record now looks like their valid successor.
+    // One write holds two records, and only the second survives a crash. After recovery, new
+    // records exactly fill the space of the lost first record. The old second record now directly
+    // follows them, but must not become part of the log.
     let disk = MemDisk::new();
     let (mut log, _) = open(&disk).unwrap();
     log.append(Some(state(1, 1)), &[]);
@@ -90,7 +91,8 @@ fn a_dropped_tail_never_comes_back() {
             if !recovered.notes.is_empty() {
                 dropped += 1;
             }
-            // Allow for the 64 bytes of the `Opened` record.
+            // The block is 64 bytes shorter than the lost one, because reopening wrote an `Opened`
+            // record of that size.
             log.append(None, &[block(1, 1, 1, 500 - 64, 3)]);
             assert!(sync(&mut log));
             let last = log.last();
@@ -109,7 +111,8 @@ fn a_dropped_tail_never_comes_back() {
 
 #[test]
 fn a_dropped_tail_never_comes_back_behind_a_large_write() {
-    // Here the first record is so large that prefilling with zeros does not erase the second.
+    // This repeats the previous test with a large first record. The second record then lies beyond
+    // the range that the writer prefills with zeros.
     let options = Options { segment_bytes: 1 << 20, ..Options::default() };
     let open = |disk: &MemDisk| Log::open(disk.clone(), IDENTITY, options).unwrap();
     let disk = MemDisk::new();
@@ -135,8 +138,9 @@ fn a_dropped_tail_never_comes_back_behind_a_large_write() {
 
 #[test]
 fn a_dropped_segment_never_comes_back() {
-    // The first record of a write is lost, but the segment after it survives. New records then end
-    // exactly at that segment's `previous_end`.
+    // A write spans two segments, and a crash loses its first record but keeps the second segment.
+    // New records then end exactly at the `previous_end` in that segment's header. The old segment
+    // must not become part of the log.
     let disk = MemDisk::new();
     let (mut log, _) = open(&disk).unwrap();
     log.append(None, &[block(1, 1, 1, 500, 1), block(2, 1, 1, 1500, 2)]);

@@ -27,7 +27,7 @@ fn a_full_disk_is_noticed_before_it_is_used_up() {
     let disk = MemDisk::new();
     let (mut log, _) = open(&disk).unwrap();
     assert_eq!(log.disk_space(), DiskSpace::Enough);
-    // With this limit, the space left at the end is just below the reserve.
+    // This limit is chosen so that the loop ends with slightly less free space than the reserve.
     disk.limit_space(Some(2800));
     let mut index = 1;
     while log.disk_space() == DiskSpace::Enough {
@@ -37,7 +37,7 @@ fn a_full_disk_is_noticed_before_it_is_used_up() {
         assert!(index < 100, "it never became full");
     }
     assert!(index > 10);
-    // The reserve still holds a vote.
+    // The reserve still has space for a vote.
     log.append(Some(state(2, 3)), &[]);
     assert!(sync(&mut log), "there is a reserve");
     assert_eq!(log.disk_space(), DiskSpace::Full);
@@ -75,7 +75,8 @@ fn entries_leave_space_for_a_vote_on_a_full_disk() {
             assert!(sync(&mut log), "{space} B of space: entry {index}");
         }
         assert_eq!(log.disk_space(), DiskSpace::Full, "{space} B of space");
-        // A quarter of this reserve holds exactly one record without a body.
+        // A quarter of the reserve is kept for votes. Here that is 64 bytes, exactly the size of
+        // this record.
         log.append(Some(state(2, 2)), &[]);
         assert!(sync(&mut log), "{space} B of space: a vote");
     }

@@ -1,4 +1,4 @@
-//! A naive model of the log, and a workload to run against both.
+//! A naive model of the log, and a workload to run against both the model and the real log.
 
 use quorate_log::{
     Block, BlockBuilder, Disk, EntryKind, Identity, Log, MemDisk, OpenError, Options, Recovered,
@@ -241,7 +241,8 @@ pub fn workload() -> Vec<Step> {
         Append(vec![Change::State(state(3, 3)), entries(7, 3, 1, 10, 5)]),
         Sync,
         Reopen,
-        // These blocks exceed a sector, and then cross the end of the segment.
+        // The first of these blocks is larger than a sector, and the later ones continue into a new
+        // segment.
         Append(vec![entries(8, 3, 2, 500, 6)]),
         Sync,
         Append(vec![entries(10, 3, 1, 300, 7), entries(11, 3, 1, 300, 8)]),

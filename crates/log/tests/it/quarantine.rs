@@ -70,7 +70,8 @@ fn an_empty_log_replaces_a_damaged_one() {
     assert_eq!((log.last(), recovered.hard_state), (last, state(7, 2)));
 }
 
-/// The member never restarts with its old id, regardless of when the crash happens.
+/// The member never restarts with its old directory id, regardless of when a crash interrupts the
+/// quarantine.
 #[test]
 fn quarantine_resumes_after_a_crash() {
     let disk = damaged();
@@ -100,7 +101,8 @@ fn quarantine_resumes_after_a_crash() {
     assert!(unfinished > 20, "only {unfinished} were interrupted");
 }
 
-/// Returns a log whose last record and marker are erased. Only the seal proves the loss.
+/// Returns a log whose last record and marker are erased. Only the seal file, written at the clean
+/// shutdown, proves the loss.
 fn damaged_at_its_end() -> MemDisk {
     let disk = MemDisk::new();
     let (mut log, _) = open(&disk).unwrap();
@@ -112,7 +114,7 @@ fn damaged_at_its_end() -> MemDisk {
     let segment = segments(&disk).remove(0);
     let mut bytes = disk.content(&segment).unwrap();
     let end = bytes.iter().rposition(|byte| *byte != 0).unwrap();
-    // The record header and the marker have 64 bytes each, and the body has about 60.
+    // Erase the marker (64 bytes) and the end of the last record, whose body has about 60 bytes.
     bytes[end - 130..].fill(0);
     disk.set_content(&segment, bytes);
     assert!(matches!(open(&disk), Err(OpenError::Damaged { .. })));
@@ -123,8 +125,8 @@ fn damaged_at_its_end() -> MemDisk {
     disk.crash(&mut Choices::first())
 }
 
-/// A process is killed during the quarantine. The next one resumes from the page cache, and then
-/// the power fails.
+/// A process is killed during the quarantine. The next process sees its unsynced changes and
+/// resumes the quarantine, and then the power fails.
 #[test]
 fn an_interrupted_quarantine_never_reopens_the_damaged_log() {
     let intact = damaged_at_its_end();
@@ -178,8 +180,8 @@ fn only_a_blank_log_is_removed_for_another_member() {
     assert_eq!(identity(&disk).unwrap(), Some(other));
 }
 
-/// Version 0.1.0 flagged the hard state of a member that had lost its disk. Only the last hard
-/// state matters.
+/// Version 0.1.0 flagged the hard state of a member that had lost its disk. The log is rejected
+/// only if its last hard state has the flag.
 #[test]
 fn a_log_that_may_lack_a_vote_is_rejected() {
     for (position, is_rejected) in [(0, false), (1, true)] {

@@ -104,7 +104,8 @@ fn stale_and_misdirected_sectors_are_noticed() {
                 old.resize(old.len().max(end), 0);
                 replacements.push(old[start..end].to_vec());
             }
-            // Also try the neighbouring sectors and the first two of the file.
+            // Simulate misdirected writes too, with the content of the neighbouring sectors and of
+            // the file's first two sectors.
             for from in [start + SECTOR, start.saturating_sub(SECTOR), 0, SECTOR] {
                 if let Some(other) = intact.get(from..from + (end - start)) {
                     replacements.push(other.to_vec());
@@ -129,7 +130,7 @@ fn stale_and_misdirected_sectors_are_noticed() {
 fn lost_cut_and_swapped_segments_are_noticed() {
     let (disk, held) = closed_log();
     let mut segments = segments(&disk);
-    // The last may be a spare that holds nothing yet.
+    // Ignore the last segment if it is only preallocated and still empty.
     segments.retain(|name| disk.content(name).unwrap().iter().any(|&byte| byte != 0));
     assert!(segments.len() > 3);
     for (at, name) in segments.iter().enumerate() {
@@ -178,8 +179,8 @@ fn a_lost_segment_is_noticed_after_an_unclean_shutdown() {
     }
 }
 
-/// Checks a log that has lost a segment. Losing the first one looks like a compaction, so the
-/// caller must detect it from the base. Losing any other segment must prevent opening.
+/// Checks a log that has lost a segment. Losing the first segment looks like a compaction: the log
+/// opens, but reports a different base. Losing any other segment must prevent opening.
 pub fn expect_loss_noticed(lost: &MemDisk, held: &Contents, name: &str, is_first: bool) {
     if is_first {
         let (log, recovered) = open(lost).unwrap();
@@ -202,7 +203,8 @@ fn a_misdirected_vote_is_noticed() {
     drop(log);
     let name = segments(&disk).remove(0);
     let mut bytes = disk.content(&name).unwrap();
-    // The record without a vote follows the segment header and the `Opened` record.
+    // Copy the hard state without a vote (at offset 192) over the next record, which holds the
+    // vote.
     bytes.copy_within(192..256, 256);
     disk.set_content(&name, bytes);
     let error = open(&disk).unwrap_err();
@@ -282,11 +284,13 @@ fn the_last_write_is_proven_as_soon_as_its_marker_is_there() {
     assert!(sync(&mut log));
     drop(log);
     let name = segments(&disk).remove(0);
-    // The kernel has written the marker back.
+    // The unsynced marker survives the crash. It proves that the damaged block was durable, so
+    // opening fails.
     expect_last_damaged(&disk.crash(&mut Choices::last()), &name, |result| {
         assert!(matches!(result, Err(OpenError::Damaged { .. })), "{result:?}");
     });
-    // This is the documented limit: the marker is lost, and the last write is damaged.
+    // The crash loses the marker, so the damaged block looks like a torn write and is dropped. This
+    // is a documented limitation.
     expect_last_damaged(&disk.crash(&mut Choices::first()), &name, |result| {
         let (log, recovered) = result.unwrap();
         assert_eq!(log.last(), EntryId::ZERO);

@@ -36,7 +36,7 @@ pub(crate) enum Event<M: StateMachine> {
     Detail(u64, oneshot::Sender<NodeDetail>),
     /// A client requests a membership change.
     Change(Change, ChangeWaiter),
-    /// One peer rejected this member as removed from the cluster.
+    /// One peer rejected a connection, claiming that this member was removed from the cluster.
     Rejected,
     /// A quorum confirmed that this member was removed or replaced.
     Removed(Halted),
@@ -76,7 +76,8 @@ pub(crate) enum Consistency {
 
 /// The driver's event queue. Only a push to an empty queue needs to wake the driver.
 ///
-/// The queue is bounded by its sources: the waiting requests, the peers' windows, and one disk job.
+/// The queue needs no limit, because its sources are limited: the waiting requests, each peer's
+/// messages in flight, and one disk job.
 pub(crate) struct Inbox<M: StateMachine> {
     /// `None` after the driver has exited. Later events are dropped, which closes their reply
     /// channels.
@@ -106,7 +107,7 @@ impl<M: StateMachine> Inbox<M> {
         self.wake.notify_one();
     }
 
-    /// Waits for an event or a poke.
+    /// Waits for an event or for a call of `poke`.
     pub(crate) async fn wait(&self) {
         self.wake.notified().await;
     }

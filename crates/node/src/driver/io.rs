@@ -14,7 +14,8 @@ use super::Machine;
 use super::inbox::{Event, Inbox};
 use crate::metrics::Counters;
 
-/// The retry interval for a write to a full disk. No event signals that space was freed.
+/// The retry interval for a write to a full disk. The thread must poll, because no event signals
+/// that space was freed.
 const FULL_PAUSE: Duration = Duration::from_millis(250);
 
 /// The thread that writes and syncs the log. Only one job is in flight, so the queue needs no

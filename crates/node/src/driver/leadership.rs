@@ -35,7 +35,7 @@ pub(super) struct Leadership {
     founders_missing: Vec<NodeId>,
 }
 
-/// A change that the log reports.
+/// A change in leadership that is logged for the operator.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Report {
     /// There is still no leader after this time.
@@ -45,7 +45,8 @@ pub(super) enum Report {
 }
 
 impl Leadership {
-    /// Returns the state of a member that has just started, perhaps to found a cluster.
+    /// Returns the state of a member that has just started. If its log is blank, it may be founding
+    /// a cluster, and the first report is due sooner.
     pub(super) fn new(now: Instant, election_timeout: Duration, is_blank: bool) -> Self {
         let report_delay = election_timeout * ELECTIONS;
         let founding = election_timeout * ELECTIONS_AT_FOUNDING;
@@ -91,7 +92,8 @@ impl Leadership {
 }
 
 impl<M: Machine> Driver<M> {
-    /// Logs a long absence of a leader, and the end of an absence.
+    /// Logs a warning if there has been no leader for a long time, and logs when a leader is known
+    /// again.
     pub(super) fn report_leadership(&mut self, now: Instant, leader: Option<NodeId>) {
         let missing = self.founders_missing();
         if missing != self.leadership.founders_missing {
@@ -124,7 +126,7 @@ impl<M: Machine> Driver<M> {
         }
     }
 
-    /// Returns the unreachable initial members while the log is blank.
+    /// Returns the initial members that are unreachable. The list is empty once the log has data.
     fn founders_missing(&self) -> Vec<NodeId> {
         if !self.replica.raft().is_blank() {
             return Vec::new();
@@ -143,8 +145,8 @@ struct Reach {
 }
 
 impl Reach {
-    /// Computes the reachable voters. In a joint configuration, it picks the half that lacks a
-    /// majority.
+    /// Computes the reachable voters. In a joint configuration, uses the outgoing voters if only
+    /// they lack a reachable majority, and otherwise the incoming voters.
     fn of(membership: &Membership, is_reachable: impl Fn(NodeId) -> bool) -> Self {
         let count = |voters: &BTreeSet<NodeId>| Self {
             reachable: voters.iter().filter(|id| is_reachable(**id)).count(),

@@ -60,8 +60,8 @@ pub(super) fn event(event: &Event, peers: &Peers) {
     }
 }
 
-/// The minimum time between warnings about one peer, which may repeat its message ten times a
-/// second.
+/// The minimum time between warnings about one peer. A misbehaving peer may repeat its invalid
+/// message ten times a second.
 const WARNING_INTERVAL: Duration = Duration::from_secs(10);
 
 /// The maximum number of peers that the rate limit tracks.
@@ -109,7 +109,8 @@ impl PeerWarnings {
     }
 }
 
-/// Reports that this member lost its leader, unless it had none.
+/// Logs that this member lost its leader. If the member had no leader, logs only the pre-vote, at
+/// debug level.
 fn lost_leader(term: u64, cause: CampaignCause, name: impl Fn(&NodeId) -> String) {
     match cause {
         CampaignCause::NoLeader => tracing::debug!(term, "starting a pre-vote"),

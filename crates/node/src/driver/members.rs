@@ -90,7 +90,8 @@ impl MembershipState {
     }
 }
 
-/// Returns the full id of the voter with this number, or else `member`.
+/// Returns the id, including the data directory, of the voter with the number `member`. Returns
+/// `member` unchanged if there is no such voter.
 pub(super) fn voter(membership: &Membership, member: NodeId) -> NodeId {
     let mut voters = membership.incoming.iter().copied();
     voters.find(|id| id.value() == member.value()).unwrap_or(member)
@@ -134,7 +135,8 @@ impl<M: Machine> Driver<M> {
         let plan = change.plan(members)?;
         let mut contexts = plan.contexts;
         for id in plan.target.voters.iter().chain(&plan.target.learners) {
-            // Write metadata from the configuration to the log, so that future members know it.
+            // If a member's metadata is known only from the startup configuration, write it to the
+            // log so that future members know it.
             if let Some(known) = members.contexts.get(id)
                 && !self.replica.members().contexts.contains_key(id)
             {
@@ -204,7 +206,7 @@ impl<M: Machine> Driver<M> {
     }
 
     /// Returns the peers and the leader. An outdated or lost log may not list the leader, but this
-    /// member needs it to catch up.
+    /// member needs a connection to the leader to catch up.
     fn peers_and_leader(&self) -> impl Iterator<Item = NodeId> {
         let raft = self.replica.raft();
         let is_unknown = |leader: &NodeId| {
@@ -213,9 +215,11 @@ impl<M: Machine> Driver<M> {
         self.replica.peers().chain(raft.leader().filter(is_unknown))
     }
 
-    /// Makes the transport reject the members whose removal is final. A sole member's log is
-    /// committed as written, so its removals apply immediately. Otherwise, former members could
-    /// overwrite the removal before it is applied.
+    /// Makes the transport reject the members whose removal is final, which normally means applied.
+    ///
+    /// If this is the only member, its entries are committed as soon as they are written, so
+    /// removed members are rejected immediately. If they could still connect, they could overwrite
+    /// the removal entry before it is applied.
     pub(super) fn reject_removed(&mut self) {
         let (current, own) = (self.replica.members(), self.replica.raft().id());
         let is_sole_member = current.membership == Membership::of_voters([own]);
@@ -257,8 +261,8 @@ impl<M: Machine> Driver<M> {
         self.membership.promote_at = Instant::default();
     }
 
-    /// Handles a peer's claim that this member was removed. A member with a blank log stops. A
-    /// member with data first checks with the other voters.
+    /// Handles a peer's claim that this member was removed. If its log has no data yet, this member
+    /// stops. Otherwise it first asks the other voters to confirm the removal.
     pub(super) fn on_rejected(&mut self) {
         if !self.stopping && self.replica.raft().is_blank() {
             self.reason = Halted::NotAFounder;

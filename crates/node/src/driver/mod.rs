@@ -35,7 +35,8 @@ use crate::metrics::{Counters, Gauges};
 use crate::status::{NodeDetail, SharedStatus, Space};
 use crate::transport::{SharedPeers, Transport, member_number};
 
-/// The maximum number of rounds before the driver yields to the peer streams.
+/// The maximum number of rounds (iterations of the event loop) before the driver yields to the peer
+/// streams, which share its thread.
 const ROUNDS_IN_A_ROW: u32 = 8;
 
 /// The state that the driver shares with the rest of the node.
@@ -130,8 +131,8 @@ impl<M: Machine> Driver<M> {
     fn round(&mut self) -> Result<NextRound, Failure> {
         let mut events = std::mem::take(&mut self.events);
         self.shared.inbox.take(&mut events);
-        // Read the clock only after collecting the events, because leases are measured from this
-        // time.
+        // Read the clock only after collecting the events. Leases are measured from `now`, so `now`
+        // must not precede the arrival of any event.
         let now = self.clock.now();
         for event in events.drain(..) {
             self.handle_event(now, event)?;
@@ -193,8 +194,8 @@ impl<M: Machine> Driver<M> {
                 self.transfers.add(self.replica.transfer(now, to), waiter);
             }
             Event::Flush(waiter) => {
-                // Propose the earlier commands of this round now, so that they have sequence
-                // numbers.
+                // Propose the earlier commands of this round now. The flush waits only for commands
+                // that already have sequence numbers.
                 self.propose(now);
                 self.pending.flush(waiter);
             }

@@ -21,7 +21,8 @@ pub(super) struct PendingRequests<M: Machine> {
     readers: VecDeque<(ReadTicket, Vec<Reader<M>>)>,
     /// The total number of waiting readers.
     reads: usize,
-    /// The callers that wait until all commands before a sequence are answered.
+    /// The callers of `flush`, each with a sequence number. A caller waits until all commands
+    /// before its number are answered.
     flushes: VecDeque<(u64, oneshot::Sender<()>)>,
 }
 
@@ -153,7 +154,7 @@ pub(crate) type TransferWaiter = oneshot::Sender<Result<NodeId, LeadershipTransf
 pub(crate) struct PendingTransfers(Vec<(NodeId, TransferWaiter)>);
 
 impl PendingTransfers {
-    /// Registers the caller of a transfer that has started, or returns the rejection to it.
+    /// Registers `waiter` if the transfer has started. Otherwise sends the rejection to `waiter`.
     pub(crate) fn add(&mut self, begun: Result<NodeId, TransferError>, waiter: TransferWaiter) {
         match begun {
             Ok(to) => self.0.push((to, waiter)),
@@ -181,8 +182,8 @@ impl PendingTransfers {
     }
 }
 
-/// Returns whether the transfer to `to` has ended. While there is no leader, the election is still
-/// running.
+/// Returns whether the transfer to `to` has ended. Returns false while there is no leader, because
+/// `to` may still win the election.
 fn is_over(to: NodeId, status: &Status, transferring: Option<NodeId>) -> bool {
     match status.leader {
         Some(leader) if leader == to => true,

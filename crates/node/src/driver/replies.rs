@@ -106,8 +106,8 @@ pub(crate) trait Finished: Send {
 
 /// A closure that reads the state machine on the driver thread.
 ///
-/// One allocation holds the closure, its result and the reply channel, so a query costs the driver
-/// no more than a reply.
+/// One allocation holds the closure, its result and the reply channel. Delivering a query's result
+/// therefore costs the driver no more than delivering a command's reply.
 pub(crate) trait Query<M>: Finished {
     /// Runs the closure and stores its result.
     fn run(&mut self, machine: &M);
@@ -171,7 +171,8 @@ where
 
 /// A pending read.
 pub(crate) enum Reader<M> {
-    /// The caller reads the state itself, once the driver confirms that it is up to date.
+    /// The driver only confirms that the state is up to date. The caller then reads the state
+    /// itself.
     Confirm(ReadWaiter),
     /// The driver runs the query.
     Query(Box<dyn Query<M>>),

@@ -34,7 +34,8 @@ impl<M: Machine> Driver<M> {
                     self.readers.push(Reader::Confirm(waiter));
                 }
                 Event::Query(query, _) => self.readers.push(Reader::Query(query)),
-                // A failed sync is the root cause of any later failure.
+                // Report a failed sync instead of the failure that stopped the driver, because the
+                // sync is the root cause.
                 Event::Synced(Err(failure)) if matches!(reason, Halted::Failed(_)) => {
                     reason = Halted::Failed(Failure::Disk(failure).reason());
                 }
@@ -57,8 +58,8 @@ impl<M: Machine> Driver<M> {
         }
         if let Halted::Failed(reason) = &reason {
             tracing::error!(reason, "stopping after a fatal error");
-            // Reads from the failed round may have seen a wrong state. Dropping the queries closes
-            // their reply channels.
+            // Reads from the failed round may have seen a wrong state, so discard their results.
+            // Dropping a query closes its reply channel, which its caller sees as `Error::Stopped`.
             self.answers.reads.iter_mut().for_each(|(_, answer)| *answer = Err(Error::Stopped));
             self.answers.queries.clear();
         }

@@ -135,7 +135,7 @@ impl<M: Machine> Driver<M> {
             readers: Vec::new(),
             answers: Answers::default(),
         };
-        // This must happen before the first connection is accepted.
+        // The transport must know the removed members before it accepts its first connection.
         driver.reject_removed();
         driver.connect();
         Ok(driver)
@@ -150,15 +150,16 @@ const APPEND_ENTRIES_MAX: u64 = 16 * 1024;
 const INFLIGHT_APPENDS_MAX: usize = 16;
 const INFLIGHT_BYTES_MAX: u64 = 8 * 1024 * 1024;
 
-/// The log space reserved for a full disk. A follower may receive all appends in flight before it
-/// detects a full disk, and must still be able to persist a vote.
+/// The log space that is reserved for when the disk fills up. A follower may receive all appends in
+/// flight before it detects a full disk. It must still be able to persist a vote afterwards.
 const RESERVE_BYTES: u64 = INFLIGHT_BYTES_MAX + 2 * APPEND_BYTES_MAX;
 
 /// The maximum number and total size of pending local proposals.
 const PROPOSALS_MAX: u64 = 16 * 1024;
 const PROPOSAL_BYTES_MAX: u64 = 64 * 1024 * 1024;
 
-/// Returns the replica's settings for one incarnation. `directory` is the id of the data directory.
+/// Returns the replica's settings for this run of the member. `directory` is the id of the data
+/// directory.
 fn setup(config: &NodeConfig, directory: u64) -> Setup {
     let identity = Identity { cluster: config.cluster, member: config.member.value(), directory };
     let (founders, bootstrap) = match &config.joined {
@@ -197,7 +198,8 @@ fn setup(config: &NodeConfig, directory: u64) -> Setup {
     }
 }
 
-/// Returns the configured members, identified by number only.
+/// Returns the configured members. Their ids contain only the member number, without a data
+/// directory id.
 fn configured_members(config: &NodeConfig) -> Members {
     let everyone = config.peers.iter().map(|peer| (peer.id, &peer.urls));
     let everyone = everyone.chain([(config.member, &config.urls)]);
@@ -213,8 +215,8 @@ fn new_directory() -> u64 {
     random().max(1)
 }
 
-/// Returns a random number that is unique to this incarnation. It hashes the time and the process
-/// id with keys from the operating system.
+/// Returns a random number that differs in each run of the member. It hashes the time and the
+/// process id with random keys from the operating system.
 fn random() -> u64 {
     let now = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH);
     let now = now.unwrap_or_default().as_nanos();

@@ -309,13 +309,14 @@ impl Change {
     }
 }
 
-/// Returns the ids of a member. It has two while a new data directory is replacing the old one.
+/// Returns all ids with this member's number. A member has two ids while a new data directory is
+/// replacing its old one.
 fn ids_of(membership: &Membership, member: NodeId) -> impl Iterator<Item = NodeId> {
     membership.members().filter(move |id| id.value() == member.value())
 }
 
-/// Returns the membership with these voters and learners, compared by member number. An existing
-/// member keeps its data directory id.
+/// Returns the target membership with these voters and learners, which are specified by member
+/// number. An existing member keeps its data directory id.
 fn set(
     now: &Membership,
     voters: &BTreeSet<NodeId>,

@@ -1,7 +1,7 @@
 //! Joining a running cluster: as a new member, or after the log was damaged.
 //!
-//! **Invariant.** A new member starts with an empty log and a committed membership that excludes
-//! it. It learns of its own addition from the log.
+//! **Invariant.** A new member starts with an empty log and a copy of the committed membership,
+//! without itself. It learns of its own addition from the log.
 
 use std::path::Path;
 use std::thread;
@@ -34,7 +34,8 @@ pub struct StoredIdentity {
 
 impl StoredIdentity {
     /// Returns the identity stored in a data directory, if any. `cluster` is the configured cluster
-    /// id. A blank log of another cluster is deleted, because that cluster was never founded.
+    /// id. If the log has another cluster id but no data, it is deleted, because that cluster was
+    /// never founded.
     ///
     /// # Errors
     /// Fails if the identity file cannot be read.
@@ -136,7 +137,8 @@ impl Joined {
     }
 
     fn begin(cluster: u64, member: NodeId, mut members: Members) -> Self {
-        // Exclude this member. Otherwise, replaying older memberships would look like its removal.
+        // Exclude this member. Otherwise, when it replays a membership entry from before its
+        // addition, it would conclude that it was removed.
         let member = NodeId::new(member.value());
         let Membership { incoming, outgoing, learners, learners_next } = &mut members.membership;
         for all in [incoming, outgoing, learners, learners_next] {
@@ -159,8 +161,8 @@ fn find_own(members: &Members, own: &[String]) -> Option<NodeId> {
 
 /// The check whether a member with a damaged log may rejoin the cluster.
 ///
-/// **Invariant.** A positive result comes from a leader that a quorum of the other members has
-/// confirmed.
+/// **Invariant.** The member may rejoin only if a linearizable read of the member list includes it.
+/// That read needs a leader and a quorum of the other members.
 pub(crate) struct RejoinCheck {
     member: NodeId,
     urls: Vec<String>,
@@ -224,7 +226,8 @@ mod tests {
         }
     }
 
-    /// This also applies to a voter that has lost its data directory.
+    /// Both a new learner and a voter that has lost its data directory exclude themselves from
+    /// their initial membership.
     #[test]
     fn a_joining_member_excludes_itself() {
         for (url, number) in [("http://h:1", 1), ("http://h:2", 2)] {

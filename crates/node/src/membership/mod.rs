@@ -8,7 +8,8 @@ use bytes::Bytes;
 
 const VERSION: u8 = 1;
 
-/// The metadata of a member, stored as its context in a membership entry.
+/// The metadata of a member. A membership entry stores it as opaque bytes, called the member's
+/// *context*.
 ///
 /// The encoding is a version byte (1), a byte for `auto_promote` (0 or 1), and the URLs separated
 /// by line feeds.

@@ -1,8 +1,8 @@
-//! The check whether this member was removed or replaced, after a peer rejected it.
+//! Verifying a peer's claim that this member was removed or replaced.
 //!
 //! **Invariant.** A quorum of the voters in the member's own log must confirm the removal. The
-//! member connects to their addresses, and each of them replies after a quorum has confirmed its
-//! leader. So no single peer can make a member stop.
+//! member requests the member list from each voter, which serves it as a linearizable read. The
+//! claim of a single peer therefore cannot stop a member.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -21,7 +21,7 @@ use crate::transport::{LocalIdentity, Timeouts, members};
 /// A request to the voters to confirm the removal.
 pub(crate) struct RemovalCheck {
     local: LocalIdentity,
-    /// The voters that must confirm it.
+    /// The voters, of which a quorum must confirm the removal.
     voters: Membership,
     urls: BTreeMap<NodeId, Vec<String>>,
     timeouts: Timeouts,
@@ -31,8 +31,8 @@ impl RemovalCheck {
     /// Creates a check that contacts the voters in `members`, the membership in the local log.
     pub(crate) fn new(local: LocalIdentity, members: &Members, timeouts: Timeouts) -> Self {
         let Membership { incoming, outgoing, .. } = &members.membership;
-        // If the log has the joint configuration of this removal, the incoming voters know the
-        // result.
+        // The local log may already hold the joint configuration that removes this member. The
+        // incoming voters then know the outcome, so ask only them.
         let is_leaving = !outgoing.is_empty() && !incoming.contains(&local.member);
         let outgoing = if is_leaving { BTreeSet::new() } else { outgoing.clone() };
         let voters = Membership { incoming: incoming.clone(), outgoing, ..Membership::default() };

@@ -28,7 +28,7 @@ const DATA: &str = "data";
 /// The caller's peer URLs, separated by commas.
 const URLS: &str = "quorate-urls";
 
-/// The marker in a rejection that the caller was permanently removed from the cluster.
+/// A flag in a rejection. It means that the caller was permanently removed from the cluster.
 const REMOVED: &str = "quorate-removed";
 
 /// The version of the peer protocol. In versions 1 and 2, data directories had no ids. Release
@@ -68,7 +68,8 @@ pub(super) fn name_directory(metadata: &mut MetadataMap, member: NodeId) {
     put_number(metadata, DIRECTORY, member.directory());
 }
 
-/// Returns the id `to`, completed with the data directory id from its response.
+/// Returns the peer's id `to`, completed with the data directory id from the peer's response
+/// metadata.
 pub(super) fn answered_by(metadata: &MetadataMap, to: NodeId) -> NodeId {
     to.in_directory(number(metadata, DIRECTORY).unwrap_or_default())
 }

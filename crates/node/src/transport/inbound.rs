@@ -30,8 +30,8 @@ use super::{
 use crate::driver::Machine;
 use crate::driver::inbox::{Event, Inbox};
 
-/// The time that a caller has to answer a ping. The answer waits behind all that the caller has
-/// sent before, which can take a while on a slow link. The caller itself notices a dead connection
+/// The time that a caller has to answer a ping. It is long because, on a slow link, the answer
+/// waits behind all data that the caller sent earlier. The caller itself notices a dead connection
 /// much sooner.
 const PING_TIMEOUT: Duration = Duration::from_secs(60);
 
@@ -72,8 +72,8 @@ struct Service<M: StateMachine> {
 }
 
 impl<M: Machine> Service<M> {
-    /// Validates the caller and starts receiving its stream. If the stream ends before a newer one
-    /// replaces it, the driver receives the event that `ended` returns.
+    /// Validates the caller and starts receiving its stream. At the end of the stream, the driver
+    /// receives the event that `ended` returns, unless a newer stream has replaced this one.
     fn open<Q: Incoming + Message + 'static, A: Send + 'static>(
         &self,
         request: Request<Streaming<Q>>,
@@ -96,8 +96,8 @@ impl<M: Machine> Service<M> {
         })?;
         *lock(&state.advertised_urls) = identity::advertised_urls(request.metadata(), route.from);
         let class = identity::connection_class(request.metadata());
-        // Only the peer state holds the sender. If a later stream replaces it, this stream ends and
-        // its caller reconnects.
+        // Keep only a weak handle, so that the peer state owns the only sender. If a newer stream
+        // replaces that sender, this stream ends and its caller reconnects.
         let own = sender.downgrade();
         {
             let mut replies = lock(&state.replies);
@@ -167,8 +167,9 @@ impl<M: Machine> Raft for Service<M> {
         &self,
         request: Request<Streaming<AppendEntriesRequest>>,
     ) -> Result<Response<Self::AppendEntriesStream>, Status> {
-        // The event follows all messages of the stream, so that they cannot make a dead peer look
-        // alive. Both connections push the event, because either may end last.
+        // `Disconnected` is queued after all messages of the stream, so that a late message cannot
+        // make a dead peer look alive. The control and data connections both push this event,
+        // because either may end last.
         self.open(request, |replies| &mut replies.append, |peer| Some(Event::Disconnected(peer)))
     }
 
@@ -266,8 +267,8 @@ mod tests {
         assert_eq!(round, 1);
     }
 
-    /// Any caller can open a stream in a peer's name. If the peer's own stream stayed open, the
-    /// peer would wait on it for replies that never arrive.
+    /// Any caller can open a stream in a peer's name, and then receives that peer's replies. The
+    /// peer's own stream must end, or the peer would wait on it for replies that never arrive.
     #[tokio::test]
     async fn a_stream_ends_when_another_one_gets_the_replies() {
         let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();

@@ -34,8 +34,8 @@ impl<M: StateMachine> MembersService<M> {
 #[tonic::async_trait]
 impl<M: Machine> MembersApi for MembersService<M> {
     async fn list(&self, _: Request<ListRequest>) -> Result<Response<ListResponse>, Status> {
-        // The read must be linearizable. The caller may have lost its disk, and a stale list could
-        // hide that it was a voter.
+        // The read must be linearizable. A caller that has lost its disk relies on this list, and a
+        // stale list might not show the caller as a voter.
         let (waiter, confirmed) = oneshot::channel();
         self.inbox.push(Event::Read(waiter));
         let confirmed = confirmed.await.map_err(|_| stopped())?;
@@ -102,8 +102,8 @@ pub(crate) async fn forward(
     Err(why)
 }
 
-/// Fetches the cluster's founding id and its members from a peer. Without a leader, the request
-/// times out.
+/// Fetches from a peer the member list and the id that the cluster was founded with. Without a
+/// leader, the request times out.
 pub(crate) async fn list(url: &str, timeouts: Timeouts) -> Result<(u64, Members), Status> {
     let endpoint = outbound::endpoint(url, timeouts);
     let endpoint = endpoint.map_err(|error| Status::invalid_argument(error.to_string()))?;
@@ -147,7 +147,8 @@ mod tests {
         result
     }
 
-    /// A single member may lag behind and not know yet that the caller is a voter.
+    /// A member must not answer from its own state alone. It may lag behind and not know yet that
+    /// the caller is a voter.
     #[tokio::test(flavor = "multi_thread")]
     async fn listing_members_requires_a_quorum() {
         let (_, members) = list_with_peers_down(0).await.unwrap();

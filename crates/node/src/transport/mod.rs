@@ -1,20 +1,20 @@
 //! The peer transport: long-lived gRPC streams that reconnect with exponential backoff.
 //!
-//! Streams are opened to new members and closed to removed ones. An unknown caller is accepted, as
-//! Raft requires, because the local log may lack the entry that added it. A permanently removed
-//! caller is rejected with that reason.
+//! A member opens streams to new members and closes those to removed members. An unknown caller is
+//! accepted, as Raft requires, because the local log may lack the entry that added it. A
+//! permanently removed caller is rejected with an error that reports its removal.
 //!
-//! Each member opens two connections to each other member. The *control* connection carries small
-//! messages, the *data* connection entries, proposals and parts of snapshots
-//! ([`ConnectionClass`]). On a slow link megabytes wait in the buffers of a connection, and a
-//! heartbeat behind them would come too late. HTTP/2 streams of one connection share these buffers,
-//! so they are not enough.
+//! Each member opens two connections to each other member, one per [`ConnectionClass`]. The
+//! *control* connection carries small messages. The *data* connection carries entries, proposals
+//! and parts of snapshots. On a slow link, megabytes wait in a connection's buffers, and a
+//! heartbeat behind them would arrive too late. Separate HTTP/2 streams would not help, because all
+//! streams of a connection share its buffers.
 //!
 //! Each connection has three streams: `AppendEntries` for a leader's requests, `RequestVote` for a
-//! candidate's, and `Forward` for a follower's. A reply uses the stream of the same RPC, on the
-//! connection of the reply's class. A peer is connected while both connections are up; if one ends,
-//! both are replaced. If a stream is missing or its queue is full, the message is dropped. Raft
-//! tolerates loss, and a slow peer must not delay the others.
+//! candidate's, and `Forward` for a follower's. A reply uses the same RPC as its request, but its
+//! own class selects the control or data connection. A peer is connected while both connections are
+//! up; if one ends, both are replaced. If a stream is missing or its queue is full, the message is
+//! dropped. Raft tolerates loss, and a slow peer must not delay the others.
 //!
 //! A stream's metadata identifies the cluster, the sender, the receiver and their data directories.
 //! On a mismatch the stream is rejected, and both sides log the reason. A message is dropped if the
@@ -64,15 +64,17 @@ const CONNECTION_WINDOW: u32 = 16 * 1024 * 1024;
 #[derive(Clone, Debug)]
 pub(crate) struct LocalIdentity {
     pub(crate) cluster: u64,
-    /// The id that the cluster was founded with. It differs after `--force-new-cluster`.
+    /// The id that the cluster was founded with. It differs from `cluster` after
+    /// `--force-new-cluster`.
     pub(crate) founded: u64,
     pub(crate) member: NodeId,
     /// The peer URLs of the configured members, for error messages.
     pub(crate) founders: Arc<str>,
 }
 
-/// Returns the id without its data directory. A member runs one process at a time, so connections
-/// are keyed by this id. The public API also uses it.
+/// Returns the member number: the id without its data directory part. A member runs one process at
+/// a time, so connections are keyed by this number. The public API also identifies members by
+/// number.
 pub(crate) const fn member_number(id: NodeId) -> NodeId {
     NodeId::new(id.value())
 }
@@ -136,7 +138,7 @@ struct Replies {
 }
 
 impl PeerState {
-    /// Returns the name of the peer as the log shows it.
+    /// Returns the peer's name for log messages.
     fn name(&self) -> String {
         self.names.of(self.id)
     }
@@ -186,7 +188,7 @@ impl Peers {
         Self { names, ..Self::default() }
     }
 
-    /// Returns the name of a member as the log shows it.
+    /// Returns a member's name for log messages.
     pub(crate) fn name(&self, id: NodeId) -> String {
         self.names.of(id)
     }
@@ -288,7 +290,8 @@ impl<M: Machine> Transport<M> {
     /// Connects to exactly these peers. For a peer without URLs, keeps the existing connection, or
     /// else uses the URLs that the peer advertised.
     pub(crate) fn connect_to(&mut self, peers: &BTreeMap<NodeId, Option<Vec<String>>>) {
-        // Two data directories of one member are at the same address.
+        // A member has two ids while its data directory is being replaced. Both have the same
+        // address, so they share one connection.
         let by_number = peers.iter().map(|(id, urls)| (member_number(*id), urls.clone()));
         let peers: &BTreeMap<NodeId, Option<Vec<String>>> = &by_number.collect();
         let is_over = |id: &NodeId, link: &Link| match peers.get(id) {
@@ -342,7 +345,8 @@ impl<M: Machine> Transport<M> {
             && to.directory() == 0
             && let Some((present, _)) = &*requests
         {
-            // An initial member knows the numbers of its peers, but not their data directories.
+            // A member that founds a cluster does not know its peers' data directory ids yet. Send
+            // its vote request to whichever directory is connected.
             to = *present;
         }
         let requests = requests.as_ref().filter(|(present, _)| *present == to);

@@ -34,7 +34,8 @@ const BACKOFF_MAX: Duration = Duration::from_secs(1);
 /// The backoff after a rejection. It is long because an operator must fix the configuration.
 const BACKOFF_REJECTED: Duration = Duration::from_secs(5);
 
-/// Keeps both connections to `peer` for as long as the task lives.
+/// Spawns a task that keeps both connections to `peer` open, and reconnects until the task is
+/// aborted.
 pub(super) fn start<M: Machine>(
     local: &LocalIdentity,
     own_urls: Arc<[String]>,
@@ -50,7 +51,7 @@ pub(super) fn start<M: Machine>(
 struct Link<M: StateMachine> {
     local: LocalIdentity,
     own_urls: Arc<[String]>,
-    /// The peer, by its number.
+    /// The peer's member number, without a data directory id.
     id: NodeId,
     state: Arc<PeerState>,
     inbox: Arc<Inbox<M>>,
@@ -246,8 +247,8 @@ fn plain_endpoint(url: &str, timeouts: Timeouts) -> Result<Endpoint, tonic::tran
         .initial_connection_window_size(CONNECTION_WINDOW))
 }
 
-/// Returns the endpoints of both connections. The data connection sends no HTTP/2 pings: on a slow
-/// link a ping waits behind megabytes, and its answer would come too late.
+/// Returns the endpoints of both connections. The data connection sends no HTTP/2 pings. On a slow
+/// link, a ping would wait behind megabytes of entries and time out.
 fn endpoints(url: &str, timeouts: Timeouts) -> Result<ByClass<Endpoint>, tonic::transport::Error> {
     Ok(ByClass { control: endpoint(url, timeouts)?, data: plain_endpoint(url, timeouts)? })
 }

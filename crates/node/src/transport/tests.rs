@@ -1,4 +1,4 @@
-//! The transport over a link that stops after a few bytes of entries.
+//! Tests of the transport over a link that stalls partway through a large append.
 
 use std::collections::BTreeMap;
 use std::net::{SocketAddr, TcpListener as StdListener};

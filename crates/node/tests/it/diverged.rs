@@ -55,7 +55,7 @@ fn member(dir: &Path, id: u64, addresses: &[String]) -> NodeBuilder<Bytecount> {
     Node::builder(id, dir.join(id.to_string()), machine).members((1..).zip(addresses.to_vec()))
 }
 
-/// Proposes about half of the bytes that trigger a consistency check.
+/// Proposes a large command. About two such commands trigger a consistency check.
 async fn propose(node: &Node<Bytecount>) -> Result<u64, Error> {
     timeout(TIMEOUT, node.propose(vec![7; 600 << 10])).await.expect("in time")
 }

@@ -93,7 +93,8 @@ async fn promote(node: &Node<Text>, id: u64) {
         loop {
             match node.promote(id).await {
                 Ok(()) => return,
-                // The leader may still be recording the learner's data directory.
+                // `InProgress` is temporary too: the leader may still be adding the learner's data
+                // directory id to the membership.
                 Err(error)
                     if [ChangeErrorKind::NotReady, ChangeErrorKind::InProgress]
                         .contains(&error.kind) =>
@@ -107,7 +108,7 @@ async fn promote(node: &Node<Text>, id: u64) {
     timeout(TIMEOUT, promoted).await.expect("it catches up");
 }
 
-/// Waits until the member's new data directory is a voter.
+/// Waits until a member that restarted with a new data directory is a voter again.
 async fn votes(node: &Node<Text>) {
     let voting = async {
         while node.status().member_kind != MemberKind::Voter
@@ -177,7 +178,8 @@ async fn replace_two(
     newcomers
 }
 
-/// All peers that the member knows were removed, so it does not know the current leader.
+/// Member 1 loses its data directory after both of its configured peers were replaced. It must
+/// catch up from a leader that it does not know.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_lost_directory_is_replaced_by_members_that_came_later() {
     let dir = tempfile::tempdir().unwrap();
@@ -185,7 +187,7 @@ async fn a_lost_directory_is_replaced_by_members_that_came_later() {
     propose(&nodes[0], "a").await;
     let first = nodes[0].clone();
     let newcomers = replace_two(&dir, nodes, &addresses).await;
-    // Its port is free at once.
+    // `stop` releases the peer port, so the member can restart immediately.
     first.stop().await;
     std::fs::remove_dir_all(dir.path().join("1")).unwrap();
     let first = builder(&dir, 1).members((1..).zip(addresses.clone())).start().await.unwrap();
@@ -197,7 +199,8 @@ async fn a_lost_directory_is_replaced_by_members_that_came_later() {
     assert_eq!(text(&newcomers[1]).await, "abc");
 }
 
-/// As above, but the member was down until the entries it needs were compacted.
+/// Member 1 is down while both of its peers are replaced and the entries it needs are compacted. It
+/// must catch up from a leader that it does not know.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_member_catches_up_after_all_its_peers_were_replaced() {
     let dir = tempfile::tempdir().unwrap();
@@ -210,7 +213,8 @@ async fn a_member_catches_up_after_all_its_peers_were_replaced() {
     nodes[0].stop().await;
     let newcomers = replace_two(&dir, nodes, &addresses).await;
     for node in &newcomers {
-        // The log is compacted in segments of 32 MiB.
+        // Compaction removes only whole segments of 32 MiB, so propose large commands until a
+        // segment is removed.
         while node.detail(0).await.unwrap().base_index == 0 {
             timeout(TIMEOUT, node.propose(vec![0; 8 << 20])).await.unwrap().unwrap();
         }
@@ -286,8 +290,8 @@ async fn of_two_changes_at_once_the_second_is_rejected() {
     assert_eq!(ids(&nodes[0]).await, [1, 2, 3, 8]);
 }
 
-/// This must also hold on a lagging follower, because etcd's clients look for the new member in the
-/// response.
+/// Even a lagging follower must list a change once the request returns. etcd's clients look for the
+/// new member in the response.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_change_is_visible_on_the_member_that_requested_it() {
     let dir = tempfile::tempdir().unwrap();

@@ -5,8 +5,8 @@
 //!
 //! # Invariants
 //!
-//! - Topics appear in creation order, and all totals match the content. Other snapshots are
-//!   rejected.
+//! - Topics appear in creation order, and all declared totals match the content. A snapshot that
+//!   violates this is rejected.
 //! - No input causes a panic in [`load`] or in later commands. Loaded counters are at most
 //!   [`NUMBER_MAX`], so they cannot overflow.
 //!
@@ -78,6 +78,6 @@ const TOPIC_BYTES: u64 = 4 * 8 + 2;
 /// The size of a message's length prefix.
 const LENGTH_BYTES: u64 = 4;
 
-/// The largest accepted counter value. It is unreachable in practice, and twice this value still
-/// fits into every counter.
+/// The largest counter value accepted from a snapshot. No real counter reaches it, and the sum of
+/// two such values cannot overflow.
 const NUMBER_MAX: u64 = 1 << 60;

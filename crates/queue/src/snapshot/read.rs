@@ -146,7 +146,8 @@ fn damaged(what: &'static str) -> RestoreError {
 fn array<const N: usize>(source: &mut (impl Read + ?Sized)) -> Result<[u8; N], RestoreError> {
     let mut array = [0; N];
     source.read_exact(&mut array).map_err(|error| {
-        // Preserve an end-of-file error that carries the source's own message.
+        // A plain end of file means that the snapshot is truncated. If the source attached its own
+        // message to the error, return that error instead.
         let is_end = error.kind() == ErrorKind::UnexpectedEof && error.get_ref().is_none();
         if is_end { RestoreError::Truncated } else { error.into() }
     })?;

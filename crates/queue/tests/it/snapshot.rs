@@ -78,7 +78,8 @@ fn every_damaged_byte_is_an_error_or_makes_other_topics() {
             damaged[at] = byte;
             match restored(&damaged) {
                 Ok(mut topics) => {
-                    // Any accepted state must be usable.
+                    // If the damage goes undetected, the loaded state must still apply a command
+                    // and survive another snapshot.
                     let take = TakeRequest { topic: "early".into(), max: 9 };
                     topics.apply(&Command::Take(take).encode(), ReplyMode::NoReply);
                     assert!(bytes(&restored(&bytes(&topics)).unwrap()) == bytes(&topics));

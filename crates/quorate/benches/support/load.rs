@@ -183,7 +183,7 @@ static CLIENTS: AtomicU64 = AtomicU64::new(0);
 impl Session {
     async fn begin(channel: Channel) -> Outcome<Self> {
         let status = MaintenanceClient::new(channel).status(StatusRequest {}).await?;
-        // Spread the ids like random ones.
+        // Scramble the counter, so that the client ids are distributed like random ids.
         let number = u128::from(CLIENTS.fetch_add(1, Ordering::Relaxed)) + 1;
         let client = number.wrapping_mul(0x9E37_79B9_7F4A_7C15_F39C_C060_5CED_C835);
         // etcd does not send this header.

@@ -61,7 +61,8 @@ fn default_peer_port(port: u16) -> u16 {
     port.checked_add(INTERNAL_PORT_OFFSET).unwrap_or_else(|| port - INTERNAL_PORT_OFFSET)
 }
 
-/// Converts the parse error of a fragment that begins at line `first`.
+/// Converts a JSON parse error to an error with a line number in the file. The parsed fragment
+/// begins at line `first` of the file.
 fn invalid(text: &Text<'_>, first: usize, error: &serde_json::Error) -> Error {
     let what = error.to_string();
     // Strip the position, which is relative to the fragment.

@@ -163,7 +163,8 @@ fn timing_settings(text: &Text<'_>, timing: Spanned<TimingToml>) -> Result<Setti
         limits::lease(timing.lease_duration, timing.clock_drift_max, timers)?;
         limits::client_timeout(timing.client_timeout, timers)
     });
-    // The errors name flags. In a file, the keys have no leading dashes.
+    // The error messages refer to flags. Remove the leading dashes, so that they match the keys of
+    // the file.
     checked.map_err(|error| text.invalid(line, error.to_string().replace("--", "")))?;
     Ok(Settings {
         heartbeat_interval: timing.heartbeat_interval,

@@ -77,7 +77,8 @@ impl Settings {
                     found.unwrap_or_default(),
                     path.display()
                 );
-                // Use the name from the file: without --member, --name may have been an index.
+                // Without --member, --name selects the member and may be a list index. Replace it
+                // with the member's name from the file.
                 Ok(Self { name: None, ..self }.or(rest))
             }
         }

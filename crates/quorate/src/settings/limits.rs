@@ -9,8 +9,8 @@ use quorate_node::{COMMAND_BYTES_MAX, LeaseConfig, SnapshotPolicy, Timing};
 /// The valid range of `--election-timeout`.
 const ELECTION_TIMEOUT_MS: RangeInclusive<u64> = 10..=50_000;
 
-/// The default of `--clock-drift-max`, in thousandths. It far exceeds quartz drift plus slewing,
-/// but is too small to delay an election.
+/// The default of `--clock-drift-max`, in thousandths, so 10 %. Real clocks drift far less, even
+/// while NTP adjusts them. The resulting margin on a lease is still too small to delay an election.
 const CLOCK_DRIFT_DEFAULT: u32 = 100;
 
 /// The valid range of `--max-request-bytes`. The proposed command is slightly larger than its
@@ -24,7 +24,8 @@ const SNAPSHOT_LOG_BYTES_MIN: u64 = 4096;
 /// and etcd's clients reject responses of 2 GiB.
 pub(super) const RANGE_BYTES: RangeInclusive<usize> = 1024 * 1024..=2_000_000_000;
 
-/// The valid range of `--client-timeout`, which guards against a wrong unit.
+/// The valid range of `--client-timeout`. A value outside it was probably written in the wrong
+/// unit.
 const CLIENT_TIMEOUT_MS: RangeInclusive<u64> = 10..=3_600_000;
 
 /// The configured Raft timers, in milliseconds.

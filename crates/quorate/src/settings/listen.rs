@@ -30,7 +30,7 @@ fn bind(flag: &str, url: &str) -> Result<TcpListener> {
 }
 
 /// Listens on the host and port of a URL. If the host resolves to several addresses, IPv4 is
-/// preferred, because clients expect "localhost" there.
+/// preferred, because clients expect to reach "localhost" at 127.0.0.1.
 pub(crate) fn listen(url: &str) -> io::Result<TcpListener> {
     let address = url.trim_start_matches("http://");
     let mut addresses: Vec<SocketAddr> = address.to_socket_addrs()?.collect();

@@ -92,7 +92,8 @@ fn begin(length: u64, template: &str) -> ProgressBar {
     bar
 }
 
-/// Formats a rate per second and job, with one decimal. The amount is in millionths of its unit.
+/// Formats a rate per second and per job, with one decimal. `millionths` is the total amount
+/// multiplied by one million, such as simulated time in microseconds.
 pub(super) fn tenths(millionths: u64, elapsed: Duration, jobs: u64) -> String {
     let each = elapsed.as_micros().max(1) * u128::from(jobs.max(1));
     let tenths = u128::from(millionths) * 10 / each;

@@ -165,7 +165,8 @@ impl Run {
             ControlFlow::Continue(())
         });
         if self.seed.is_some() {
-            // Report the hash of the run itself, which `sim replay` also prints.
+            // For a single seed, report the run's hash instead of the batch's, so that it matches
+            // the output of `sim replay`.
             summary.hash = hash;
         }
         (summary, bar.finish(), Ok(()))

@@ -10,7 +10,8 @@ use super::failure::Report;
 use super::progress::tenths;
 use super::{count, seconds};
 
-/// The maximum number of uncovered situations to list.
+/// The maximum number of uncovered situations to list. A situation is an event that the simulator
+/// tracks for coverage, such as an election.
 const LISTED_MAX: usize = 20;
 
 /// A batch and its results.

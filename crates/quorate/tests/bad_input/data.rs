@@ -63,7 +63,8 @@ fn of_another_member() {
     rejects(&cluster, &[&identity, "belongs to member", "not to member", hint]);
 }
 
-/// As in etcd, the data directory overrides the founding settings.
+/// The member restarts with a different `--initial-cluster` and token. As in etcd, it ignores both
+/// and uses its data directory.
 #[test]
 fn that_was_founded_with_other_settings() {
     let mut cluster = killed();

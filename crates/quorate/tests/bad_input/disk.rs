@@ -141,8 +141,8 @@ async fn reads(client: &Client, kept: usize) {
     assert_eq!(usize::try_from(answer.count).unwrap(), kept);
 }
 
-/// Retries a write until it succeeds. Detecting free space or transferring leadership needs a
-/// moment.
+/// Retries a write until it succeeds. The cluster needs a moment to detect freed space or to
+/// transfer leadership away from a full member.
 async fn writes_again(client: &Client, value: Vec<u8>) {
     let begun = Instant::now();
     loop {

@@ -50,7 +50,8 @@ pub(crate) fn read(segment: &[u8]) -> Vec<Record> {
     records
 }
 
-/// Returns the offset of the next record, which overwrites a trailing marker.
+/// Returns the offset at which the log would write its next record. If the segment ends with a
+/// marker record, the next record overwrites that marker.
 pub(crate) fn tail(segment: &[u8]) -> usize {
     let records = read(segment);
     let last = records.last().expect("a segment has records");

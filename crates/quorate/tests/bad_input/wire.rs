@@ -180,7 +180,8 @@ fn a_stalled_call_times_out() {
     assert!(http2::wait_for_end_of_stream(&mut connection, 1), "the call did not time out");
 }
 
-/// etcd clients send these invalid authorities, and etcd ignores them.
+/// etcd clients send invalid values in the HTTP/2 `:authority` header. Like etcd, the member must
+/// still answer.
 #[test]
 fn an_invalid_authority_is_ignored() {
     let cluster = Cluster::start(1);
@@ -206,7 +207,8 @@ fn an_invalid_authority_is_ignored() {
 #[test]
 fn idle_connections_above_the_limit() {
     let mut cluster = Cluster::new(1);
-    // A member needs only a few descriptors in addition to its connections.
+    // Allow only 300 file descriptors, so that the 400 connections below exceed the connection
+    // limit.
     let few_files = ["sh", "-c", "ulimit -n 300; exec \"$@\"", "sh"];
     cluster.members[0].wrapper = few_files.map(str::to_owned).to_vec();
     cluster.start_all();

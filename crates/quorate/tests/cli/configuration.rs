@@ -54,7 +54,7 @@ async fn three_members_come_from_one_toml_file() {
              client = '127.0.0.1:{client}'\n"
         );
     }
-    // These are the shortest election timeouts that must work on a busy machine.
+    // Use very short election timeouts. The cluster must still form, even on a busy machine.
     text += "[timing]\nheartbeat-interval = 20\nelection-timeout = [100, 200]\n";
     let file = dir.path().join("cluster.toml");
     fs::write(&file, text).unwrap();

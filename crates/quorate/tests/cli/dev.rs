@@ -81,7 +81,8 @@ fn keys_are_replicated_and_survive_a_restart() {
     let all = "colour/0\nblue\ncolour/1\nblue\ncolour/2\nblue\n";
     for member in 0..3 {
         assert_eq!(dev.prints(member, &["get", "colour/", "--prefix"]), all);
-        // The member has already returned this state, so a stale read cannot be older.
+        // The read above brought this member up to date, so a read that allows stale data must also
+        // return all keys.
         let aged = ["get", "colour/", "--prefix", "--max-staleness", "1h"];
         assert_eq!(dev.prints(member, &aged), all);
     }

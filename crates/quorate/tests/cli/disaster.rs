@@ -69,8 +69,9 @@ fn restore(file: &Path, member: &Member) -> String {
     ])
 }
 
-/// Saves a backup from one member while a client writes through another. Returns the earlier keys,
-/// and the numbers of concurrent writes acknowledged at the start and end of the backup.
+/// Saves a backup from one member while a client writes through another. Returns the keys that were
+/// written beforehand. Also returns the number of concurrent writes that were acknowledged when the
+/// backup started, and when it ended.
 fn save_under_writes(
     cluster: &Cluster,
     file: &Path,
@@ -191,7 +192,7 @@ fn a_member_that_lost_its_disk_comes_back_under_its_name() {
     let [wiped, other] = [(leader + 1) % 3, (leader + 2) % 3];
     let client = cluster.members[leader].client(WAIT_MAX);
     runtime.block_on(put(&client, "early", "1"));
-    // The next writes reach only two disks, one of which will be lost.
+    // Kill one follower, so that only the leader and `wiped` store the next writes.
     cluster.members[other].kill();
     for number in 0..30 {
         runtime.block_on(put(&client, &format!("late/{number:02}"), "1"));

@@ -88,7 +88,8 @@ fn all_members_are_replaced_under_load() {
         let status = scenario.cluster.members[index].ended();
         assert!(status.success(), "a removed member exits cleanly: {}", stderr.text());
         assert!(stderr.text().contains("removed from the cluster"), "{}", stderr.text());
-        // Restart the new member on the client port of the old one, which the load uses.
+        // The load clients have fixed endpoints, so restart the new member on the removed member's
+        // client port.
         assert!(new.stop().success());
         new.client_port = old_port;
         new.start();
@@ -140,8 +141,9 @@ fn a_lost_data_directory_is_replaced() {
     assert_eq!(keys.split_whitespace().collect::<Vec<_>>(), ["a", "b"]);
 }
 
-/// The member is still configured with the cluster state `new`. The failed start must leave the
-/// directory empty, or the corrected start would fail too.
+/// A member is removed and added again, but still has `--initial-cluster-state new`, so its start
+/// fails. That failure must leave the data directory empty, so that a start with `existing`
+/// succeeds.
 #[test]
 fn a_member_that_was_added_again_must_start_as_existing() {
     let mut cluster = Cluster::start(3);
@@ -160,7 +162,8 @@ fn a_member_that_was_added_again_must_start_as_existing() {
     runtime().block_on(again.votes());
 }
 
-/// Once a member has data, the peer URL in the membership overrides its founding settings.
+/// Member ids are initially derived from peer URLs. A member with data must keep its id after its
+/// peer URL changes in `--initial-cluster`.
 #[test]
 fn a_moved_member_keeps_its_id_with_updated_settings() {
     let mut cluster = Cluster::start(3);
@@ -238,8 +241,9 @@ fn a_member_moves() {
     assert!(text.contains(&moved), "{text}");
 }
 
-/// Waits until a member has logged twice that a peer forced a new cluster. It retries every five
-/// seconds, so the second line proves that the first rejection did not stop it.
+/// Waits until a member has logged twice that it was rejected by a peer that forced a new cluster.
+/// The member reconnects every five seconds, so the second log line proves that it survived the
+/// first rejection.
 fn wait_for_fork_warning(member: &Member) {
     let stderr = &member.process.as_ref().expect("it runs").stderr;
     stderr.wait_for_times("which began when a member of the caller's cluster", 2);
@@ -271,7 +275,8 @@ fn the_last_survivor_forces_a_new_cluster() {
     assert_eq!(succeeds(members, &["member", "list"]).lines().count(), 1);
     succeeds(members, &["put", "alone", "1"]);
 
-    // The lost members are a majority of the old cluster, so they continue as that cluster.
+    // Restart the two lost members. They are a majority of the old cluster, so that cluster resumes
+    // alongside the new one.
     for member in &mut lost {
         member.start();
     }
@@ -284,7 +289,8 @@ fn the_last_survivor_forces_a_new_cluster() {
         assert!(member.stop().success());
     }
 
-    // If the flag is left set by mistake, a restart must not remove members added since.
+    // If `--force-new-cluster` is left set by mistake, a restart must not remove members that were
+    // added after the recovery.
     let mut new = newcomer("n4", &members[0]);
     add(members, &mut new);
     runtime().block_on(new.votes());

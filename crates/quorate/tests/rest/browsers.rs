@@ -28,7 +28,8 @@ fn cross_site_requests_are_rejected() {
     check(port, "PUT /topic", Some(r#"{"topic":"jobs"}"#), DONE);
     check(port, "PUT /message", Some(r#"{"topic":"jobs","message":"first"}"#), DONE);
 
-    // A gRPC path alone does not make a request a gRPC call.
+    // A web page can POST to a gRPC path over HTTP/1.1. The member must not execute that request as
+    // a gRPC call.
     let put = b"\0\0\0\0\x0c\n\x05owned\x12\x03yes";
     for kind in ["text/plain", "application/grpc"] {
         let request = Request::to(&host, "POST", "/etcdserverpb.KV/Put");
@@ -52,7 +53,7 @@ fn cross_site_requests_are_rejected() {
     check(port, "GET /message/jobs", None, (200, r#"{"success":true,"message":"first"}"#));
 }
 
-/// The README and other programs send requests like these.
+/// The browser checks must not reject plain curl requests, such as those in the README.
 #[test]
 fn curl_needs_no_headers() {
     let cluster = Cluster::start(1);
@@ -102,7 +103,8 @@ fn load_balancers_may_ask_with_options() {
     }
 }
 
-/// An orchestrator that restarts members without a leader would keep them from electing one.
+/// A member without a leader must pass the liveness probes. Otherwise an orchestrator would keep
+/// restarting the members, and could prevent an election.
 #[test]
 fn a_member_without_the_others_is_healthy_by_itself() {
     let mut cluster = Cluster::new(3);

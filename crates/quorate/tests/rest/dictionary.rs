@@ -1,5 +1,5 @@
-//! The calls that a dictionary client needs: consistent listings, conditional writes, sessions and
-//! watches.
+//! The calls that a client needs to present the store as a dictionary: consistent listings,
+//! conditional writes, sessions and watches.
 
 use std::io::{BufRead, BufReader, Write};
 use std::net::TcpStream;

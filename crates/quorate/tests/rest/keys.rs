@@ -24,7 +24,8 @@ fn a_key_repeats_the_first_answer_at_any_member() {
     };
     let (done, rejected) = (DONE.1, r#"{"success":false}"#);
     check_all(&with_key("PUT", "/topic", "k1", r#"{"topic":"t"}"#), 200, done);
-    // A rejection is also stored, and is repeated even after the topic is created.
+    // The 404 for a missing topic is stored too. A retry with the same key receives it even after
+    // the topic is created.
     let early = with_key("PUT", "/message", "k2", r#"{"topic":"later","message":1}"#);
     check_all(&early, 404, rejected);
     check(ports[0], "PUT /topic", Some(r#"{"topic":"later"}"#), DONE);

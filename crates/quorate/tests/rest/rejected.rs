@@ -116,7 +116,8 @@ fn requests_that_are_too_large() {
         assert_eq!(answer.status, 413, "{answer:?}");
         assert_eq!(answer.json()["success"], false);
     };
-    // The first body exceeds the request limit, and the second also exceeds the read limit.
+    // The first value exceeds `--max-request-bytes`. The second also exceeds the larger limit on
+    // the size of an HTTP body.
     rejected(put(10_100));
     rejected(put(100_000));
     // The limit also applies to a chunked body.

@@ -61,7 +61,8 @@ fn pause_leaders(mut scenario: Scenario) {
         scenario.runtime.block_on(ask("before".into()));
         scenario.cluster.members[old].process().signal(Signal::STOP);
         failovers.push(scenario.failover(old, round));
-        // This lasts several election timeouts, because many clients wait for the paused member.
+        // Even these few writes need several election timeouts, because many clients are blocked on
+        // the paused member.
         scenario.work(ACKS_BETWEEN / 8);
         let (key, survivor) = (format!("while/{round}"), (old + 1) % 3);
         let write = load::put(&scenario.history, &scenario.clients[survivor], survivor, &key, 1);
@@ -174,7 +175,7 @@ fn moved_leaders() {
     let summary = scenario.history.summary();
     scenario.end("leadership transferred repeatedly");
     assert_eq!((summary.unknown, summary.unanswered), (0, 0));
-    // A lost compare-and-set race on a counter is expected.
+    // Ignore the counter keys: their writes also fail when two clients race on a compare-and-set.
     let failed = scenario.history.failed_writes(|key| !load::is_counter(key));
     assert_eq!(failed, Vec::<String>::new());
 }
@@ -218,7 +219,8 @@ mod checker {
             read(5, 15, None, 1),
             (20, 30, unknown),
             write(40, 50, 2, 3),
-            // A write with an unknown outcome may be applied this late.
+            // The write of 9 has an unknown outcome, so it may be applied after the later write of
+            // 2.
             read(60, 70, Some((9, 4)), 4),
         ];
         assert_eq!(violation(&story), "");

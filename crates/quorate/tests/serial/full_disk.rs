@@ -1,4 +1,4 @@
-//! All members report the alarm of a member with a full disk until space is freed.
+//! If one member's disk is full, all members report its alarm until space is freed.
 //!
 //! That member's data directory is on a small private file system. The test is skipped, with a
 //! message, if it cannot mount one.
@@ -28,7 +28,7 @@ const ON_SMALL_DISK: &str = r#"
     head -c 40000000 /dev/zero > "$0/ballast" && exec "$@"
 "#;
 
-/// The number of 1 MB puts that is sure to fill the rest.
+/// The number of 1 MB puts that is sure to fill the remaining space of the small disk.
 const PUTS_MAX: usize = 60;
 
 fn get(member: &Member, path: &str) -> Answer {

@@ -1,5 +1,5 @@
-//! Members lose their data directories one at a time, starting during the founding. They restart
-//! with the same flags, and no operator intervenes.
+//! Members lose their data directories one at a time. The first loss happens while the cluster is
+//! still forming. Each member restarts with the same flags, and no operator intervenes.
 //!
 //! A majority of the voters always has its data. No acknowledged write may be lost, and every
 //! member must regain its vote.

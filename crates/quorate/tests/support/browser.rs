@@ -15,7 +15,8 @@ use tempfile::TempDir;
 
 use super::process::WAIT_MAX;
 
-/// The variable that overrides the search for [`NAMES`].
+/// The environment variable with the path of Chromium. If it is unset, `PATH` is searched for
+/// [`NAMES`].
 const VARIABLE: &str = "QUORATE_TEST_CHROMIUM";
 const NAMES: [&str; 3] = ["chromium", "chromium-browser", "google-chrome"];
 
@@ -214,7 +215,8 @@ impl Browser {
     /// Returns the page's exceptions, console output and policy violations. Network errors are
     /// excluded, because the tests kill members on purpose.
     pub(crate) fn errors(&mut self) -> Vec<String> {
-        // This round trip collects all earlier events.
+        // Events are collected only during a call, so make a dummy call to receive the pending
+        // ones.
         self.value("null");
         let is_complaint = |event: &&Value| match event["method"].as_str() {
             Some("Runtime.exceptionThrown" | "Runtime.consoleAPICalled") => true,

@@ -11,8 +11,8 @@ use tokio::time::{MissedTickBehavior, interval};
 
 use super::history::{Action, Content, History, Outcome};
 
-/// The interval between a client's operations. It keeps the members busy without starving the
-/// elections of a debug build.
+/// The interval between a client's operations. It keeps the members busy, but leaves even a debug
+/// build enough CPU time for elections.
 const PACE: Duration = Duration::from_millis(10);
 
 /// The number of writers. Each writes increasing values to its own keys.

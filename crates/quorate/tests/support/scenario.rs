@@ -19,8 +19,8 @@ const CLIENT_TIMEOUT: Duration = Duration::from_millis(1500);
 /// Acknowledged writes between two faults.
 pub(crate) const ACKS_BETWEEN: u64 = 200;
 
-/// The limit for the median failover time. An election starts after one to two election timeouts,
-/// and the third allows for the vote and one write.
+/// The limit for the median failover time: three election timeouts. An election starts within two
+/// timeouts, which leaves one timeout for the vote and a write.
 const FAILOVER_USUAL: Duration = Duration::from_millis(3 * ELECTION_MS);
 
 /// The limit for any failover. It allows for repeated split votes and a busy machine.

@@ -56,10 +56,12 @@ pub struct Restored {
     pub runs: Vec<Run>,
     /// The membership in effect at `base` and all later membership entries, ordered by index.
     ///
-    /// The initial membership has index 0. It is empty if the log starts with a founding entry.
+    /// The membership before the first entry has index 0. That membership is empty if the log
+    /// starts with a founding entry, which then lists the first members.
     pub memberships: Vec<(Index, Membership)>,
-    /// The founders, without data directory ids. They are used only while the log is blank. Empty
-    /// if this member does not found a cluster.
+    /// The initial members of a new cluster, without data directory ids. They are used only while
+    /// the log is blank: empty, or holding only the founding entry. The set is empty if this member
+    /// is not a founder.
     pub founders: Membership,
     /// An index known to be committed, such as that of a snapshot. It must be between `base` and
     /// the last entry.
@@ -203,8 +205,9 @@ impl Config {
         zero.map_or(Ok(()), |(setting, _)| Err(ConfigError::LimitZero { setting }))
     }
 
-    /// Checks that heartbeats renew a lease before it expires, and that a promise ends before the
-    /// voter's election timeout. Leases then delay only fast elections.
+    /// Checks that heartbeats renew a lease before it expires, and that a voter's promise ends
+    /// before its election timeout. A promise can then delay only fast elections, which start early
+    /// after a restart or a broken connection.
     fn check_lease(&self) -> Result<(), ConfigError> {
         let Some(lease) = &self.lease else { return Ok(()) };
         let LeaseConfig { duration, clock_drift_max } = *lease;

@@ -101,7 +101,8 @@ pub enum Event {
         index: Index,
     },
     /// A committed membership removed this member. The caller decides whether to shut down. A
-    /// member that is catching up also sees old removals, and may have been added again since.
+    /// member that is catching up also emits this event for an old removal, even if a later entry
+    /// adds it again.
     Removed {
         /// The entry of that membership.
         index: Index,
@@ -227,7 +228,7 @@ pub enum Refusal {
 /// The reason that a leader probes a peer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ProbeCause {
-    /// The peer lacks the entry before those sent.
+    /// The peer rejected an append because it lacks the entry that precedes the new entries.
     Rejected {
         /// That entry's index.
         rejected: Index,
@@ -279,7 +280,8 @@ pub enum Misbehaviour {
     PositionImpossible,
     /// A membership is invalid, out of order, or outside the appended entries.
     MembershipInvalid,
-    /// The hint of a rejection contradicts the rejection.
+    /// An `AppendRejected` whose hint claims that the logs may match at or after the rejected
+    /// entry.
     HintImpossible,
     /// A heartbeat's commit index is past the end of this member's log.
     CommitPastLogEnd,

@@ -28,7 +28,8 @@ pub enum Message {
     Append(Append),
     /// The sender's log matches the leader's up to `match_index`, and those entries are durable.
     AppendAccepted {
-        /// The last index that the leader's messages verified. The sender's log may be longer.
+        /// The last index that the leader's appends have shown to match. The sender's log may be
+        /// longer.
         match_index: Index,
     },
     /// The sender's log does not contain the entry before the new ones.
@@ -39,8 +40,8 @@ pub enum Message {
         /// index nor its term exceeds that of the rejected entry.
         hint: EntryId,
     },
-    /// The receiver needs compacted entries and must fetch a snapshot that includes `last` (§7). It
-    /// replies only once it has that entry, as it would to an empty append.
+    /// The receiver needs compacted entries and must fetch a snapshot that includes `last` (§7).
+    /// The receiver sends no reply until it has `last`, and then replies with `AppendAccepted`.
     InstallSnapshot {
         /// The last entry that the leader has compacted.
         last: EntryId,
@@ -144,7 +145,8 @@ pub struct Append {
 }
 
 impl Append {
-    /// Returns the index of the last entry that this message verifies.
+    /// Returns the index of the last entry in this append, or that of `previous` if the append is
+    /// empty.
     #[must_use]
     pub fn last(&self) -> Index {
         self.runs.iter().fold(self.previous.index, |last, run| last.plus(run.count))
@@ -173,6 +175,6 @@ pub struct Run {
 }
 
 /// The id of a batch of reads on one member. Tickets increase from a random start, so that a late
-/// reply to an earlier incarnation confirms nothing.
+/// reply from before a restart cannot confirm a new read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ReadTicket(pub u64);

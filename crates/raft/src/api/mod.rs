@@ -64,8 +64,8 @@ pub struct WantedSnapshot {
     pub last: EntryId,
 }
 
-/// A write to persist, either atomically or in the order hard state, reset, entries. This order
-/// ensures that no entry survives a crash without its term.
+/// A write to persist. If the write is not atomic, persist the hard state first, then the reset,
+/// then the entries. After a crash, no entry can then have a higher term than the hard state.
 #[derive(Clone, Debug)]
 pub struct Write {
     /// The receipt to pass in [`Input::Persisted`].
@@ -101,8 +101,8 @@ pub enum Source {
     /// One membership entry created by the core, for example by [`crate::Raft::change_membership`].
     /// The caller encodes its payload.
     Membership(Membership),
-    /// Entries received from the leader, with their payloads. If several messages contain an index,
-    /// the newest message applies.
+    /// Entries received from the leader, whose messages carry the payloads. If several messages
+    /// contain the same index, use the payload from the newest message.
     Received,
 }
 

@@ -1,19 +1,19 @@
-//! Founding a cluster, which requires all initial members.
+//! Founding: the first start of a cluster, which requires all initial members (the *founders*).
 //!
-//! A log is *blank* while it is empty or holds only the founding entry. A majority of blank logs is
-//! not enough to start a cluster. Those members may have lost their disks while the others still
-//! have data.
+//! The *founding entry* is the first log entry, and lists the members. A log is *blank* while it is
+//! empty or holds only that entry. A majority of blank logs is not enough to start a cluster. The
+//! members of that majority may have lost their disks while the others still have data.
 //!
-//! - A member with a blank log requests votes from all founders. It knows their numbers but not
-//!   their data directories. A founder applies the usual term rules, and votes only if its own log
-//!   is blank too.
-//! - With all votes, the candidate replaces its log with the founding entry. This entry is a
-//!   membership of exactly the data directories that voted.
+//! - A member with a blank log requests votes from all founders. It knows their member numbers but
+//!   not their data directory ids. A founder applies the usual term rules, and votes only if its
+//!   own log is blank too.
+//! - Once all founders have voted for it, the candidate replaces its log with the founding entry.
+//!   This entry lists each founder with the id of the data directory that stored its vote.
 //! - Once all founders have stored this entry, the leader appends the first entry of its term. From
 //!   then on, a majority is enough.
 //!
-//! If a founder is lost before that, the others start over. See *Founding and lost data
-//! directories* in `docs/raft.md` for the reasons.
+//! If a founder loses its data directory before the last step, the founding starts over. See
+//! *Founding and lost data directories* in `docs/raft.md` for the reasons.
 
 use crate::core::Core;
 use crate::membership::quorum;

@@ -18,8 +18,8 @@ const FAST_CANDIDACIES_MAX: u32 = 8;
 /// The retry policy of a member that has no leader.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum ElectionBackoff {
-    /// Retry after about a heartbeat interval, with exponential backoff. This applies after startup
-    /// and after the connection to the leader breaks.
+    /// Fast elections: retry after about a heartbeat interval, with exponential backoff. This
+    /// policy applies after startup and after the connection to the leader breaks.
     Fast {
         /// The number of candidacies left before the policy becomes `Normal`.
         candidacies_left: u32,
@@ -89,7 +89,8 @@ impl Core {
     }
 }
 
-/// Returns the election deadline after a new connection, or `NEVER` without fast elections.
+/// Returns an early election deadline for use after a peer has connected. Returns `NEVER` unless
+/// fast elections are in effect.
 pub(crate) fn deadline_after_connect(core: &mut Core) -> Instant {
     match core.backoff {
         ElectionBackoff::Fast { .. } => {

@@ -4,13 +4,13 @@
 //! member therefore ignores messages whose term is more than [`TERM_JUMP_MAX`] above its own.
 //! Normal elections cannot create such a gap.
 //!
-//! A new member must still be able to join a cluster that has reached such a term. It queries the
-//! voters' terms with a pre-vote, which does not change their state. It adopts the term that a
-//! quorum of other voters confirms.
+//! A new member must still be able to join a cluster whose term is really that far ahead. The
+//! member learns the voters' terms by sending a pre-vote, which does not change their state. It
+//! adopts the highest term that a quorum of the other voters has reached.
 //!
-//! One message can still raise a member's term by up to the limit. If that member then campaigns,
-//! the others must be able to accept its next term. A voter therefore adopts the candidate's term
-//! when it grants a pre-vote across more than half the limit.
+//! One message can still raise a member's term by the full limit. If that member then campaigned,
+//! its next term would exceed the limit, and the voters would ignore it. A voter therefore adopts
+//! the candidate's term already when granting the pre-vote, if the gap exceeds half the limit.
 
 use alloc::collections::BTreeMap;
 

@@ -1,9 +1,9 @@
 //! Leadership transfer (thesis 3.10). The leader stops accepting proposals, lets the successor
 //! catch up, and then sends it `TimeoutNow`.
 //!
-//! The successor runs a normal election, except that an active leader is not a reason to refuse it.
-//! The old leader keeps leading until it sees the higher term. If the transfer does not finish
-//! within an election timeout, the leader aborts it and accepts proposals again.
+//! The successor runs a normal election, except that voters may vote for it even while they hear
+//! from the leader. The old leader keeps leading until it sees the higher term. If the transfer
+//! does not finish within an election timeout, the leader aborts it and accepts proposals again.
 
 use crate::core::Core;
 use crate::reads::lease::LeaseUse;
@@ -76,7 +76,8 @@ impl Leader {
             self.transfer = None;
             core.emit(Event::TransferFailed { to });
             if core.membership().is_joint() {
-                // The transfer may have delayed the final entry of a membership change.
+                // No entries are appended during a transfer, so the final entry of this membership
+                // change may still be waiting.
                 self.maybe_end_change(core);
             }
             return;

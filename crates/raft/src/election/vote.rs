@@ -82,8 +82,8 @@ impl Raft {
         }
     }
 
-    /// Refuses other candidates while a leader is active or may hold a lease. The leader itself is
-    /// exempt, because its request shows that it has stepped down.
+    /// Refuses the candidate while a leader is active or may hold a lease. If the candidate is that
+    /// leader, it is not refused, because its request shows that it has stepped down.
     fn refuse_for_leader(&self, from: NodeId) -> Option<Refusal> {
         self.refuse_for_active_leader(from).or_else(|| self.core.refuse_for_promise(from))
     }
@@ -93,7 +93,8 @@ impl Raft {
             Role::Follower(follower) => follower.active_leader(&self.core)?,
             // This member is campaigning itself, so it has no active leader.
             Role::PreCandidate(_) | Role::Candidate(_) => return None,
-            // A leader that lost its quorum steps down on its own.
+            // A leader always treats itself as active, because check-quorum makes it step down
+            // otherwise.
             Role::Leader(_) => self.core.id(),
         };
         (leader != from).then_some(Refusal::LeaderAlive { leader })
@@ -106,7 +107,8 @@ impl Raft {
     }
 
     /// Refuses a candidate whose log is less up-to-date, comparing the last term and then the last
-    /// index (§5.4.1). A founder advertises no entry, and only members with blank logs vote for it.
+    /// index (§5.4.1). A candidate that is founding a cluster reports an empty log, so only members
+    /// with blank logs vote for it.
     fn refuse_for_log(&self, from: NodeId, theirs: EntryId) -> Option<Refusal> {
         let (core, ours) = (&self.core, self.core.log_terms.last());
         if theirs == EntryId::ZERO && core.is_blank() {

@@ -7,11 +7,11 @@
 //!
 //! Invariants:
 //!
-//! - The leader appends a membership entry only after the previous one and an entry of its own term
-//!   are committed.
+//! - The leader appends a membership entry only after the previous membership entry is committed.
+//!   An entry of the leader's own term must be committed too.
 //! - The leader's peers are the other members and recently removed members.
-//! - Non-voters receive only committed entries. Their logs can therefore never be longer than the
-//!   log of every electable voter.
+//! - Non-voters receive only committed entries. A non-voter therefore never blocks an election by
+//!   having a longer log than every candidate.
 
 use alloc::collections::BTreeSet;
 use core::fmt;
@@ -220,8 +220,9 @@ impl Leader {
         if self.is_removed(core) {
             return Err(ChangeError::NotLeader { leader: None });
         }
-        // Until then, another log may hold an earlier change that could still be committed. The
-        // quorums of two independent changes need not overlap.
+        // Until an entry of this term is committed, another member's log may hold an earlier change
+        // that could still be committed. The quorums of that change and the new one might not
+        // overlap.
         if core.commit_index < self.term_start {
             return Err(ChangeError::TermNotCommitted);
         }
@@ -291,7 +292,8 @@ impl Leader {
         self.removed_peers.retain(|&id, _| !core.membership().is_member(id));
     }
 
-    /// Marks the peers that the entry at `index` removed. They remain peers until they learn of it.
+    /// Marks the peers that the entry at `index` removed. They remain peers until they learn of
+    /// their removal.
     fn mark_removed_peers(&mut self, core: &Core, index: Index) {
         for peer in &self.peers {
             if !core.membership().is_member(peer.id) {
@@ -323,14 +325,16 @@ impl Leader {
     }
 
     /// Returns the last index that may be sent to a peer. Non-voters receive only committed
-    /// entries. Otherwise a non-voter could have the longest log and refuse every candidate that
-    /// needs its vote.
+    /// entries, because a candidate with an older membership may still need their votes. With a
+    /// longer log, a non-voter would refuse such a candidate, yet might be unable to campaign
+    /// itself.
     pub(crate) fn last_for(&self, core: &Core, id: NodeId) -> Index {
         if core.membership().is_voter(id) { core.log_terms.last_index() } else { core.commit_index }
     }
 
-    /// Continues a change once the current membership is committed. A joint membership is followed
-    /// by the final one, and a leader without a vote starts to step down.
+    /// Continues a change once the current membership is committed. If that membership is joint,
+    /// appends the final one. Otherwise, if the leader is no longer a voter, it starts to step
+    /// down.
     pub(crate) fn maybe_end_change(&mut self, core: &mut Core) {
         let index = core.memberships.current_index();
         // An earlier leader may have committed the membership. The next membership entry must still

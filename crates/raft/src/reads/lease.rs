@@ -13,11 +13,13 @@
 //!   which only the leader interprets.
 //! - A promise survives changes of role, term and connection. After a restart, a member assumes
 //!   that it has just made the longest possible promise.
-//! - A leader releases its lease for the rest of the term before it starts a leadership transfer.
-//!   The successor's election ignores promises and may start late.
+//! - Before a leadership transfer, the leader releases its lease for the rest of the term. Voters
+//!   ignore their promises in the successor's election, which may start even after the transfer was
+//!   aborted.
 //! - If the leader's clock jumps backwards, promises measured across the jump are discarded.
 //!
-//! The one assumption is [`LeaseConfig::clock_drift_max`]; docs/raft.md derives the rest from it.
+//! Leases assume only that clock drift stays within [`LeaseConfig::clock_drift_max`]. See
+//! docs/raft.md for the safety argument.
 
 use core::time::Duration;
 
@@ -32,9 +34,9 @@ pub struct LeaseConfig {
     /// The length of a lease on the leader's clock. It starts when the leader sends heartbeats that
     /// a quorum later acknowledges.
     pub duration: Duration,
-    /// The maximum clock drift between members, in thousandths of `duration`. While one clock
-    /// advances by up to `duration`, no other clock may gain more than this on it. The bound
-    /// includes clock jumps.
+    /// The maximum clock drift between members, in thousandths of `duration`. While one member's
+    /// clock advances by up to `duration`, another member's clock may advance further by at most
+    /// this amount. The bound includes clock jumps.
     pub clock_drift_max: u32,
 }
 
@@ -55,7 +57,8 @@ impl LeaseConfig {
         self.duration.min(promised.saturating_sub(self.drift()))
     }
 
-    /// Returns the maximum gain of one clock on another during a lease, rounded up.
+    /// Returns the maximum amount by which one clock can run ahead of another during a lease,
+    /// rounded up.
     fn drift(&self) -> Duration {
         let drift = (self.duration.as_nanos() * u128::from(self.clock_drift_max)).div_ceil(1000);
         Duration::from_nanos(u64::try_from(drift).unwrap_or(u64::MAX))
@@ -65,8 +68,8 @@ impl LeaseConfig {
 /// A promise not to help elect another leader. It is never shortened and ends only by expiring.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Promise {
-    /// The leader that received the promise, if known. It may still receive this member's vote,
-    /// because a leader that campaigns no longer has a lease.
+    /// The leader that received the promise, if known. This member may still vote for that leader,
+    /// because a former leader that campaigns no longer uses its lease.
     to: Option<NodeId>,
     /// The expiry time.
     pub(crate) until: Instant,
@@ -74,7 +77,7 @@ pub(crate) struct Promise {
 
 impl Promise {
     /// Returns the promise that a member may have made just before it restarted. A member whose
-    /// durable term is zero has never replied to a heartbeat.
+    /// durable term is zero has never replied to a heartbeat, so it has made no promise.
     pub(crate) fn at_start(
         lease: Option<&LeaseConfig>,
         hard_state: HardState,
@@ -146,7 +149,8 @@ impl Support {
         }
     }
 
-    /// Returns the expiry time. The promise is void if the clock has jumped backwards since.
+    /// Returns the expiry time. The promise is void if the leader's clock has jumped backwards
+    /// since the heartbeat was sent.
     fn until(&self, core: &Core) -> Instant {
         match core.clock_rewound_at {
             Some(rewound_at) if self.sent_at <= rewound_at => Instant::default(),

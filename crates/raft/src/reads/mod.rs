@@ -44,7 +44,7 @@ impl Leader {
                     self.send_heartbeat(core, slot);
                 }
             }
-            // The only voter is its own quorum.
+            // If the leader is the only voter, the round finishes without any replies.
             self.maybe_finish_round(core);
         }
     }
@@ -87,7 +87,7 @@ pub(crate) struct LocalReads {
 }
 
 impl LocalReads {
-    /// Starts tickets at a random number, so that a reply to an earlier incarnation matches no
+    /// Starts tickets at a random number, so that a late reply from before a restart matches no new
     /// read.
     pub(crate) const fn new(random: u64) -> Self {
         // Clear the top bits, so that tickets never overflow.
@@ -155,8 +155,8 @@ impl Rounds {
     }
 
     /// Adds another member's read to the next round, unless a higher ticket of that member is
-    /// waiting. After a restart, the member's new tickets may be lower. Its retry then joins a
-    /// later round.
+    /// waiting. A restarted member may have lower tickets than before, so its request may be
+    /// dropped here. The member then resends the request, which joins a later round.
     pub(crate) fn join_remote(&mut self, from: NodeId, ticket: ReadTicket) {
         match self.next.remote.iter_mut().find(|(id, _)| *id == from) {
             Some((_, waiting)) => *waiting = ticket.max(*waiting),

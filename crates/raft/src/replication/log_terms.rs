@@ -120,9 +120,9 @@ impl LogTerms {
         runs
     }
 
-    /// Returns the last entry whose index and term are at most `index` and `term`, or `None` if it
-    /// is before the base. A log that has `term` at `index` can match this log up to that entry at
-    /// most (end of §5.3).
+    /// Returns the last entry whose index is at most `index` and whose term is at most `term`.
+    /// Returns `None` if that entry is before the base. If another log has `term` at `index`, the
+    /// two logs cannot match beyond the returned entry (end of §5.3).
     pub(crate) fn last_at_or_below(&self, index: Index, term: Term) -> Option<EntryId> {
         let index = index.min(self.last);
         if index < self.base.index {
@@ -159,8 +159,9 @@ impl LogTerms {
         None
     }
 
-    /// Returns the index of an entry up to `settled` that the sender of `append` cannot have.
-    /// Entries before the base are not compared.
+    /// Checks `append` against the entries up to `settled`, which any valid leader must have.
+    /// Returns the index of one that cannot be in the sender's log. Entries before the base are not
+    /// compared.
     pub(crate) fn contradicted_by(&self, append: &Append, settled: Index) -> Option<Index> {
         if self.is_contradicted_by(append.previous, settled) {
             return Some(settled.min(append.previous.index));
@@ -173,8 +174,9 @@ impl LogTerms {
         first.filter(|first| *first <= settled)
     }
 
-    /// Returns whether a log that contains `entry` must lack one of the entries up to `settled`.
-    /// Terms never decrease along a log, so a later entry bounds the terms of all earlier ones.
+    /// Returns whether another log that contains `entry` must differ from this log at or before
+    /// `settled`. Terms never decrease along a log, so even an entry after `settled` proves a
+    /// difference if its term is too low.
     pub(crate) fn is_contradicted_by(&self, entry: EntryId, settled: Index) -> bool {
         if settled < entry.index {
             entry.term < self.entry(settled).term

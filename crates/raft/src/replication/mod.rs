@@ -26,8 +26,9 @@ impl Leader {
     /// Figure 2, Leaders: send AppendEntries with the entries starting at `next_index`.
     ///
     /// A repeated probe carries only one entry, because the peer may be down or its disk stalled.
-    /// It is not empty, because a peer with a stalled disk would accept it and start receiving a
-    /// stream. A probe never carries a large entry.
+    /// That entry makes the reply wait for the peer's disk. A stalled peer would acknowledge an
+    /// empty probe, and the leader would resume pipelining. However, a large entry is always left
+    /// out of a probe.
     pub(crate) fn pull(&mut self, core: &Core, to: NodeId, log: &impl Sizes) -> Option<Envelope> {
         let slot = self.slot(to)?;
         if self.peers[slot].next_index.previous() < core.log_terms.base().index {
@@ -39,7 +40,8 @@ impl Leader {
         let mut count_max = waiting.min(core.config.append_entries_max);
         let config = &core.config;
         let mut bytes_max = config.append_bytes_max;
-        // One entry always fits, except into a probe.
+        // The space left in the window. It is unlimited while no append is in flight, so that an
+        // oversized entry can be sent.
         let mut free_bytes = u64::MAX;
         let mut in_flight = 0;
         match &peer.state {
@@ -118,8 +120,9 @@ impl Leader {
         let had_snapshot = matches!(peer.state, PeerState::Snapshot { .. });
         let ack = peer.on_accepted(&core.config, match_index, core.now);
         if had_snapshot && ack == Ack::Advanced && peer.match_index < last {
-            // The peer acknowledged the base, but its snapshot may extend much further. Probe at
-            // the end of the log: a rejection then reports the snapshot's last entry.
+            // The peer acknowledged only the base of the leader's log, but its snapshot may extend
+            // much further. Probe at the end of the log: if the peer rejects the probe, its hint
+            // reports the snapshot's last entry.
             peer.probe(last.next(), core.now);
         }
         if was_probing && matches!(peer.state, PeerState::Replicating(_)) {
@@ -182,8 +185,8 @@ impl Leader {
     }
 
     /// Probes a peer that replies to heartbeats but has stopped acknowledging appends. The appends
-    /// may be lost, or the link or disk may just be slow. The probe therefore follows the last
-    /// append, and entries are resent only if the peer rejects it.
+    /// may be lost, or the link or disk may just be slow. The probe therefore starts after the last
+    /// entry sent. Earlier entries are resent only if the peer rejects the probe.
     pub(crate) fn maybe_probe_behind_appends(&mut self, core: &mut Core, slot: usize) {
         let peer = &mut self.peers[slot];
         let PeerState::Replicating(window) = &peer.state else { return };

@@ -1,11 +1,13 @@
 //! The writes in flight and the durable position of the log.
 //!
-//! Hard state and entries share one ordered sequence of writes, and the disk confirms a prefix of
-//! it. Votes and acknowledgements therefore wait for a single durable position. Two rules apply:
+//! Hard state and entries share one ordered sequence of writes, which become durable in that order.
+//! One position in this sequence therefore determines which votes and acknowledgements may be sent.
+//! A write is *staged* while it collects changes, and *sealed* once it is complete. Two rules
+//! apply:
 //!
-//! - A truncation limits every earlier write to the entries before the truncation point. If an
-//!   index is written twice, confirming the first write does not confirm the second (the ABA
-//!   problem).
+//! - After a truncation, a pending earlier write makes only the entries before the truncation point
+//!   durable. If an index is written twice, confirming the first write does not confirm the second
+//!   (the ABA problem).
 //! - All entries of a write have the same source, so that the caller can find their payloads.
 //!   Entries from another source seal the staged write and start a new one.
 
@@ -25,7 +27,7 @@ pub(crate) struct PendingWrites {
     staged_hard_state: Option<HardState>,
     /// A reset that the next write will carry, before its entries.
     staged_reset: Option<EntryId>,
-    /// The entries that the next write will carry: from here to the end of the log.
+    /// The entries that the next write will carry, from index `first` to the end of the log.
     staged_entries: Option<Staged>,
     /// Complete writes that no `Ready` has returned yet.
     sealed: VecDeque<Write>,
@@ -110,8 +112,8 @@ impl PendingWrites {
     /// Stages a reset that discards the log and restarts it after `point`. Call this *before*
     /// changing `log_terms`.
     ///
-    /// `point` is durable immediately, because the snapshot is. After a crash, the member resumes
-    /// from the snapshot even if the reset was not written.
+    /// The durable index moves to `point` immediately, because the snapshot is already durable.
+    /// After a crash, the member resumes from the snapshot even if the reset was not written.
     pub(crate) fn reset(&mut self, log_terms: &LogTerms, point: EntryId) {
         if self.staged_entries.is_some() {
             self.seal(log_terms);

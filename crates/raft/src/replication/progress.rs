@@ -35,7 +35,7 @@ pub(crate) struct Progress {
     pub(crate) heartbeat_at: Instant,
     /// The send time of the last append.
     pub(crate) append_at: Instant,
-    /// The newest round that the peer answered.
+    /// The newest read round that the peer has replied to.
     pub(crate) round: u64,
     /// The peer's latest lease promise.
     pub(crate) support: Support,
@@ -185,7 +185,7 @@ impl Progress {
                 }
                 self.next_index = self.next_index.max(match_index.next());
             }
-            // An answer that confirms the probe ends the probing.
+            // The logs match at the probe's previous index, so the leader can start pipelining.
             PeerState::Probing(Some(probe)) if probe.previous <= match_index => {
                 let mut window = Inflights::default();
                 self.next_index = self.match_index.next();
@@ -248,7 +248,8 @@ const WINDOW_BYTES_MIN: u64 = 64 * 1024;
 /// The largest append whose round-trip time is used as a latency sample.
 const SMALL_BYTES_MAX: u64 = 16 * 1024;
 
-/// The limit on window growth, as a multiple of the bytes that one acknowledgement covers.
+/// The limit on window growth. After an acknowledgement, the window grows to at most this multiple
+/// of the bytes that were in flight.
 const GROWTH_MAX: u64 = 4;
 
 /// The number of appends that fill the window. Several are needed to keep the link busy.
@@ -256,14 +257,14 @@ const APPENDS_PER_WINDOW: u64 = 4;
 
 /// The limit on the bytes in flight to one peer.
 ///
-/// A slow link buffers all data that it cannot deliver yet. The window therefore tracks the bytes
-/// that the peer acknowledges in about half an election timeout. It starts small, grows with timely
-/// acknowledgements and shrinks with late ones. On a fast link it reaches
-/// [`Config::inflight_bytes_max`] within a few round trips.
+/// A slow link buffers all data that it cannot deliver yet. To keep that backlog short, the window
+/// is sized to the bytes that the peer can acknowledge in about half an election timeout. The
+/// window starts small, grows with timely acknowledgements and shrinks with late ones. On a fast
+/// link it reaches [`Config::inflight_bytes_max`] within a few round trips.
 ///
-/// The measurement includes the peer's disk. A disk with high latency would look like a slow link,
-/// although it could accept larger writes. The window therefore covers at least twice the latency
-/// of a small append.
+/// The time until an acknowledgement includes the peer's disk write. A disk with high latency would
+/// look like a slow link, although it could accept larger writes. The time allowed for an
+/// acknowledgement is therefore at least twice the round-trip time of a small append.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct CongestionWindow {
     bytes: u64,
@@ -281,7 +282,7 @@ impl CongestionWindow {
         self.bytes
     }
 
-    /// Returns the size of the appends that fill the window.
+    /// Returns the size limit for one append, which is a fixed fraction of the window.
     pub(crate) const fn append_bytes(&self) -> u64 {
         self.bytes / APPENDS_PER_WINDOW
     }
@@ -352,7 +353,7 @@ mod tests {
 
     #[test]
     fn a_slow_link_gets_what_it_delivers_in_half_an_election_timeout() {
-        // 640 kB/s, and 20 ms until the acknowledgement.
+        // The link carries 640 kB/s and has a round-trip latency of 20 ms.
         let slow = |bytes: u64| Duration::from_millis(20) + Duration::from_micros(bytes * 100 / 64);
         for rounds in 3..30 {
             let window = window_after(rounds, slow);

@@ -1,9 +1,10 @@
 //! Snapshot installation and log compaction (§7, thesis 5).
 //!
 //! The core knows only the last entry of a snapshot, never its data. If a peer needs compacted
-//! entries, the leader sends it [`crate::Message::InstallSnapshot`] once per heartbeat interval.
-//! The peer's caller fetches a snapshot from any member, persists it, and calls [`Raft::install`].
-//! The peer then acknowledges the leader's next `InstallSnapshot` like an empty append.
+//! entries, the leader sends it [`crate::Message::InstallSnapshot`] once per heartbeat interval. On
+//! that peer, the code that drives the core fetches a snapshot from any member, persists it, and
+//! calls [`Raft::install`]. The peer then replies to the leader's next `InstallSnapshot` with
+//! `AppendAccepted`.
 //!
 //! Committed entries are never replaced, so an older snapshot has no effect. If the log contains
 //! the snapshot's last entry, later entries are kept, because they may have been acknowledged.
@@ -66,7 +67,8 @@ impl Raft {
     #[must_use]
     pub fn would_install(&self, point: EntryId) -> bool {
         let core = &self.core;
-        // A leader has every committed entry (§5.4), so a snapshot of other entries is invalid.
+        // A leader has every committed entry (§5.4), so it ignores a snapshot whose last entry is
+        // not in its log.
         let may_have_it =
             !self.is_leader() || core.log_terms.term_at(point.index) == Some(point.term);
         // An entry must not become durable before its term does.

@@ -15,8 +15,8 @@ use crate::{
 #[derive(Clone, Debug)]
 pub(crate) struct PreCandidate {
     /// The time of each granted pre-vote, by [`Core::voter_id`]. A grant only shows that the voter
-    /// had no leader at that time, so it expires after `election_timeout_min`. Otherwise grants
-    /// from different times could form a quorum that was never without a leader.
+    /// had no leader at that time, so it expires after `election_timeout_min`. Otherwise old grants
+    /// could add up to a quorum, although those voters never lacked a leader at the same time.
     granted: BTreeMap<NodeId, Instant>,
     /// The time of the next retry.
     due: Instant,
@@ -184,7 +184,8 @@ impl Candidate {
         }
         self.granted.insert(core.voter_id(core.id()), core.id());
         assert_eq!(core.hard_state.voted_for, Some(core.id()), "a candidate votes for itself");
-        // Restart the timer, so that the local disk write does not shorten the time to reply.
+        // Restart the timer, so that the voters have a full timeout to reply, however long the
+        // local write lasted.
         self.due = core.random_candidacy_deadline();
         for peer in other_voters(core) {
             self.send_request(core, peer);

@@ -42,8 +42,9 @@ pub(crate) struct Following {
     acked: Index,
     /// The ReadIndex request in flight.
     pending_read: Option<PendingRead>,
-    /// True after a message from this leader conflicted with a committed entry. Its ReadIndex
-    /// replies are ignored until it shows that the logs match up to the commit index.
+    /// True after a message from this leader conflicted with a committed entry. The leader's
+    /// ReadIndex replies are then ignored. The flag is cleared once a later message shows that the
+    /// logs match up to this member's commit index.
     pub(crate) is_disputed: bool,
 }
 
@@ -128,8 +129,9 @@ impl Follower {
             return Transition::Stay;
         }
         if self.pending_vote.is_some() {
-            // The candidate is waiting for this vote, or has won without it. Campaigning now would
-            // end the term before the vote is sent.
+            // This member's vote is still being written, and the candidate may be waiting for it or
+            // may already have won. Campaigning now would end the candidate's term before the vote
+            // is sent.
             self.election_due = core.random_candidacy_deadline();
             return Transition::Stay;
         }
@@ -182,8 +184,8 @@ impl Follower {
 
     /// Handles a validated AppendEntries from the current leader (§5.3).
     ///
-    /// The follower acknowledges and commits only the entries that *this* message verifies. Later
-    /// entries in its log may still conflict with the leader's.
+    /// The follower acknowledges and commits only up to the last entry of *this* message. Later
+    /// entries in its log may still conflict with the leader's log.
     pub(crate) fn on_append(&mut self, core: &mut Core, append: &Append) {
         let (previous, base) = (append.previous, core.log_terms.base());
         // Figure 2, AppendEntries 2: reject unless the log has `previous` (prevLogIndex,
@@ -323,7 +325,8 @@ impl Follower {
     ) {
         let Some(following) = &mut self.following else { return };
         let leader = following.leader;
-        // Ignore duplicates, replies to an earlier incarnation, and replies from a disputed leader.
+        // Ignore duplicates, replies to requests from before a restart, and replies from a leader
+        // that contradicted a committed entry.
         if !core.reads.is_waiting(ticket) || following.is_disputed {
             let reason = IgnoreReason::Stale;
             core.emit(Event::MessageIgnored { from: leader, reason });

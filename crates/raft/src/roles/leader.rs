@@ -147,8 +147,8 @@ impl Leader {
     /// Figure 2, Leaders: advance `commit_index` to the highest `match_index` of a majority, if
     /// that entry is from the current term (§5.3, §5.4.2).
     ///
-    /// The leader's own share is its durable index. During founding, this appends the term's first
-    /// entry once all members have stored the founding entry.
+    /// The leader uses its durable index as its own `match_index`. During founding, this method
+    /// also appends the term's empty entry once all members have stored the founding entry.
     pub(crate) fn maybe_commit(&mut self, core: &mut Core) {
         let own = core.writes.durable_index();
         let match_index = core.reached(|id| match self.slot(id) {
@@ -223,9 +223,10 @@ impl Leader {
 
     /// Returns the time at which a peer needs its next heartbeat.
     ///
-    /// An append replaces a heartbeat only if the peer has responded since. Otherwise a peer with a
-    /// stalled disk would look dead, and check-quorum would depose a healthy leader. Appends never
-    /// replace the heartbeats that confirm a read round or renew a lease.
+    /// An append postpones the next heartbeat only if the peer keeps responding. A peer with a
+    /// stalled disk replies to heartbeats but not to appends. Without heartbeats it would look
+    /// dead, and check-quorum could depose a healthy leader. Appends never postpone the heartbeats
+    /// that confirm a read round or renew a lease.
     fn heartbeat_due(&self, core: &Core, peer: &Progress) -> Instant {
         let needs_round = self.rounds.is_in_progress() && peer.round < self.rounds.number;
         let since = if needs_round || core.config.lease.is_some() {

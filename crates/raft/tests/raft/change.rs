@@ -124,7 +124,7 @@ fn section_6_new_voters_must_catch_up_first() {
     let rejected = cluster.change(node(1), &change);
     assert_eq!(rejected, Err(ChangeError::NotALearner { member: spare }));
     cluster.change(node(1), &target(&[1, 2, 3], &[4])).expect("a learner");
-    // The others have the entry, the learner has nothing.
+    // Commit the entry that adds the learner, without delivering any message to the learner.
     for id in [2, 3] {
         deliver_all(&mut cluster, 1, id);
         cluster.persist(node(1), 9);
@@ -153,7 +153,8 @@ fn section_6_a_learner_proves_itself_to_each_leader() {
     assert_eq!(rejected, Err(ChangeError::Silent { member: node(4) }));
     cluster.cut.clear();
     cluster.input(node(2), Input::Connected(node(4)));
-    // One rejection, then 100 entries. The learner lacks few entries, but has none of this term.
+    // The learner rejects the first append, and receives 100 entries with the second. It is then
+    // within the catch-up limit, but still has no entry of the current term.
     for _ in 0..2 {
         deliver_all(&mut cluster, 2, 4);
         deliver_all(&mut cluster, 4, 2);
@@ -293,8 +294,9 @@ fn section_6_a_change_ends_whenever_the_leader_dies() {
     }
 }
 
-/// The election timer follows the current membership, even after a rollback. A demoted voter keeps
-/// its timer until the demotion is committed (thesis 4.2.2).
+/// A member has an election timer only while its membership lets it campaign, even after a
+/// membership entry is truncated. A demoted voter keeps its timer until the demotion is committed
+/// (thesis 4.2.2).
 #[test]
 fn thesis_4_timers_follow_the_membership() {
     let mut cluster = cluster(3, 1);

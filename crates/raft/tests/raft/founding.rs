@@ -35,8 +35,8 @@ fn reconnect(cluster: &mut Cluster, one: NodeId, other: NodeId) {
     cluster.cut.remove(&(link.1, link.0));
 }
 
-/// Two of three founders must not acknowledge anything. If one of them lost its disk, it and the
-/// third founder could not detect the existing cluster.
+/// Two of three founders must not start the cluster alone. If one of them then lost its disk, it
+/// and the third founder would form a majority unaware of the existing data.
 #[test]
 fn founding_waits_for_all_founders() {
     let mut cluster = Cluster::blank(3, 1);
@@ -58,8 +58,9 @@ fn founding_waits_for_all_founders() {
     assert!(cluster.leader().is_some_and(|next| next != leader), "two of three are enough now");
 }
 
-/// All founders lost their disks, but a member that joined later has the data. Founding the cluster
-/// again would discard that data.
+/// All founders lost their disks, but a member that joined later still has the data. After its
+/// pre-vote reaches them, they must not found the cluster again, because that would discard the
+/// data.
 #[test]
 fn a_message_from_a_later_member_aborts_founding() {
     let mut cluster = Cluster::blank(3, 1);
@@ -114,7 +115,8 @@ fn an_interrupted_founding_is_repeated() {
     }
 }
 
-/// A misconfigured member lists two founders of another cluster as its own.
+/// Member 4 is misconfigured to found a cluster with members 1 and 2. They do not list it as a
+/// founder, so no leader is elected.
 #[test]
 fn founders_vote_for_founders_only() {
     let mut cluster = Cluster::blank(3, 1);
@@ -145,7 +147,8 @@ fn founding_blocks_proposals_and_transfers() {
     assert!(cluster.raft(leader).is_blank());
 }
 
-/// Entries that were sent to a lost data directory arrive at the next one.
+/// A member restarts with a new data directory, and then receives appends addressed to the lost
+/// one. It must ignore them.
 #[test]
 fn a_message_for_a_lost_directory_is_not_for_the_next_one() {
     let mut cluster = founded(3);
@@ -165,8 +168,8 @@ fn a_message_for_a_lost_directory_is_not_for_the_next_one() {
     assert_eq!((raft.leader(), raft.last()), (None, EntryId::ZERO));
 }
 
-/// With leases on, a voter loses its disk, and with it its promise to the leader. Its next data
-/// directory has no vote, so nobody is elected against the promise.
+/// With leases enabled, a voter loses its disk and forgets its promise to the leader. With a new
+/// data directory it is no longer a voter, so it cannot help elect another leader during the lease.
 #[test]
 fn a_lease_outlives_the_disk_of_a_voter() {
     let mut cluster = Cluster::blank(3, 1);
@@ -266,8 +269,9 @@ struct Losses {
 }
 
 impl Losses {
-    /// Updates `missing` and returns whether any directory may be lost, which holds until a founder
-    /// has stored something. After that, only a minority may be missing at a time.
+    /// Updates `missing`, and returns whether the test may still destroy any number of data
+    /// directories. That is allowed until a founder acknowledges an entry. Afterwards, only a
+    /// minority may be missing at a time.
     fn update(&mut self, cluster: &Cluster) -> bool {
         let is_stored = |packet: &rig::Packet| {
             matches!(packet.envelope.message, Message::AppendAccepted { .. })

@@ -210,7 +210,7 @@ fn reads_are_linearizable_while_clocks_keep_the_bound() {
     }
 }
 
-/// The same faults with clocks that drift by more than is configured.
+/// If clocks drift by more than the configured bound, the same faults produce stale reads.
 #[test]
 fn the_bound_is_needed() {
     let mut totals = Totals::default();

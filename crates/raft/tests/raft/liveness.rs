@@ -156,8 +156,8 @@ fn elections(latency: Duration, write: Duration) -> [Duration; 2] {
     [times[times.len() / 2], times[times.len() - 1]]
 }
 
-/// On a slow network, fast elections back off early enough to beat plain Raft. `plain` is the
-/// election time of plain Raft, in milliseconds.
+/// On a slow network, fast elections must back off, yet their median time must stay below that of
+/// plain Raft. `plain` is the election time of plain Raft, in milliseconds.
 #[test]
 fn fast_elections_back_off_on_a_slow_network() {
     for (latency, plain) in [(75, 1_500), (100, 1_600), (150, 1_800)] {
@@ -214,7 +214,8 @@ fn unanswered_pre_votes_back_off_until_a_peer_connects() {
     }
 }
 
-/// Returns three members with the limits of production and entries of this size. The first leads.
+/// Returns three members that use the production flow control limits and entries of `entry_bytes`
+/// bytes. Member 1 is the leader.
 fn with_large_entries(entry_bytes: u64) -> Slow {
     let mut cluster = Cluster::tuned(3, 1, |config| {
         config.append_bytes_max = 1 << 20;
@@ -227,7 +228,8 @@ fn with_large_entries(entry_bytes: u64) -> Slow {
 }
 
 /// Clients keep several megabytes in flight over links of 5 Mbit/s. Each entry is sent once, and
-/// the links stay busy. A link's backlog never exceeds an election timeout or a single entry.
+/// the links stay busy. A link can always transmit its backlog within an election timeout, unless a
+/// single entry needs longer.
 #[test]
 fn a_slow_link_carries_each_entry_once() {
     const BANDWIDTH: u64 = 640_000;

@@ -24,7 +24,7 @@ struct Faults {
     partitions: usize,
     /// Nonzero if members create snapshots and compact their logs.
     snapshots: usize,
-    /// A timer overtakes the messages in flight once in this number of attempts.
+    /// While messages are in flight, a timer fires with a probability of one in this number.
     early_timer_odds: usize,
 }
 
@@ -46,7 +46,7 @@ fn run(voters: u64, spares: u64, seed: u64, totals: &mut Totals) {
     let mut rng = Rng(seed.wrapping_mul(7919) + voters);
     let small = |rng: &mut Rng| u64::try_from(1 + rng.below(4)).expect("small");
     let (entries, bytes, window) = (small(&mut rng), small(&mut rng), 1 + rng.below(4));
-    // Small limits, so that appends end before the log does.
+    // Use small limits, so that an append often carries only some of the pending entries.
     let mut cluster = Cluster::tuned(voters, seed, |config| {
         config.append_entries_max = entries;
         config.append_bytes_max = 10 * bytes;
@@ -198,7 +198,7 @@ fn isolate_a_leader(cluster: &mut Cluster, rng: &mut Rng, all: &[NodeId]) {
 
 /// Delivers, drops or duplicates a random message.
 fn deliver(cluster: &mut Cluster, rng: &mut Rng, loss: usize) {
-    // Mostly in order.
+    // Usually pick one of the oldest messages, so that delivery is mostly in order.
     let newest = cluster.network.len();
     let position = if rng.below(4) == 0 { rng.below(newest) } else { rng.below(newest.min(4)) };
     match rng.below(100) {

@@ -269,7 +269,8 @@ fn figure_7_all_six_followers_converge() {
     }
 }
 
-/// Figure 7, all in one cluster: with a, b, e and f and itself, the leader has its majority.
+/// Figure 7 as one cluster of seven. The leader wins with the votes of followers (a), (b), (e) and
+/// (f), and all logs converge.
 #[test]
 fn figure_7_one_cluster_of_seven() {
     let logs: [&[u64]; 7] = [
@@ -292,7 +293,8 @@ fn figure_7_one_cluster_of_seven() {
 /// of the leader's own term is on a majority too (e).
 #[test]
 fn figure_8_d_an_old_entry_on_a_majority_can_be_overwritten() {
-    // (c): member 1 has brought its entry of term 2 to a majority, and has written one of term 4.
+    // Start from state (c): member 1 has replicated its entry of term 2 to a majority. Only member
+    // 1 has the entry of term 4.
     let mut cluster = with_logs(4, &[&[1, 2, 4], &[1, 2], &[1, 2], &[1], &[1, 3]]);
     cluster.crash(node(1), 0);
     cluster.elect(5);
@@ -406,8 +408,9 @@ fn section_7_entries_after_the_snapshot_are_kept() {
     assert_eq!(raft.status().durable_index, index(5));
 }
 
-/// A leader that has lost its state machine also installs a snapshot. This commits entries that it
-/// could not have committed by counting replicas (§5.4.2).
+/// A leader that has lost its state machine also installs a snapshot. The snapshot proves that its
+/// entries are committed. The commit index therefore advances, although those entries are from an
+/// earlier term (§5.4.2).
 #[test]
 fn section_7_a_leader_learns_from_a_snapshot_what_is_committed() {
     let mut cluster = leader_without_acks();

@@ -157,7 +157,8 @@ fn the_membership_of_a_removed_entry_is_rolled_back() {
         memberships: vec![(index(4), voters(&[1, 2, 3, 5]))],
         commit_index: Index::ZERO,
     };
-    // First without, then with the new membership: both take effect on append.
+    // The first append overwrites the membership entry at index 3, which restores the initial
+    // voters. The second adds a new membership, which is in effect immediately.
     let shorter = Append {
         runs: vec![Run { term: term(3), count: 1 }],
         memberships: Vec::new(),
@@ -171,8 +172,8 @@ fn the_membership_of_a_removed_entry_is_rolled_back() {
     }
 }
 
-/// The election timer follows the membership *after* an append. Otherwise a promoted learner would
-/// wait forever if its leader crashed right then.
+/// A learner starts its election timer as soon as an append promotes it. Otherwise it would never
+/// campaign if the leader crashed right after that append.
 #[test]
 fn a_learner_promoted_by_an_append_has_a_timer_at_once() {
     let mut learner = voters(&[2, 3]);
@@ -203,7 +204,7 @@ fn a_joint_membership_elects_with_both_halves() {
         ..Membership::default()
     };
     let mut cluster = rig::Cluster::with_membership(&joint, 1);
-    // All of the incoming half and a minority of the outgoing one.
+    // Start all incoming voters, which include only one of the three outgoing voters.
     for id in [1, 2, 3] {
         cluster.start(node(id));
     }
@@ -301,8 +302,8 @@ fn survivor() -> Raft {
     start(Restored { commit_index: index(3), ..restored(1, &[(1, 3)]) }).expect("a valid disk")
 }
 
-/// Returns the violation that the survivor reports for an append of term 2. Checks that the append
-/// changes nothing.
+/// Sends `append` in term 2 to the member from `survivor()`, and returns the violation that it
+/// reports. Checks that the append changes nothing.
 fn violation(append: Append) -> Misbehaviour {
     let message = Message::Append(append);
     let envelope = Envelope { from: node(2), to: node(1), term: term(2), message };
@@ -331,8 +332,8 @@ fn a_leader_with_a_diverged_history_is_ignored() {
     assert_eq!(violation(later), Misbehaviour::CommittedContradicted { index: index(2) });
 }
 
-/// A member with a new history leads, and the survivor receives its heartbeats. A read that this
-/// leader confirms would return the old history.
+/// The leader's log conflicts with the survivor's committed entries. The survivor must ignore that
+/// leader's read index, or it would serve the read from a different history.
 #[test]
 fn a_leader_with_a_diverged_history_confirms_no_read() {
     let (mut survivor, now) = (survivor(), Instant::default());

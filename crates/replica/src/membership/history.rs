@@ -1,9 +1,9 @@
 //! Membership changes, and the history of memberships in the log.
 //!
 //! The core knows only member ids. The driver's metadata for each member (its *context*) is stored
-//! in the same entries and follows the same rules. A context takes effect when its entry is
-//! appended, and is reverted if the entry is truncated. The entry that leaves joint consensus
-//! inherits the contexts.
+//! with the ids in the membership entries. Like a membership, a context takes effect when its entry
+//! is appended, and is reverted if the entry is truncated. The final entry of a change copies the
+//! contexts from the joint entry.
 //!
 //! **Invariants.** The history contains every membership to which the core may revert. An id cannot
 //! rejoin while it is in the list of removed members.
@@ -162,7 +162,8 @@ impl<D: Disk, M: StateMachine> Replica<D, M> {
             Some(_) if self.raft.commit_index() < entry.index => ChangeOutcome::Pending,
             Some(_) if self.raft.is_change_pending() => ChangeOutcome::Pending,
             Some(_) => ChangeOutcome::Done,
-            // The entry was truncated, and its index has not been reused yet.
+            // The entry was truncated here, but no other entry has replaced it yet, so the outcome
+            // is still open.
             None if self.raft.last().index < entry.index => ChangeOutcome::Pending,
             None => ChangeOutcome::Unknown,
         }

@@ -55,7 +55,8 @@ impl From<Membership> for Members {
 
 impl Members {
     /// Returns the members after a change to `membership`. Members keep their contexts unless
-    /// `new_contexts` overrides them. A new data directory inherits the context of its member.
+    /// `new_contexts` overrides them. A member also keeps its context if its data directory is
+    /// replaced.
     pub(crate) fn followed_by(
         &self,
         membership: Membership,

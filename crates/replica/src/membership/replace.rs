@@ -39,8 +39,8 @@ impl PeerDirectories {
         self.directories.insert(member.value(), member);
     }
 
-    /// Returns the directories that should replace another one. Replacements in progress come
-    /// first.
+    /// Returns the connected peers that the membership lists with a different data directory. Peers
+    /// whose replacement is already in progress come first.
     fn replacements(&self, membership: &Membership) -> Vec<NodeId> {
         let all = self.directories.values().copied();
         let is_next = |next: &NodeId| former_directories(membership, *next).next().is_some();
@@ -98,7 +98,8 @@ impl<D: Disk, M: StateMachine> Replica<D, M> {
             // If `next` has not caught up or too few voters are reachable, the change is retried
             // later.
             if self.change_membership(now, &target, BTreeMap::new()).is_ok() {
-                // A member that was just added had no data directory before.
+                // A newly added learner is listed with directory id 0 until it first connects. It
+                // has lost no data, so it causes no notice.
                 let had_data = |id| membership.is_voter(id) || id.directory() != 0;
                 if !membership.is_member(next)
                     && former_directories(&membership, next).any(had_data)
@@ -150,7 +151,8 @@ mod tests {
         assert_eq!(learners, [id(6, 3)].into());
     }
 
-    /// The first replacement never responds again. It must not block the second one.
+    /// A member loses its second data directory while that directory is still a learner. The third
+    /// directory must replace both earlier ones.
     #[test]
     fn a_data_directory_that_is_lost_before_it_has_the_vote_is_replaced() {
         let (one, former, lost, next) = (id(1, 1), id(2, 1), id(2, 2), id(2, 3));

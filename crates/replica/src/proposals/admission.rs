@@ -2,16 +2,17 @@
 //!
 //! # Full disks
 //!
-//! An accepted proposal cannot be rejected later. If a majority of the disks is full, it waits for
-//! space, and its client never learns the outcome. The leader must therefore learn early about full
-//! disks.
+//! An accepted proposal cannot be rejected later. If a majority of the disks is full, the proposal
+//! waits for space, and its client receives no reply meanwhile. The leader must therefore learn
+//! about full disks before it accepts more proposals.
 //!
 //! - A member reports its full disk to all peers before it acknowledges the write that filled it.
 //! - A leader reports when no majority has space. Its followers then reject proposals immediately.
-//! - Reports expire unless they are repeated. A full member tries to allocate space with each
-//!   report.
-//! - A full leader transfers leadership, provided that the voters with space form a quorum.
-//! - A full follower drops new entries, to keep the space that it needs to vote in an election. It
+//! - Reports expire unless they are repeated. Each time a member reports its full disk, it also
+//!   tries to allocate space again.
+//! - A leader with a full disk transfers leadership, provided that the voters with space form a
+//!   quorum.
+//! - A follower with a full disk drops new entries, to reserve space for persisting a vote. It
 //!   still responds to heartbeats. The leader resends the entries, so the follower catches up once
 //!   it has space.
 //!
@@ -29,8 +30,9 @@
 //! (`slow_disk.rs`).
 //!
 //! The limit is checked before a proposal is added, so an idle leader accepts a proposal of any
-//! size. Entries from earlier terms are limited only by number. An earlier leader accepted them
-//! under the same limits.
+//! size. Entries from earlier terms are charged against the limit on entries, but not the limit on
+//! bytes. Their size is still bounded, because an earlier leader accepted them under the same
+//! limits.
 //!
 //! # Gaps
 //!
@@ -73,8 +75,8 @@ pub(crate) struct Admission {
     full: BTreeMap<NodeId, Instant>,
     /// The timer for repeating this member's report. It runs only while disk space is lacking.
     report: Retry,
-    /// True if entries were dropped since the disk became full. Small entries are then dropped too,
-    /// because each acknowledgement would make the leader resume sending at full speed.
+    /// True if entries were dropped since the disk became full. Even entries that would fit are
+    /// then dropped, because acknowledging them would make the leader resume sending at full speed.
     drops_entries: bool,
     /// The term in which the `unsettled` blocks were appended.
     term: Term,
@@ -82,9 +84,11 @@ pub(crate) struct Admission {
     unsettled: VecDeque<(Index, u64)>,
     /// The total size of the unsettled blocks.
     bytes: u64,
-    /// The pause after the leader reported a lack of disk space, keyed by its term.
+    /// The period during which this follower rejects proposals because the leader reported a lack
+    /// of disk space. The key is the leader's term.
     disk_full_pause: Retry<Term>,
-    /// The pause after the leader reported overload.
+    /// The period during which this follower rejects proposals because the leader reported
+    /// overload.
     overload_pause: Retry,
     /// The timer that suppresses duplicate resends, keyed by the sequence number before the gap.
     gap_resend: Retry<u64>,
@@ -242,8 +246,8 @@ impl<D: Disk, M: StateMachine> Replica<D, M> {
         if !self.admission.report.is_due(now) {
             return;
         }
-        // Wait until the second report. If all disks have the same size, the peers are about to
-        // fill up too.
+        // Transfer leadership only from the second report on. If all disks have the same size, the
+        // peers fill up by then too, and a transfer would not help.
         if is_full && leads && self.admission.report.deadline().is_some() {
             self.transfer_to_eligible(now, |_| true);
         }

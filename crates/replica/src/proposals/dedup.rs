@@ -5,12 +5,13 @@ use std::collections::BTreeMap;
 
 use quorate_raft::{Index, NodeId, Term};
 
-/// The last sequence number that this leader accepted from each incarnation in its term.
+/// The last sequence number that this leader accepted in its term from each incarnation (one run of
+/// a member's process).
 ///
 /// Forwarded batches may be lost, duplicated or delayed. A batch is accepted only directly after
 /// its predecessor. The proposals of an incarnation therefore enter the log in order, without gaps
-/// or duplicates. Leader and sender both restart the chain in each term. Only the member that first
-/// used an incarnation in the term may use it again.
+/// or duplicates. In each new term, the first batch has no predecessor. Within a term, an
+/// incarnation id belongs to the first member that uses it.
 #[derive(Debug, Default)]
 pub(crate) struct ForwardDedup {
     term: Term,
@@ -72,9 +73,9 @@ const INCARNATIONS_MAX: usize = 1024;
 
 /// The last applied proposal of each incarnation.
 ///
-/// A member that installs a snapshot does not see its own proposals being applied. Every snapshot
-/// therefore stores this table, which shows the proposals that it contains. Consistency checks do
-/// not cover the table.
+/// A member that installs a snapshot skips entries, so it cannot see which of its own proposals
+/// were applied. Every snapshot therefore stores this table, which identifies the proposals
+/// included in the snapshot. Consistency checks do not cover the table.
 ///
 /// The proposals of one incarnation are applied in order and without gaps, so one sequence number
 /// is enough. If the table is full, the least recently active incarnation is evicted.
@@ -82,7 +83,8 @@ const INCARNATIONS_MAX: usize = 1024;
 pub(crate) struct AppliedProposals {
     /// The last applied sequence number of each incarnation, with its log index.
     pub(crate) incarnations: BTreeMap<u64, (u64, Index)>,
-    /// The highest log index of an evicted incarnation, or zero if there was no eviction.
+    /// The highest log index that was recorded for any evicted incarnation, or zero if there was no
+    /// eviction.
     pub(crate) evicted_through: Index,
 }
 

@@ -9,8 +9,8 @@ use crate::proposals::dedup::BatchOrder;
 use crate::replica::Replica;
 use crate::state_machine::StateMachine;
 
-/// The maximum number of forwarded batches in flight. It is below the capacity of a peer stream.
-/// Further proposals accumulate in larger batches.
+/// The maximum number of forwarded batches in flight. The limit is low enough that they all fit
+/// into the send queue for a peer. Further proposals accumulate in larger batches.
 const FORWARDED_MAX: usize = 8;
 
 impl<D: Disk, M: StateMachine> Replica<D, M> {
@@ -54,8 +54,8 @@ impl<D: Disk, M: StateMachine> Replica<D, M> {
             let body = forwarded(incarnation, batch);
             self.send(leader, Body::Proposals(body));
         }
-        // The timer restarts whenever the oldest proposal is applied, because nothing was lost
-        // then.
+        // Restart the resend timer whenever the oldest proposal in flight has been applied. Such
+        // progress shows that batches are reaching the leader.
         match self.own.oldest_sent() {
             Some(oldest) if self.resend.deadline_for(&oldest).is_some() => {}
             Some(oldest) => self.resend.start_for(oldest, now),
@@ -95,8 +95,9 @@ impl<D: Disk, M: StateMachine> Replica<D, M> {
         term: Term,
         proposals: Proposals,
     ) {
-        // Only the leader of the message's term may accept them, or they could be appended twice.
-        // During a leadership transfer they are dropped, and the sender resends them later.
+        // Accept the proposals only as the leader of the message's term. The sender resends them in
+        // a later term, so accepting an old message could append them twice. During a leadership
+        // transfer they are dropped, and the sender resends them later.
         if self.raft.can_propose().is_err() || self.raft.term() != term {
             return;
         }

@@ -4,8 +4,8 @@
 //! batch is either *queued* or *sent* in some term. A leader sends a batch by appending it, and a
 //! follower by forwarding it.
 //!
-//! Once an entry of a later term is applied, no entry of an earlier term can follow. Any unapplied
-//! batch that was sent in an earlier term is therefore lost, and is queued again. As a result, **a
+//! Terms never decrease along the log. Once an entry of a new term is applied, any unapplied batch
+//! sent in an earlier term is therefore lost. Only then is the batch queued again. As a result, **a
 //! proposal is applied at most once**, given two conditions:
 //! - A leader accepts each batch only once in its term ([`dedup`]).
 //! - Batches are sent in order. [`OwnProposals::next_to_send`] sends nothing while a batch of an
@@ -31,7 +31,8 @@ const BATCH_BYTES_MAX: u64 = 512 * 1024;
 /// The queue of this member's unapplied proposals.
 #[derive(Debug)]
 pub(crate) struct OwnProposals {
-    /// Each entry contains the incarnation, because sequence numbers repeat after a restart.
+    /// The id of this run of the process. Each entry contains it, because sequence numbers repeat
+    /// after a restart.
     incarnation: u64,
     /// The sequence number of the next proposal. Numbering starts at 1, since 0 means no proposal.
     next: u64,
@@ -220,8 +221,8 @@ impl OwnProposals {
         (oldest <= through).then_some(through)
     }
 
-    /// Requeues the proposals sent before `term`. Once an entry of `term` is applied, their earlier
-    /// copies can never be applied.
+    /// Requeues the unapplied proposals that were sent in a term before `term`. Once an entry of
+    /// `term` is applied, the copies sent in those terms can never be applied.
     pub(crate) fn on_term_applied(&mut self, term: Term) {
         let first_lost =
             self.batches.iter().take(self.sent).position(|batch| batch.sent.term < term);
@@ -268,7 +269,8 @@ mod tests {
         assert!(own.on_applied(9, 2));
         assert_eq!(own.count(), 0);
         assert_eq!(own.add(commands(3)), 3);
-        // The first batch is gone, but the chain remembers it.
+        // The first batch has been applied and dropped, but the second batch still names it as its
+        // predecessor.
         assert_eq!(own.next_to_send(term).map(|b| (b.previous(), b.last())), Some((2, 5)));
     }
 

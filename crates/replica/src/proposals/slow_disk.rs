@@ -18,8 +18,8 @@ use crate::replica::Replica;
 use crate::replica::retry::Retry;
 use crate::state_machine::StateMachine;
 
-/// A disk is slow if its latency reaches this multiple of the quorum's. A write may have to wait
-/// for the previous one, so even equal disks can differ by a factor of two.
+/// The leader's disk is slow if its latency reaches this multiple of the quorum's latency. A write
+/// may have to wait for the previous one, so even equal disks can differ by a factor of two.
 const TIMES_SLOWER: u32 = 4;
 
 /// The minimum time between two transfer attempts, in election timeouts.
@@ -92,7 +92,8 @@ impl<D: Disk, M: StateMachine> Replica<D, M> {
         let own = now.since(sample.since);
         let others = *sample.quorum_latency.get_or_insert(own);
         let index = sample.index;
-        // React sooner once half of the admission limit is used.
+        // Use a shorter threshold once the entries held in memory reach half of the leader's limit
+        // (`admission.rs`).
         let threshold = if self.unsettled_reaches(1) {
             self.election_timeout / 4
         } else {

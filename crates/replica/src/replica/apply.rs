@@ -34,8 +34,8 @@ impl<D: Disk, M: StateMachine> Replica<D, M> {
         }
         self.commands.clear();
         self.sequences.clear();
-        // Entries of one incarnation are usually consecutive, so only the end of each run is
-        // recorded.
+        // `applied_proposals` needs only the last sequence number of each incarnation. Update it
+        // once per run of consecutive entries from the same incarnation.
         let mut run: Option<(u64, u64)> = None;
         for entry in block.entries() {
             match entry.kind {

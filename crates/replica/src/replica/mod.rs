@@ -49,23 +49,23 @@ pub struct Replica<D: Disk, M: StateMachine> {
     pub(crate) raft: Raft,
     pub(crate) log: Log<D>,
     pub(crate) machine: M,
-    /// The payloads of the entries in the current call to the core, which itself sees only indexes
-    /// and terms.
+    /// The payloads of the entries that are currently being passed to the core. The core itself
+    /// sees only their indexes and terms.
     ///
-    /// The contract has three steps, and no other input may reach the core between them:
+    /// The field is used in three steps, and no other input may reach the core between them:
     /// 1. `receive` or `append_as_leader` passes entries to the core and stages their blocks. The
     ///    blocks are consecutive and have their final indexes and terms.
-    /// 2. The same method calls `process_ready`. The core requests at most one write of these
-    ///    entries, for all of them or a suffix. `payloads` removes the blocks and asserts that they
-    ///    match.
+    /// 2. The same method calls `process_ready`. The core requests at most one write, which covers
+    ///    all of these entries or a suffix. `payloads` removes the blocks from this field and
+    ///    asserts that they match the write.
     /// 3. `process_ready` discards any remaining blocks, such as those of a rejected append.
     ///
     /// The field is therefore empty whenever a public method returns.
     pub(crate) staged: Vec<Block>,
     /// The log writes that are not yet durable.
     pub(crate) writes: VecDeque<(Sequence, Receipt)>,
-    /// A log reset that is not yet durable, with the snapshot index. The old entries are compacted
-    /// afterwards.
+    /// A log reset that is not yet durable, with the snapshot's last index. Once the reset is
+    /// durable, the log is compacted up to that index.
     pub(crate) reset: Option<(Sequence, Index)>,
     /// The core's pending request for a snapshot.
     pub(crate) wanted: Option<WantedSnapshot>,
@@ -76,7 +76,8 @@ pub struct Replica<D: Disk, M: StateMachine> {
     pub(crate) membership: (Index, Members),
     pub(crate) membership_history: MembershipHistory,
     pub(crate) peer_directories: PeerDirectories,
-    /// The decoded membership entries in `staged`. They follow the same contract.
+    /// The decoded membership entries in `staged`. This field is filled and emptied together with
+    /// `staged`.
     pub(crate) staged_members: Vec<(Index, Members)>,
     pub(crate) applied_proposals: AppliedProposals,
     pub(crate) checks: Checks,
@@ -239,7 +240,8 @@ impl<D: Disk, M: StateMachine> Replica<D, M> {
     /// Handles the completion of [`Effects::job`].
     pub fn synced(&mut self, now: Instant, synced: Synced<D>) {
         let durable = self.log.finish_sync(synced);
-        // Report a full disk before acknowledging the write, so that the next proposal is rejected.
+        // Report a full disk before acknowledging the write, so that the leader knows of the full
+        // disk before the client's next proposal.
         self.maybe_report_disk_full(now);
         let mut receipt = None;
         while let Some((_, done)) = self.writes.pop_front_if(|(sequence, _)| *sequence <= durable) {
@@ -298,8 +300,8 @@ impl<D: Disk, M: StateMachine> Replica<D, M> {
     }
 
     /// Requests a read that reflects every write acknowledged at least `staleness` before `now`.
-    /// Falls back to [`Self::read`] unless the state is known to be fresh enough. The same rule for
-    /// `now` applies.
+    /// Falls back to [`Self::read`] unless the state is known to be fresh enough. `now` must be
+    /// read from the clock after the read has arrived.
     pub fn read_within(&mut self, now: Instant, staleness: Duration) -> BoundedRead {
         if self.is_fresh(now, staleness) {
             BoundedRead::Fresh

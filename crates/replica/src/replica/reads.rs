@@ -1,10 +1,10 @@
 //! Reads with bounded staleness, which are usually served without contacting another member.
 //!
-//! **Rule.** A member records the local time at which it requests a linearizable read. Once that
-//! read is released, the state is at least as fresh as the recorded time. A read that allows
-//! staleness `s` is served immediately if that time is at most `s` ago. Otherwise it becomes a
-//! linearizable read, which advances the recorded time. A member thus contacts the leader about
-//! once per `s`, regardless of load.
+//! **Rule.** A member records the local time at which it requests a linearizable read. The read is
+//! *released* once its read index is applied. The state then includes every write acknowledged
+//! before the recorded time. A read that allows staleness `s` is served immediately if that time is
+//! at most `s` ago. Otherwise it becomes a linearizable read, which advances the recorded time. A
+//! member thus contacts the leader about once per `s`, regardless of load.
 //!
 //! **Guarantee.** The result reflects every write that any member acknowledged at least `s` before
 //! the read arrived.
@@ -17,7 +17,8 @@
 //! and message delays do not matter.
 //!
 //! The driver must read `now` from the clock after the read has arrived, as for
-//! [`crate::Replica::read`]. An early `a` is harmless, but an early `t` breaks the guarantee.
+//! [`crate::Replica::read`]. If `a` is too early, the state only seems older than it is. If `t` is
+//! too early, the state seems fresher, which breaks the guarantee.
 //!
 //! Heartbeats are not used as evidence of freshness, because they do not prove that the sender is
 //! still the leader.
@@ -53,7 +54,8 @@ impl StateAge {
     /// Records the time at which `ticket` was requested.
     pub(crate) fn on_requested(&mut self, ticket: ReadTicket, now: Instant) {
         if self.pending.len() == PENDING_MAX {
-            // Replace the last ticket, because only the newest one is sent to the leader.
+            // The queue is full. Drop its last ticket instead of the new one, because the core
+            // sends only the newest ticket to the leader.
             self.pending.pop_back();
         }
         self.pending.push_back((ticket, now));

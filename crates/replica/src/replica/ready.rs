@@ -32,7 +32,8 @@ impl<D: Disk, M: StateMachine> Replica<D, M> {
         self.send_proposals(now);
         let more = self.apply_committed()?;
         self.poll_checks(now);
-        // Applying an entry of a new term may have released proposals sent in an older term.
+        // Applying an entry of a new term requeues the unapplied proposals of older terms, so send
+        // again.
         self.send_proposals(now);
         self.release_reads();
         self.maybe_take_snapshot(now);
@@ -87,8 +88,8 @@ impl<D: Disk, M: StateMachine> Replica<D, M> {
         self.writes.push_back((sequence, write.receipt));
     }
 
-    /// Returns the blocks for `entries`. Builds the core's own entries and reads all others from
-    /// `staged`.
+    /// Returns the blocks for `entries`. Entries that the core created (a term's empty entry or a
+    /// membership) are encoded here. All others come from `staged`.
     ///
     /// # Panics
     /// Panics if the staged blocks do not match the entries that the core accepted.

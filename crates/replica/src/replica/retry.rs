@@ -9,8 +9,8 @@ const BACKOFF_MAX: u32 = 8;
 
 /// A timer that delays the next attempt at an action. The first attempt is due immediately.
 ///
-/// The optional key identifies the subject of an attempt, such as a sequence number. An attempt
-/// with a different key is also due immediately.
+/// The optional key identifies the subject of an attempt, such as a sequence number. The timer
+/// delays only attempts with the key for which it was started.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Retry<K = ()> {
     interval: Duration,

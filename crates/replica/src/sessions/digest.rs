@@ -13,7 +13,7 @@ pub(super) const EMPTY: u64 = SEEDS[0];
 /// The outcome of a session command.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Step {
-    /// The command was applied, and `bytes` were charged for its reply.
+    /// The command was applied, and its cached reply uses `bytes` of the table's size limit.
     Applied { bytes: u64 },
     /// The command was a duplicate and received the cached reply.
     Duplicate,
@@ -56,7 +56,8 @@ pub(super) fn spread(number: u128) -> u64 {
 /// Returns a hash that distinguishes different requests with the same sequence number. The first
 /// byte is mapped through `first` before it is hashed.
 pub(super) fn fingerprint(body: &[u8], first: impl Fn(u8) -> u8) -> u64 {
-    // The first byte is combined with the initial hash by XOR, so it can be replaced there.
+    // `hash_bytes` XORs the first byte into the seed. XORing the difference into the seed therefore
+    // replaces that byte without copying the body.
     let change = body.first().map_or(0, |byte| u64::from(byte ^ first(*byte)));
     hash_bytes(SEEDS[0] ^ change, body, [0, SEEDS[1], SEEDS[2]])
 }

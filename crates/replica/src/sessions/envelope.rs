@@ -108,7 +108,8 @@ impl RequestHeader {
             return;
         }
         put_number(self.sequence - self.acknowledged - 1);
-        // Saturation is safe: a lower `since` is more conservative, and no log reaches `u64::MAX`.
+        // Saturation can only lower `since`, which may reject a request but never applies one
+        // twice. Besides, no log reaches `u64::MAX`.
         put_number(self.since.map_or(0, |since| since.value().saturating_add(1)));
     }
 

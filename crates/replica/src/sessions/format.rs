@@ -138,8 +138,8 @@ fn bounds(limits: &Limits) -> [u64; 5] {
 
 /// Reads the sessions and the keys. Data after them is left unread.
 ///
-/// Replies are not decoded here. An undecodable reply is lost for its client, but does not
-/// invalidate the snapshot.
+/// Replies are not decoded here. If a reply later fails to decode, only a retry of that request
+/// fails, and the snapshot stays valid.
 pub(super) fn read(from: &mut dyn Read, limits: Limits) -> io::Result<(Table, Keys)> {
     if array(from)? != MAGIC {
         return Err(damage("the data is not a session snapshot"));
@@ -219,7 +219,8 @@ fn load(from: &mut dyn Read, table: &Table) -> io::Result<(ClientId, Session)> {
         largest = cached.charged_bytes().max(largest);
         session.bytes += cached.charged_bytes();
         session.cached.push_back(cached);
-        // The last applied reply may exceed the limit, and may have any sequence number.
+        // The reply applied last may have pushed the session over its limit. Requests arrive in any
+        // order, so that reply is unknown. Exclude the largest reply from the check instead.
         let fits = session.bytes - largest < limits.client_bytes_max;
         ensure(fits, "the replies of a session exceed the size limit")?;
     }

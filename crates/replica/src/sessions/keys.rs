@@ -1,8 +1,8 @@
 //! Deduplication by idempotency key, as used for the `Idempotency-Key` HTTP header.
 //!
-//! Any client can create keys, and each key identifies only one request. Keys therefore have their
-//! own table of many small records, and never evict a session. Clients do not acknowledge keys, so
-//! eviction follows log order.
+//! Keys can be very numerous, because each key identifies only one request. They therefore have
+//! their own table of small records, so that they never cause the eviction of a session. Clients do
+//! not acknowledge keys, so keys are evicted in log order.
 //!
 //! **Invariants:** records are stored in apply order, and the oldest is evicted first. Replies have
 //! a separate size limit, so a record can outlive its reply. A retry then receives an error and is
@@ -33,7 +33,8 @@ pub(super) struct Record {
 #[derive(Debug)]
 pub(super) struct Keys {
     limits: Limits,
-    /// The records in blocks of [`BLOCK`], which snapshots share.
+    /// The records, in blocks of [`BLOCK`] records. A snapshot in progress shares the blocks, which
+    /// are copied on write.
     blocks: VecDeque<Arc<Vec<Record>>>,
     numbers: BTreeMap<ClientId, u64>,
     /// The numbers of the stored records are `first..next`.

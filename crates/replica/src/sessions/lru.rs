@@ -104,7 +104,7 @@ impl Lru {
         assert!(before.is_none(), "a client has one session");
         self.link_newest(id);
         if HINTS * self.hints.len() < 2 * self.slots.len() {
-            // Later lookups repopulate the hints.
+            // Growing the cache discards all hints. Later lookups repopulate them.
             self.hints = vec![[id; HINTS]; self.slots.len().next_power_of_two()];
         }
         let hint = self.hint_of(client).expect("there are hints");
@@ -224,7 +224,8 @@ mod tests {
         let mut lru = Lru::default();
         let ids: Vec<_> =
             (1..=200).map(|number| lru.insert(client(number), session(number.into()))).collect();
-        // Look up the clients in turn, so that they find each other's hints.
+        // Look up every client twice. Each lookup must skip the hints of other clients in the same
+        // bucket.
         for _ in 0..2 {
             for (number, id) in (1..=200).zip(&ids) {
                 assert_eq!(lru.find(client(number)), Some(*id));

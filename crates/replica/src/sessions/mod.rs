@@ -21,11 +21,12 @@
 //! # Eviction
 //!
 //! If the table exceeds its [`Limits`], it evicts the least recently used session. Recency is
-//! measured by log index, never by a clock. A request without a known session could therefore be a
-//! duplicate.
+//! measured by log index, never by a clock. After an eviction, a request from an unknown client
+//! could be a retry of a request that was already applied.
 //!
-//! [`RequestHeader::since`] detects this case. It is a committed index that the client knew *before
-//! its first attempt*. Every attempt is proposed later, and therefore has a higher index:
+//! [`RequestHeader::since`] detects such retries. It is a committed index that the client knew
+//! *before its first attempt*. Every attempt is proposed later, and therefore has a log index above
+//! *since*:
 //!
 //! 1. Suppose that the request is applied at index *a*, so *since* < *a*. Its session was used at
 //!    *a*.
@@ -51,7 +52,8 @@
 //! # Invariants
 //!
 //! - The result of a command depends only on earlier commands and on [`Limits`], which are equal on
-//!   all members. Batching and waiting clients have no effect.
+//!   all members. It does not depend on how commands are batched, or on which member a client waits
+//!   for the reply.
 //! - Every member computes and caches the reply to a session command, because a retry may reach any
 //!   member.
 //! - A reply that is not [final](SavedReply::is_final) is not cached. The client may retry such a
@@ -62,8 +64,8 @@
 //!
 //! # Limitations
 //!
-//! Session commands reach the inner state machine one at a time. Each reply can determine whether
-//! the next command is a duplicate, or whether its session has been evicted.
+//! Session commands reach the inner state machine one at a time, not in batches. Caching one
+//! command's reply can turn the next command into a duplicate, or evict that command's session.
 
 mod adapter;
 mod digest;

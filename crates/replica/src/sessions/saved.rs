@@ -36,9 +36,9 @@ pub trait SavedReply: Clone + Send + Sync + 'static {
         true
     }
 
-    /// Normalizes the first byte of a command before requests are compared. If a release changes
-    /// the tag of a command, return the old tag here. Clients can then retry a request across the
-    /// upgrade. The default returns the byte unchanged.
+    /// Normalizes the first byte of a command before a retry is compared with the original request.
+    /// If that byte is a type tag and a release changes it, map the new tag to the old one here.
+    /// Clients can then retry a request across the upgrade. The default returns the byte unchanged.
     fn first_byte(command: u8) -> u8 {
         command
     }
@@ -94,7 +94,8 @@ pub(super) enum Saved {
     Long(Arc<[u8]>),
 }
 
-/// The longest inline reply. It fits the reply to a put without enlarging [`Saved`].
+/// The maximum length of an inline reply. It is enough for the reply to a put, and does not enlarge
+/// [`Saved`].
 const SHORT_MAX: usize = 22;
 
 /// The capacity that the encoding buffer retains between replies.

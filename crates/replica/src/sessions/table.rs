@@ -58,7 +58,8 @@ pub(super) struct Session {
     pub(super) last_used: Index,
     /// The highest sequence number that the client has acknowledged.
     pub(super) acknowledged: u64,
-    /// The client's commands at or below this index may belong to an evicted session.
+    /// The value of `evicted_through` when this session was created. The client's commands at or
+    /// below this index may belong to an earlier, evicted session.
     pub(super) floor: Index,
     /// The bytes charged for the cached replies.
     pub(super) bytes: u64,
@@ -188,7 +189,8 @@ impl Table {
         if header.since.is_some_and(|since| since < self.evicted_through) {
             return Err(SessionError::Expired { at });
         }
-        // Read the floor first: the evictions below affect only other clients.
+        // Record the floor before evicting. The evictions below remove only other clients'
+        // sessions, so they must not expire this client's requests.
         let floor = self.evicted_through;
         while self.limits.sessions_max <= number(self.sessions.len()) {
             self.evict();

@@ -1,9 +1,9 @@
 //! Schedules and serves snapshots, compacts the log, and prunes old snapshots (§7).
 //!
-//! **Invariants.** The last two snapshots are kept, and the log reaches back to the older one. If
-//! the newer one is damaged, recovery replays the log from the older one. The next snapshot is
-//! postponed while a peer needs the older snapshot or the entries after it. A limit on the log size
-//! bounds this delay.
+//! **Invariants.** The last two snapshots are kept, together with all entries after the older one.
+//! If the newer snapshot is damaged, recovery replays the log from the older one. The next snapshot
+//! is postponed while a peer needs the older snapshot or the entries after it. A limit on the log
+//! size bounds this delay.
 
 mod fetch;
 pub(crate) mod job;
@@ -26,12 +26,13 @@ use crate::snapshot::job::{SnapshotDone, SnapshotJob};
 use crate::snapshot::meta::Meta;
 use crate::state_machine::StateMachine;
 
-/// The number of election timeouts after which a silent peer no longer delays a snapshot. A peer is
-/// silent for a long time while it restores a large state.
+/// The number of election timeouts after which a peer that makes no progress no longer delays a
+/// snapshot. The value is high because a peer may need a long time to restore a large state.
 const SILENCE_MAX: u32 = 30;
 
-/// The maximum log size while a peer needs the log, in snapshot intervals. At other times the log
-/// holds up to two intervals.
+/// The maximum log size while snapshots are postponed for a peer, in snapshot intervals. An
+/// interval is the bytes of entries between two snapshots. At other times the log holds up to two
+/// intervals.
 const HELD_INTERVALS: u64 = 6;
 
 /// The policy for snapshots and log compaction.
@@ -39,9 +40,8 @@ const HELD_INTERVALS: u64 = 6;
 pub struct SnapshotPolicy {
     /// The bytes of applied entries between two snapshots. The default is 64 MiB.
     ///
-    /// If half the size of the last snapshot is larger, that is used instead, to limit the I/O
-    /// spent on snapshots. The log holds up to two such intervals, or up to six while a peer
-    /// catches up.
+    /// The actual interval is at least half the size of the last snapshot, to limit the I/O spent
+    /// on snapshots. The log holds up to two such intervals, or up to six while a peer catches up.
     pub log_bytes: u64,
     /// The minimum bytes of entries kept before a snapshot, so that a slightly lagging member needs
     /// no snapshot. The default is 16 MiB. Compaction removes whole segments (32 MiB), so up to one
@@ -81,7 +81,7 @@ pub(crate) struct Snapshots<D: Disk> {
     policy: SnapshotPolicy,
     /// The newest complete snapshot.
     newest: Option<Retained<D>>,
-    /// The previous snapshot. The log reaches back to it.
+    /// The previous snapshot. The log still has all entries after it.
     older: Option<Retained<D>>,
     /// The bytes of entries applied by this incarnation.
     applied_bytes: u64,
@@ -165,7 +165,8 @@ impl<D: Disk> Snapshots<D> {
         self.applied_bytes - oldest < self.interval().saturating_mul(HELD_INTERVALS)
     }
 
-    /// Returns whether a peer fetches the snapshot that the next one would replace.
+    /// Returns whether a peer has recently requested a part of the older snapshot, which the next
+    /// snapshot would remove.
     fn is_older_fetched(&self, now: Instant, silence_max: Duration) -> bool {
         let requested_at = self.older.as_ref().and_then(|kept| kept.requested_at);
         requested_at.is_some_and(|requested_at| now < requested_at.after(silence_max))
@@ -236,8 +237,9 @@ impl<D: Disk, M: StateMachine> Replica<D, M> {
     }
 
     /// Returns whether a peer needs the older snapshot or the entries between the two snapshots.
-    /// The next snapshot would remove both. A peer with a full disk cannot store them. If the local
-    /// disk is full, freeing space has priority.
+    /// The next snapshot would remove both. No entries are kept for a peer with a full disk,
+    /// because it cannot store them. If the local disk is full, returns false, because freeing
+    /// space has priority.
     fn is_log_needed(&self, now: Instant) -> bool {
         let full: Vec<_> = self.members_with_full_disk(now).collect();
         if full.contains(&self.raft.id()) {

@@ -1,9 +1,9 @@
 //! `--force-new-cluster`: starts a new cluster from this member's data after the other members were
 //! lost permanently.
 //!
-//! A membership entry that makes this member the only one is appended, as if by the leader of a new
-//! term. Earlier entries are kept and committed with it, even those not known to be committed. Some
-//! of them may have been acknowledged, and no remaining member knows which.
+//! This member starts a new term and appends a membership entry that lists only itself. All earlier
+//! entries are kept and committed with that entry, even those not known to be committed. The old
+//! cluster may have acknowledged some of them to clients, and this member cannot know which.
 //!
 //! The other members may in fact still be serving. The new cluster therefore gets its own id
 //! ([`Fork`]), and the two clusters reject each other's connections.
@@ -34,8 +34,8 @@ const NAME: &str = "alone";
 const TEXT: &str = "This member was started to go on alone, as the only one of its cluster. That \
                     was done, and is not done again until it was started once in the usual way.\n";
 
-/// Forces a new cluster if `force` holds the current cluster id and this member's id. Otherwise
-/// removes the marker of an earlier forced start.
+/// Forces a new cluster if `force` is set. Its value is the current cluster id and this member's
+/// id. If `force` is `None`, removes the marker file of an earlier forced start.
 pub(crate) fn apply_flag<D: Disk>(
     disk: &D,
     log: &mut Log<D>,
@@ -78,8 +78,8 @@ fn force_new_cluster<D: Disk>(
         cluster = fork.cluster;
         let mut builder = BlockBuilder::new();
         builder.push(EntryKind::Membership, 0, 0, &members.encode());
-        // This member has voted for no other candidate in the new term, so no other entry has this
-        // term and index.
+        // Record a vote for this member in the new term, as if it had been elected. It is the only
+        // voter of the new cluster, so no other entry there has this term and index.
         recovered.hard_state = HardState { term, voted_for: Some(member) };
         log.append(Some(recovered.hard_state), [&builder.finish(index, term)]);
         sync(log)?;

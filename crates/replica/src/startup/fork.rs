@@ -1,11 +1,12 @@
 //! The id of a cluster that began with `--force-new-cluster`.
 //!
-//! A forced member (`force_new_cluster.rs`) removes the other members, but they may still be
-//! serving. The new cluster therefore gets its own id, and the two clusters reject each other.
+//! A member started with this flag (`force_new_cluster.rs`) removes the other members, but they may
+//! still be serving. The new cluster therefore gets its own id, and the two clusters reject each
+//! other. Such a change of the cluster id is called a *fork*.
 //!
-//! The membership entry that makes the member the only one also holds the new id. Each later
-//! membership repeats it, in the log, in snapshots, and in the reply to a new member. The files
-//! keep the id that the cluster was founded with.
+//! The membership entry that removes the other members also holds the new id. Each later membership
+//! repeats that id, in the log, in snapshots, and in the reply to a joining member. Log and
+//! snapshot files are still labelled with the id that the cluster was founded with.
 //!
 //! **Invariants.** The id changes in the same write as the membership. The fork with the highest
 //! index is the current one. The file `fork` holds a copy, so that a member with a damaged log
@@ -26,7 +27,8 @@ const NAME_NEW: &str = "fork.new";
 /// The file size: two little-endian 64-bit numbers and their hash.
 const BYTES: usize = 24;
 
-/// The file can be rebuilt from an intact log, which holds the same data.
+/// The error for a damaged `fork` file. Removing the file is safe if the log is intact, because
+/// startup then rebuilds it.
 const DAMAGED: &str = "the file is damaged; if the log is intact, remove the file and restart";
 
 /// The point at which a cluster received a new id. Later forks compare as greater.
@@ -45,7 +47,7 @@ impl Fork {
         Self { index: entry.index, cluster: hash(&numbers) }
     }
 
-    /// Reads the copy in the data directory.
+    /// Reads the `fork` file from the data directory, if it exists.
     pub(crate) fn load<D: Disk>(disk: &D) -> Result<Option<Self>, OpenError> {
         let file = match disk.open(NAME) {
             Ok(file) => file,
@@ -66,7 +68,7 @@ impl Fork {
         .ok_or_else(|| failed(disk)(io::Error::other(DAMAGED)))
     }
 
-    /// Writes the copy durably.
+    /// Writes the `fork` file durably.
     pub(crate) fn save<D: Disk>(self, disk: &D) -> Result<(), OpenError> {
         let (index, cluster) = (self.index.value(), self.cluster);
         let bytes = [index, cluster, hash(&[index, cluster])].map(u64::to_le_bytes);
@@ -86,7 +88,7 @@ impl Fork {
 pub(crate) struct ClusterIds {
     /// The id that the cluster was founded with.
     founded: u64,
-    /// The copy in the data directory.
+    /// The fork stored in the `fork` file.
     saved: Option<Fork>,
     /// The fork that the cluster reported when this member joined.
     joined: Option<Fork>,
@@ -112,7 +114,7 @@ impl ClusterIds {
         self.newest(history).map_or(self.founded, |fork| fork.cluster)
     }
 
-    /// Updates the copy in the data directory and returns the cluster id.
+    /// Writes the latest fork to the `fork` file if it has changed, and returns the cluster id.
     pub(crate) fn persist<D: Disk>(
         &self,
         disk: &D,

@@ -2,11 +2,12 @@
 //!
 //! **Invariants**
 //! - The state machine starts either empty or from a snapshot that was read completely.
-//! - If the newest snapshot is damaged, the older one is restored. The log reaches back to it.
+//! - If the newest snapshot is damaged, the older one is restored. The log still has all entries
+//!   after the older snapshot.
 //! - If the log ends before the snapshot or conflicts with it, the snapshot is newer. The log is
 //!   then reset to the snapshot before anything else happens.
-//! - If only a damaged snapshot reaches the log and its membership is readable, the state is
-//!   fetched from a peer.
+//! - If every snapshot that covers the compacted entries is damaged, the state is fetched from a
+//!   peer. This requires that one of those snapshots still has a readable membership.
 //! - With any worse damage, the log is replaced (`replace_log.rs`) or the replica does not start.
 
 mod force_new_cluster;
@@ -37,7 +38,7 @@ use crate::state_machine::{StateMachine, WriteSnapshot};
 struct Found<D: Disk> {
     log: Log<D>,
     recovered: Recovered,
-    /// Always present if the log has been compacted.
+    /// The snapshot to start from. It is always present if the log has been compacted.
     start: Option<StartSnapshot<D>>,
     /// True if more than two snapshots exist.
     needs_pruning: bool,
@@ -199,8 +200,8 @@ impl<D: Disk> LogOpener<'_, D> {
     }
 }
 
-/// Restores the newest valid snapshot that reaches `base`. If all of them fail, returns the newest
-/// one whose membership is readable.
+/// Restores the newest valid snapshot that includes the entries up to `base`. If no such snapshot
+/// can be restored, returns the newest one whose membership is readable.
 fn restore_newest<D: Disk, M: StateMachine>(
     found: Vec<FoundSnapshot<D>>,
     base: Index,
@@ -290,7 +291,8 @@ pub(crate) fn sync<D: Disk>(log: &mut Log<D>) -> Result<(), OpenError> {
 }
 
 /// Returns the membership history for the core: the snapshot's membership, then those in the log.
-/// The first one is dated no later than `base`, which is safe because the snapshot is committed.
+/// The core needs a membership at or before `base`, so the first index is capped at `base`. This is
+/// safe because the snapshot's membership is committed.
 fn memberships(
     base: Index,
     (index, members): &(Index, Members),

@@ -1,9 +1,10 @@
 //! Replacement of a damaged log by an empty one, which the leader then fills again.
 //!
 //! **Invariant.** A log is quarantined only if the cluster is serving without this member and still
-//! lists it. The member's votes and acknowledgements are lost with the log. If other members had
-//! lost their logs too, the damaged files might be the last copy. The local data cannot show the
-//! current membership, so the peers are queried (`Replica::open_or_replace`).
+//! lists it as a member. The reason is that the member's votes and acknowledged entries are lost
+//! with the log. If other members had lost their logs too, the damaged files might be the last copy
+//! of committed entries. Local data cannot prove either condition, so the peers are queried
+//! (`Replica::open_or_replace`).
 
 use quorate_log::{Disk, FoundSnapshot, Log, OpenError as LogError, Recovered, SnapshotError};
 use quorate_raft::{EntryId, Index};
@@ -33,8 +34,9 @@ impl<D: Disk> LogOpener<'_, D> {
         Ok(opened?)
     }
 
-    /// Replaces a log whose entries up to `base` are in no usable snapshot. Only `damage` justifies
-    /// this, because a missing or unreadable file may become available again.
+    /// Replaces a log whose compacted entries up to `base` are in no usable snapshot. Fails unless
+    /// `damage` reports that the snapshots are damaged, because a missing or unreadable file may
+    /// become available again.
     pub(crate) fn replace(
         &mut self,
         log: Log<D>,

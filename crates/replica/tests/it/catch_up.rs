@@ -15,7 +15,8 @@ fn write(cluster: &mut Cluster, at: usize, rate: u64) {
     cluster.tick();
 }
 
-/// The other members write new snapshots faster than one can be transferred.
+/// The other members write new snapshots faster than one can be transferred. The lagging member
+/// must still catch up with a single transfer.
 #[test]
 fn a_transfer_ends_while_writes_arrive_faster_than_half_its_speed() {
     for seed in 0..8 {
@@ -42,7 +43,8 @@ fn a_transfer_ends_while_writes_arrive_faster_than_half_its_speed() {
     }
 }
 
-/// Otherwise the member would need a snapshot, and would be just as far behind after the transfer.
+/// The leader keeps the entries that a slow follower still needs. Otherwise the follower would need
+/// a snapshot, and would be just as far behind after the transfer.
 #[test]
 fn the_log_is_not_cut_before_a_member_that_catches_up() {
     for seed in 0..8 {

@@ -47,7 +47,7 @@ fn reports(kinds: &[EntryKind]) -> Vec<(Index, u64)> {
     let commit_index = block.last().index;
     let append = Append { previous: EntryId::ZERO, blocks: vec![block], commit_index };
     let (from, to) = (NodeId::new(2), NodeId::new(1));
-    // A new member immediately acknowledges only a leader that it voted for.
+    // The follower first votes for member 2, and then receives its append.
     let vote = Body::Raft(Message::Vote { last: EntryId::ZERO, by_transfer: false });
     for body in [vote, Body::Append(append)] {
         replica.receive(now, PeerMessage { from, to, term, body });
@@ -111,7 +111,9 @@ fn replay(disk: &MemDisk) -> Result<Index, String> {
     Ok(replica.applied().index)
 }
 
-/// If a majority is marked as diverged, no quorum remains to restore those members.
+/// After an operator clears the `diverged` marker, the member replays the failed check without
+/// stopping. This is needed if a majority is marked, because no quorum then remains to restore
+/// those members.
 #[test]
 fn a_cleared_marker_disables_old_checks() {
     let disk = diverged_disk();

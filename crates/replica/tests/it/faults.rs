@@ -144,7 +144,8 @@ fn a_leader_with_a_full_disk_transfers_leadership() {
     fill_one(true);
 }
 
-/// A new leader would be unable to commit as well.
+/// The leader's disk fills up while one follower is isolated. A new leader could not commit either,
+/// so writes must be rejected instead of hanging.
 #[test]
 fn a_leader_without_space_stays_while_no_others_could_commit() {
     for seed in 0..25 {
@@ -178,7 +179,8 @@ fn a_follower_without_space_does_not_block_writes() {
     fill_one(false);
 }
 
-/// The full member must keep space for its vote, no matter how much the others write.
+/// A follower with a full disk must reserve space to persist a vote, however much the others write.
+/// It then helps elect a new leader.
 #[test]
 fn a_follower_without_space_can_vote() {
     for seed in 0..25 {
@@ -207,7 +209,8 @@ fn a_leader_rejects_writes_if_a_majority_is_full() {
     fill_up(|role| role != 0, |_| 0, 0);
 }
 
-/// A write that is being forwarded when the disks fill up waits for space.
+/// Every member rejects writes once all disks are full. Up to two writes may receive no reply,
+/// because they were being forwarded when the disks filled up.
 #[test]
 fn followers_reject_writes_if_all_disks_are_full() {
     fill_up(|_| true, |round| round % 3, 2);
@@ -303,7 +306,8 @@ fn idle_time_and_replays_append_no_check_entries() {
     assert!(entries_after <= entries + (cluster.terms() - terms), "only no-op entries were added");
 }
 
-/// The reports from before the restart are compared with the recomputed digests.
+/// A member's state diverges while it replays its log after a restart. It stops, because its
+/// recomputed digests differ from the reports already in the log.
 #[test]
 fn divergence_during_a_replay_is_detected() {
     let mut cluster = run(6, Faults::NONE);

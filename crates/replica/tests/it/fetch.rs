@@ -29,7 +29,8 @@ impl Follower {
         let opened = Replica::open(setup([1, 2, 3]), MemDisk::new(), Stateless, now);
         let (replica, _) = opened.expect("an empty disk opens");
         let mut follower = Self { replica, now };
-        // A new member immediately acknowledges only a leader that it voted for.
+        // The vote request moves the follower to term 1, which must be durable before a fetch can
+        // start.
         let vote = Message::Vote { last: EntryId::ZERO, by_transfer: false };
         follower.receive(2, 1, Body::Raft(vote));
         follower
@@ -73,8 +74,8 @@ fn part_of(index: u64) -> Body {
     Body::SnapshotChunk(SnapshotChunk { point, file_bytes: 4000, offset: 0, bytes })
 }
 
-/// The leader of term 1 had compacted further than its successor, and is gone. No remaining member
-/// has a snapshot at the index that it required.
+/// The leader of term 1 requires a snapshot up to index 50, and then disappears. Its successor
+/// requires only index 40, so the follower must accept a snapshot at index 45.
 #[test]
 fn a_new_leader_overrides_the_required_snapshot_index() {
     let mut follower = Follower::new();
@@ -86,7 +87,8 @@ fn a_new_leader_overrides_the_required_snapshot_index() {
     assert_eq!(follower.receive(3, 2, part_of(45)), (vec![], true));
 }
 
-/// An immediate retry would repeat the request as fast as the network allows.
+/// If the offered snapshot is too old, the follower waits for a timeout and then tries another
+/// peer. An immediate retry would repeat the request as fast as the network allows.
 #[test]
 fn an_outdated_snapshot_causes_no_immediate_retry() {
     let mut follower = Follower::new();

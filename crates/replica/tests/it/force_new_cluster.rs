@@ -92,7 +92,7 @@ fn sole_voter() -> Membership {
 }
 
 /// All entries are applied, even those not known to be committed. The other members are recorded as
-/// removed. Both survive a normal restart.
+/// removed. The entries and the removals survive a normal restart.
 #[test]
 fn a_forced_cluster_keeps_all_entries() {
     let disk = one_of_three();
@@ -102,7 +102,8 @@ fn a_forced_cluster_keeps_all_entries() {
         if *removed == [2, 3].map(id) && *last == EntryId::new(Term::new(4), Index::new(21)))
     };
     assert!(notices.iter().any(is_reported), "{notices:?}");
-    // Term 3 may have other entries elsewhere.
+    // The member votes for itself in the new term 4, because the old leader may have written a
+    // different entry 21 in term 3.
     assert_eq!(replica.status().voted_for, Some(id(1)));
     let cluster = replica.cluster();
     assert_ne!(cluster, IDENTITY.cluster, "the old cluster may still be running");
@@ -119,7 +120,8 @@ fn a_forced_cluster_keeps_all_entries() {
     }
 }
 
-/// The old cluster would let this member rejoin and would replicate its own data to it.
+/// A member whose log is damaged after a forced start must ask to rejoin under the new cluster id.
+/// Under the old id, the old cluster would accept the member and overwrite its data.
 #[test]
 fn a_damaged_log_does_not_lead_back_to_the_old_cluster() {
     let disk = one_of_three();
@@ -137,8 +139,8 @@ fn a_damaged_log_does_not_lead_back_to_the_old_cluster() {
     assert_eq!(queried, [cluster]);
 }
 
-/// A new member replays entries from the time of the old cluster id. It must keep the id that it
-/// received when joining.
+/// A member that joins a forced cluster replays membership entries from before the cluster id
+/// changed. It must keep the new id, which it received when joining.
 #[test]
 fn a_joining_member_uses_the_new_cluster_id_immediately() {
     let (mut replica, _) = open(&one_of_three(), true).expect("there is data");

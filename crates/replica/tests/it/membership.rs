@@ -143,7 +143,8 @@ fn the_new_directory_inherits_the_vote_and_context() {
     assert_eq!(members.contexts.get(&member(3, 2)), Some(&context(3)));
 }
 
-/// A second process is started with the number of a running member.
+/// A second process starts with the number of a running member and a new data directory. The
+/// membership must not change.
 #[test]
 fn a_responsive_directory_is_not_replaced() {
     let mut cluster = Cluster::founded(3);
@@ -155,7 +156,8 @@ fn a_responsive_directory_is_not_replaced() {
     }
 }
 
-/// One member also loses its new data directory before that becomes a voter.
+/// Members 4 and 5 lose their data directories. Member 5 stops again while its new directory is
+/// still a learner, but member 4 must still regain its vote.
 #[test]
 fn a_replacement_that_waits_holds_up_no_other() {
     let mut cluster = Cluster::founded(5);
@@ -168,7 +170,8 @@ fn a_replacement_that_waits_holds_up_no_other() {
     cluster.await_membership(|membership| membership.incoming.contains(&member(4, 2)));
 }
 
-/// The member was started with the wrong data directory, and the original one still exists.
+/// A member is started with the wrong data directory, and then again with the original one. The
+/// original membership must be restored.
 #[test]
 fn a_directory_that_returns_keeps_its_vote() {
     let mut cluster = Cluster::founded(3);

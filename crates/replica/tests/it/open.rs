@@ -39,7 +39,8 @@ fn written() -> MemDisk {
     disk
 }
 
-/// A member that lost the beginning of its log would apply the rest to an empty state.
+/// Startup fails if the first log segment is missing. Otherwise the member would apply the
+/// remaining entries to an empty state.
 #[test]
 fn a_log_without_its_first_segment_is_rejected() {
     let disk = written();
@@ -57,7 +58,8 @@ fn a_log_without_its_first_segment_is_rejected() {
     assert!(text.contains("files are missing"), "{text}");
 }
 
-/// A missing file may be restored, unlike a damaged one.
+/// A log with a missing segment is not quarantined, because the operator may still be able to
+/// restore that file.
 #[test]
 fn a_log_whose_beginning_is_missing_is_not_replaced() {
     let disk = written();
@@ -205,7 +207,7 @@ impl StateMachine for Lost {
 #[test]
 fn a_missing_state_is_never_used() {
     let point = EntryId::new(Term::new(1), Index::new(10));
-    // Another member may have the state.
+    // Add a peer from which the state could be fetched. Without a peer, startup would fail.
     let mut members = sole_voter();
     members.learners.insert(NodeId::new(2));
     let disk = snapshotted(point, members);
@@ -271,7 +273,8 @@ fn a_snapshot_of_an_unknown_term_is_not_installed() {
     let mut now = Instant::default();
     let mut installed = [false; 2];
     for installed in &mut installed {
-        // This is long enough for a retry, but no election starts.
+        // Run long enough for the fetch to be retried. No election starts, because `timeout` is
+        // never called.
         for _ in 0..30 {
             now = now.after(Duration::from_millis(10));
             let effects = replica.poll(now).expect("the log can be read");

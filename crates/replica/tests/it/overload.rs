@@ -126,7 +126,8 @@ fn an_isolated_leader_rejects_proposals_and_recovers() {
     }
 }
 
-/// The others commit without the leader's disk, so the leader may hold committed entries in memory.
+/// The leader's disk stalls while the followers keep committing. The leader must limit the
+/// unwritten entries that it holds in memory, and transfer leadership.
 #[test]
 fn a_stalled_leader_bounds_its_memory_and_transfers_leadership() {
     for seed in 0..8 {
@@ -154,7 +155,8 @@ fn a_stalled_leader_bounds_its_memory_and_transfers_leadership() {
     }
 }
 
-/// Another leader would be no faster, and each leader change costs several disk writes.
+/// If all disks are equally slow, leadership is not transferred. Another leader would be no faster,
+/// and each leader change costs several disk writes.
 #[test]
 fn a_leader_stays_while_all_disks_are_slow_alike() {
     for seed in 0..8 {

@@ -149,7 +149,7 @@ fn damage(disk: &MemDisk, name: &str) {
 fn a_damaged_snapshot_costs_a_replay_and_no_data() {
     let disk = MemDisk::new();
     let mut member = Member::open(&disk).expect("a new member");
-    // A snapshot is due every 50 kilobytes: half of its own length.
+    // A snapshot is due after every 50 kilobytes of entries, which is half the size of a snapshot.
     member.write(230);
     let sum = member.sum();
     member.stop();
@@ -174,7 +174,8 @@ fn a_damaged_snapshot_costs_a_replay_and_no_data() {
     assert_eq!(member.sum(), sum);
 }
 
-/// An uncompacted log can replace a damaged snapshot.
+/// The first snapshot does not compact the log. If that snapshot is damaged, the member recovers by
+/// replaying the whole log.
 #[test]
 fn the_whole_log_stays_until_there_are_two_snapshots() {
     let disk = MemDisk::new();
@@ -188,7 +189,8 @@ fn the_whole_log_stays_until_there_are_two_snapshots() {
     assert_eq!(Member::open(&disk).expect("the log is whole").sum(), sum);
 }
 
-/// Otherwise the member would accept writes and never reply.
+/// If both snapshots are damaged and there is no peer, startup fails. Otherwise the member would
+/// accept writes and never reply.
 #[test]
 fn the_only_member_does_not_start_without_its_state() {
     let disk = MemDisk::new();
@@ -202,7 +204,8 @@ fn the_only_member_does_not_start_without_its_state() {
     assert!(error.contains("restore a backup"), "{error}");
 }
 
-/// A transfer that takes longer than the time between two snapshots would never end otherwise.
+/// While a peer fetches a snapshot, that snapshot and the entries after it are kept. Otherwise a
+/// transfer that lasts longer than the time between two snapshots would never end.
 #[test]
 fn a_snapshot_that_is_fetched_stays_with_the_log_behind_it() {
     let mut member = Member::open(&MemDisk::new()).expect("a new member");
@@ -216,7 +219,7 @@ fn a_snapshot_that_is_fetched_stays_with_the_log_behind_it() {
     assert!(point < member.replica.snapshot_point(), "a newer one was taken");
     assert!(member.replica.log().base().index <= point.index);
 
-    // The requests have stopped.
+    // Once the peer stops requesting parts, the snapshot is removed and the log is compacted.
     member.wait(40 * ELECTION_TIMEOUT);
     member.write(60);
     assert_eq!(member.request(point), member.replica.snapshot_point());

@@ -49,8 +49,8 @@ fn a_restored_machine_behaves_like_the_original() {
     assert_eq!(new.bytes(), old.bytes());
 }
 
-/// Regression test: a client's last reply may exceed its byte limit, even with a low sequence
-/// number. Such a snapshot used to be rejected.
+/// Regression test: the reply that pushes a client over its byte limit need not have the highest
+/// sequence number. A snapshot of such a session used to be rejected.
 #[test]
 fn a_client_whose_last_reply_was_out_of_order_is_restored() {
     let limits = Limits { client_bytes_max: 700, reply_bytes_max: 200, ..SMALL };
@@ -96,7 +96,8 @@ fn a_truncated_snapshot_changes_nothing() {
     let (whole, mut rig) = (rich_in_keys().bytes(), Rig::new(SMALL));
     rig.send(header(8, 1, 0), "mine").unwrap();
     let before = rig.bytes();
-    // The ledger is valid after any complete entry, so truncate before its first entry.
+    // Truncate only within the session data. The ledger follows it, and would accept a truncation
+    // between two of its entries.
     let table = whole.len()
         - rich_in_keys().machine.machine().entries.iter().fold(0, |n, e| n + 4 + e.len());
     for length in 0..table {

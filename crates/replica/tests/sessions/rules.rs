@@ -192,7 +192,8 @@ fn an_expired_client_retries_with_a_later_index() {
     assert_eq!(rig.send(since(1, 2, 1, at.value()), "c"), Ok(reply(3, b"c")));
 }
 
-/// Another request has recreated the session, but the retry belongs to the evicted one.
+/// A client's session is evicted, and a new request recreates it. A retry of a request from the
+/// evicted session must still fail with `Expired`.
 #[test]
 fn a_recreated_session_rejects_retries_from_before_the_eviction() {
     let mut rig = Rig::new(Limits { sessions_max: 1, ..SMALL });
@@ -216,7 +217,8 @@ fn without_since_an_evicted_request_is_applied_again() {
     assert_eq!(rig.entries(), ["a", "b", "a"]);
 }
 
-/// The floor of a new session is set before it evicts another session.
+/// Creating the session of client 2 evicts that of client 1. This eviction must not expire later
+/// requests of client 2 that use the same `since`.
 #[test]
 fn evicting_another_session_does_not_raise_the_floor() {
     let mut rig = Rig::new(Limits { sessions_max: 1, ..SMALL });

@@ -36,7 +36,7 @@ pub struct Backup {
     pub members: Vec<Member>,
     /// The program that wrote the backup, such as `quorate 0.1.0`.
     pub written_by: String,
-    /// A log entry that the backup covers. It may also cover later entries.
+    /// A log entry up to which the backup includes all changes. Later changes may be included too.
     pub point: EntryId,
     /// The store.
     pub store: Store,

@@ -23,8 +23,8 @@ pub use write::{BackupInfo, write};
 
 pub use crate::state_machine::content::Content;
 
-/// The length of a backup is a multiple of this size, plus [`SHA_BYTES`]. etcd's clients detect the
-/// trailing checksum from that length.
+/// The length of a backup is a multiple of this size, plus [`SHA_BYTES`]. etcd's clients recognize
+/// a trailing checksum only if the file has such a length.
 const SECTOR_BYTES: u64 = 512;
 
 /// The size of the final SHA-256, which covers all preceding bytes.

@@ -4,8 +4,9 @@
 //! their stores are identical. The new cluster has a different id, so surviving members of the old
 //! cluster cannot connect to it. The names and URLs of the old members are discarded.
 //!
-//! The files are written to a subdirectory and moved up once they are durable. The data directory
-//! may therefore be a mount point, and its parent may be read-only.
+//! The files are written to a subdirectory of the data directory, and moved out of it once they are
+//! durable. The data directory itself is never renamed, so it may be a mount point, and its parent
+//! may be read-only.
 
 use std::fs::{self, File};
 use std::io;
@@ -22,7 +23,8 @@ use super::Backup;
 use crate::initial_cluster::Cluster;
 use crate::state_machine::{Attributes, ServerState};
 
-/// The subdirectory for incomplete files. A data directory that holds nothing else is still empty.
+/// The subdirectory for incomplete files. A data directory that holds only this subdirectory is
+/// treated as empty.
 const STAGING: &str = ".restoring";
 
 /// The settings of a restore.
@@ -39,7 +41,8 @@ pub struct RestoreOptions {
 }
 
 impl RestoreOptions {
-    /// The default revision bump, which exceeds the number of writes between any two backups.
+    /// The default revision bump. It is meant to exceed the number of writes that the old cluster
+    /// accepted after the backup.
     pub const REVISION_BUMP: i64 = 1_000_000_000;
 }
 
@@ -115,7 +118,8 @@ pub fn restore(
     // A member's snapshot includes the session table, which starts empty.
     let machine = ServerState::new(store, backup.topics, Attributes::default());
     let body = Sessions::new(machine).snapshot();
-    // Members restored elsewhere identify this directory by the member id alone.
+    // The other members are restored separately and cannot know an id for this data directory. Use
+    // directory id 0, so that the member id alone identifies it.
     let identity = Identity { cluster: cluster.id, member: member.id, directory: 0 };
     let members =
         Membership::of_voters(cluster.members.iter().map(|member| NodeId::new(member.id)));

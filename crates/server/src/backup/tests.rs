@@ -232,7 +232,8 @@ fn a_restore_bumps_the_revision_and_changes_the_cluster_id() {
     assert_eq!(digests[0], digests[1], "all members restore the same state");
 }
 
-/// A mount point cannot be replaced by another directory.
+/// The data directory may be a mount point, so a restore must fill it instead of replacing it. Its
+/// inode must not change.
 #[test]
 fn a_directory_that_exists_stays_the_same_one() {
     let (directory, path) = file(&bytes(&store(3)));

@@ -21,7 +21,7 @@ pub struct BackupInfo {
     pub member: u64,
     /// All members.
     pub members: Vec<Member>,
-    /// A log entry that the backup covers. It may also cover later entries.
+    /// A log entry up to which the backup includes all changes. Later changes may be included too.
     pub point: EntryId,
 }
 

@@ -127,7 +127,8 @@ impl Kv for KvService {
     }
 }
 
-/// Converts an error from applying a command, and marks it as final.
+/// Converts an error from applying a command, and marks it as final, so that the client does not
+/// retry.
 fn final_error(head: Option<&RequestHeader>, error: quorate_store::Error) -> Status {
     session::mark_final(head, error::of_store(error))
 }

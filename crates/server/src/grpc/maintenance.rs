@@ -56,11 +56,12 @@ impl MaintenanceService {
 
 #[tonic::async_trait]
 impl Maintenance for MaintenanceService {
-    /// Lists alarms. Only a full disk raises one, and it clears automatically, so deactivation is a
-    /// no-op.
+    /// Lists alarms. The only alarm is for a full disk, and it clears automatically, so a request
+    /// to deactivate it does nothing.
     ///
-    /// As in etcd, the call needs a quorum; `etcdctl endpoint health` uses it. A member that knows
-    /// of an alarm responds immediately, because a full disk may keep it from catching up.
+    /// As in etcd, the call needs a quorum, and `etcdctl endpoint health` uses it. However, a
+    /// member that knows of an alarm skips the quorum check, because a full disk could block that
+    /// check.
     async fn alarm(
         &self,
         request: Request<AlarmRequest>,
@@ -76,7 +77,8 @@ impl Maintenance for MaintenanceService {
         match request.action() {
             AlarmAction::Get if request.alarm() == AlarmType::None => {}
             AlarmAction::Get => alarms.retain(|alarm| alarm.alarm == request.alarm),
-            // etcd lists only the alarms that the call cleared.
+            // etcd returns the alarms that the call cleared. quorate never clears one on request,
+            // so the list is empty.
             AlarmAction::Deactivate | AlarmAction::Activate => alarms.clear(),
         }
         let header = self.member.header(self.member.reader.revision());
@@ -99,7 +101,8 @@ impl Maintenance for MaintenanceService {
         }
     }
 
-    /// Does nothing: the store frees compacted memory automatically, and the log has no holes.
+    /// Does nothing: the store frees compacted memory automatically, and the log files do not
+    /// become fragmented.
     async fn defragment(
         &self,
         _: Request<DefragmentRequest>,

@@ -4,17 +4,20 @@
 //!
 //! # Blocking takes
 //!
-//! A blocking take is proposed immediately, as `TakeWait`. If the topic is empty, the session does
-//! not save the reply ([`quorate_queue::Reply::is_final`]). Once a message arrives, the take is
-//! proposed again with the same sequence number. If an earlier attempt already consumed messages, a
-//! retry at any member returns them without waiting.
+//! A *take* removes and returns the oldest messages of a topic. A blocking take is proposed
+//! immediately, as the command `TakeWait`. If the topic is empty, the client's session does not
+//! save the empty reply ([`quorate_queue::Reply::is_final`]). Once a message arrives, the server
+//! can therefore propose the take again with the same sequence number. If an earlier attempt
+//! already consumed messages, a retry at any member returns them without waiting.
 //!
-//! At the deadline, the request is *closed* by proposing a plain `Take`, whose reply is final even
-//! if empty. Otherwise, an attempt still waiting at another member could consume a message after
-//! the client received an empty response.
+//! At the deadline, the server *closes* the request by proposing a plain `Take` with the same
+//! sequence number. The session saves this reply even if it is empty. Without this step, an attempt
+//! still waiting at another member could consume a message after the client received an empty
+//! response.
 //!
-//! The session saves the reply for only one of these two commands. Proposing the other one fails
-//! with `Reused`, and the server then proposes the saved one to obtain its reply.
+//! For each sequence number, the session saves the reply of either `TakeWait` or `Take`. If one of
+//! these commands fails with `Reused`, the server proposes the other command to fetch the saved
+//! reply.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -110,14 +113,16 @@ impl Queue {
         check::name(&request.topic).map_err(error::of_queue)?;
         let deadline = Instant::now() + wait.min(WAIT_MAX);
         let waiting = Command::TakeWait(request.clone());
-        // The woken waiter is kept until the next take completes.
+        // Keep a woken waiter until the next take completes. If this request ends earlier, dropping
+        // the waiter passes the wake-up to another request.
         let mut woken_by: Option<Waiter> = None;
         loop {
             let waiter = self.member.waiters.register(&request.topic);
             let mut waiter = waiter.ok_or_else(error::too_many_requests)?;
             let found = match self.propose_take(head, &waiting).await? {
                 Ok(found) => found,
-                // An earlier attempt closed the request; fetch its saved reply.
+                // An earlier attempt reached its deadline and proposed a plain `Take`. Fetch the
+                // saved reply of that command.
                 Err(SessionError::Reused { .. }) => return self.take(head, request).await,
                 Err(error) => return Err(session::status(error)),
             };
@@ -144,7 +149,7 @@ impl Queue {
         request: TakeRequest,
     ) -> Result<TakeResponse, Status> {
         if head.is_none() {
-            // Without a session, the request has no other attempts.
+            // Without a session, no retry of this request can be waiting at another member.
             return Ok(TakeResponse::default());
         }
         match self.propose_take(head, &Command::Take(request.clone())).await? {
@@ -156,7 +161,8 @@ impl Queue {
         }
     }
 
-    /// Proposes a take, and returns session errors separately.
+    /// Proposes a take. Session errors are returned in the inner `Result`, so that the caller can
+    /// handle them.
     async fn propose_take(
         &self,
         head: Option<&RequestHeader>,
@@ -219,7 +225,8 @@ impl Queue {
     }
 }
 
-/// Converts an error from applying a command, and marks it as final.
+/// Converts an error from applying a command, and marks it as final, so that the client does not
+/// retry.
 fn final_error(head: Option<&RequestHeader>, error: quorate_queue::Error) -> Status {
     session::mark_final(head, error::of_queue(error))
 }

@@ -11,8 +11,8 @@ use tonic::{Code, Status};
 
 use crate::state_machine::Encode;
 
-/// The header that identifies a request. It combines four fields because four separate headers cost
-/// 7 % of put throughput. With one header, sessions cost 4 % in total.
+/// The header that identifies a request. Its four fields share one header for speed. Sessions
+/// reduce put throughput by 4 % with one header, and by 7 % with four separate headers.
 pub(crate) const REQUEST: &str = "quorate-request";
 /// The format of [`REQUEST`]. The last two fields are optional.
 const FORM: &str = "CLIENT-SEQUENCE-ACKNOWLEDGED-SINCE";

@@ -25,7 +25,7 @@ use crate::member::Member;
 /// The size of a chunk.
 const CHUNK_BYTES: usize = 64 * 1024;
 
-/// The capacity of each of the two channels, in chunks.
+/// The capacity, in chunks, of the channels into and out of the forwarding task.
 const CHUNKS_MAX: usize = 2;
 
 /// The longest time that a client may stop reading.
@@ -42,7 +42,8 @@ pub(crate) async fn stream(
 ) -> Result<ChunkStream, Status> {
     // Read the applied index first, so that the data covers at least that index.
     let node = member.node.status();
-    // Read on the driver thread, so that the store and the topics are consistent.
+    // Read on the driver thread, which applies commands, so that the store and the topics reflect
+    // the same log index.
     let content = member.node.stale_read(|sessions| sessions.machine().content()).await;
     let content = content.map_err(error::of_node)?;
     let info = BackupInfo {
@@ -119,8 +120,8 @@ impl Write for ChunkWriter {
     }
 }
 
-/// The response stream. Only the last response reports zero remaining bytes. If the chunks end
-/// earlier, the stream returns an error.
+/// The response stream. Only the last response reports zero remaining bytes. If the channel closes
+/// before the last chunk, the stream returns an error.
 #[derive(Debug)]
 pub(crate) struct ChunkStream {
     receiver: mpsc::Receiver<Chunk>,

@@ -1,9 +1,10 @@
 //! The request metadata for reads with bounded staleness.
 //!
 //! etcd has linearizable reads, and serializable reads of any age. With the metadata [`NAME`], a
-//! read uses local state if that includes all writes acknowledged longer ago than the bound.
-//! Otherwise the member contacts the leader, as for a linearizable read. The bound overrides
-//! `serializable`, because it is the stronger guarantee.
+//! client sets a maximum staleness, such as 250 ms. The member then reads its local state if that
+//! state includes every write acknowledged more than 250 ms ago. Otherwise the member contacts the
+//! leader, as for a linearizable read. If a request also sets `serializable`, the maximum staleness
+//! applies, because it is the stronger guarantee.
 
 use std::time::Duration;
 

@@ -1,12 +1,12 @@
 //! Clients that are blocked on an empty topic.
 //!
 //! Each blocked request holds a [`Waiter`]. Each appended message wakes the oldest waiter of its
-//! topic, which then proposes a take. If a consumer on any member is faster, the request waits
-//! again.
+//! topic. The woken request then proposes a *take*, the command that consumes messages. If another
+//! consumer on any member gets the message first, the request waits again.
 //!
-//! **Invariant:** no request sleeps while a message is available for it. A request therefore
-//! registers *before* it proposes a take. If a woken waiter is dropped before its take completes,
-//! it wakes the next waiter.
+//! **Invariant:** no request sleeps while a message is available for it. A request registers its
+//! waiter *before* it proposes a take, so that it cannot miss a message that arrives in between. If
+//! a woken waiter is dropped before its take completes, it wakes the next waiter.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -124,7 +124,8 @@ impl Waiter {
     /// Waits until there may be a message.
     pub(crate) async fn woken(&mut self) {
         if self.state == State::Waiting {
-            // The sender is never dropped without sending. If it were, a retry would be harmless.
+            // The sender always sends before it is dropped. Even a spurious wake-up would only
+            // cause an extra take.
             (&mut self.woken).await.ok();
             self.state = State::Woken;
         }
@@ -197,10 +198,11 @@ mod tests {
         let waiters = Arc::new(Waiters::default());
         let mut blocked = three(&waiters);
         waiters.appended("t", 1);
-        // This waiter has not seen its wake-up yet.
+        // Drop a waiter that was woken but has not noticed yet. The next waiter must wake up.
         drop(blocked.remove(0));
         assert_eq!(woken(&mut blocked), [true, false]);
-        // This waiter has seen its wake-up, but has not completed a take.
+        // Drop a waiter that noticed its wake-up but completed no take. The next waiter must wake
+        // up.
         drop(blocked.remove(0));
         assert_eq!(woken(&mut blocked), [true]);
         let mut last = waiters.register("t").unwrap();

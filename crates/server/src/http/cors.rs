@@ -1,13 +1,13 @@
 //! CORS, and protection against cross-site requests and DNS rebinding.
 //!
-//! Any web page can make a browser send requests to a member that only the browser's user can
-//! reach. There is no authentication yet, so a member checks these headers:
+//! A malicious web page can use a visitor's browser to send requests to a member on the visitor's
+//! private network. There is no authentication yet, so a member checks these headers:
 //!
 //! - `Origin`. Browsers send it with every cross-origin request that could change data. Other
-//!   clients omit it, so they are unaffected regardless of their `PairValue-Type`.
-//! - `Host`. An attacker can point a domain at a member after a page has loaded (DNS rebinding).
-//!   The page and the member then share an origin. A member therefore accepts only private and
-//!   configured names.
+//!   clients omit it, so they are unaffected regardless of their `Content-Type`.
+//! - `Host`. After a malicious page has loaded, the attacker can point its domain at a member's
+//!   address (DNS rebinding). The browser then treats the page and the member as one origin. A
+//!   member therefore accepts only private and configured host names.
 //! - Headers that identify a browser, if `Origin` is absent: see [`is_browser`].
 //!
 //! docs/rest.md, *Browsers*, explains the design. gRPC calls and probes are exempt.
@@ -61,7 +61,8 @@ const PRIVATE_DOMAINS: [&str; 7] =
 const FETCH_SITE: HeaderName = HeaderName::from_static("sec-fetch-site");
 const FETCH_MODE: HeaderName = HeaderName::from_static("sec-fetch-mode");
 
-/// The methods and headers that pages of `--cors` may send, and the headers that they may read.
+/// The methods and request headers that the origins in `--cors` may use, and the response headers
+/// that they may read.
 const CORS_METHODS: HeaderValue = HeaderValue::from_static("GET, PUT, POST, DELETE");
 const CORS_REQUEST: HeaderValue = HeaderValue::from_static(
     "content-type, idempotency-key, quorate-request, if-match, if-none-match",
@@ -141,7 +142,8 @@ fn check(
     let name = host.as_ref().map(|host| name_of(host.host()));
     let is_known = match &name {
         Some(name) => is_private(name) || is_own(name),
-        // Browsers always send `Host`.
+        // Browsers always send `Host`, so a request without it is safe. An invalid `Host` is
+        // treated as unknown.
         None => !headers.contains_key(header::HOST),
     };
     let is_loopback = request.extensions().get() == Some(&Via::Loopback);
@@ -161,8 +163,9 @@ fn check(
     if is_foreign && !has(&FETCH_MODE, "navigate") {
         return Err(foreign_page(&HeaderValue::from_static("another site")));
     }
-    // This is the only GET request that changes data. A page cannot add a custom header to it
-    // without CORS permission.
+    // `GET /message/…` is the only GET request that changes data, so a browser must add an
+    // idempotency key or session header. A cross-origin page cannot add such a header without CORS
+    // permission.
     let takes = uri.path().starts_with("/message/") && request.method() == Method::GET;
     if takes && is_browser(headers) && !idempotency::has_request_id(headers) {
         return Err(ApiError::new(
@@ -195,9 +198,10 @@ fn foreign_page(origin: &HeaderValue) -> ApiError {
     )
 }
 
-/// Returns true if a request may come from a browser. Pages cannot suppress `Accept-Language`.
-/// Node.js sends that header too, but sends `Sec-Fetch-Mode` without `Sec-Fetch-Site`, which a page
-/// cannot imitate.
+/// Returns true if a request may come from a browser. Browsers send headers such as
+/// `Accept-Language`, which a page cannot suppress. Node.js also sends `Accept-Language`, but is
+/// not treated as a browser. It is recognized by `Sec-Fetch-Mode` without `Sec-Fetch-Site`, a
+/// combination that no page can produce.
 fn is_browser(headers: &HeaderMap) -> bool {
     let is_node = headers.contains_key(FETCH_MODE) && !headers.contains_key(FETCH_SITE);
     let marks = [header::ORIGIN, header::REFERER, header::ACCEPT_LANGUAGE, FETCH_SITE];
@@ -321,7 +325,8 @@ mod tests {
         }
     }
 
-    /// An image request has no `Origin`, and has `Sec-Fetch-Site` only for loopback addresses.
+    /// A page can trigger a GET request with an `<img>` tag. That request has no `Origin`, and has
+    /// `Sec-Fetch-Site` only if it goes to a loopback address.
     #[test]
     fn a_cross_site_image_cannot_consume_a_message() {
         let picture = [("host", "10.0.0.1:2379"), ("user-agent", "Mozilla/5.0"), BROWSER];

@@ -17,7 +17,8 @@ use crate::member::RequestError;
 #[derive(Debug)]
 pub(crate) struct ApiError {
     status: StatusCode,
-    /// The cause and the suggested fix. It is omitted if clients compare the body byte for byte.
+    /// The cause and the suggested fix. It is `None` for the queue errors whose bodies clients
+    /// compare byte for byte.
     error: Option<String>,
     /// An additional response header.
     header: Option<(HeaderName, HeaderValue)>,
@@ -72,8 +73,8 @@ impl ApiError {
         Self::new(StatusCode::INTERNAL_SERVER_ERROR, grpc::error::mismatch().message())
     }
 
-    /// Returns a 405 error for a `HEAD` request, which would consume a message without delivering
-    /// it.
+    /// Returns a 405 error that allows only `GET`. It is used where `HEAD` would consume a message
+    /// without delivering it.
     pub(super) fn get_only() -> Self {
         let allow = (header::ALLOW, HeaderValue::from_static("GET"));
         Self { header: Some(allow), ..Self::method_not_allowed() }
@@ -213,7 +214,8 @@ impl From<quorate_queue::Error> for ApiError {
             (_, Code::InvalidArgument) => StatusCode::BAD_REQUEST,
             (_, Code::NotFound) => StatusCode::NOT_FOUND,
             (_, Code::AlreadyExists) => StatusCode::CONFLICT,
-            // Retrying does not help until a topic is deleted.
+            // The topic limit is reached. The status is not 429, because retrying does not help
+            // until a topic is deleted.
             (_, Code::ResourceExhausted) => StatusCode::FORBIDDEN,
             (_, Code::Internal) => StatusCode::INTERNAL_SERVER_ERROR,
         };

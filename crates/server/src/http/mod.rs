@@ -1,8 +1,8 @@
 //! The HTTP API (docs/rest.md), the health endpoints and the dashboard.
 //!
 //! Any member accepts any request. Writes are forwarded to the leader, and reads are linearizable.
-//! Bodies are JSON, and errors have the form `{"success":false,"error":…}`. Queue clients compare
-//! response bodies byte for byte.
+//! Bodies are JSON, and errors have the form `{"success":false,"error":…}`. The responses of the
+//! queue endpoints must not change, because clients compare them byte for byte.
 //!
 //! Invariants:
 //! - No client input causes a 5xx status other than 503. A rejected request changes nothing.
@@ -167,7 +167,8 @@ mod tests {
 
     use super::*;
 
-    /// An integration test checks the methods of each path on a running member.
+    /// This test compares only the paths. An integration test compares their methods on a running
+    /// member.
     #[test]
     fn every_path_is_in_the_document_and_the_other_way_round() {
         let document: Value = serde_json::from_str(OPENAPI).unwrap();

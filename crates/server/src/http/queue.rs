@@ -1,5 +1,6 @@
-//! The queue endpoints, `/topic` and `/message`. Clients compare their responses byte for byte, so
-//! the errors for an existing, missing or empty topic have no message.
+//! The queue endpoints, `/topic` and `/message`. Clients compare the responses byte for byte. If a
+//! topic already exists, is missing or is empty, the body is therefore exactly `{"success":false}`,
+//! without an `error` field.
 //!
 //! A take may wait for a message (`?wait_ms=`), as over gRPC: see [`crate::grpc::queue`].
 

@@ -1,4 +1,4 @@
-//! JSON responses, and their charge to the memory budget.
+//! JSON responses, and the accounting of their size in the server's memory budget.
 
 use std::sync::Arc;
 
@@ -58,12 +58,13 @@ pub(super) fn done() -> Response {
     json(StatusCode::OK, &Done::BODY)
 }
 
-/// A marker for a response that may be rejected if it exceeds the memory budget. Its request
-/// changed nothing, so the client can retry. Responses to writes and takes are always delivered.
+/// A marker for a response that may be replaced with a 429 error if it exceeds the memory budget.
+/// Its request changed nothing, so the client can retry. If a request wrote data or consumed a
+/// message, its response is always delivered.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Retryable;
 
-/// Adds the size of a response to the charge of its request.
+/// Charges the size of a response to the memory budget, by adding it to the request's `charge`.
 pub(crate) fn metered(
     response: Response,
     charge: Arc<Charge>,
@@ -108,7 +109,7 @@ mod tests {
         assert_eq!(read(8).status(), StatusCode::OK);
     }
 
-    /// Rejecting the response would lose the message.
+    /// The message was already removed from its topic, so rejecting the response would lose it.
     #[test]
     fn a_consumed_message_is_delivered_over_budget() {
         let budget = Budget::new(10);

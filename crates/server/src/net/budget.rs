@@ -1,19 +1,21 @@
 //! The memory budget for request and response bodies, shared by all clients of a server.
 //!
 //! Partly received requests and unread responses occupy memory. Their size and their number are
-//! both limited, but the product could still exhaust the server's memory. Their bytes are therefore
-//! charged to one budget.
+//! both limited, but many large bodies together could still exhaust the server's memory. Their
+//! bytes are therefore charged to one budget.
 //!
-//! If the budget is exhausted, the oldest incomplete request is evicted with
-//! [`too_many_requests`](crate::grpc::error::too_many_requests). If no request is incomplete, the
-//! new request or response is rejected instead. Clients that have stopped reading are then
-//! disconnected.
+//! If the budget is exhausted, the oldest partly received request is evicted: it fails with
+//! [`too_many_requests`](crate::grpc::error::too_many_requests). If there is no such request, the
+//! new request or response is rejected instead. In that case, the server also disconnects clients
+//! that have stopped reading their responses.
 //!
-//! If the budget is unused, a body of any size is accepted. A response stream is charged for its
-//! current frame, and can be rejected only at its first frame.
+//! If nothing is currently charged, a body is accepted even if it exceeds the whole budget. A
+//! response stream is charged only for the frame that is being sent. Once its first frame is
+//! accepted, the stream is never rejected.
 //!
-//! Protocol state is not charged: the limits on connections and streams bound it. The working
-//! memory of reads and writes is not charged either: the request and response size limits bound it.
+//! The memory for HTTP protocol state is not charged, because the limits on connections and streams
+//! already bound it. Likewise, the request and response size limits already bound the memory for
+//! executing reads and writes.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
@@ -26,7 +28,7 @@ use super::connections::CONNECTIONS;
 #[derive(Debug)]
 pub(crate) struct Budget {
     bytes_max: usize,
-    /// The bytes in use. This counter synchronizes no other data.
+    /// The bytes in use. Relaxed ordering is enough, because this counter guards no other data.
     bytes: AtomicUsize,
     incomplete: Mutex<Incomplete>,
 }
@@ -83,7 +85,8 @@ impl Budget {
     /// released immediately, because the request fails at its next poll.
     fn evict_oldest(&self) -> bool {
         let Some((_, (charge, waker))) = self.incomplete().requests.pop_first() else {
-            // Responses occupy the budget. Closing stalled connections releases it soon.
+            // No request can be evicted, so unread responses may be holding the budget. Disconnect
+            // the clients that have stopped reading.
             CONNECTIONS.end_stalled();
             return false;
         };
@@ -174,8 +177,9 @@ impl Drop for Waiting {
     }
 }
 
-/// The reservation for the current frame of a response stream. A frame stays charged until the
-/// next one replaces it, because the stream is polled only as fast as the client reads.
+/// The budget reservation for the current frame of a response stream. The stream is polled for
+/// another frame only after the client has read the current one. Each frame therefore stays charged
+/// until the next one replaces it.
 #[derive(Debug)]
 pub(crate) struct FrameCharge {
     budget: Arc<Budget>,

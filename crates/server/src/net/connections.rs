@@ -6,10 +6,11 @@
 //! longest.
 //!
 //! A connection with an active call is closed only if its client has stopped reading and other
-//! clients need its resources ([`super::budget`]). The last few slots serve only health probes, so
-//! that a busy member is not mistaken for a dead one.
+//! clients need its resources ([`super::budget`]). The last few connections below the limit are
+//! reserved for health probes, so that a busy member is not mistaken for a dead one.
 //!
-//! There is no limit for each remote address: all clients behind a proxy or a NAT share one.
+//! There is no per-address limit, because all clients behind a proxy or a NAT have the same
+//! address.
 
 use std::collections::BTreeMap;
 use std::pin::Pin;
@@ -33,11 +34,12 @@ const DESCRIPTORS_RESERVED: u64 = 128;
 /// See [`Connections::first_call_max`].
 pub(crate) const FIRST_CALL_MAX: Duration = Duration::from_secs(10);
 
-/// The milliseconds without reading after which a client may be disconnected to free its resources.
+/// The time in milliseconds after which a client that does not read its responses is considered
+/// stalled. A stalled client may be disconnected to free its resources.
 const STALL_MS_MAX: u64 = 30_000;
 
-/// The maximum size of a chunk passed to hyper. It must be small, because hyper buffers a chunk
-/// outside the budget while the client's flow-control window is closed.
+/// The maximum size of a chunk passed to hyper. While the client's flow-control window is closed,
+/// hyper buffers a chunk. The memory budget does not cover that buffer, so chunks must be small.
 const CHUNK_BYTES_MAX: usize = 16 * 1024;
 
 /// The minimum interval between scans for stalled clients.
@@ -98,7 +100,7 @@ pub(crate) struct Connection {
     end: Notify,
 }
 
-/// The slot of an open connection.
+/// An open connection's share of the connection limit, which is released on drop.
 #[derive(Debug)]
 pub(crate) struct Slot<'c> {
     connections: &'c Connections,
@@ -289,7 +291,8 @@ fn milliseconds(epoch: Instant) -> u64 {
     u64::try_from(epoch.elapsed().as_millis()).unwrap_or(u64::MAX)
 }
 
-/// A response body that keeps its call active. It yields small chunks to detect a stalled client.
+/// A response body that keeps its call active until the body is dropped. It yields small chunks and
+/// records when each is read, so that a stalled client can be detected.
 #[derive(Debug)]
 pub(crate) struct CallBody<B> {
     body: B,
@@ -301,7 +304,8 @@ pub(crate) struct CallBody<B> {
 }
 
 impl<B> CallBody<B> {
-    /// Wraps a response body. Until the first poll, the headers are recorded as one unread byte.
+    /// Wraps a response body. Until the first poll, one byte is recorded as unread, so that a
+    /// client that never reads is also detected as stalled.
     pub(crate) fn new(body: B, call: Call) -> Self {
         let mut response = Self { body, call, rest: Bytes::new(), part: 0 };
         response.begin_part(1);
@@ -448,7 +452,8 @@ mod tests {
         assert_eq!(slots.iter().map(unread).sum::<usize>(), 0);
     }
 
-    /// hyper would buffer a large frame outside the budget.
+    /// A large response must be split into chunks, because hyper would otherwise buffer all of it
+    /// outside the memory budget.
     #[tokio::test]
     async fn a_large_response_is_tracked_until_it_is_read() {
         let connections = Connections::new(100, FIRST_CALL_MAX);

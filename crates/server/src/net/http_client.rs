@@ -103,7 +103,8 @@ async fn exchange(authority: &Authority, path: &str) -> Result<Bytes, FetchError
         let body = Limited::new(response.into_body(), BYTES_MAX).collect().await;
         body.map(|body| body.to_bytes()).map_err(|error| of_body(authority, error))
     };
-    // The connection must be polled too. Its errors also appear in the response.
+    // The response arrives only while the connection is polled. The connection's result is ignored,
+    // because its errors also fail `response`.
     let (response, _) = tokio::join!(response, connection);
     response
 }

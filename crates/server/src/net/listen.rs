@@ -121,7 +121,7 @@ impl Protocols {
     }
 }
 
-/// Serves a connection until the client closes it or its slot is reclaimed. In the second case,
+/// Serves a connection until the client closes it or the server evicts it. After an eviction,
 /// active calls may still finish.
 async fn until_end<S: Future<Output = hyper::Result<()>>>(
     slot: &Slot<'_>,

@@ -1,8 +1,8 @@
 //! The body wrapper that charges bytes to the [budget](super::budget) and records gRPC metrics.
 //!
-//! Request bodies also have two time limits: a short idle timeout, and a minimum average rate after
-//! a grace period. A large request can therefore still arrive over a slow link. Client-streaming
-//! calls may be idle indefinitely, so they must not use [`Metered::request`].
+//! A request body fails if it pauses for too long, or if its average rate is too low after a grace
+//! period. There is no fixed deadline, so a large request can still arrive over a slow link.
+//! Client-streaming calls may be idle indefinitely, so they must not use [`Metered::request`].
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -34,7 +34,8 @@ enum Meter {
     Request(RequestMeter),
     /// A gRPC response is charged one frame at a time.
     GrpcResponse(ResponseMeter),
-    /// An HTTP response is charged in advance, until it is dropped.
+    /// An HTTP response is charged in full before it is sent. Dropping the body releases the
+    /// charge.
     HttpResponse { _charge: Arc<Charge> },
 }
 
@@ -125,7 +126,8 @@ pub(crate) struct ReceiveLimits {
     silence_max: Duration,
     /// The grace period, during which any rate is accepted.
     time_min: Duration,
-    /// The number of received bytes that extend the deadline by one second.
+    /// The minimum average rate, in bytes per second. Every `rate_min` bytes received extend the
+    /// deadline by one second.
     rate_min: u32,
 }
 
@@ -178,7 +180,8 @@ impl RequestMeter {
         frame
     }
 
-    /// Lists the request as incomplete, and returns an error once a time limit expires.
+    /// Makes the waiting request eligible for eviction from the budget, and returns an error once a
+    /// time limit expires.
     fn poll_deadline(&mut self, context: &mut Context<'_>) -> Poll<Status> {
         let ReceiveLimits { silence_max, time_min, rate_min } = self.limits;
         let wait = self.wait.get_or_insert_with(|| Wait {
@@ -312,7 +315,8 @@ mod tests {
         wait(&mut second).await;
         assert_eq!(next(&mut third).await.unwrap(), "1234");
         assert_eq!(next(&mut second).await, Err(Code::ResourceExhausted));
-        // The third request never waited for data, so it cannot be evicted.
+        // The third request never waited for data, so it cannot be evicted. The fourth request is
+        // rejected instead.
         let mut fourth = begin(&[b"12"]);
         assert_eq!(next(&mut fourth).await, Err(Code::ResourceExhausted));
         drop(third);

@@ -28,10 +28,12 @@ use crate::grpc::queue::Queue;
 use crate::http::{Via, WebAccess};
 use crate::member::Member;
 
-/// The bytes that a gRPC message may exceed the request limit before decoding fails, as in etcd.
+/// The number of bytes by which a gRPC message may exceed the request size limit and still be
+/// decoded, as in etcd.
 const REQUEST_MARGIN: usize = 512 * 1024;
 
-/// The size of the memory budget, in multiples of the largest request and the largest response.
+/// The memory budget has room for `LARGEST_REQUESTS` requests plus `LARGEST_RESPONSES` responses,
+/// all of the maximum size.
 const LARGEST_REQUESTS: usize = 64;
 const LARGEST_RESPONSES: usize = 4;
 
@@ -113,8 +115,8 @@ impl Router {
             "etcdserverpb.Maintenance" => self.within_budget(request, call, |services, request| {
                 services.maintenance.clone().call(request)
             }),
-            // Probes are small, and are served under any load. A health watch may last
-            // indefinitely, so it does not protect its connection from eviction.
+            // Health checks are small, so they bypass the memory budget. A health watch may never
+            // end, so drop `call` to keep the connection eligible for eviction.
             HEALTH => {
                 drop(call);
                 self.services.health.clone().call(request)
@@ -225,8 +227,8 @@ fn too_deep(response: Response<Body>) -> Response<Body> {
     if is_too_deep { error::of_store(quorate_store::Error::TooDeep).into_http() } else { response }
 }
 
-/// Returns true for a gRPC request. gRPC needs HTTP/2, which browsers use only with TLS. Web pages
-/// therefore cannot send such requests, and CORS checks are unnecessary.
+/// Returns true for a gRPC request. gRPC needs HTTP/2, which browsers use only with TLS. This
+/// server has no TLS, so web pages cannot send it gRPC requests, and CORS checks are unnecessary.
 fn is_grpc(request: &Request<Incoming>) -> bool {
     let kind = request.headers().get(http::header::CONTENT_TYPE);
     request.version() == http::Version::HTTP_2

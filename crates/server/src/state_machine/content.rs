@@ -1,7 +1,7 @@
 //! The encoding of user data in snapshots and backups: the topics, followed by the store.
 //!
-//! If topics were never used, their section is omitted. Such snapshots are compatible in both
-//! directions with versions that predate topics.
+//! If topics were never used, their section is omitted. The format then equals that of versions
+//! without topics, so old and new versions can read each other's snapshots.
 
 use std::io::{self, Read, Write};
 

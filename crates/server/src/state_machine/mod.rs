@@ -1,8 +1,9 @@
 //! The server's state machine: the store, the topics, and the members' attributes. The server wraps
 //! it in [`quorate_replica::sessions`].
 //!
-//! The first byte of a command selects its component. The store's tags are below [`PUBLISH`], and
-//! [`quorate_queue::TAGS`] are above it.
+//! The first byte of a command is a tag that selects the component to apply it. [`PUBLISH`] selects
+//! the attributes. The store's tags are lower, and the topics' tags ([`quorate_queue::TAGS`]) are
+//! higher.
 
 pub(crate) mod content;
 
@@ -77,8 +78,8 @@ impl Encode for quorate_queue::Command {
     }
 }
 
-/// The encoding of [`Reply::Published`]. Queue replies begin with higher bytes, and store replies
-/// with lower ones.
+/// The byte that encodes [`Reply::Published`] in a session. The first byte of a queue reply is
+/// higher, and that of a store reply is lower.
 const SAVED_PUBLISHED: u8 = PUBLISH;
 
 impl SavedReply for Reply {
@@ -227,8 +228,8 @@ impl StateMachine for ServerState {
         Ok(())
     }
 
-    /// Equals the store's hash if topics were never used, for compatibility with versions that
-    /// predate topics.
+    /// Returns a hash of the store and the topics. If topics were never used, it equals the store's
+    /// hash, and so matches the digest of versions without topics.
     fn digest(&self) -> u64 {
         self.store.state_hash() ^ self.topics.state_hash()
     }
@@ -257,7 +258,8 @@ fn read_attributes(from: &mut dyn Read) -> io::Result<BTreeMap<u64, Member>> {
     for _ in 0..read_number(from)? {
         let length = u64::from(read_number(from)?);
         let mut bytes = Vec::new();
-        // If the input is truncated here, restoring the store fails afterwards.
+        // A short read needs no check here: the store's data follows, so restoring the store
+        // detects the truncation.
         Read::take(&mut *from, length).read_to_end(&mut bytes)?;
         let member = Member::decode(&bytes[..])
             .map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error))?;

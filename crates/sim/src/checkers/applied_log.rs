@@ -1,8 +1,8 @@
 //! Checks that all members apply the same commands in the same order, with the same results.
 //!
 //! The first member that applies an index defines the expected command and state. An independent
-//! [`Model`] also checks each command of a session. In any case, an operation must take effect at
-//! most once and have a single reply.
+//! [`Model`] also checks each command of a session. With or without a session, an operation must
+//! take effect at most once and have a single reply.
 
 use std::fmt::Debug;
 
@@ -40,7 +40,7 @@ pub(crate) struct Applied {
 struct OperationResult<R> {
     /// The index at which the operation took effect, or 0.
     index: u64,
-    /// The reply at that index, if any member requested it.
+    /// The operation's reply, if any member has computed it.
     reply: Option<R>,
 }
 
@@ -119,7 +119,7 @@ impl<R: Clone + Debug + PartialEq> AppliedLog<R> {
             let verdict = self.predict(index, report);
             self.applied[position] = Some(Applied {
                 operation: report.operation,
-                // Copy the body, because it would keep a much larger buffer alive.
+                // Copy the body, because a shared slice would keep a much larger buffer alive.
                 body: Bytes::copy_from_slice(&report.command.body),
                 verdict,
                 digest: report.digest,

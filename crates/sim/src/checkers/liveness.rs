@@ -6,8 +6,8 @@
 //!
 //! The healed members must then meet these conditions:
 //!
-//! - They elect a leader within ten election timeouts. A full disk stays full until then, because
-//!   it has space reserved for votes.
+//! - They elect a leader within ten election timeouts. A full disk may stay full until then, to
+//!   test the space that the log reserves for votes.
 //! - They serve writes and converge within a minute. If the settings allow few entries per round
 //!   trip, lagging members get extra time.
 //! - A member that lost its disk is in the membership again, with its new data directory.
@@ -34,7 +34,7 @@ const COMMAND_BYTES: u64 = 48;
 /// The time limit for electing a leader, in maximum election timeouts.
 const ELECTION_TIMEOUTS_MAX: Time = 10;
 
-/// The smallest segment size at which the space reserved for votes lasts for an election.
+/// The smallest segment size at which the log reserves enough space for the votes of an election.
 const VOTES_SEGMENT_BYTES: u64 = 16 << 10;
 
 /// The number of writes that must be served before the clients stop.
@@ -90,8 +90,8 @@ impl<W: Workload> World<W> {
         for member in &members {
             self.heal_member(*member, full.contains(member));
         }
-        // The connections may never have broken. In that case no member is notified, and the
-        // cluster must still recover.
+        // Notify the members of new connections in only half of the runs. A real partition may end
+        // without any reconnection, and the cluster must still recover.
         let is_announced = self.random.below(2) == 0;
         for one in members.iter().filter(|_| is_announced) {
             for other in members.iter().filter(|other| *other != one) {
@@ -109,8 +109,8 @@ impl<W: Workload> World<W> {
         self.queue.push(self.now, Event::CheckHealing);
     }
 
-    /// Returns all members, or a set that is a quorum of every membership that may still be in
-    /// effect.
+    /// Returns the members to heal: either all of them or a random subset. The subset contains a
+    /// quorum of every membership that may still be in effect.
     fn choose_healed(&mut self) -> Vec<usize> {
         let open = self.open_memberships();
         let is_founded = Index::ZERO < self.safety.commit();
@@ -153,8 +153,8 @@ impl<W: Workload> World<W> {
 
     /// Cuts off the unhealed members in one direction or both.
     ///
-    /// A degraded leader could otherwise stay in office and serve the majority badly forever. Raft
-    /// allows that, so it must not fail the liveness check.
+    /// Otherwise an unhealed member could remain the leader and serve the others slowly forever.
+    /// Raft allows that, but the liveness check would report a failure.
     fn isolate_unhealed(&mut self, members: &[usize]) {
         for outsider in (0..self.members.len()).filter(|member| !members.contains(member)) {
             let (cut_inbound, cut_outbound) = match self.random.below(3) {
@@ -173,8 +173,9 @@ impl<W: Workload> World<W> {
         }
     }
 
-    /// Returns whether a member's disk is full while its reserve for votes is intact. Entries
-    /// received before the member noticed the full disk may have used that reserve.
+    /// Returns whether a member's disk stays full during the healing. This requires a full disk
+    /// whose space reserved for votes is intact. Entries received before the member noticed the
+    /// full disk may have used that space.
     fn stays_full(&self, member: usize) -> bool {
         let here = &self.members[member];
         let Some(replica) = &here.replica else { return false };
@@ -225,8 +226,8 @@ impl<W: Workload> World<W> {
         }
     }
 
-    /// Returns the leader among `members`, and those of them that are in its membership. Returns
-    /// `None` if any of those does not follow it, or if the leader is not a voter.
+    /// Returns the leader among `members`, and the subset of `members` that belongs to the leader's
+    /// membership. Returns `None` unless the leader is a voter and that whole subset follows it.
     fn agreed_leader(&self, members: &[usize]) -> Option<(usize, Vec<usize>)> {
         let raft = |member: usize| self.members[member].replica.as_ref().map(Replica::raft);
         let leaders = members.iter().copied().filter(|member| self.members[*member].is_leader());
@@ -308,8 +309,9 @@ impl<W: Workload> World<W> {
 
     /// Returns the time that `members` need to catch up.
     ///
-    /// Their times are added, because only one data directory is replaced at a time. With the
-    /// tightest limits, each entry and each snapshot part costs a round trip.
+    /// The times of the members are added up, because the leader replaces lost data directories one
+    /// at a time. With the smallest flow-control limits, each entry and each snapshot part costs a
+    /// round trip.
     fn catch_up(&self, leader: usize, members: &[usize]) -> Time {
         let settings = &self.schedule.settings;
         let last = |member: usize| {
@@ -325,14 +327,14 @@ impl<W: Workload> World<W> {
         let needs_snapshot = members.iter().any(|member| last(*member) < base);
         let files = here.disk.files().into_iter().filter(|(name, _)| name.ends_with(".snap"));
         let snapshot_bytes = files.map(|(_, bytes)| bytes).max().filter(|_| needs_snapshot);
-        // A transfer may restart once.
+        // Double the number of parts, because a snapshot transfer may restart once.
         let parts = 2 * snapshot_bytes.unwrap_or(0) / settings.part_bytes;
         // Double the time, because the jitter is only a mean and the leader has other work.
         2 * round_trip * (behind.sum::<u64>() / at_once + parts)
     }
 
-    /// Returns whether the membership lists no former data directory of `members`. In runs without
-    /// membership changes, all of them must also be voters.
+    /// Returns whether the leader's membership no longer lists any lost data directory of
+    /// `members`. In runs without membership changes, each of `members` must also be a voter again.
     fn have_current_directories(&self, leader: usize, members: &[usize]) -> bool {
         let Some(replica) = &self.members[leader].replica else { return false };
         let membership = replica.raft().membership();
@@ -401,7 +403,7 @@ impl<W: Workload> World<W> {
             self.marks.hit(mark);
         }
         let number = |operation| usize::try_from(operation).expect("operations are few");
-        // Retries are not separate commands.
+        // Omit retries and rejected commands, which are in the log but had no effect.
         let effective = steps.iter().filter(|(_, applied)| applied.verdict == Verdict::Applied);
         let applied = effective.map(|(_, applied)| number(applied.operation)).collect();
         if let Err(message) = workload.check(History { operations, applied }) {

@@ -1,8 +1,9 @@
 //! Checks that every membership entry is a valid transition from the previous one (§6).
 //!
-//! Voters change by joint consensus. The first entry keeps the old voters as the outgoing half, so
-//! every new quorum contains an old quorum. The second entry removes that half after the first is
-//! committed. The checker relies only on the entries and the commit index.
+//! Voters change by joint consensus, in two entries. The first entry keeps the old voters as the
+//! outgoing half, so every new quorum contains an old quorum. After that entry is committed, the
+//! second entry removes the outgoing half. The checker relies only on the entries and the commit
+//! index.
 //!
 //! Each member's membership is compared with the leader's entry of the same index and term.
 
@@ -105,8 +106,8 @@ impl MembershipChecker {
         self.committed.binary_search(&key).is_ok()
     }
 
-    /// Returns the memberships that may be in effect at an electable member: the last committed one
-    /// and all later ones.
+    /// Returns the memberships that a current or future leader may use: the last committed one and
+    /// all later ones.
     pub(crate) fn open(&self) -> impl Iterator<Item = &Membership> {
         let uncommitted = self.entries.range((self.commit_index.next(), Term::ZERO)..);
         let uncommitted = uncommitted.map(|(_, entry)| &entry.members.membership);
@@ -168,7 +169,7 @@ impl MembershipChecker {
         }
         let base = raft.base().index;
         let has = |(index, term): Key| {
-            // Compacted entries are committed and were compared earlier.
+            // A compacted entry is committed, so the member had it if it is in the committed list.
             (index < base && self.is_committed((index, term)))
                 || raft.term_at(index) == Some(term)
                 || index == Index::ZERO
@@ -299,7 +300,8 @@ pub(crate) fn is_quorum(membership: &Membership, is_in: impl Fn(NodeId) -> bool)
     suffices(&membership.incoming) && suffices(&membership.outgoing)
 }
 
-/// Returns whether `membership` contains `member` with any data directory.
+/// Returns whether `membership` contains a member with the same number as `member`, ignoring the
+/// data directory.
 pub(crate) fn has_number(membership: &Membership, member: NodeId) -> bool {
     membership.members().any(|id| id.value() == member.value())
 }
@@ -387,7 +389,8 @@ impl<W: Workload> World<W> {
         }
     }
 
-    /// Handles a committed membership: may stop removed members and redirect the clients.
+    /// Handles a newly committed membership. Removed members may be scheduled to stop, and clients
+    /// are usually redirected to the current members.
     pub(crate) fn on_membership_committed(&mut self, key: Key) {
         let memberships = &self.safety.memberships;
         let entry = memberships.get(key).expect("it was committed just now");
@@ -425,7 +428,8 @@ impl<W: Workload> World<W> {
         let was = &before.membership;
         let voters = if was.outgoing.is_empty() { &was.incoming } else { &was.outgoing };
         let is_any = |mark, is: bool| is.then_some(mark);
-        // Compare by number, so that a new data directory is not treated as a new member.
+        // Compare member numbers only, so that a member with a new data directory is not treated as
+        // a new member.
         let numbers =
             |ids: &BTreeSet<NodeId>| -> BTreeSet<u64> { ids.iter().map(|id| id.value()).collect() };
         let (old, new) = (numbers(voters), numbers(incoming));
@@ -549,11 +553,13 @@ mod tests {
         let mut begun = joint(&[0, 1, 3], &[0, 1, 2]);
         begun.learners_next = ids(&[2]);
         let bad = [
-            // The outgoing half is missing or wrong, or a new voter was not a learner.
+            // Invalid starts of a change: the outgoing half is missing, the outgoing half is wrong,
+            // or a new voter was not a learner.
             (before.clone(), with_learners(&[0, 3, 4], &[])),
             (before.clone(), joint(&[0, 1, 3], &[0, 1])),
             (before.clone(), joint(&[0, 1, 2, 5], &[0, 1, 2])),
-            // The change ends with the wrong voters, drops a learner, or begins again.
+            // Invalid ends of a change: the voters are wrong, the demoted voter is missing, or
+            // another change begins.
             (begun.clone(), with_learners(&[0, 1, 2], &[])),
             (begun.clone(), with_learners(&[0, 1, 3], &[])),
             (begun, joint(&[0, 1], &[0, 1, 3])),

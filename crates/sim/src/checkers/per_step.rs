@@ -16,8 +16,9 @@ use crate::world::{Event, Health, INSPECT_INTERVAL, World, setup};
 /// The lag, in entries, above which a member is considered far behind.
 const FAR_BEHIND: u64 = 300;
 
-/// The number of proposals that a leader may hold, in multiples of the limit per member. The leader
-/// admits two multiples. One forwarded batch and its own clients may each add another.
+/// The number of proposals that a leader may hold, as a multiple of `settings.proposals`. The
+/// leader admits forwarded proposals up to twice that setting. The last forwarded batch and the
+/// leader's own clients may each add that setting once more.
 const HELD_SHARES: u64 = 4;
 
 /// The allowance for a leader's own entries: membership changes and consistency checks.
@@ -147,8 +148,9 @@ impl<W: Workload> World<W> {
         }
     }
 
-    /// Returns whether slow links are the only fault of the run. Then no leader may be deposed.
-    /// Schedules without faults are excluded, because the partition tests add cuts to them later.
+    /// Returns whether slow links are the only fault of the run. In such a run, no leader may be
+    /// deposed. Returns false for a schedule without faults, because the partition tests start from
+    /// one and cut links later.
     fn has_only_slow_links(&self) -> bool {
         let is_slow_link = |fault: &Fault| matches!(fault.action, Action::SlowLink { .. });
         let Schedule { rates, faults, .. } = &self.schedule;
@@ -291,7 +293,7 @@ fn mark_of(event: &CoreEvent) -> Option<Mark> {
             IgnoreReason::TermTooHigh { .. } => return None,
         },
         CoreEvent::SnapshotWanted { .. } => Mark::SnapshotWanted,
-        // See `membership.rs`.
+        // These events have no mark here. `membership.rs` records the marks for membership changes.
         CoreEvent::MembershipChanged { .. }
         | CoreEvent::MembershipCommitted { .. }
         | CoreEvent::Removed { .. }

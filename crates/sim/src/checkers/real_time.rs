@@ -1,8 +1,8 @@
 //! Checks that the log order of operations agrees with real time.
 //!
-//! A command is ordered at its index, and a query after the applied index at which it was answered.
-//! If one operation returned before another began, it must not be ordered later. Together with the
-//! [`reference`](super::reference) check, this proves linearizability.
+//! A command is ordered at its log index. A query is ordered just after the last entry that its
+//! member had applied. If one operation returned before another began, it must not be ordered
+//! later. Together with the [`reference`](super::reference) check, this proves linearizability.
 
 use crate::checkers::ensure;
 use crate::workload::{Operation, Request, Workload};
@@ -24,7 +24,7 @@ pub(crate) fn check<W: Workload>(history: &[Operation<W>]) {
         .filter_map(|(number, operation)| Some((position(operation)?, number)))
         .collect();
     order.sort_unstable();
-    // The operation with the latest invocation among the earlier positions.
+    // The most recently invoked operation among those ordered before the current group.
     let mut latest: Option<usize> = None;
     for group in order.chunk_by(|(one, _), (other, _)| one == other) {
         for (_, number) in group {
@@ -43,7 +43,8 @@ pub(crate) fn check<W: Workload>(history: &[Operation<W>]) {
         }
         for (_, number) in group {
             let is_later = |before: usize| history[before].invoked < history[*number].invoked;
-            // A local query may be stale.
+            // A local query may be stale, so it may be ordered before operations that had already
+            // returned.
             let is_linearizable = !matches!(history[*number].request, Request::LocalQuery(_));
             if is_linearizable && latest.is_none_or(is_later) {
                 latest = Some(*number);

@@ -21,10 +21,11 @@ use crate::world::{Tested, split_command};
 /// The maximum number of commands in a batch.
 const BATCH_MAX: u64 = 64;
 
-/// The mean number of commands between snapshots, for an empty snapshot.
+/// The mean number of commands between snapshots, before the increase for the snapshot's size.
 const SNAPSHOT_COMMANDS: u64 = 16;
 
-/// The number of snapshot bytes that postpone the next snapshot by one command.
+/// The number of snapshot bytes for which the mean interval between snapshots grows by one command.
+/// Large snapshots are therefore rarer.
 const SNAPSHOT_BYTES: u64 = 2;
 
 /// The maximum number of commands applied between creating a snapshot and writing it.
@@ -90,8 +91,8 @@ impl<'a, W: Workload> Reference<'a, W> {
         }
     }
 
-    /// Applies all commands. Adds their indexes to the history, and the replies that clients did
-    /// not receive.
+    /// Applies all commands. Completes the history with the log index of each command and with the
+    /// replies that clients did not receive.
     pub(crate) fn run(mut self) {
         loop {
             self.check_queries();
@@ -200,8 +201,8 @@ impl<'a, W: Workload> Reference<'a, W> {
         };
     }
 
-    /// Writes the snapshot of step `at` and restores it into a new or the existing state machine.
-    /// Returns the step of the next snapshot.
+    /// Writes the snapshot that was created at step `at`, and restores it. The target is either the
+    /// current state machine or a new one. Returns the step at which the next snapshot is due.
     fn restore_from(&mut self, at: usize, until: usize, write_out: WriteSnapshot) -> usize {
         let mut bytes = Vec::new();
         if let Err(error) = write_out(&mut bytes) {
@@ -251,8 +252,8 @@ impl<'a, W: Workload> Reference<'a, W> {
             return;
         }
         let before = self.machine.digest();
-        // Prefer failures near the end, because the sessions come first and often fill most of the
-        // snapshot.
+        // Prefer failures near the end, where the workload's state is stored. The session table
+        // comes first and often fills most of the snapshot.
         let length = u64::try_from(bytes.len()).expect("lengths fit");
         let from_end = if self.random.below(2) == 0 {
             self.random.magnitude(1, length)
@@ -285,7 +286,8 @@ fn command((index, applied): &(u64, Applied)) -> Command {
     Command { index: Index::new(*index), body: applied.body.clone(), reply_mode: ReplyMode::Reply }
 }
 
-/// Checks that the session layer's response depends neither on batching nor on waiting clients.
+/// Checks that the reference's response matches the verdict recorded at the members. The two must
+/// agree, although the reference uses other batches and requests every reply.
 fn compare_verdict(index: u64, applied: &Applied, response: &Result<Token, SessionError>) {
     let expected = match applied.verdict {
         Verdict::Applied | Verdict::Repeated => Ok(Token { operation: applied.operation }),
@@ -308,7 +310,8 @@ fn compare<W: Workload>(number: usize, here: &mut Operation<W>, index: u64, repl
         Outcome::Unknown { reply } => reply.as_ref(),
         Outcome::Returned { response: Response::Answer(_), .. } | Outcome::Rejected => None,
     };
-    // Some commands are applied again after an older snapshot is restored.
+    // After restoring a snapshot, the reference applies some commands again. Each must take effect
+    // at the same index as before.
     ensure!(
         here.index.is_none_or(|before| before == index),
         AtMostOnce,

@@ -36,7 +36,8 @@ pub(crate) struct Observed {
     pub(crate) durable: Durable,
     /// The value of `durable` before the last write.
     pub(crate) durable_before: Durable,
-    /// The highest term in which any incarnation has sent a binding message.
+    /// The highest term in which the member has sent a message that requires a durable term. It is
+    /// kept across restarts.
     pub(crate) sent_term: Term,
     /// The last membership entry in the log, or `None` before the first check.
     pub(crate) membership: Option<Key>,
@@ -55,7 +56,7 @@ pub(crate) struct SafetyChecker {
     starts: BTreeMap<Term, (Index, Term)>,
     /// The terms of the committed entries, starting at index 1.
     committed: Vec<Term>,
-    /// The terms in which those entries were committed.
+    /// The term in which each entry of `committed` was first seen to be committed.
     committed_in: Vec<Term>,
     /// The vote of each data directory in each term.
     votes: BTreeMap<(NodeId, Term), NodeId>,
@@ -220,7 +221,8 @@ impl SafetyChecker {
             member + 1,
             raft.membership()
         );
-        // Until a cluster is founded, all disks may be lost, and the votes with them.
+        // Record a leader only after its cluster is founded. Until then, all disks may be lost
+        // together with their votes, so a term may have two leaders.
         let is_leader = raft.is_leader() && !raft.is_blank();
         let seen = &mut self.seen[member];
         let mut changes = Changes::default();
@@ -268,7 +270,8 @@ impl SafetyChecker {
             self.check_starts(member, raft, if is_longer { before.index.value() } else { 0 });
         }
         if commit_before < commit {
-            // A leader that lost its state may learn the commit index from a snapshot.
+            // A leader may commit only up to an entry of its own term. The exception is a leader
+            // that lost its state and learns the commit index from a peer's snapshot.
             let is_known = commit <= self.commit() && installed.is_some_and(|p| p.index == commit);
             ensure!(
                 !is_leader || is_known || raft.term_at(commit) == Some(term),
@@ -301,7 +304,8 @@ impl SafetyChecker {
             "member {name} leads term {term} without the votes of a quorum of {:?}",
             raft.membership()
         );
-        // A leader elected late in an old term need not have entries committed in later terms.
+        // Require only the entries that were committed in earlier terms. Delayed votes may elect
+        // this leader after a later term has committed more.
         let count = self.committed_in.partition_point(|committed_in| *committed_in < term);
         let commit = Index::new(u64::try_from(count).expect("lengths fit"));
         ensure!(
@@ -322,8 +326,8 @@ impl SafetyChecker {
         }
     }
 
-    /// Checks log matching. One leader writes all entries of a term consecutively. In every log,
-    /// they must therefore start at the same index and follow the same term.
+    /// Checks log matching. One leader writes all entries of a term consecutively. A term's first
+    /// entry must therefore have the same index, and the same preceding term, in every log.
     fn check_starts(&mut self, member: usize, raft: &Raft, checked: u64) {
         let starts = raft.term_starts();
         // After a compaction, the start of the log's first term is unknown.

@@ -31,12 +31,13 @@ pub(crate) struct Model {
     /// The highest index at which an evicted session was used.
     evicted_index: u64,
     evictions: u64,
-    /// The accounted size of all replies.
+    /// The total size of the cached replies, including a fixed overhead for each.
     bytes: u64,
     keys: Keys,
 }
 
-/// The requests with an idempotency key. No run has enough of them to evict a key.
+/// The requests with an idempotency key. The model never evicts keys, because no run reaches the
+/// limit on their number.
 #[derive(Debug, Default)]
 struct Keys {
     /// The operation of each key, and the index of its reply in `replies`.
@@ -52,7 +53,7 @@ struct Session {
     acknowledged: u64,
     floor: u64,
     replies: BTreeMap<u64, CachedReply>,
-    /// The accounted size of `replies`.
+    /// The total size of `replies`, including a fixed overhead for each.
     bytes: u64,
 }
 
@@ -60,7 +61,7 @@ struct Session {
 #[derive(Debug)]
 struct CachedReply {
     operation: u64,
-    /// The accounted size of the reply.
+    /// The size that the reply is charged against the limits, including a fixed overhead.
     bytes: u64,
     is_too_large: bool,
 }
@@ -294,7 +295,8 @@ mod tests {
     fn a_key_is_applied_once_and_outlives_its_reply() {
         let mut model = Model::new(limits());
         let command = |key| Real::of_key(ClientId::new(key)).encode(b"body").to_vec();
-        // The replies have 9, 10 and 11 bytes.
+        // The replies to operations 1, 2 and 3 have 9, 10 and 11 bytes. The cache holds 20 bytes,
+        // so the third reply evicts the first two.
         assert_eq!(model.command(1, &command(7), 1), Verdict::Applied);
         assert_eq!(model.command(2, &command(8), 2), Verdict::Applied);
         assert_eq!(model.command(3, &command(7), 1), Verdict::Repeated);

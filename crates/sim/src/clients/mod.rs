@@ -57,7 +57,7 @@ pub(crate) struct OperationState<W: Workload> {
     pub(crate) retry_at: Time,
     /// The state of a redundant retry after the answer.
     pub(crate) late: RedundantRetry,
-    /// The term in which it was first proposed.
+    /// The term in which the operation was first proposed.
     pub(crate) first_term: Option<Term>,
     /// The reply that a member sent, even if the client has not received it.
     replied: Option<Reply<W>>,
@@ -281,8 +281,8 @@ impl<W: Workload> Clients<W> {
         self.open.len()
     }
 
-    /// Removes and returns the history. For commands whose client timed out, it includes the late
-    /// reply.
+    /// Removes and returns the history. If a member replied to a command but its client timed out,
+    /// the history still includes that reply.
     pub(crate) fn take_history(&mut self) -> Vec<Operation<W>> {
         let mut history = std::mem::take(&mut self.history);
         for (operation, open) in history.iter_mut().zip(&mut self.open) {

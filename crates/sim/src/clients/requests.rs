@@ -18,7 +18,8 @@ const LATE_MAX: Time = 20_000_000;
 pub(crate) enum RedundantRetry {
     /// No retry is planned.
     Never,
-    /// A retry is scheduled. If it is pinned, the client does not acknowledge the reply before it.
+    /// A retry is scheduled. If `is_pinned` is set, the client does not acknowledge the reply until
+    /// after the retry.
     Due { is_pinned: bool },
     /// The retry was sent.
     Sent { is_pinned: bool },
@@ -230,7 +231,7 @@ impl<W: Workload> World<W> {
         self.queue.push(at, Event::Request { attempt, member });
     }
 
-    /// Schedules the retry of an operation, replacing any earlier schedule.
+    /// Schedules the retry of an operation, replacing any retry that is already scheduled.
     fn schedule_retry(&mut self, operation: usize, at: Time) {
         self.clients.open[operation].retry_at = at;
         self.queue.push(at, Event::Retry { operation });
@@ -314,7 +315,8 @@ impl<W: Workload> World<W> {
                 open.ticket.as_mut().expect("the operation has a ticket").renew(at);
                 self.send_attempt(operation);
             }
-            // Acknowledgements may free space before the next attempt.
+            // Keep retrying, because acknowledgements may free space in the session before the next
+            // attempt.
             SessionError::Full => self.clients.open[operation].sent -= 1,
             SessionError::Expired { .. }
             | SessionError::ReplyTooLarge { .. }
@@ -326,8 +328,8 @@ impl<W: Workload> World<W> {
         }
     }
 
-    /// Checks the guarantees that a session error makes to the client. The session rules themselves
-    /// are checked when the command is applied.
+    /// Checks that a session error is consistent with the operation's attempts and effect. The
+    /// session rules themselves are checked when the command is applied.
     fn check_session_error(&self, operation: usize, error: SessionError) {
         let Clients { clients, history, open, .. } = &self.clients;
         let (here, open) = (&history[operation], &open[operation]);
@@ -337,7 +339,8 @@ impl<W: Workload> World<W> {
             // If this was the only attempt, the operation must not have been applied.
             SessionError::Expired { .. } => open.sent > 1 || index.is_none(),
             SessionError::WentBack { .. } => clients[here.client].sessions.has_acknowledged(ticket),
-            // The other request with this sequence number was applied first.
+            // Two requests share a sequence number. This one must be either the deliberate reuse or
+            // a late retry of the answered original.
             SessionError::Reused { .. } => {
                 ticket.is_reuse || matches!(here.outcome, Outcome::Returned { .. })
             }

@@ -1,10 +1,10 @@
 //! The client side of sessions.
 //!
 //! Members run the production code of `quorate_replica::sessions` around the workload's state
-//! machine. A client identifies a request by a sequence number or an idempotency key. It may retry
-//! at another member, at two members at once, or long after the answer. It occasionally makes the
-//! mistakes that the protocol must detect. `checkers/sessions.rs` predicts the result of each
-//! command.
+//! machine. A client identifies a request by a sequence number or an idempotency key. The client
+//! may retry at another member, at two members at once, or long after the answer. It occasionally
+//! makes a mistake that the protocol must detect, such as reusing a sequence number.
+//! `checkers/sessions.rs` predicts the result of each command.
 
 use std::collections::BTreeSet;
 
@@ -41,8 +41,9 @@ fn may_forget(settings: &Settings) -> bool {
 
 /// A stand-in for a reply in the session table.
 ///
-/// A user's replies need not be serializable, so they are kept in [`crate::checkers::applied_log`].
-/// The encoded size varies by operation, like that of real replies.
+/// The table stores serialized replies, but a workload's replies need not be serializable. The real
+/// replies are therefore kept in [`crate::checkers::applied_log`]. A token's encoded size varies by
+/// operation, like that of real replies.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Token {
     pub(crate) operation: u64,
@@ -130,9 +131,9 @@ impl ClientSessions {
             return None;
         }
         match random.below(100) {
-            // Simulate a restarted program.
+            // Open a new session, like a client that has restarted.
             0..3 => self.open_session(),
-            // Simulate a program that was idle for a long time.
+            // Return to a random earlier session, like a client that was idle for a long time.
             3..5 if !self.sessions.is_empty() => self.current = random.index(self.sessions.len()),
             0..100 if self.sessions.is_empty() => self.open_session(),
             _ => {}
@@ -141,7 +142,8 @@ impl ClientSessions {
             let (session, key) = (self.current, Some(self.draw_key()));
             return Some(Ticket { session, sequence: 0, since: None, key, is_reuse: false });
         }
-        // Without `since`, the guarantee holds only until the table evicts the session.
+        // Without `since`, a request may be applied twice after its session is evicted. Omit
+        // `since` only in runs that evict no sessions.
         let is_bound = may_forget(settings) || random.below(4) > 0;
         let since = is_bound.then_some(self.known);
         let session = &mut self.sessions[self.current];
@@ -166,7 +168,8 @@ impl ClientSessions {
 
     fn open_session(&mut self) {
         let (client, number) = (self.client, self.sessions.len());
-        // The order of ids must differ from the order of creation.
+        // Scatter the ids, so that the table cannot rely on their order matching the order of
+        // creation.
         let id = u128::try_from(client + 100 * number).expect("they are few");
         let id = scattered(id);
         let (open, answered) = (BTreeSet::new(), None);
@@ -224,8 +227,8 @@ fn scattered(number: u128) -> ClientId {
 }
 
 impl Ticket {
-    /// Renews a ticket whose only attempt was rejected as expired at index `at`. The request was
-    /// certainly not applied up to that index.
+    /// Prepares a request to be sent again after its only attempt was rejected as expired at index
+    /// `at`. The request was certainly not applied up to that index, so `since` may advance to it.
     pub(crate) fn renew(&mut self, at: Index) {
         self.since = Some(at.value());
     }

@@ -21,9 +21,11 @@ use crate::world::{Crash, Event, Health, Time, World, slot_of};
 /// The state that bounds disk losses before the cluster is founded.
 #[derive(Debug, Default)]
 pub(crate) struct Losses {
-    /// The foundings whose entry a follower has stored, by leader and term.
+    /// The attempts to found the cluster in which a follower has stored the founding entry. Each is
+    /// identified by its leader and term.
     stored: BTreeSet<(NodeId, Term)>,
-    /// The faults that wait for the first founding, to interrupt it.
+    /// The disk wipes that are postponed so that they interrupt the first attempt to found the
+    /// cluster.
     waiting: Vec<usize>,
     /// The number of times that a member was elected to found the cluster.
     foundings: u32,
@@ -71,7 +73,8 @@ impl<W: Workload> World<W> {
         if self.losses.foundings > 1 {
             self.marks.hit(Mark::FoundedAgain);
         }
-        // A founding lasts about one round trip and one write.
+        // Schedule the postponed wipes within the founding, which lasts about one round trip and
+        // one write.
         let Settings { latency, jitter, disk, .. } = self.schedule.settings;
         for number in std::mem::take(&mut self.losses.waiting) {
             let at = self.now + self.random.below(3 * (latency + jitter) + disk);
@@ -79,7 +82,8 @@ impl<W: Workload> World<W> {
         }
     }
 
-    /// Wipes a disk. Some early wipes are postponed to the first founding.
+    /// Wipes a disk. If no member has tried to found the cluster yet, the wipe may be postponed
+    /// until one does.
     pub(crate) fn on_wipe(&mut self, number: usize, member: usize, down: Time) {
         let is_early = self.losses.foundings == 0 && self.safety.commit() == Index::ZERO;
         if is_early && self.random.below(2) == 0 {

@@ -5,7 +5,7 @@
 //! one must produce the requested membership.
 //!
 //! The operator knows which disks are lost or damaged, and always keeps a majority of voters with
-//! intact disks. Apart from that, it may request unwise changes.
+//! intact disks. It may still request risky changes, such as leaving a single voter.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -259,7 +259,7 @@ impl<'a> Draft<'a> {
     }
 
     /// Keeps or removes both data directories of a member whose directory is being replaced. An
-    /// operator knows members only by number.
+    /// operator names members only by number, and so cannot change just one of the two.
     fn preserve_replacements(&mut self) {
         let (voters, learners) = &self.before;
         let replaced = |id: &NodeId| learners.iter().find(|next| next.value() == id.value());
@@ -333,7 +333,8 @@ const LAG_MAX: u64 = 4096;
 
 #[derive(Debug, Default)]
 pub(crate) struct Operator {
-    /// The accepted changes, each with its member, incarnation and first entry.
+    /// The accepted changes. Each has the member that accepted it, that member's incarnation, and
+    /// the change's first log entry.
     accepted: Vec<(usize, u32, EntryId)>,
     /// If set, the successor of a removed or demoted leader crashes, with this downtime.
     successor_down: Option<Time>,
@@ -348,7 +349,7 @@ struct ChangeRequest<'a> {
 }
 
 impl<W: Workload> World<W> {
-    /// Requests or retries the change of a fault.
+    /// Requests or retries the membership change described by fault `number` of the schedule.
     pub(crate) fn run_operator(&mut self, number: usize) {
         let fault = &self.schedule.faults[number];
         let Action::Change { change: kind, of_any, lasting, down, salt } = fault.action else {
@@ -447,7 +448,8 @@ impl<W: Workload> World<W> {
         kind.plan(members, known, random)
     }
 
-    /// Starts new members after a random delay. Their initial membership may include them or not.
+    /// Starts the members that `plan` adds, each after a random delay. Half of them start with a
+    /// membership that does not list them yet.
     fn start_new_members(&mut self, member: usize, plan: &Plan, random: &mut Random) {
         let Some(replica) = &self.members[member].replica else { return };
         let members = replica.members().clone();
@@ -553,7 +555,8 @@ impl<W: Workload> World<W> {
         );
     }
 
-    /// Checks that each new voter has nearly all committed entries, and the term's first entry.
+    /// Checks that each promoted voter has nearly all committed entries, including the first entry
+    /// of the leader's term.
     fn check_promoted(&self, leader: usize, before: &Members, after: &Members) {
         let Some(replica) = &self.members[leader].replica else { return };
         let raft = replica.raft();

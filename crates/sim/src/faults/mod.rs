@@ -18,7 +18,7 @@ pub(crate) use disk_loss::Losses;
 pub(crate) use membership::{ChangeKind, Operator, founders};
 pub(crate) use triggered::Triggers;
 
-/// One day. Drift cannot explain a larger clock jump.
+/// One day, in microseconds. Larger clock jumps have their own coverage mark.
 const DAY: u64 = 24 * 3600 * 1_000_000;
 
 /// The amount by which a forged term exceeds the receiver's term.
@@ -149,7 +149,8 @@ impl<W: Workload> World<W> {
         }
     }
 
-    /// Makes a disk operation fail soon, and sometimes another in the next incarnation.
+    /// Makes a disk operation fail soon. Sometimes another operation also fails after the member's
+    /// next start.
     fn fail_soon(&mut self, member: usize, salt: u32) {
         let here = &mut self.members[member];
         let mut random = Random::new(u64::from(salt), 5);
@@ -185,7 +186,8 @@ impl<W: Workload> World<W> {
                     }
                 }
             }
-            // The `TimeoutNow` message is no longer held.
+            // The delayed `TimeoutNow` message arrives now. Sometimes start a second transfer that
+            // competes with it.
             Action::Transfer { .. } => {
                 if self.random.below(2) == 0 {
                     self.transfer(0, now);
@@ -231,8 +233,8 @@ impl<W: Workload> World<W> {
         }
     }
 
-    /// Returns the largest factor of the faults that slow a member's disk now. A long fault stays
-    /// in effect when a short one ends.
+    /// Returns the largest slowdown factor among the active faults of a member's disk. Faults may
+    /// overlap, so the disk may stay slow after one of them ends.
     fn slowest_factor(&self, member: usize) -> u64 {
         let factor = |fault: &Fault| {
             let Action::SlowDisk { member: other, factor, lasting } = fault.action else {
@@ -301,8 +303,8 @@ impl<W: Workload> World<W> {
         }
     }
 
-    /// Makes a member read its clock, so that it can detect a following jump backwards. An
-    /// undetected jump would act like drift that exceeds the bound.
+    /// Makes a member read its clock just before the clock jumps back, so that the member detects
+    /// the jump. An undetected jump would act like more drift than leases tolerate.
     fn read_clock(&mut self, member: usize) {
         let local = self.local(member);
         if let Some(replica) = &mut self.members[member].replica {

@@ -1,8 +1,8 @@
 //! Faults that are triggered by an event, or that select their target when they occur.
 //!
 //! A crash at a random time seldom falls between a vote and its sync, or between an election and
-//! the leader's first commit. These faults wait for such moments. Others interrupt a snapshot
-//! transfer or damage the newest snapshot.
+//! the leader's first commit. Some faults in this module wait for such moments. The others isolate
+//! the leader, interrupt a snapshot transfer or damage the newest snapshot.
 
 use quorate_log::{Log, MemDisk, snapshots};
 
@@ -94,8 +94,8 @@ impl<W: Workload> World<W> {
         self.members[member].crash_in.get_or_insert(Crash { steps: 0, down, salt });
     }
 
-    /// May crash the current leader when an isolated former leader reconnects. Their conflicting
-    /// logs then compete in an election.
+    /// May crash the current leader when the isolated former `leader` reconnects. This forces an
+    /// election among members with conflicting logs.
     pub(crate) fn crash_successor(&mut self, leader: usize) {
         let Some(successor) = self.leader().filter(|successor| *successor != leader) else {
             return;
@@ -134,16 +134,18 @@ impl<W: Workload> World<W> {
         }
     }
 
-    /// Returns whether an isolated leader receives its lease promises late.
+    /// Returns whether the fault delays the heartbeat replies that renew the leader's lease,
+    /// instead of cutting its links.
     fn is_answered_late(&self, outbound: bool, late: bool) -> bool {
         outbound && late && self.schedule.settings.lease > 0
     }
 
-    /// Delays the lease promises to a leader and drops its later heartbeats. The last promises then
-    /// arrive close to their expiry, or after it.
+    /// Delays all messages to a leader, and drops its own messages after two more heartbeats. The
+    /// last replies that renew its lease then arrive shortly before or after the renewal expires.
     fn answer_late(&mut self, leader: usize) {
         let Settings { election_timeout, heartbeat, .. } = self.schedule.settings;
-        // The leader must receive some reply in time, or it would step down.
+        // Keep the delay below an election timeout, or the leader would step down for lack of
+        // replies.
         let most = election_timeout.saturating_sub(2 * heartbeat);
         let lag = self.random.between(most.min(election_timeout / 4), most);
         let end = self.now + 2 * heartbeat;
@@ -156,8 +158,8 @@ impl<W: Workload> World<W> {
         }
     }
 
-    /// May delay the messages to a leader that has sent `TimeoutNow`. With a lease, that leader
-    /// could keep serving reads after it has been replaced.
+    /// May delay the messages to a leader that has sent `TimeoutNow`, so that it learns of its
+    /// successor late. A leader that wrongly kept its lease would then serve stale reads.
     pub(crate) fn on_timeout_now(&mut self, leader: usize) {
         let Settings { lease, election_timeout, .. } = self.schedule.settings;
         if lease > 0 && self.healing.is_none() && self.random.below(2) == 0 {

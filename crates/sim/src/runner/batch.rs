@@ -1,8 +1,8 @@
 //! Runs a batch of seeds on several threads.
 //!
-//! Each worker runs one seed at a time and sends its result to the calling thread, which bounds the
-//! memory use. The summary does not depend on thread timing: it consists of sums and sorted
-//! failures. A batch reads no clock, so the caller must measure its speed.
+//! Each worker runs one seed at a time and sends its result to the calling thread, so memory use
+//! stays bounded. The summary does not depend on thread timing: it consists of sums and sorted
+//! failures. A batch reads no clock, so only the caller can measure the elapsed time.
 
 use std::num::NonZero;
 use std::ops::ControlFlow;
@@ -16,7 +16,7 @@ use crate::workload::Workload;
 use crate::workloads::server::ServerWorkload;
 use crate::world::Time;
 
-/// The number of events between the hashes used to compare two runs.
+/// The interval, in events, at which hashes are recorded to compare two runs of a seed.
 const COMPARED_EVERY: u64 = 256;
 
 /// A range of seeds and the options for running them.
@@ -86,8 +86,8 @@ pub struct Summary {
 impl Batch {
     /// Runs the batch with [`ServerWorkload`].
     ///
-    /// Calls `each` on this thread for every finished seed. If `each` breaks, the runs in progress
-    /// finish and no further run starts.
+    /// Calls `each` on this thread for every finished seed. If `each` returns `Break`, the runs in
+    /// progress finish and no further run starts.
     pub fn run(&self, each: &mut dyn FnMut(&Finished) -> ControlFlow<()>) -> Summary {
         self.run_workload(&ServerWorkload::default(), each)
     }

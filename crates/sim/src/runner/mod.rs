@@ -82,7 +82,7 @@ pub fn run_workload<W: Workload>(
 ) -> Outcome {
     install_panic_hook();
     IS_RUNNING.set(true);
-    // The code under test does not run before the first event.
+    // Creating the world runs no code under test, so it needs no `catch_unwind`.
     let mut world = World::new(workload.clone(), schedule.clone(), lines, every);
     let result = catch_unwind(AssertUnwindSafe(|| world.run()));
     IS_RUNNING.set(false);
@@ -159,7 +159,8 @@ pub fn divergence(recording: &Recording, hashes: &[u64], events: u64) -> Option<
 }
 
 thread_local! {
-    /// True while this thread runs a simulation. Panics are then results and are not printed.
+    /// True while this thread runs a simulation. A panic is then reported as the run's failure
+    /// instead of being printed.
     static IS_RUNNING: Cell<bool> = const { Cell::new(false) };
     /// The source location of the last panic.
     static PANIC_LOCATION: RefCell<String> = const { RefCell::new(String::new()) };

@@ -4,9 +4,9 @@
 //! faults in ever smaller groups (delta debugging). It then removes members, clients, message
 //! faults and idle time, with the most promising steps first.
 //!
-//! Each candidate is run, and is kept only if the same checker fails. A candidate is always valid,
-//! simpler in one respect and no more complex in any other, so the search terminates. Shrinking is
-//! deterministic.
+//! Each candidate schedule is run, and is kept only if the same checker fails. Every candidate is
+//! valid and strictly simpler than the schedule that it replaces, so the search terminates.
+//! Shrinking is deterministic.
 
 use std::collections::BTreeSet;
 
@@ -47,10 +47,11 @@ pub struct Shrunk {
 /// The default number of runs for shrinking.
 pub const SHRINK_BUDGET: u32 = 400;
 
-/// The number of other seeds with which a large change is tried.
+/// The number of alternative seeds that `try_other_seeds` tries for each candidate.
 const SEED_TRIALS: u64 = 8;
 
-/// The number of faults that are also moved earlier with other seeds.
+/// The number of faults, from the start of the schedule, that `try_other_seeds` tries to move
+/// earlier.
 const MOVED_MAX: usize = 3;
 
 /// Finds a smaller schedule that fails in the same way with [`ServerWorkload`].
@@ -124,8 +125,8 @@ impl<W: Workload> Search<'_, W> {
         self.best != before
     }
 
-    /// Tries large changes with other seeds. Such a change alters the timing, so a timing-dependent
-    /// failure may need several attempts to recur.
+    /// Retries the large simplifications, such as removing members, with other seeds. They alter
+    /// the timing of the run, so a timing-dependent failure may recur only with a different seed.
     fn try_other_seeds(&mut self) -> bool {
         let each = [CLIENTS, RATES, SETTINGS].concat();
         let mut candidates = without_members(&self.best);
@@ -152,7 +153,8 @@ impl<W: Workload> Search<'_, W> {
         if self.failure.at < duration {
             self.attempt(until(&self.best, self.failure.at + 1));
         }
-        // A shorter run may still fail, during the healing or by another path.
+        // Also try to end the fault phase earlier. The run may still fail, for example during the
+        // healing.
         self.try_all(shorter);
     }
 
@@ -341,8 +343,9 @@ fn without_some_faults(schedule: &Schedule) -> Vec<Schedule> {
     parts.into_iter().map(without).collect()
 }
 
-/// Returns candidates with three or five members, dropping those named by the fewest faults. Even
-/// or smaller sizes have their own failure modes.
+/// Returns candidates with three or five members, dropping the members that the fewest faults name.
+/// Clusters of an even size or a single member are avoided, because they may fail for different
+/// reasons.
 fn without_members(schedule: &Schedule) -> Vec<Schedule> {
     let members = schedule.settings.members;
     let mut order: Vec<usize> = (1..=members).collect();

@@ -271,8 +271,8 @@ pub(crate) const fn role_code(role: RoleName) -> u64 {
     }
 }
 
-/// Defines an enum whose variants have a name and a one-line description, which is their doc
-/// comment.
+/// Defines an enum whose variants each have a name and a one-line description. The description is
+/// the variant's doc comment.
 macro_rules! named {
     (
         $(#[doc = $about:literal])*

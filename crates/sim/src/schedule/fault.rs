@@ -44,7 +44,7 @@ pub enum Action {
     CrashAll {
         /// The maximum downtime.
         down: Time,
-        /// The seed for the surviving writes and the restart times.
+        /// The seed that selects the restart times and the unsynced writes that survive.
         salt: u32,
     },
     /// The next leaders crash shortly after their election.
@@ -55,7 +55,7 @@ pub enum Action {
         steps: u32,
         /// The maximum downtime.
         down: Time,
-        /// The seed for the surviving writes, the steps and the downtimes.
+        /// The seed that selects the steps, the downtimes and the unsynced writes that survive.
         salt: u32,
     },
     /// The leader crashes or pauses. In the following election, some members crash right after
@@ -65,7 +65,8 @@ pub enum Action {
         down: Time,
         /// The duration.
         lasting: Time,
-        /// The seed for the surviving writes. If it is even, the leader pauses.
+        /// The seed that selects the unsynced writes that survive. If the seed is even, the leader
+        /// pauses instead of crashing.
         salt: u32,
     },
     /// The leader is cut off from all others.
@@ -76,8 +77,8 @@ pub enum Action {
         /// If true, messages from the leader are dropped.
         #[serde(rename = "dumb")]
         outbound: bool,
-        /// If true, messages to the leader are held until the fault ends. With leases, each may be
-        /// delayed by a fixed time instead.
+        /// If true, messages to the leader are held until the fault ends. If leases are enabled and
+        /// `outbound` is set, each message is delayed by a fixed time instead.
         late: bool,
         /// If true, the leader's clock runs at the rate `clock_slowest`, which may be 0.
         stopped: bool,
@@ -103,13 +104,13 @@ pub enum Action {
         /// The downtime.
         down: Time,
     },
-    /// The leader starts a leadership transfer. With leases, the following messages to it are often
-    /// delayed.
+    /// The leader starts a leadership transfer. In runs with leases, later messages to the old
+    /// leader are often delayed.
     Transfer {
         /// The target, or 0 to let the leader choose.
         to: usize,
         /// The time for which the leader's messages to the target are held, including `TimeoutNow`.
-        /// Another transfer often follows.
+        /// At the end of that time, a second transfer may start.
         lasting: Time,
     },
     /// The process pauses.
@@ -369,8 +370,8 @@ impl Action {
         }
     }
 
-    /// Returns the other number that must not exceed `NUMBER_MAX`. Factors are scaled so that
-    /// `SCALE_MAX` corresponds to that limit.
+    /// Returns the fault's parameter, apart from its duration, that must not exceed `NUMBER_MAX`.
+    /// Disk factors and clock rates are scaled up, so that their effective limit is `SCALE_MAX`.
     fn other_number(&self) -> u64 {
         match self {
             Self::CrashVoters { down, .. }

@@ -27,7 +27,8 @@ type Intensity = u64;
 /// Generates the schedule of `seed`.
 pub(crate) fn generate(profile: &Profile, seed: u64, duration: Option<Time>) -> Schedule {
     let mut random = Random::new(seed, 1);
-    // These faults use separate streams, so that they do not affect the rest of the schedule.
+    // Membership changes, slow links and snapshot faults use separate random streams, so that they
+    // do not affect the rest of the schedule.
     let mut of_members = Random::new(seed, 11);
     let mut of_links = Random::new(seed, 24);
     let mut of_snapshots = Random::new(seed, 23);
@@ -92,11 +93,11 @@ pub(crate) fn generate(profile: &Profile, seed: u64, duration: Option<Time>) -> 
 fn settings(profile: &Profile, random: &mut Random) -> Settings {
     let election_timeout = random.magnitude(300 * MILLISECOND, 1500 * MILLISECOND);
     let is_tight = random.below(4) == 0;
-    // Tight limits allow one append per round trip. Round trips must then be short, or the clients
-    // would overload the cluster.
+    // Tight flow-control limits may allow only one append per round trip. Round trips must then be
+    // short, or the clients would overload the cluster.
     let slowest = if is_tight { 2 * MILLISECOND } else { election_timeout / 40 };
     let even = random.below(3) == 0;
-    // In some runs a record spans several sectors.
+    // In some runs, values are large enough that a log record spans several disk sectors.
     let value_bytes =
         if random.below(8) == 0 { random.between(300, 2000) } else { random.magnitude(8, 200) };
     Settings {
@@ -118,7 +119,8 @@ fn settings(profile: &Profile, random: &mut Random) -> Settings {
         request_timeout: random.magnitude(election_timeout, 8 * SECOND),
         keys: u16::try_from(random.magnitude(3, 60)).expect("small"),
         value_bytes: usize::try_from(value_bytes).expect("small"),
-        // In a quarter of the runs the limits are reached constantly.
+        // In a quarter of the runs, the flow-control limits are so tight that they are reached
+        // constantly.
         append_entries: if is_tight { random.between(1, 4) } else { 4096 },
         append_bytes: if is_tight { random.magnitude(1, 600) } else { 1 << 20 },
         inflight: usize::try_from(if is_tight { random.between(1, 3) } else { 16 }).expect("small"),
@@ -155,8 +157,8 @@ fn draw_snapshots(settings: &mut Settings, random: &mut Random) {
     };
     let segment_bytes = random.magnitude(2 << 10, settings.snapshot_bytes);
     settings.segment_bytes = settings.segment_bytes.min(segment_bytes);
-    // A snapshot has one part or many. Each part costs a round trip and a write, and a healed
-    // member must receive all parts in time.
+    // Vary the part size, but keep it well above the size of a value. Each part costs a round trip
+    // and a write, so tiny parts would delay the recovery too much.
     settings.part_bytes = random.magnitude(512, 64 << 10).max(4 * wide(settings.value_bytes));
 }
 
@@ -213,8 +215,8 @@ impl Generator {
         rates
     }
 
-    /// Returns the member whose disk is damaged at time `at`. The member stays the same for a
-    /// while, because its data often survives a single fault.
+    /// Returns the member whose disk is damaged at time `at`. A single fault often misses the live
+    /// data, so all faults within `VICTIM_TIME` hit the same member.
     fn victim(&self, at: Time) -> usize {
         let turn = usize::try_from(at / VICTIM_TIME).expect("runs are short");
         1 + (self.first_victim + turn) % self.settings.members
@@ -245,7 +247,8 @@ impl Generator {
             self.slow_for_long(&mut random);
         }
         if kind == Kind::DiskFull && random.below(2) == 0 {
-            // The disks are still full when the healing begins.
+            // Also fill all disks near the end, so that they are still full when the healing
+            // begins.
             let before = random.magnitude(1, self.settings.election_timeout * 4);
             let at = self.settings.duration.saturating_sub(before);
             self.fill_all(at, before + 1, &mut random);

@@ -106,14 +106,16 @@ pub(crate) fn draw_lease(
         _ => random.between(300, 1000),
     };
     settings.clock_drift = u32::try_from(drift).expect("small");
-    // Even with drift, a promise must expire before the shortest election timeout.
+    // A follower supports the leader for the lease duration plus the drift margin. That time must
+    // stay below the shortest election timeout.
     let longest = (settings.election_timeout - 1) * NORMAL_RATE / (NORMAL_RATE + drift) - 1;
     let shortest = settings.heartbeat + 1;
     settings.lease = random.between(shortest.min(longest), longest);
     if !keeps_bound {
         return Clocks::Any;
     }
-    // Round both rates inwards, so that their ratio stays within the bound.
+    // Round the slowest rate up and the fastest rate down, so that their ratio stays within the
+    // drift bound.
     let slowest =
         random.between(NORMAL_RATE * NORMAL_RATE / (NORMAL_RATE + drift) + 1, NORMAL_RATE);
     let fastest =

@@ -76,8 +76,8 @@ pub struct Settings {
     pub latency: Time,
     /// The mean additional latency.
     pub jitter: Time,
-    /// If true, all links have the same latency and disks have a constant one. Only the members'
-    /// own randomness then breaks ties.
+    /// If true, all links have the same latency and every log write lasts equally long. Only the
+    /// members' random timeouts then break ties in elections.
     pub even: bool,
     /// If true, each link delivers messages in order.
     pub in_order: bool,
@@ -131,10 +131,10 @@ pub struct Settings {
     pub lease: Time,
     /// The bound on clock drift that members assume, in thousandths.
     pub clock_drift: u32,
-    /// The clock rate of an isolated leader whose clock is `stopped`, in thousandths. It is 0 if
-    /// clock faults are unbounded.
+    /// The leader's clock rate during a `CutLeader` fault with `stopped` set, in thousandths. It is
+    /// 0 in runs that do not limit clock drift.
     pub clock_slowest: u64,
-    /// The clock rate of the other members during that time.
+    /// The clock rate of the other members during such a fault, in thousandths.
     pub clock_fastest: u64,
     /// If true, members see their connections break when the leader is cut off.
     pub cut_is_noticed: bool,

@@ -60,7 +60,8 @@ impl Profile {
     /// Returns the frequency of a fault kind for one run, from 0 to 100.
     pub(crate) fn intensity(&self, kind: Kind, random: &mut Random) -> u64 {
         match self {
-            // If membership changes are enabled, even a short run has several.
+            // If a run has membership changes, make them frequent enough that even a short run has
+            // several.
             Self::Standard | Self::Mixed if kind == Kind::Membership => {
                 if random.below(100) < 45 {
                     random.between(40, 100)
@@ -69,8 +70,8 @@ impl Profile {
                 }
             }
             Self::Standard | Self::Mixed => {
-                // Damage is rare, because a damaged disk limits other disk losses until it is
-                // replaced.
+                // Enable disk damage rarely. A damaged disk is treated as lost until it is
+                // replaced, so other disk losses may have to be skipped.
                 let is_rare = kind.is_damage() || kind == Kind::Late;
                 match random.below(20) {
                     0..10 => 0,

@@ -11,7 +11,7 @@ pub struct Random(u64);
 pub(crate) const MILLION: u32 = 1_000_000;
 
 impl Random {
-    /// Returns the stream number `stream` of `seed`.
+    /// Creates the random stream that `seed` and the number `stream` identify.
     pub(crate) fn new(seed: u64, stream: u64) -> Self {
         Self(mix(seed ^ mix(stream)))
     }
@@ -54,7 +54,8 @@ impl Random {
         let zeros = number.leading_zeros();
         let rest = (number << zeros) >> 54;
         let log = (u64::from(zeros) << 9) + (1024 - rest);
-        // ln 2 is 710 / 1024.
+        // `log` is in units of 1/512. Multiplying by ln 2, about 710 / 1024, converts it to a
+        // natural logarithm.
         mean.saturating_mul(log) / 512 * 710 / 1024
     }
 

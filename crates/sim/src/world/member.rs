@@ -44,11 +44,13 @@ pub(crate) struct Member<M: Tested> {
     pub(crate) disk_factor: u64,
     /// The time at which a stalled disk resumes.
     pub(crate) disk_until: Time,
-    /// The attempts that wait for a proposal of this incarnation, by sequence number.
+    /// The client attempts that wait for their proposals to be applied, by the proposal's sequence
+    /// number.
     pub(crate) proposed: BTreeMap<u64, usize>,
     /// The attempts that wait for a linearizable read, in ticket order.
     pub(crate) readers: Vec<(ReadTicket, usize)>,
-    /// The read that completes when this incarnation has caught up. `None` afterwards.
+    /// A linearizable read issued at startup, which completes when the member has caught up. `None`
+    /// afterwards.
     pub(crate) catching_up: Option<ReadTicket>,
     /// The attempts at serializable reads that wait for `catching_up`.
     pub(crate) local_readers: Vec<usize>,
@@ -64,8 +66,8 @@ pub(crate) struct Member<M: Tested> {
     pub(crate) space: Option<u64>,
     /// The seed for a disk failure at the next start.
     pub(crate) fails_next: Option<u32>,
-    /// True until the first write after a start. The disk is checked then, because that write
-    /// exposes the leftovers of a crash.
+    /// True until the first log write after a start. The disk is checked after that write, which
+    /// may reveal stale data that a crash left behind.
     pub(crate) is_fresh: bool,
     /// True if the member has fallen far behind.
     pub(crate) is_behind: bool,
@@ -167,8 +169,8 @@ impl<M: Tested> Member<M> {
         self.connected.clear();
     }
 
-    /// Returns this member's id with its next data directory. The new id may be lower, because ids
-    /// are random in production.
+    /// Returns the id that this member will have with its next data directory. Directory ids
+    /// alternately rise and fall, because in production they are random and have no order.
     pub(crate) fn next_id(&self) -> NodeId {
         let number = self.directories + 1;
         let directory = if number.is_multiple_of(2) { DIRECTORY_MAX - number } else { number };

@@ -387,8 +387,8 @@ impl<W: Workload> World<W> {
     }
 }
 
-/// Returns whether a message is addressed to the data directory `id`. During a founding, vote
-/// requests are addressed by member number only.
+/// Returns whether a message is addressed to the member and data directory in `id`. Before the
+/// cluster is founded, vote requests name no directory and match any.
 fn reaches(message: &PeerMessage, id: NodeId) -> bool {
     let is_vote_request =
         matches!(message.body, Body::Raft(Message::PreVote { .. } | Message::Vote { .. }));

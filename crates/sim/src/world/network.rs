@@ -4,8 +4,8 @@
 //! held back, and an old message may arrive again. The schedule determines whether messages stay in
 //! order. Real connections preserve the order, but correctness must not depend on it.
 //!
-//! A slow link has a limited bandwidth, which its two connections share. Large messages queue on
-//! the data connection, and small control messages bypass them.
+//! Each link has a data connection and a control connection. On a slow link, they share a limited
+//! bandwidth. Large messages queue on the data connection, and small control messages bypass them.
 
 use quorate_raft::{Message, NodeId};
 use quorate_replica::{Body, ConnectionClass, PeerMessage};
@@ -80,7 +80,7 @@ impl Link {
         if class == ConnectionClass::Data && now < self.data.free_at {
             marks.hit(Mark::Queued);
         }
-        // Control messages also delay the data connection.
+        // The bandwidth is shared, so control messages also delay the data connection.
         self.data.free_at += duration;
         match class {
             ConnectionClass::Control => {
@@ -106,7 +106,7 @@ pub(crate) struct Delivery {
 /// The result of sending a message.
 #[derive(Debug)]
 pub(crate) enum SendResult {
-    /// Any copy that arrives is intact.
+    /// The network has handled the message. It may be lost, but any copy that arrives is intact.
     Sent,
     /// The caller must corrupt the message.
     Damaged(PeerMessage),
@@ -410,7 +410,8 @@ impl<W: Workload> World<W> {
         }
     }
 
-    /// Removes one cut from a link, and connects members that started in the meantime.
+    /// Removes one cut from a link. If the link is open again, connects its two members unless they
+    /// are still connected.
     pub(crate) fn restore_link(&mut self, from: usize, to: usize) {
         self.network.restore_link(from, to);
         self.maybe_connect(from, to);

@@ -52,7 +52,8 @@ impl<W: Workload> World<W> {
         if let Some(salt) = here.fails_next.take() {
             fail(&here.disk, 3, &mut Random::new(u64::from(salt), 9));
         }
-        // Assume that the peers allow the rejoin. The bound in `disk_loss.rs` leaves them a quorum.
+        // Let a member with a damaged log rejoin with a new data directory, without asking its
+        // peers. `disk_loss.rs` limits the damage, so the peers always keep a quorum.
         let next = (here.health == Health::Damaged).then(|| here.next_id().directory());
         let mut may_rejoin = |_: u64, _: &str| next;
         let disk = here.disk.clone();
@@ -70,7 +71,8 @@ impl<W: Workload> World<W> {
         }
     }
 
-    /// Detects whether the previous incarnation replaced a damaged log before it stopped.
+    /// Reads the data directory's id from the disk. A new id shows that the previous incarnation
+    /// replaced a damaged log before it stopped.
     fn read_identity(&mut self, member: usize) {
         let here = &self.members[member];
         if let Ok(Some(found)) = identity(&here.disk)
@@ -118,9 +120,10 @@ impl<W: Workload> World<W> {
             self.marks.hit(Mark::UnsyncedKept);
         }
         if here.health == Health::Damaged && !SafetyChecker::has(durable, raft) {
-            // Damage to the last write is indistinguishable from a torn write (docs/log-format.md).
-            // Only an operator could know the difference. Several faults may have destroyed several
-            // writes.
+            // The member has lost synced data without noticing. That is allowed for the last write,
+            // where damage looks like a torn write (docs/log-format.md). It is also allowed after
+            // several faults, which may have destroyed several writes. The disk is then replaced,
+            // as an operator would do.
             ensure!(
                 here.damages > 1
                     || SafetyChecker::has(self.safety.seen[member].durable_before, raft),
@@ -138,7 +141,7 @@ impl<W: Workload> World<W> {
             return;
         }
         self.safety.on_start(member, raft);
-        // Recovery persists all entries that it accepts.
+        // Recovery syncs every entry that it keeps, so the whole recovered log is durable.
         let durable = Durable { last: raft.last(), hard_state: replica.log().hard_state() };
         self.safety.on_synced(member, durable);
         self.connect(member);
@@ -232,7 +235,8 @@ impl<W: Workload> World<W> {
         if job.is_some() || !snapshot_jobs.is_empty() {
             here.disk.cut_power_after(u64::from(salt % 13));
         }
-        // The jobs may complete or fail midway. The member never receives their results.
+        // Run the pending disk jobs until the power is cut, so each completes or fails midway. The
+        // member never receives their results.
         if salt.is_multiple_of(2) {
             for job in snapshot_jobs {
                 self.marks.hit(Mark::CrashedMidSnapshot);
@@ -304,7 +308,7 @@ impl<W: Workload> World<W> {
             self.on_durable(member, covers);
             replica = self.members[member].replica.take().expect("the replica was just stored");
         }
-        // The log must open again even if closing it fails.
+        // Ignore a failure to close the log. The next start must be able to open it anyway.
         if replica.into_log().close().is_ok() {
             self.marks.hit(Mark::RestartedCleanly);
         }

@@ -17,7 +17,8 @@ use crate::world::{
 };
 
 impl<W: Workload> World<W> {
-    /// Advances a pending crash by one step. Returns true if the member crashes now.
+    /// Decrements the number of steps until a member's pending crash. Returns true if the member
+    /// crashes now.
     pub(crate) fn dies(&mut self, member: usize) -> bool {
         let Some(crash) = &mut self.members[member].crash_in else { return false };
         if let Some(left) = crash.steps.checked_sub(1) {

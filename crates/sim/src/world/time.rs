@@ -59,7 +59,8 @@ pub(crate) const NORMAL_RATE: u64 = 1000;
 /// The largest backward jump that `heal_without_jump` leaves uncorrected.
 const CAUGHT_UP_MAX: Time = 5_000_000;
 
-/// A clock that shows `local` at the world's time `at`, and then advances at `rate` thousandths.
+/// A member's clock. It shows `local` at the world's time `at`, and then runs at `rate` thousandths
+/// of the normal speed.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Clock {
     at: Time,
@@ -112,8 +113,9 @@ impl Clock {
         self.rate = rate;
     }
 
-    /// Restores the normal rate without a jump, which would break leases. The clock still jumps if
-    /// it went back by more than `CAUGHT_UP_MAX`.
+    /// Restores the normal rate but keeps the reading, because a jump forwards would break leases.
+    /// As an exception, a clock that went back by more than `CAUGHT_UP_MAX` returns to its highest
+    /// reading.
     pub(crate) fn heal_without_jump(&mut self, now: Time) {
         if self.latest.saturating_sub(self.show(now)) > CAUGHT_UP_MAX {
             self.heal(now);

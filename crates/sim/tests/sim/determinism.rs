@@ -134,7 +134,7 @@ fn a_recording_recognises_its_run_and_no_other() {
     let again = run_traced(&read, None, recording.every);
     assert_eq!(divergence(&recording, &again.hashes, again.events), None);
 
-    // This run differs in its second half.
+    // Change the faults in the second half of the run. The divergence must be reported there.
     let mut other = schedule.clone();
     let half = outcome.simulated / 2;
     other.faults.retain(|fault| fault.at < half);
@@ -161,7 +161,7 @@ fn with(before: &str, after: &str) -> String {
 #[test]
 fn an_unsupported_version_is_rejected() {
     for found in [0, 1, -1, i64::MAX] {
-        // The rest of the file is irrelevant.
+        // The version error is reported even if the rest of the file is missing.
         for text in [with("version = 6", &format!("version = {found}")), format!("version={found}")]
         {
             assert_eq!(Schedule::parse(&text), Err(ScheduleError::Version { found }));
@@ -202,7 +202,8 @@ fn a_damaged_schedule_is_rejected() {
         assert!(message.starts_with("the schedule is damaged: "), "{message}");
         assert!(!message.contains('\n'), "{message}");
     }
-    // A truncated file may parse only if it ends in or after the last number of a section.
+    // Truncate the file at many offsets. It may still parse only if the cut is in or after the last
+    // number of a section.
     for end in (0..whole.len()).step_by(37) {
         if let Ok(read) = Schedule::parse(&whole[..end]) {
             let is_of_number = |c: char| c.is_ascii_digit() || c == '\n';

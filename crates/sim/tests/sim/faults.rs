@@ -71,8 +71,8 @@ fn the_cluster_survives_each_kind_and_all_together() {
     assert!(failures.is_empty(), "{} runs failed:\n{}", failures.len(), failures.join("\n"));
 }
 
-/// Thousands of entries are replicated one at a time. That lasts longer than a minute, but is not a
-/// liveness failure.
+/// A member misses thousands of entries and then receives them one at a time. Catching up lasts
+/// longer than the usual limit of a minute, but must not fail the liveness check.
 #[test]
 fn a_lagging_member_has_time_to_catch_up() {
     let mut longest = 0;
@@ -91,7 +91,8 @@ fn a_lagging_member_has_time_to_catch_up() {
     assert!(longest > 65 * SECOND, "{longest} us were enough");
 }
 
-/// Large entries need longer than an election timeout on these links.
+/// The links are so slow that sending large entries lasts longer than an election timeout.
+/// Heartbeats must bypass the entries, so that no election starts.
 #[test]
 fn a_healthy_leader_keeps_its_leadership_on_slow_links() {
     let profile = Profile::Only(Kind::SlowLink);

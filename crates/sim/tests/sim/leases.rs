@@ -25,7 +25,8 @@ fn bounded_drift_causes_no_stale_read() {
         assert_eq!(outcome.failure, None, "seed {seed}");
         marks.merge(&outcome.marks);
     }
-    // The runs must have replaced leaders and used leases until they expired.
+    // Check the coverage: the runs must have replaced leaders, served lease reads and let leases
+    // expire.
     for mark in [Mark::ReadByLease, Mark::LeaseRanOut, Mark::Promised, Mark::TwoLeaders] {
         assert!(0 < marks.count(mark), "never: {}", mark.name());
     }

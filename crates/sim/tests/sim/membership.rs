@@ -104,7 +104,8 @@ fn damaged_logs_are_quarantined_and_replaced() {
     assert!(5 < marks.count(Mark::Quarantined), "{} logs", marks.count(Mark::Quarantined));
 }
 
-/// All disks are lost while the founders wait for a late member.
+/// Four founders lose their disks while they wait for the fifth to start. The cluster must still be
+/// founded.
 #[test]
 fn a_cluster_is_founded_after_all_disks_were_lost() {
     let late = |seed: u64| {

@@ -1,5 +1,5 @@
-//! Tests shrinking on runs that must fail. An isolated leader with a stopped clock serves stale
-//! reads from its lease.
+//! Tests shrinking. To obtain failing runs, the schedules isolate the leader and stop its clock, so
+//! that it serves stale reads from its lease.
 
 use quorate_sim::{
     Action, Checker, Failure, Fault, Profile, Progress, Rates, Schedule, run, shrink,

@@ -22,8 +22,8 @@ use crate::watch::{EarliestChanges, Position, SearchCursor};
 pub(crate) struct Leaf {
     /// All keys, concatenated.
     keys: Vec<u8>,
-    /// The end offset of each key in `keys`. 32 bits suffice, because leaves split early and
-    /// protobuf limits a key to 2 GiB.
+    /// The end offset of each key in `keys`. A `u32` suffices, because a leaf splits above 64 KiB
+    /// of keys and protobuf limits one key to 2 GiB.
     ends: Vec<u32>,
     /// The history of each key.
     entries: Vec<Entry>,
@@ -56,8 +56,8 @@ pub(crate) trait Visitor {
     fn counts_only(&self) -> bool {
         false
     }
-    /// Adds keys to the total. It replaces `visit` once [`counts_only`](Self::counts_only) is
-    /// true.
+    /// Adds a number of keys to the total. The scan calls this instead of `visit` once
+    /// [`counts_only`](Self::counts_only) is true.
     fn count(&mut self, _keys: usize) {}
 }
 
@@ -229,8 +229,8 @@ impl Leaf {
                 *budget -= 1;
                 continue;
             }
-            // The budget is not 0 here, so a key and its first version are visited in the same
-            // step.
+            // The budget is not 0 here, so the walk never pauses between a key and its first
+            // version. `visited == 0` therefore means that the visitor has not seen this key yet.
             let visited = if key == &*from.key { from.visited } else { 0 };
             if visited == 0 {
                 visitor.key(key, needed.len());
@@ -268,8 +268,9 @@ impl Leaf {
         entries.iter().filter(is_kept).count()
     }
 
-    /// Collects the changes to `span` in `earliest`, starting at `from`. Each key and each change
-    /// costs one unit of `budget`. Skipping a leaf without recent changes also costs one unit.
+    /// Adds the changes to the keys of `span` to the collector `earliest`, starting at `from`. Each
+    /// key and each change costs one unit of `budget`. Skipping a leaf without recent changes also
+    /// costs one unit.
     pub(crate) fn changes(
         &self,
         from: &SearchCursor,
@@ -386,8 +387,8 @@ impl Leaf {
 
     fn insert(&mut self, at: usize, key: &[u8], version: Version) {
         if self.entries.len() == self.entries.capacity() {
-            // Grow in small steps: half-empty leaves could waste a hundred megabytes in a large
-            // store.
+            // Grow in small steps instead of doubling. In a large store, half-empty leaves could
+            // waste a hundred megabytes.
             self.entries.reserve_exact(GROWTH);
             self.ends.reserve_exact(GROWTH);
             self.keys.reserve_exact(GROWTH * key.len());
@@ -460,8 +461,8 @@ impl Entry {
         (!version.is_tombstone()).then_some(version)
     }
 
-    /// Returns the offsets of the versions that are needed to read at `revisions`. Versions that a
-    /// compaction at the first revision would remove are excluded.
+    /// Returns the offsets of the versions that are needed to read at `revisions`. Excludes the
+    /// versions that a compaction at the start of `revisions` would remove.
     fn needed(&self, revisions: &RangeInclusive<i64>) -> Range<usize> {
         let happened = |version: &Version| version.revision() <= *revisions.end();
         let older = self.older.as_ref();

@@ -4,9 +4,10 @@
 //! transaction writes its changes at the next revision, which readers ignore. Advancing the current
 //! revision then publishes all changes atomically.
 //!
-//! A view *pins* the compacted revision at the time of its creation. Physical compaction keeps all
-//! versions that the lowest pin needs. A restore replaces the tree and starts a new *epoch*. The
-//! old tree remains, read-only, until the last pin of its epoch is released.
+//! A view *pins* the oldest revision that was readable when the view was created. Physical
+//! compaction keeps all versions needed to read at the lowest pinned revision or later. A restore
+//! replaces the tree and starts a new *epoch*. The old tree remains, read-only, until the last pin
+//! of its epoch is released.
 //!
 //! Lock order: the versions, then the pins.
 
@@ -58,7 +59,7 @@ struct Pins {
     views: BTreeMap<Pin, usize>,
 }
 
-/// The tree and the oldest revision that a view needs.
+/// The data that a view needs: the tree of `epoch`, from revision `compacted` onward.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Pin {
     epoch: u64,
@@ -199,8 +200,8 @@ impl Status {
     }
 }
 
-/// The state and the budget that a read uses. The caller must hold a pin or be the writer, so that
-/// no readable version is freed.
+/// The state and the budget that a read uses. The caller must hold a pin or be the thread that
+/// applies commands. Otherwise compaction could free versions during the read.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct ReadContext<'a> {
     pub(crate) shared: &'a Shared,
@@ -272,7 +273,8 @@ impl ReadContext<'_> {
     }
 }
 
-/// A panic ends the process, so no lock is ever poisoned outside of a test that fails anyway.
+/// The message for a poisoned lock. In production a panic ends the process, so only a test that has
+/// already failed can see one.
 const NO_PANIC: &str = "no thread panicked while it held the lock";
 
 #[cfg(test)]

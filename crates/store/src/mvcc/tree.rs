@@ -107,8 +107,8 @@ impl Tree {
         None
     }
 
-    /// Collects the changes to `span` in `earliest`, starting at `from`. Stops after a bounded
-    /// amount of work, and returns the cursor to resume at.
+    /// Adds the changes to the keys of `span` to the collector `earliest`, starting at `from`.
+    /// Stops after a bounded amount of work, and returns the cursor to resume at.
     pub(crate) fn changes(
         &self,
         from: &SearchCursor,
@@ -118,7 +118,7 @@ impl Tree {
         let mut budget = SCAN_STEP;
         let (fence, _) = self.leaf(&from.key);
         for (fence, leaf) in self.leaves.range::<[u8], _>((Included(fence), Unbounded)) {
-            // The first leaf may start before the span.
+            // Skip this check for the first leaf, whose fence may lie before the span.
             if from.key < *fence && !span.reaches(fence) {
                 return None;
             }
@@ -180,7 +180,7 @@ impl Tree {
         let (fence, _) = self.leaf(from);
         let leaves = self.leaves.range::<[u8], _>((Included(fence), Unbounded));
         for (step, (fence, leaf)) in leaves.enumerate() {
-            // The first leaf may start before the span.
+            // Skip this check for the first leaf, whose fence may lie before the span.
             if *from < **fence && !span.reaches(fence) {
                 break;
             }

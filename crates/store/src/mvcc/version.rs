@@ -15,8 +15,8 @@ use crate::watch::Position;
 /// The state of a key after a put or a delete.
 #[derive(Clone, Debug)]
 pub(crate) struct Version {
-    /// Twice the revision, plus one for a tombstone. Scans can check both without decoding the
-    /// record.
+    /// Twice the revision, plus one for a tombstone. A scan can thus check the revision and the
+    /// tombstone flag without decoding `record`.
     stamp: i64,
     /// The encoded metadata, key and value.
     record: Bytes,

@@ -5,7 +5,8 @@
 //! the responses to reads.
 //!
 //! Version 0.1.0 had no limits. Its commands have separate tags in the log, and are still applied
-//! without limits. Changing a limit requires new tags again.
+//! without limits. Any future change of a limit also needs new tags, so that old commands replay
+//! with their original result.
 
 use std::cell::Cell;
 
@@ -18,9 +19,9 @@ use crate::{Error, Reader};
 pub struct CommandLimits {
     /// The maximum number of keys that a transaction may examine.
     ///
-    /// Each comparison and operation costs one key, plus one for each key in its range. This
-    /// includes keys deleted since the last compaction, and the operations of both branches. If
-    /// values are compared or sorted, every 256 bytes cost one more key.
+    /// Each comparison and operation is charged as one key, plus one for each key in its range.
+    /// Keys deleted since the last compaction are charged too, and so are the operations of both
+    /// branches. If values are compared or sorted, every 256 bytes are charged as one more key.
     pub keys_max: usize,
     /// The maximum size of all pairs that a transaction or a delete returns. Each pair is charged
     /// an extra [`PAIR_BYTES`](Reader::PAIR_BYTES).
@@ -28,12 +29,12 @@ pub struct CommandLimits {
 }
 
 impl CommandLimits {
-    /// The default limits: about a million keys (a few tenths of a second of work), and the default
-    /// response size of a read.
+    /// The default limits. A million keys are a few tenths of a second of work. The reply limit
+    /// equals the default size limit for reads.
     pub const STANDARD: Self = Self { keys_max: 1 << 20, reply_bytes_max: 64 << 20 };
 }
 
-/// The number of compared value bytes that cost as much as one key.
+/// The number of value bytes that are charged as one key when values are compared or sorted.
 pub(crate) const VALUE_BLOCK: usize = 256;
 
 /// The keys and bytes that a request may still use.
@@ -85,7 +86,8 @@ impl Budget {
         Ok(())
     }
 
-    /// Returns a number of pairs that is certain to exceed the remaining bytes.
+    /// Returns a number of pairs that cannot fit into the remaining bytes, even with empty keys and
+    /// values.
     pub(crate) fn too_many_pairs(&self) -> usize {
         self.bytes_left.get() / Reader::PAIR_BYTES + 1
     }

@@ -108,8 +108,8 @@ pub enum ReplyMode {
 }
 
 /// Returns whether [`CommandLimits`](crate::CommandLimits) apply to a command. Commands from
-/// version 0.1.0 are exempt. Otherwise, members that replay such a command would diverge from
-/// members that load a later snapshot.
+/// version 0.1.0 are exempt, because they were first applied without limits. A member that rejected
+/// one during replay would diverge from members whose snapshot includes its effect.
 pub(crate) fn is_limited(bytes: &[u8]) -> bool {
     matches!(bytes.first(), Some(&(TAG_DELETE_RANGE | TAG_TXN)))
 }

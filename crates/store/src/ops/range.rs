@@ -3,13 +3,14 @@
 //! `count` includes all keys in the range, regardless of the limit and filters. Clients can observe
 //! two quirks of etcd, so both are preserved:
 //!
-//! - A sort target without a sort order sorts in ascending order, but only the first `limit + 1`
-//!   keys.
+//! - If a request has a sort target but no sort order, only the first `limit + 1` keys are sorted,
+//!   in ascending order.
 //! - A revision below 1 means the current revision.
 //!
 //! The response size is limited. If every collected pair will be returned, the scan stops as soon
-//! as the size is exceeded. If a sort selects the pairs, the size is checked after sorting.
-//! Intermediate sorts bound the number of pairs in memory.
+//! as the size is exceeded. If the sort order determines which pairs are returned, the size is
+//! checked after sorting. To bound memory, the scan periodically sorts its pairs and drops those
+//! that cannot be returned.
 
 use std::cmp::Ordering;
 use std::ops::ControlFlow;
@@ -45,7 +46,7 @@ pub(crate) fn get<'v>(
 ) -> Result<RangeResponse, Error> {
     let sorting = sorting(request)?;
     let revision = status.revision_to_read(request.revision)?;
-    // No budget is needed: one pair is no larger than the request that set it.
+    // No size limit is needed, because a single pair is no larger than the put that stored it.
     let mut collector = Collector::new(request, sorting, None);
     if let Some(version) = at(&request.key, revision) {
         if collector.counts_only() {
@@ -101,7 +102,8 @@ impl<'r> Collector<'r> {
     ) -> Self {
         let limit = limit(request);
         let keeps_order = order != SortOrder::Descend && target == SortTarget::Key;
-        // Without an order and a filter, etcd applies the limit before it sorts.
+        // If the request has neither a sort order nor a filter, etcd applies the limit before it
+        // sorts.
         let ends_at_limit = keeps_order || (order == SortOrder::None && !has_filter(request));
         let wanted = match (request.count_only, ends_at_limit) {
             (true, _) => 0,
@@ -109,7 +111,8 @@ impl<'r> Collector<'r> {
             (false, false) => usize::MAX,
         };
         let usable = limit.min(budget.map_or(usize::MAX, Budget::too_many_pairs)).saturating_add(1);
-        // A sort by value must charge all keys to the budget before it charges any bytes.
+        // A sort by value is charged to the key limit during the scan. Its bytes are charged
+        // afterwards, so that `TooManyKeys` takes precedence over a size error.
         let is_final = keeps_order || (limit == usize::MAX && target != SortTarget::Value);
         let (pairs, count, error) = (Vec::new(), 0, None);
         Self { request, order, target, wanted, usable, pairs, count, budget, is_final, error }

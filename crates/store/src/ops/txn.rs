@@ -2,7 +2,7 @@
 //!
 //! A transaction runs in four steps:
 //!
-//! 1. Charge the keys that it examines to the budget.
+//! 1. Charge the budget for every key that the transaction examines.
 //! 2. Evaluate the comparisons, including nested ones, to select the branches.
 //! 3. Validate the selected operations against the state.
 //! 4. Execute the operations.
@@ -36,7 +36,8 @@ pub fn is_read_only(request: &TxnRequest) -> bool {
     request.success.iter().chain(&request.failure).all(reads)
 }
 
-/// Charges the keys that a transaction examines to the budget, including both branches.
+/// Charges the budget for the keys that a transaction examines in its comparisons and in both
+/// branches.
 pub(crate) fn charge(context: &ReadContext<'_>, request: &TxnRequest) -> Result<(), Error> {
     for compare in &request.compare {
         context.charge(&compare.key, &compare.range_end, weight(compare))?;
@@ -66,7 +67,8 @@ pub(crate) fn sorts_values(request: &TxnRequest) -> bool {
     })
 }
 
-/// Returns the cost of comparing one key, in keys.
+/// Returns the number of keys to charge for each key that `compare` examines. A long value costs
+/// extra.
 fn weight(compare: &Compare) -> usize {
     match &compare.target_union {
         Some(TargetUnion::Value(value)) => 1 + value.len() / VALUE_BLOCK,
@@ -223,8 +225,8 @@ impl<'r> Plan<'r> {
     }
 }
 
-/// Validates a read inside a transaction. Unlike in a plain read, a negative revision is compared
-/// with the compacted revision before it is resolved.
+/// Validates a read inside a transaction. A plain read treats every negative revision as the
+/// current one. Here, a negative revision fails if it is below the compacted revision.
 fn check_range(context: &ReadContext<'_>, request: &RangeRequest) -> Result<(), Error> {
     sorting(request)?;
     if request.revision != 0 && request.revision < context.status.compacted {

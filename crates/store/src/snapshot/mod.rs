@@ -75,6 +75,6 @@ const MAGIC: [u8; 8] = *b"quorst\r\n";
 /// The current format version.
 const VERSION: u32 = 1;
 
-/// The largest accepted revision or counter. It is unreachable in practice, and twice this value
-/// still fits into every counter.
+/// The largest revision or counter that a snapshot may contain. No real store reaches this value,
+/// and even twice this value overflows no counter.
 pub(crate) const NUMBER_MAX: i64 = 1 << 60;

@@ -120,7 +120,8 @@ impl Loader<'_> {
         if is_next { Ok(key) } else { Err(self.input.damaged("keys are out of order")) }
     }
 
-    /// Reads the header of a key's oldest version, which stores its generation explicitly.
+    /// Reads the header of a key's oldest version. Only this version stores the key's creation
+    /// revision and number of puts; later versions derive them.
     fn first(&mut self) -> Result<Header, RestoreError> {
         let Status { revision: current, compacted, .. } = self.status;
         let (since, is_tombstone) = self.stamp()?;
@@ -247,5 +248,6 @@ fn fixed(
 /// The revision of the first change to a store.
 const FIRST_REVISION: i64 = 2;
 
-/// The longest key that protobuf allows. Leaves rely on this limit.
+/// The longest key that protobuf allows. The tree's leaves rely on this limit, because they store
+/// 32-bit key offsets.
 const KEY_BYTES_MAX: usize = (1 << 31) - 1;

@@ -51,9 +51,9 @@ impl Snapshot {
     /// Writes the readable history of the view. Members that applied the same commands write
     /// identical bytes, on every call.
     ///
-    /// Each write to `out` contains a few tens of kilobytes, or one large value. Between writes,
-    /// the lock is held for one bounded read step. Memory use does not depend on the size of the
-    /// store. `out` is not flushed.
+    /// Each write to `out` contains a few tens of kilobytes, or one large value. The store's lock
+    /// is held only while the data for the next write is collected. Memory use does not depend on
+    /// the size of the store. `out` is not flushed.
     ///
     /// # Errors
     /// Fails if `out` fails. The partial output is not a valid snapshot.
@@ -120,7 +120,8 @@ impl Page {
         let Some(generation) = generation else { return };
         match last.map(|last| last.generation) {
             None => self.generation(version.revision(), generation),
-            // The generation can be derived from the previous version, so it is not written.
+            // The creation revision and version number follow from the previous version, so they
+            // are not written.
             Some(None) => assert_eq!(generation, (version.revision(), 1), "a new generation"),
             Some(Some((create, count))) => assert_eq!(generation, (create, count + 1), "no gap"),
         }
@@ -175,9 +176,9 @@ fn count(items: usize) -> u64 {
     u64::try_from(items).expect("a length fits")
 }
 
-/// The buffer size at which a step ends early and releases the lock.
+/// The buffer size at which the encoder pauses, releases the store's lock and writes the buffer.
 const PAGE_BYTES: usize = 1 << 16;
 
-/// The minimum size of a value that is shared instead of copied under the lock. Smaller values are
-/// copied, because sharing allocates a reference counter.
+/// The minimum size of a value that is referenced rather than copied while the store's lock is
+/// held. Smaller values are copied, because the first reference to a value allocates a counter.
 const SHARED_BYTES_MIN: usize = 1 << 14;

@@ -35,7 +35,7 @@ fn a_view_never_shows_half_a_transaction() {
             assert!(0 < reader.join().unwrap(), "a reader read");
         }
     });
-    // Nothing is pinned any more.
+    // All views are dropped, so a compaction now frees every old version.
     let revision = store.status().revision;
     let compact = CompactionRequest { revision, physical: true };
     store.apply(&Command::Compact(compact).encode(), ReplyMode::NoReply);

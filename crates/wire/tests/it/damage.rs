@@ -1,4 +1,4 @@
-//! A damaged frame is either rejected or decodes to the original message. The latter is possible
+//! A damaged frame is either rejected or decodes to the original message. Damage can be harmless
 //! because protobuf ignores unknown fields and has several encodings for a number.
 
 use quorate_raft::NodeId;
@@ -19,7 +19,7 @@ struct Tally {
 }
 
 impl Tally {
-    /// Records a result, which must not be a different message.
+    /// Records the result of decoding a damaged frame. Panics if it is a message other than `sent`.
     fn count(&mut self, sent: &PeerMessage, got: Result<PeerMessage, Malformed>, how: &str) {
         match got {
             Ok(got) => {

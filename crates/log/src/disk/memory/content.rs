@@ -2,11 +2,12 @@
 //!
 //! Only the visible bytes are stored in full. Other versions are stored as differences, so a sync
 //! copies nothing. This matters because a simulator syncs millions of times.
-//! - A write saves the sectors that it overwrites. After `n` unsynced writes, a sector has `n + 1`
-//!   versions: the `n` saved ones, starting with the durable one, and the latest. A sync discards
-//!   the saved versions and reuses their memory.
-//! - The latest version normally equals the visible bytes. A sector is *stale* if its last write
-//!   was lost or was dropped by a failed sync. Its latest version is then stored separately.
+//! - A write saves a copy of each sector that it overwrites. After `n` unsynced writes, a sector
+//!   has `n` saved versions plus its latest version. The oldest saved version is the durable one. A
+//!   sync discards the saved versions and reuses their memory.
+//! - The latest version is the one that a sync would persist, and normally equals the visible
+//!   bytes. A sector is *stale* if its last write was lost or was dropped by a failed sync. Its
+//!   latest version then differs from the visible bytes and is stored separately.
 //!
 //! **Invariant.** Bytes past the end of `held` are zero in every version of every sector.
 
@@ -40,7 +41,8 @@ pub(crate) struct Content {
 struct Write {
     /// The sectors it touched.
     sectors: Range<usize>,
-    /// The range of `Content::saved` that holds their previous versions. Missing bytes are zero.
+    /// The range of `Content::saved` that holds the previous versions of these sectors. If the
+    /// range is shorter than the sectors, the remaining bytes are zero.
     saved: Range<usize>,
 }
 
@@ -141,7 +143,8 @@ impl Content {
         for write in self.writes.iter_mut().filter(|write| write.sectors.contains(&sector)) {
             let at = offset - write.sectors.start * SECTOR_BYTES;
             if at >= write.saved.len() {
-                // The byte is an implicit zero. Copy the saved range and pad it up to that byte.
+                // The byte lies past the saved range, where zeros are not stored. Copy the range
+                // and pad the copy with zeros up to that byte.
                 let from = self.saved.len();
                 self.saved.extend_from_within(write.saved.clone());
                 self.saved.resize(from + at + 1, 0);

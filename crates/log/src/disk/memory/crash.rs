@@ -14,7 +14,8 @@ pub struct Choices {
 enum Source {
     First,
     Last,
-    /// The generator state, and the odds out of 256 of forcing the first or the last possibility.
+    /// Random choices from the generator `state`. `first` and `last` are the chances, out of 256,
+    /// of forcing the first or the last possibility.
     Random {
         state: u64,
         first: u64,

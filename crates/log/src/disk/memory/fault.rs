@@ -224,18 +224,19 @@ mod tests {
         assert_eq!(misdirect(512, 0, 100, 4096), Some(512));
         assert_eq!(misdirect(1, 700, 100, 4096), Some(1212));
         assert_eq!(misdirect(0, 700, 100, 4096), Some(1212));
-        // The offset wraps around. These writes fit at 8 or 7 offsets.
+        // The offset wraps around at the end of the file. A 512-byte write has 8 possible offsets,
+        // and a 513-byte write has 7.
         assert_eq!(misdirect(1024, 3584, 512, 4096), Some(512));
         assert_eq!(misdirect(1024, 3072, 513, 4096), Some(512));
         assert_eq!(misdirect(u64::MAX, 0, 512, 4096), Some(512));
-        // The correct offset is skipped.
+        // A write that would wrap around to its intended offset moves one sector further.
         assert_eq!(misdirect(4096, 512, 512, 4096), Some(1024));
         assert_eq!(misdirect(4096, 3584, 512, 4096), Some(0));
         // A write that extends the file lands within the old length.
         assert_eq!(misdirect(512, 4096, 512, 4096), Some(512));
         // Such a write also moves by at least one sector.
         assert_eq!(misdirect(0, 1024, 1536, 2535), Some(512));
-        // The first two writes fit nowhere else.
+        // In the first two cases, the file is too short for any other offset.
         assert_eq!(misdirect(512, 0, 512, 1023), None);
         assert_eq!(misdirect(512, 0, 512, 100), None);
         assert_eq!(misdirect(512, 512, 512, 512), Some(0));

@@ -1,8 +1,9 @@
 //! A deterministic in-memory disk for tests and simulators. It simulates crashes, torn writes, bit
 //! rot, a full disk and I/O errors.
 //!
-//! The disk distinguishes visible data from durable data. A crash leaves any version that a sector
-//! has had since its last sync, and any subset of the unsynced directory changes.
+//! The disk distinguishes visible data from durable data. After a crash, each sector may hold any
+//! version that it has had since its last sync. Any subset of the unsynced directory changes may
+//! survive.
 //!
 //! As on Linux, a failed sync marks dirty sectors as clean. They stay visible, a later sync
 //! succeeds without writing them, and a crash loses them.
@@ -181,9 +182,10 @@ impl MemDisk {
     /// Silently misdirects one write, after `skip` successful ones. The data lands `by` bytes
     /// further into the file. The file length changes as if the write were correct.
     ///
-    /// The distance is rounded up to whole sectors, at least one, and wraps around at the old end
-    /// of the file. If that yields the correct offset, one sector is added. If the write fits at no
-    /// other offset, the next write is misdirected instead.
+    /// `by` is rounded up to whole sectors, and is at least one sector. An offset past the old end
+    /// of the file wraps around to the start. If the write would then land at its intended offset,
+    /// it moves one sector further. If the write fits at no other offset, the next write is
+    /// misdirected instead.
     pub fn misdirect_write(&self, skip: u64, by: u64) {
         self.state().faults_mut().fail_silently(skip, SilentFault::Misdirected { by });
     }
@@ -352,7 +354,8 @@ impl State {
         names.iter().for_each(|(_, file)| is_named[file] = true);
         for (content, is_named) in files.iter_mut().zip(is_named) {
             if !is_named {
-                // No handle survives a crash, so free the content. The number stays reserved.
+                // A file without a name is unreachable after a crash, so free its content. Its file
+                // number stays reserved.
                 *content = Content::default();
             }
         }

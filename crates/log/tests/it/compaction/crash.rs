@@ -25,7 +25,7 @@ fn filled(term: u64, first: u64, count: u64) -> Vec<Step> {
 fn compactions() -> Vec<Step> {
     let mut steps = vec![Append(vec![Change::State(state(1, 1))]), Sync];
     steps.extend(filled(1, 1, 7));
-    // Only the removals are pending.
+    // No write is pending, so the sync job only removes segments.
     steps.extend([Compact(5), Sync, Compact(5), Sync]);
     steps.extend([Append(vec![Change::State(state(2, 0)), entries(8, 2, 2, 300, 8)]), Sync]);
     // One job both writes and removes a further segment.
@@ -37,13 +37,14 @@ fn compactions() -> Vec<Step> {
     steps
 }
 
-/// Returns steps that replace entries across segment boundaries, so that some segment headers name
-/// replaced entries.
+/// Returns steps that replace entries across segment boundaries. Some segment headers then record a
+/// last entry that has since been replaced.
 fn conflicts() -> Vec<Step> {
     let mut steps = filled(1, 1, 7);
     steps.extend([Append(vec![Change::State(state(2, 1)), entries(4, 2, 2, 300, 20)]), Sync]);
     steps.extend(filled(2, 6, 3));
-    // The second conflict also crosses into a segment that was started after the first.
+    // The second conflict also replaces entries in a segment that was started after the first
+    // conflict.
     steps.extend([Append(vec![Change::State(state(3, 1)), entries(5, 3, 4, 100, 21)]), Sync]);
     steps.extend([Compact(4), Sync]);
     steps.extend([Append(vec![entries(9, 3, 1, 900, 22), entries(10, 3, 1, 900, 23)]), Sync]);
@@ -61,7 +62,8 @@ fn resets() -> Vec<Step> {
         entries(21, 5, 2, 100, 30),
     ]));
     steps.extend([Sync, Compact(20), Sync]);
-    // The log extends past the snapshot, and the reset starts a new segment.
+    // Reset to an entry before the end of the log, at a position where the reset starts a new
+    // segment.
     steps.extend(filled(5, 23, 4));
     steps.extend([Append(vec![Change::Reset(id(5, 24))]), Reopen]);
     steps

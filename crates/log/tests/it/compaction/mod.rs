@@ -123,7 +123,7 @@ fn a_log_can_be_compacted_repeatedly() {
     let (mut log, recovered) = open(&disk).unwrap();
     assert_eq!(recovered.base, id(1, 10));
     assert_eq!(recovered.runs, [Run { term: Term::new(2), count: 1 }]);
-    // The new incarnation does not know about earlier syncs.
+    // Compaction also works after reopening, although the log then has no memory of earlier syncs.
     log.append(None, [&block(12, 2, 2, 700, 12)]);
     assert!(sync(&mut log));
     log.compact(Index::new(13));
@@ -134,7 +134,8 @@ fn a_log_can_be_compacted_repeatedly() {
 #[test]
 fn replaced_entries_keep_no_segment() {
     let (mut log, disk) = filled(9);
-    // Segment 6 starts after an entry that is then replaced.
+    // The header of segment 6 records entry 10 as the last entry. A later block replaces that
+    // entry.
     log.append(Some(state(2, 1)), [&block(10, 1, 1, 800, 10)]);
     log.append(None, [&block(11, 1, 1, 100, 11), &block(7, 2, 3, 40, 12)]);
     assert!(sync(&mut log));
@@ -174,7 +175,8 @@ fn a_reset_log_continues_after_the_snapshot() {
     log.compact(Index::new(20));
     assert!(sync(&mut log));
     assert_eq!(written(&disk), [3]);
-    // If no entry follows the base, the next segment header names the base.
+    // A new segment starts right after this reset, so its header records the reset's base as the
+    // last entry.
     log.reset(id(3, 30));
     log.append(Some(state(4, 0)), []);
     log.append(None, [&block(31, 4, 1, 1900, 41)]);
@@ -232,7 +234,8 @@ fn a_first_segment_needs_no_opened_record() {
     for left in [40, 400] {
         let disk = MemDisk::new();
         let (mut log, _) = open(&disk).unwrap();
-        // Allow for all headers, so that the block ends `left` bytes before the segment does.
+        // Subtract the sizes of all headers, so that the block ends `left` bytes before the end of
+        // the segment.
         log.append(None, [&block(1, 1, 1, 2048 - left - 128 - 64 - 64 - 21, 1)]);
         log.close().unwrap();
         let (mut log, _) = open(&disk).unwrap();
@@ -325,7 +328,8 @@ fn a_disk_that_stays_full_loses_no_removal() {
 #[test]
 fn an_unsynced_segment_cannot_become_the_first() {
     let (mut log, disk) = filled(10);
-    // This starts a new segment after a durable entry.
+    // Entry 11 starts a new segment, which is not durable yet. Compaction must therefore keep the
+    // previous segment.
     log.append(None, [&block(11, 1, 1, 800, 11)]);
     log.compact(Index::new(10));
     assert_eq!(log.base(), id(1, 8));
@@ -383,7 +387,8 @@ fn a_failed_removal_is_retried() {
 
 #[test]
 fn removal_skips_a_missing_segment() {
-    // An operator, or an attempt that reported an error, has removed the segment.
+    // The segment is already missing. An operator may have deleted it, or an earlier removal
+    // succeeded despite reporting an error.
     let (mut log, disk) = filled(5);
     log.compact(Index::new(4));
     disk.remove("log-0000000000000001.seg").unwrap();

@@ -60,7 +60,8 @@ fn lost_and_cut_segments_of_a_compacted_log_are_noticed() {
 
 #[test]
 fn a_first_segment_without_any_record_is_damage() {
-    // No later data proves the damage, but compaction never leaves an empty first segment.
+    // Only the first segment's header remains, so no later data proves the loss. Opening must still
+    // fail, because compaction never leaves an empty first segment.
     let (disk, _) = compacted();
     let names = segments(&disk);
     for name in &names[1..] {
@@ -159,7 +160,7 @@ fn change(disk: &MemDisk, name: &str, at: usize, length: usize, edit: impl FnOnc
     let mut bytes = disk.content(name).unwrap();
     let header = &mut bytes[at..at + length];
     edit(header);
-    // These are the offsets of the checksum and of the range it covers.
+    // `crc` is the offset of the checksum, which covers the bytes starting at `from`.
     let (crc, from) = if length == 64 { (4, 8) } else { (8, 12) };
     let sum = crc32c::crc32c(&header[from..]);
     header[crc..crc + 4].copy_from_slice(&sum.to_le_bytes());

@@ -42,7 +42,7 @@ fn seen(disk: &MemDisk) -> Vec<u8> {
     disk.content("file").unwrap().chunks(SECTOR).map(|sector| sector[0]).collect()
 }
 
-/// Returns the first byte of each sector after the worst crash.
+/// Returns the first byte of each sector after a crash that loses all unsynced data.
 fn durable(disk: &MemDisk) -> Vec<u8> {
     seen(&disk.crash(&mut Choices::first()))
 }
@@ -158,7 +158,7 @@ fn a_broken_sector_cannot_be_read_until_it_is_written() {
     read(&file, WIDE_SECTOR, SECTOR + 1).unwrap_err();
     crashed.recover();
     assert_eq!(read(&file, 2 * WIDE_SECTOR, 2).unwrap(), [2, 2]);
-    // The original disk is independent, and replacing the content repairs it.
+    // The original disk still has its broken sectors. Replacing the file's content repairs them.
     disk.set_content("file", vec![5; 4 * SECTOR]);
     assert_eq!(read(&disk.open("file").unwrap(), 0, 4 * SECTOR).unwrap(), [5; 4 * SECTOR]);
 }
@@ -170,7 +170,8 @@ fn a_lost_write_leaves_stale_sectors() {
     disk.fail(OperationKind::Write, 0, Fault::Io);
     file.write_at(&[6; 2 * SECTOR], 2 * WIDE_SECTOR).unwrap_err();
     write(&file, 3, 7, 1);
-    // The failed write is ignored and one successful write is skipped, so this one is lost.
+    // `lose_write(1)` skips one successful write and ignores failed ones, so the following write is
+    // lost.
     write(&file, 0, 8, 5);
     write(&file, 1, 9, 1);
     file.sync_data().unwrap();
@@ -212,7 +213,7 @@ fn a_misdirected_write_stays_in_the_file() {
     disk.misdirect_write(0, WIDE_SECTOR);
     write(&file, 3, 7, 1);
     assert_eq!(seen(&disk), [7, 1, 2, 3]);
-    // The correct offset is skipped.
+    // A write that would wrap around to its intended offset moves one sector further.
     disk.misdirect_write(0, 4 * WIDE_SECTOR);
     write(&file, 3, 8, 1);
     assert_eq!(seen(&disk), [8, 1, 2, 3]);

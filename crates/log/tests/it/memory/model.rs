@@ -166,7 +166,8 @@ impl Both {
             {
                 self.disk.misdirect_write(0, wide(by));
             }
-            // The disk would keep the fault for the next write.
+            // Inject no fault that cannot affect this write, because the disk would apply it to the
+            // next write instead.
             WriteOutcome::Good | WriteOutcome::Lost | WriteOutcome::Misdirected { .. } => {}
         }
         let result = handle.write_at(&bytes, wide(offset));

@@ -1,4 +1,5 @@
-//! A naive model of a disk: two images of each file, and a copy of every version of every sector.
+//! A naive model of a disk. It stores each file's visible and durable content in full, and a copy
+//! of every version of every sector.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -74,7 +74,8 @@ fn replacing_a_snapshot_is_atomic() {
 
 #[test]
 fn listed_snapshots_survive_a_crash() {
-    // The directory sync fails and the process exits. The next process sees the file.
+    // The directory sync after the rename fails, so the file is visible but not durable. Listing
+    // the file must make it durable.
     let disk = MemDisk::new();
     let sample = Sample::new(5, 200);
     disk.fail(OperationKind::SyncDir, 0, Fault::Io);
@@ -91,7 +92,8 @@ fn a_download_resumes_after_a_crash() {
         (Sample::new(9, 2 * PAYLOAD + 300), 50_000),
     ] {
         let old = Sample::new(5, 200);
-        // A partial download of another snapshot must be removed first.
+        // The disk also holds a partial download of `other`, which the download of `new` must
+        // remove first.
         let other = Sample::new(8, 50);
         let crashes = cut_the_power_everywhere(
             &[&old],
@@ -168,9 +170,10 @@ fn a_crash_while_pruning_keeps_the_needed_snapshots() {
 
 #[test]
 fn resuming_rewrites_data_dropped_by_a_failed_sync() {
-    // The page cache holds data that the disk lacks, and the next sync would skip it.
+    // After a failed sync, the page cache holds data that the disk lacks. The next sync skips that
+    // data unless the download rewrites it.
     let disk = MemDisk::new();
-    // The header, the footer, and the chunks between them have sectors of their own.
+    // With this metadata size, the header and the footer share no sector with the chunks.
     let sample = Sample { meta: vec![7; 1588], ..Sample::new(9, PAYLOAD + 300) };
     assert_eq!((sample.bytes().len() - FOOTER) % MemDisk::SECTOR_BYTES, 0);
     disk.fail(OperationKind::SyncData, 0, Fault::Io);
@@ -185,7 +188,8 @@ fn resuming_rewrites_data_dropped_by_a_failed_sync() {
 
 #[test]
 fn a_partial_download_is_verified_after_a_crash() {
-    // The disk holds a mix of sectors from two downloads with the same point but different bodies.
+    // The disk holds a mix of sectors from two snapshots that end at the same entry but have
+    // different bodies.
     let old = Sample { body: crate::snapshot::body(2 * PAYLOAD, 1), ..Sample::new(9, 0) };
     let new = Sample { body: crate::snapshot::body(2 * PAYLOAD, 2), ..Sample::new(9, 0) };
     let disk = MemDisk::new();

@@ -151,7 +151,8 @@ fn reordered_and_foreign_chunks_are_noticed() {
         for other in [other_point, other_meta, other_state] {
             let mut stale = intact.clone();
             stale[chunk_range(one)].copy_from_slice(&other.bytes()[chunk_range(one)]);
-            // With identical headers, a foreign first chunk is detected only at the second.
+            // If both files have the same header, the other file's first chunk has a valid
+            // checksum. The checksum chain then breaks at the second chunk.
             let is_first = one == 0 && other.bytes()[..HEADER] == intact[..HEADER];
             check(stale, if is_first { 1 } else { one }, "stale");
         }
@@ -264,7 +265,8 @@ fn an_invalid_layout_is_damage_despite_valid_checksums() {
     }
 }
 
-/// Builds a file at 7@2 with valid checksums. Each chunk is given as number, length and payload.
+/// Builds a snapshot at index 7 and term 2, with valid checksums. Each chunk is specified by its
+/// number, length and payload.
 fn forge(meta: &[u8], chunks: &[(u64, usize, &[u8])]) -> Vec<u8> {
     let field = |number: usize| u32::try_from(number).unwrap().to_le_bytes();
     let mut bytes = Sample::new(7, 0).bytes()[..HEADER].to_vec();

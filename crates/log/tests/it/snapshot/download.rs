@@ -74,7 +74,7 @@ fn an_oversized_download_is_rejected_without_io() {
     let SnapshotError::TooLarge { bytes: 1001, bytes_max: 1000, .. } = error else {
         panic!("{error}");
     };
-    // No snapshot is that short.
+    // The announced size is below the 192 bytes of the smallest snapshot.
     let error = SnapshotDownload::begin(&disk, at(7, 2), 191, 1000).unwrap_err();
     assert!(matches!(error, SnapshotError::Damaged { .. }), "{error}");
     assert_eq!((disk.files(), disk.operations().len()), (files, operations));
@@ -126,7 +126,7 @@ fn a_download_resumes_after_the_last_whole_chunk() {
         let mut part = sample.begin(&disk).unwrap();
         let received = part.received();
         let kept = u64::try_from(kept).unwrap();
-        // A download that has only its header may also start over.
+        // If no chunk was complete, the download may either keep the header or start over.
         assert!(received == kept || (received == 0 && kept == length(&bytes[..head])), "{sent}");
         send(&mut part, &bytes, 9999, u64::MAX).unwrap();
         sample.check(&part.finish(IDENTITY).unwrap());
@@ -168,7 +168,8 @@ fn the_part_of_another_snapshot_is_dropped() {
 
 #[test]
 fn a_download_of_another_length_keeps_only_the_valid_prefix() {
-    // Two leaders wrote the same state in different ways.
+    // Two leaders send different files for a snapshot at the same entry. The download starts with
+    // `one` and resumes with `other`.
     let one = Sample::new(7, 2 * PAYLOAD);
     for other in [
         Sample { body: one.body[..PAYLOAD].to_vec(), ..one.clone() },
@@ -182,12 +183,14 @@ fn a_download_of_another_length_keeps_only_the_valid_prefix() {
             let disk = MemDisk::new();
             let until = u64::try_from(until).unwrap();
             send(&mut one.begin(&disk).unwrap(), &one.bytes(), 5000, until).unwrap();
-            // At worst, the download starts over once.
+            // The mix of both files may fail verification. The second attempt then starts over and
+            // must succeed.
             if other.receive(&disk, 5000).is_err() {
                 assert_eq!(disk.files(), []);
                 other.receive(&disk, 5000).unwrap();
             }
-            // If both files have the same length, the one that is already complete is kept.
+            // If `one` was fully received and has the same length as `other`, the download keeps
+            // `one`.
             let is_all_here = until == u64::try_from(other.bytes().len()).unwrap();
             let expected = if is_all_here { &one } else { &other };
             assert_eq!(listed(&disk), slice::from_ref(expected));

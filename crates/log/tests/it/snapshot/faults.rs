@@ -31,7 +31,8 @@ fn fail_everywhere(
     let mut failures = 0;
     for &kind in kinds {
         let (mut skip, mut successes) = (0, 0);
-        // Some faults are harmless, so continue after the first success.
+        // `work` tolerates some faults, so one success does not prove that all its operations were
+        // tested.
         while successes < 4 {
             let disk = MemDisk::new();
             old.write(&disk).unwrap();
@@ -105,7 +106,8 @@ fn a_writer_that_failed_leaves_no_file_that_fills_the_disk() {
 fn a_failing_disk_under_a_receiver_harms_no_other_snapshot() {
     let (old, new, other) = (Sample::new(5, 100), Sample::new(6, 2 * PAYLOAD), Sample::new(7, 100));
     for fault in [Fault::Io, Fault::Full, Fault::Quota] {
-        // Start with a partial download of another snapshot, then of the same one.
+        // The disk holds a partial download: of another snapshot in the first round, and of `new`
+        // in the second.
         for before in [&other, &new] {
             let prepare = |disk: &MemDisk| {
                 let mut part = before.begin(disk).unwrap();
@@ -199,7 +201,7 @@ fn a_failed_read_is_reported_and_can_be_retried() {
     let error = file.read_raw(7, &mut [0; 100]).unwrap_err();
     assert!(error.to_string().contains("offset 7 "), "{error}");
     sample.check(&file);
-    // A listing reports the error for that file and continues with the others.
+    // If one file is unreadable, the listing reports its error and continues with the other files.
     let old = Sample::new(5, 9);
     old.write(&disk).unwrap();
     disk.fail(OperationKind::Read, 0, Fault::Io);

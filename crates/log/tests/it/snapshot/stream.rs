@@ -1,4 +1,5 @@
-//! Snapshot streams: a sink produces the same bytes as a writer, and a source accepts only those.
+//! Snapshot streams: `SnapshotSink` produces the same bytes as `SnapshotWriter`, and
+//! `SnapshotSource` rejects any damage to them.
 
 use std::io::{self, Read, Write};
 

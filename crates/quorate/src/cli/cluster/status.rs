@@ -89,7 +89,7 @@ impl Status {
     }
 }
 
-/// Formats the error of one endpoint, without the client's prefix about all endpoints.
+/// Formats the error of one endpoint, without the prefix "cannot connect to any endpoint".
 fn cause(error: &Error) -> String {
     match error {
         Error::NotConnected { attempts } if attempts.len() == 1 => attempts[0].to_string(),
@@ -301,7 +301,8 @@ mod tests {
     use super::{Row, Rows, size};
     use crate::cli::output::{Format, Style, choose, render};
 
-    /// Scripts rely on the field positions of the simple format, so only the table has the column.
+    /// Scripts rely on the field positions of the simple format, so that format must not gain a
+    /// field for the quorate version.
     #[test]
     fn only_the_table_shows_the_quorate_version() {
         let status = StatusResponse {

@@ -263,7 +263,8 @@ mod tests {
     use super::*;
     use crate::cli::output::{Format, render};
 
-    /// Returns a response with the first of two pairs and a cluster id above `i64::MAX`.
+    /// Returns a truncated response: two keys matched, but only one is included. Its cluster id
+    /// exceeds `i64::MAX`.
     fn found(show: Show) -> Found {
         let header = ResponseHeader {
             cluster_id: 15_875_391_935_852_295_136,

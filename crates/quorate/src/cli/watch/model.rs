@@ -7,11 +7,12 @@ use std::time::Duration;
 
 use super::sample::{Cluster, Member, Role, Status};
 
-/// The number of rates to keep. Each sample adds one, and each fills one column of the plot.
+/// The number of throughput values to keep. Each poll adds one value, which fills one column of the
+/// plot.
 const RATES_MAX: usize = 400;
-/// The minimum window of a rate. A shorter window would make the rate jump with each sample.
+/// The minimum time over which throughput is averaged. A shorter time would make the plot noisy.
 const RATE_SPAN: Duration = Duration::from_millis(900);
-/// No rate is computed between samples that are this far apart.
+/// The gap between two samples at which the throughput is shown as unknown.
 const GAP_MAX: Duration = Duration::from_secs(10);
 /// The number of events to keep.
 const EVENTS_MAX: usize = 50;
@@ -147,7 +148,8 @@ impl Model {
     fn count(&mut self, at: Duration, now: &Cluster) {
         let commits = now.members.iter().filter_map(Member::status).map(|s| s.commit_index);
         let known = self.commits.back().map_or(0, |(_, commit)| *commit);
-        // The responding members may have a lower commit index than those of earlier samples.
+        // If the most up-to-date member stops responding, the highest reported commit index may
+        // fall. Keep the earlier value in that case.
         let commit = commits.max().unwrap_or(0).max(known);
         let from =
             self.commits.iter().rev().find(|(then, _)| RATE_SPAN <= at.saturating_sub(*then));
@@ -396,7 +398,8 @@ pub(super) mod tests {
     fn rates_follow_the_commit_index_and_skip_gaps() {
         let samples = [100, 150, 250, 350, 340].map(|commit| cluster(HEALTHY, 7, commit));
         let mut model = model(&samples);
-        // The window is one second. The lower commit index of the last sample is ignored.
+        // Each rate is averaged over one second. The drop from 350 to 340 in the last sample is
+        // treated as no change.
         let expected = [None, None, Some(150), Some(200), Some(100)];
         assert_eq!(model.rates().collect::<Vec<_>>(), expected);
         model.record(Duration::from_secs(3), Err("refused".to_owned()));

@@ -1,7 +1,8 @@
 //! The event loop, which redraws the screen after each sample and key press.
 //!
-//! One queue has two producers: a thread that blocks on terminal input, and a task that polls the
-//! members. The terminal is restored on every exit path. After a panic, ratatui's hook restores it.
+//! The loop reads one queue with two producers: a thread that blocks on terminal input, and a task
+//! that polls the members. The terminal is restored on every exit path, including a panic, which
+//! ratatui's hook handles.
 
 use std::io::{self, IsTerminal};
 use std::thread;

@@ -178,7 +178,8 @@ fn untie_range(request: &RangeRequest, answer: &mut RangeResponse) {
         }
     };
     if answer.more {
-        // The limit may have cut off any of the pairs that tie with the last one.
+        // If several pairs tie at the limit, each server may return different ones. Replace the
+        // tied pairs at the end with a dummy pair.
         let last = answer.kvs.last().map(rank);
         for pair in answer.kvs.iter_mut().rev().take_while(|pair| Some(rank(pair)) == last) {
             *pair = KeyValue { key: Bytes::from_static(b"one of several"), ..KeyValue::default() };

@@ -12,7 +12,8 @@ use crate::servers::{Servers, channel};
 /// The current and compacted revisions of a response, or its error.
 type Reply = Result<(i64, i64), (Code, String)>;
 
-/// Hashes around the compacted and the current revision.
+/// Compares the `HashKV` responses for revisions near the compacted revision and near the current
+/// one.
 pub(crate) async fn revisions(s: &mut Session) {
     for request in [put("h1", "1"), put("h2", "1"), put("h1", "2")] {
         s.accepted(request).await;

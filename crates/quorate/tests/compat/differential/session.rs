@@ -48,7 +48,8 @@ impl Session {
             Target::connect("quorate, one member", &single.urls).await,
             Target::connect("quorate, three members", &cluster.urls).await,
         ];
-        // No release crashes on an unknown order of keys.
+        // Detect whether this etcd rejects invalid sort options. Probe with an invalid sort order,
+        // because an invalid sort target crashes old releases.
         let unknown = RangeRequest { sort_order: 7, ..get("k") };
         let answer = reference.send(&unknown.into()).await;
         Some(Self {
@@ -120,7 +121,8 @@ impl Session {
         theirs
     }
 
-    /// Sends a request and asserts this error, which proves that the case tests the intended rule.
+    /// Sends a request and asserts that etcd returns this error. The assertion confirms that the
+    /// test case triggers the intended rule.
     pub(crate) async fn rejected(&mut self, request: impl Into<Request>, code: Code, text: &str) {
         let request = request.into();
         let answer = self.send(request.clone()).await;
@@ -187,8 +189,8 @@ impl Session {
     }
 }
 
-/// Returns the response of a recent etcd to an invalid sort option. Another validation error may
-/// have priority.
+/// Returns the response that a recent etcd would send for an invalid sort option. Any
+/// `InvalidArgument` error in `ours` is accepted, because the request may fail another check first.
 fn newer_answer(ours: &Answer) -> Answer {
     if matches!(ours, Answer::Error(Code::InvalidArgument, _)) {
         ours.clone()

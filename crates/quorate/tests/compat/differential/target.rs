@@ -126,7 +126,8 @@ fn answer<R: Headers>(answer: Result<Response<R>, Status>, kind: fn(R) -> Answer
 
 /// A response with headers.
 trait Headers {
-    /// Reduces the ids and the term in all headers, including nested ones, to zero or one.
+    /// Replaces each non-zero id and term with 1 in all headers, including nested ones. The values
+    /// differ between servers, so only their presence is compared.
     fn mask(&mut self);
 }
 

@@ -40,7 +40,8 @@ pub(crate) async fn operations(s: &mut Session) {
     }
 }
 
-/// The limit of 128 operations. A nested transaction gets the remainder of the limit.
+/// Tests the limit of 128 operations. A nested transaction may use only the part of the limit that
+/// its parent leaves unused.
 pub(crate) async fn counts(s: &mut Session) {
     let puts = |count: usize| (0..count).map(|number| op(put(format!("m{number:03}"), "")));
     let gets = |count: usize| (0..count).map(|number| op(get(format!("m{number:03}"))));
@@ -74,7 +75,8 @@ pub(crate) async fn counts(s: &mut Session) {
         inside(128, all(gets(1))),
         inside(64, inside(32, all(gets(33)))),
         inside(128, compares(1)),
-        // The remainder depends on the longest of the three lists, not on the enclosing one.
+        // The parent's usage is the length of its longest list (compare, success or failure). Here,
+        // 128 comparisons leave nothing for the nested put.
         TxnRequest { failure: vec![op(all(puts(1)))], ..compares(128) },
     ] {
         s.rejected(request, Code::InvalidArgument, TOO_MANY).await;
@@ -138,7 +140,7 @@ fn inner_of(success: Vec<RequestOp>) -> TxnRequest {
     TxnRequest { success, ..TxnRequest::default() }
 }
 
-/// The priority among several errors.
+/// Checks that both servers report the same error for a transaction that has several errors.
 pub(crate) async fn the_first_error(s: &mut Session) {
     let future = || op(RangeRequest { revision: i64::MAX, ..get("c1") });
     let past = || op(RangeRequest { revision: 1, ..get("c1") });
@@ -158,7 +160,8 @@ pub(crate) async fn the_first_error(s: &mut Session) {
         all((0..129).map(|_| nothing())),
         all([op(all((0..128).map(|_| nothing())))]),
         all([nothing(), op(all((0..128).map(|_| nothing())))]),
-        // Errors that depend on state, in each order of kind and position.
+        // Combine errors that depend on the stored data, in different orders and at different
+        // nesting levels.
         all([future(), keeping()]),
         all([keeping(), future()]),
         all([past(), leased()]),

@@ -85,8 +85,8 @@ pub(crate) async fn conditions_on_ranges(s: &mut Session) {
     }
 }
 
-/// Conditions without an operand, with one of another kind, and with targets and relations that do
-/// not exist.
+/// Tests malformed conditions: the operand is missing or does not match the target, or the target
+/// or operator is unknown.
 pub(crate) async fn odd_conditions(s: &mut Session) {
     let operands = [
         None,
@@ -141,7 +141,8 @@ pub(crate) async fn effects(s: &mut Session) {
     let leased = PutRequest { lease: 9, ..put("e6", "6") };
     s.accepted(txn([exists("c1")], [op(put("e5", "5"))], [op(leased)])).await;
     s.accepted(range("e", "f")).await;
-    // An unbounded deletion may overlap a put, because the duplicate check does not detect it.
+    // A transaction may put a key that it also deletes with an unbounded range, because the
+    // duplicate key check misses this overlap.
     s.accepted(put("o2", "before")).await;
     s.accepted(all([op(put("o2", "1")), op(delete_range("o1", "\0")), op(range("o", "p"))])).await;
     s.accepted(all([op(delete_range("o1", "\0")), op(put("o2", "2")), op(range("o", "p"))])).await;

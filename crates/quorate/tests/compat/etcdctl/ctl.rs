@@ -36,8 +36,8 @@ impl Ctl {
         self.stdout_with_input(arguments, "")
     }
 
-    /// Runs a command that must succeed, and returns both streams. Releases differ in which they
-    /// use.
+    /// Runs a command that must succeed, and returns its standard output followed by its standard
+    /// error. Some messages appear on either stream, depending on the etcdctl release.
     pub(crate) fn output(&self, arguments: &[&str]) -> String {
         let Outcome { succeeded, stdout, stderr } = self.run(arguments, "");
         assert!(succeeded, "etcdctl {}: {stdout}{stderr}", arguments.join(" "));
@@ -79,7 +79,8 @@ impl Ctl {
         command.args(["--command-timeout", "30s", "--dial-timeout", "30s"]).args(arguments);
         command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
         let mut child = command.spawn().unwrap();
-        // Dropping the pipe ends the input. A command that ignores it may already have exited.
+        // Dropping the pipe closes standard input. The write may fail, because a command that reads
+        // no input may already have exited.
         child.stdin.take().unwrap().write_all(input.as_bytes()).ok();
         let output = child.wait_with_output().unwrap();
         let text = |bytes| String::from_utf8(bytes).unwrap();

@@ -50,8 +50,11 @@ pub(crate) fn puts_and_gets(ctl: &Ctl) {
 /// Every flag of a range read.
 pub(crate) fn ranges(ctl: &Ctl) {
     ctl.stdout(&["del", "f/", "--prefix"]);
-    // By key: apple, fig, plum. Created: plum, apple, fig. Changed: apple, fig, plum. Versions: 1,
-    // 1, 2. By value: plum, fig, apple.
+    // After these puts, the keys sort as follows:
+    // - by key or mod revision: apple, fig, plum;
+    // - by create revision: plum, apple, fig;
+    // - by version: apple and fig (both 1), then plum (2);
+    // - by value: plum, fig, apple.
     for (key, value) in [("f/plum", "0"), ("f/apple", "3"), ("f/fig", "2"), ("f/plum", "1")] {
         ctl.stdout(&["put", key, value]);
     }

@@ -13,7 +13,8 @@ pub(crate) fn hashes(ctl: &Ctl, servers: &Servers) {
     assert_eq!(ctl.stdout(&["put", "hashed", "1"]), "OK\n");
     let revision = ctl.json(&["get", "hashed"])["header"]["revision"].as_i64().unwrap();
     assert_eq!(ctl.stdout(&["put", "hashed", "2"]), "OK\n");
-    // A lagging member would report a future revision. A read makes it catch up first.
+    // A lagging member would reject `revision` as a future revision, so make each member catch up
+    // with a linearizable read.
     for url in &servers.urls {
         assert_eq!(ctl.at(url).stdout(&["get", "hashed"]), "hashed\n2\n");
     }
@@ -43,7 +44,8 @@ fn first_revision(hash: &Value) -> i64 {
     hash["header"]["revision"].as_i64().unwrap()
 }
 
-/// Saves a snapshot from each member. `quorate snapshot status` must accept those of quorate.
+/// Saves a snapshot from each member. If the servers are quorate (`is_ours`), `quorate snapshot
+/// status` must accept each file.
 pub(crate) fn snapshots(ctl: &Ctl, servers: &Servers, is_ours: bool) {
     let directory = tempfile::tempdir().unwrap();
     assert_eq!(ctl.stdout(&["put", "kept", &"v".repeat(100_000)]), "OK\n");

@@ -44,7 +44,7 @@ pub(crate) fn run(command: &mut Command, timeout: Duration) -> Ended {
 
 fn docker(arguments: &[&str]) -> Command {
     let mut command = Command::new("docker");
-    // Every version of the engine has the legacy builder.
+    // Disable BuildKit, because only the legacy builder is available in every Docker version.
     command.args(arguments).env("DOCKER_BUILDKIT", "0");
     command
 }

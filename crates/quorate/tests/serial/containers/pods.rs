@@ -26,7 +26,8 @@ pub(crate) struct Pods<'a> {
     members: String,
     clients: String,
     ports: Vec<u16>,
-    /// The ordinals of the founding members that were replaced, as in the manifests.
+    /// The start script's `JOINED` variable: the ordinals of founding pods whose members were
+    /// removed and added again.
     pub(crate) joined: String,
 }
 

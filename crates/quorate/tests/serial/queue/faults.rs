@@ -19,7 +19,8 @@ const TOPIC: &str = "load";
 pub(crate) const PRODUCERS: u64 = 16;
 pub(crate) const CONSUMERS: usize = 16;
 
-/// The minimum time between kills in a large run, and the number of kills in a small run.
+/// A run of more than `MESSAGES_SMALL` messages kills leaders at least `DEATHS_APART` apart. Any
+/// other run kills `DEATHS_SMALL` leaders.
 const DEATHS_APART: Duration = Duration::from_secs(2);
 const DEATHS_SMALL: usize = 2;
 
@@ -101,7 +102,8 @@ async fn consume(client: Client, left: Arc<AtomicU64>, progress: watch::Sender<u
             let (producer, number) = body.split_once(':').unwrap();
             taken.push((message.id, producer.parse().unwrap(), number.parse().unwrap()));
         }
-        // Saturate, because a duplicate would cause an underflow. The final check reports it.
+        // Saturate, because a message that is delivered twice would make `left` underflow. `check`
+        // reports such duplicates.
         left.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |left| {
             Some(left.saturating_sub(count))
         })

@@ -52,7 +52,8 @@ fn consume(
         let json = answer.json();
         let [producer, number] = [0, 1].map(|index| json["message"][index].as_u64().unwrap());
         taken.push((producer, number));
-        // Saturate, because a duplicate would cause an underflow. The final check reports it.
+        // Saturate, because a message that is delivered twice would make `left` underflow. `check`
+        // reports such duplicates.
         left.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |left| {
             Some(left.saturating_sub(1))
         })
@@ -62,7 +63,8 @@ fn consume(
     taken
 }
 
-/// Checks that each message was delivered once, and that each consumer saw the producers' order.
+/// Checks that each message was delivered once, and that each consumer received each producer's
+/// messages in order.
 fn check(taken: &[Taken], total: u64) -> Result<(), String> {
     for one in taken {
         let mut latest = BTreeMap::new();

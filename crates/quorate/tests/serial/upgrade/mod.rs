@@ -76,7 +76,8 @@ impl Members {
         KvClient::new(self.runtime.block_on(endpoint.connect()).unwrap())
     }
 
-    /// Sets `numbered` as the first request of a session. Returns the revision of the reply.
+    /// Puts the key `numbered` as the first request of a session. Returns the revision of the
+    /// reply.
     fn put_in_session(&self, index: usize) -> i64 {
         let put = PutRequest { key: "numbered".into(), value: "1".into(), ..Default::default() };
         let answer = self.runtime.block_on(self.kv(index).put(in_session(put, "5e55-1")));
@@ -169,8 +170,9 @@ fn a_snapshot_of_0_1_0_is_opened() {
     members.check_writes();
 }
 
-/// Version 0.1.0 saved a reply that it could not read again. Then no member could read any
-/// snapshot, its own or another's, and the cluster did not survive a restart.
+/// Version 0.1.0 saved the reply to a deeply nested transaction in its snapshots, but could not
+/// decode that reply. All snapshots then became unreadable, so the cluster could not restart. The
+/// current version must start from such data.
 #[test]
 fn a_cluster_with_an_unreadable_snapshot_of_0_1_0_recovers() {
     let _guard = exclusive();
@@ -281,8 +283,9 @@ fn make(program: &str, flags: &[&str], write: fn(&Members)) -> Vec<u8> {
     packed::pack(&members.directory())
 }
 
-/// If `QUORATE_FIXTURES` names the program of an earlier version, this test also saves its fixtures
-/// under `QUORATE_FIXTURES_VERSION`.
+/// Checks that data directories can be opened after packing and unpacking. If `QUORATE_FIXTURES` is
+/// the path of an earlier quorate binary, that binary writes the data. The archives are then saved
+/// as fixtures for the version in `QUORATE_FIXTURES_VERSION`.
 #[test]
 fn packed_data_directories_reopen() {
     let _guard = exclusive();

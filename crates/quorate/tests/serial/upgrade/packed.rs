@@ -1,9 +1,9 @@
 //! A sparse archive format for data directories. A log preallocates megabytes of zeros, which the
 //! archive omits.
 //!
-//! For each file: the length of its name in two bytes, the name, its length in eight bytes, and the
-//! number of its pieces in four. For each piece: its offset in eight bytes, its length in four, and
-//! the bytes. All numbers are little-endian.
+//! A piece is a run of bytes between blocks of zeros. Each file is stored as its name length (2
+//! bytes), name, file length (8 bytes), piece count (4 bytes) and pieces. Each piece is stored as
+//! its offset (8 bytes), length (4 bytes) and data. All numbers are little-endian.
 
 use std::fs::{self, File};
 use std::io::{Seek, SeekFrom, Write};

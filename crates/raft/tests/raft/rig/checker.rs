@@ -82,7 +82,8 @@ impl Checker {
             raft.last().index.value(),
             u64::try_from(member.log.len()).expect("logs of tests are small")
         );
-        // Until a cluster is founded, all disks may be lost, and the votes with them.
+        // Skip a leader that is still founding the cluster. Until then, tests may destroy all disks
+        // and their votes, so a term can have two leaders.
         if raft.role() == RoleName::Leader && !raft.is_blank() {
             self.check_leader(member, id, raft.term());
         }
@@ -127,8 +128,9 @@ impl Checker {
                 continue;
             }
             let entry = log[position];
-            // A membership entry needs its own quorum, even if a later membership is already in
-            // effect. Other entries need the quorum of the member that commits them first.
+            // A membership entry must be durable on a quorum of the membership that it contains,
+            // even if a later one is in effect. For other entries, use the current membership of
+            // the member that commits them first.
             let raft = members[&id].raft.as_ref().expect("the member runs");
             let own = raft.membership_at(Index::new(index));
             let membership = own.unwrap_or_else(|| raft.membership());

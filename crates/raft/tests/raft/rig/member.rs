@@ -131,7 +131,8 @@ impl Member {
             }
         }
         let base = last_of(&self.disk.entries[..self.disk.base]);
-        // The snapshot's membership can serve from the base on, because it is never rolled back.
+        // The core needs a membership at or before the base. The snapshot's membership is committed
+        // and never rolled back, so its index can safely be lowered to the base.
         let (index, membership) = self.snapshot_membership();
         let mut memberships = vec![(index.min(base.index), membership)];
         let of_log = self.disk.memberships.iter().filter(|(index, _)| base.index < *index);
@@ -253,8 +254,8 @@ impl Member {
         output
     }
 
-    /// Applies a write to the in-memory log and queues it for the disk. The last of `payloads`
-    /// belongs to the last entry.
+    /// Applies a write to the in-memory log and queues it for the disk. If there are more
+    /// `payloads` than entries, the entries use the last ones.
     fn take_write<'a>(&mut self, raft: &Raft, write: &Write, payloads: &'a [u64]) -> &'a [u64] {
         let Some(entries) = &write.entries else {
             self.queue.push_back((write.clone(), Vec::new(), Vec::new()));

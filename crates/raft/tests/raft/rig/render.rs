@@ -54,7 +54,7 @@ fn message(message: &Message) -> String {
             format!("vote (transfer)? last entry {last}")
         }
         Message::VoteReply { granted } => format!("vote {}", verdict(*granted)),
-        // Tickets begin at random numbers.
+        // Tickets are omitted, because they begin at random numbers.
         Message::ReadIndex { .. } => "read index?".to_owned(),
         Message::ReadIndexReply { index, .. } => format!("read index {index}"),
         Message::TimeoutNow => "timeout now".to_owned(),

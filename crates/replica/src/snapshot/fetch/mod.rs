@@ -4,8 +4,8 @@
 //! after a timeout. It switches to another peer if the sender stays silent or has no suitable
 //! snapshot. The sender therefore needs only the file, and lost messages only cost time.
 //!
-//! A transfer resumes after a crash. It continues as long as the leader's log reaches back to the
-//! snapshot, even if a newer snapshot exists.
+//! A transfer resumes after a crash. Even if a newer snapshot exists, the transfer continues while
+//! the leader still has all entries after the snapshot being fetched.
 //!
 //! **Invariants**
 //! - The state machine reads a file only after the whole file is verified and durable.
@@ -102,9 +102,9 @@ impl<D: Disk, M: StateMachine> Replica<D, M> {
     }
 
     fn want_snapshot(&mut self, now: Instant, from: NodeId, index_min: Index) {
-        // The current leader's index replaces any earlier one. An earlier leader may have compacted
-        // further than any other member's snapshot will ever reach. If the running transfer is too
-        // old, its next part reveals that.
+        // Replace `index_min` even if the new value is lower. A former leader may have required an
+        // index that no remaining member's snapshot reaches. If the snapshot being fetched is now
+        // too old, `on_snapshot_chunk` detects that with the next part.
         if let Some(fetch) = &mut self.snapshots.fetch {
             fetch.index_min = index_min;
         } else if self.snapshots.fetch_retry.is_due(now) {
@@ -183,7 +183,8 @@ impl<D: Disk, M: StateMachine> Replica<D, M> {
         let leader = self.raft.leader().filter(|leader| *leader != own && *leader != last);
         let other = leader.or_else(|| self.peer_after(last)).unwrap_or(last);
         let Some(fetch) = &mut self.snapshots.fetch else { return };
-        // On a slow link the first part takes longer than an election timeout.
+        // Lengthen the timeout, because on a slow link the first part may need more than an
+        // election timeout.
         fetch.retry.back_off(now);
         *fetch = Fetch::new(other, fetch.index_min, fetch.retry);
         self.request_parts(now);
@@ -209,8 +210,9 @@ impl<D: Disk, M: StateMachine> Replica<D, M> {
                     self.request_parts(now);
                 }
             }
-            // This may be a late response to an earlier request. If the sender really has deleted
-            // the file, it offers the newer snapshot again after the retry.
+            // Ignore this part of a different snapshot, which may be a late response to an earlier
+            // request. If the sender has deleted the snapshot being fetched, it offers the newer
+            // one again after the next timeout.
             State::Receiving(transfer)
                 if fetch.timeouts == 0 || point.index <= transfer.point.index => {}
             State::Receiving(_) => {
@@ -313,8 +315,8 @@ impl<D: Disk, M: StateMachine> Replica<D, M> {
     fn abort_fetch(&mut self, now: Instant, error: SnapshotError) {
         let from = self.snapshots.fetch.take().map(|fetch| fetch.from);
         if !matches!(error, SnapshotError::Io { .. }) {
-            // The sender's file is damaged. After a local I/O error, the same transfer resumes
-            // instead.
+            // The sender's file is unusable, so start over with another peer. After a local I/O
+            // error, the same transfer resumes instead.
             (self.snapshots.failed, self.snapshots.begun) = (from, None);
         }
         self.snapshots.fetch_retry.start(now);

@@ -78,8 +78,9 @@ fn settle(replica: &mut Replica<MemDisk, Stateless>, now: Instant) {
     }
 }
 
-/// This member's next snapshot must carry the metadata forward. Otherwise a member that installs it
-/// would resend applied proposals.
+/// Installing a snapshot adopts its membership and its table of applied proposals. This member's
+/// next snapshot must include that table, or a peer that installs it would resend applied
+/// proposals.
 #[test]
 fn installing_a_snapshot_restores_its_metadata() {
     let now = Instant::default();
@@ -120,8 +121,7 @@ fn fetching_follower_of(all: &[u64], now: Instant) -> Replica<MemDisk, Stateless
     let (from, to, term) = (NodeId::new(2), NodeId::new(1), Term::new(5));
     let vote = Message::Vote { last: EntryId::ZERO, by_transfer: false };
     let install = Message::InstallSnapshot { last };
-    // A new member immediately acknowledges only a leader that it voted for. The new term must be
-    // durable before the fetch starts.
+    // The vote request moves the follower to term 5, which must be durable before the fetch starts.
     for message in [vote, install.clone(), install] {
         let body = Body::Raft(message);
         replica.receive(now, PeerMessage { from, to, term, body });
@@ -193,8 +193,9 @@ fn parts_are_assembled_in_order() {
     assert_eq!(replica.applied, file.point());
 }
 
-/// The sender now has a newer snapshot of the same size. The transfer restarts once the sender has
-/// offered it twice.
+/// During a transfer, the sender switches to a newer snapshot of the same size. The receiver
+/// ignores the first part from the newer snapshot, and starts over if another arrives after a
+/// timeout.
 #[test]
 fn parts_of_two_snapshots_are_not_put_together() {
     let mut now = Instant::default();
@@ -229,7 +230,8 @@ fn requested(replica: &mut Replica<MemDisk, Stateless>, now: Instant) -> Vec<(En
     requests.collect()
 }
 
-/// The part that was received before is on the disk. The sender may still have the rest.
+/// The receiver restarts after writing one part to disk. It requests the same snapshot again and
+/// keeps the data already written.
 #[test]
 fn a_partial_transfer_resumes_after_a_restart() {
     let now = Instant::default();
@@ -267,7 +269,7 @@ fn requests_to_a_silent_sender_are_retried_with_backoff() {
     assert_eq!(requested(&mut replica, now), [(file.point(), 0)], "the fetch restarts");
 }
 
-/// A leader may be unaware that its snapshot is damaged.
+/// The leader may be unaware that its snapshot is damaged, so the next fetch must use another peer.
 #[test]
 fn another_peer_is_tried_after_a_damaged_snapshot() {
     let now = Instant::default();
@@ -281,8 +283,8 @@ fn another_peer_is_tried_after_a_damaged_snapshot() {
     assert_eq!(fetch.from, third);
 }
 
-/// Snapshots use the applied membership. The core uses the latest one in the log, also after a
-/// restart.
+/// The membership recorded for snapshots changes only once its entry is applied. The core uses the
+/// latest membership in the log, also after a restart.
 #[test]
 fn a_membership_outlives_a_restart_and_is_in_the_next_snapshot() {
     let disk = MemDisk::new();
@@ -309,7 +311,7 @@ fn a_membership_outlives_a_restart_and_is_in_the_next_snapshot() {
     assert_eq!(replica.raft.membership(), &expected);
 }
 
-/// The log caught up while the snapshot was in transit.
+/// The member applied later entries while the snapshot was in transit, so the snapshot is ignored.
 #[test]
 fn an_older_snapshot_that_arrives_late_changes_nothing() {
     let opened = Replica::open(setup(members(&[1])), MemDisk::new(), Stateless, Instant::default());

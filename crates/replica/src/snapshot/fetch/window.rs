@@ -19,7 +19,7 @@ pub(crate) const WINDOW_MAX: u64 = 8;
 /// The receive window for one file. Parts are identified by their byte offset.
 #[derive(Debug)]
 pub(crate) struct ReceiveWindow {
-    /// The end of the bytes that have been passed on for writing.
+    /// The file offset up to which parts have been returned for writing.
     end: u64,
     file_bytes: u64,
     /// The sender's part size.
@@ -124,8 +124,8 @@ mod tests {
         Bytes::from(vec![7; length])
     }
 
-    /// A link that brings a part after `latency` milliseconds, and then one each `each`. Returns
-    /// how long a file of a hundred parts takes.
+    /// Returns the milliseconds needed to transfer a file of 100 parts. The link has a round-trip
+    /// time of `latency` milliseconds, and needs `each` milliseconds to transmit one part.
     fn transfer(latency: u64, each: u64) -> u64 {
         let mut parts = ReceiveWindow::new(0, 1000, 10);
         let (mut now, mut free_at) = (0, 0);

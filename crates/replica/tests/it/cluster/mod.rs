@@ -120,7 +120,8 @@ pub(crate) struct Cluster {
     pub(crate) without_majority: u64,
     pub(crate) differences: u64,
     policy: SnapshotPolicy,
-    /// The ledger length that covered all acknowledged writes at each time, in ascending order.
+    /// The times of replies in ascending order, each with the ledger length that covered all writes
+    /// acknowledged until then.
     prefixes: Vec<(Instant, usize)>,
     /// The number of bounded reads served without a message.
     fresh: u64,
@@ -365,7 +366,7 @@ impl Cluster {
         self.cut = Some((Self::id(at), Instant::NEVER));
     }
 
-    /// Runs until all members agree on a leader, and returns its slot.
+    /// Runs until all members agree on a leader, and returns its slot (its position in `members`).
     pub(crate) fn leader(&mut self) -> usize {
         for _ in 0..1000 {
             let leader = |member: &Member| member.replica.as_ref().and_then(|r| r.raft().leader());

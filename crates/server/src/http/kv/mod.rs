@@ -154,8 +154,8 @@ struct Params {
     previous: bool,
 }
 
-/// A deleted key and its value. Binary data uses base64, because the request can no longer be
-/// rejected.
+/// A deleted key and its value. Binary data is returned as base64 instead of causing an error,
+/// because the key is already deleted.
 #[derive(Serialize)]
 struct Previous<'a> {
     success: bool,

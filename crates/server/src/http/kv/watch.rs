@@ -6,12 +6,13 @@
 //! {"type":"delete","key":"a","revision":8}
 //! ```
 //!
-//! A `progress` line means that all changes up to its revision have been sent. It is sent first,
-//! and again whenever the stream is idle. The leader confirms it, so the client knows that the
-//! member is not partitioned.
+//! A `progress` line means that all changes up to its revision have been sent. The stream begins
+//! with such a line, and sends more while it is idle. The member checks with the leader before each
+//! one, so the line also proves that the member is not partitioned.
 //!
-//! The last line is `compacted` if the required history was compacted, or `error` otherwise. A
-//! client can resume at another member from the last revision that it received.
+//! If the server ends the stream, the last line states the reason: `compacted` if the required
+//! history is gone, or `error` otherwise. A client can resume at another member from the last
+//! revision that it received.
 //!
 //! Invariants:
 //! - Every change is sent once and in order, including all changes of the start revision.
@@ -44,7 +45,8 @@ use crate::member::Member;
 /// The maximum number of concurrent watches on this member.
 pub(crate) const WATCHES_MAX: usize = 1_000;
 
-/// The maximum number of events read from the store at a time. Events share the store's memory.
+/// The maximum number of events read from the store at a time. Their keys and values are not
+/// copied.
 const EVENTS_MAX: usize = 4_096;
 
 /// The size at which a chunk is sent even though more events are available.

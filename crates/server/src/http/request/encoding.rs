@@ -76,7 +76,8 @@ impl Encoding {
         }
         match json::shown(bytes) {
             Shown::Value(raw) if self == Self::Json => Ok(Value::Json(raw)),
-            // `raw` covers the whole value, which has no surrounding whitespace.
+            // `raw` is exactly the stored text, because `json::shown` returns `Value` only if there
+            // is no surrounding whitespace.
             Shown::Value(raw) => Ok(Value::Text(raw.get())),
             Shown::Text(text) => Ok(Value::Text(text)),
             Shown::Binary => {
@@ -92,8 +93,8 @@ pub(crate) fn base64(bytes: &[u8]) -> String {
     STANDARD.encode(bytes)
 }
 
-/// Encodes a message for a response. Binary messages use base64, because an error would lose a
-/// message that is already consumed.
+/// Encodes a message for a response. Binary messages use base64. The message was already removed
+/// from its topic, so returning an error would lose it.
 pub(crate) fn shown_message(bytes: &[u8]) -> Value<'_> {
     match json::shown_message(bytes) {
         Shown::Value(raw) => Value::Json(raw),

@@ -73,7 +73,8 @@ mod tests {
         assert_ne!(first.client, other.client);
     }
 
-    /// After an upgrade, the log still holds hashes that the previous version computed.
+    /// The hash must never change. Otherwise, a retry after an upgrade would not match the hash in
+    /// the log, and would be applied again.
     #[test]
     fn the_hash_of_a_key_is_stable() {
         let head = of(&[b"key"]).unwrap().unwrap();

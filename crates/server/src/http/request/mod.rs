@@ -1,5 +1,5 @@
-//! Parsing of requests: the size-limited JSON body here, and headers and parameters in the
-//! submodules. [`crate::net::metered_body`] enforces the time limits.
+//! Parsing of requests. This module reads the JSON body and limits its size, and the submodules
+//! parse headers and parameters. [`crate::net::metered_body`] enforces the time limits.
 
 pub(super) mod encoding;
 pub(super) mod idempotency;
@@ -76,7 +76,8 @@ fn read_error(error: axum::Error) -> ApiError {
 
 /// Parses a body that must be a JSON object.
 pub(super) fn json<T: DeserializeOwned>(body: &[u8], example: &str) -> Result<T, ApiError> {
-    // serde would otherwise accept an array of unnamed fields.
+    // Without this check, serde would accept a JSON array and assign its elements to the struct's
+    // fields by position.
     if body.trim_ascii_start().starts_with(b"[") {
         return Err(bad_json(&"expected an object, got an array", example));
     }

@@ -61,7 +61,7 @@ pub(crate) fn table() -> Vec<(&'static str, MethodRouter<Web>)> {
 fn response(asset: &Asset) -> Response {
     let headers: [(HeaderName, &'static str); 5] = [
         (header::CONTENT_TYPE, asset.kind),
-        // The binary may be upgraded before the next request.
+        // Browsers must not reuse a cached file, because an upgrade of the binary may change it.
         (header::CACHE_CONTROL, "no-cache"),
         (header::CONTENT_SECURITY_POLICY, POLICY),
         (header::X_CONTENT_TYPE_OPTIONS, "nosniff"),
@@ -95,7 +95,8 @@ mod tests {
         assert_eq!(used, there.collect());
     }
 
-    /// Browsers would block such content because of the content security policy.
+    /// The content security policy would block inline scripts, inline styles and external files, so
+    /// the page must not use them.
     #[test]
     fn nothing_is_inline_or_from_elsewhere() {
         for asset in &ASSETS {

@@ -26,8 +26,8 @@ fn has_param(uri: &Uri, name: &str, value: &str) -> bool {
 /// Handles `GET /health`. A healthy member is running, accepts writes, and can reach a quorum.
 ///
 /// As in etcd, `?exclude=NOSPACE` ignores full disks, and `?serializable=true` skips the quorum
-/// check. Orchestrators need the latter, because restarting leaderless members could prevent an
-/// election.
+/// check. Liveness probes must skip that check. Otherwise an orchestrator would restart members
+/// that have no leader, which could prevent an election.
 pub(crate) async fn health(State(web): State<Web>, uri: Uri) -> Response {
     let member = &web.member;
     let answer = |code: StatusCode, health: &str, reason: &str| {

@@ -83,7 +83,8 @@ fn removal(delete: &DeleteRangeRequest) -> String {
     }
 }
 
-/// Describes a transaction: an unconditional put by its first key, and any other by its size.
+/// Describes a transaction. If it has no conditions and begins with a put, the description shows
+/// that put's key. Otherwise it shows the size of the transaction.
 fn transaction(txn: &TxnRequest) -> String {
     let first = |op: &RequestOp| match &op.request {
         Some(Request::RequestPut(put)) => Some(key(&put.key)),

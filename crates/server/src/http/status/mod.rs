@@ -28,7 +28,8 @@ use crate::member::RequestError;
 /// The number of recent log entries to show.
 const ENTRIES_MAX: u64 = 10;
 
-/// The timeout for querying the driver, which normally responds within one round.
+/// The timeout for querying the node's driver thread, which normally responds within one iteration
+/// of its loop.
 const DRIVER_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The response body.

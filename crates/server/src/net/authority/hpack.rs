@@ -1,23 +1,25 @@
 //! The subset of HPACK (RFC 7541) needed to remove `:authority` from a header block.
 //!
-//! The client and `h2` each keep a dynamic table of recent fields, indexed by distance from the
-//! newest one. `h2` never adds a removed field, so references to older fields would be off by one.
-//! [`Table`] corrects them.
+//! The client and the server's `h2` decoder each keep a dynamic table of recent fields, indexed by
+//! distance from the newest one. A field that the filter removes may enter the client's table, but
+//! never enters the table of `h2`. The client's indexes for older fields are then too high by one,
+//! and [`Table`] corrects them.
 //!
 //! **Invariant:** `h2` adds the same fields as the client in the same order, except for the removed
-//! ones. Its table fills more slowly, so it holds every other field that the client can refer to.
-//! The filter therefore need not track field sizes.
+//! ones. Its table therefore fills more slowly, and never evicts a field that the client's table
+//! still holds. So the filter need not track field sizes or evictions.
 
 use http::uri::Authority;
 
-/// A reference to the invalid index 0, which makes `h2` close the connection.
+/// An encoded field with the invalid table index 0. The filter sends it to make `h2` close the
+/// connection.
 pub(crate) const INVALID: [u8; 1] = [0x80];
 
 /// The name of the field that is removed.
 const NAME: &[u8] = b":authority";
 /// The index of [`NAME`] in the static table, where its value is empty.
 const NAME_INDEX: usize = 1;
-/// The index of the newest field that the client has added.
+/// The index of the newest field in the dynamic table. Indexes 1 to 61 belong to the static table.
 const NEWEST: usize = 62;
 /// The capacity of the dynamic table: `h2` allows 4096 bytes, and a field needs at least 32.
 const FIELDS_MAX: usize = 4096 / 32;
@@ -26,10 +28,11 @@ const FIELDS_MAX: usize = 4096 / 32;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Malformed;
 
-/// The client's dynamic table as bit sets. The lowest bit stands for the newest field.
+/// A model of the client's dynamic table. Each mask has one bit per field, and the lowest bit
+/// stands for the newest field.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Table {
-    /// The fields that `h2` has not seen.
+    /// The fields that the filter removed, so that `h2` never received them.
     removed: u128,
     /// The fields named `:authority`.
     named: u128,
@@ -52,7 +55,8 @@ impl Table {
         let mut changed: Option<Vec<u8>> = None;
         while let Some(&first) = block.get(reader.at) {
             let start = reader.at;
-            // The bits before the index are the kind of the field (RFC 7541, 6).
+            // The high bits of the first byte select the field's representation, and the low bits
+            // begin its index (RFC 7541, 6).
             let (index_bits, edit) = match first {
                 0x80.. => (7, self.indexed(&mut reader)?),
                 0x40..=0x7f => (6, self.literal(&mut reader, 6)?),
@@ -91,7 +95,8 @@ impl Table {
         self.renumber(index, reader.at)
     }
 
-    /// Reads a literal field. If its index has six bits, the client adds the field to its table.
+    /// Reads a literal field. `index_bits` is 6 for a literal with incremental indexing, which the
+    /// client also adds to its dynamic table.
     fn literal(&mut self, reader: &mut Reader<'_>, index_bits: u32) -> Result<Edit, Malformed> {
         let index = reader.number(index_bits)?;
         let after_index = reader.at;
@@ -123,7 +128,8 @@ impl Table {
         }
     }
 
-    /// Adjusts an index for the newer fields that were removed.
+    /// Converts an index in the client's table to an index in the table of `h2`, by subtracting the
+    /// number of newer removed fields.
     fn renumber(&self, index: usize, end: usize) -> Result<Edit, Malformed> {
         let Some(position) = index.checked_sub(NEWEST) else { return Ok(Edit::Keep) };
         if position >= FIELDS_MAX {
@@ -225,8 +231,9 @@ fn write_number(out: &mut Vec<u8>, first: u8, bits: u32, mut number: usize) {
 /// The Huffman-coded length of [`NAME`].
 const NAME_CODED_LEN: usize = 8;
 
-/// HPACK's canonical Huffman code (RFC 7541, appendix B): the symbols of each code length, in code
-/// order. Symbols with longer codes cannot appear in an authority.
+/// HPACK's canonical Huffman code (RFC 7541, appendix B). Each entry has a code length in bits and
+/// the symbols of that length, sorted by code. Longer codes are omitted, because their symbols
+/// cannot appear in an authority.
 const CODE: [(u32, &[u8]); 10] = [
     (5, b"012aceiost"),
     (6, b" %-./3456789=A_bdfghlmnpru"),

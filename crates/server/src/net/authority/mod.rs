@@ -1,9 +1,9 @@
 //! A filter for HTTP/2 requests whose `:authority` is not `host:port`.
 //!
-//! etcd's clients send `#initially=[http://10.0.0.1:2379]`, a list of addresses, or an empty
-//! string. etcd ignores the value, but the `h2` crate resets the stream before any service sees it.
-//! This filter reads the client's bytes first, and removes each `:authority` that `h2` would
-//! reject.
+//! As `:authority`, etcd's clients may send `#initially=[http://10.0.0.1:2379]`, a list of
+//! addresses, or an empty string. etcd ignores the value, but the `h2` crate resets the stream
+//! before any service receives the request. This filter sits between the socket and `h2`, and
+//! removes each `:authority` that `h2` would reject.
 //!
 //! Header blocks are compressed with a table that both sides maintain, so the filter must also
 //! correct references into it: see [`Table`]. Unaffected frames are not copied. A malformed header
@@ -44,11 +44,11 @@ const PRIORITY: u8 = 0x20;
 pub(crate) struct AuthorityFilter<S> {
     stream: S,
     table: Table,
-    /// The number of bytes before the next frame.
+    /// The number of bytes to pass through unchanged before the next frame begins.
     passing: usize,
     /// The received part of an incomplete header block.
     partial: Vec<u8>,
-    /// Filtered bytes for the reader, which has consumed the first `read` of them.
+    /// Filtered bytes to deliver to `h2`. The first `read` bytes were already delivered.
     filtered: Vec<u8>,
     read: usize,
 }

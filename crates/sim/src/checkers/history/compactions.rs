@@ -1,11 +1,13 @@
 //! Checks that compactions and historical reads are consistent.
 //!
-//! A store remembers its compacted revision. A successful compaction or historical read proves that
-//! this revision was below some bound. The order of these bounds must agree with the order of
-//! revisions and with real time.
+//! A store remembers its compacted revision, which only rises. A successful compaction or
+//! historical read proves an upper bound on it. For example, a read at revision 5 proves that the
+//! compacted revision was below 6. Such an operation must precede any other compaction that reaches
+//! its bound, both by revision and in real time.
 //!
-//! A `Compacted` error proves that the compacted revision had reached some bound. Each such error
-//! needs a compaction that could have run by then, possibly one with an unknown outcome.
+//! A `Compacted` error proves a lower bound on the compacted revision. Some compaction must have
+//! been able to reach that bound before the error returned. That compaction may have an unknown
+//! outcome.
 
 use super::order::{Order, Relation};
 use super::real_time::{Earliest, Latest};
@@ -37,7 +39,8 @@ struct Reached {
     operation: usize,
 }
 
-/// Checks all rules for compactions, except that they do not exceed the current revision.
+/// Checks the rules in the module comment. `answers.rs` checks that no compaction exceeds the
+/// current revision.
 pub(super) fn check(order: &Order<'_>, earliest: &Earliest) -> Result<(), Anomaly> {
     let below = below(order);
     let mut reached = unknown(order, earliest, &below);
@@ -158,7 +161,8 @@ fn is_reached(
     Err(Anomaly::new(operation, message))
 }
 
-/// Returns the anomaly for an operation that an earlier compaction should have made fail.
+/// Returns the anomaly for an `operation` that succeeded, although the earlier `compaction` had
+/// already discarded its revision.
 fn out_of_order(order: &Order<'_>, operation: usize, compaction: usize) -> Anomaly {
     let describe = |operation: usize| {
         let recorded = &order.history[operation];

@@ -100,7 +100,7 @@ impl KeySpace {
         previous
     }
 
-    /// Removes keys in the next revision, if there are any.
+    /// Deletes the keys in a range. Creates a new revision only if the range contains a key.
     fn delete(&mut self, first: Key, end: Key) -> Vec<Pair> {
         let deleted = self.pairs(first, end, self.revision);
         if !deleted.is_empty() {

@@ -200,8 +200,9 @@ pub struct Anomaly {
 /// revision. The order of revisions must agree with real time. Unknown writes are ordered as in the
 /// log. The cost is O(n log n), plus the cost of reading long ranges.
 ///
-/// A serializable read must match some state whose writes were invoked before the read returned. A
-/// write invoked after that must therefore create a higher revision.
+/// A serializable read may be stale, but may reflect only writes that were invoked before it
+/// returned. Any write invoked later must therefore create a higher revision than the read
+/// observed.
 ///
 /// # Errors
 /// Returns the first anomaly found.
@@ -264,9 +265,9 @@ impl Anomaly {
 
 /// Returns at most the first `operations` operations, in order of invocation.
 ///
-/// The history is cut at the invocation of the next operation. Writes that had not returned by then
-/// become unknown, and such reads are dropped. Dropped operations cannot have affected any
-/// remaining answer, so a prefix of a valid history is valid.
+/// The history is cut when the first omitted operation is invoked. Writes that are pending at that
+/// time get an unknown outcome, and pending reads are dropped. Dropped operations cannot have
+/// affected any remaining answer, so a prefix of a valid history is valid.
 pub fn prefix(history: &[Operation], operations: usize) -> Vec<Operation> {
     let mut sorted: Vec<&Operation> = history.iter().collect();
     sorted.sort_by_key(|operation| operation.invoked);

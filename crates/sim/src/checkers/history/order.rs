@@ -13,8 +13,8 @@ pub(super) struct Order<'h> {
     pub(super) steps: Vec<Step>,
     /// The `FutureRevision` errors, as sorted pairs of revision and operation.
     pub(super) future: Vec<(i64, usize)>,
-    /// The `Compacted` errors, each as the revision that some compaction must have reached and the
-    /// operation.
+    /// The `Compacted` errors, as pairs of revision and operation. Each error proves that some
+    /// compaction had reached that revision.
     pub(super) compacted: Vec<(i64, usize)>,
 }
 
@@ -67,7 +67,8 @@ impl<'h> Order<'h> {
         }
         makes.sort_unstable();
         let last = last_without_gap(history, &makes)?;
-        // Drop the unknown writes after a gap. No client has observed them.
+        // Drop the writes after the first missing revision. Their outcomes are unknown, and no
+        // client has observed them.
         makes.retain(|step| step.revision <= last);
         let mut steps = makes;
         steps.append(&mut sees);
@@ -147,7 +148,8 @@ fn fact_of_response(request: &Request, response: &Response) -> Option<Fact> {
     }
 }
 
-/// Returns the last revision before the first gap in the writes. `makes` must be sorted.
+/// Returns the highest revision up to which a write created every revision. `makes` contains the
+/// writes and must be sorted.
 fn last_without_gap(history: &[Operation], makes: &[Step]) -> Result<i64, Anomaly> {
     for pair in makes.windows(2) {
         if pair[0].revision == pair[1].revision {
@@ -163,7 +165,8 @@ fn last_without_gap(history: &[Operation], makes: &[Step]) -> Result<i64, Anomal
     }
     let last = (2..).zip(makes).take_while(|(next, make)| make.revision == *next).last();
     let last = last.map_or(1, |(revision, _)| revision);
-    // Report the lowest answer after the gap, because it is closest to the cause.
+    // Among the answers after the gap, report the one with the lowest revision. It is closest to
+    // the missing write.
     let after_gap =
         history.iter().enumerate().filter_map(|(operation, recorded)| match &recorded.outcome {
             Outcome::Returned { response, .. } => {

@@ -38,7 +38,7 @@ impl Earliest {
 /// Checks all operations that were answered.
 pub(super) fn check(order: &Order<'_>) -> Result<Earliest, Anomaly> {
     let mut earliest = vec![0];
-    // The latest invocation up to and including the write that created this revision.
+    // The latest invocation among the operations that must precede the current step.
     let mut latest = None;
     // The latest invocation among the writes only.
     let mut latest_write = None;

@@ -99,8 +99,8 @@ impl Search<'_> {
     /// Searches for an order of the remaining operations, after those in `done` produced `state`.
     fn explore(&mut self, mut done: u64, state: State) -> Verdict {
         let mut ways = Vec::new();
-        // Run operations that change nothing as early as possible, which excludes no valid order.
-        // That may enable other operations, so repeat.
+        // Run operations that leave the state unchanged immediately, because doing so excludes no
+        // valid order. Their successors in real time then become candidates, so repeat.
         loop {
             let before = done;
             ways.clear();
@@ -131,8 +131,8 @@ impl Search<'_> {
         Verdict::NotLinearizable
     }
 
-    /// Returns the operations that can be next: those that no remaining operation precedes in real
-    /// time.
+    /// Returns the operations that can run next. An operation qualifies if no remaining operation
+    /// returned before it was invoked.
     fn candidates(&self, done: u64) -> Vec<usize> {
         let open = || self.entries.iter().enumerate().filter(|(at, _)| done & bit(*at) == 0);
         let first = open().map(|(_, entry)| entry.returned()).min().unwrap_or(u64::MAX);
@@ -147,7 +147,8 @@ impl Search<'_> {
         match (entry.answer, next) {
             (Some((_, answer)), _) if *answer != response => Step::Differs,
             (Some(_), None) => Step::Stays,
-            // Running it here is equivalent to never running it.
+            // An unanswered operation would change nothing here, so skip it. It may still run
+            // later.
             (None, None) => Step::Differs,
             (Some(_) | None, Some(next)) => Step::Changes(next),
         }

@@ -86,7 +86,7 @@ fn revisions_are_made_once_each_and_none_is_missing() {
     is_bad(&[read(0, 1, 1, 2, &[])], 0, "no write created revision 2");
     is_bad(&[read(0, 1, 1, 0, &[])], 0, "cannot result in");
     is_bad(&[put(0, 1, 1, 1)], 0, "cannot result in");
-    // No client observed a revision after the gap.
+    // Revision 3 is missing, but the history is valid because no client observed a later revision.
     is_good(&[put(0, 1, 1, 2), unknown(0, put_of(2), Some(4))]);
     is_good(&[]);
 }
@@ -155,7 +155,8 @@ fn serializable_reads_may_be_old_but_not_ahead() {
     is_bad_by_revision(&history(6, 2, &[]), 1, "missed key 1");
     let ahead = [put(9, 10, 1, 2), serializable(read(7, 8, 1, 2, &[pair(1, 2)]))];
     is_bad_by_revision(&ahead, 0, "created revision 2, though it was invoked at 9");
-    // A serializable read constrains only later writes.
+    // A serializable read constrains only later writes. Here it sees revision 2 while the put is
+    // still pending, and a later read may still see revision 1.
     let known = serializable(read(7, 8, 1, 2, &[pair(1, 2)]));
     is_good(&[put(0, 10, 1, 2), known, read(9, 10, 1, 1, &[])]);
 }
@@ -194,7 +195,8 @@ fn compactions_end_reads_and_go_forward() {
     is_bad(&with(&[compact(4, 6, 2, 3), old_read(7, 8, 1, 3)]), 3, part);
     is_bad(&with(&[compact(4, 5, 2, 3), compact(4, 5, 2, 3)]), 3, "operation 2 had compacted that");
     is_bad(&with(&[compact(4, 5, 3, 3), compact(6, 7, 2, 3)]), 3, "operation 2 had compacted that");
-    // The revisions also determine the order.
+    // Concurrent compactions are ordered by the revisions in their answers. Their targets must rise
+    // in that order.
     let history = [put(0, 9, 1, 2), compact(0, 9, 1, 2), compact(0, 9, 0, 1)];
     is_good(&history);
     let history = [put(0, 9, 1, 2), compact(0, 9, 1, 1), compact(0, 9, 0, 2)];
@@ -224,21 +226,22 @@ fn a_compacted_error_needs_a_compaction() {
     is_good(&with(&[below]));
 }
 
-/// A compaction cannot explain an error if one of its predecessors was invoked too late.
+/// A compaction cannot explain a `Compacted` error if it must follow an operation that was invoked
+/// after the error returned. Each case invokes a put in time (at 5) and too late (at 6).
 #[test]
 fn a_compaction_follows_its_predecessors() {
     let error = || rejected(2, 5, 1, Response::Compacted);
     let wanted = || unknown(0, Request::Compact { revision: 2 }, None);
     let first = || put(0, 1, 1, 2);
-    // The compaction was answered at a revision that was created later.
+    // The compaction must follow the put, because it was answered at the put's revision.
     let history = |invoked| [first(), put(invoked, 9, 2, 3), compact(0, 9, 2, 3), error()];
     is_good(&history(5));
     is_bad(&history(6), 3, "operation 2 (compaction to revision 2) could have run at 6");
-    // The compaction's target revision was created later.
+    // The compaction must follow the put, because its target is the put's revision.
     let history = |invoked| [put(invoked, 9, 1, 2), wanted(), error()];
     is_good(&history(5));
     is_bad(&history(6), 2, "operation 1 (compaction to revision 2) could have run at 6");
-    // A read that must precede the compaction was answered at a revision that was created later.
+    // The compaction must follow a read of revision 1, which was answered at the put's revision.
     let history = |invoked, read| [first(), put(invoked, 9, 2, 3), wanted(), error(), read];
     is_good(&history(5, old_read(0, 9, 1, 3)));
     is_bad(&history(6, old_read(0, 9, 1, 3)), 3, "operation 2 (compaction to revision 2) could");
@@ -252,7 +255,8 @@ fn a_prefix_omits_later_responses() {
     let all = prefix(&history, 3);
     assert_eq!(all, [history[1].clone(), history[2].clone(), history[0].clone()]);
     assert_eq!(prefix(&history, 9), all);
-    // The read has not returned, and the put may return at this time or later.
+    // A cut at time 4 drops the pending read. A cut at time 3 makes the put unknown, because the
+    // put did not return before that time.
     assert_eq!(prefix(&history, 2), [history[1].clone()]);
     assert_eq!(prefix(&history, 1), [unknown(0, put_of(1), Some(2))]);
     assert_eq!(prefix(&history, 0), []);
@@ -265,7 +269,8 @@ fn a_search_has_bounds() {
     assert!(catch_unwind(|| search(&puts, 100)).is_err(), "one too many");
     let reads: Vec<_> = (0..65).map(|_| serializable(read(0, 1, 1, 1, &[]))).collect();
     assert_eq!(search(&reads, 100), Verdict::Linearizable);
-    // There are many orders, and none explains the read.
+    // The 20 unknown puts can run in many orders, and none explains the read. The budget runs out
+    // before the search has tried them all.
     let lie = [&puts[..20], &[read(0, 1, 1, 9, &[])]].concat();
     assert_eq!(search(&lie, 1_000), Verdict::OutOfBudget);
     assert_eq!(search(&[put(0, 1, 1, 2)], 0), Verdict::OutOfBudget);

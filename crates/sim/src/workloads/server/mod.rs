@@ -110,7 +110,8 @@ impl Workload for ServerWorkload {
         let topic_operations: Vec<_> = operations.iter().filter_map(of_topics).collect();
         checker::check(&topic_operations)?;
         let operations = operations.iter().filter_map(of_store).collect();
-        // These numbers refer to the unfiltered history, and the store's check does not need them.
+        // `applied` contains positions in the unfiltered history, so it does not match
+        // `operations`. The store's check does not use it.
         drop(applied);
         self.store.check(History { operations, applied: Vec::new() })
     }

@@ -44,7 +44,8 @@ pub(super) fn to_command(request: &Request, value_bytes: usize) -> Command {
             };
             let range = RangeRequest { key: key_bytes(key), ..Default::default() };
             let read = operation(request_op::Request::RequestRange(range));
-            // The inner transaction compares against the state before the outer write.
+            // A nested transaction sets the second key and repeats the comparison. That comparison
+            // must still succeed, because it sees the state before the outer put.
             let inner = also.map(|also| {
                 operation(request_op::Request::RequestTxn(TxnRequest {
                     compare: vec![compare.clone()],

@@ -1,8 +1,8 @@
 //! Tests of connections that break while the leader is alive.
 //!
 //! A follower that loses its connection to the leader requests pre-votes immediately. If the leader
-//! is alive, neither the term nor the leader may change. A lease must not end early either: the
-//! follower waits until its promise expires.
+//! is alive, neither the term nor the leader may change. With leases, the follower has promised not
+//! to elect another leader for some time. It must wait until that promise expires.
 
 use crate::runner::Mark;
 use crate::schedule::{Action, Fault, Kind, Profile, Schedule};
@@ -77,8 +77,8 @@ fn a_disconnected_leader_is_not_replaced_before_its_lease_expires() {
             !has_leader || !reads_by_lease(&mut world, leader),
             "seed {seed}: two leaders serve reads"
         );
-        // No election timer can have expired this early, so the broken connection caused the
-        // election.
+        // Record the elections that ended before any election timer could expire. Only the broken
+        // connection can have caused them.
         early_elections += u64::from(world.now < SETTLED + longest / 2);
     }
     assert!(0 < early_elections, "no election started before the timeout");

@@ -74,7 +74,8 @@ fn mutate(history: &mut [Operation], oracle: &Oracle, random: &mut Random) {
                 *response_mut(&mut history[other]).unwrap() = one;
             }
         }
-        // Move a read to another revision. Only the order determines whether that is valid.
+        // Replace a read's answer with the correct answer for a nearby revision. The history stays
+        // valid only if the read could have run at that revision.
         _ => {
             let Some(read) = any(history, random, is_range) else { return };
             let seen = seen(&history[read]).unwrap();

@@ -1,9 +1,9 @@
 //! Tests both history checkers with valid and corrupted histories.
 //!
-//! Valid histories come from the real store. It executes each random request between invocation and
-//! return, and some responses are lost. A corrupted history is a valid one with a small change. A
-//! planted change has a known anomaly. After a random change, the two checkers are compared with
-//! each other.
+//! Valid histories come from the real store, which executes each random request at some time
+//! between its invocation and its return. Some responses are lost. A corrupted history is a valid
+//! one with a small change. `planted` makes changes with known anomalies, which must be found.
+//! `corrupted` makes random changes and compares the two checkers with each other.
 
 #![expect(clippy::unwrap_used, reason = "the helpers of a test are a test too")]
 

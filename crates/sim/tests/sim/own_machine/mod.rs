@@ -24,7 +24,8 @@ fn a_lock_service_with_a_rule_of_its_own() {
     check(locks::Locking::default(), Options::seeds(6).seconds(4));
 }
 
-/// The digests cover only the sum, so they agree. Only the replies reveal the bug.
+/// The planted bug does not restore the number of commands from a snapshot. The digest covers only
+/// the sum, so only the replies reveal the bug.
 #[test]
 fn a_field_that_no_snapshot_has_is_found() {
     let workload = counter::Counting { bug: counter::Bug::ForgetsField };
@@ -34,7 +35,8 @@ fn a_field_that_no_snapshot_has_is_found() {
     assert!(report.contains("to run it again: Options::seed("), "{report}");
 }
 
-/// The snapshot shares state that later commands modify.
+/// With the planted bug, a snapshot shares the live sum, which later commands modify before the
+/// snapshot is written.
 #[test]
 fn an_inconsistent_snapshot_is_found() {
     let workload = counter::Counting { bug: counter::Bug::SharesState };
@@ -50,7 +52,7 @@ fn a_snapshot_that_is_half_restored_when_reading_fails_is_found() {
     assert!(report.contains("reading a snapshot failed"), "{report}");
 }
 
-/// A reply depends on the number of commands in its batch.
+/// With the planted bug, a reply depends on the number of commands in its batch.
 #[test]
 fn a_reply_that_depends_on_the_batch_is_found() {
     let workload = counter::Counting { bug: counter::Bug::LooksAtBatch };
@@ -58,7 +60,7 @@ fn a_reply_that_depends_on_the_batch_is_found() {
     assert!(report.contains("linearizability"), "{report}");
 }
 
-/// Waiters are kept in hash order, which differs between members.
+/// The planted bug keeps a lock's waiters in hash order, which differs between members.
 #[test]
 fn a_dependence_on_hash_order_is_found() {
     let workload = locks::Locking { bug: locks::Bug::HashOrder };
@@ -66,7 +68,8 @@ fn a_dependence_on_hash_order_is_found() {
     assert!(report.contains("safety") || report.contains("linearizability"), "{report}");
 }
 
-/// The bug is deterministic: every member grants the lock to two clients.
+/// The planted bug grants a lock to two clients. All members do the same, so only the workload's
+/// own check can find it.
 #[test]
 fn a_rule_that_only_the_user_knows_is_checked() {
     let workload = locks::Locking { bug: locks::Bug::TwoHolders };

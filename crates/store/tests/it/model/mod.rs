@@ -63,7 +63,8 @@ proptest! {
                         prop_assert_eq!(reader.txn(&request), expected, "{:?}", request);
                         for (view, model) in &views {
                             let answer = view.txn(&request);
-                            // A view is also charged for keys that were created after it.
+                            // Keys created after the view are also charged to its key limit. The
+                            // view may therefore exceed the limit where the model does not.
                             if answer != Err(Error::TooManyKeys) {
                                 prop_assert_eq!(answer, model.read_txn(&request));
                             }
@@ -84,8 +85,9 @@ proptest! {
         check_removal(&mut store, &mut model)?;
     }
 
-    /// For any range and batch size, a watcher's events reproduce each revision. A later watcher
-    /// receives the same events, except for compacted ones.
+    /// For any range and batch size, replaying a watcher's events reproduces the keys at each
+    /// revision. A watcher that is created afterwards receives the same events, except for
+    /// compacted ones.
     #[test]
     fn watchers_receive_every_change(
         steps in steps(),
@@ -185,7 +187,8 @@ fn of_one(request: Request) -> TxnRequest {
     TxnRequest { success: vec![RequestOp { request: Some(request) }], ..TxnRequest::default() }
 }
 
-/// Compares all keys at every readable revision, and at the two adjacent revisions.
+/// Compares all keys with the model at every readable revision, and just before and after the
+/// readable range.
 fn check_all_history(
     range: impl Fn(&RangeRequest) -> Result<RangeResponse, Error>,
     model: &Model,
@@ -201,7 +204,7 @@ fn check_all_history(
 
 /// Checks that only live keys remain after a full compaction without open views.
 fn check_removal(store: &mut Store, model: &mut Model) -> Result<(), TestCaseError> {
-    // Tombstones at the compacted revision would stay, so the last change is a put.
+    // A compaction keeps the tombstones at its own revision, so make the last change a put.
     let put = Command::Put(PutRequest { key: "end".into(), ..Default::default() });
     let revision = model.revision() + 1;
     let compact = Command::Compact(CompactionRequest { revision, physical: true });

@@ -191,7 +191,7 @@ impl Model {
         }
     }
 
-    /// Checks all operations on the path, including nested ones.
+    /// Checks all operations of the branches that `path` selects, including nested ones.
     fn check_path<'p>(
         &self,
         request: &TxnRequest,

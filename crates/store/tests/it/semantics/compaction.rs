@@ -26,8 +26,8 @@ fn a_living_key_keeps_its_newest_version_up_to_the_compacted_revision() {
     assert_eq!(fixture.reader.status().versions, 3, "a at 3 and 5, b at 4");
 }
 
-/// A watch may start at exactly the compacted revision. etcd has had two bugs that lost such
-/// events.
+/// A watch may start at exactly the compacted revision, so it needs the deletions at that revision.
+/// etcd has had two bugs that lost such events.
 #[test]
 fn a_removal_at_the_compacted_revision_stays_and_one_before_it_goes() {
     let mut fixture = Fixture::with(&[("a", "1")]);

@@ -10,7 +10,8 @@ use quorate_store::{Command, CommandLimits, Error, Reader, Reply, ReplyMode};
 
 use crate::fixture::{Fixture, compare, delete, keys, op, put, range, txn};
 
-/// Small limits: 250 keys, and five pairs with a three-byte key and a ten-byte value.
+/// Small limits: a command may examine 250 keys, and return five pairs with a three-byte key and a
+/// ten-byte value.
 const LIMITS: CommandLimits =
     CommandLimits { keys_max: 250, reply_bytes_max: 5 * (3 + 10 + Reader::PAIR_BYTES) };
 
@@ -71,7 +72,8 @@ fn all_conditions_and_operations_share_the_keys() {
     }
     let inner = TxnRequest { compare: vec![all_exist()], ..txn(vec![]) };
     fails(&mut fixture, txn(vec![op(inner); 3]), Error::TooManyKeys);
-    // The other branch is included: members need not evaluate the conditions first.
+    // The branch that does not run is charged too, so that members can check the limit before
+    // evaluating the conditions.
     let other = TxnRequest { failure: vec![count()], ..two };
     fails(&mut fixture, other, Error::TooManyKeys);
 }
@@ -151,7 +153,8 @@ fn an_oversized_reply_rolls_back_all_changes() {
     let mut fixture = hundred();
     let five = || op(range("000", "005"));
     assert!(fixture.txn(txn(vec![op(put("000", "9876543210")), five()])).is_ok());
-    // New keys split the leaves of the tree, and old ones have a history.
+    // The rollback must undo both new keys, which split leaves of the tree, and new versions of
+    // existing keys.
     let mut ops: Vec<_> = (0..60).map(|at| op(put(&format!("n{at:02}"), "new"))).collect();
     ops.extend([op(put("000", "changed")), op(delete("001", "090")), op(put("002", "again"))]);
     assert!(fixture.txn(txn(ops[..3].to_vec())).is_ok());
@@ -201,8 +204,8 @@ fn a_watcher_never_sees_reverted_changes() {
     }
 }
 
-/// Replaying old commands must reproduce their original effect, because other members may have
-/// loaded a later snapshot.
+/// Replaying old commands must reproduce their original effect. Other members may have loaded a
+/// snapshot that already includes that effect.
 #[test]
 fn commands_of_version_0_1_0_have_no_limits() {
     let with_tag = |command: Command, tag: u8| {

@@ -27,7 +27,7 @@ fn a_key_keeps_its_creation_and_counts_its_changes() {
         lease: 0,
     };
     assert_eq!(fixture.get("a"), Some(expected.clone()));
-    // A deleted key starts a new generation.
+    // A key that is deleted and set again gets a new creation revision and restarts at version 1.
     fixture.delete("a", "");
     assert_eq!(fixture.get("a"), None);
     fixture.put("a", "2");

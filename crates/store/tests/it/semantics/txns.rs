@@ -195,7 +195,8 @@ fn one_transaction_may_set_and_then_remove_a_key() {
     assert_eq!(fixture.get_at("a", 2), Ok(None));
 }
 
-/// This request passes validation, both here and in etcd. It crashes etcd.
+/// The transaction deletes a key and then puts it with `ignore_value`. It passes validation both
+/// here and in etcd, but crashes etcd.
 #[test]
 fn ignore_value_has_no_effect_on_a_key_deleted_by_the_same_transaction() {
     let mut fixture = Fixture::with(&[("b", "1")]);

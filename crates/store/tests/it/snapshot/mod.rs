@@ -32,7 +32,7 @@ pub(crate) fn restored(bytes: &[u8]) -> Result<Store, RestoreError> {
     restore(&mut store, bytes).map(|()| store)
 }
 
-/// Reads all keys at every readable revision, and at the two adjacent revisions.
+/// Reads all keys at every readable revision, and just before and after the readable range.
 pub(crate) fn history(
     status: Status,
     range: impl Fn(&RangeRequest) -> Result<RangeResponse, Error>,

@@ -14,8 +14,9 @@ proptest! {
         ..Default::default()
     })]
 
-    /// A restored store behaves like the original, regardless of its earlier state or of physical
-    /// compaction. Views of its earlier state do not change.
+    /// A restored store behaves like the store that wrote the snapshot. Neither its state before
+    /// the restore nor the progress of physical compaction matters. Views opened before the restore
+    /// do not change.
     #[test]
     fn a_restored_store_behaves_like_the_original(
         before in steps(),

@@ -44,8 +44,8 @@ fn generations_and_versions_are_restored() {
     assert_eq!(copy.get("a").unwrap().version, 3);
 }
 
-/// The original's status includes compacted versions that are not freed yet. The copy has no such
-/// versions.
+/// The status of the original store includes compacted versions that are not freed yet. The
+/// restored copy has no such versions.
 #[test]
 fn the_restored_status_covers_only_readable_versions() {
     let mut fixture = Fixture::new();
@@ -131,7 +131,8 @@ fn all_changes_of_one_transaction_come_back() {
     }
 }
 
-/// The format already stores leases.
+/// Puts cannot attach a lease yet, but the snapshot format stores one. The test therefore patches a
+/// lease into the snapshot's bytes.
 #[test]
 fn a_lease_comes_back() {
     let mut snapshot = bytes(&Fixture::with(&[("a", "1")]).store);

@@ -12,8 +12,8 @@ use super::{age, bar, pane, quiet, role_style};
 use crate::cli::watch::model::{LastStatus, Model, role_label};
 use crate::cli::watch::sample::{Cluster, Entry, Member, Role, Status};
 
-/// Returns the height of the throughput and details panes. A leader needs one line per peer and one
-/// for its log.
+/// Returns the height of the throughput and details panes. The details of a leader need one line
+/// per peer, plus one line for its log indexes.
 pub(super) fn height(members: u16) -> u16 {
     members.saturating_add(2).clamp(6, 9)
 }
@@ -102,7 +102,8 @@ fn leader<'a>(model: &'a Model, cluster: &'a Cluster, status: &'a Status) -> Vec
     lines
 }
 
-/// Returns the line that replaces the member's row while the table is hidden.
+/// Returns a line with the term, commit index and applied index. It is shown while the member table
+/// is hidden.
 fn numbers(status: &Status) -> [Line<'static>; 1] {
     let Status { term, commit_index, applied_index, .. } = status;
     [fact("term", format!("{term}, committed {commit_index}, applied {applied_index}"))]

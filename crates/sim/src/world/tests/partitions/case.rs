@@ -35,8 +35,8 @@ pub(super) enum Mode {
     Far,
     /// Messages are quick, and both ends notice that their connection broke.
     Noticed,
-    /// Messages are fast, and clients are idle until the last quarter. All logs are equal, so an
-    /// outdated log never prevents a member from deposing the leader.
+    /// Messages are fast, and clients are idle until the last quarter of the observation. All logs
+    /// are equal, so an outdated log never prevents a member from deposing the leader.
     Quiet,
 }
 
@@ -68,9 +68,9 @@ pub(super) struct Report {
     pub(super) is_electable: bool,
     /// The increase of the highest term between the cut and `SETTLED_AFTER`.
     pub(super) terms_before: u64,
-    /// The increase of the highest term after that.
+    /// The increase of the highest term after `SETTLED_AFTER`.
     pub(super) terms_after: u64,
-    /// The number of entries committed in the last quarter.
+    /// The number of entries committed in the last quarter of the observation.
     pub(super) committed: u64,
     /// The time that the members needed to converge.
     pub(super) healed: Time,
@@ -101,7 +101,8 @@ impl Case {
             },
         };
         let mut schedule = world.schedule.clone();
-        // The schedule reproduces the run up to this point, followed by the usual healing.
+        // End the fault phase here, so that the printed schedule replays the run up to the failure
+        // and then heals.
         schedule.settings.duration = world.now + 1;
         Err(format!("{self}\n{failure}\n{}", schedule.to_text()))
     }
@@ -125,7 +126,8 @@ impl Case {
             disk: 500,
             operations: 5,
             request_timeout: TIMEOUT,
-            // Keep appends small, because probes are resent repeatedly at full size.
+            // Keep appends small, because a leader keeps resending a full append to each peer that
+            // does not answer.
             append_entries: schedule.settings.append_entries.min(16),
             ..schedule.settings
         };

@@ -14,9 +14,9 @@
 //! - Terms stop rising at all members.
 //! - After all links are restored, all members converge.
 //!
-//! A member may also be connected to a majority that is not fully connected. It can lead only if
-//! its log is at least as up to date as theirs. That depends on the messages in transit at the cut,
-//! so a leader is possible but not guaranteed.
+//! A member with two-way links to a majority is called a hub. If that majority is not fully
+//! connected, a leader is possible but not guaranteed. The hub wins only if its log is at least as
+//! up to date as those of its voters. That depends on the messages in transit at the cut.
 
 mod case;
 mod digraph;
@@ -197,7 +197,8 @@ struct Summary {
     cases: usize,
     /// The number of cases with a fully connected majority.
     promised: usize,
-    /// The number of other cases in which some member could lead.
+    /// The number of cases without a fully connected majority in which some member could still
+    /// lead.
     possible: usize,
     possible_led: usize,
     /// The last time without a leader, for each case with a fully connected majority.

@@ -30,8 +30,9 @@ const fn long(named: Named) -> Named {
 }
 
 pub(super) const ALL: &[Named] = &[
-    // Cloudflare 2020, and the chained case of OmniPaxos. Two members cannot reach each other. They
-    // would depose each other in turn if the third member allowed it.
+    // The Cloudflare outage of 2020, and the "chained" scenario of the OmniPaxos paper. Two members
+    // cannot reach each other. They would depose each other in turn if the third member voted for
+    // them.
     long(named("chain of three, an end leads", 3, "1-3 2-3", true)),
     long(named("chain of three, the middle leads", 3, "1-2 1-3", true)),
     long(named("circle of three in one direction", 3, "1>2 2>3 3>1", false)),
@@ -41,17 +42,17 @@ pub(super) const ALL: &[Named] = &[
     long(named("one follower of three can only send", 3, "1-2 3>1 3>2", true)),
     named("one follower of three can only receive", 3, "1-2 1>3 2>3", true),
     long(named("no link at all", 5, "", false)),
-    // OmniPaxos: only one follower reaches a quorum. It still receives heartbeats, so the leader
-    // must step down first.
+    // From the OmniPaxos paper: only member 2 reaches a quorum. It still receives heartbeats, so it
+    // campaigns only after the leader has stepped down.
     long(named("quorum loss: only one follower is connected, to all", 5, "1-2 2-3 2-4 2-5", true)),
     named("only the leader is connected, to all", 5, "1-2 1-3 1-4 1-5", true),
-    // OmniPaxos: the only hub lacks entries that all others have, so it correctly receives no
-    // votes. The other members cannot reach a majority.
+    // From the OmniPaxos paper: only member 2, the hub, reaches a majority. It lacks entries that
+    // all others have, so it correctly receives no votes.
     long(Named {
         before: Some("1-3 1-4 1-5 2-3 2-4 2-5 3-4 3-5 4-5"),
         ..named("constrained: the only hub lacks entries", 5, "2-3 2-4 2-5", false)
     }),
-    // As above, but one member with the entries also reaches a majority.
+    // As above, but members 3 and 4 have the entries and also reach a majority.
     Named {
         before: Some("1-3 1-4 1-5 2-3 2-4 2-5 3-4 3-5 4-5"),
         ..named("one hub lacks entries, another has them", 5, "2-3 2-4 2-5 3-4", true)
@@ -90,8 +91,8 @@ pub(super) const ALL: &[Named] = &[
 ];
 
 impl Named {
-    /// Returns whether the cluster must have a leader at the end. With idle clients, no member can
-    /// lack entries.
+    /// Returns whether the cluster must have a leader at the end. In `Quiet` mode, nothing is
+    /// written during the preceding partition, so the hub lacks no entries and can be elected.
     pub(super) fn has_leader(&self, mode: Mode) -> bool {
         self.has_leader || self.before.is_some() && matches!(mode, Mode::Quiet)
     }

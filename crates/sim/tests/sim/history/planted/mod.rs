@@ -23,7 +23,8 @@ fn planted_anomalies_are_found() {
         for seed in 0.. {
             assert!(seed < 3_000, "{what}: planted only {planted} times");
             let mut random = Random(seed);
-            // Without unknown outcomes, the search cannot find another explanation for the anomaly.
+            // If the search must find the anomaly too, generate no unknown writes. The search could
+            // use one to explain the corrupted answer.
             let kinds = if *seen_by == SeenBy::Both { Kinds::Certain } else { Kinds::All };
             let plan = Plan { kinds, ..Plan::small(&mut random) };
             let oracle = Oracle::new(&plan, &mut random);
