@@ -76,16 +76,16 @@ impl Hunter {
     }
 
     pub(super) fn build(&self) -> anyhow::Result<()> {
-        compiled(&self.cargo(&["build", "--package", "quorate-sim", "--example", "hunt"])?)
+        compiled(&self.cargo(&["build", "--profile=mutants", "-pquorate-sim", "--example=hunt"])?)
     }
 
     pub(super) fn build_tests(&self, package: &str) -> anyhow::Result<()> {
-        compiled(&self.cargo(&["test", "--package", package, "--no-run"])?)
+        compiled(&self.cargo(&["test", "--tests", "--package", package, "--no-run"])?)
     }
 
     /// Runs the tests of a package, which were built.
     pub(super) fn tests_pass(&self, package: &str) -> anyhow::Result<bool> {
-        Ok(self.cargo(&["test", "--package", package])?.status.success())
+        Ok(self.cargo(&["test", "--tests", "--package", package])?.status.success())
     }
 
     fn cargo(&self, arguments: &[&str]) -> anyhow::Result<Output> {
@@ -93,7 +93,8 @@ impl Hunter {
         let cargo = std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into());
         Command::new(cargo)
             .args(arguments)
-            .args(["--quiet", "--profile", "mutants"])
+            .arg("--quiet")
+            .env("CARGO_PROFILE_DEV_DEBUG", "0")
             .current_dir(&self.tree)
             .env("CARGO_TARGET_DIR", &self.target)
             .stdin(Stdio::null())
