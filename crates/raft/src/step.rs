@@ -14,8 +14,9 @@ use crate::{
 impl Raft {
     /// Processes one input.
     ///
-    /// Read `now` from the clock *after* the input has arrived, because promises and leases are
-    /// measured from it. If `now` is earlier than in a previous call, the later time is used.
+    /// Read `now` from the clock *after* the input has arrived. Leases are measured from `now`, and
+    /// so is a follower's promise not to vote during a lease. If `now` is earlier than in a
+    /// previous call, the later time is used.
     pub fn step(&mut self, now: Instant, input: Input) {
         self.core.advance(now);
         let transition = match input {
@@ -154,8 +155,8 @@ impl Raft {
         follower
     }
 
-    /// Handles a pre-vote reply. The voter's term may be lower, because a pre-vote does not raise
-    /// it. A refusal may carry a higher term.
+    /// Handles a pre-vote reply. The reply's term may be lower than this member's, because voters
+    /// do not adopt the term of a pre-vote. A refusal may carry a higher term.
     fn on_pre_vote_reply(
         &mut self,
         from: NodeId,

@@ -59,8 +59,8 @@ impl Reader {
         self.view().txn(request)
     }
 
-    /// Returns whether a read should finish within about a millisecond. A server runs longer reads
-    /// where they cannot delay other clients.
+    /// Returns whether a read should finish within about a millisecond. The server moves longer
+    /// reads to a blocking thread, so that they do not delay other clients.
     pub fn is_short(&self, request: &RangeRequest) -> bool {
         let budget = Budget::of_keys(SHORT_KEYS_MAX);
         let examines_few = || self.now(&budget).charge(&request.key, &request.range_end, 1).is_ok();

@@ -1,6 +1,7 @@
 //! The snapshot file format: names, header, chunks and footer (`docs/snapshot-file.md`).
 //!
-//! This module does no I/O. The caller must check that a valid file is the expected one.
+//! This module does no I/O and checks only the format. The caller must check that the header names
+//! the expected cluster and last entry.
 
 use quorate_raft::{EntryId, Index, Term};
 

@@ -325,16 +325,16 @@ impl Leader {
     }
 
     /// Returns the last index that may be sent to a peer. Non-voters receive only committed
-    /// entries, because a candidate with an older membership may still need their votes. With a
-    /// longer log, a non-voter would refuse such a candidate, yet might be unable to campaign
-    /// itself.
+    /// entries. A candidate with an older membership may still need a non-voter's vote. A non-voter
+    /// with a longer log would refuse that vote. If it could not campaign either, the election
+    /// would stall.
     pub(crate) fn last_for(&self, core: &Core, id: NodeId) -> Index {
         if core.membership().is_voter(id) { core.log_terms.last_index() } else { core.commit_index }
     }
 
-    /// Continues a change once the current membership is committed. If that membership is joint,
-    /// appends the final one. Otherwise, if the leader is no longer a voter, it starts to step
-    /// down.
+    /// Continues a change once the current membership is committed. After a joint membership, the
+    /// leader appends the final one. After the final one, a leader that is no longer a voter starts
+    /// to step down.
     pub(crate) fn maybe_end_change(&mut self, core: &mut Core) {
         let index = core.memberships.current_index();
         // An earlier leader may have committed the membership. The next membership entry must still

@@ -5,9 +5,9 @@
 //! A write is *staged* while it collects changes, and *sealed* once it is complete. Two rules
 //! apply:
 //!
-//! - After a truncation, a pending earlier write makes only the entries before the truncation point
-//!   durable. If an index is written twice, confirming the first write does not confirm the second
-//!   (the ABA problem).
+//! - The log may be truncated while a write is in flight. Once that write completes, only the
+//!   surviving entries are durable. If an index is written twice, confirming the first write does
+//!   not confirm the second (the ABA problem).
 //! - All entries of a write have the same source, so that the caller can find their payloads.
 //!   Entries from another source seal the staged write and start a new one.
 

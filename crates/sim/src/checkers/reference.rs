@@ -21,11 +21,12 @@ use crate::world::{Tested, split_command};
 /// The maximum number of commands in a batch.
 const BATCH_MAX: u64 = 64;
 
-/// The mean number of commands between snapshots, before the increase for the snapshot's size.
+/// The base interval between snapshots, in commands. [`SNAPSHOT_BYTES`] lengthens it for large
+/// snapshots.
 const SNAPSHOT_COMMANDS: u64 = 16;
 
-/// The number of snapshot bytes for which the mean interval between snapshots grows by one command.
-/// Large snapshots are therefore rarer.
+/// The divisor that makes large snapshots rarer. After a snapshot of `size` bytes, the mean
+/// interval is `SNAPSHOT_COMMANDS + size / SNAPSHOT_BYTES` commands.
 const SNAPSHOT_BYTES: u64 = 2;
 
 /// The maximum number of commands applied between creating a snapshot and writing it.
@@ -286,8 +287,8 @@ fn command((index, applied): &(u64, Applied)) -> Command {
     Command { index: Index::new(*index), body: applied.body.clone(), reply_mode: ReplyMode::Reply }
 }
 
-/// Checks that the reference's response matches the verdict recorded at the members. The two must
-/// agree, although the reference uses other batches and requests every reply.
+/// Checks the reference's response against the result that the session model expects. Neither
+/// batching nor requesting a reply may change that result.
 fn compare_verdict(index: u64, applied: &Applied, response: &Result<Token, SessionError>) {
     let expected = match applied.verdict {
         Verdict::Applied | Verdict::Repeated => Ok(Token { operation: applied.operation }),

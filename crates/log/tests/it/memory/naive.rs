@@ -109,7 +109,8 @@ impl File {
     }
 }
 
-/// Returns the offset of a misdirected write, by enumerating all offsets at which it fits.
+/// Returns the wrong offset at which a misdirected write lands, or `None` if it fits nowhere else.
+/// The write moves by whole sectors and wraps around at the end of the file.
 pub fn misdirect(by: usize, offset: usize, bytes: usize, length: usize) -> Option<usize> {
     let offsets = (offset % SECTOR..).step_by(SECTOR).take_while(|at| at + bytes <= length);
     let offsets: Vec<usize> = offsets.collect();

@@ -1,4 +1,5 @@
-//! Runs one partition, from a fault-free cluster to the healing.
+//! Runs one test case: starts a healthy cluster, partitions it, observes it, and restores the
+//! links.
 
 use std::fmt;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -14,7 +15,7 @@ use crate::world::{Event, Time, World};
 /// The longest election timeout, which is the unit of time in these tests.
 pub(super) const TIMEOUT: Time = 400_000;
 
-/// The number of timeouts within which a leader must be elected, if one is guaranteed.
+/// A fully connected majority must elect a leader within this many election timeouts.
 const LEADER_WITHIN: Time = 10;
 
 /// The number of timeouts after which terms must stop rising.
