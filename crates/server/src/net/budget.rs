@@ -271,15 +271,14 @@ mod tests {
         }))
     }
 
-    const EXHAUSTED: i32 = 8;
-
     #[test]
     fn unread_responses_exhaust_the_budget() {
         let budget = Budget::new(10);
         let answer = || response(&budget, &[b"12345678"]);
         let (mut unread, mut rejected) = (answer(), answer());
         assert!(next(&mut unread).is_some_and(|part| part.is_ok()));
-        assert_eq!(next(&mut rejected), Some(Err(EXHAUSTED)));
+        // The request has already run, so the code must report an unknown outcome.
+        assert_eq!(next(&mut rejected), Some(Err(tonic::Code::Unavailable as i32)));
         assert!(rejected.is_end_stream() && next(&mut rejected).is_none());
         assert_eq!(next(&mut unread), None, "it was read to the end");
         assert!(next(&mut answer()).is_some_and(|part| part.is_ok()));

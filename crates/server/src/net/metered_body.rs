@@ -324,18 +324,6 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_dropped_response_reports_an_unknown_outcome() {
-        let budget = Budget::new(10);
-        let other_client = Charge::new(&budget);
-        other_client.add(10);
-        let response = Response::new("applied".to_owned());
-        let mut body = Metered::grpc_response(response, budget, None, Arc::default()).into_body();
-        let frame = poll_fn(|context| Pin::new(&mut body).poll_frame(context)).await;
-        let trailers = frame.unwrap().unwrap().into_trailers().expect("the data is dropped");
-        assert_eq!(Status::from_header_map(&trailers).unwrap().code(), Code::Unavailable);
-    }
-
-    #[tokio::test]
     async fn a_silent_client_is_not_waited_for() {
         let budget = Budget::new(10);
         let strict = ReceiveLimits { silence_max: Duration::from_millis(1), ..LENIENT };
