@@ -316,3 +316,22 @@ fn divergence_during_a_replay_is_detected() {
     cluster.heal();
     assert!(cluster.stopped(0).is_some(), "the old reports reveal the divergence");
 }
+
+/// The followers commit without the leader, so its snapshots cover entries that its log lacks.
+/// The log asserts that only durable entries are compacted.
+#[test]
+fn a_leader_with_a_stalled_log_compacts_only_durable_entries() {
+    let policy = SnapshotPolicy { log_bytes: 1, trailing_bytes: 0, ..OFTEN };
+    let mut cluster = Cluster::new(3, 1, Faults::NONE, policy);
+    cluster.bound_proposals(1000, 1 << 20);
+    let leader = cluster.leader();
+    assert_eq!(cluster.write(leader), WriteOutcome::Answered);
+    cluster.stall(leader);
+    let before = cluster.taken;
+    for _ in 0..40 {
+        cluster.send(leader, 10).expect("the proposals are within the limits");
+        cluster.tick();
+    }
+    assert!(cluster.taken >= before + 6, "only {} snapshots were taken", cluster.taken - before);
+    assert_ne!(cluster.not_durable(leader), (0, 0));
+}

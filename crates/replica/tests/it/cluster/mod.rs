@@ -95,7 +95,7 @@ pub(crate) struct Cluster {
     faults: Faults,
     /// The isolated member and the end of its isolation.
     cut: Option<(NodeId, Instant)>,
-    /// The members whose disks complete no jobs.
+    /// The members whose logs complete no sync jobs. Their snapshot jobs still run.
     stalled: BTreeSet<usize>,
     /// The minimum duration of a disk job, in steps. The maximum is twice as long.
     sync_steps: u64,
@@ -446,11 +446,11 @@ impl Cluster {
         let now = self.now;
         for at in 0..self.members.len() {
             let member = &self.members[at];
-            let is_busy = now < member.job_due || self.stalled.contains(&at);
+            let is_busy = now < member.job_due;
             let slow = self.draw(3) == 0 || is_busy;
             let member = &mut self.members[at];
             let Some(replica) = &mut member.replica else { continue };
-            if let Some(job) = member.job.take_if(|_| !slow) {
+            if let Some(job) = member.job.take_if(|_| !slow && !self.stalled.contains(&at)) {
                 match job.run() {
                     Ok(synced) => replica.synced(now, synced),
                     Err(SyncFailure::Full { job, .. }) => member.job = Some(*job),
