@@ -80,12 +80,12 @@ impl Hunter {
     }
 
     pub(super) fn build_tests(&self, package: &str) -> anyhow::Result<()> {
-        compiled(&self.cargo(&["test", "--tests", "--package", package, "--no-run"])?)
+        compiled(&self.cargo(&["test", "--package", package, "--no-run"])?)
     }
 
     /// Runs the tests of a package, which were built.
     pub(super) fn tests_pass(&self, package: &str) -> anyhow::Result<bool> {
-        Ok(self.cargo(&["test", "--tests", "--package", package])?.status.success())
+        Ok(self.cargo(&["test", "--package", package])?.status.success())
     }
 
     fn cargo(&self, arguments: &[&str]) -> anyhow::Result<Output> {
