@@ -108,16 +108,16 @@ async fn promote(node: &Node<Text>, id: u64) {
     timeout(TIMEOUT, promoted).await.expect("it catches up");
 }
 
-/// Waits until a member that restarted with a new data directory is a voter again.
-async fn votes(node: &Node<Text>) {
-    let voting = async {
-        while node.status().member_kind != MemberKind::Voter
+/// Waits until a member that started with a new data directory has the given kind.
+async fn await_kind(node: &Node<Text>, kind: MemberKind) {
+    let reached = async {
+        while node.status().member_kind != kind
             || node.membership().await.expect("it runs").is_joint()
         {
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
     };
-    timeout(TIMEOUT, voting).await.expect("it gets the vote");
+    timeout(TIMEOUT, reached).await.expect("the leader adds the data directory");
 }
 
 async fn ids(node: &Node<Text>) -> Vec<u64> {
@@ -193,7 +193,7 @@ async fn a_lost_directory_is_replaced_by_members_that_came_later() {
     let first = builder(&dir, 1).members((1..).zip(addresses.clone())).start().await.unwrap();
     assert_eq!(text(&first).await, "ab");
     assert_eq!(ids(&first).await, [1, 4, 5]);
-    votes(&first).await;
+    await_kind(&first, MemberKind::Voter).await;
     newcomers[0].stop().await;
     propose(&first, "c").await;
     assert_eq!(text(&newcomers[1]).await, "abc");
@@ -317,7 +317,8 @@ async fn a_member_that_joined_starts_again_without_asking_anybody() {
     let node = join(&dir, 9, (address.clone(), listener), &addresses).await;
     propose(&nodes[0], "a").await;
     assert_eq!(text(&node).await, "a");
-    assert_eq!(node.status().member_kind, MemberKind::Learner);
+    // A second change adds the learner's data directory id. The read can finish before it commits.
+    await_kind(&node, MemberKind::Learner).await;
     node.stop().await;
     propose(&nodes[0], "b").await;
     let again = builder(&dir, 9).members([(9, address)]).join(["127.0.0.1:1"]);
