@@ -67,7 +67,7 @@ fn report(
         let medians: Vec<_> = by_server.iter().map(|figures| median(figures)).collect();
         let work = work.name();
         for (server, figure) in servers.iter().zip(&medians) {
-            let Figure { ops, p50, p99, cpu } = figure;
+            let Figure { ops, p50, p99, cpu, .. } = figure;
             let name = server.name();
             print_line(&format!(
                 "| {work} | {clients} | {name} | {ops:.0} | {p50:.2} | {p99:.2} | {cpu:.1} |"

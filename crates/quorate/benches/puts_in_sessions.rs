@@ -13,6 +13,7 @@ mod support;
 use std::time::Duration;
 
 use support::load::{Figure, Work, load, measure};
+use support::statistics::spread;
 use support::{Cluster, Outcome, Server, number, print_line};
 
 /// The warm-up time and the measured time of each run.
@@ -47,7 +48,7 @@ async fn run() -> Outcome<()> {
                 ratios.push(part(&with) / part(&without));
             }
         }
-        let columns = ratios.map(spread).join(" | ");
+        let columns = ratios.map(|ratios| spread(&ratios)).join(" | ");
         print_line(&format!("| {clients} | {columns} |"))?;
     }
     Ok(())
@@ -58,9 +59,3 @@ const NEVER: &str = "1000000000000";
 
 /// The figures to compare.
 const PARTS: [fn(&Figure) -> f64; 3] = [|f| f.ops, |f| f.p50, |f| f.cpu];
-
-fn spread(mut ratios: Vec<f64>) -> String {
-    ratios.sort_by(f64::total_cmp);
-    let at = |quarter: usize| ratios[(ratios.len() - 1) * quarter / 4];
-    format!("{:.3} ({:.2} to {:.2})", at(2), at(1), at(3))
-}

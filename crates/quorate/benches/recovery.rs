@@ -17,13 +17,10 @@ mod support;
 use std::time::{Duration, Instant};
 
 use quorate_proto::etcdserverpb::kv_client::KvClient;
-use quorate_proto::etcdserverpb::{RequestOp, TxnRequest, request_op};
+use support::fill::Fill;
+use support::statistics::{latency_ms, median};
 use support::{Cluster, Outcome, Server, number, print_line, put, servers};
 use tokio::task::JoinSet;
-
-/// The keys per transaction and the number of concurrent transactions while loading.
-const TXN_KEYS: u64 = 100;
-const LOADERS: u64 = 8;
 
 /// The pause between faults, in which the cluster becomes idle.
 const SETTLE: Duration = Duration::from_millis(1500);
@@ -87,7 +84,7 @@ async fn recovery(server: &Server, keys: u64, restarts: u64, table: &mut Table) 
     let name = server.name();
     let mut cluster = Cluster::start(server, &[]).await?;
     let (cpu, begun) = (cluster.cpu_seconds()?, Instant::now());
-    load(&cluster, keys).await?;
+    Fill::ascending(keys).run(&cluster, &[0, 1, 2]).await?;
     let per_key = |seconds: f64| seconds * 1e6 / keys as f64;
     print_line(&format!("{name}: {keys} keys loaded in {:.1} s", begun.elapsed().as_secs_f64()))?;
     table.add("load, us a key", server, &[per_key(begun.elapsed().as_secs_f64())]);
@@ -110,28 +107,6 @@ async fn recovery(server: &Server, keys: u64, restarts: u64, table: &mut Table) 
     Ok(())
 }
 
-/// Puts every key once.
-async fn load(cluster: &Cluster, keys: u64) -> Outcome<()> {
-    let mut loaders = JoinSet::new();
-    for part in 0..LOADERS {
-        let mut client = KvClient::new(cluster.lazy(usize::try_from(part % 3)?)?);
-        loaders.spawn(async move {
-            let first = (0..keys).step_by(usize::try_from(TXN_KEYS)?);
-            for first in first.skip(usize::try_from(part)?).step_by(usize::try_from(LOADERS)?) {
-                let operation =
-                    |key| RequestOp { request: Some(request_op::Request::RequestPut(put(key))) };
-                let success = (first..keys.min(first + TXN_KEYS)).map(operation).collect();
-                client.txn(TxnRequest { success, ..TxnRequest::default() }).await?;
-            }
-            Outcome::Ok(())
-        });
-    }
-    while let Some(loaded) = loaders.join_next().await {
-        loaded??;
-    }
-    Ok(())
-}
-
 /// Compares put latency at a fixed rate without snapshots and with continuous snapshots.
 async fn snapshots(keys: u64) -> Outcome<()> {
     const RARELY: [&str; 2] = ["--snapshot-log-bytes", "1000000000000"];
@@ -142,7 +117,7 @@ async fn snapshots(keys: u64) -> Outcome<()> {
     for round in 0..rounds {
         for (which, flags) in [RARELY, OFTEN].iter().enumerate() {
             let cluster = Cluster::start(&Server::Quorate, flags).await?;
-            load(&cluster, keys).await?;
+            Fill::ascending(keys).run(&cluster, &[0, 1, 2]).await?;
             tokio::time::sleep(SETTLE).await;
             let p99 = puts_at_a_rate(&cluster, keys, duration).await?;
             print_line(&format!("round {round}: {}: put p99 {p99:.2} ms", flags[1]))?;
@@ -186,14 +161,7 @@ async fn puts_at_a_rate(cluster: &Cluster, keys: u64, duration: Duration) -> Out
         latencies.extend(done??);
     }
     latencies.sort_unstable();
-    let at = latencies.len() * 99 / 100;
-    Ok(latencies.get(at).map_or(f64::NAN, |latency| latency.as_secs_f64() * 1e3))
-}
-
-fn median(figures: &[f64]) -> f64 {
-    let mut sorted = figures.to_vec();
-    sorted.sort_by(f64::total_cmp);
-    sorted.get(sorted.len() / 2).copied().unwrap_or(f64::NAN)
+    Ok(latency_ms(&latencies, 990))
 }
 
 /// A table of medians, with one row per measurement.

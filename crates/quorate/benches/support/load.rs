@@ -1,18 +1,23 @@
 //! A closed-loop load: each client sends its next request when it receives a response.
 
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
+use quorate_proto::etcdserverpb::compare::{CompareTarget, TargetUnion};
 use quorate_proto::etcdserverpb::kv_client::KvClient;
 use quorate_proto::etcdserverpb::maintenance_client::MaintenanceClient;
-use quorate_proto::etcdserverpb::{RangeRequest, StatusRequest};
+use quorate_proto::etcdserverpb::request_op::Request;
+use quorate_proto::etcdserverpb::response_op::Response;
+use quorate_proto::etcdserverpb::{Compare, PutRequest, RequestOp, StatusRequest, TxnRequest};
 use tokio::task::JoinSet;
 use tonic::metadata::{MetadataMap, MetadataValue};
 use tonic::transport::{Channel, Endpoint};
 
-use super::{Cluster, Outcome, key_bytes, put};
+use super::statistics::{self, latency_ms};
+use super::{Cluster, Outcome, key_bytes, put, random, range};
 
-const KEYS: u64 = 100_000;
+pub(crate) const KEYS: u64 = 100_000;
 /// The number of clients that share a connection.
 const CLIENTS_PER_CONNECTION: usize = 16;
 
@@ -23,6 +28,8 @@ pub(crate) enum Work {
     /// Puts with one session per client.
     SessionPut,
     Get,
+    /// Compare-and-swap transactions with one key per client.
+    Txn,
 }
 
 impl Work {
@@ -31,6 +38,7 @@ impl Work {
             Self::Put => "put",
             Self::SessionPut => "put, in a session",
             Self::Get => "get, linearizable",
+            Self::Txn => "txn",
         }
     }
 }
@@ -45,15 +53,20 @@ pub(crate) struct Figure {
     pub(crate) p99: f64,
     /// The CPU time of all members per operation, in microseconds.
     pub(crate) cpu: f64,
+    /// The bytes that all members wrote to storage per operation.
+    pub(crate) written_bytes: f64,
 }
 
 pub(crate) fn median(figures: &[Figure]) -> Figure {
-    let of = |part: fn(&Figure) -> f64| {
-        let mut parts: Vec<_> = figures.iter().map(part).collect();
-        parts.sort_by(f64::total_cmp);
-        parts[parts.len() / 2]
-    };
-    Figure { ops: of(|f| f.ops), p50: of(|f| f.p50), p99: of(|f| f.p99), cpu: of(|f| f.cpu) }
+    let of =
+        |part: fn(&Figure) -> f64| statistics::median(&Vec::from_iter(figures.iter().map(part)));
+    Figure {
+        ops: of(|f| f.ops),
+        p50: of(|f| f.p50),
+        p99: of(|f| f.p99),
+        cpu: of(|f| f.cpu),
+        written_bytes: of(|f| f.written_bytes),
+    }
 }
 
 /// Puts every key once.
@@ -82,6 +95,21 @@ pub(crate) async fn measure(
     clients: usize,
     (warm_up, duration): (Duration, Duration),
 ) -> Outcome<Figure> {
+    let finished = async {
+        tokio::time::sleep(duration).await;
+        Ok(())
+    };
+    measure_until(cluster, work, clients, warm_up, finished).await
+}
+
+/// Runs a workload for `warm_up`, and then measures it while it awaits `finished`.
+pub(crate) async fn measure_until(
+    cluster: &Cluster,
+    work: Work,
+    clients: usize,
+    warm_up: Duration,
+    finished: impl Future<Output = Outcome<()>>,
+) -> Outcome<Figure> {
     // A single client connects to the leader. Several clients are spread over all members.
     let urls = match clients {
         1 => vec![cluster.urls[cluster.leader().await?].clone()],
@@ -98,54 +126,55 @@ pub(crate) async fn measure(
         let channel = channels[client % channels.len()].clone();
         sessions.push(match work {
             Work::SessionPut => Some(Session::begin(channel).await?),
-            Work::Put | Work::Get => None,
+            Work::Put | Work::Get | Work::Txn => None,
         });
     }
     let begin = Instant::now() + warm_up;
-    let end = begin + duration;
+    let stop = Arc::new(AtomicBool::new(false));
     let mut running = JoinSet::new();
     for (client, session) in sessions.into_iter().enumerate() {
         let channel = channels[client % channels.len()].clone();
-        running.spawn(closed_loop(channel, work, client as u64, session, (begin, end)));
+        running.spawn(closed_loop(channel, work, client as u64, session, (begin, stop.clone())));
     }
     tokio::time::sleep_until(begin.into()).await;
-    let before = cluster.cpu_seconds()?;
-    tokio::time::sleep_until(end.into()).await;
-    let cpu = cluster.cpu_seconds()? - before;
+    let (cpu_before, written_before) = (cluster.cpu_seconds()?, cluster.written_bytes()?);
+    tokio::select! {
+        outcome = finished => outcome?,
+        // A client returns early only with an error.
+        Some(failed) = running.join_next() => drop(failed??),
+    }
+    stop.store(true, Ordering::Relaxed);
+    let duration = begin.elapsed();
+    let cpu = cluster.cpu_seconds()? - cpu_before;
+    let written = cluster.written_bytes()? - written_before;
     let mut latencies = Vec::new();
     while let Some(done) = running.join_next().await {
         latencies.extend(done??);
     }
     latencies.sort_unstable();
     let ops = latencies.len() as f64;
-    let percentile = |percent: usize| {
-        let at = latencies.len() * percent / 100;
-        latencies.get(at).map_or(f64::NAN, |latency| latency.as_secs_f64() * 1e3)
-    };
     Ok(Figure {
         ops: ops / duration.as_secs_f64(),
-        p50: percentile(50),
-        p99: percentile(99),
+        p50: latency_ms(&latencies, 500),
+        p99: latency_ms(&latencies, 990),
         cpu: cpu * 1e6 / ops,
+        written_bytes: written as f64 / ops,
     })
 }
 
-/// Runs one client. Returns the latencies of the requests between `begin` and `end`.
+/// Runs one client. Returns the latencies of the requests from `begin` until `stop` is set.
 async fn closed_loop(
     channel: Channel,
     work: Work,
-    seed: u64,
+    number: u64,
     mut session: Option<Session>,
-    (begin, end): (Instant, Instant),
+    (begin, stop): (Instant, Arc<AtomicBool>),
 ) -> Outcome<Vec<Duration>> {
     let mut client = KvClient::new(channel);
     let mut latencies = Vec::new();
-    let mut random = seed.wrapping_mul(0x9E37_79B9_7F4A_7C15) | 1;
+    let mut revision = 0;
     loop {
-        random ^= random << 13;
-        random ^= random >> 7;
-        random ^= random << 17;
-        let key = random % KEYS;
+        let key = random() % KEYS;
         let start = Instant::now();
         match work {
             Work::Put | Work::SessionPut => {
@@ -155,19 +184,43 @@ async fn closed_loop(
                 }
                 drop(client.put(request).await?);
             }
-            Work::Get => {
-                let request = RangeRequest { key: key_bytes(key).into(), ..Default::default() };
-                drop(client.range(request).await?);
-            }
+            Work::Get => drop(client.range(range(key_bytes(key))).await?),
+            Work::Txn => revision = compare_and_swap(&mut client, number, revision).await?,
         }
         let now = Instant::now();
-        if end <= now {
+        if stop.load(Ordering::Relaxed) {
             return Ok(latencies);
         }
         if begin <= start {
             latencies.push(now - start);
         }
     }
+}
+
+/// Puts the key of client `number` if it was last modified at `revision`, and otherwise reads it.
+/// Returns the revision for the next comparison.
+async fn compare_and_swap(
+    client: &mut KvClient<Channel>,
+    number: u64,
+    revision: i64,
+) -> Outcome<i64> {
+    let key = format!("t{number:015}");
+    let only = |request| vec![RequestOp { request: Some(request) }];
+    let request = TxnRequest {
+        compare: vec![Compare {
+            key: key.clone().into(),
+            target: CompareTarget::Mod.into(),
+            target_union: Some(TargetUnion::ModRevision(revision)),
+            ..Default::default()
+        }],
+        success: only(Request::RequestPut(PutRequest { key: key.clone().into(), ..put(number) })),
+        failure: only(Request::RequestRange(range(key))),
+    };
+    let mut reply = client.txn(request).await?.into_inner();
+    if let Some(Response::ResponseRange(found)) = reply.responses.pop().and_then(|op| op.response) {
+        return Ok(found.kvs.first().map_or(0, |pair| pair.mod_revision));
+    }
+    Ok(reply.header.ok_or("the response has no header")?.revision)
 }
 
 /// A client session in which each request acknowledges the previous one.

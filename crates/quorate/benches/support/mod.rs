@@ -1,21 +1,25 @@
-//! Shared benchmark code: a local three-member cluster of quorate or etcd.
+//! Shared benchmark code: a local cluster of quorate or etcd.
 #![allow(
     clippy::allow_attributes,
     reason = "`expect(dead_code)` would fail in a benchmark that uses everything"
 )]
 #![allow(dead_code, reason = "each benchmark uses a different subset")]
 
+pub(crate) mod fill;
 pub(crate) mod load;
+pub(crate) mod metrics;
+pub(crate) mod statistics;
 
 use std::error::Error;
 use std::io::Write as _;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use quorate_proto::etcdserverpb::kv_client::KvClient;
 use quorate_proto::etcdserverpb::maintenance_client::MaintenanceClient;
-use quorate_proto::etcdserverpb::{PutRequest, StatusRequest};
+use quorate_proto::etcdserverpb::{PutRequest, RangeRequest, StatusRequest};
 use tonic::transport::{Channel, Endpoint};
 
 pub(crate) type Outcome<T> = Result<T, Box<dyn Error + Send + Sync>>;
@@ -27,6 +31,9 @@ const TICKS: f64 = 100.0;
 const START_MAX: Duration = Duration::from_secs(180);
 /// The pause between two readiness probes.
 const PROBE_PAUSE: Duration = Duration::from_millis(2);
+/// The timeout of a read probe, and the pause after it. Both suit a member that is busy.
+const READ_PROBE_MAX: Duration = Duration::from_secs(5);
+const READ_PROBE_PAUSE: Duration = Duration::from_millis(20);
 
 pub(crate) fn print_line(line: &str) -> Outcome<()> {
     Ok(writeln!(std::io::stdout().lock(), "{line}")?)
@@ -48,7 +55,10 @@ pub(crate) fn servers() -> Outcome<Vec<Server>> {
 }
 
 pub(crate) enum Server {
+    /// The binary under test: `QUORATE_BENCH_BINARY`, or else the binary of this tree.
     Quorate,
+    /// An older binary of quorate.
+    Baseline(PathBuf),
     Etcd(PathBuf),
 }
 
@@ -56,23 +66,31 @@ impl Server {
     pub(crate) fn name(&self) -> &'static str {
         match self {
             Self::Quorate => "quorate",
+            Self::Baseline(_) => "baseline",
             Self::Etcd(_) => "etcd",
         }
     }
 
     fn command(&self) -> Command {
+        let mut command = Command::new(match self {
+            Self::Quorate => std::env::var_os("QUORATE_BENCH_BINARY")
+                .unwrap_or_else(|| env!("CARGO_BIN_EXE_quorate").into()),
+            Self::Baseline(path) | Self::Etcd(path) => path.into(),
+        });
         match self {
-            Self::Quorate => {
-                let mut command = Command::new(env!("CARGO_BIN_EXE_quorate"));
-                command.arg("serve");
-                command
-            }
-            Self::Etcd(path) => Command::new(path),
-        }
+            Self::Quorate | Self::Baseline(_) => command.arg("serve"),
+            Self::Etcd(_) => command.args(["--quota-backend-bytes", "8589934592"]),
+        };
+        command
     }
 }
 
-/// Three local members, which are killed on drop.
+/// Creates a temporary directory in the target directory, because /tmp may be held in memory.
+pub(crate) fn temporary_directory() -> Outcome<tempfile::TempDir> {
+    Ok(tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR"))?)
+}
+
+/// Local members, which are killed on drop.
 pub(crate) struct Cluster {
     commands: Vec<Command>,
     pub(crate) members: Vec<Child>,
@@ -95,16 +113,25 @@ fn kill(member: &mut Child) {
 }
 
 impl Cluster {
-    /// Starts a cluster and waits until it serves requests. `flags` apply only to quorate.
+    /// Starts three members and waits until they serve requests.
     pub(crate) async fn start(server: &Server, flags: &[&str]) -> Outcome<Self> {
-        let data = tempfile::tempdir_in(Path::new(env!("CARGO_TARGET_TMPDIR")))?;
-        let ports: Vec<_> = (0..6).map(|_| quorate_ports::free()).collect();
-        let (client, peer) = ports.split_at(3);
+        Self::start_members(server, 3, flags).await
+    }
+
+    /// Starts `count` members and waits until they serve requests.
+    pub(crate) async fn start_members(
+        server: &Server,
+        count: usize,
+        flags: &[&str],
+    ) -> Outcome<Self> {
+        let data = temporary_directory()?;
+        let ports: Vec<_> = (0..2 * count).map(|_| quorate_ports::free()).collect();
+        let (client, peer) = ports.split_at(count);
         let url = |port: &u16| format!("http://127.0.0.1:{port}");
         let pairs: Vec<_> =
             peer.iter().enumerate().map(|(i, port)| format!("n{i}={}", url(port))).collect();
         let mut commands = Vec::new();
-        for i in 0..3 {
+        for i in 0..count {
             let (client, peer) = (url(&client[i]), url(&peer[i]));
             let mut command = server.command();
             command
@@ -114,11 +141,8 @@ impl Cluster {
                 .args(["--listen-client-urls", &client, "--advertise-client-urls", &client])
                 .args(["--listen-peer-urls", &peer, "--initial-advertise-peer-urls", &peer])
                 .args(["--initial-cluster", &pairs.join(",")])
+                .args(flags)
                 .stdout(Stdio::null());
-            match server {
-                Server::Quorate => drop(command.args(flags)),
-                Server::Etcd(_) => drop(command.args(["--quota-backend-bytes", "8589934592"])),
-            }
             commands.push(command);
         }
         let urls = client.iter().map(url).collect();
@@ -151,7 +175,7 @@ impl Cluster {
         }
         let begun = Instant::now();
         self.spawn()?;
-        self.wait_for_put(&[0, 1, 2]).await?;
+        self.wait_for_put(&Vec::from_iter(0..self.members.len())).await?;
         Ok(begun.elapsed())
     }
 
@@ -176,16 +200,31 @@ impl Cluster {
         }
     }
 
+    /// Waits until a member answers a linearizable read, which proves that it has caught up.
+    pub(crate) async fn wait_for_read(&self, member: usize, timeout: Duration) -> Outcome<()> {
+        let mut client = KvClient::new(self.lazy(member)?);
+        let give_up = Instant::now() + timeout;
+        loop {
+            let mut request = tonic::Request::new(range(key_bytes(0)));
+            request.set_timeout(READ_PROBE_MAX);
+            match client.range(request).await {
+                Ok(_) => return Ok(()),
+                Err(error) if give_up < Instant::now() => return Err(error.into()),
+                Err(_) => tokio::time::sleep(READ_PROBE_PAUSE).await,
+            }
+        }
+    }
+
     /// Returns a channel to a member that connects and reconnects on demand.
     pub(crate) fn lazy(&self, member: usize) -> Outcome<Channel> {
         let endpoint = Endpoint::from_shared(self.urls[member].clone())?.tcp_nodelay(true);
         Ok(endpoint.connect_timeout(PROBE_MAX).connect_lazy())
     }
 
-    /// Returns the index of the leader.
+    /// Returns the index of the leader. Skips members that are not running.
     pub(crate) async fn leader(&self) -> Outcome<usize> {
         for (at, url) in self.urls.iter().enumerate() {
-            let channel = Endpoint::from_shared(url.clone())?.connect().await?;
+            let Ok(channel) = Endpoint::from_shared(url.clone())?.connect().await else { continue };
             let mut client = MaintenanceClient::new(channel);
             let status = client.status(StatusRequest {}).await?.into_inner();
             if status.header.is_some_and(|header| header.member_id == status.leader) {
@@ -211,14 +250,29 @@ impl Cluster {
 
     /// Returns the largest resident set size of any member, in bytes.
     pub(crate) fn memory(&self) -> Outcome<u64> {
-        let mut most = 0;
-        for member in &self.members {
-            let status = std::fs::read_to_string(format!("/proc/{}/status", member.id()))?;
-            let line = status.lines().find_map(|line| line.strip_prefix("VmRSS:"));
-            let kib = line.and_then(|line| line.split_whitespace().next()).ok_or("no VmRSS")?;
-            most = most.max(kib.parse::<u64>()? * 1024);
-        }
-        Ok(most)
+        Ok(self.process_field("status", "VmRSS:")?.into_iter().fold(0, u64::max) * 1024)
+    }
+
+    /// Returns the largest resident set size of any member since its start, in bytes.
+    pub(crate) fn memory_peak(&self) -> Outcome<u64> {
+        Ok(self.process_field("status", "VmHWM:")?.into_iter().fold(0, u64::max) * 1024)
+    }
+
+    /// Returns the bytes that all members wrote to storage. The kernel counts whole pages.
+    pub(crate) fn written_bytes(&self) -> Outcome<u64> {
+        Ok(self.process_field("io", "write_bytes:")?.into_iter().sum())
+    }
+
+    /// Returns the number after `label` in a file of /proc, for each member.
+    fn process_field(&self, file: &str, label: &str) -> Outcome<Vec<u64>> {
+        let read = |member: &Child| {
+            let path = format!("/proc/{}/{file}", member.id());
+            let text = std::fs::read_to_string(&path)?;
+            let line = text.lines().find_map(|line| line.strip_prefix(label));
+            let field = line.and_then(|line| line.split_whitespace().next());
+            Ok(field.ok_or_else(|| format!("{path} has no field `{label}`"))?.parse()?)
+        };
+        self.members.iter().map(read).collect()
     }
 
     /// Returns the disk usage of the first member's data directory, in bytes.
@@ -245,9 +299,29 @@ fn occupied(path: &Path) -> Outcome<u64> {
 /// The timeout of one probe. A member that is not ready must not delay the next probe.
 const PROBE_MAX: Duration = Duration::from_millis(250);
 
+/// Returns the next number of a SplitMix64 sequence that all clients share.
+pub(crate) fn random() -> u64 {
+    static STATE: AtomicU64 = AtomicU64::new(1);
+    let mut bits = STATE.fetch_add(0x9E37_79B9_7F4A_7C15, Ordering::Relaxed);
+    bits = (bits ^ (bits >> 30)).wrapping_mul(0xBF58_476D_1CE4_E5B9);
+    bits = (bits ^ (bits >> 27)).wrapping_mul(0x94D0_49BB_1331_11EB);
+    bits ^ (bits >> 31)
+}
+
+/// Returns a put of an incompressible value.
 pub(crate) fn put(key: u64) -> PutRequest {
-    let value = vec![b'v'; VALUE_BYTES].into();
+    let value = (0..VALUE_BYTES / 8).flat_map(|_| random().to_le_bytes()).collect();
     PutRequest { key: key_bytes(key).into(), value, ..Default::default() }
+}
+
+/// Returns a linearizable read of one key.
+pub(crate) fn range(key: String) -> RangeRequest {
+    RangeRequest { key: key.into(), ..Default::default() }
+}
+
+/// Returns a linearizable read of all keys.
+pub(crate) fn range_all() -> RangeRequest {
+    RangeRequest { range_end: "\0".into(), ..range("\0".into()) }
 }
 
 pub(crate) fn key_bytes(key: u64) -> String {
