@@ -6,7 +6,7 @@
 //! A test process reserves a TCP port by holding the UDP port with the same number. The operating
 //! system releases the reservation when the process exits, even after a crash.
 
-use std::net::{Ipv4Addr, TcpListener, UdpSocket};
+use std::net::{Ipv4Addr, TcpStream, UdpSocket};
 use std::ops::Range;
 use std::sync::{Mutex, PoisonError};
 
@@ -32,7 +32,9 @@ pub fn free() -> u16 {
         *seen += 1;
         let port = PORTS.start + u16::try_from(step).expect("it is below the count");
         let Ok(reservation) = UdpSocket::bind((Ipv4Addr::LOCALHOST, port)) else { continue };
-        if TcpListener::bind((Ipv4Addr::LOCALHOST, port)).is_ok() {
+        // Do not probe with a listener. A process that another thread is starting would inherit it,
+        // and keep the port busy until its `exec`.
+        if TcpStream::connect((Ipv4Addr::LOCALHOST, port)).is_err() {
             reservations.push(reservation);
             return port;
         }
@@ -69,6 +71,7 @@ pub fn free_address() -> String {
 mod tests {
     use super::*;
     use std::collections::BTreeSet;
+    use std::net::TcpListener;
 
     #[test]
     fn nobody_gets_a_port_twice() {
