@@ -217,6 +217,7 @@ pub enum CloseError {
 }
 
 /// Returns true if the error means that the disk or the quota is full.
-pub(crate) fn is_full(error: &io::Error) -> bool {
+#[must_use]
+pub fn is_full(error: &io::Error) -> bool {
     matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded)
 }

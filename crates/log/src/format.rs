@@ -9,8 +9,12 @@ use quorate_raft::{EntryId, HardState, Index, NodeId, Term};
 use crate::error::FormatError;
 use crate::options::Identity;
 
-/// The current format version.
+/// The format version of a segment.
 pub(crate) const VERSION: u32 = 1;
+
+/// The format version of the whole data directory, which the identity file records. It increases
+/// whenever an older program could misread any file. Version 2 added incremental checkpoints.
+pub(crate) const DIRECTORY_VERSION: u32 = 2;
 
 /// The name of the identity file.
 pub const IDENTITY_FILE: &str = "identity";
@@ -91,6 +95,8 @@ pub(crate) enum RecordKind {
     Marker,
     /// A reset: all earlier entries are discarded, and the log continues after a given entry.
     Base,
+    /// Zeros up to the end of a page, so that the next batch does not write that page again.
+    Padding,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -125,6 +131,7 @@ impl RecordHeader {
             RecordKind::Block => 3,
             RecordKind::Marker => 4,
             RecordKind::Base => 5,
+            RecordKind::Padding => 6,
         };
         put_u64(&mut bytes, 16, self.position.0);
         put_u64(&mut bytes, 24, self.synced.0);
@@ -157,7 +164,8 @@ impl RecordHeader {
             3 => RecordKind::Block,
             4 => RecordKind::Marker,
             5 => RecordKind::Base,
-            0 | 6.. => return Err(FormatError::Kind),
+            6 => RecordKind::Padding,
+            0 | 7.. => return Err(FormatError::Kind),
         };
         // These bytes are reserved for flags and a group number in later versions.
         if bytes[9..16] != [0; 7] {
@@ -250,7 +258,7 @@ impl SegmentHeader {
         if bytes.len() < SEGMENT_HEADER_BYTES {
             return Err(blank_or_bad(bytes));
         }
-        check_file_header(bytes, SEGMENT_MAGIC)?;
+        check_file_header(bytes, SEGMENT_MAGIC, VERSION)?;
         if u32_at(bytes, 32) != number {
             return Err(FormatError::Misplaced);
         }
@@ -277,7 +285,7 @@ impl SegmentHeader {
 pub(crate) fn encode_identity(identity: Identity) -> [u8; IDENTITY_BYTES] {
     let mut bytes = [0; IDENTITY_BYTES];
     bytes[0..8].copy_from_slice(&IDENTITY_MAGIC);
-    put_u32(&mut bytes, 12, VERSION);
+    put_u32(&mut bytes, 12, DIRECTORY_VERSION);
     put_u64(&mut bytes, 16, identity.cluster);
     put_u64(&mut bytes, 24, identity.member);
     put_u64(&mut bytes, 32, identity.directory);
@@ -286,20 +294,20 @@ pub(crate) fn encode_identity(identity: Identity) -> [u8; IDENTITY_BYTES] {
     bytes
 }
 
-/// Decodes the content of the identity file.
-pub(crate) fn decode_identity(bytes: &[u8]) -> Result<Identity, FormatError> {
+/// Decodes the identity file. Also returns the directory's format version.
+pub(crate) fn decode_identity(bytes: &[u8]) -> Result<(Identity, u32), FormatError> {
     if bytes.len() < IDENTITY_BYTES {
         return Err(FormatError::Checksum);
     }
     let bytes = &bytes[..IDENTITY_BYTES];
-    check_file_header(bytes, IDENTITY_MAGIC)?;
+    let version = check_file_header(bytes, IDENTITY_MAGIC, DIRECTORY_VERSION)?;
     let [cluster, member, directory] = [16, 24, 32].map(|at| u64_at(bytes, at));
-    Ok(Identity { cluster, member, directory })
+    Ok((Identity { cluster, member, directory }, version))
 }
 
 /// Checks the magic, checksum and version of a file. These three fields must have the same offsets
-/// in all format versions.
-fn check_file_header(bytes: &[u8], magic: [u8; 8]) -> Result<(), FormatError> {
+/// in all format versions. Returns the version.
+fn check_file_header(bytes: &[u8], magic: [u8; 8], newest: u32) -> Result<u32, FormatError> {
     if bytes[0..8] != magic {
         return Err(blank_or_bad(bytes));
     }
@@ -307,7 +315,7 @@ fn check_file_header(bytes: &[u8], magic: [u8; 8]) -> Result<(), FormatError> {
         return Err(FormatError::Checksum);
     }
     match u32_at(bytes, 12) {
-        VERSION => Ok(()),
+        version if (1..=newest).contains(&version) => Ok(version),
         version => Err(FormatError::Version(version)),
     }
 }

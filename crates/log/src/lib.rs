@@ -43,16 +43,19 @@ pub use disk::memory::fault::{Fault, Operation, OperationKind};
 pub use disk::memory::{MemDisk, MemFile, MemLock};
 pub use disk::real::{RealDisk, RealFile, RealLock};
 pub use disk::{Disk, DiskFile};
-pub use error::{CloseError, FormatError, OpenError, ReadError, SyncFailure};
+pub use error::{CloseError, FormatError, OpenError, ReadError, SyncFailure, is_full};
 pub use format::{IDENTITY_FILE, QUARANTINE_FILE};
 pub use log::{DiskSpace, Log, Sequence};
 pub use options::{Identity, Options};
 pub use recovery::open::{Note, Recovered, identity, remove_blank};
+pub use segments::read::ReadJob;
 pub use segments::sync::{SyncJob, Synced};
-pub use snapshot::directory::{FoundSnapshot, partial_snapshot, prune, snapshots, sweep_snapshots};
+pub use snapshot::directory::{
+    FoundSnapshot, partial_snapshot, prune, prune_segments, segments, snapshots, sweep_snapshots,
+};
 pub use snapshot::download::{Received, SnapshotDownload};
 pub use snapshot::error::{SnapshotDamage, SnapshotError};
-pub use snapshot::format::SNAPSHOT_META_BYTES_MAX;
+pub use snapshot::format::{FileId, SNAPSHOT_META_BYTES_MAX};
 pub use snapshot::reader::{SnapshotFile, SnapshotReader};
 pub use snapshot::sink::SnapshotSink;
 pub use snapshot::source::SnapshotSource;

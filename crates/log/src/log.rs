@@ -14,15 +14,14 @@ use crate::disk::Disk;
 use crate::error::CloseError;
 use crate::format::{
     Position, RECORD_HEADER_BYTES, RecordHeader, RecordKind, SEGMENT_HEADER_BYTES, SegmentHeader,
-    field, hard_state_flags, record_bytes, wide,
+    field, hard_state_flags, narrow, record_bytes, wide,
 };
 use crate::options::{Identity, Options};
 use crate::segments::Removal;
 use crate::segments::cache::Cache;
 use crate::segments::index::{Record, Records};
-use crate::segments::read::OpenSegments;
 use crate::segments::sync::{SyncJob, Synced};
-use crate::segments::writer::{Pending, Shared, Writer};
+use crate::segments::writer::{PAGE_BYTES, Pending, Shared, Writer, ZEROS};
 
 /// The number of an append, starting at 1 each time the log is opened. A sync makes all appends up
 /// to some sequence durable.
@@ -63,7 +62,7 @@ const VOTES_SHARE: u64 = 4;
 /// Further methods are in `recovery/open.rs`, `recovery/quarantine.rs`, `segments/read.rs` and
 /// `segments/compact.rs`.
 pub struct Log<D: Disk> {
-    pub(crate) open_segments: OpenSegments<D>,
+    pub(crate) disk: D,
     pub(crate) records: Records,
     pub(crate) cache: Cache,
     hard_state: HardState,
@@ -108,7 +107,7 @@ impl<D: Disk> Log<D> {
         let oldest = initial.records.first_segment();
         writer.removal = Removal::new(oldest);
         Self {
-            open_segments: OpenSegments::new(writer.disk().clone()),
+            disk: writer.disk().clone(),
             records: initial.records,
             cache: Cache::new(options.cache_bytes),
             hard_state: initial.hard_state,
@@ -370,6 +369,7 @@ impl<D: Disk> Log<D> {
             return None;
         }
         let mut writer = self.writer.take()?;
+        self.maybe_pad();
         writer.consumed = self.consumed;
         let removes = std::mem::take(&mut self.is_removal_pending);
         Some(SyncJob {
@@ -380,6 +380,27 @@ impl<D: Disk> Log<D> {
             marker: self.marker(),
             keep_from: if removes { self.records.first_segment() } else { 0 },
         })
+    }
+
+    /// Pads a batch that is larger than a page, which on average saves half a page of writes.
+    /// Smaller batches would waste too much of the log.
+    fn maybe_pad(&mut self) {
+        let (start, end) = (self.durable_end.offset(), self.tail.offset());
+        let page_end = end.next_multiple_of(PAGE_BYTES);
+        let is_large =
+            self.durable_end.segment() == self.tail.segment() && start + PAGE_BYTES < end;
+        // The padding must never use a significant part of the reserve for a full disk.
+        let has_space = page_end <= self.options.segment_bytes
+            && 8 * PAGE_BYTES <= self.options.reserve_bytes
+            && self.disk_space() == DiskSpace::Enough;
+        if is_large
+            && has_space
+            && let Some(zeros) = narrow(page_end - end).checked_sub(RECORD_HEADER_BYTES)
+        {
+            let header =
+                RecordHeader { body_bytes: field(zeros), ..self.blank_header(RecordKind::Padding) };
+            self.push_record(header, self.tail, Bytes::from_static(&ZEROS[..zeros]));
+        }
     }
 
     /// Returns the marker to write once all current records are durable.

@@ -285,7 +285,7 @@ impl Recovery {
             }
             RecordKind::Block => self.apply_block(header, body),
             RecordKind::Base => self.apply_base(header),
-            RecordKind::Opened | RecordKind::Marker => Ok(()),
+            RecordKind::Opened | RecordKind::Marker | RecordKind::Padding => Ok(()),
         }
     }
 

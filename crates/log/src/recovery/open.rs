@@ -13,8 +13,8 @@ use quorate_raft::{EntryId, HardState, Index, Run};
 use crate::disk::{Disk, DiskFile};
 use crate::error::{FormatError, OpenError};
 use crate::format::{
-    IDENTITY_BYTES, IDENTITY_FILE, IDENTITY_FILE_NEW, Position, QUARANTINE_FILE, SEAL_FILE,
-    decode_identity, encode_identity, segment_name, segment_number,
+    DIRECTORY_VERSION, IDENTITY_BYTES, IDENTITY_FILE, IDENTITY_FILE_NEW, Position, QUARANTINE_FILE,
+    SEAL_FILE, decode_identity, encode_identity, segment_name, segment_number,
 };
 use crate::log::{InitialState, Log};
 use crate::options::{Identity, Options};
@@ -85,8 +85,12 @@ impl<D: Disk> Log<D> {
         let segments: Vec<u32> = names.iter().filter_map(|name| segment_number(name)).collect();
         let writer = Writer::new(disk.clone(), lock, options);
         if names.iter().any(|name| name == IDENTITY_FILE) {
-            check_identity(&disk, IDENTITY_FILE, identity)?;
+            let version = check_identity(&disk, IDENTITY_FILE, identity)?;
             let recovery = Recovery::run(&disk, identity, &segments)?;
+            if version < DIRECTORY_VERSION {
+                // Lock out older programs before writing anything that they could misread.
+                write_identity(&disk, identity)?;
+            }
             recovery.rewrite_tail(&disk)?;
             Self::resume(identity, options, recovery, writer)
         } else {
@@ -169,7 +173,7 @@ pub fn identity<D: Disk>(disk: &D) -> Result<Option<Identity>, OpenError> {
     let names = disk.list().map_err(io_error(disk, ""))?;
     let exists = |file: &&str| names.iter().any(|name| name == *file);
     let name = [IDENTITY_FILE, QUARANTINE_FILE].into_iter().find(exists);
-    name.map(|name| read_identity(disk, name)).transpose()
+    name.map(|name| Ok(read_identity(disk, name)?.0)).transpose()
 }
 
 /// Removes the log if it is blank: it holds at most the cluster's initial membership entry. Another
@@ -212,19 +216,19 @@ pub(crate) fn lock<D: Disk>(disk: &D) -> Result<D::Lock, OpenError> {
     })
 }
 
-/// Checks that the identity file `name` holds `expected`.
+/// Checks that the identity file `name` holds `expected`. Returns the directory's format version.
 pub(crate) fn check_identity<D: Disk>(
     disk: &D,
     name: &str,
     expected: Identity,
-) -> Result<(), OpenError> {
+) -> Result<u32, OpenError> {
     match read_identity(disk, name)? {
-        found if found == expected => Ok(()),
-        found => Err(OpenError::Foreign { file: disk.path_of(name), found, expected }),
+        (found, version) if found == expected => Ok(version),
+        (found, _) => Err(OpenError::Foreign { file: disk.path_of(name), found, expected }),
     }
 }
 
-fn read_identity<D: Disk>(disk: &D, name: &str) -> Result<Identity, OpenError> {
+fn read_identity<D: Disk>(disk: &D, name: &str) -> Result<(Identity, u32), OpenError> {
     let file = disk.open(name).map_err(io_error(disk, name))?;
     let mut bytes = [0; IDENTITY_BYTES];
     let read = file.read_at(&mut bytes, 0).map_err(io_error(disk, name))?;

@@ -34,9 +34,7 @@ impl<D: Disk> Log<D> {
             let position = self.records.position_of(through);
             let is_durable = position.is_some_and(|position| position < self.durable_end);
             assert!(is_durable, "compacted entries must be durable");
-            if self.records.compact(through, self.durable_end.segment()) {
-                self.open_segments.close_before(self.records.first_segment());
-            }
+            self.records.compact(through, self.durable_end.segment());
         }
         self.is_removal_pending = self.has_leftovers();
     }

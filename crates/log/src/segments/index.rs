@@ -126,10 +126,9 @@ impl Records {
     }
 
     /// Drops the leading segments that the entries after `through` do not need. Always keeps
-    /// segment number `written`, in which the durable log ends. Returns true if any segment was
-    /// dropped.
-    pub(crate) fn compact(&mut self, through: Index, written: u32) -> bool {
-        let Some(base) = self.segments.compact(through, written) else { return false };
+    /// segment number `written`, in which the durable log ends.
+    pub(crate) fn compact(&mut self, through: Index, written: u32) {
+        let Some(base) = self.segments.compact(through, written) else { return };
         if base != self.base {
             self.base = base;
             self.base_position = Position::ZERO;
@@ -140,7 +139,6 @@ impl Records {
         // Keep the term of the new first entry: the last term that starts at or before it.
         let begun = self.terms.partition_point(|&(begin, _)| begin <= first);
         self.terms.drain(..begun.saturating_sub(1));
-        true
     }
 
     /// Returns the position of the record that holds `index`. For the base, returns the position of

@@ -1,8 +1,6 @@
 //! Reading entries: from the cache without copying, or from the disk with every checksum verified.
 
-use std::collections::BTreeMap;
 use std::io;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use bytes::Bytes;
 use quorate_raft::Index;
@@ -14,11 +12,18 @@ use crate::format::{RECORD_HEADER_BYTES, RecordHeader, RecordKind, narrow, segme
 use crate::log::Log;
 use crate::segments::index::Record;
 
-/// The segment files that are open for reading.
+/// A read of entries, which any thread may run. It returns the entries that the log had when the
+/// job was created. It may fail if the log has been compacted since then.
 #[derive(Debug)]
-pub(crate) struct OpenSegments<D: Disk> {
+pub struct ReadJob<D: Disk> {
     disk: D,
-    files: Mutex<BTreeMap<u32, Arc<D::File>>>,
+    /// The first entries, which are only on disk.
+    stored: Vec<Record>,
+    /// The entries after them.
+    cached: Vec<Block>,
+    from: Index,
+    to: Index,
+    bytes_max: u64,
 }
 
 impl<D: Disk> Log<D> {
@@ -30,6 +35,19 @@ impl<D: Disk> Log<D> {
     /// [`ReadError::OutOfRange`] if the range is invalid. Other errors indicate a failed disk or a
     /// damaged log.
     pub fn read(&self, from: Index, to: Index, bytes_max: u64) -> Result<Vec<Block>, ReadError> {
+        self.begin_read(from, to, bytes_max)?.run()
+    }
+
+    /// Prepares a [read](Self::read) without accessing the disk.
+    ///
+    /// # Errors
+    /// Fails if the log has stopped or does not contain the range.
+    pub fn begin_read(
+        &self,
+        from: Index,
+        to: Index,
+        bytes_max: u64,
+    ) -> Result<ReadJob<D>, ReadError> {
         if self.is_stopped() {
             return Err(ReadError::Stopped);
         }
@@ -41,26 +59,23 @@ impl<D: Disk> Log<D> {
         if from <= base {
             return Err(ReadError::Compacted { from, base });
         }
-        let mut blocks: Vec<Block> = Vec::new();
-        let mut next = from;
-        let mut left = bytes_max;
-        while next < to {
-            let block = self.block_from(next)?;
-            let block = if block.next() > to { block.slice(next, to) } else { block };
-            let (count, bytes) = block.prefix(left);
-            if bytes > left && !blocks.is_empty() {
-                break;
+        let (mut stored, mut cached) = (Vec::new(), Vec::new());
+        // `bytes` is a lower bound, because it omits the blocks that are read only in part.
+        let (mut next, mut bytes) = (from, 0);
+        while next < to && bytes <= bytes_max {
+            if let Some(block) = self.cache.from(next).next() {
+                bytes += if block.first() == next { block.bytes_len() } else { 0 };
+                next = block.next();
+                cached.push(block.clone());
+            } else {
+                let record = self.records.from(next)[0];
+                let is_whole = record.first == next && record.count == record.count_stored;
+                bytes += if is_whole { u64::from(record.body_bytes) } else { 0 };
+                next = record.next();
+                stored.push(record);
             }
-            let end = next.plus(u64::from(count));
-            let is_cut = end < block.next();
-            blocks.push(if is_cut { block.slice(next, end) } else { block });
-            if is_cut {
-                break;
-            }
-            left = left.saturating_sub(bytes);
-            next = end;
         }
-        Ok(blocks)
+        Ok(ReadJob { disk: self.disk.clone(), stored, cached, from, to, bytes_max })
     }
 
     /// Returns the number and total size of the entries, starting at `first`, that fit both limits.
@@ -108,35 +123,60 @@ impl<D: Disk> Log<D> {
         }
         (count, bytes)
     }
+}
 
-    /// Returns the entries from `index` to the end of its block.
-    fn block_from(&self, index: Index) -> Result<Block, ReadError> {
-        let block = match self.cache.from(index).next() {
-            Some(block) => block.clone(),
-            None => {
-                let record = &self.records.from(index)[0];
-                self.open_segments.read(record)?
+impl<D: Disk> ReadJob<D> {
+    /// Returns whether the job runs without accessing the disk.
+    #[must_use]
+    pub fn is_cached(&self) -> bool {
+        self.stored.is_empty()
+    }
+
+    /// Returns the entries. Blocks on disk I/O unless they are [cached](Self::is_cached).
+    ///
+    /// # Errors
+    /// Fails if the disk fails or the log is damaged.
+    pub fn run(self) -> Result<Vec<Block>, ReadError> {
+        let mut reader = RecordReader { disk: self.disk, open: None };
+        let stored = self.stored.iter().map(|record| reader.read(record));
+        let mut blocks: Vec<Block> = Vec::new();
+        let mut next = self.from;
+        let mut left = self.bytes_max;
+        for block in stored.chain(self.cached.into_iter().map(Ok)) {
+            let mut block = block?;
+            if block.first() < next || self.to < block.next() {
+                block = block.slice(next, block.next().min(self.to));
             }
-        };
-        Ok(if block.first() < index { block.slice(index, block.next()) } else { block })
+            let (count, bytes) = block.prefix(left);
+            if bytes > left && !blocks.is_empty() {
+                break;
+            }
+            let end = next.plus(u64::from(count));
+            let is_cut = end < block.next();
+            blocks.push(if is_cut { block.slice(next, end) } else { block });
+            if is_cut {
+                break;
+            }
+            left = left.saturating_sub(bytes);
+            next = end;
+        }
+        Ok(blocks)
     }
 }
 
-impl<D: Disk> OpenSegments<D> {
-    pub(crate) fn new(disk: D) -> Self {
-        Self { disk, files: Mutex::default() }
-    }
+/// A reader that keeps the last segment open.
+struct RecordReader<D: Disk> {
+    disk: D,
+    open: Option<(u32, D::File)>,
+}
 
+impl<D: Disk> RecordReader<D> {
     /// Reads a record from disk, omitting entries that have been replaced.
-    fn read(&self, record: &Record) -> Result<Block, ReadError> {
+    fn read(&mut self, record: &Record) -> Result<Block, ReadError> {
         let offset = record.position.offset();
+        let bytes = self.read_bytes(record);
         let file = || self.disk.path_of(&segment_name(record.position.segment()));
-        let length = RECORD_HEADER_BYTES + narrow(u64::from(record.body_bytes));
-        let bytes = self.read_bytes(record, length).map_err(|error| ReadError::Io {
-            file: file(),
-            offset,
-            error,
-        })?;
+        let bytes = bytes.map_err(|error| ReadError::Io { file: file(), offset, error })?;
         check(&bytes, record).map_err(|what| ReadError::Damaged { file: file(), offset, what })?;
         let body = bytes.slice(RECORD_HEADER_BYTES..);
         let block = Block::new_unchecked(record.first, record.term, record.count_stored, body);
@@ -144,34 +184,16 @@ impl<D: Disk> OpenSegments<D> {
         Ok(if is_cut { block.slice(record.first, record.next()) } else { block })
     }
 
-    fn read_bytes(&self, record: &Record, length: usize) -> io::Result<Bytes> {
-        let file = self.file(record.position.segment())?;
-        let mut bytes = vec![0; length];
+    fn read_bytes(&mut self, record: &Record) -> io::Result<Bytes> {
+        let segment = record.position.segment();
+        let (_, file) = match &mut self.open {
+            Some(open) if open.0 == segment => open,
+            other => other.insert((segment, self.disk.open(&segment_name(segment))?)),
+        };
+        let mut bytes = vec![0; RECORD_HEADER_BYTES + narrow(u64::from(record.body_bytes))];
         let read = file.read_at(&mut bytes, record.position.offset())?;
         bytes.truncate(read);
         Ok(bytes.into())
-    }
-
-    fn file(&self, segment: u32) -> io::Result<Arc<D::File>> {
-        let mut files = self.files();
-        if let Some(file) = files.get(&segment) {
-            return Ok(Arc::clone(file));
-        }
-        let file = Arc::new(self.disk.open(&segment_name(segment))?);
-        files.insert(segment, Arc::clone(&file));
-        Ok(file)
-    }
-
-    /// Closes the segments before `first`, so that removing them frees their disk space.
-    pub(crate) fn close_before(&self, first: u32) {
-        let mut files = self.files();
-        let kept = files.split_off(&first);
-        *files = kept;
-    }
-
-    fn files(&self) -> MutexGuard<'_, BTreeMap<u32, Arc<D::File>>> {
-        // The map stays valid after a panic, because missing files are simply reopened.
-        self.files.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

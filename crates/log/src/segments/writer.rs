@@ -92,6 +92,8 @@ pub(crate) struct Writer<D: Disk> {
     has_new_names: bool,
     /// The disk space consumed since the log was opened, including the current job.
     pub(crate) consumed: u64,
+    /// The moving average of the size of a chunk.
+    chunk_bytes: u64,
     pub(crate) removal: Removal,
     shared: Arc<Shared>,
 }
@@ -132,6 +134,7 @@ impl<D: Disk> Writer<D> {
             spare: None,
             has_new_names: false,
             consumed: 0,
+            chunk_bytes: 0,
             removal: Removal::new(1),
             shared: Arc::default(),
         }
@@ -338,7 +341,7 @@ impl<D: Disk> Writer<D> {
         grown
     }
 
-    /// Writes a chunk. After a small chunk, prefills the space for the next ones with zeros.
+    /// Writes a chunk. While chunks are small, prefills the space for the next ones with zeros.
     ///
     /// The zeros are written page by page. After one large write, Linux would cache the range as a
     /// single unit (a folio). Every small record would then dirty that whole unit.
@@ -347,7 +350,8 @@ impl<D: Disk> Writer<D> {
         let segment = self.current.as_mut().expect("a segment is open");
         let mut result = segment.file.write_at(&chunk.bytes, chunk.start);
         let end = chunk.end() + wide(RECORD_HEADER_BYTES);
-        if segment.zeroed < end && wide(chunk.bytes.len()) <= ZEROED_CHUNK_BYTES_MAX {
+        self.chunk_bytes = (self.chunk_bytes * 15 + wide(chunk.bytes.len())) / 16;
+        if segment.zeroed < end && self.chunk_bytes <= ZEROED_CHUNK_BYTES_MAX {
             let mut at = chunk.end();
             segment.zeroed = segment.allocated.min(end + ZERO_BYTES);
             while at < segment.zeroed && result.is_ok() {
@@ -417,10 +421,10 @@ fn encode(pending: &[Pending], synced: Position) -> Vec<Chunk> {
 /// sync need not update the file's extent metadata and is cheaper.
 const ZERO_BYTES: u64 = 256 << 10;
 
-/// The size of one write of zeros.
-const PAGE_BYTES: u64 = 4 << 10;
-static ZEROS: [u8; 4 << 10] = [0; 4 << 10];
+/// The unit in which the operating system writes files.
+pub(crate) const PAGE_BYTES: u64 = 4 << 10;
+pub(crate) static ZEROS: [u8; 4 << 10] = [0; 4 << 10];
 
-/// The largest chunk that is followed by zeros. For larger chunks, writing first the zeros and then
-/// the data costs more than the cheaper sync saves.
-const ZEROED_CHUNK_BYTES_MAX: u64 = 32 << 10;
+/// The largest average chunk that is followed by zeros. Zeros double the bytes written, which is
+/// worthwhile only while the log grows slowly.
+const ZEROED_CHUNK_BYTES_MAX: u64 = 2 << 10;

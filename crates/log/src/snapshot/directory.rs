@@ -7,7 +7,7 @@ use quorate_raft::EntryId;
 use crate::disk::Disk;
 use crate::options::Identity;
 use crate::snapshot::error::SnapshotError;
-use crate::snapshot::format::{NameKind, parse_name, sort_key};
+use crate::snapshot::format::{FileId, NameKind, parse_name, sort_key};
 use crate::snapshot::reader::SnapshotFile;
 
 /// A snapshot in a directory.
@@ -29,13 +29,13 @@ pub struct FoundSnapshot<D: Disk> {
 /// [`FoundSnapshot::file`].
 pub fn snapshots<D: Disk>(disk: &D, identity: Identity) -> io::Result<Vec<FoundSnapshot<D>>> {
     let mut names = names(disk)?;
-    names.retain(|(_, kind, _)| *kind == NameKind::Complete);
+    names.retain(|(id, kind, _)| *kind == NameKind::Complete && id.after.is_none());
     if names.is_empty() {
         return Ok(Vec::new());
     }
     // The process that renamed a file may have exited before it synced the directory.
     disk.sync_dir().map_err(|error| in_directory(disk, error))?;
-    let found = |(point, _, name): (EntryId, NameKind, String)| {
+    let found = |(FileId { point, .. }, _, name): (FileId, NameKind, String)| {
         let file = SnapshotFile::open(disk, identity, &name);
         FoundSnapshot { name, point, file }
     };
@@ -50,21 +50,38 @@ pub fn snapshots<D: Disk>(disk: &D, identity: Identity) -> io::Result<Vec<FoundS
 /// If the disk fails; some files may already be removed. If snapshots exist but all are older than
 /// `keep`, removes nothing and returns [`io::ErrorKind::NotFound`].
 pub fn prune<D: Disk>(disk: &D, keep: EntryId) -> io::Result<()> {
-    let names = names(disk)?;
-    let mut complete = names.iter().filter(|(_, kind, _)| *kind == NameKind::Complete).peekable();
-    if complete.peek().is_some() && complete.all(|(point, _, _)| sort_key(*point) < sort_key(keep))
-    {
+    let mut names = names(disk)?;
+    names.retain(|(id, kind, _)| *kind == NameKind::Complete && id.after.is_none());
+    if names.last().is_some_and(|(newest, ..)| sort_key(newest.point) < sort_key(keep)) {
         let directory = disk.path_of("");
         let what = format!(
             "{directory} has no snapshot at or after entry {keep}, so the older ones are kept"
         );
         return Err(io::Error::new(io::ErrorKind::NotFound, what));
     }
-    remove_where(disk, |kind, point| match kind {
-        NameKind::Complete => sort_key(point) < sort_key(keep),
+    remove_where(disk, |kind, FileId { point, after }| match kind {
+        NameKind::Complete => after.is_none() && sort_key(point) < sort_key(keep),
         NameKind::Part | NameKind::Temporary => sort_key(point) <= sort_key(keep),
     })?;
     Ok(())
+}
+
+/// Returns the ids of all complete segments, oldest first.
+///
+/// # Errors
+/// If the directory cannot be read.
+pub fn segments<D: Disk>(disk: &D) -> Result<Vec<FileId>, SnapshotError> {
+    let complete = names(disk)?.into_iter().filter(|(_, kind, _)| *kind == NameKind::Complete);
+    Ok(complete.map(|(id, ..)| id).filter(|id| id.after.is_some()).collect())
+}
+
+/// Removes the complete segments for which `is_unneeded` returns true.
+///
+/// # Errors
+/// If the disk fails; some files may already be removed.
+pub fn prune_segments<D: Disk>(disk: &D, is_unneeded: impl Fn(FileId) -> bool) -> io::Result<()> {
+    let is_segment = |kind, id: FileId| kind == NameKind::Complete && id.after.is_some();
+    Ok(remove_where(disk, |kind, id| is_segment(kind, id) && is_unneeded(id))?)
 }
 
 /// Removes the temporary files of snapshot writes that a crash interrupted. Call it at startup,
@@ -83,17 +100,18 @@ pub fn sweep_snapshots<D: Disk>(disk: &D) -> io::Result<()> {
 /// If the directory cannot be read.
 pub fn partial_snapshot<D: Disk>(disk: &D) -> io::Result<Option<EntryId>> {
     let names = names(disk)?;
-    let newest = names.into_iter().rfind(|(_, kind, _)| *kind == NameKind::Part);
-    Ok(newest.map(|(point, ..)| point))
+    let newest =
+        names.into_iter().rfind(|(id, kind, _)| *kind == NameKind::Part && id.after.is_none());
+    Ok(newest.map(|(id, ..)| id.point))
 }
 
 /// Removes the snapshot files for which `is_unneeded` returns true, oldest first.
 pub(crate) fn remove_where<D: Disk>(
     disk: &D,
-    is_unneeded: impl Fn(NameKind, EntryId) -> bool,
+    is_unneeded: impl Fn(NameKind, FileId) -> bool,
 ) -> Result<(), SnapshotError> {
     let mut names = names(disk)?;
-    names.retain(|(point, kind, _)| is_unneeded(*kind, *point));
+    names.retain(|(id, kind, _)| is_unneeded(*kind, *id));
     for (_, _, name) in &names {
         match disk.remove(name) {
             Ok(()) => {}
@@ -109,11 +127,11 @@ pub(crate) fn remove_where<D: Disk>(
 }
 
 /// Returns all snapshot files, oldest first.
-fn names<D: Disk>(disk: &D) -> Result<Vec<(EntryId, NameKind, String)>, SnapshotError> {
+fn names<D: Disk>(disk: &D) -> Result<Vec<(FileId, NameKind, String)>, SnapshotError> {
     let names = disk.list().map_err(|error| in_directory(disk, error))?;
-    let parse = |name: String| parse_name(&name).map(|(kind, point)| (point, kind, name));
+    let parse = |name: String| parse_name(&name).map(|(kind, id)| (id, kind, name));
     let mut names: Vec<_> = names.into_iter().filter_map(parse).collect();
-    names.sort_by_key(|(point, kind, _)| (sort_key(*point), *kind));
+    names.sort_by_key(|(id, kind, _)| (sort_key(id.point), id.after, *kind));
     Ok(names)
 }
 

@@ -14,15 +14,16 @@ use crate::format::wide;
 use crate::options::Identity;
 use crate::snapshot::directory::remove_where;
 use crate::snapshot::error::{SnapshotDamage, SnapshotError};
-use crate::snapshot::format::{Layout, NameKind, file_name};
+use crate::snapshot::format::{FileId, Layout, NameKind, file_name};
 use crate::snapshot::reader::{Chunks, Head, SnapshotFile};
+use crate::snapshot::writer::SYNC_BYTES;
 
 /// A partly received snapshot. If it is dropped, the partial file remains, and
 /// [`SnapshotDownload::begin`] resumes it.
 pub struct SnapshotDownload<D: Disk> {
     disk: D,
     file: D::File,
-    point: EntryId,
+    id: FileId,
     name: String,
     path: String,
     file_bytes: u64,
@@ -44,8 +45,8 @@ pub enum Received {
 }
 
 impl<D: Disk> SnapshotDownload<D> {
-    /// Starts or resumes the download of the snapshot at `point`, whose size is `file_bytes`.
-    /// Removes partial downloads of other snapshots.
+    /// Starts or resumes the download of a snapshot or segment, whose size is `file_bytes`.
+    /// Removes other partial downloads of the same kind.
     ///
     /// Existing data is verified and kept up to the last valid chunk. It is also rewritten: after a
     /// failed sync in an earlier process, the page cache may hold data that the disk lacks.
@@ -56,11 +57,12 @@ impl<D: Disk> SnapshotDownload<D> {
     /// - [`SnapshotError::Io`] if the disk fails or is full.
     pub fn begin(
         disk: &D,
-        point: EntryId,
+        id: impl Into<FileId>,
         file_bytes: u64,
         file_bytes_max: u64,
     ) -> Result<Self, SnapshotError> {
-        let name = file_name(NameKind::Part, point);
+        let id = id.into();
+        let name = file_name(NameKind::Part, id);
         let path = disk.path_of(&name);
         if file_bytes > file_bytes_max {
             let bytes_max = file_bytes_max;
@@ -70,11 +72,13 @@ impl<D: Disk> SnapshotDownload<D> {
             let error = SnapshotError::damaged(&path, file_bytes, SnapshotDamage::Length);
             return Err(error.removed());
         }
-        let is_other = |kind, other| kind == NameKind::Part && other != point;
+        let is_other = |kind, other: FileId| {
+            kind == NameKind::Part && other != id && other.after.is_some() == id.after.is_some()
+        };
         remove_where(disk, is_other)?;
         let file = disk.create(&name).map_err(in_file(&path, 0))?;
         let disk = disk.clone();
-        let mut part = Self { disk, file, point, name, path, file_bytes, received: 0 };
+        let mut part = Self { disk, file, id, name, path, file_bytes, received: 0 };
         if !part.resume()? {
             // Overwriting cannot repair a file that is unreadable or too long.
             part.disk.remove(&part.name).map_err(in_file(&part.path, 0))?;
@@ -99,7 +103,13 @@ impl<D: Disk> SnapshotDownload<D> {
     /// Returns the last entry that the snapshot is expected to cover.
     #[must_use]
     pub const fn point(&self) -> EntryId {
-        self.point
+        self.id.point
+    }
+
+    /// Returns the id of the file.
+    #[must_use]
+    pub const fn id(&self) -> FileId {
+        self.id
     }
 
     /// Returns true if all bytes have been received. Call [`SnapshotDownload::finish`] next.
@@ -112,7 +122,7 @@ impl<D: Disk> SnapshotDownload<D> {
     ///
     /// # Errors
     /// [`SnapshotError::TooLarge`] if the bytes extend past the announced size.
-    /// [`SnapshotError::Io`] if the disk fails or is full; the write may then be retried.
+    /// [`SnapshotError::Io`] if the disk fails or is full; resume at [`Self::received`].
     pub fn write_at(&mut self, offset: u64, bytes: &[u8]) -> Result<Received, SnapshotError> {
         if offset > self.received {
             return Ok(Received::Gap { wanted: self.received });
@@ -126,6 +136,11 @@ impl<D: Disk> SnapshotDownload<D> {
             return Err(SnapshotError::TooLarge { file, bytes: end, bytes_max });
         }
         self.file.write_at(bytes, offset).map_err(in_file(&self.path, offset))?;
+        if offset / SYNC_BYTES < end / SYNC_BYTES {
+            // After a failed sync, no byte is known to be on the disk.
+            self.received = 0;
+            self.file.sync_data().map_err(in_file(&self.path, offset))?;
+        }
         self.received = end;
         Ok(Received::Accepted)
     }
@@ -138,7 +153,7 @@ impl<D: Disk> SnapshotDownload<D> {
     /// disk fails. The partial file is then removed, so the download starts over. If only the final
     /// directory sync fails, the file keeps its final name, but a crash may undo the rename.
     pub fn finish(self, identity: Identity) -> Result<SnapshotFile<D>, SnapshotError> {
-        let name = file_name(NameKind::Complete, self.point);
+        let name = file_name(NameKind::Complete, self.id);
         let path = self.disk.path_of(&name);
         let checked = self.check(identity).and_then(|checked| {
             // After a failed sync the content on disk is unknown, so the file is removed like a
@@ -152,13 +167,15 @@ impl<D: Disk> SnapshotDownload<D> {
                 self.disk.sync_dir().map_err(in_file(&path, 0))?;
                 Ok(checked.renamed(&self.disk, name))
             }
-            Err(error) => match self.disk.remove(&self.name) {
-                Ok(()) => Err(error.removed()),
-                // The partial file could not be removed. This is safe, because the next `begin`
-                // verifies it.
-                Err(_) => Err(error),
-            },
+            Err(error) => Err(self.reject(error)),
         }
+    }
+
+    /// Removes the partial file because of `error`, and returns the error.
+    #[must_use]
+    pub fn reject(self, error: SnapshotError) -> SnapshotError {
+        // It is safe if the file remains, because the next `begin` verifies it.
+        if self.discard().is_ok() { error.removed() } else { error }
     }
 
     /// Aborts the download and removes the partial file.
@@ -169,13 +186,17 @@ impl<D: Disk> SnapshotDownload<D> {
         self.disk.remove(&self.name).map_err(in_file(&self.path, 0))
     }
 
-    fn check(&self, identity: Identity) -> Result<SnapshotFile<D>, SnapshotError> {
+    /// Verifies the whole file and opens it, without making it durable or renaming it.
+    ///
+    /// # Errors
+    /// Fails like [`Self::finish`], but keeps the partial file.
+    pub fn check(&self, identity: Identity) -> Result<SnapshotFile<D>, SnapshotError> {
         if !self.is_complete() {
             let what = SnapshotDamage::Truncated;
             return Err(SnapshotError::damaged(&self.path, self.received, what));
         }
         let checked = SnapshotFile::open_any(&self.disk, &self.name)?;
-        checked.check_header(identity, self.point)?;
+        checked.check_header(identity, self.id.point)?;
         checked.verify()?;
         Ok(checked)
     }
@@ -188,7 +209,7 @@ impl<D: Disk> SnapshotDownload<D> {
             return Ok(false);
         }
         let head = match Head::read(&self.file, &self.path) {
-            Ok(head) if head.header.point == self.point => head,
+            Ok(head) if head.header.point == self.id.point => head,
             Ok(_) => return Ok(false),
             Err(error) => return Ok(is_data_error(&error)),
         };
@@ -197,10 +218,10 @@ impl<D: Disk> SnapshotDownload<D> {
             self.file.write_at(bytes, offset).map_err(in_file(&self.path, offset))
         };
         write(&head.to_bytes(), 0)?;
-        let mut chunks = Chunks::new(&self.file, &self.path, layout, head.crc);
+        let mut chunks = Chunks::new(&self.path, layout, head.crc);
         loop {
             let start = chunks.next_start();
-            match chunks.advance() {
+            match chunks.advance(&self.file) {
                 Ok(true) => write(chunks.chunk(), start)?,
                 Ok(false) => break,
                 Err(error) => {

@@ -46,19 +46,37 @@ impl NameKind {
     }
 }
 
-pub(crate) fn file_name(kind: NameKind, point: EntryId) -> String {
-    let (index, term) = (point.index.value(), point.term.value());
-    format!("snapshot-{index:016x}-{term:016x}{}", kind.ending())
+/// The id of a snapshot or of a segment of a checkpoint. Both have the same file format.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct FileId {
+    /// The last entry that the file covers.
+    pub point: EntryId,
+    /// The revision after which a segment begins, or `None` for a snapshot.
+    pub after: Option<u64>,
 }
 
-/// Parses the name of a snapshot file. Returns `None` for other files.
-pub(crate) fn parse_name(name: &str) -> Option<(NameKind, EntryId)> {
+impl From<EntryId> for FileId {
+    fn from(point: EntryId) -> Self {
+        Self { point, after: None }
+    }
+}
+
+pub(crate) fn file_name(kind: NameKind, id: FileId) -> String {
+    let (index, term, ending) = (id.point.index.value(), id.point.term.value(), kind.ending());
+    match id.after {
+        None => format!("snapshot-{index:016x}-{term:016x}{ending}"),
+        Some(after) => format!("segment-{index:016x}-{term:016x}-{after:016x}{ending}"),
+    }
+}
+
+/// Parses the name of a snapshot or segment. Returns `None` for other files.
+pub(crate) fn parse_name(name: &str) -> Option<(NameKind, FileId)> {
     let kind = NameKind::ALL.into_iter().find(|kind| name.ends_with(kind.ending()))?;
-    let digits = name.strip_prefix("snapshot-")?.strip_suffix(kind.ending())?;
-    let (index, term) = digits.split_once('-')?;
-    let number = |digits| u64::from_str_radix(digits, 16).ok();
-    let point = EntryId::new(Term::new(number(term)?), Index::new(number(index)?));
-    (file_name(kind, point) == name).then_some((kind, point))
+    let mut fields = name.strip_suffix(kind.ending())?.split('-').skip(1);
+    let mut number = || u64::from_str_radix(fields.next()?, 16).ok();
+    let (index, term, after) = (number()?, number()?, number());
+    let id = FileId { point: EntryId::new(Term::new(term), Index::new(index)), after };
+    (file_name(kind, id) == name).then_some((kind, id))
 }
 
 /// Returns a key that sorts snapshots from oldest to newest.
@@ -259,11 +277,13 @@ mod tests {
     fn file_names_round_trip_and_other_names_are_rejected() {
         let point = EntryId::new(Term::new(0xa7), Index::new(u64::MAX));
         for kind in NameKind::ALL {
-            assert_eq!(parse_name(&file_name(kind, point)), Some((kind, point)));
+            for id in [point.into(), FileId { point, after: Some(7) }] {
+                assert_eq!(parse_name(&file_name(kind, id)), Some((kind, id)));
+            }
         }
         let name = "snapshot-0000000000000010-0000000000000002.snap";
         let point = EntryId::new(Term::new(2), Index::new(16));
-        assert_eq!(parse_name(name), Some((NameKind::Complete, point)));
+        assert_eq!(parse_name(name), Some((NameKind::Complete, point.into())));
         for other in [
             "snapshot-10-2.snap",
             "snapshot-0000000000000010-0000000000000002",

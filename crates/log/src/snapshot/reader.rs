@@ -6,6 +6,7 @@
 
 use std::fmt;
 use std::io::{self, Read};
+use std::sync::Arc;
 
 use quorate_raft::EntryId;
 
@@ -14,13 +15,13 @@ use crate::format::{narrow, wide};
 use crate::options::Identity;
 use crate::snapshot::error::{SnapshotDamage, SnapshotError};
 use crate::snapshot::format::{
-    CHUNK_HEADER_BYTES, FOOTER_BYTES, Footer, HEADER_BYTES, Header, HeaderError, Layout, NameKind,
-    SNAPSHOT_META_BYTES_MAX, check_chunk, parse_name,
+    CHUNK_HEADER_BYTES, FOOTER_BYTES, FileId, Footer, HEADER_BYTES, Header, HeaderError, Layout,
+    NameKind, SNAPSHOT_META_BYTES_MAX, check_chunk, file_name, parse_name,
 };
 
 /// A complete snapshot. It stays readable after its file is removed from the directory.
 pub struct SnapshotFile<D: Disk> {
-    file: D::File,
+    file: Arc<D::File>,
     name: String,
     path: String,
     head: Head,
@@ -36,13 +37,21 @@ impl<D: Disk> SnapshotFile<D> {
     /// If the file is missing, damaged, from another cluster or from a later version, or if its
     /// name does not match its header.
     pub fn open(disk: &D, identity: Identity, name: &str) -> Result<Self, SnapshotError> {
-        let Some((NameKind::Complete, point)) = parse_name(name) else {
+        let Some((NameKind::Complete, FileId { point, .. })) = parse_name(name) else {
             let error = io::Error::new(io::ErrorKind::InvalidInput, "not the name of a snapshot");
             return Err(SnapshotError::io(&disk.path_of(name), 0, error));
         };
         let found = Self::open_any(disk, name)?;
         found.check_header(identity, point)?;
         Ok(found)
+    }
+
+    /// Opens a complete file by its id.
+    ///
+    /// # Errors
+    /// Fails like [`Self::open`].
+    pub fn open_id(disk: &D, identity: Identity, id: FileId) -> Result<Self, SnapshotError> {
+        Self::open(disk, identity, &file_name(NameKind::Complete, id))
     }
 
     /// Opens a file without checking its name, its cluster id or the entry at which it ends.
@@ -53,7 +62,7 @@ impl<D: Disk> SnapshotFile<D> {
         let length = file.length().map_err(|error| SnapshotError::io(&path, 0, error))?;
         let layout = head.layout(&path, length)?;
         let footer = head.footer(&file, &path, &layout)?;
-        Ok(Self { file, name: name.to_owned(), path, head, layout, footer })
+        Ok(Self { file: Arc::new(file), name: name.to_owned(), path, head, layout, footer })
     }
 
     pub(crate) fn check_header(
@@ -111,9 +120,9 @@ impl<D: Disk> SnapshotFile<D> {
     /// Returns a reader for the body. The whole body is verified once the reader reaches the end.
     /// Damage is reported as [`io::ErrorKind::InvalidData`], wrapping a [`SnapshotError`].
     #[must_use]
-    pub fn reader(&self) -> SnapshotReader<'_, D> {
-        let chunks = Chunks::new(&self.file, &self.path, self.layout, self.head.crc);
-        SnapshotReader { file: self, chunks, at: 0 }
+    pub fn reader(&self) -> SnapshotReader<D> {
+        let chunks = Chunks::new(&self.path, self.layout, self.head.crc);
+        SnapshotReader { file: Arc::clone(&self.file), footer: self.footer, chunks, at: 0 }
     }
 
     /// Reads and verifies the whole body.
@@ -154,26 +163,27 @@ impl<D: Disk> fmt::Debug for SnapshotFile<D> {
 
 /// A verifying reader for the body of a [`SnapshotFile`].
 #[derive(Debug)]
-pub struct SnapshotReader<'a, D: Disk> {
-    file: &'a SnapshotFile<D>,
-    chunks: Chunks<'a, D::File>,
+pub struct SnapshotReader<D: Disk> {
+    file: Arc<D::File>,
+    footer: Footer,
+    chunks: Chunks,
     /// The read offset in the current chunk, including its header.
     at: usize,
 }
 
-impl<D: Disk> SnapshotReader<'_, D> {
+impl<D: Disk> SnapshotReader<D> {
     /// Advances to the next chunk. After the last one, verifies the footer and returns false.
     fn advance(&mut self) -> Result<bool, SnapshotError> {
         self.at = CHUNK_HEADER_BYTES;
-        if self.chunks.advance()? {
+        if self.chunks.advance(&*self.file)? {
             return Ok(true);
         }
-        self.chunks.check_end(&self.file.footer)?;
+        self.chunks.check_end(&self.footer)?;
         Ok(false)
     }
 }
 
-impl<D: Disk> Read for SnapshotReader<'_, D> {
+impl<D: Disk> Read for SnapshotReader<D> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         if buffer.is_empty() || (self.at >= self.chunks.chunk().len() && !self.advance()?) {
             return Ok(0);
@@ -248,9 +258,8 @@ const LENGTH_MISMATCH: SnapshotDamage = SnapshotDamage::Length;
 
 /// A cursor that reads and verifies the chunks of a file in order.
 #[derive(Debug)]
-pub(crate) struct Chunks<'a, F> {
-    file: &'a F,
-    path: &'a str,
+pub(crate) struct Chunks {
+    path: String,
     layout: Layout,
     /// The number of verified chunks.
     verified: u64,
@@ -260,13 +269,13 @@ pub(crate) struct Chunks<'a, F> {
     chunk: Vec<u8>,
 }
 
-impl<'a, F: DiskFile> Chunks<'a, F> {
-    pub(crate) const fn new(file: &'a F, path: &'a str, layout: Layout, crc: u32) -> Self {
-        Self { file, path, layout, verified: 0, crc, chunk: Vec::new() }
+impl Chunks {
+    pub(crate) fn new(path: &str, layout: Layout, crc: u32) -> Self {
+        Self { path: path.to_owned(), layout, verified: 0, crc, chunk: Vec::new() }
     }
 
     /// Advances to the next chunk. Returns false after the last one.
-    pub(crate) fn advance(&mut self) -> Result<bool, SnapshotError> {
+    pub(crate) fn advance(&mut self, file: &impl DiskFile) -> Result<bool, SnapshotError> {
         // Move the buffer out, so that an error cannot expose unverified bytes.
         let mut chunk = std::mem::take(&mut self.chunk);
         if self.verified == self.layout.chunks {
@@ -274,9 +283,9 @@ impl<'a, F: DiskFile> Chunks<'a, F> {
         }
         let (start, length) = self.layout.chunk(self.verified);
         chunk.resize(narrow(length), 0);
-        read_all(self.file, self.path, &mut chunk, start)?;
+        read_all(file, &self.path, &mut chunk, start)?;
         self.crc = check_chunk(&chunk, self.verified, self.crc)
-            .map_err(|what| SnapshotError::damaged(self.path, start, what))?;
+            .map_err(|what| SnapshotError::damaged(&self.path, start, what))?;
         self.verified += 1;
         self.chunk = chunk;
         Ok(true)
@@ -301,7 +310,7 @@ impl<'a, F: DiskFile> Chunks<'a, F> {
             return Ok(());
         }
         let start = self.layout.footer_start;
-        Err(SnapshotError::damaged(self.path, start, SnapshotDamage::Footer))
+        Err(SnapshotError::damaged(&self.path, start, SnapshotDamage::Footer))
     }
 }
 

@@ -1,12 +1,10 @@
 //! Writing a snapshot file.
 //!
 //! **Invariants.** The file keeps a temporary name until it is fully durable. A file with a final
-//! name is therefore complete after any crash. At most one snapshot is written at a time.
+//! name is therefore complete after any crash.
 
 use std::fmt;
 use std::io::{self, Write};
-
-use quorate_raft::EntryId;
 
 use crate::disk::{Disk, DiskFile};
 use crate::format::{field, wide};
@@ -14,14 +12,14 @@ use crate::options::Identity;
 use crate::snapshot::directory::remove_where;
 use crate::snapshot::error::SnapshotError;
 use crate::snapshot::format::{
-    CHUNK_HEADER_BYTES, FOOTER_BYTES, Footer, Header, Layout, NameKind, PAYLOAD_BYTES,
+    CHUNK_HEADER_BYTES, FOOTER_BYTES, FileId, Footer, Header, Layout, NameKind, PAYLOAD_BYTES,
     SNAPSHOT_META_BYTES_MAX, file_name, seal_chunk,
 };
 use crate::snapshot::reader::SnapshotFile;
 
 /// The number of bytes between syncs of the snapshot file. A sync of the log may have to wait for
 /// all unsynced snapshot data. Frequent syncs keep that delay short for clients.
-const SYNC_BYTES: u64 = 4 * 1024 * 1024;
+pub(crate) const SYNC_BYTES: u64 = 4 * 1024 * 1024;
 
 /// A writer for a snapshot file. Write the body through [`Write`], then call
 /// [`SnapshotWriter::finish`]. Dropping the writer discards the snapshot.
@@ -31,7 +29,7 @@ const SYNC_BYTES: u64 = 4 * 1024 * 1024;
 pub struct SnapshotWriter<D: Disk> {
     disk: D,
     file: D::File,
-    point: EntryId,
+    id: FileId,
     name: String,
     path: String,
     header_crc: u32,
@@ -52,26 +50,32 @@ pub struct SnapshotWriter<D: Disk> {
 }
 
 impl<D: Disk> SnapshotWriter<D> {
-    /// Starts a snapshot that covers the entries up to `point`. `meta` is opaque metadata of at
+    /// Starts a snapshot or a segment of a checkpoint. `meta` is opaque metadata of at
     /// most [`SNAPSHOT_META_BYTES_MAX`] bytes.
     ///
-    /// Removes all temporary snapshot files, so no other writer may be active in this directory.
+    /// No other writer may be active for the same `id`.
     ///
     /// # Errors
     /// If the disk fails or is full; [`io::ErrorKind::InvalidInput`] if `meta` is too long.
-    pub fn create(disk: &D, identity: Identity, point: EntryId, meta: &[u8]) -> io::Result<Self> {
+    pub fn create(
+        disk: &D,
+        identity: Identity,
+        id: impl Into<FileId>,
+        meta: &[u8],
+    ) -> io::Result<Self> {
+        let id = id.into();
         if meta.len() > SNAPSHOT_META_BYTES_MAX {
             let (bytes, bytes_max) = (meta.len(), SNAPSHOT_META_BYTES_MAX);
             let what = format!("the metadata has {bytes} bytes, more than {bytes_max}");
             return Err(io::Error::new(io::ErrorKind::InvalidInput, what));
         }
-        remove_where(disk, |kind, _| kind == NameKind::Temporary)?;
-        let name = file_name(NameKind::Temporary, point);
+        remove_where(disk, |kind, other| kind == NameKind::Temporary && other == id)?;
+        let name = file_name(NameKind::Temporary, id);
         let path = disk.path_of(&name);
         let file = disk.create(&name).map_err(|error| SnapshotError::io(&path, 0, error))?;
         let header = Header {
             cluster: identity.cluster,
-            point,
+            point: id.point,
             meta_bytes: field(meta.len()),
             meta_crc: crc32c::crc32c(meta),
         };
@@ -80,7 +84,7 @@ impl<D: Disk> SnapshotWriter<D> {
         let mut writer = Self {
             disk: disk.clone(),
             file,
-            point,
+            id,
             name,
             path,
             header_crc,
@@ -112,7 +116,7 @@ impl<D: Disk> SnapshotWriter<D> {
         // Check the file that has the temporary name now. If the caller wrongly started a second
         // writer, that writer may have replaced this writer's file.
         let written = SnapshotFile::open_any(&self.disk, &self.name)?;
-        let name = file_name(NameKind::Complete, self.point);
+        let name = file_name(NameKind::Complete, self.id);
         let path = self.disk.path_of(&name);
         let renamed = self.disk.rename(&self.name, &name);
         renamed.map_err(|error| SnapshotError::io(&path, 0, error))?;

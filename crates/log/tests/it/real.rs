@@ -74,7 +74,7 @@ fn compaction_frees_disk_space() {
         let ours = targets.filter(|target| target.starts_with(directory.path()));
         ours.map(|target| target.to_str().unwrap().to_owned()).collect::<Vec<_>>()
     };
-    assert!(open_files().len() > 5, "the reads opened every segment");
+    assert!(open_files().iter().any(|name| name.ends_with(".seg")), "the last segment is open");
     log.compact(Index::new(7));
     assert!(sync(&mut log));
     let base = log.base();
@@ -140,13 +140,13 @@ fn a_later_format_is_rejected() {
         let path = directory.path().join(name);
         let intact = fs::read(&path).unwrap();
         let mut bytes = intact.clone();
-        bytes[12] = 2;
+        bytes[12] = 3;
         let crc = crc32c::crc32c(&bytes[12..length]);
         bytes[8..12].copy_from_slice(&crc.to_le_bytes());
         fs::write(&path, &bytes).unwrap();
         let error = open(directory.path(), IDENTITY).unwrap_err();
         assert!(matches!(error, OpenError::Newer { .. }), "{error}");
-        assert!(error.to_string().contains("format version 2"), "{error}");
+        assert!(error.to_string().contains("format version 3"), "{error}");
         fs::write(&path, intact).unwrap();
     }
     open(directory.path(), IDENTITY).unwrap();
@@ -156,4 +156,35 @@ fn a_later_format_is_rejected() {
 fn a_missing_parent_is_an_error() {
     let directory = tempfile::tempdir().unwrap();
     assert!(RealDisk::at(directory.path().join("no/data")).is_err());
+}
+
+#[test]
+fn opening_an_older_directory_raises_its_format_version() {
+    let directory = tempfile::tempdir().unwrap();
+    drop(open(directory.path(), IDENTITY).unwrap());
+    let path = directory.path().join("identity");
+    let current = fs::read(&path).unwrap();
+    let mut older = current.clone();
+    older[12] -= 1;
+    let crc = crc32c::crc32c(&older[12..]);
+    older[8..12].copy_from_slice(&crc.to_le_bytes());
+    fs::write(&path, older).unwrap();
+    drop(open(directory.path(), IDENTITY).unwrap());
+    assert_eq!(fs::read(&path).unwrap(), current);
+}
+
+#[test]
+fn the_batch_after_a_large_one_begins_on_a_new_page() {
+    let directory = tempfile::tempdir().unwrap();
+    let open = || Log::open(RealDisk::at(directory.path()).unwrap(), IDENTITY, Options::default());
+    let (mut log, _) = open().unwrap();
+    let blocks = [block(1, 1, 1, 5_000, 1), block(2, 1, 1, 10, 2)];
+    for block in &blocks {
+        log.append(None, [block]);
+        assert!(sync(&mut log));
+    }
+    drop(log);
+    let bytes = fs::read(directory.path().join("log-0000000000000001.seg")).unwrap();
+    assert!(bytes[8192 + 64..].starts_with(blocks[1].bytes()));
+    assert_eq!(open().unwrap().0.read(Index::new(1), Index::new(3), u64::MAX).unwrap(), blocks);
 }

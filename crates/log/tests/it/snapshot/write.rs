@@ -139,14 +139,14 @@ fn a_dropped_writer_leaves_no_file() {
 }
 
 #[test]
-fn a_new_writer_removes_old_temporary_files() {
+fn a_new_writer_replaces_only_its_own_temporary_file() {
     let disk = MemDisk::new();
     let sample = Sample::new(5, 10);
     for left in [sample.point, at(4, 1), at(6, 3)] {
         disk.set_content(&name(left, "tmp"), vec![1; 100_000]);
     }
     sample.check(&sample.write(&disk).unwrap());
-    assert_eq!(disk.files().len(), 1);
+    assert_eq!(disk.files().len(), 3, "other writers may be active");
     sample.check(&SnapshotFile::open(&disk, IDENTITY, &sample.file()).unwrap());
 }
 
