@@ -69,8 +69,8 @@
 //! # Internals
 //!
 //! The *driver* thread of a [`Node`] owns the replica and runs the peer streams. It reads events
-//! from its inbox and emits their effects in batches. Other threads write the log and the snapshot
-//! files, so a slow disk never blocks the driver. Clients call from their own threads and receive
+//! from its inbox and emits their effects in batches. Other threads apply commands and access the
+//! files, so slow work never blocks the driver. Clients call from their own threads and receive
 //! their replies in batches.
 //!
 //! Invariants:
@@ -107,7 +107,7 @@ pub use quorate_raft::{
     Index, LeaseConfig, MemberKind, Membership, NodeId, ReplicationState, RoleName, TransferError,
 };
 pub use quorate_replica::{
-    Command, EnqueueError, Members, OpenError, ReplyMode, SnapshotPolicy, StateMachine,
-    WriteSnapshot, sessions,
+    Checkpoint, Command, EncodeSegment, EnqueueError, History, Members, OpenError, ReplyMode,
+    SegmentReader, SnapshotPolicy, StateMachine, WriteSnapshot, sessions,
 };
 pub use status::{EntryDetail, NodeDetail, NodeStatus, PeerDetail, TimerDetail};

@@ -29,7 +29,7 @@ pub struct NodeMetrics {
     pub snapshots_taken: u64,
     /// The number of snapshots installed from other members.
     pub snapshots_installed: u64,
-    /// The number of snapshot downloads that restarted from the first byte.
+    /// The number of snapshot downloads that restarted with a newer snapshot.
     pub snapshot_transfers_restarted: u64,
     /// The number of snapshots that could not be written.
     pub snapshots_failed: u64,
@@ -45,6 +45,8 @@ pub struct NodeMetrics {
     pub reads_waiting: u64,
     /// The number of local reads that failed or that their caller abandoned.
     pub reads_failed: u64,
+    /// The longest processor time that the driver thread has needed from one round to the next.
+    pub turn_max: Duration,
     /// The durations of log writes, including the sync.
     pub syncs: Durations,
     /// The other members, by id.
@@ -133,6 +135,7 @@ pub(crate) struct Counters {
     campaigns: AtomicU64,
     proposals_pending: AtomicU64,
     reads_waiting: AtomicU64,
+    turn_micros_max: AtomicU64,
     pub(crate) proposals_failed: AtomicU64,
     pub(crate) reads_failed: AtomicU64,
     pub(crate) syncs: DurationHistogram,
@@ -165,6 +168,7 @@ impl Default for Counters {
             campaigns: AtomicU64::new(0),
             proposals_pending: AtomicU64::new(0),
             reads_waiting: AtomicU64::new(0),
+            turn_micros_max: AtomicU64::new(0),
             proposals_failed: AtomicU64::new(0),
             reads_failed: AtomicU64::new(0),
             syncs: DurationHistogram::new(&SYNC_BOUNDS),
@@ -173,6 +177,12 @@ impl Default for Counters {
 }
 
 impl Counters {
+    /// Records the processor time of one turn of the driver thread.
+    pub(crate) fn on_turn(&self, time: Duration) {
+        let micros = u64::try_from(time.as_micros()).unwrap_or(u64::MAX);
+        self.turn_micros_max.fetch_max(micros, Ordering::Relaxed);
+    }
+
     /// Publishes the gauges. Only the driver calls this.
     pub(crate) fn publish(&self, gauges: Gauges) {
         self.last_index.store(gauges.last_index, Ordering::Relaxed);
@@ -227,6 +237,7 @@ impl Counters {
             proposals_pending: load(&self.proposals_pending),
             proposals_failed: load(&self.proposals_failed),
             reads_waiting: load(&self.reads_waiting),
+            turn_max: Duration::from_micros(load(&self.turn_micros_max)),
             reads_failed: load(&self.reads_failed),
             syncs: self.syncs.read(),
             peers,

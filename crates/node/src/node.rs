@@ -8,8 +8,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use quorate_log::RealDisk;
 use quorate_raft::{Membership, NodeId};
-use quorate_replica::StateMachine;
+use quorate_replica::{Segments, StateMachine};
 use tokio::sync::{oneshot, watch};
 
 use crate::builder::NodeBuilder;
@@ -145,7 +146,7 @@ where
     /// command that any member answered before this call. Reads write nothing to the log, and
     /// concurrent reads share one round of messages.
     ///
-    /// `query` runs on the thread that applies commands and sends messages, so it must be short.
+    /// `query` runs between commands, on the thread that sends messages, so it must be short.
     /// Copy the data you need and process it afterwards. For long reads of shared state, use
     /// [`Self::linearize`]. A panic in `query` propagates to the caller.
     ///
@@ -168,7 +169,7 @@ where
     /// `query` must be short, as in [`Self::read`].
     ///
     /// # Errors
-    /// Fails if the node stops.
+    /// Fails if too many reads are waiting, or if the node stops.
     pub async fn stale_read<T, F>(&self, query: F) -> Result<T, Error>
     where
         T: Send + 'static,
@@ -399,7 +400,18 @@ where
     pub async fn detail(&self, entries_max: u64) -> Result<NodeDetail, Error> {
         let (waiter, detail) = oneshot::channel();
         self.inner.inbox.push(Event::Detail(entries_max, waiter));
-        detail.await.map_err(|_| Error::Stopped)
+        let (detail, read) = detail.await.map_err(|_| Error::Stopped)?;
+        tokio::task::spawn_blocking(|| detail.with_entries(read)).await.map_err(|_| Error::Stopped)
+    }
+
+    /// Returns the segments of the newest checkpoint, for example to copy them into a backup.
+    ///
+    /// # Errors
+    /// Fails if the node stops.
+    pub async fn segments(&self) -> Result<Segments<RealDisk>, Error> {
+        let (waiter, segments) = oneshot::channel();
+        self.inner.inbox.push(Event::Segments(waiter));
+        segments.await.map_err(|_| Error::Stopped)
     }
 
     /// Returns the metrics of the node, without waiting for the driver thread.

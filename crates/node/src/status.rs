@@ -5,7 +5,7 @@ use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
-use quorate_log::{EntryKind, Log, RealDisk};
+use quorate_log::{EntryKind, Log, ReadJob, RealDisk};
 use quorate_raft::{Index, Instant, MemberKind, NodeId, ReplicationState, RoleName, Status};
 use quorate_replica::Replica;
 
@@ -222,12 +222,12 @@ pub struct EntryDetail {
 }
 
 impl NodeDetail {
-    /// Captures the state at `now`, with at most `entries_max` entries.
+    /// Captures the state at `now`. Also returns the read of at most `entries_max` entries.
     pub(crate) fn of<M: Machine>(
         replica: &Replica<RealDisk, M>,
         now: Instant,
         entries_max: u64,
-    ) -> Self {
+    ) -> (Self, Option<ReadJob<RealDisk>>) {
         let status = replica.status();
         let raft = replica.raft();
         let timer = raft.election_timer().map(|timer| TimerDetail {
@@ -241,7 +241,7 @@ impl NodeDetail {
             state: peer.state,
             silence: now.since(peer.heard_at),
         });
-        Self {
+        let detail = Self {
             role: status.role,
             term: status.term.value(),
             voted_for: status.voted_for.map(member_number),
@@ -255,35 +255,38 @@ impl NodeDetail {
             member_kind: status.member_kind,
             election_timer: timer,
             peers: peers.collect(),
-            entries: last_entries(replica.log(), status.commit_index, entries_max),
-        }
+            entries: Vec::new(),
+        };
+        (detail, last_entries(replica.log(), entries_max))
+    }
+
+    /// Adds the entries of `read`, blocking on the disk. If the log cannot be read, adds nothing.
+    /// The error is reported when the replica reads these entries to replicate or apply them.
+    pub(crate) fn with_entries(self, read: Option<ReadJob<RealDisk>>) -> Self {
+        let blocks = read.and_then(|read| read.run().ok()).unwrap_or_default();
+        let entries = blocks.iter().flat_map(|block| block.entries());
+        let detail = |entry: quorate_log::Entry| EntryDetail {
+            index: entry.id.index.value(),
+            term: entry.id.term.value(),
+            is_committed: entry.id.index.value() <= self.commit_index,
+            kind: entry.kind,
+            body: entry.body,
+        };
+        Self { entries: entries.map(detail).collect(), ..self }
     }
 }
 
-/// Returns the last entries of the log, within [`SHOWN_BYTES_MAX`]. If the log cannot be read, the
-/// result is empty. The error is reported when the replica reads these entries to replicate or
-/// apply them.
-fn last_entries(log: &Log<RealDisk>, commit_index: Index, entries_max: u64) -> Vec<EntryDetail> {
+/// Returns the read of the last entries of the log, within [`SHOWN_BYTES_MAX`].
+fn last_entries(log: &Log<RealDisk>, entries_max: u64) -> Option<ReadJob<RealDisk>> {
     let (base, end) = (log.base().index, log.last().index.next());
     let oldest = end.value().saturating_sub(entries_max).max(base.value() + 1);
     let fits = |&first: &u64| {
         let (count, bytes) = log.fit(Index::new(first), end.value() - first, u64::MAX);
         count == end.value() - first && bytes <= SHOWN_BYTES_MAX
     };
-    let Some(newest) = end.value().checked_sub(1).filter(|newest| oldest <= *newest) else {
-        return Vec::new();
-    };
+    let newest = end.value().checked_sub(1).filter(|newest| oldest <= *newest)?;
     let first = (oldest..newest).find(fits).unwrap_or(newest);
-    let blocks = log.read(Index::new(first), end, u64::MAX).unwrap_or_default();
-    let entries = blocks.iter().flat_map(|block| block.entries());
-    let detail = |entry: quorate_log::Entry| EntryDetail {
-        index: entry.id.index.value(),
-        term: entry.id.term.value(),
-        is_committed: entry.id.index <= commit_index,
-        kind: entry.kind,
-        body: entry.body,
-    };
-    entries.map(detail).collect()
+    log.begin_read(Index::new(first), end, u64::MAX).ok()
 }
 
 #[cfg(test)]

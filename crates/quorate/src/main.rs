@@ -1,5 +1,6 @@
 //! quorate: a replicated store that speaks etcd's API. Server, client and tools in one binary.
 
+mod allocator;
 mod cli;
 mod config;
 mod dev;
@@ -58,6 +59,7 @@ enum Command {
 }
 
 fn main() -> ExitCode {
+    allocator::configure();
     let Arguments { logging, client, command } = arguments();
     let outcome = match command {
         Command::Dev(dev) => serve(&logging, "warn", dev.run()),
@@ -113,6 +115,7 @@ fn serve(
     if let Err(error) = setrlimit(Resource::Nofile, Rlimit { current: limit.maximum, ..limit }) {
         tracing::warn!(%error, "cannot raise the limit on open files");
     }
+    allocator::start_purging()?;
     let threads = available_parallelism().map_or(1, NonZero::get).div_ceil(2);
     let mut builder = match threads {
         1 => Builder::new_current_thread(),

@@ -225,12 +225,17 @@ fn outcome(reports: &BTreeMap<NodeId, u64>, membership: &Membership) -> CheckOut
 }
 
 impl<D: Disk, M: StateMachine> Replica<D, M> {
-    /// Applies a check entry. The state machine must reflect exactly the entries before it.
-    pub(crate) fn on_check(&mut self, index: Index, body: &[u8]) -> Result<(), Fatal> {
+    /// Applies a check entry. `digests` yields the digest before each check request.
+    pub(crate) fn on_check(
+        &mut self,
+        index: Index,
+        body: &[u8],
+        digests: &mut impl Iterator<Item = u64>,
+    ) -> Result<(), Fatal> {
         let (member, request_index, digest) = match CheckEntry::decode(body) {
             None => return Ok(()),
             Some(CheckEntry::Request) => {
-                self.checks.on_request(index, self.machine.digest());
+                self.checks.on_request(index, digests.next().expect("the job recorded a digest"));
                 return Ok(());
             }
             Some(CheckEntry::Report { member, index, digest }) => (member, index, digest),
@@ -313,7 +318,7 @@ impl<D: Disk, M: StateMachine> Replica<D, M> {
         if is_in_flight || !self.checks.request_timer.is_due(now) {
             return;
         }
-        if self.membership.1.membership.members().nth(1).is_none() || self.machine.digest() == 0 {
+        if self.membership.1.membership.members().nth(1).is_none() || !self.has_digest {
             // A check requires a second member and a digest.
             self.checks.reset_counters();
             return;

@@ -10,8 +10,10 @@ use quorate_raft::{Config, EntryId, Event, Index, NodeId, ReadTicket, RestoreErr
 use crate::consistency::{CheckOutcome, CheckPolicy};
 use crate::membership::Members;
 use crate::message::PeerMessage;
+use crate::replica::apply_job::ApplyJob;
 use crate::snapshot::SnapshotPolicy;
 use crate::snapshot::job::SnapshotJob;
+use crate::state_machine::StateMachine;
 
 /// The settings for opening a replica.
 #[derive(Clone, Debug)]
@@ -49,11 +51,14 @@ pub struct Setup {
 
 /// The work that a replica requests from its driver.
 #[derive(Debug)]
-pub struct Effects<D: Disk, R> {
+pub struct Effects<D: Disk, M, R = <M as StateMachine>::Reply> {
     /// The messages to send. They may be lost, duplicated or reordered.
     pub messages: Vec<PeerMessage>,
     /// A log write to run in the background. Pass its result to `Replica::synced`.
     pub job: Option<SyncJob<D>>,
+    /// Work on the state machine to run in the background. Pass its result to
+    /// `Replica::apply_done`.
+    pub apply: Option<ApplyJob<D, M>>,
     /// Jobs to run concurrently in the background. Pass each result to `Replica::snapshot_done`.
     pub snapshot_jobs: Vec<SnapshotJob<D>>,
     /// The highest sequence number of the proposals whose outcome is unknown, because an installed
@@ -68,16 +73,17 @@ pub struct Effects<D: Disk, R> {
     pub events: Vec<Event>,
     /// The notices for the operator.
     pub notices: Vec<Notice>,
-    /// True if committed entries remain unapplied. Handle other pending inputs, then poll again.
+    /// True if the state machine has more work. Handle other pending inputs, then poll again.
     pub more: bool,
 }
 
-// A derived implementation would require `D: Default` and `R: Default`.
-impl<D: Disk, R> Default for Effects<D, R> {
+// A derived implementation would require `D: Default` and `M: Default`.
+impl<D: Disk, M: StateMachine> Default for Effects<D, M> {
     fn default() -> Self {
         Self {
             messages: Vec::new(),
             job: None,
+            apply: None,
             snapshot_jobs: Vec::new(),
             unanswered: None,
             replies: Vec::new(),
@@ -132,8 +138,15 @@ pub enum Notice {
     Taken {
         /// The last entry included in the snapshot.
         point: EntryId,
-        /// The size of the file.
+        /// The size of the snapshot with all its segments.
         bytes: u64,
+        /// The size of the new files.
+        written: u64,
+    },
+    /// A segment was damaged or missing, so the whole state was written again from memory.
+    SegmentReplaced {
+        /// The damage.
+        error: SnapshotError,
     },
     /// A snapshot could not be written.
     NotTaken {
@@ -213,6 +226,7 @@ impl Notice {
             | Self::NewClusterForced { .. }
             | Self::NewClusterAlreadyForced
             | Self::Replaced { .. }
+            | Self::SegmentReplaced { .. }
             | Self::NotTaken { .. }
             | Self::NotReceived { .. }
             | Self::StartedOver { .. }
@@ -227,6 +241,7 @@ impl Notice {
 }
 
 impl fmt::Display for Notice {
+    #[expect(clippy::too_many_lines, reason = "one arm for each notice")]
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Log(notice) => notice.fmt(f),
@@ -263,9 +278,16 @@ impl fmt::Display for Notice {
                  the log to it again",
                 member.value()
             ),
-            Self::Taken { point, bytes } => {
-                write!(f, "took a snapshot of all entries up to {point} ({bytes} bytes)")
+            Self::Taken { point, bytes, written } => {
+                write!(
+                    f,
+                    "took a snapshot of all entries up to {point} ({bytes} bytes, {written} new)"
+                )
             }
+            Self::SegmentReplaced { error } => write!(
+                f,
+                "a new snapshot has replaced an unusable segment; check the disk ({error})"
+            ),
             Self::NotTaken { error } => {
                 write!(
                     f,

@@ -79,7 +79,7 @@
 //! let sequence = replica.enqueue(now, [Bytes::from("hello")])?;
 //! let mut replies = Vec::new();
 //! while replies.is_empty() {
-//!     let effects = replica.poll(now)?;
+//!     let effects = replica.poll_blocking(now)?;
 //!     assert!(effects.messages.is_empty(), "there are no peers");
 //!     replies.extend(effects.replies);
 //!     if let Some(job) = effects.job {
@@ -102,7 +102,7 @@
 //!
 //! Snapshots are written in the background, and the log is compacted afterwards. A member that
 //! needs compacted entries fetches a snapshot instead. Snapshot I/O is returned to the driver as
-//! [`SnapshotJob`]s.
+//! [`SnapshotJob`]s, work on the state machine as [`ApplyJob`]s, and log reads as [`AppendJob`]s.
 //!
 //! Members compare state digests through the log, and a member that differs from the majority stops
 //! ([`CheckPolicy`]).
@@ -128,9 +128,17 @@ pub use message::{
     Append, Body, ConnectionClass, PeerMessage, Proposals, RejectReason, SnapshotChunk,
 };
 pub use replica::Replica;
+pub use replica::apply_job::{ApplyDone, ApplyJob};
+pub use replica::pull::{AppendJob, AppendRead, Pulled};
 pub use replica::reads::BoundedRead;
 pub use snapshot::SnapshotPolicy;
+pub use snapshot::fetch::assembly::{Assembly, Fetched};
 pub use snapshot::job::{SnapshotDone, SnapshotJob};
+pub use snapshot::stored::{Segments, StoredCheckpoint};
+pub use snapshot::write::{CheckpointWrite, Written};
 pub use startup::bootstrap;
 pub use startup::fork::Fork;
-pub use state_machine::{Command, ReplyMode, StateMachine, WriteSnapshot};
+pub use state_machine::{
+    Checkpoint, Command, EncodeSegment, History, ReplyMode, SegmentReader, StateMachine,
+    WriteSnapshot,
+};

@@ -65,6 +65,8 @@ pub enum Body {
     SnapshotRequest {
         /// The last entry of the partly received snapshot, or zero to request any snapshot.
         point: EntryId,
+        /// The number of one of the snapshot's segments, from 1, or 0 for the snapshot file.
+        segment: u32,
         /// The offset of the requested part.
         offset: u64,
     },
@@ -88,6 +90,8 @@ pub enum Body {
 pub struct SnapshotChunk {
     /// The last entry included in the snapshot.
     pub point: EntryId,
+    /// The number of one of the snapshot's segments, from 1, or 0 for the snapshot file.
+    pub segment: u32,
     /// The size of the complete file.
     pub file_bytes: u64,
     /// The offset of this part in the file.

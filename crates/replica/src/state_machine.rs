@@ -1,5 +1,6 @@
 //! The state machine trait, which the application implements.
 
+use std::fmt;
 use std::io::{self, Read, Write};
 
 use bytes::Bytes;
@@ -51,6 +52,90 @@ pub trait StateMachine {
     /// disables the checks.
     fn digest(&self) -> u64 {
         0
+    }
+
+    /// Returns whether `command` is certain to be applied in microseconds, without blocking.
+    ///
+    /// Commands normally run on the apply thread. A small batch of short commands runs on the
+    /// driver thread instead, because two thread switches would cost more than the batch.
+    fn is_short(&self, _command: &Bytes) -> bool {
+        false
+    }
+
+    /// Does at most about a millisecond of deferred work, such as freeing memory. Returns whether
+    /// more remains. It is called after each batch of commands, and then until it returns false.
+    ///
+    /// Members call it at different times, so it must not affect replies, snapshots or the digest.
+    fn maintain(&mut self) -> bool {
+        false
+    }
+
+    /// Captures the state for an incremental checkpoint. The durable segments end at revision
+    /// `stored`, which is 0 without segments.
+    ///
+    /// The default implementation writes the whole state with [`Self::snapshot`]. To write only the
+    /// changes, implement this method and [`Self::restore_checkpoint`] (docs/checkpoints.md).
+    fn checkpoint(&mut self, _stored: u64) -> Checkpoint {
+        Checkpoint { head: self.snapshot(), history: None }
+    }
+
+    /// Replaces the whole state with a checkpoint. `segments` cover all revisions, oldest first.
+    /// They may come from different members, and may overlap. Without segments, `head` is the
+    /// output of [`Self::snapshot`].
+    ///
+    /// # Errors
+    /// Fails like [`Self::restore`].
+    fn restore_checkpoint(
+        &mut self,
+        segments: Vec<SegmentReader>,
+        head: &mut dyn Read,
+    ) -> io::Result<()> {
+        if !segments.is_empty() {
+            let reason = "the snapshot has segments, but the state machine cannot restore them";
+            return Err(io::Error::new(io::ErrorKind::InvalidData, reason));
+        }
+        self.restore(head)
+    }
+}
+
+/// The bytes of a segment: the changes in a range of revisions.
+pub type SegmentReader = Box<dyn Read + Send>;
+
+/// A function that returns one segment with the given segments and all changes after the given
+/// revision. The segments end at that revision. Revision 0 requests the whole history.
+pub type EncodeSegment =
+    Box<dyn FnOnce(Vec<SegmentReader>, u64) -> io::Result<SegmentReader> + Send>;
+
+/// A captured state, which is written in the background.
+pub struct Checkpoint {
+    /// The part of the state that every checkpoint writes in full.
+    pub head: WriteSnapshot,
+    /// The part of the state that is stored in segments.
+    pub history: Option<History>,
+}
+
+/// The part of a captured state that is stored in segments.
+pub struct History {
+    /// A positive number that grows with each change to this part. It must be equal on all members
+    /// at the same log index.
+    pub revision: u64,
+    /// The approximate size of the whole history as one segment.
+    pub bytes: u64,
+    /// True if the changes after the stored revision are known. Otherwise all is written again.
+    pub can_continue: bool,
+    /// The encoder of the next segment.
+    pub encode: EncodeSegment,
+}
+
+impl fmt::Debug for Checkpoint {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Checkpoint").field("history", &self.history).finish_non_exhaustive()
+    }
+}
+
+impl fmt::Debug for History {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("History").field("revision", &self.revision).finish_non_exhaustive()
     }
 }
 

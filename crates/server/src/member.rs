@@ -34,6 +34,8 @@ pub(crate) struct Member {
     pub(crate) reader: Reader,
     /// The channel that announces new revisions; see [`ServerState::revisions`].
     pub(crate) revisions: watch::Sender<i64>,
+    /// The channel of [`ServerState::is_freeing`].
+    pub(crate) is_freeing: watch::Receiver<bool>,
     pub(crate) topics: quorate_queue::Reader,
     /// The requests that are blocked on empty topics.
     pub(crate) waiters: Arc<Waiters>,

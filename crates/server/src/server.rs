@@ -2,6 +2,7 @@
 
 use std::net::TcpListener as StdListener;
 use std::path::PathBuf;
+use std::pin::Pin;
 use std::sync::{Arc, PoisonError};
 use std::time::Duration;
 
@@ -123,6 +124,19 @@ impl Server {
     /// # Errors
     /// Fails if the settings are inconsistent, or the data directory cannot be used.
     pub async fn start(config: ServerConfig) -> Result<Self, ServerError> {
+        Self::start_boxed(config).await
+    }
+
+    /// A future is compiled in the crate that polls it. The box keeps the whole server in this
+    /// crate, so that it gets this crate's optimisation and is compiled only once.
+    #[inline(never)]
+    fn start_boxed(
+        config: ServerConfig,
+    ) -> Pin<Box<dyn Future<Output = Result<Self, ServerError>> + Send>> {
+        Box::pin(Self::open(config))
+    }
+
+    async fn open(config: ServerConfig) -> Result<Self, ServerError> {
         let Identity { cluster, member: id, founds, joined } = Identity::find(&config).await?;
         let members = config.cluster.members.iter();
         let others = members.filter(|other| other.name != config.name && other.id != id.value());
@@ -152,13 +166,14 @@ impl Server {
             names: names.clone(),
         };
         let machine = ServerState::new(store, topics, attributes.clone());
-        let revisions = machine.revisions();
+        let (revisions, is_freeing) = (machine.revisions(), machine.is_freeing());
         let node = Node::start(node, Sessions::new(machine)).await?;
         let (cluster, id) = (node.cluster(), id.value());
         let member = Arc::new(Member {
             node,
             reader,
             revisions,
+            is_freeing,
             topics: topics_reader,
             waiters,
             cluster,

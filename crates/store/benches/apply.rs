@@ -201,6 +201,7 @@ fn compaction() {
     let revision = store.status().revision;
     measure("physical, each version", KEYS, || {
         black_box(store.apply(&compact(revision, true), ReplyMode::Reply));
+        while store.free_compacted() {}
     });
 }
 

@@ -8,9 +8,9 @@ use std::ops::ControlFlow;
 use quorate_codec::fold;
 
 use crate::Error;
-use crate::mvcc::ReadContext;
-use crate::mvcc::leaf::{HistoryVisitor, WalkCursor};
+use crate::mvcc::leaf::{HistoryVisitor, Revisions};
 use crate::mvcc::version::Version;
+use crate::mvcc::{ReadContext, Walk};
 
 /// The hash of all applied changes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -29,6 +29,11 @@ impl StateHash {
 
     pub(crate) fn value(self) -> u64 {
         self.0
+    }
+
+    /// Returns the hash folded to 32 bits.
+    pub(crate) fn short(self) -> u32 {
+        u32::try_from((self.0 >> 32) ^ (self.0 & LOW)).expect("32 bits are left")
     }
 
     /// Hashes a put.
@@ -94,13 +99,10 @@ pub(crate) fn content_hash(context: &ReadContext<'_>, revision: i64) -> Result<u
     let revision = context.status.revision_to_read(revision)?;
     let mut content = ContentHasher { hash: StateHash::new(), key: Vec::new() };
     content.hash.compact(context.status.compacted);
-    let mut next = Some(WalkCursor::default());
-    while let Some(cursor) = next {
-        next = context.walk_until(&cursor, revision, &mut content);
-    }
-    let hash = content.hash.value();
-    let (high, low) = ((hash >> 32) & LOW, hash & LOW);
-    Ok(u32::try_from(high ^ low).expect("32 bits are left"))
+    let revisions = Revisions { after: 0, through: revision, compacted: context.status.compacted };
+    let mut walk = Walk::new(revisions);
+    while context.walk(&mut walk, &mut content) {}
+    Ok(content.hash.short())
 }
 
 /// A visitor that hashes every version.

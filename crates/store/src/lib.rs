@@ -9,10 +9,10 @@
 //! - Each command that changes keys increments the [revision](Reader::revision). Every change adds
 //!   a version to its key, and a deletion adds a tombstone. A read at revision 7 returns the newest
 //!   version of each key at or before revision 7.
-//! - All versions are stored in one ordered tree behind a lock. A reader releases the lock after a
-//!   bounded number of keys. This is safe because the versions that it can see are immutable.
-//! - A compaction advances the oldest readable revision immediately. Later commands free the old
-//!   versions incrementally, once no view needs them.
+//! - All versions are stored in one ordered tree behind a lock. A long read works on immutable
+//!   leaves without the lock. Later writes do not affect it, because they have later revisions.
+//! - A compaction advances the oldest readable revision immediately. Later commands and
+//!   [`Store::free_compacted`] free the old versions incrementally, once no view needs them.
 //! - A [`Watcher`] reads the changes to a key range from the history. A journal of recent changes
 //!   usually avoids a search of the tree.
 //! - A [`Snapshot`] is a view that is serialized incrementally. It contains only readable versions,
@@ -46,8 +46,8 @@ pub use error::{Code, Error};
 pub use mvcc::Status;
 pub use ops::budget::CommandLimits;
 pub use ops::txn::is_read_only;
-pub use ops::{Command, Reply, ReplyMode, tag_of_0_1};
-pub use snapshot::{RestoreError, Snapshot};
+pub use ops::{Command, Reply, ReplyMode, is_short, tag_of_0_1};
+pub use snapshot::{Batch, Decoder, Loaded, RestoreError, Segment, Snapshot, load};
 pub use store::{AdvanceError, Store};
 pub use view::{Reader, View};
 pub use watch::{Changes, Event, Watcher};

@@ -17,7 +17,7 @@ use crate::ops::is_limited;
 use crate::ops::range::header;
 use crate::ops::txn;
 use crate::ops::write::{Change, check_ignore_flags, check_lease, delete_range, put};
-use crate::snapshot::{self, Restored};
+use crate::snapshot::{self, Loaded, Segment};
 use crate::{Command, CommandLimits, Error, Reader, Reply, ReplyMode, RestoreError, Snapshot};
 
 /// The state machine. One thread applies the log to it, and other threads use a
@@ -99,11 +99,52 @@ impl Store {
     /// Fails if `input` fails, or if the snapshot is truncated, damaged or in an unknown format.
     /// The store is then unchanged.
     pub fn restore(&mut self, input: &mut dyn Read) -> Result<(), RestoreError> {
-        let Restored { tree, status, hash } = snapshot::read(input)?;
+        self.restore_segments(Vec::new(), input)
+    }
+
+    /// Replaces the whole state like [`restore`](Self::restore), from `segments` and the `last`
+    /// segment. To decode the segments in parallel, use [`load`](crate::load).
+    ///
+    /// # Errors
+    /// Fails like [`load`](crate::load). The store is then unchanged.
+    pub fn restore_segments(
+        &mut self,
+        segments: Vec<Box<dyn Read + Send>>,
+        last: &mut dyn Read,
+    ) -> Result<(), RestoreError> {
+        let segments = segments.into_iter().map(Segment::open).collect::<Result<_, _>>()?;
+        self.replace(snapshot::load(segments, last)?);
+        Ok(())
+    }
+
+    /// Replaces the whole state with a loaded one.
+    pub fn replace(&mut self, Loaded { tree, status, hash, stored }: Loaded) {
         self.shared.replace(tree, status, hash);
         self.hash = hash;
         self.compactor = Compactor::new(status.compacted);
-        Ok(())
+        self.retain_tombstones(stored);
+    }
+
+    /// Creates the snapshot for a checkpoint whose durable segments end at revision `stored`, which
+    /// is 0 without segments. From now on, the store retains the tombstones that later segments
+    /// need.
+    pub fn checkpoint(&mut self, stored: i64) -> Snapshot {
+        let snapshot = self.snapshot();
+        // If this checkpoint fails, the next one continues from `stored` again.
+        let revision = snapshot.view().revision();
+        self.retain_tombstones(if snapshot.can_continue(stored) { stored } else { revision });
+        snapshot
+    }
+
+    fn retain_tombstones(&mut self, stored: i64) {
+        let mut versions = self.shared.write();
+        versions.stored = stored;
+        self.compactor.schedule(versions.floor());
+    }
+
+    /// Frees compacted versions for a fraction of a millisecond. Returns whether more can be freed.
+    pub fn free_compacted(&mut self) -> bool {
+        (0..FREE_STEPS).all(|_| self.compactor.step(&self.shared))
     }
 
     /// Increases the revision by `by` without changing any key, and compacts all earlier history.
@@ -181,11 +222,6 @@ impl Store {
             return Err(Error::FutureRevision);
         }
         self.compact_to(request.revision);
-        if request.physical {
-            // Bound the work so that other commands are not delayed. The remaining compaction steps
-            // run after later commands.
-            (0..PHYSICAL_STEPS_MAX).all(|_| self.compactor.step(&self.shared));
-        }
         Ok(CompactionResponse { header: header(status.revision) })
     }
 
@@ -194,8 +230,7 @@ impl Store {
         let mut versions = self.shared.write();
         versions.status.compacted = revision;
         versions.hash = self.hash;
-        drop(versions);
-        self.compactor.schedule(revision);
+        self.compactor.schedule(versions.floor());
     }
 }
 
@@ -208,9 +243,8 @@ pub struct AdvanceError {
     max: i64,
 }
 
-/// The maximum number of steps in a physical compaction command, enough for about a million
-/// versions.
-const PHYSICAL_STEPS_MAX: usize = 1 << 14;
+/// The number of compaction steps in [`Store::free_compacted`].
+const FREE_STEPS: usize = 32;
 
 /// The highest revision to advance to. It leaves half of the valid revisions for later commands.
 const REVISION_MAX: i64 = snapshot::NUMBER_MAX / 2;

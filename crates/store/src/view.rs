@@ -119,7 +119,7 @@ impl Reader {
 pub struct View {
     shared: Arc<Shared>,
     status: Status,
-    pin: Pin,
+    pub(crate) pin: Pin,
     read_bytes_max: usize,
 }
 

@@ -321,7 +321,7 @@ impl Journal {
         let first = self.versions.partition_point(|version| version.position() < positions.start);
         let versions = self.versions.range(first..);
         let within = versions.take_while(|version| version.position() < positions.end);
-        let wanted = within.filter(|version| span.has(&version.key()));
+        let wanted = within.filter(|version| span.has(version.key_bytes()));
         Some(wanted.take(limit).cloned().collect())
     }
 }

@@ -210,8 +210,8 @@ impl Checked for wire::ForwardRequest {
             }
             Some(forward_request::Body::ReadIndex(ticket)) => sum.numbers([4, *ticket]),
             Some(forward_request::Body::Snapshot(request)) => {
-                let wire::SnapshotRequest { point_index, point_term, offset } = request;
-                sum.numbers([5, *point_index, *point_term, *offset])
+                let wire::SnapshotRequest { point_index, point_term, offset, segment } = request;
+                sum.numbers([5, *point_index, *point_term, *offset, u64::from(*segment)])
             }
         };
         sum.0
@@ -232,9 +232,23 @@ impl Checked for wire::ForwardResponse {
             Some(forward_response::Body::DiskFull(flag)) => sum.numbers([5, u64::from(*flag)]),
             Some(forward_response::Body::Overloaded(flag)) => sum.numbers([7, u64::from(*flag)]),
             Some(forward_response::Body::Snapshot(chunk)) => {
-                let wire::SnapshotChunk { point_index, point_term, file_bytes, offset, bytes } =
-                    chunk;
-                sum.numbers([6, *point_index, *point_term, *file_bytes, *offset]).bytes(bytes)
+                let wire::SnapshotChunk {
+                    point_index,
+                    point_term,
+                    file_bytes,
+                    offset,
+                    bytes,
+                    segment,
+                } = chunk;
+                sum.numbers([
+                    6,
+                    *point_index,
+                    *point_term,
+                    *file_bytes,
+                    *offset,
+                    u64::from(*segment),
+                ])
+                .bytes(bytes)
             }
         };
         sum.0

@@ -158,6 +158,7 @@ impl Incoming for wire::ForwardRequest {
                 forward_request::Body::Snapshot(request) => Body::SnapshotRequest {
                     point: entry_id(request.point_term, request.point_index),
                     offset: request.offset,
+                    segment: request.segment,
                 },
             })
         });
@@ -187,6 +188,7 @@ impl Incoming for wire::ForwardResponse {
                     point: entry_id(chunk.point_term, chunk.point_index),
                     file_bytes: chunk.file_bytes,
                     offset: chunk.offset,
+                    segment: chunk.segment,
                     bytes: chunk.bytes,
                 }),
             })

@@ -90,12 +90,13 @@ fn encode_body(term: u64, body: Body) -> Outgoing {
         Body::ProposalsRejected { reason: RejectReason::Overloaded } => {
             forward_reply(term, forward_response::Body::Overloaded(true))
         }
-        Body::SnapshotRequest { point, offset } => forward_request(
+        Body::SnapshotRequest { point, segment, offset } => forward_request(
             term,
             forward_request::Body::Snapshot(wire::SnapshotRequest {
                 point_index: point.index.value(),
                 point_term: point.term.value(),
                 offset,
+                segment,
             }),
         ),
         Body::Digest { index, digest } => append_reply(
@@ -109,6 +110,7 @@ fn encode_body(term: u64, body: Body) -> Outgoing {
                 point_term: chunk.point.term.value(),
                 file_bytes: chunk.file_bytes,
                 offset: chunk.offset,
+                segment: chunk.segment,
                 bytes: chunk.bytes,
             }),
         ),

@@ -1,12 +1,15 @@
 //! The driver's event queue, which it processes in batches.
 
+use std::any::Any;
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
-use quorate_log::{RealDisk, SyncFailure, Synced};
+use quorate_log::{ReadJob, RealDisk, SyncFailure, Synced};
 use quorate_raft::{Membership, NodeId};
-use quorate_replica::{Members, PeerMessage, SnapshotDone, StateMachine};
+use quorate_replica::{
+    AppendRead, ApplyDone, Members, PeerMessage, Segments, SnapshotDone, StateMachine,
+};
 use tokio::sync::{Notify, oneshot};
 
 use super::pending::TransferWaiter;
@@ -33,7 +36,7 @@ pub(crate) enum Event<M: StateMachine> {
     /// A client requests the members with their metadata.
     Members(oneshot::Sender<MembersView>),
     /// A client requests the detailed status, with at most this number of log entries.
-    Detail(u64, oneshot::Sender<NodeDetail>),
+    Detail(u64, oneshot::Sender<(NodeDetail, Option<ReadJob<RealDisk>>)>),
     /// A client requests a membership change.
     Change(Change, ChangeWaiter),
     /// One peer rejected a connection, claiming that this member was removed from the cluster.
@@ -52,6 +55,14 @@ pub(crate) enum Event<M: StateMachine> {
     Synced(Result<Synced<RealDisk>, SyncFailure<RealDisk>>),
     /// A snapshot job finished.
     SnapshotDone(Box<SnapshotDone<RealDisk>>),
+    /// A job of the state machine finished.
+    Applied(Box<ApplyDone<M>>),
+    /// The entries for a peer were read from disk.
+    AppendRead(Box<AppendRead>),
+    /// A background job panicked, which must stop the member.
+    Panicked(Box<dyn Any + Send>),
+    /// A client requests the segments of the newest checkpoint.
+    Segments(oneshot::Sender<Segments<RealDisk>>),
     /// The application requests a shutdown.
     Stop,
 }

@@ -1,14 +1,16 @@
-//! The threads that write the log and snapshot files, so that a slow disk never blocks the driver.
+//! The threads for the disk and the state machine, so that neither blocks the driver.
 
 use std::io::{self, Write};
+use std::ops::ControlFlow;
+use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::mpsc::{Receiver, Sender, channel};
+use std::sync::mpsc::{Sender, channel};
 use std::thread;
 use std::time::{Duration, Instant};
 
 use quorate_log::{RealDisk, SyncFailure, SyncJob, Synced};
-use quorate_replica::SnapshotJob;
+use quorate_replica::{AppendJob, ApplyJob, SnapshotDone, SnapshotJob};
 
 use super::Machine;
 use super::inbox::{Event, Inbox};
@@ -92,45 +94,54 @@ fn run_sync_job<M: Machine>(
     }
 }
 
-/// The two threads for snapshot files. One writes new snapshots, which is slow. The other runs the
-/// remaining jobs, so that a transfer never waits for such a write.
+/// The threads for the replica's background jobs. Each result arrives in the inbox.
 ///
-/// The replica has only one job of each kind in flight, so the queues need no bound.
-#[derive(Debug)]
-pub(crate) struct SnapshotIo {
-    long: Sender<SnapshotJob<RealDisk>>,
-    short: Sender<SnapshotJob<RealDisk>>,
+/// The replica limits the jobs in flight, so the queues need no bound.
+pub(crate) struct Workers<M: Machine> {
+    apply: Sender<ApplyJob<RealDisk, M>>,
+    log_reads: Sender<AppendJob<RealDisk>>,
+    checkpoints: Sender<SnapshotJob<RealDisk>>,
+    /// The other snapshot jobs, so that a transfer never waits for a checkpoint.
+    transfers: Sender<SnapshotJob<RealDisk>>,
     is_stopping: Arc<AtomicBool>,
     /// The number of jobs in flight.
     in_flight: u32,
 }
 
-impl SnapshotIo {
+impl<M: Machine> Workers<M> {
     /// Starts the threads. They exit when this handle is dropped.
-    pub(crate) fn start<M: Machine>(inbox: &Arc<Inbox<M>>) -> io::Result<Self> {
-        let (long, long_queue) = channel();
-        let (short, short_queue) = channel();
-        spawn_worker("quorate-snapshot", long_queue, inbox.clone())?;
-        spawn_worker("quorate-snapio", short_queue, inbox.clone())?;
-        Ok(Self { long, short, is_stopping: Arc::default(), in_flight: 0 })
+    pub(crate) fn start(inbox: &Arc<Inbox<M>>) -> io::Result<Self> {
+        let is_stopping = Arc::<AtomicBool>::default();
+        let flag = is_stopping.clone();
+        let snapshot = move |job| Event::SnapshotDone(Box::new(run_snapshot_job(job, &flag)));
+        let apply = |job: ApplyJob<_, M>| Event::Applied(Box::new(job.run()));
+        let read = |job: AppendJob<_>| Event::AppendRead(Box::new(job.run()));
+        Ok(Self {
+            apply: spawn_worker("quorate-apply", || (), inbox, apply)?,
+            log_reads: spawn_worker("quorate-read", || (), inbox, read)?,
+            checkpoints: spawn_worker("quorate-snapshot", lower_priority, inbox, snapshot.clone())?,
+            transfers: spawn_worker("quorate-snapio", lower_priority, inbox, snapshot)?,
+            is_stopping,
+            in_flight: 0,
+        })
     }
 
-    /// Submits a job, whose result arrives in the inbox. After [`Self::end`], the job is dropped.
-    pub(crate) fn submit(&mut self, mut job: SnapshotJob<RealDisk>) {
-        if self.is_stopping.load(Ordering::Relaxed) {
-            return;
-        }
-        if let SnapshotJob::Write { body, .. } = &mut job {
-            let whole = std::mem::replace(body, Box::new(|_| Ok(())));
-            let is_stopping = self.is_stopping.clone();
-            *body =
-                Box::new(move |out| whole(&mut Interruptible { out, is_stopping: &is_stopping }));
-        }
-        let queue = if job.is_long() { &self.long } else { &self.short };
-        // Sending fails only if the thread has died, which ends the process.
-        if queue.send(job).is_ok() {
-            self.in_flight += 1;
-        }
+    pub(crate) fn apply(&mut self, job: ApplyJob<RealDisk, M>) {
+        self.in_flight += u32::from(self.submit(&self.apply, job));
+    }
+
+    pub(crate) fn read(&mut self, job: AppendJob<RealDisk>) {
+        self.in_flight += u32::from(self.submit(&self.log_reads, job));
+    }
+
+    pub(crate) fn snapshot(&mut self, job: SnapshotJob<RealDisk>) {
+        let queue = if job.is_long() { &self.checkpoints } else { &self.transfers };
+        self.in_flight += u32::from(self.submit(queue, job));
+    }
+
+    /// Returns whether the job was queued. After [`Self::end`], jobs are dropped.
+    fn submit<J>(&self, queue: &Sender<J>, job: J) -> bool {
+        !self.is_stopping.load(Ordering::Relaxed) && queue.send(job).is_ok()
     }
 
     /// Records that a job has finished.
@@ -149,17 +160,49 @@ impl SnapshotIo {
     }
 }
 
-fn spawn_worker<M: Machine>(
+/// Starts a thread that calls `prepare` once, and then `run` for each job.
+fn spawn_worker<M: Machine, J: Send + 'static>(
     name: &str,
-    queue: Receiver<SnapshotJob<RealDisk>>,
-    inbox: Arc<Inbox<M>>,
-) -> io::Result<()> {
+    prepare: fn(),
+    inbox: &Arc<Inbox<M>>,
+    run: impl Fn(J) -> Event<M> + Send + 'static,
+) -> io::Result<Sender<J>> {
+    let (jobs, queue) = channel();
+    let inbox = inbox.clone();
     thread::Builder::new().name(name.into()).spawn(move || {
-        lower_priority();
+        prepare();
         while let Ok(job) = queue.recv() {
-            inbox.push(Event::SnapshotDone(Box::new(job.run())));
+            inbox.push(catch_unwind(AssertUnwindSafe(|| run(job))).unwrap_or_else(Event::Panicked));
         }
     })?;
+    Ok(jobs)
+}
+
+/// Runs a job. A checkpoint fails as soon as the member is shutting down.
+fn run_snapshot_job(
+    mut job: SnapshotJob<RealDisk>,
+    is_stopping: &Arc<AtomicBool>,
+) -> SnapshotDone<RealDisk> {
+    if let SnapshotJob::Write(write) = &mut job {
+        let head = std::mem::replace(&mut write.head, Box::new(|_| Ok(())));
+        let flag = is_stopping.clone();
+        write.head = Box::new(move |out| head(&mut Interruptible { out, is_stopping: &flag }));
+    }
+    loop {
+        match job.step() {
+            ControlFlow::Continue(rest) => job = rest,
+            ControlFlow::Break(done) => return done,
+        }
+        if let Err(error) = check_running(is_stopping) {
+            return SnapshotDone::Written(Err(error));
+        }
+    }
+}
+
+fn check_running(is_stopping: &AtomicBool) -> io::Result<()> {
+    if is_stopping.load(Ordering::Relaxed) {
+        return Err(io::Error::other("the member is shutting down"));
+    }
     Ok(())
 }
 
@@ -180,10 +223,7 @@ struct Interruptible<'a> {
 
 impl Write for Interruptible<'_> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        if self.is_stopping.load(Ordering::Relaxed) {
-            let reason = "the member is shutting down";
-            return Err(io::Error::other(reason));
-        }
+        check_running(self.is_stopping)?;
         self.out.write(bytes)
     }
 

@@ -17,12 +17,15 @@ use std::time::Duration;
 use bytes::Bytes;
 use quorate_log::{DiskSpace, RealDisk, SyncFailure};
 use quorate_raft::{Instant, Message, NodeId, Status};
-use quorate_replica::{Body, Effects, EnqueueError, PeerMessage, Replica, StateMachine};
+use quorate_replica::{
+    ApplyJob, Body, Effects, EnqueueError, PeerMessage, Pulled, Replica, StateMachine,
+};
+use rustix::time::{ClockId, clock_gettime};
 use tokio::task::yield_now;
 use tokio::time::sleep_until;
 
 use self::inbox::{Consistency, Event, Inbox};
-use self::io::{DiskThread, SnapshotIo};
+use self::io::{DiskThread, Workers};
 use self::leadership::Leadership;
 use self::logging::PeerWarnings;
 use self::members::{MembershipState, voter};
@@ -66,9 +69,11 @@ struct Driver<M: Machine> {
     membership: MembershipState,
     leadership: Leadership,
     disk: DiskThread,
-    snapshot_io: SnapshotIo,
+    workers: Workers<M>,
     shared: Shared<M>,
     clock: Clock,
+    /// The thread's processor time at the end of the previous round.
+    turn_began: Duration,
     pending: PendingRequests<M>,
     transfers: PendingTransfers,
     peers: Vec<NodeId>,
@@ -95,7 +100,9 @@ impl<M: Machine> Driver<M> {
     async fn run(mut self) -> Halted {
         let mut rounds = 0;
         let reason = loop {
-            match self.round() {
+            let next = self.round();
+            self.end_turn();
+            match next {
                 Ok(NextRound::Now) => yield_now().await,
                 Ok(NextRound::Later) => self.wait().await,
                 Ok(NextRound::Never) => break self.reason.clone(),
@@ -107,6 +114,13 @@ impl<M: Machine> Driver<M> {
             }
         };
         self.halt(reason)
+    }
+
+    /// Records the processor time since the previous round, including that of the peer streams.
+    fn end_turn(&mut self) {
+        let now = thread_cpu_time();
+        self.shared.counters.on_turn(now.saturating_sub(self.turn_began));
+        self.turn_began = now;
     }
 
     async fn wait(&self) {
@@ -144,7 +158,7 @@ impl<M: Machine> Driver<M> {
             self.reason = reason;
             self.stop();
         }
-        if self.stopping && !self.sync_in_flight && self.snapshot_io.is_idle() {
+        if self.stopping && !self.sync_in_flight && self.workers.is_idle() {
             return Ok(NextRound::Never);
         }
         self.propose(now);
@@ -174,9 +188,7 @@ impl<M: Machine> Driver<M> {
             Event::Query(query, Consistency::Linearizable) => {
                 self.readers.push(Reader::Query(query))
             }
-            Event::Query(query, Consistency::Local) => {
-                Reader::Query(query).serve(self.replica.machine(), &mut self.answers);
-            }
+            Event::Query(query, Consistency::Local) => self.pending.query(query, &mut self.answers),
             Event::Membership(waiter) => {
                 waiter.send(self.members_view().current.membership).ok();
             }
@@ -215,9 +227,21 @@ impl<M: Machine> Driver<M> {
             }
             Event::Synced(Err(failure)) => return Err(Failure::Disk(failure)),
             Event::SnapshotDone(done) => {
-                self.snapshot_io.on_done();
+                self.workers.on_done();
                 self.replica.snapshot_done(now, *done);
             }
+            Event::Applied(done) => {
+                self.workers.on_done();
+                self.replica.apply_done(now, *done).map_err(Failure::Log)?;
+            }
+            Event::AppendRead(read) => {
+                self.workers.on_done();
+                if let Some(append) = self.replica.append_read(*read).map_err(Failure::Log)? {
+                    self.transport.send(append);
+                }
+            }
+            Event::Panicked(panic) => std::panic::resume_unwind(panic),
+            Event::Segments(waiter) => drop(waiter.send(self.replica.segments())),
             Event::Stop => self.stop(),
         }
         Ok(())
@@ -226,7 +250,7 @@ impl<M: Machine> Driver<M> {
     fn stop(&mut self) {
         self.stopping = true;
         self.disk.end();
-        self.snapshot_io.end();
+        self.workers.end();
     }
 
     /// Proposes the commands of this round as one batch.
@@ -264,25 +288,35 @@ impl<M: Machine> Driver<M> {
     fn execute_effects(
         &mut self,
         now: Instant,
-        effects: Effects<RealDisk, M::Reply>,
+        effects: Effects<RealDisk, M>,
     ) -> Result<NextRound, Failure> {
         let Effects {
             messages,
             job,
+            apply,
             snapshot_jobs,
             unanswered,
             replies,
             reads,
             events,
-            notices: notes,
+            notices,
             more,
         } = effects;
         if let Some(job) = job {
             self.sync_in_flight = true;
             self.disk.submit(job);
         }
+        if let Some(ticket) = reads {
+            self.pending.serve(ticket, &mut self.answers);
+        }
+        if let Some(machine) = self.replica.machine().or(apply.as_ref().map(ApplyJob::machine)) {
+            self.pending.run_queries(machine, &mut self.answers);
+        }
+        if let Some(job) = apply {
+            self.workers.apply(job);
+        }
         for job in snapshot_jobs {
-            self.snapshot_io.submit(job);
+            self.workers.snapshot(job);
         }
         self.sync_membership(now, &events);
         for message in messages {
@@ -298,18 +332,15 @@ impl<M: Machine> Driver<M> {
             }
             self.peer_warnings.event(now, &event, &self.shared.peers);
         }
-        for note in &notes {
-            self.shared.counters.on_note(note);
-            logging::note(note, &self.shared.peers);
+        for notice in &notices {
+            self.shared.counters.on_note(notice);
+            logging::note(notice, &self.shared.peers);
         }
         for (sequence, reply) in replies {
             self.pending.reply(sequence, reply, &mut self.answers);
         }
         if let Some(through) = unanswered {
             self.pending.fail_unknown(through, &mut self.answers);
-        }
-        if let Some(ticket) = reads {
-            self.pending.serve(ticket, self.replica.machine(), &mut self.answers);
         }
         let applied = self.replica.applied().index.value();
         let status = self.replica.status();
@@ -375,11 +406,18 @@ impl<M: Machine> Driver<M> {
     /// Sends pending entries to a peer while its stream has capacity.
     fn replicate(&mut self, now: Instant, peer: NodeId) -> Result<(), Failure> {
         while self.transport.has_capacity(peer) {
-            let Some(message) = self.replica.pull(now, peer).map_err(Failure::Log)? else { break };
-            self.transport.send(message);
+            match self.replica.pull(now, peer).map_err(Failure::Log)? {
+                Some(Pulled::Message(message)) => self.transport.send(message),
+                Some(Pulled::Read(job)) => self.workers.read(job),
+                None => break,
+            }
         }
         Ok(())
     }
+}
+
+fn thread_cpu_time() -> Duration {
+    clock_gettime(ClockId::ThreadCPUTime).try_into().unwrap_or_default()
 }
 
 /// The time of the driver's next round.

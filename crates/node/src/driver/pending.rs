@@ -3,10 +3,11 @@
 use std::collections::VecDeque;
 
 use quorate_raft::{NodeId, ReadTicket, Status, TransferError};
+use quorate_replica::EnqueueError;
 use tokio::sync::oneshot;
 
 use super::Machine;
-use super::replies::{Answers, Reader, ReplyWaiter};
+use super::replies::{Answers, Query, Reader, ReplyWaiter};
 use crate::error::{Error, LeadershipTransferError};
 use crate::transport::member_number;
 
@@ -19,6 +20,8 @@ pub(super) struct PendingRequests<M: Machine> {
     first: u64,
     /// The waiting readers, by ticket.
     readers: VecDeque<(ReadTicket, Vec<Reader<M>>)>,
+    /// The queries that wait only for the state machine to finish a job.
+    queries: Vec<Box<dyn Query<M>>>,
     /// The total number of waiting readers.
     reads: usize,
     /// The callers of `flush`, each with a sequence number. A caller waits until all commands
@@ -32,6 +35,7 @@ impl<M: Machine> PendingRequests<M> {
             proposers: VecDeque::new(),
             first: 1,
             readers: VecDeque::new(),
+            queries: Vec::new(),
             reads: 0,
             flushes: VecDeque::new(),
         }
@@ -110,17 +114,31 @@ impl<M: Machine> PendingRequests<M> {
     }
 
     /// Serves the readers of all tickets up to `through`.
-    pub(super) fn serve(
-        &mut self,
-        through: ReadTicket,
-        machine: &M,
-        answers: &mut Answers<M::Reply>,
-    ) {
+    pub(super) fn serve(&mut self, through: ReadTicket, answers: &mut Answers<M::Reply>) {
         while let Some((_, readers)) = self.readers.pop_front_if(|(ticket, _)| *ticket <= through) {
             self.reads -= readers.len();
             for reader in readers {
-                reader.serve(machine, answers);
+                match reader {
+                    Reader::Confirm(waiter) => answers.reads.push((waiter, Ok(()))),
+                    Reader::Query(query) => self.query(query, answers),
+                }
             }
+        }
+    }
+
+    /// Registers a query that may run on the current state or any later one.
+    pub(super) fn query(&mut self, query: Box<dyn Query<M>>, answers: &mut Answers<M::Reply>) {
+        if self.queries.len() < READS_MAX {
+            self.queries.push(query);
+        } else {
+            Reader::Query(query).reject(Error::Rejected(EnqueueError::Overloaded), answers);
+        }
+    }
+
+    pub(super) fn run_queries(&mut self, machine: &M, answers: &mut Answers<M::Reply>) {
+        for mut query in self.queries.drain(..).filter(|query| !query.is_abandoned()) {
+            query.run(machine);
+            answers.queries.push(query);
         }
     }
 

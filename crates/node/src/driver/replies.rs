@@ -187,18 +187,6 @@ impl<M> Reader<M> {
         }
     }
 
-    /// Serves the read. The state must be up to date.
-    pub(crate) fn serve<R>(self, machine: &M, answers: &mut Answers<R>) {
-        match self {
-            Self::Confirm(waiter) => answers.reads.push((waiter, Ok(()))),
-            Self::Query(query) if query.is_abandoned() => {}
-            Self::Query(mut query) => {
-                query.run(machine);
-                answers.queries.push(query);
-            }
-        }
-    }
-
     /// Fails the read with `error`.
     pub(crate) fn reject<R>(self, error: Error, answers: &mut Answers<R>) {
         match self {

@@ -44,10 +44,14 @@ impl<M: Machine> Driver<M> {
                 | Event::Disconnected(_)
                 | Event::Synced(_)
                 | Event::SnapshotDone(_)
+                | Event::Applied(_)
+                | Event::AppendRead(_)
+                | Event::Panicked(_)
                 // Dropping these events closes their reply channels, if any.
                 | Event::TransferLeadership(..)
                 | Event::Membership(_)
                 | Event::Members(_)
+                | Event::Segments(_)
                 | Event::Detail(..)
                 | Event::Change(..)
                 | Event::Rejected

@@ -11,13 +11,13 @@ use quorate_raft::{Config, Membership};
 use quorate_replica::{CheckPolicy, Members, Replica, Setup};
 use tokio::sync::{oneshot, watch};
 
-use super::io::{DiskThread, SnapshotIo};
+use super::io::{DiskThread, Workers};
 use super::leadership::Leadership;
 use super::logging::PeerWarnings;
 use super::members::MembershipState;
 use super::pending::{PendingRequests, PendingTransfers};
 use super::replies::Answers;
-use super::{Clock, Driver, Machine, Shared, logging};
+use super::{Clock, Driver, Machine, Shared, logging, thread_cpu_time};
 use crate::config::NodeConfig;
 use crate::error::{Halted, StartError};
 use crate::membership::MemberMetadata;
@@ -92,11 +92,11 @@ impl<M: Machine> Driver<M> {
         let mut may_rejoin =
             |cluster, reason: &str| others.may_rejoin(cluster, reason).then(new_directory);
         let opened = Replica::open_or_replace(setup, disk, machine, clock.now(), &mut may_rejoin);
-        let (replica, notes) = opened.map_err(StartError::Open)?;
-        notes.iter().for_each(|note| logging::note(note, &shared.peers));
+        let (replica, notices) = opened.map_err(StartError::Open)?;
+        notices.iter().for_each(|notice| logging::note(notice, &shared.peers));
         let disk = DiskThread::start(&shared.inbox, &shared.counters)
             .map_err(io("cannot start a thread"))?;
-        let snapshot_io = SnapshotIo::start(&shared.inbox).map_err(io("cannot start a thread"))?;
+        let workers = Workers::start(&shared.inbox).map_err(io("cannot start a thread"))?;
         let (cluster, founded) = (replica.cluster(), config.cluster);
         let member = replica.raft().id();
         let urls = config.peers.iter().flat_map(|peer| &peer.urls).chain(&config.urls);
@@ -116,9 +116,10 @@ impl<M: Machine> Driver<M> {
             membership: MembershipState::new(first, timeout),
             leadership,
             disk,
-            snapshot_io,
+            workers,
             shared,
             clock,
+            turn_began: thread_cpu_time(),
             pending: PendingRequests::new(),
             transfers: PendingTransfers::default(),
             peers: Vec::new(),

@@ -33,7 +33,7 @@ const REMOVED: &str = "quorate-removed";
 
 /// The version of the peer protocol. In versions 1 and 2, data directories had no ids. Release
 /// 0.1.0 uses version 1.
-const PROTOCOL_VERSION: u64 = 3;
+const PROTOCOL_VERSION: u64 = 4;
 
 /// Adds the identities of the caller and the receiver to a request.
 pub(super) fn introduce<T>(request: &mut Request<T>, local: &LocalIdentity, to: NodeId) {
@@ -125,8 +125,8 @@ pub(super) fn admit(
     if protocol < PROTOCOL_VERSION {
         return Err(Status::failed_precondition(format!(
             "protocol version {protocol} of the caller belongs to an earlier release, such as \
-             0.1.0, whose data directories have no ids; this member has version \
-             {PROTOCOL_VERSION}. Stop all members, and start them with the same release"
+             0.1.0; this member has version {PROTOCOL_VERSION}. Stop all members, and start \
+             them with the same release"
         )));
     }
     if protocol != PROTOCOL_VERSION {

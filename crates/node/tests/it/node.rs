@@ -3,6 +3,7 @@
 use std::io::{self, Read};
 use std::net::TcpListener;
 use std::path::Path;
+use std::sync::Barrier;
 use std::time::Duration;
 
 use quorate_node::{
@@ -15,6 +16,9 @@ use tokio::time::timeout;
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 
+/// The command `block` waits here twice: at its beginning, and for permission to end.
+static GATE: Barrier = Barrier::new(2);
+
 /// Joins the commands into a text; the word `panic` makes it panic.
 #[derive(Default)]
 struct Text(String);
@@ -25,6 +29,10 @@ impl StateMachine for Text {
     fn apply(&mut self, commands: &[Command], replies: &mut Vec<usize>) {
         for command in commands {
             assert!(command.body != "panic", "a deliberate panic");
+            if command.body == "block" {
+                GATE.wait();
+                GATE.wait();
+            }
             self.0.push_str(&String::from_utf8_lossy(&command.body));
             if command.reply_mode == ReplyMode::Reply {
                 replies.push(self.0.len());
@@ -276,4 +284,25 @@ async fn a_directory_of_another_member_or_in_use_is_rejected() {
     node.stop().await;
     let other = builder(2).start().await.unwrap_err();
     assert!(matches!(other, StartError::Open(_)), "{other}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn entries_are_committed_while_the_state_machine_is_busy() {
+    let dir = tempfile::tempdir().unwrap();
+    let node = single(dir.path(), &quorate_ports::free_address()).start().await.unwrap();
+    let spawn = |command| {
+        let node = node.clone();
+        tokio::spawn(async move { propose(&node, command).await })
+    };
+    let blocked = spawn("block");
+    GATE.wait();
+    let before = timeout(TIMEOUT, node.detail(0)).await.expect("the driver replies").unwrap();
+    let next = spawn("ed");
+    let commit =
+        async { while node.detail(0).await.unwrap().commit_index == before.commit_index {} };
+    timeout(TIMEOUT, commit).await.expect("the next entry is committed");
+    assert!(!blocked.is_finished());
+    GATE.wait();
+    assert_eq!(next.await.unwrap(), Ok(7));
+    assert_eq!(text(&node).await, "blocked");
 }

@@ -1,13 +1,13 @@
 //! Measures the cost of background work and checkpoints, and compares each figure with its target.
 //!
-//!     cargo bench -p quorate --bench background
+//!     cargo bench --profile dist -p quorate --bench background
 //!
 //! The data is stored in the target directory, which must be on a real disk.
 //!
 //! - `BENCH_ONLY`: a comma-separated list of `stalls`, `bytes`, `restart`, `speed` and `build`.
 //!   The default is all five.
 //! - `BENCH_SCALE` (1): a factor of at most 1 for sizes and snapshot intervals, for quick trials.
-//!   Below 0.2, the member in `stalls` may catch up from the log, which counts as a failed job.
+//!   Below 0.2, the member in `stalls` may catch up from the log, which fails its job.
 //! - `BENCH_RATE` (1,000): the puts per second in `stalls`.
 //! - `BENCH_PAIRS` (5): the pairs of runs for each workload in `speed`.
 //! - `QUORATE_BENCH_BINARY`: the binary under test. The default is the binary of this tree.

@@ -1,6 +1,7 @@
 //! Measures the bytes that three members write per operation, including their snapshots.
 //!
-//! Each workload has a new cluster. Snapshots that finish during loading do not count.
+//! Each workload has a new cluster. The measurement begins and ends just after a snapshot, so its
+//! snapshots contain the measured operations and not the initial data.
 
 use std::time::{Duration, Instant};
 
@@ -23,26 +24,30 @@ pub(crate) async fn run(scale: Scale) -> Outcome<()> {
     for (work, limit) in WORKLOADS {
         let cluster = scale.start_cluster(&Server::Quorate, 3).await?;
         Fill::ascending(scale.of(KEYS)).run(&cluster, &[0, 1, 2]).await?;
-        let before = snapshots_taken(&cluster).await?;
-        let begun = Instant::now();
-        let mut fewest = 0.0;
-        let finished = async {
-            while fewest < SNAPSHOTS_MIN {
-                if DURATION_MAX < begun.elapsed() {
-                    return Err(format!("a member took only {fewest} snapshots in time").into());
-                }
-                tokio::time::sleep(POLL_PAUSE).await;
-                let counts = snapshots_taken(&cluster).await?.into_iter().zip(&before);
-                fewest = counts.map(|(now, before)| now - before).fold(f64::INFINITY, f64::min);
-            }
-            Ok(())
+        let until = |count| {
+            measure_until(&cluster, work, CLIENTS, Duration::ZERO, snapshots(&cluster, count))
         };
-        let figure = measure_until(&cluster, work, CLIENTS, Duration::ZERO, finished).await?;
+        until(1.0).await?;
+        let begun = Instant::now();
+        let figure = until(SNAPSHOTS_MIN).await?;
         let seconds = begun.elapsed().as_secs_f64();
-        let cells = format!("{} | {seconds:.1} | {:.0} | {fewest}", work.name(), figure.ops);
+        let cells = format!("{} | {seconds:.1} | {:.0} | {SNAPSHOTS_MIN}", work.name(), figure.ops);
         print_at_most(&cells, Some(figure.written_bytes), limit)?;
     }
     Ok(())
+}
+
+/// Waits until each member has taken `count` more snapshots.
+async fn snapshots(cluster: &Cluster, count: f64) -> Outcome<()> {
+    let (before, begun) = (snapshots_taken(cluster).await?, Instant::now());
+    while begun.elapsed() < DURATION_MAX {
+        tokio::time::sleep(POLL_PAUSE).await;
+        let taken = snapshots_taken(cluster).await?;
+        if taken.iter().zip(&before).all(|(now, before)| count <= now - before) {
+            return Ok(());
+        }
+    }
+    Err(format!("a member did not take {count} snapshots in time").into())
 }
 
 async fn snapshots_taken(cluster: &Cluster) -> Outcome<Vec<f64>> {

@@ -10,7 +10,7 @@ use tonic::transport::Channel;
 
 use super::{Cluster, Outcome, print_line, put};
 
-/// A prime above every key count. Its multiples therefore visit each key exactly once.
+/// A prime above any number of keys. Its multiples therefore visit each key exactly once.
 const SCATTERED_STRIDE: u64 = 2_654_435_761;
 const RETRIES_MAX: usize = 10;
 const RETRY_PAUSE: Duration = Duration::from_secs(1);

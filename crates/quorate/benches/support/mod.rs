@@ -258,7 +258,7 @@ impl Cluster {
         Ok(self.process_field("status", "VmHWM:")?.into_iter().fold(0, u64::max) * 1024)
     }
 
-    /// Returns the bytes that all members wrote to storage. The kernel counts whole pages.
+    /// Returns the bytes that all members wrote to storage. The kernel reports whole pages.
     pub(crate) fn written_bytes(&self) -> Outcome<u64> {
         Ok(self.process_field("io", "write_bytes:")?.into_iter().sum())
     }

@@ -126,8 +126,8 @@ pub(crate) struct Settings {
     #[arg(long, value_name = "COUNT", env = "QUORATE_MAX_TXN_OPS")]
     max_txn_ops: Option<usize>,
 
-    /// Log growth that triggers a snapshot; half the size of the last snapshot is used if that is
-    /// larger [default: 67108864]
+    /// Log growth that triggers a snapshot; half the size of the topics and sessions is used if
+    /// that is larger [default: 67108864]
     #[arg(long, value_name = "BYTES", env = "QUORATE_SNAPSHOT_LOG_BYTES")]
     snapshot_log_bytes: Option<u64>,
 

@@ -80,14 +80,14 @@ fn of_a_newer_version() {
     let cluster = killed();
     let file = cluster.members[0].data_dir.join("identity");
     let mut bytes = fs::read(&file).unwrap();
-    bytes[12..16].copy_from_slice(&2_u32.to_le_bytes());
+    bytes[12..16].copy_from_slice(&3_u32.to_le_bytes());
     let crc = crc32c::crc32c(&bytes[12..]);
     bytes[8..12].copy_from_slice(&crc.to_le_bytes());
     fs::write(&file, bytes).unwrap();
     let file = file.display().to_string();
     rejects(
         &cluster,
-        &[&file, "later version (format version 2)", "start that version or a later one"],
+        &[&file, "later version (format version 3)", "start that version or a later one"],
     );
 }
 

@@ -1,9 +1,12 @@
 //! End-to-end tests of snapshots, log compaction and snapshot transfer.
 
 use std::fs;
-use std::path::Path;
+use std::os::unix::fs::FileExt;
+use std::path::{Path, PathBuf};
+use std::process::Command;
 
 use quorate_client::{Client, CompactOptions, PutOptions, RangeOptions};
+use quorate_server::backup::Backup;
 use tokio::runtime::{Builder, Runtime};
 
 use crate::support::cluster::{Cluster, Member};
@@ -27,14 +30,18 @@ fn eager(count: usize) -> Cluster {
     cluster
 }
 
+/// Writes a large value to one of four keys, and returns the revision.
+async fn put(client: &Client, number: usize) -> i64 {
+    let value = format!("{number:08}").repeat(VALUE_BYTES / 8);
+    let put = client.put(format!("key{}", number % 4), value, PutOptions::new());
+    put.await.expect("a quorum is available").header.expect("answers have a header").revision
+}
+
 /// Overwrites a few keys and compacts their history, so that the log grows but the state does not.
 async fn write(client: &Client, from: usize, count: usize) {
     for number in from..from + count {
-        let value = format!("{number:08}").repeat(VALUE_BYTES / 8);
-        let put = client.put(format!("key{}", number % 4), value, PutOptions::new());
-        let put = put.await.expect("a quorum is available");
+        let revision = put(client, number).await;
         if number % 8 == 7 {
-            let revision = put.header.expect("answers have a header").revision;
             let compacted = client.compact(revision, CompactOptions::new()).await;
             compacted.expect("the revision is the newest");
         }
@@ -93,4 +100,81 @@ fn a_lagging_member_catches_up_from_a_snapshot() {
     for member in &mut cluster.members {
         assert!(member.stop().success());
     }
+}
+
+/// Overwrites a few keys without compacting their history, so that the state grows.
+async fn grow(client: &Client, numbers: std::ops::Range<usize>) {
+    for number in numbers {
+        put(client, number).await;
+    }
+}
+
+/// Returns a member's complete segments, oldest first.
+fn segments(member: &Member) -> Vec<PathBuf> {
+    let names = fs::read_dir(&member.data_dir).unwrap();
+    let names = names.map(|file| file.unwrap().file_name().into_string().unwrap());
+    let names = names.filter(|name| name.starts_with("segment-") && name.ends_with(".snap"));
+    let mut paths: Vec<_> = names.map(|name| member.data_dir.join(name)).collect();
+    paths.sort();
+    paths
+}
+
+#[test]
+fn a_lagging_member_fetches_only_the_segments_that_it_lacks() {
+    let _guard = exclusive();
+    let mut cluster = eager(3);
+    cluster.start_all();
+    let runtime = runtime();
+    let leader = runtime.block_on(cluster.leader());
+    let away = (leader + 1) % 3;
+    let client = cluster.members[leader].client(WAIT_MAX);
+    runtime.block_on(grow(&client, 0..8));
+    for member in &mut cluster.members {
+        member.process().stderr.wait_for("took a snapshot");
+    }
+    let member = &mut cluster.members[away];
+    member.kill();
+    let written_at = |member: &Member| segments(member)[0].metadata().unwrap().modified().unwrap();
+    let before = written_at(member);
+    runtime.block_on(grow(&client, 8..120));
+    member.start();
+    member.process().stderr.wait_for("installed a peer's snapshot");
+    member.wait_until_ready();
+    runtime.block_on(holds(member, 119));
+    assert_eq!(written_at(member), before);
+}
+
+#[test]
+fn a_damaged_segment_is_not_backed_up_and_is_written_again() {
+    let _guard = exclusive();
+    let mut cluster = eager(1);
+    cluster.start_all();
+    let (runtime, directory) = (runtime(), tempfile::tempdir().unwrap());
+    let member = &mut cluster.members[0];
+    let client = member.client(WAIT_MAX);
+    runtime.block_on(grow(&client, 0..10));
+    member.process().stderr.wait_for("took a snapshot");
+    let url = member.client_url();
+    // Returns whether the backup has a copied segment, and the hash of its content.
+    let save = |name| {
+        let file = directory.path().join(name);
+        let mut command = Command::new(env!("CARGO_BIN_EXE_quorate"));
+        command.args(["snapshot", "save", "--endpoints", &url]).arg(&file);
+        assert!(command.output().unwrap().status.success());
+        let is_copy = fs::read(&file).unwrap()[..1024].windows(7).any(|name| name == b"segment");
+        (is_copy, Backup::load(&file).unwrap().store.reader().view().content_hash(11).unwrap())
+    };
+    let (is_copy, hash) = save("intact");
+    assert!(is_copy);
+    let file = fs::File::options().write(true).open(&segments(member)[0]).unwrap();
+    file.write_all_at(b"damage", 100_000).unwrap();
+    assert_eq!(save("damaged"), (false, hash));
+    runtime.block_on(grow(&client, 10..18));
+    member.process().stderr.wait_for("has replaced an unusable segment");
+    runtime.block_on(client.compact(11, CompactOptions::new())).unwrap();
+    assert!(!save("compacted").0, "the segments have compacted versions");
+    member.kill();
+    member.start();
+    member.wait_until_ready();
+    runtime.block_on(holds(member, 17));
 }

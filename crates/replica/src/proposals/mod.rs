@@ -51,6 +51,19 @@ pub(crate) struct OwnProposals {
     abandoned_through: u64,
 }
 
+/// The proposals for which a client of this member awaits a reply.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Awaited {
+    incarnation: u64,
+    abandoned_through: u64,
+}
+
+impl Awaited {
+    pub(crate) fn contains(self, incarnation: u64, sequence: u64) -> bool {
+        incarnation == self.incarnation && self.abandoned_through < sequence
+    }
+}
+
 /// Proposals with consecutive sequence numbers.
 #[derive(Debug)]
 pub(crate) struct Batch {
@@ -103,6 +116,10 @@ impl OwnProposals {
 
     pub(crate) fn incarnation(&self) -> u64 {
         self.incarnation
+    }
+
+    pub(crate) fn awaited(&self) -> Awaited {
+        Awaited { incarnation: self.incarnation, abandoned_through: self.abandoned_through }
     }
 
     /// Returns the number of pending proposals.
@@ -180,7 +197,7 @@ impl OwnProposals {
     /// # Panics
     /// Panics if a proposal is applied twice or out of order, which is a safety violation.
     pub(crate) fn on_applied(&mut self, incarnation: u64, sequence: u64) -> bool {
-        if incarnation != self.incarnation || sequence <= self.abandoned_through {
+        if !self.awaited().contains(incarnation, sequence) {
             return false;
         }
         let front = self.batches.front_mut().expect("an unknown proposal was applied");

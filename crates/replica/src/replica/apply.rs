@@ -1,39 +1,96 @@
-//! Applies committed entries to the state machine and releases the requests that wait for them.
+//! Schedules the jobs of the state machine, and releases the requests that wait for their results.
+//!
+//! **Invariant.** The replica records entries as applied only when their job has finished. Whenever
+//! the replica has the state machine, the state therefore reflects exactly `applied`.
+
+use std::vec;
 
 use quorate_log::{Block, Disk, EntryKind};
+use quorate_raft::Instant;
 
 use crate::effects::Fatal;
 use crate::membership::Members;
 use crate::replica::Replica;
-use crate::state_machine::{Command, ReplyMode, StateMachine};
+use crate::replica::apply_job::{Applied, ApplyDone, ApplyJob, Outcome, Task};
+use crate::state_machine::StateMachine;
 
-/// The maximum payload bytes applied in one call. This limits the delay of messages and timers.
+/// The maximum payload bytes applied in one job. This limits the delay of the job's first reply.
 const APPLY_BYTES_MAX: u64 = 1024 * 1024;
 
 impl<D: Disk, M: StateMachine> Replica<D, M> {
-    /// Applies a bounded amount of committed entries. Returns whether more remain.
-    pub(crate) fn apply_committed(&mut self) -> Result<bool, Fatal> {
-        let commit_index = self.raft.commit_index();
-        assert!(self.applied.index <= commit_index, "only committed entries are applied");
-        if self.applied.index == commit_index || self.lacks_state() {
-            return Ok(false);
+    /// Starts the next job if the state machine is idle. Runs the job immediately if it is short,
+    /// or if `is_blocking` is set.
+    pub(crate) fn poll_machine(&mut self, now: Instant, is_blocking: bool) -> Result<(), Fatal> {
+        let Some(machine) = self.machine.take() else { return Ok(()) };
+        let Some(task) = self.next_task(now)? else {
+            self.machine = Some(machine);
+            return Ok(());
+        };
+        let (awaited, has_digest) = (self.own.awaited(), self.has_digest);
+        let job = ApplyJob { machine, task, awaited, has_digest };
+        if is_blocking || (!self.needs_maintenance && job.is_short()) {
+            return self.apply_done(now, job.run());
         }
-        let blocks =
-            self.log.read(self.applied.index.next(), commit_index.next(), APPLY_BYTES_MAX)?;
-        assert!(!blocks.is_empty(), "committed entries are in the log");
-        for block in &blocks {
-            self.apply_block(block)?;
-        }
-        Ok(self.applied.index < commit_index)
+        self.effects.apply = Some(job);
+        Ok(())
     }
 
-    fn apply_block(&mut self, block: &Block) -> Result<(), Fatal> {
+    /// Returns whether the state machine is idle although it has work.
+    pub(crate) fn has_machine_work(&self) -> bool {
+        self.machine.is_some() && (self.can_apply() || self.needs_maintenance)
+    }
+
+    fn can_apply(&self) -> bool {
+        self.applied.index < self.raft.commit_index() && !self.lacks_state()
+    }
+
+    fn next_task(&mut self, now: Instant) -> Result<Option<Task<D>>, Fatal> {
+        if let Some(task) = self.begin_restore(now).or_else(|| self.begin_capture()) {
+            return Ok(Some(task));
+        }
+        let commit_index = self.raft.commit_index();
+        assert!(self.applied.index <= commit_index, "only committed entries are applied");
+        if !self.can_apply() {
+            return Ok(self.needs_maintenance.then(|| Task::Apply(Vec::new())));
+        }
+        let read =
+            self.log.begin_read(self.applied.index.next(), commit_index.next(), APPLY_BYTES_MAX)?;
+        Ok(Some(if read.is_cached() { Task::Apply(read.run()?) } else { Task::Replay(read) }))
+    }
+
+    /// Handles the result of [`crate::Effects::apply`].
+    ///
+    /// # Errors
+    /// Fails if the log cannot be read or the state has diverged. The member must then stop.
+    pub fn apply_done(&mut self, now: Instant, done: ApplyDone<M>) -> Result<(), Fatal> {
+        let ApplyDone { machine, outcome, has_digest, needs_maintenance } = done;
+        self.machine = Some(machine);
+        (self.has_digest, self.needs_maintenance) = (has_digest, needs_maintenance);
+        match outcome {
+            Outcome::Applied(applied) => {
+                let Applied { blocks, replies, digests } = applied?;
+                let (mut replies, mut digests) = (replies.into_iter(), digests.into_iter());
+                for block in &blocks {
+                    self.on_block_applied(block, &mut replies, &mut digests)?;
+                }
+                assert!(replies.next().is_none(), "one reply per waiting command");
+            }
+            Outcome::Captured(checkpoint) => self.on_captured(checkpoint),
+            Outcome::Restored(result) => self.on_restored(now, result),
+        }
+        Ok(())
+    }
+
+    fn on_block_applied(
+        &mut self,
+        block: &Block,
+        replies: &mut vec::IntoIter<M::Reply>,
+        digests: &mut vec::IntoIter<u64>,
+    ) -> Result<(), Fatal> {
         assert_eq!(block.first(), self.applied.index.next(), "entries are applied in order");
         if self.applied.term < block.term() {
             self.own.on_term_applied(block.term());
         }
-        self.commands.clear();
-        self.sequences.clear();
         // `applied_proposals` needs only the last sequence number of each incarnation. Update it
         // once per run of consecutive entries from the same incarnation.
         let mut run: Option<(u64, u64)> = None;
@@ -46,17 +103,11 @@ impl<D: Disk, M: StateMachine> Replica<D, M> {
                         self.applied_proposals.record(incarnation, sequence, block.last().index);
                     }
                     run = Some((entry.incarnation, entry.sequence));
-                    let own = self.own.on_applied(entry.incarnation, entry.sequence);
-                    if own {
-                        self.sequences.push(entry.sequence);
+                    if self.own.on_applied(entry.incarnation, entry.sequence) {
+                        let reply = replies.next().expect("one reply per waiting command");
+                        self.effects.replies.push((entry.sequence, reply));
                     }
-                    let reply_mode = if own { ReplyMode::Reply } else { ReplyMode::NoReply };
                     self.checks.on_command(entry.body.len());
-                    self.commands.push(Command {
-                        index: entry.id.index,
-                        body: entry.body,
-                        reply_mode,
-                    });
                 }
                 EntryKind::Membership => {
                     let members = Members::decode(&entry.body);
@@ -64,29 +115,16 @@ impl<D: Disk, M: StateMachine> Replica<D, M> {
                     self.membership = (entry.id.index, members);
                     self.membership_history.compact(entry.id.index);
                 }
-                EntryKind::Check => {
-                    // The digest must cover exactly the entries before this one.
-                    self.apply_commands();
-                    self.on_check(entry.id.index, &entry.body)?;
-                }
+                EntryKind::Check => self.on_check(entry.id.index, &entry.body, digests)?,
                 EntryKind::NoOp => {}
             }
         }
         if let Some((incarnation, sequence)) = run {
             self.applied_proposals.record(incarnation, sequence, block.last().index);
         }
-        self.apply_commands();
         self.applied = block.last();
         self.snapshots.on_applied(self.applied.index, block.bytes_len());
         Ok(())
-    }
-
-    /// Applies the collected commands to the state machine.
-    fn apply_commands(&mut self) {
-        self.machine.apply(&self.commands, &mut self.replies);
-        assert_eq!(self.replies.len(), self.sequences.len(), "one reply per waiting command");
-        self.effects.replies.extend(self.sequences.drain(..).zip(self.replies.drain(..)));
-        self.commands.clear();
     }
 
     /// Releases the reads whose read index has been applied.

@@ -1,11 +1,13 @@
 //! The [`Replica`] type, its inputs and its accessors.
 
 mod apply;
+pub(crate) mod apply_job;
+pub(crate) mod pull;
 pub(crate) mod reads;
 mod ready;
 pub(crate) mod retry;
 
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -16,7 +18,7 @@ use quorate_raft::{
 };
 
 use crate::consistency::Checks;
-use crate::effects::{Effects, EnqueueError, Fatal};
+use crate::effects::{Effects, EnqueueError};
 use crate::membership::Members;
 use crate::membership::history::MembershipHistory;
 use crate::membership::replace::PeerDirectories;
@@ -29,14 +31,15 @@ use crate::proposals::slow_disk::SlowDiskDetector;
 use crate::replica::reads::{BoundedRead, StateAge};
 use crate::replica::retry::Retry;
 use crate::snapshot::Snapshots;
-use crate::state_machine::{Command, StateMachine};
+use crate::snapshot::install::Install;
+use crate::state_machine::StateMachine;
 
 /// A cluster member without threads, sockets or clocks. See the crate documentation.
 ///
 /// Call [`Self::poll`] after every `&mut self` method except [`Self::pull`].
 ///
 /// The methods are grouped by topic:
-/// - `replica/`: inputs, the main loop (`ready.rs`) and applying entries (`apply.rs`).
+/// - `replica/`: inputs, the main loop (`ready.rs`), applying entries, and appends for peers.
 /// - `startup/`: opening and recovery.
 /// - `proposals/`: forwarding, admission control and slow disk detection.
 /// - `membership/`: membership changes and replacement of lost data directories.
@@ -48,7 +51,16 @@ pub struct Replica<D: Disk, M: StateMachine> {
     pub(crate) cluster: u64,
     pub(crate) raft: Raft,
     pub(crate) log: Log<D>,
-    pub(crate) machine: M,
+    /// The state machine, or `None` while a job or `install` owns it.
+    pub(crate) machine: Option<Box<M>>,
+    /// True once the state machine has returned a digest other than 0.
+    pub(crate) has_digest: bool,
+    /// True if the state machine has deferred work.
+    pub(crate) needs_maintenance: bool,
+    /// The peer's checkpoint that is being installed.
+    pub(crate) install: Option<Install<D, M>>,
+    /// The peers for which entries are being read from disk.
+    pub(crate) reading_for: BTreeSet<NodeId>,
     /// The payloads of the entries that are currently being passed to the core. The core itself
     /// sees only their indexes and terms.
     ///
@@ -95,11 +107,7 @@ pub struct Replica<D: Disk, M: StateMachine> {
     pub(crate) election_timeout: Duration,
     pub(crate) proposals_max: u64,
     pub(crate) proposal_bytes_max: u64,
-    pub(crate) effects: Effects<D, M::Reply>,
-    /// Buffers that are reused for each applied block.
-    pub(crate) commands: Vec<Command>,
-    pub(crate) sequences: Vec<u64>,
-    pub(crate) replies: Vec<M::Reply>,
+    pub(crate) effects: Effects<D, M, M::Reply>,
 }
 
 /// The recovered state and the settings from which a replica is constructed.
@@ -126,7 +134,11 @@ impl<D: Disk, M: StateMachine> Replica<D, M> {
             cluster: parts.cluster,
             raft: parts.raft,
             log: parts.log,
-            machine: parts.machine,
+            machine: Some(Box::new(parts.machine)),
+            has_digest: false,
+            needs_maintenance: false,
+            install: None,
+            reading_for: BTreeSet::new(),
             snapshots: parts.snapshots,
             staged: Vec::new(),
             writes: VecDeque::new(),
@@ -151,9 +163,6 @@ impl<D: Disk, M: StateMachine> Replica<D, M> {
             proposals_max: parts.proposals_max,
             proposal_bytes_max: parts.proposal_bytes_max,
             effects: Effects::default(),
-            commands: Vec::new(),
-            sequences: Vec::new(),
-            replies: Vec::new(),
         }
     }
 
@@ -202,8 +211,8 @@ impl<D: Disk, M: StateMachine> Replica<D, M> {
             }
             Body::Proposals(proposals) => self.on_proposals(now, from, term, proposals),
             Body::ProposalsRejected { reason } => self.on_rejected(now, from, term, reason),
-            Body::SnapshotRequest { point, offset } => {
-                self.on_snapshot_request(now, from, point, offset);
+            Body::SnapshotRequest { point, segment, offset } => {
+                self.on_snapshot_request(now, from, (point, segment, offset));
             }
             Body::SnapshotChunk(chunk) => self.on_snapshot_chunk(now, from, chunk),
             Body::Digest { index, digest } => self.on_digest(now, from, index, digest),
@@ -328,15 +337,6 @@ impl<D: Disk, M: StateMachine> Replica<D, M> {
         to
     }
 
-    /// Returns the next append for `peer`. Call it when the connection can accept a message.
-    /// Returns `None` if there is nothing to send or the in-flight limit is reached.
-    ///
-    /// # Errors
-    /// Fails if the log cannot be read. The member must then stop.
-    pub fn pull(&mut self, now: Instant, peer: NodeId) -> Result<Option<PeerMessage>, Fatal> {
-        self.pull_append(now, peer)
-    }
-
     /// Returns the last applied entry.
     #[must_use]
     pub fn applied(&self) -> EntryId {
@@ -366,10 +366,10 @@ impl<D: Disk, M: StateMachine> Replica<D, M> {
         self.raft.peers()
     }
 
-    /// Returns the state machine.
+    /// Returns the state machine, or `None` while it is busy.
     #[must_use]
-    pub fn machine(&self) -> &M {
-        &self.machine
+    pub fn machine(&self) -> Option<&M> {
+        self.machine.as_deref()
     }
 
     /// Returns the Raft core for inspection.

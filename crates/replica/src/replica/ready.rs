@@ -1,9 +1,8 @@
 //! The main loop: processes the core's [`Ready`] and collects the resulting [`Effects`].
 
-use quorate_log::{Block, BlockBuilder, Disk, EntryKind, Log};
+use quorate_log::{Block, BlockBuilder, Disk, EntryKind};
 use quorate_raft::{
-    Append as CoreAppend, Entries, Envelope, Index, Instant, Message, NodeId, Ready, Run, Sizes,
-    Source, Write,
+    Append as CoreAppend, Entries, Envelope, Index, Instant, Ready, Run, Source, Write,
 };
 
 use crate::effects::{Effects, Fatal};
@@ -20,8 +19,21 @@ impl<D: Disk, M: StateMachine> Replica<D, M> {
     ///
     /// # Errors
     /// Fails if the log cannot be read or the state has diverged. The member must then stop.
-    pub fn poll(&mut self, now: Instant) -> Result<Effects<D, M::Reply>, Fatal> {
+    pub fn poll(&mut self, now: Instant) -> Result<Effects<D, M>, Fatal> {
+        self.poll_with(now, false)
+    }
+
+    /// Works like [`Self::poll`], but runs [`Effects::apply`] on this thread.
+    ///
+    /// # Errors
+    /// Fails like [`Self::poll`].
+    pub fn poll_blocking(&mut self, now: Instant) -> Result<Effects<D, M>, Fatal> {
+        self.poll_with(now, true)
+    }
+
+    fn poll_with(&mut self, now: Instant, is_blocking: bool) -> Result<Effects<D, M>, Fatal> {
         self.process_ready();
+        self.maybe_install(now);
         if let Some(wanted) = self.wanted.take() {
             self.on_snapshot_needed(now, wanted);
         }
@@ -30,20 +42,23 @@ impl<D: Disk, M: StateMachine> Replica<D, M> {
         self.maybe_transfer_from_slow_disk(now);
         self.maybe_replace(now);
         self.send_proposals(now);
-        let more = self.apply_committed()?;
+        self.poll_machine(now, is_blocking)?;
         self.poll_checks(now);
         // Applying an entry of a new term requeues the unapplied proposals of older terms, so send
         // again.
         self.send_proposals(now);
-        self.release_reads();
         self.maybe_take_snapshot(now);
+        if self.snapshots.is_requested {
+            self.poll_machine(now, is_blocking)?;
+        }
+        self.release_reads();
         self.dispatch_snapshot_jobs();
         let mut effects = std::mem::take(&mut self.effects);
         effects.job = self.log.begin_sync();
         if effects.job.is_none() && std::mem::take(&mut self.wants_space) {
             effects.job = self.log.begin_allocate();
         }
-        effects.more = more;
+        effects.more = self.has_machine_work();
         Ok(effects)
     }
 
@@ -165,32 +180,6 @@ impl<D: Disk, M: StateMachine> Replica<D, M> {
         let core = CoreAppend { previous, runs, memberships, commit_index };
         Some(SplitAppend { core, blocks, members: staged })
     }
-
-    pub(crate) fn pull_append(
-        &mut self,
-        now: Instant,
-        peer: NodeId,
-    ) -> Result<Option<PeerMessage>, Fatal> {
-        let Some(envelope) = self.raft.pull(now, peer, &LogSizes(&self.log)) else {
-            return Ok(None);
-        };
-        let Envelope { from, to, term, message } = envelope;
-        let Message::Append(append) = message else {
-            // The peer needs a snapshot instead of entries.
-            return Ok(Some(PeerMessage { from, to, term, body: Body::Raft(message) }));
-        };
-        let first = append.previous.index.next();
-        let end = append.last().next();
-        let blocks = if first < end { self.log.read(first, end, u64::MAX)? } else { Vec::new() };
-        let count: u64 = blocks.iter().map(|block| u64::from(block.count())).sum();
-        assert_eq!(count, end.since(first), "the log returns the requested range");
-        let body = Body::Append(Append {
-            previous: append.previous,
-            blocks,
-            commit_index: append.commit_index,
-        });
-        Ok(Some(PeerMessage { from, to, term, body }))
-    }
 }
 
 /// An append, split into metadata and payloads.
@@ -205,13 +194,4 @@ pub(crate) struct SplitAppend {
 fn without_payload(envelope: Envelope) -> PeerMessage {
     let Envelope { from, to, term, message } = envelope;
     PeerMessage { from, to, term, body: Body::Raft(message) }
-}
-
-/// The core's view of the log, which consists of entry sizes only.
-struct LogSizes<'a, D: Disk>(&'a Log<D>);
-
-impl<D: Disk> Sizes for LogSizes<'_, D> {
-    fn fit(&self, first: Index, count_max: u64, bytes_max: u64) -> (u64, u64) {
-        self.0.fit(first, count_max, bytes_max)
-    }
 }

@@ -2,6 +2,8 @@
 
 use std::io::{self, Read};
 
+use bytes::Bytes;
+
 use super::digest;
 use super::envelope::{self, Envelope, RequestHeader};
 use super::error::SessionError;
@@ -9,7 +11,9 @@ use super::format;
 use super::keys::Keys;
 use super::saved::SavedReply;
 use super::table::{Limits, Table};
-use crate::state_machine::{Command, ReplyMode, StateMachine, WriteSnapshot};
+use crate::state_machine::{
+    Checkpoint, Command, ReplyMode, SegmentReader, StateMachine, WriteSnapshot,
+};
 
 /// A state machine that applies each client request once. See [the module](super).
 ///
@@ -79,6 +83,15 @@ impl<M: StateMachine<Reply: SavedReply>> Sessions<M> {
         } else {
             header
         }
+    }
+
+    /// Returns a function that writes the sessions, followed by the inner state machine.
+    fn followed_by(&self, machine: WriteSnapshot) -> WriteSnapshot {
+        let (table, keys) = (format::Frozen::of(&self.table), self.keys.freeze());
+        Box::new(move |out| {
+            table.write_to(&keys, out)?;
+            machine(out)
+        })
     }
 
     /// Applies commands that have no session.
@@ -152,19 +165,40 @@ impl<M: StateMachine<Reply: SavedReply>> StateMachine for Sessions<M> {
         self.apply_plain(&commands[run..], replies);
     }
 
-    /// Writes the sessions, followed by the inner state machine.
+    fn is_short(&self, command: &Bytes) -> bool {
+        match envelope::open(command) {
+            Envelope::Unwrapped => self.machine.is_short(command),
+            Envelope::Plain { begin } | Envelope::Session { begin, .. } => {
+                self.machine.is_short(&command.slice(begin..))
+            }
+            Envelope::Malformed => true,
+        }
+    }
+
+    fn maintain(&mut self) -> bool {
+        self.machine.maintain()
+    }
+
     fn snapshot(&self) -> WriteSnapshot {
-        let (table, keys) = (format::Frozen::of(&self.table), self.keys.freeze());
-        let machine = self.machine.snapshot();
-        Box::new(move |out| {
-            table.write_to(&keys, out)?;
-            machine(out)
-        })
+        self.followed_by(self.machine.snapshot())
+    }
+
+    fn checkpoint(&mut self, stored: u64) -> Checkpoint {
+        let Checkpoint { head, history } = self.machine.checkpoint(stored);
+        Checkpoint { head: self.followed_by(head), history }
     }
 
     fn restore(&mut self, from: &mut dyn Read) -> io::Result<()> {
+        self.restore_checkpoint(Vec::new(), from)
+    }
+
+    fn restore_checkpoint(
+        &mut self,
+        segments: Vec<SegmentReader>,
+        from: &mut dyn Read,
+    ) -> io::Result<()> {
         let (table, keys) = format::read(from, self.table.limits)?;
-        self.machine.restore(from)?;
+        self.machine.restore_checkpoint(segments, from)?;
         (self.table, self.keys) = (table, keys);
         Ok(())
     }

@@ -1,15 +1,19 @@
 //! Blocking I/O on snapshot files, which the driver runs in the background.
 
-use std::fmt;
 use std::io;
+use std::ops::ControlFlow;
 use std::sync::Arc;
 
 use bytes::Bytes;
 use quorate_log::{
-    Disk, Identity, SnapshotDownload, SnapshotError, SnapshotFile, SnapshotWriter, prune,
+    Disk, FileId, Identity, SnapshotDownload, SnapshotError, SnapshotFile, SnapshotWriter,
 };
-use quorate_raft::{EntryId, NodeId};
+use quorate_raft::{EntryId, Index, NodeId};
 
+use crate::message::SnapshotChunk;
+use crate::snapshot::fetch::assembly::{Assembly, Fetched};
+use crate::snapshot::stored::prune_checkpoints;
+use crate::snapshot::write::{CheckpointWrite, Written};
 use crate::state_machine::WriteSnapshot;
 
 /// The maximum size of a snapshot file accepted from a peer.
@@ -20,26 +24,16 @@ const FILE_BYTES_MAX: u64 = 1 << 42;
 /// A job may run on any thread, concurrently with log writes. At most one [long](Self::is_long) job
 /// and one short job are outstanding. Dropping a job is safe, but stalls the work that waits for
 /// it.
+#[derive(Debug)]
 pub enum SnapshotJob<D: Disk> {
-    /// Writes a snapshot of this member.
-    Write {
-        /// The data directory.
-        disk: D,
-        /// The cluster and member that own the snapshot.
-        identity: Identity,
-        /// The last entry included in the snapshot.
-        point: EntryId,
-        /// The replica's encoded metadata.
-        meta: Vec<u8>,
-        /// The function that writes the state.
-        body: WriteSnapshot,
-    },
+    /// Writes a checkpoint of this member.
+    Write(Box<CheckpointWrite<D>>),
     /// Creates the file for an incoming snapshot, or reopens a partial one.
     Begin {
         /// The data directory.
         disk: D,
-        /// The last entry included in the snapshot.
-        point: EntryId,
+        /// The snapshot or segment.
+        id: FileId,
         /// The size of the complete file.
         file_bytes: u64,
     },
@@ -52,21 +46,32 @@ pub enum SnapshotJob<D: Disk> {
         /// The received bytes.
         bytes: Bytes,
     },
-    /// Verifies a received snapshot and renames it to its final name.
+    /// Verifies a received snapshot file, and finds its local segments.
     Finish {
+        /// The data directory.
+        disk: D,
+        /// True if local segments may replace those of the peer.
+        reuses: bool,
         /// The completely received file.
         part: SnapshotDownload<D>,
         /// The identity to verify the file against.
         identity: Identity,
     },
+    /// Verifies a received segment, and adds it to its checkpoint.
+    FinishSegment {
+        /// The completely received file.
+        part: SnapshotDownload<D>,
+        /// The checkpoint.
+        assembly: Box<Assembly<D>>,
+    },
     /// Reads a part for a peer.
     Read {
-        /// The snapshot to read.
+        /// The file to read.
         file: Arc<SnapshotFile<D>>,
         /// The requesting peer.
         to: NodeId,
-        /// The offset in the file.
-        offset: u64,
+        /// The response, still without its bytes.
+        chunk: SnapshotChunk,
         /// The maximum size of the part.
         bytes_max: usize,
     },
@@ -76,6 +81,12 @@ pub enum SnapshotJob<D: Disk> {
         disk: D,
         /// The oldest snapshot to keep.
         keep: EntryId,
+        /// The cluster and member that own the snapshots.
+        identity: Identity,
+        /// The entry from which on all segments are kept, if a checkpoint is being written.
+        before: Option<Index>,
+        /// The segments that this member uses.
+        in_use: Vec<FileId>,
     },
 }
 
@@ -83,37 +94,34 @@ pub enum SnapshotJob<D: Disk> {
 #[derive(Debug)]
 pub enum SnapshotDone<D: Disk> {
     /// The result of [`SnapshotJob::Write`].
-    Written(io::Result<SnapshotFile<D>>),
+    Written(io::Result<Written<D>>),
     /// The result of [`SnapshotJob::Begin`].
     Begun(Result<SnapshotDownload<D>, SnapshotError>),
     /// The result of [`SnapshotJob::WritePart`].
     PartWritten(Result<SnapshotDownload<D>, SnapshotError>),
-    /// The result of [`SnapshotJob::Finish`].
-    Finished(Result<SnapshotFile<D>, SnapshotError>),
+    /// The result of [`SnapshotJob::Finish`] or [`SnapshotJob::FinishSegment`].
+    Finished(Result<Fetched<D>, SnapshotError>),
     /// The result of [`SnapshotJob::Read`].
     Read {
         /// The requesting peer.
         to: NodeId,
-        /// The snapshot that was read.
-        file: Arc<SnapshotFile<D>>,
-        /// The offset in the file.
-        offset: u64,
         /// The part.
-        bytes: io::Result<Bytes>,
+        chunk: io::Result<SnapshotChunk>,
     },
     /// The result of [`SnapshotJob::Prune`].
     Pruned(io::Result<()>),
 }
 
 impl<D: Disk> SnapshotJob<D> {
-    /// Returns whether the job writes the whole state.
+    /// Returns whether the job writes a checkpoint.
     #[must_use]
     pub const fn is_long(&self) -> bool {
         match self {
-            Self::Write { .. } => true,
+            Self::Write(_) => true,
             Self::Begin { .. }
             | Self::WritePart { .. }
             | Self::Finish { .. }
+            | Self::FinishSegment { .. }
             | Self::Read { .. }
             | Self::Prune { .. } => false,
         }
@@ -121,29 +129,46 @@ impl<D: Disk> SnapshotJob<D> {
 
     /// Runs the job, blocking on the disk.
     #[must_use = "the replica waits for it"]
-    pub fn run(self) -> SnapshotDone<D> {
-        match self {
-            Self::Write { disk, identity, point, meta, body } => {
-                SnapshotDone::Written(write(&disk, identity, point, &meta, body))
+    pub fn run(mut self) -> SnapshotDone<D> {
+        loop {
+            match self.step() {
+                ControlFlow::Continue(rest) => self = rest,
+                ControlFlow::Break(done) => return done,
             }
-            Self::Begin { disk, point, file_bytes } => SnapshotDone::Begun(
-                SnapshotDownload::begin(&disk, point, file_bytes, FILE_BYTES_MAX),
-            ),
+        }
+    }
+
+    /// Runs one step of the job. Returns the rest of the job, or its result.
+    pub fn step(self) -> ControlFlow<SnapshotDone<D>, Self> {
+        ControlFlow::Break(match self {
+            Self::Write(mut write) => SnapshotDone::Written(match write.step() {
+                Ok(true) => return ControlFlow::Continue(Self::Write(write)),
+                Ok(false) => write.finish(),
+                Err(error) => Err(error),
+            }),
+            Self::Begin { disk, id, file_bytes } => {
+                SnapshotDone::Begun(SnapshotDownload::begin(&disk, id, file_bytes, FILE_BYTES_MAX))
+            }
             Self::WritePart { mut part, offset, bytes } => {
                 let written = part.write_at(offset, &bytes);
                 SnapshotDone::PartWritten(written.map(|_| part))
             }
-            Self::Finish { part, identity } => SnapshotDone::Finished(part.finish(identity)),
-            Self::Read { file, to, offset, bytes_max } => {
-                let mut buffer = vec![0; bytes_max];
-                let bytes = file.read_raw(offset, &mut buffer).map(|count| {
-                    buffer.truncate(count);
-                    Bytes::from(buffer)
-                });
-                SnapshotDone::Read { to, file, offset, bytes }
+            Self::Finish { disk, reuses, part, identity } => {
+                SnapshotDone::Finished(Assembly::begin(disk, identity, part, reuses))
             }
-            Self::Prune { disk, keep } => SnapshotDone::Pruned(prune(&disk, keep)),
-        }
+            Self::FinishSegment { part, assembly } => SnapshotDone::Finished(assembly.add(part)),
+            Self::Read { file, to, chunk, bytes_max } => {
+                let mut buffer = vec![0; bytes_max];
+                let chunk = file.read_raw(chunk.offset, &mut buffer).map(|count| {
+                    buffer.truncate(count);
+                    SnapshotChunk { bytes: Bytes::from(buffer), ..chunk }
+                });
+                SnapshotDone::Read { to, chunk }
+            }
+            Self::Prune { disk, keep, identity, before, in_use } => {
+                SnapshotDone::Pruned(prune_checkpoints(&disk, identity, keep, before, in_use))
+            }
+        })
     }
 }
 
@@ -157,22 +182,4 @@ pub(crate) fn write<D: Disk>(
     let mut writer = SnapshotWriter::create(disk, identity, point, meta)?;
     body(&mut writer)?;
     writer.finish()
-}
-
-// `WriteSnapshot` is a closure, so `Debug` cannot be derived.
-impl<D: Disk> fmt::Debug for SnapshotJob<D> {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Write { point, .. } => write!(f, "Write({point})"),
-            Self::Begin { point, file_bytes, .. } => write!(f, "Begin({point}, {file_bytes})"),
-            Self::WritePart { part, offset, bytes } => {
-                write!(f, "WritePart({}, {offset}, {})", part.point(), bytes.len())
-            }
-            Self::Finish { part, .. } => write!(f, "Finish({})", part.point()),
-            Self::Read { file, to, offset, .. } => {
-                write!(f, "Read({}, {to}, {offset})", file.point())
-            }
-            Self::Prune { keep, .. } => write!(f, "Prune({keep})"),
-        }
-    }
 }

@@ -7,13 +7,46 @@
 //! 4. The index up to which incarnations were evicted (64 bits).
 //! 5. The number of incarnations (32 bits).
 //! 6. For each incarnation: its id, its last sequence number and the log index (64 bits each).
+//! 7. In version 2, for each segment: the fields of [`SegmentInfo`] (64 bits each).
 
-use quorate_raft::Index;
+use quorate_log::FileId;
+use quorate_raft::{EntryId, Index, Term};
 
 use crate::membership::Members;
 use crate::proposals::dedup::AppliedProposals;
 
-const VERSION: u8 = 1;
+const VERSION_WITHOUT_SEGMENTS: u8 = 1;
+const VERSION: u8 = 2;
+
+/// A reference to a segment of a checkpoint.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct SegmentInfo {
+    /// The last entry of the checkpoint that wrote the segment.
+    pub(crate) point: EntryId,
+    /// The revision after which the segment begins.
+    pub(crate) after: u64,
+    /// The last revision of the segment.
+    pub(crate) through: u64,
+    pub(crate) file_bytes: u64,
+}
+
+impl SegmentInfo {
+    pub(crate) fn id(&self) -> FileId {
+        FileId { point: self.point, after: Some(self.after) }
+    }
+
+    /// Returns whether the segment contains the revision after `revision`.
+    pub(crate) fn continues(&self, revision: u64) -> bool {
+        (self.after..self.through).contains(&revision)
+    }
+
+    fn decode(bytes: &[u8; 40]) -> Self {
+        let (numbers, _) = bytes.as_chunks::<8>();
+        let [index, term, after, through, file_bytes] =
+            std::array::from_fn(|at| u64::from_le_bytes(numbers[at]));
+        Self { point: EntryId::new(Term::new(term), Index::new(index)), after, through, file_bytes }
+    }
+}
 
 /// The membership and the applied proposals as of a snapshot's last entry.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -21,6 +54,8 @@ pub(crate) struct Meta {
     /// The membership and the index of its entry. The initial membership has index 0.
     pub(crate) membership: (Index, Members),
     pub(crate) applied_proposals: AppliedProposals,
+    /// The segments of the checkpoint, oldest first.
+    pub(crate) segments: Vec<SegmentInfo>,
 }
 
 impl Meta {
@@ -30,7 +65,8 @@ impl Meta {
         };
         let (index, members) = &self.membership;
         let body = members.encode();
-        let mut out = vec![VERSION];
+        let mut out =
+            vec![if self.segments.is_empty() { VERSION_WITHOUT_SEGMENTS } else { VERSION }];
         out.extend_from_slice(&index.value().to_le_bytes());
         out.extend_from_slice(&number(body.len()));
         out.extend_from_slice(&body);
@@ -41,15 +77,16 @@ impl Meta {
                 out.extend_from_slice(&number.to_le_bytes());
             }
         }
+        for &SegmentInfo { point, after, through, file_bytes } in &self.segments {
+            let numbers = [point.index.value(), point.term.value(), after, through, file_bytes];
+            out.extend_from_slice(numbers.map(u64::to_le_bytes).as_flattened());
+        }
         out
     }
 
     /// Returns `None` if the bytes are invalid or have an unknown version.
     pub(crate) fn decode(bytes: &[u8]) -> Option<Self> {
         let (version, rest) = bytes.split_first()?;
-        if *version != VERSION {
-            return None;
-        }
         let (index, rest) = number(rest)?;
         let (length, rest) = rest.split_first_chunk::<4>()?;
         let length = usize::try_from(u32::from_le_bytes(*length)).ok()?;
@@ -61,19 +98,20 @@ impl Meta {
             evicted_through: Index::new(evicted_through),
             ..AppliedProposals::default()
         };
-        let (incarnations, rest) = rest.as_chunks::<24>();
-        if incarnations.len() != usize::try_from(u32::from_le_bytes(*count)).ok()?
-            || !rest.is_empty()
-        {
-            return None;
-        }
-        for incarnation in incarnations {
+        let length = usize::try_from(u32::from_le_bytes(*count)).ok()?.checked_mul(24)?;
+        let (incarnations, rest) = rest.split_at_checked(length)?;
+        let segments = match (*version, rest.as_chunks()) {
+            (VERSION_WITHOUT_SEGMENTS, ([], [])) => Vec::new(),
+            (VERSION, (all @ [_, ..], [])) => all.iter().map(SegmentInfo::decode).collect(),
+            _ => return None,
+        };
+        for incarnation in incarnations.chunks(24) {
             let (incarnation, rest) = number(incarnation)?;
             let (sequence, rest) = number(rest)?;
             let (index, _) = number(rest)?;
             applied_proposals.incarnations.insert(incarnation, (sequence, Index::new(index)));
         }
-        Some(Self { membership: (Index::new(index), members), applied_proposals })
+        Some(Self { membership: (Index::new(index), members), applied_proposals, segments })
     }
 }
 
@@ -95,7 +133,10 @@ mod tests {
         applied_proposals.record(9, 4, Index::new(7));
         applied_proposals.record(u64::MAX, 1, Index::new(8));
         let membership = Membership::of_voters([NodeId::new(1), NodeId::new(2)]);
-        let meta = Meta { membership: (Index::new(5), membership.into()), applied_proposals };
+        let point = EntryId::new(Term::new(2), Index::new(6));
+        let segments = vec![SegmentInfo { point, after: 0, through: 4, file_bytes: 300 }];
+        let meta =
+            Meta { membership: (Index::new(5), membership.into()), applied_proposals, segments };
         let bytes = meta.encode();
         assert_eq!(Meta::decode(&bytes), Some(meta));
         for end in 0..bytes.len() {

@@ -1,38 +1,44 @@
 //! Schedules and serves snapshots, compacts the log, and prunes old snapshots (§7).
 //!
 //! **Invariants.** The last two snapshots are kept, together with all entries after the older one.
-//! If the newer snapshot is damaged, recovery replays the log from the older one. The next snapshot
-//! is postponed while a peer needs the older snapshot or the entries after it. A limit on the log
-//! size bounds this delay.
+//! If a file that only the newer one uses is damaged, recovery replays the log from the older one.
+//! The next snapshot is postponed while a peer needs the older snapshot or the entries after it. A
+//! limit on the log size bounds this delay.
 
-mod fetch;
+pub(crate) mod fetch;
+pub(crate) mod install;
 pub(crate) mod job;
 pub(crate) mod meta;
+pub(crate) mod stored;
+pub(crate) mod write;
 
 use std::collections::VecDeque;
-use std::sync::Arc;
+use std::io;
 use std::time::Duration;
 
-use quorate_log::{Disk, Identity, SnapshotFile};
+use bytes::Bytes;
+use quorate_log::{Disk, Identity, is_full};
 use quorate_raft::{EntryId, Index, Instant, NodeId, PeerView, ReplicationState};
 
 use crate::effects::Notice;
-use crate::message::{Body, PeerMessage, SnapshotChunk};
+use crate::message::{Body, SnapshotChunk};
 use crate::replica::Replica;
+use crate::replica::apply_job::Task;
 use crate::replica::retry::Retry;
 use crate::snapshot::fetch::Fetch;
 use crate::snapshot::fetch::window::WINDOW_MAX;
 use crate::snapshot::job::{SnapshotDone, SnapshotJob};
 use crate::snapshot::meta::Meta;
-use crate::state_machine::StateMachine;
+use crate::snapshot::stored::{Segments, StoredCheckpoint};
+use crate::snapshot::write::{CheckpointWrite, Stage, Written};
+use crate::state_machine::{Checkpoint, StateMachine};
 
 /// The number of election timeouts after which a peer that makes no progress no longer delays a
 /// snapshot. The value is high because a peer may need a long time to restore a large state.
 const SILENCE_MAX: u32 = 30;
 
-/// The maximum log size while snapshots are postponed for a peer, in snapshot intervals. An
-/// interval is the bytes of entries between two snapshots. At other times the log holds up to two
-/// intervals.
+/// The maximum log size while snapshots are postponed for a peer, in multiples of
+/// [`Snapshots::long_interval`].
 const HELD_INTERVALS: u64 = 6;
 
 /// The policy for snapshots and log compaction.
@@ -40,8 +46,8 @@ const HELD_INTERVALS: u64 = 6;
 pub struct SnapshotPolicy {
     /// The bytes of applied entries between two snapshots. The default is 64 MiB.
     ///
-    /// The actual interval is at least half the size of the last snapshot, to limit the I/O spent
-    /// on snapshots. The log holds up to two such intervals, or up to six while a peer catches up.
+    /// The actual interval is at least half the size of the last snapshot without its segments. The
+    /// log holds up to two such intervals, or more while a peer catches up.
     pub log_bytes: u64,
     /// The minimum bytes of entries kept before a snapshot, so that a slightly lagging member needs
     /// no snapshot. The default is 16 MiB. Compaction removes whole segments (32 MiB), so up to one
@@ -49,18 +55,25 @@ pub struct SnapshotPolicy {
     pub trailing_bytes: u64,
     /// The bytes of a snapshot file sent in one message. The default is 512 KiB.
     pub part_bytes: usize,
+    /// The number of segments at which the next checkpoint merges some. The default is 32.
+    pub segments_max: usize,
 }
 
 impl Default for SnapshotPolicy {
     fn default() -> Self {
-        Self { log_bytes: 64 << 20, trailing_bytes: 16 << 20, part_bytes: 512 << 10 }
+        Self {
+            log_bytes: 64 << 20,
+            trailing_bytes: 16 << 20,
+            part_bytes: 512 << 10,
+            segments_max: 32,
+        }
     }
 }
 
 /// A complete snapshot of this member.
 #[derive(Debug)]
 struct Retained<D: Disk> {
-    file: Arc<SnapshotFile<D>>,
+    checkpoint: StoredCheckpoint<D>,
     /// The value of [`Snapshots::applied_bytes`] when the snapshot was taken.
     taken_bytes: u64,
     /// The time at which a peer last requested a part.
@@ -68,8 +81,8 @@ struct Retained<D: Disk> {
 }
 
 impl<D: Disk> Retained<D> {
-    fn new(file: SnapshotFile<D>, taken_bytes: u64) -> Self {
-        Self { file: Arc::new(file), taken_bytes, requested_at: None }
+    fn new(checkpoint: StoredCheckpoint<D>, taken_bytes: u64) -> Self {
+        Self { checkpoint, taken_bytes, requested_at: None }
     }
 }
 
@@ -89,10 +102,20 @@ pub(crate) struct Snapshots<D: Disk> {
     taken_bytes: u64,
     /// Samples of the applied index and `applied_bytes`, oldest first.
     samples: VecDeque<(Index, u64)>,
+    /// The value of `applied_bytes` when the segments were last verified. It is `None` after a
+    /// failed checkpoint, which may have found damage without repairing it.
+    verified_bytes: Option<u64>,
+    /// False after a failure that a local segment may have caused. The next checkpoint or transfer
+    /// then uses no existing segment.
+    reuses: bool,
+    /// True if the state machine's next job captures a snapshot.
+    pub(crate) is_requested: bool,
     /// Set while a snapshot is being written. The log may be compacted up to this index afterwards.
     pub(crate) writing: Option<Index>,
     /// Snapshots before this entry are removed once the log no longer needs them.
     prune_before: Option<EntryId>,
+    /// True while a job removes unlisted segments, which would include that of a new checkpoint.
+    is_pruning: bool,
     /// The queue of short jobs, which run one at a time.
     pub(crate) jobs: VecDeque<SnapshotJob<D>>,
     is_job_running: bool,
@@ -111,18 +134,22 @@ impl<D: Disk> Snapshots<D> {
         disk: D,
         identity: Identity,
         policy: SnapshotPolicy,
-        [newest, older]: [Option<SnapshotFile<D>>; 2],
+        [newest, older]: [Option<StoredCheckpoint<D>>; 2],
         election_timeout: Duration,
     ) -> Self {
         Self {
             disk,
             identity,
             policy,
-            newest: newest.map(|file| Retained::new(file, 0)),
-            older: older.map(|file| Retained::new(file, 0)),
+            newest: newest.map(|one| Retained::new(one, 0)),
+            older: older.map(|one| Retained::new(one, 0)),
             applied_bytes: 0,
             taken_bytes: 0,
             samples: VecDeque::new(),
+            verified_bytes: Some(0),
+            is_pruning: false,
+            reuses: true,
+            is_requested: false,
             writing: None,
             prune_before: None,
             jobs: VecDeque::new(),
@@ -136,7 +163,7 @@ impl<D: Disk> Snapshots<D> {
 
     /// Returns the last entry of the newest snapshot.
     pub(crate) fn point(&self) -> EntryId {
-        self.newest.as_ref().map_or(EntryId::ZERO, |kept| kept.file.point())
+        self.newest.as_ref().map_or(EntryId::ZERO, |kept| kept.checkpoint.point())
     }
 
     /// Records that `bytes` of entries were applied, up to `index`.
@@ -151,7 +178,13 @@ impl<D: Disk> Snapshots<D> {
 
     /// Returns the bytes of entries between two snapshots.
     fn interval(&self) -> u64 {
-        let last = self.newest.as_ref().map_or(0, |kept| kept.file.file_bytes());
+        let last = self.newest.as_ref().map_or(0, |kept| kept.checkpoint.file.file_bytes());
+        self.policy.log_bytes.max(last / 2)
+    }
+
+    /// Returns an interval that grows with the whole state, for work that reads all segments.
+    fn long_interval(&self) -> u64 {
+        let last = self.newest.as_ref().map_or(0, |kept| kept.checkpoint.bytes());
         self.policy.log_bytes.max(last / 2)
     }
 
@@ -162,7 +195,7 @@ impl<D: Disk> Snapshots<D> {
     /// Returns whether the log may grow further for a peer that needs it.
     fn may_grow_for_peers(&self) -> bool {
         let oldest = self.older.as_ref().map_or(0, |kept| kept.taken_bytes);
-        self.applied_bytes - oldest < self.interval().saturating_mul(HELD_INTERVALS)
+        self.applied_bytes - oldest < self.long_interval().saturating_mul(HELD_INTERVALS)
     }
 
     /// Returns whether a peer has recently requested a part of the older snapshot, which the next
@@ -184,15 +217,16 @@ impl<D: Disk> Snapshots<D> {
         self.samples.drain(..old).next_back().map_or(Index::ZERO, |(index, _)| index)
     }
 
-    /// Makes `file` the newest snapshot.
-    pub(crate) fn set_newest(&mut self, file: SnapshotFile<D>) {
-        self.older = self.newest.replace(Retained::new(file, self.taken_bytes));
+    /// Makes `checkpoint` the newest snapshot.
+    pub(crate) fn set_newest(&mut self, checkpoint: StoredCheckpoint<D>) {
+        self.older = self.newest.replace(Retained::new(checkpoint, self.taken_bytes));
         self.prune();
     }
 
-    /// Schedules the removal of all snapshots except the last two.
+    /// Schedules the removal of all snapshots except the last two, and of unused segments.
     pub(crate) fn prune(&mut self) {
-        self.prune_before = self.older.as_ref().map(|kept| kept.file.point());
+        let older = self.older.as_ref().map(|kept| kept.checkpoint.point());
+        self.prune_before = Some(older.unwrap_or(EntryId::ZERO));
     }
 
     /// Restarts the snapshot interval after a received snapshot was installed.
@@ -203,30 +237,65 @@ impl<D: Disk> Snapshots<D> {
 }
 
 impl<D: Disk, M: StateMachine> Replica<D, M> {
-    /// Starts a snapshot, unless one is being written or no entry was applied since the last one.
+    /// Requests a snapshot. The request is ignored if a snapshot is being written or no entry was
+    /// applied since the last one.
     pub fn take_snapshot(&mut self) {
+        self.snapshots.is_requested = true;
+    }
+
+    /// Returns the segments of the newest checkpoint.
+    #[must_use]
+    pub fn segments(&self) -> Segments<D> {
+        let newest = self.snapshots.newest.as_ref();
+        newest.map_or(Segments(Vec::new()), |kept| kept.checkpoint.segments.clone())
+    }
+
+    /// Returns the task that captures the state for a requested snapshot.
+    pub(crate) fn begin_capture(&mut self) -> Option<Task<D>> {
+        if self.snapshots.is_pruning
+            || !std::mem::take(&mut self.snapshots.is_requested)
+            || self.lacks_state()
+        {
+            return None;
+        }
         let applied = self.applied;
         let snapshots = &mut self.snapshots;
         if snapshots.writing.is_some() || applied.index <= snapshots.point().index {
-            return;
-        }
-        if applied.index < self.log.base().index {
-            // The state has yet to be fetched from a peer.
-            return;
+            return None;
         }
         snapshots.writing = Some(snapshots.cut(applied.index));
         snapshots.taken_bytes = snapshots.applied_bytes;
+        Some(Task::Capture(self.segments().revision()))
+    }
+
+    /// Starts to write a captured state.
+    pub(crate) fn on_captured(&mut self, Checkpoint { head, history }: Checkpoint) {
+        let reuses = self.snapshots.reuses && history.is_some();
+        let segments = if reuses { self.segments() } else { Segments(Vec::new()) };
+        let snapshots = &mut self.snapshots;
+        // Segments can stay for a long time, and only the state in memory can repair them.
+        let is_old = |verified| snapshots.long_interval() <= snapshots.applied_bytes - verified;
+        let verifies = snapshots.verified_bytes.is_none_or(is_old);
+        if verifies {
+            snapshots.verified_bytes = Some(snapshots.applied_bytes);
+        }
         let meta = Meta {
             membership: self.membership.clone(),
             applied_proposals: self.applied_proposals.clone(),
+            segments: Vec::new(),
         };
-        self.effects.snapshot_jobs.push(SnapshotJob::Write {
+        self.effects.snapshot_jobs.push(SnapshotJob::Write(Box::new(CheckpointWrite {
+            head,
             disk: snapshots.disk.clone(),
             identity: snapshots.identity,
-            point: applied,
-            meta: meta.encode(),
-            body: self.machine.snapshot(),
-        });
+            policy: snapshots.policy,
+            point: self.applied,
+            meta,
+            segments,
+            verifies,
+            damage: None,
+            stage: history.map_or(Stage::Head, |history| Stage::Check(0, history)),
+        })));
     }
 
     pub(crate) fn maybe_take_snapshot(&mut self, now: Instant) {
@@ -261,11 +330,25 @@ impl<D: Disk, M: StateMachine> Replica<D, M> {
     /// Passes the short jobs to the driver, one at a time.
     pub(crate) fn dispatch_snapshot_jobs(&mut self) {
         let snapshots = &mut self.snapshots;
+        // No snapshot file lists the segments of a transfer yet.
+        let is_fetching = snapshots.fetch.as_ref().is_some_and(Fetch::has_begun);
         if snapshots.jobs.is_empty()
             && !self.log.has_leftovers()
+            && !is_fetching
+            && self.install.is_none()
+            && !snapshots.is_pruning
             && let Some(keep) = snapshots.prune_before.take()
         {
-            snapshots.jobs.push_back(SnapshotJob::Prune { disk: snapshots.disk.clone(), keep });
+            let retained = snapshots.newest.iter().chain(&snapshots.older);
+            let in_use = retained.flat_map(|kept| &kept.checkpoint.segments.0);
+            snapshots.is_pruning = true;
+            snapshots.jobs.push_back(SnapshotJob::Prune {
+                disk: snapshots.disk.clone(),
+                keep,
+                identity: snapshots.identity,
+                before: snapshots.writing.map(|_| snapshots.point().index),
+                in_use: in_use.map(|segment| segment.info.id()).collect(),
+            });
         }
         if !snapshots.is_job_running
             && let Some(job) = snapshots.jobs.pop_front()
@@ -282,43 +365,44 @@ impl<D: Disk, M: StateMachine> Replica<D, M> {
             SnapshotDone::Begun(part) => self.on_begun(now, part),
             SnapshotDone::PartWritten(part) => self.on_part_written(now, part),
             SnapshotDone::Finished(file) => self.on_received(now, file),
-            SnapshotDone::Read { to, file, offset, bytes } => match bytes {
-                Ok(bytes) => {
-                    let (point, file_bytes) = (file.point(), file.file_bytes());
-                    let chunk = SnapshotChunk { point, file_bytes, offset, bytes };
-                    let (from, term) = (self.raft.id(), self.raft.term());
-                    let body = Body::SnapshotChunk(chunk);
-                    self.effects.messages.push(PeerMessage { from, to, term, body });
-                }
+            SnapshotDone::Read { to, chunk } => match chunk {
+                Ok(chunk) => self.send(to, Body::SnapshotChunk(chunk)),
                 Err(error) => self.effects.notices.push(Notice::NotServed { error }),
             },
-            SnapshotDone::Pruned(Ok(())) => {}
-            SnapshotDone::Pruned(Err(error)) => {
-                self.effects.notices.push(Notice::NotPruned { error })
+            SnapshotDone::Pruned(result) => {
+                self.snapshots.is_pruning = false;
+                self.effects.notices.extend(result.err().map(|error| Notice::NotPruned { error }));
             }
         }
         self.snapshots.is_job_running = false;
     }
 
-    fn on_written(&mut self, written: std::io::Result<SnapshotFile<D>>) {
+    fn on_written(&mut self, written: io::Result<Written<D>>) {
         let cut = self.snapshots.writing.take().expect("a snapshot is being written");
-        let file = match written {
-            Ok(file) => file,
+        let Written { checkpoint, damage } = match written {
+            Ok(written) => written,
             Err(error) => {
                 // The snapshot is retried after another interval.
+                self.snapshots.reuses &= is_full(&error);
+                self.snapshots.verified_bytes = None;
+                self.snapshots.prune();
                 self.effects.notices.push(Notice::NotTaken { error });
                 return;
             }
         };
-        let (point, bytes) = (file.point(), file.file_bytes());
-        self.effects.notices.push(Notice::Taken { point, bytes });
+        self.snapshots.reuses = true;
+        self.effects.notices.extend(damage.map(|error| Notice::SegmentReplaced { error }));
+        let (point, bytes) = (checkpoint.point(), checkpoint.bytes());
+        let new = checkpoint.segments.0.last().filter(|segment| segment.info.point == point);
+        let written = checkpoint.file.file_bytes() + new.map_or(0, |new| new.file.body_bytes());
+        self.effects.notices.push(Notice::Taken { point, bytes, written });
         if point.index <= self.snapshots.point().index {
             // A newer snapshot was installed in the meantime.
             return;
         }
         // Keep the log back to the previous snapshot, in case the new one gets damaged.
         let cut = cut.min(self.snapshots.point().index);
-        self.snapshots.set_newest(file);
+        self.snapshots.set_newest(checkpoint);
         // A leader may have applied entries that it has not persisted yet.
         let cut = cut.min(self.raft.status().durable_index);
         self.compact(cut);
@@ -340,33 +424,35 @@ impl<D: Disk, M: StateMachine> Replica<D, M> {
         &mut self,
         now: Instant,
         from: NodeId,
-        point: EntryId,
-        offset: u64,
+        (point, segment, offset): (EntryId, u32, u64),
     ) {
         let snapshots = &mut self.snapshots;
-        let (kept, offset) = match &mut snapshots.older {
-            Some(older) if older.file.point() == point => (older, offset),
+        let (kept, (segment, offset)) = match &mut snapshots.older {
+            Some(older) if older.checkpoint.point() == point => (older, (segment, offset)),
             Some(_) | None => {
                 let Some(newest) = &mut snapshots.newest else { return };
-                let is_same = newest.file.point() == point;
-                (newest, if is_same { offset } else { 0 })
+                let is_same = newest.checkpoint.point() == point;
+                (newest, if is_same { (segment, offset) } else { (0, 0) })
             }
         };
         kept.requested_at = Some(now);
+        let Some(file) = kept.checkpoint.numbered_file(segment).cloned() else { return };
+        let (point, file_bytes) = (kept.checkpoint.point(), file.file_bytes());
         let mut waiting = 0;
         for job in &snapshots.jobs {
-            if let SnapshotJob::Read { to, file, offset: other, .. } = job
+            if let SnapshotJob::Read { to, chunk, .. } = job
                 && *to == from
             {
                 waiting += 1;
-                if *other == offset && file.point() == kept.file.point() {
+                if (chunk.point, chunk.segment, chunk.offset) == (point, segment, offset) {
                     return;
                 }
             }
         }
-        if waiting < WINDOW_MAX && offset < kept.file.file_bytes() {
-            let (file, bytes_max) = (kept.file.clone(), snapshots.policy.part_bytes);
-            snapshots.jobs.push_back(SnapshotJob::Read { file, to: from, offset, bytes_max });
+        if waiting < WINDOW_MAX && offset < file_bytes {
+            let chunk = SnapshotChunk { point, segment, file_bytes, offset, bytes: Bytes::new() };
+            let bytes_max = snapshots.policy.part_bytes;
+            snapshots.jobs.push_back(SnapshotJob::Read { file, to: from, chunk, bytes_max });
         }
     }
 }

@@ -16,7 +16,7 @@ mod replace_log;
 
 use bytes::Bytes;
 use quorate_log::{
-    Disk, FoundSnapshot, Identity, Log, Options, Recovered, SnapshotFile, partial_snapshot,
+    Disk, FoundSnapshot, Identity, Log, Options, Recovered, partial_snapshot, prune_segments,
     snapshots, sweep_snapshots,
 };
 use quorate_raft::{EntryId, HardState, Index, Instant, Membership, Raft, Restored};
@@ -30,6 +30,7 @@ use crate::replica::{Parts, Replica};
 use crate::snapshot::Snapshots;
 use crate::snapshot::job::write;
 use crate::snapshot::meta::Meta;
+use crate::snapshot::stored::StoredCheckpoint;
 use crate::startup::fork::ClusterIds;
 use crate::startup::replace_log::LogOpener;
 use crate::state_machine::{StateMachine, WriteSnapshot};
@@ -46,12 +47,12 @@ struct Found<D: Disk> {
 
 /// The snapshot that a member starts from.
 struct StartSnapshot<D: Disk> {
-    file: SnapshotFile<D>,
+    point: EntryId,
     meta: Meta,
-    /// True if the state machine was restored from the file. Otherwise only the header is usable.
-    is_restored: bool,
-    /// The previous snapshot, if its header is valid.
-    older: Option<SnapshotFile<D>>,
+    /// The checkpoint, if the state machine was restored from it. Otherwise only `meta` is usable.
+    restored: Option<StoredCheckpoint<D>>,
+    /// The previous checkpoint, if its headers are valid.
+    older: Option<StoredCheckpoint<D>>,
 }
 
 impl<D: Disk, M: StateMachine> Replica<D, M> {
@@ -99,12 +100,12 @@ impl<D: Disk, M: StateMachine> Replica<D, M> {
         let Found { mut log, mut recovered, start, needs_pruning } =
             LogOpener { disk: &disk, setup: &mut setup, may_rejoin, notices: &mut notices }
                 .find(&mut machine)?;
-        let point = start.as_ref().map_or(EntryId::ZERO, |start| start.file.point());
+        let point = start.as_ref().map_or(EntryId::ZERO, |start| start.point);
         if log.term_at(point.index) != Some(point.term) {
             reset_log(&mut log, &mut recovered, point)?;
         }
         let (applied, meta) = match &start {
-            Some(start) if start.is_restored => (point, Some(&start.meta)),
+            Some(start) if start.restored.is_some() => (point, Some(&start.meta)),
             Some(start) => (EntryId::ZERO, Some(&start.meta)),
             None => (EntryId::ZERO, None),
         };
@@ -119,6 +120,10 @@ impl<D: Disk, M: StateMachine> Replica<D, M> {
                 return Err(replace_log::missing(recovered.base, &notices));
             }
             notices.push(Notice::StateMissing { base: recovered.base });
+        }
+        if setup.force_new_cluster {
+            // An interrupted transfer may have left a history that the new cluster will not have.
+            prune_segments(&disk, |id| log.last().index < id.point.index)?;
         }
         let force = setup.force_new_cluster.then(|| (cluster_ids.cluster(&history), setup.raft.id));
         notices.extend(force_new_cluster::apply_flag(
@@ -146,11 +151,7 @@ impl<D: Disk, M: StateMachine> Replica<D, M> {
             Checks::new(setup.checks, interval, election_timeout, log.last().index, is_cleared);
         let raft = Raft::new(setup.raft, restored, now)?;
         let begun = partial_snapshot(&disk)?;
-        let (newest, older) = match start {
-            Some(StartSnapshot { file, older, is_restored: true, .. }) => (Some(file), older),
-            Some(_) | None => (None, None),
-        };
-        let kept = [newest, older];
+        let kept = start.map_or([None, None], |start| [start.restored, start.older]);
         let mut snapshots =
             Snapshots::new(disk, setup.identity, setup.snapshots, kept, election_timeout);
         snapshots.begun = begun;
@@ -186,61 +187,64 @@ impl<D: Disk> LogOpener<'_, D> {
         let found = snapshots(self.disk, self.setup.identity)?;
         let needs_pruning = found.len() > 2;
         let damage = replace_log::damage(&found, recovered.base.index);
-        let mut start = restore_newest(found, recovered.base.index, machine, self.notices);
+        let mut start = self.restore_newest(found, recovered.base.index, machine);
         // A log that has all its entries needs no snapshot.
-        start = start.filter(|b| b.is_restored || recovered.base != EntryId::ZERO);
+        start = start.filter(|b| b.restored.is_some() || recovered.base != EntryId::ZERO);
         if start.is_none() && recovered.base != EntryId::ZERO {
             (log, recovered) = self.replace(log, recovered.base, damage)?;
             // The new log is empty, so even a snapshot that was too old for the previous log is
             // useful.
             let found = snapshots(self.disk, self.setup.identity)?;
-            start = restore_newest(found, Index::ZERO, machine, self.notices);
+            start = self.restore_newest(found, Index::ZERO, machine);
         }
         Ok(Found { log, recovered, start, needs_pruning })
     }
-}
 
-/// Restores the newest valid snapshot that includes the entries up to `base`. If no such snapshot
-/// can be restored, returns the newest one whose membership is readable.
-fn restore_newest<D: Disk, M: StateMachine>(
-    found: Vec<FoundSnapshot<D>>,
-    base: Index,
-    machine: &mut M,
-    notices: &mut Vec<Notice>,
-) -> Option<StartSnapshot<D>> {
-    let mut damaged = None;
-    let mut found = found.into_iter();
-    while let Some(FoundSnapshot { name, point, file }) = found.next() {
-        if point.index < base {
-            break;
-        }
-        let file = match file {
-            Ok(file) => file,
-            Err(error) => {
-                notices.push(Notice::SnapshotUnusable { error: error.to_string() });
+    /// Restores the newest valid snapshot that includes the entries up to `base`. If no such
+    /// snapshot can be restored, returns the newest one whose membership is readable.
+    fn restore_newest<M: StateMachine>(
+        &mut self,
+        found: Vec<FoundSnapshot<D>>,
+        base: Index,
+        machine: &mut M,
+    ) -> Option<StartSnapshot<D>> {
+        let (disk, identity, notices) = (self.disk, self.setup.identity, &mut *self.notices);
+        let open = |file| StoredCheckpoint::open(disk, identity, file);
+        let mut damaged = None;
+        let mut found = found.into_iter();
+        while let Some(FoundSnapshot { name, point, file }) = found.next() {
+            if point.index < base {
+                break;
+            }
+            let file = match file {
+                Ok(file) => file,
+                Err(error) => {
+                    notices.push(Notice::SnapshotUnusable { error: error.to_string() });
+                    continue;
+                }
+            };
+            let Some(meta) =
+                Meta::decode(file.meta()).filter(|meta| meta.membership.0 <= point.index)
+            else {
+                let error = format!("{name} has metadata in an unsupported format");
+                notices.push(Notice::SnapshotUnusable { error });
                 continue;
-            }
-        };
-        let Some(meta) = Meta::decode(file.meta()).filter(|meta| meta.membership.0 <= point.index)
-        else {
-            let error = format!("{name} has metadata in an unsupported format");
-            notices.push(Notice::SnapshotUnusable { error });
-            continue;
-        };
-        let restored = machine.restore(&mut file.reader());
-        match restored {
-            Ok(()) => {
-                let older = found.find_map(|found| found.file.ok());
-                return Some(StartSnapshot { file, meta, is_restored: true, older });
-            }
-            Err(error) => {
-                notices.push(Notice::SnapshotUnusable { error: error.to_string() });
-                let start = StartSnapshot { file, meta, is_restored: false, older: None };
-                damaged = damaged.or(Some(start));
+            };
+            let opened = open(file).map_err(std::io::Error::from);
+            match opened.and_then(|checkpoint| checkpoint.restore(machine).map(|()| checkpoint)) {
+                Ok(checkpoint) => {
+                    let older = found.find_map(|found| found.file.and_then(open).ok());
+                    return Some(StartSnapshot { point, meta, restored: Some(checkpoint), older });
+                }
+                Err(error) => {
+                    notices.push(Notice::SnapshotUnusable { error: error.to_string() });
+                    let start = StartSnapshot { point, meta, restored: None, older: None };
+                    damaged = damaged.or(Some(start));
+                }
             }
         }
+        damaged
     }
-    damaged
 }
 
 /// Resets the log so that it continues after the snapshot at `point`. This is needed if the member
@@ -323,8 +327,11 @@ pub fn bootstrap<D: Disk>(
     if !recovered.created {
         return Err(OpenError::NotEmpty { path: disk.path_of("") });
     }
-    let meta =
-        Meta { membership: (Index::ZERO, members), applied_proposals: AppliedProposals::default() };
+    let meta = Meta {
+        membership: (Index::ZERO, members),
+        applied_proposals: AppliedProposals::default(),
+        segments: Vec::new(),
+    };
     write(disk, identity, point, &meta.encode(), body)?;
     let mut recovered = recovered;
     reset_log(&mut log, &mut recovered, point)?;

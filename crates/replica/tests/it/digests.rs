@@ -54,7 +54,7 @@ fn reports(kinds: &[EntryKind]) -> Vec<(Index, u64)> {
     }
     let mut reports = Vec::new();
     loop {
-        let effects = replica.poll(now).expect("the log can be read");
+        let effects = replica.poll_blocking(now).expect("the log can be read");
         for message in effects.messages {
             if let Body::Digest { index, digest } = message.body {
                 assert_eq!(message.to, from, "reports go to the leader");
@@ -107,7 +107,7 @@ fn replay(disk: &MemDisk) -> Result<Index, String> {
     let body = Body::Append(Append { previous: last, blocks: vec![], commit_index: last.index });
     let (from, to) = (NodeId::new(2), NodeId::new(1));
     replica.receive(now, PeerMessage { from, to, term: last.term, body });
-    replica.poll(now).map_err(|fatal| fatal.to_string())?;
+    replica.poll_blocking(now).map_err(|fatal| fatal.to_string())?;
     Ok(replica.applied().index)
 }
 

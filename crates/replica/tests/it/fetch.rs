@@ -52,7 +52,7 @@ impl Follower {
     fn settle(&mut self) -> (Vec<NodeId>, bool) {
         let (mut recipients, mut begun) = (Vec::new(), false);
         loop {
-            let effects = self.replica.poll(self.now).expect("the log can be read");
+            let effects = self.replica.poll_blocking(self.now).expect("the log can be read");
             let requests = effects.messages.iter();
             let requests = requests.filter(|m| matches!(m.body, Body::SnapshotRequest { .. }));
             recipients.extend(requests.map(|message| message.to));
@@ -71,7 +71,7 @@ fn needs(index: u64) -> Body {
 fn part_of(index: u64) -> Body {
     let bytes = Bytes::from_static(&[0; 100]);
     let point = entry(index);
-    Body::SnapshotChunk(SnapshotChunk { point, file_bytes: 4000, offset: 0, bytes })
+    Body::SnapshotChunk(SnapshotChunk { segment: 0, point, file_bytes: 4000, offset: 0, bytes })
 }
 
 /// The leader of term 1 requires a snapshot up to index 50, and then disappears. Its successor

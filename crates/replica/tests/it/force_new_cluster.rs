@@ -77,7 +77,7 @@ fn run(replica: &mut Replica<MemDisk, Count>) {
     let now = Instant::default().after(Duration::from_secs(1));
     replica.timeout(now);
     for _ in 0..20 {
-        let effects = replica.poll(now).expect("the log can be read");
+        let effects = replica.poll_blocking(now).expect("the log can be read");
         assert!(effects.messages.is_empty(), "unexpected messages: {:?}", effects.messages);
         if let Some(job) = effects.job {
             replica.synced(now, job.run().expect("the disk works"));
@@ -116,7 +116,7 @@ fn a_forced_cluster_keeps_all_entries() {
         assert_eq!(replica.cluster(), cluster);
         assert_eq!(replica.members().cluster(IDENTITY.cluster), cluster, "new members get this id");
         run(&mut replica);
-        assert_eq!(replica.machine().0, 20);
+        assert_eq!(replica.machine().unwrap().0, 20);
     }
 }
 
@@ -234,7 +234,7 @@ fn a_crash_on_the_way_is_harmless() {
             let (mut replica, _) = open(&again, true).expect("the log is intact");
             assert_eq!(replica.raft().membership(), &sole_voter());
             run(&mut replica);
-            assert_eq!(replica.machine().0, 20, "cut {cut}, seed {seed}");
+            assert_eq!(replica.machine().unwrap().0, 20, "cut {cut}, seed {seed}");
         }
         if is_done {
             break;

@@ -86,13 +86,15 @@ impl Cluster {
             if replica.deadline() <= now {
                 replica.timeout(now);
             }
-            let effects = replica.poll(now).expect("the log can be read");
+            let effects = replica.poll_blocking(now).expect("the log can be read");
             messages.extend(effects.messages);
             if let Some(job) = effects.job {
                 replica.synced(now, job.run().expect("the disk works"));
             }
             for peer in replica.peers().collect::<Vec<_>>() {
-                while let Some(message) = replica.pull(now, peer).expect("the log can be read") {
+                while let Some(message) =
+                    replica.pull_blocking(now, peer).expect("the log can be read")
+                {
                     messages.push(message);
                 }
             }

@@ -221,7 +221,7 @@ fn a_missing_state_is_never_used() {
     let now = Instant::default().after(Duration::from_secs(1));
     replica.timeout(now);
     for _ in 0..10 {
-        let effects = replica.poll(now).expect("the log can be read");
+        let effects = replica.poll_blocking(now).expect("the log can be read");
         assert!(effects.snapshot_jobs.is_empty(), "{:?}", effects.snapshot_jobs);
         replica.take_snapshot();
         if let Some(job) = effects.job {
@@ -277,12 +277,13 @@ fn a_snapshot_of_an_unknown_term_is_not_installed() {
         // never called.
         for _ in 0..30 {
             now = now.after(Duration::from_millis(10));
-            let effects = replica.poll(now).expect("the log can be read");
+            let effects = replica.poll_blocking(now).expect("the log can be read");
             for message in effects.messages {
                 let Body::SnapshotRequest { offset, .. } = message.body else { continue };
                 let rest = bytes.slice(usize::try_from(offset).expect("small")..);
                 let file_bytes = bytes.len() as u64;
-                let chunk = SnapshotChunk { point: new, file_bytes, offset, bytes: rest };
+                let chunk =
+                    SnapshotChunk { segment: 0, point: new, file_bytes, offset, bytes: rest };
                 let (from, to, term) = (message.to, message.from, Term::new(1));
                 let body = Body::SnapshotChunk(chunk);
                 replica.receive(now, PeerMessage { from, to, term, body });
@@ -306,7 +307,7 @@ fn a_snapshot_of_an_unknown_term_is_not_installed() {
 /// Polls the replica several times and runs its log writes.
 fn settle(replica: &mut Replica<MemDisk, Stateless>, now: Instant) {
     for _ in 0..10 {
-        let effects = replica.poll(now).expect("the log can be read");
+        let effects = replica.poll_blocking(now).expect("the log can be read");
         if let Some(job) = effects.job {
             replica.synced(now, job.run().expect("the disk works"));
         }

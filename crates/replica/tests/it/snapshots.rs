@@ -59,7 +59,12 @@ struct Member {
 static INCARNATIONS: AtomicU64 = AtomicU64::new(1);
 
 fn only_member() -> Setup {
-    let snapshots = SnapshotPolicy { log_bytes: LOG_BYTES, trailing_bytes: 0, part_bytes: 1000 };
+    let snapshots = SnapshotPolicy {
+        log_bytes: LOG_BYTES,
+        trailing_bytes: 0,
+        part_bytes: 1000,
+        segments_max: 4,
+    };
     Setup { snapshots, incarnation: INCARNATIONS.fetch_add(1, Ordering::Relaxed), ..setup([1]) }
 }
 
@@ -84,7 +89,7 @@ impl Member {
     fn settle(&mut self) -> Vec<EntryId> {
         let mut parts = Vec::new();
         loop {
-            let effects = self.replica.poll(self.now).expect("the log can be read");
+            let effects = self.replica.poll_blocking(self.now).expect("the log can be read");
             self.notices.extend(effects.notices);
             for message in effects.messages {
                 if let Body::SnapshotChunk(chunk) = message.body {
@@ -116,7 +121,7 @@ impl Member {
     /// Requests a snapshot part as a peer. Returns the snapshot that the response belongs to.
     fn request(&mut self, point: EntryId) -> EntryId {
         let (from, to, term) = (NodeId::new(2), NodeId::new(1), self.replica.raft().term());
-        let body = Body::SnapshotRequest { point, offset: 0 };
+        let body = Body::SnapshotRequest { segment: 0, point, offset: 0 };
         self.replica.receive(self.now, PeerMessage { from, to, term, body });
         let parts = self.settle();
         assert_eq!(parts.len(), 1, "each request has an answer");
@@ -124,7 +129,7 @@ impl Member {
     }
 
     fn sum(&self) -> u64 {
-        self.replica.machine().0
+        self.replica.machine().expect("no job runs").0
     }
 
     fn stop(self) {

@@ -103,15 +103,19 @@ impl BackupError {
         use quorate_queue::RestoreError as OfTopics;
         use quorate_store::RestoreError as OfStore;
         match error {
-            ReadError::Store(OfStore::Read(error)) | ReadError::Topics(OfTopics::Read(error)) => {
-                Self::of_body(path, error)
-            }
-            ReadError::Store(OfStore::Newer { found: version, .. })
+            ReadError::Io(error)
+            | ReadError::Store(OfStore::Read(error))
+            | ReadError::Topics(OfTopics::Read(error)) => Self::of_body(path, error),
+            ReadError::UnknownSection { version, .. }
+            | ReadError::Store(OfStore::Newer { found: version, .. })
             | ReadError::Topics(OfTopics::Newer { found: version, .. }) => {
                 Self::Newer { path: path.to_owned(), version }
             }
             ReadError::Store(
-                error @ (OfStore::Truncated { .. } | OfStore::Damaged { .. } | OfStore::NoSnapshot),
+                error @ (OfStore::Truncated { .. }
+                | OfStore::Damaged { .. }
+                | OfStore::Mismatch(_)
+                | OfStore::NoSnapshot),
             ) => Self::content(path, error.to_string()),
             ReadError::Topics(error @ (OfTopics::Truncated | OfTopics::Damaged { .. })) => {
                 Self::content(path, error.to_string())

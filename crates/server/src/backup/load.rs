@@ -60,8 +60,10 @@ impl Backup {
             .map_err(|error| BackupError::content(path, format!("invalid metadata: {error}")))?;
         let mut store = Store::new();
         let mut topics = Topics::new();
-        let loaded = content::read(&mut source, &mut store);
-        topics.replace(loaded.map_err(|error| BackupError::of_content(path, error))?);
+        let loaded = content::read(&mut source, content::Source::Backup);
+        let loaded = loaded.map_err(|error| BackupError::of_content(path, error))?;
+        store.replace(loaded.store);
+        topics.replace(loaded.topics);
         let other = || BackupError::content(path, "the data does not match the metadata");
         let held = topics.status();
         if (meta.topics, meta.messages) != (held.topics, held.messages) {

@@ -44,7 +44,7 @@ fn bytes(store: &Store) -> Vec<u8> {
 }
 
 fn bytes_with(store: &Store, topics: &Topics) -> Vec<u8> {
-    let content = Content { store: store.snapshot(), topics: topics.snapshot() };
+    let content = Content { store: store.snapshot(), topics: topics.snapshot(), segments: None };
     write(&content, info(), Vec::new()).unwrap()
 }
 

@@ -122,6 +122,10 @@ impl Kv for KvService {
             return Err(error::mismatch());
         };
         let mut response = reply.map_err(|error| final_error(head.as_ref(), error))?;
+        if request.physical {
+            // Waiting fails only if the member has stopped, which also frees the memory.
+            self.member.is_freeing.clone().wait_for(|is_freeing| !is_freeing).await.ok();
+        }
         self.member.complete(&mut response.header);
         Ok(Response::new(response))
     }

@@ -19,7 +19,7 @@ use tokio::time::timeout;
 use tonic::Status;
 
 use super::error;
-use crate::backup::{self, BackupInfo};
+use crate::backup::{self, BackupInfo, Content};
 use crate::member::Member;
 
 /// The size of a chunk.
@@ -42,10 +42,10 @@ pub(crate) async fn stream(
 ) -> Result<ChunkStream, Status> {
     // Read the applied index first, so that the data covers at least that index.
     let node = member.node.status();
-    // Read on the driver thread, which applies commands, so that the store and the topics reflect
-    // the same log index.
+    let segments = Some(member.node.segments().await.map_err(error::of_node)?);
+    // Read between two commands, so that the store and the topics reflect the same log index.
     let content = member.node.stale_read(|sessions| sessions.machine().content()).await;
-    let content = content.map_err(error::of_node)?;
+    let content = Content { segments, ..content.map_err(error::of_node)? };
     let info = BackupInfo {
         cluster: member.cluster,
         member: member.id,

@@ -114,6 +114,11 @@ fn server(page: &mut Page, member: &Member, node: &NodeMetrics) {
         number(node.reads_waiting),
     );
     page.gauge(
+        "quorate_driver_turn_cpu_seconds_max",
+        "The longest processor time of one turn of the driver thread since the start.",
+        node.turn_max.as_secs_f64(),
+    );
+    page.gauge(
         "quorate_member_stopped",
         "1 if the member has stopped, otherwise 0. The reason is logged.",
         flag(!is_up),
@@ -195,7 +200,7 @@ fn disk(page: &mut Page, node: &NodeMetrics) {
     );
     page.counter(
         "quorate_snapshot_transfers_restarted_total",
-        "The number of snapshot downloads that restarted from the first byte.",
+        "The number of snapshot downloads that restarted with a newer snapshot.",
         number(node.snapshot_transfers_restarted),
     );
     page.counter(

@@ -1,12 +1,34 @@
-//! The encoding of user data in snapshots and backups: the topics, followed by the store.
-//!
-//! If topics were never used, their section is omitted. The format then equals that of versions
-//! without topics, so old and new versions can read each other's snapshots.
+//! The encoding of the server's state in snapshots and backups (`docs/checkpoints.md`).
 
+use std::collections::{BTreeMap, VecDeque};
 use std::io::{self, Read, Write};
+use std::sync::mpsc::sync_channel;
+use std::thread;
 
-use quorate_queue::Loaded;
-use quorate_store::Store;
+use prost::Message;
+use quorate_log::RealDisk;
+use quorate_proto::etcdserverpb::Member;
+use quorate_replica::{SegmentReader, Segments};
+use quorate_store::Segment;
+
+use super::sections::{self, Label, Section, array, expect_end};
+
+/// The published attributes of the members.
+const MEMBERS: Label<'_> = ("members", 1);
+const TOPICS: Label<'_> = ("topics", 1);
+/// A copy of one segment of a checkpoint. Only backups have such sections.
+const SEGMENT: Label<'_> = ("segment", 1);
+/// The part of the store that follows all segments.
+const KEYS: Label<'_> = ("keys", 1);
+
+/// The number of batches by which a segment's decoder may be ahead of the merge.
+const BATCHES_AHEAD: usize = 2;
+
+/// The maximum number of segments in a backup. Loading needs a thread for each.
+const SEGMENTS_MAX: usize = 1024;
+
+/// The unit in which the segments of a backup are buffered and freed.
+const BUFFER_BYTES: u64 = 1 << 18;
 
 /// A consistent snapshot of the store and the topics.
 #[derive(Debug)]
@@ -15,18 +37,34 @@ pub struct Content {
     pub store: quorate_store::Snapshot,
     /// The topics.
     pub topics: quorate_queue::Snapshot,
+    /// The segments of an earlier checkpoint of the same store.
+    pub segments: Option<Segments<RealDisk>>,
 }
 
 impl Content {
-    /// Writes the topics and the store, without flushing `out`. Every call writes the same bytes.
+    /// Writes the topics and the store, without flushing `out`. Copies the segments if
+    /// possible, and encodes the remaining history from memory.
     ///
     /// # Errors
     /// Fails if a write fails.
     pub fn write_to(&self, out: &mut dyn Write) -> io::Result<()> {
-        if !self.topics.is_untouched() {
-            self.topics.write_to(out)?;
-        }
-        self.store.write_to(out)
+        let segments = self.segments.as_ref().filter(|segments| self.can_copy(segments));
+        let stored = segments.map_or(0, Segments::revision).cast_signed();
+        let copies = segments.map(Segments::readers).unwrap_or_default();
+        let keys = |out: &mut dyn Write| self.store.write_after(stored, out);
+        write(out, &BTreeMap::new(), &self.topics, copies, keys)
+    }
+
+    /// Returns whether the segments are intact and free of compacted versions. A backup must not
+    /// contain values that were deleted and compacted.
+    fn can_copy(&self, segments: &Segments<RealDisk>) -> bool {
+        let compacted = self.store.view().status().compacted;
+        let is_current =
+            |reader| Segment::open(reader).is_ok_and(|one| one.compacted() == compacted);
+        let warn = |error: &_| tracing::warn!(%error, "the backup does not use a damaged segment");
+        self.store.can_continue(segments.revision().cast_signed())
+            && segments.readers().into_iter().all(is_current)
+            && segments.verify().inspect_err(warn).is_ok()
     }
 
     /// Returns the approximate encoded size.
@@ -35,35 +73,191 @@ impl Content {
     }
 }
 
-/// An error from reading user data.
-#[derive(Debug)]
+/// Writes all sections. An unused feature has none, so it does not require a newer reader.
+pub(super) fn write(
+    out: &mut dyn Write,
+    members: &BTreeMap<u64, Member>,
+    topics: &quorate_queue::Snapshot,
+    segments: Vec<SegmentReader>,
+    keys: impl FnOnce(&mut dyn Write) -> io::Result<()>,
+) -> io::Result<()> {
+    out.write_all(&sections::MAGIC)?;
+    if !members.is_empty() {
+        sections::write(out, MEMBERS, |out| write_attributes(members, out))?;
+    }
+    if !topics.is_untouched() {
+        sections::write(out, TOPICS, |out| topics.write_to(out))?;
+    }
+    for mut segment in segments {
+        sections::write(out, SEGMENT, |out| io::copy(&mut segment, out).map(drop))?;
+    }
+    sections::write(out, KEYS, keys)?;
+    sections::end(out)
+}
+
+/// An error from reading the server's state.
+#[derive(Debug, thiserror::Error)]
 pub(crate) enum ReadError {
-    Topics(quorate_queue::RestoreError),
-    Store(quorate_store::RestoreError),
+    #[error(transparent)]
+    Io(#[from] io::Error),
+    #[error(transparent)]
+    Topics(#[from] quorate_queue::RestoreError),
+    #[error(transparent)]
+    Store(#[from] quorate_store::RestoreError),
+    /// Skipping the section would lose its data.
+    #[error("version {version} of the section {name:?} is unknown; upgrade quorate")]
+    UnknownSection { name: String, version: u32 },
 }
 
 impl From<ReadError> for io::Error {
     fn from(error: ReadError) -> Self {
         match error {
+            ReadError::Io(error) => error,
             ReadError::Topics(error) => error.into(),
             ReadError::Store(error) => error.into(),
+            ReadError::UnknownSection { .. } => Self::new(io::ErrorKind::InvalidData, error),
         }
     }
 }
 
-/// Restores the store and returns the topics. On error, the store is unchanged.
-pub(crate) fn read(from: &mut dyn Read, store: &mut Store) -> Result<Loaded, ReadError> {
-    let mut magic = Vec::new();
-    Read::take(&mut *from, 8)
-        .read_to_end(&mut magic)
-        .map_err(|error| ReadError::Store(error.into()))?;
-    if magic != quorate_queue::MAGIC {
-        store.restore(&mut magic.chain(from)).map_err(ReadError::Store)?;
-        return Ok(Loaded::default());
+/// A completely loaded state.
+#[derive(Debug)]
+pub(crate) struct Loaded {
+    pub(crate) members: BTreeMap<u64, Member>,
+    pub(crate) topics: quorate_queue::Loaded,
+    pub(crate) store: quorate_store::Loaded,
+}
+
+/// The kind of file that contains the state.
+pub(crate) enum Source {
+    /// A snapshot file with these segments.
+    Checkpoint(Vec<SegmentReader>),
+    Backup,
+}
+
+/// Reads the output of [`write()`], or the format of version 0.1.0.
+pub(crate) fn read(from: &mut dyn Read, source: Source) -> Result<Loaded, ReadError> {
+    let magic = array(from)?;
+    if magic != sections::MAGIC {
+        return read_without_sections(&mut magic.chain(from), &source);
     }
-    let topics = quorate_queue::load(from).map_err(ReadError::Topics)?;
-    store.restore(from).map_err(ReadError::Store)?;
-    Ok(topics)
+    let mut segments = match source {
+        Source::Checkpoint(segments) => segments,
+        Source::Backup => Vec::new(),
+    };
+    let (mut members, mut topics, mut store) = (BTreeMap::new(), Default::default(), None);
+    while let Some(mut section) = Section::next(from)? {
+        match (section.name.as_str(), section.version) {
+            MEMBERS => members = read_attributes(&mut section)?,
+            TOPICS => {
+                if array(&mut section)? != quorate_queue::MAGIC {
+                    return Err(io::Error::other("the section of the topics is invalid").into());
+                }
+                topics = quorate_queue::load(&mut section)?;
+            }
+            SEGMENT if store.is_some() || segments.len() == SEGMENTS_MAX => {
+                return Err(io::Error::other("there are too many segments").into());
+            }
+            SEGMENT => segments.push(Box::new(Buffered::of(&mut section)?)),
+            KEYS => store = Some(load_store(std::mem::take(&mut segments), &mut section)?),
+            (name, version) => {
+                return Err(ReadError::UnknownSection { name: name.to_owned(), version });
+            }
+        }
+        expect_end(&mut section)?;
+    }
+    Ok(Loaded { members, topics, store: store.ok_or(quorate_store::RestoreError::NoSnapshot)? })
+}
+
+/// Reads the format of version 0.1.0: the members unless it is a backup, any topics, and the store.
+fn read_without_sections(from: &mut dyn Read, source: &Source) -> Result<Loaded, ReadError> {
+    let members = match source {
+        Source::Checkpoint(_) => read_attributes(from)?,
+        Source::Backup => BTreeMap::new(),
+    };
+    let magic = array(from)?;
+    let (topics, store) = if magic == quorate_queue::MAGIC {
+        (quorate_queue::load(from)?, load_store(Vec::new(), from)?)
+    } else {
+        (Default::default(), load_store(Vec::new(), &mut magic.chain(from))?)
+    };
+    Ok(Loaded { members, topics, store })
+}
+
+/// Loads the store. Each segment is read, verified and decoded on its own thread.
+fn load_store(
+    segments: Vec<SegmentReader>,
+    last: &mut dyn Read,
+) -> Result<quorate_store::Loaded, ReadError> {
+    thread::scope(|scope| {
+        let mut decoded = Vec::new();
+        for segment in segments {
+            let (sender, receiver) = sync_channel(BATCHES_AHEAD);
+            let (segment, mut decoder) = Segment::open(segment)?.replace(receiver.into_iter());
+            // Sending fails only if the merge has failed.
+            let decode = move || decoder.try_for_each(|batch| sender.send(batch)).is_ok();
+            thread::Builder::new().name("quorate-load".into()).spawn_scoped(scope, decode)?;
+            decoded.push(segment);
+        }
+        Ok(quorate_store::load(decoded, last)?)
+    })
+}
+
+/// Bytes in memory that are freed while they are read.
+struct Buffered(VecDeque<VecDeque<u8>>);
+
+impl Buffered {
+    fn of(from: &mut dyn Read) -> io::Result<Self> {
+        let mut parts = VecDeque::new();
+        loop {
+            let mut part = Vec::new();
+            if from.take(BUFFER_BYTES).read_to_end(&mut part)? == 0 {
+                return Ok(Self(parts));
+            }
+            part.shrink_to_fit();
+            parts.push_back(part.into());
+        }
+    }
+}
+
+impl Read for Buffered {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        self.0.pop_front_if(|part| part.is_empty());
+        self.0.front_mut().map_or(Ok(0), |part| part.read(buffer))
+    }
+}
+
+/// Writes the number of members, then each member with a length prefix. Numbers are little-endian
+/// `u32`.
+fn write_attributes(known: &BTreeMap<u64, Member>, out: &mut dyn Write) -> io::Result<()> {
+    let number = |number: usize| {
+        let number = u32::try_from(number);
+        number
+            .map(u32::to_le_bytes)
+            .map_err(|error| io::Error::new(io::ErrorKind::InvalidInput, error))
+    };
+    out.write_all(&number(known.len())?)?;
+    for member in known.values() {
+        let bytes = member.encode_to_vec();
+        out.write_all(&number(bytes.len())?)?;
+        out.write_all(&bytes)?;
+    }
+    Ok(())
+}
+
+fn read_attributes(from: &mut dyn Read) -> io::Result<BTreeMap<u64, Member>> {
+    let mut known = BTreeMap::new();
+    for _ in 0..u32::from_le_bytes(array(from)?) {
+        let length = u64::from(u32::from_le_bytes(array(from)?));
+        let mut bytes = Vec::new();
+        // A short read needs no check here: more data must follow, so the next read
+        // detects the truncation.
+        Read::take(&mut *from, length).read_to_end(&mut bytes)?;
+        let member = Member::decode(&bytes[..])
+            .map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error))?;
+        known.insert(member.id, member);
+    }
+    Ok(known)
 }
 
 #[cfg(test)]
@@ -71,6 +265,7 @@ mod tests {
     use quorate_proto::etcdserverpb::PutRequest;
     use quorate_proto::v1::CreateTopicRequest;
     use quorate_queue::Topics;
+    use quorate_store::Store;
 
     use super::*;
 
@@ -92,37 +287,48 @@ mod tests {
 
     fn bytes(topics: &Topics) -> Vec<u8> {
         let mut bytes = Vec::new();
-        let content = Content { store: store().snapshot(), topics: topics.snapshot() };
+        let content =
+            Content { store: store().snapshot(), topics: topics.snapshot(), segments: None };
         content.write_to(&mut bytes).unwrap();
         bytes
     }
 
-    #[test]
-    fn the_format_without_topics_is_readable() {
-        let mut old = Vec::new();
-        store().snapshot().write_to(&mut old).unwrap();
-        assert_eq!(bytes(&Topics::new()), old, "unused topics are not written");
+    fn hashes(mut bytes: &[u8]) -> Result<(u64, u64), ReadError> {
+        let loaded = read(&mut bytes, Source::Backup)?;
         let mut restored = Store::new();
-        let loaded = read(&mut &old[..], &mut restored).unwrap();
-        assert_eq!(restored.state_hash(), store().state_hash());
-        assert_eq!(loaded.status(), quorate_queue::Status::default());
+        restored.replace(loaded.store);
+        Ok((restored.state_hash(), loaded.topics.state_hash()))
     }
 
     #[test]
-    fn store_and_topics_round_trip() {
-        let mut restored = Store::new();
-        let loaded = read(&mut &bytes(&topics())[..], &mut restored).unwrap();
-        assert_eq!(restored.state_hash(), store().state_hash());
-        assert_eq!(loaded.state_hash(), topics().state_hash());
-    }
-
-    #[test]
-    fn truncated_input_changes_nothing() {
-        let valid = bytes(&topics());
-        for length in 0..valid.len() {
-            let mut restored = Store::new();
-            let error = read(&mut &valid[..length], &mut restored).unwrap_err();
-            assert_eq!(restored.state_hash(), Store::new().state_hash(), "{length}: {error:?}");
+    fn the_formats_with_and_without_sections_are_readable() {
+        for topics in [Topics::new(), topics()] {
+            let mut old = Vec::new();
+            if !topics.snapshot().is_untouched() {
+                topics.snapshot().write_to(&mut old).unwrap();
+            }
+            store().snapshot().write_to(&mut old).unwrap();
+            for bytes in [old, bytes(&topics)] {
+                assert_eq!(hashes(&bytes).unwrap(), (store().state_hash(), topics.state_hash()));
+            }
         }
+    }
+
+    #[test]
+    fn an_unknown_section_or_version_is_rejected_by_name() {
+        for label in [("future", 1), ("topics", 9)] {
+            let mut bytes = bytes(&Topics::new());
+            bytes.pop();
+            sections::write(&mut bytes, label, |out| out.write_all(b"data")).unwrap();
+            sections::end(&mut bytes).unwrap();
+            let error = hashes(&bytes).unwrap_err().to_string();
+            assert!(error.contains(label.0) && error.contains("upgrade quorate"), "{error}");
+        }
+    }
+
+    #[test]
+    fn truncated_input_is_rejected() {
+        let valid = bytes(&topics());
+        assert!((0..valid.len()).all(|length| hashes(&valid[..length]).is_err()));
     }
 }

@@ -6,9 +6,10 @@
 //! higher.
 
 pub(crate) mod content;
+mod sections;
 
 use std::collections::BTreeMap;
-use std::io::{self, Read, Write};
+use std::io::{self, Read};
 use std::sync::{Arc, PoisonError, RwLock};
 
 use bytes::{BufMut, Bytes, BytesMut};
@@ -16,11 +17,13 @@ use prost::Message;
 use quorate_proto::etcdserverpb::Member;
 use quorate_queue::Topics;
 use quorate_replica::sessions::SavedReply;
-use quorate_replica::{Command, ReplyMode, StateMachine, WriteSnapshot};
+use quorate_replica::{
+    Checkpoint, Command, History, ReplyMode, SegmentReader, StateMachine, WriteSnapshot,
+};
 use quorate_store::Store;
 use tokio::sync::watch;
 
-use self::content::Content;
+use self::content::{Content, Source};
 
 /// The tag of the command that publishes a member's name and client URLs.
 const PUBLISH: u8 = 0x80;
@@ -33,6 +36,8 @@ pub(crate) struct ServerState {
     attributes: Attributes,
     /// The channel that notifies watchers of new revisions.
     revisions: watch::Sender<i64>,
+    /// True while compacted versions are being freed.
+    is_freeing: watch::Sender<bool>,
 }
 
 /// The published names and client URLs by member id, shared with request handlers.
@@ -124,13 +129,26 @@ impl SavedReply for Reply {
 impl ServerState {
     pub(crate) fn new(store: Store, topics: Topics, attributes: Attributes) -> Self {
         let revisions = watch::Sender::new(store.status().revision);
-        Self { store, topics, attributes, revisions }
+        Self { store, topics, attributes, revisions, is_freeing: watch::Sender::new(false) }
     }
 
     /// Returns the channel that notifies subscribers after each batch of commands that changes
     /// keys.
     pub(crate) fn revisions(&self) -> watch::Sender<i64> {
         self.revisions.clone()
+    }
+
+    /// Returns a channel whose value is true while compacted versions are being freed. It is
+    /// updated before the reply to a compaction is sent.
+    pub(crate) fn is_freeing(&self) -> watch::Receiver<bool> {
+        self.is_freeing.subscribe()
+    }
+
+    /// Captures everything except the store, which `keys` writes.
+    fn head(&self, keys: WriteSnapshot) -> WriteSnapshot {
+        let members = self.attributes.read().unwrap_or_else(PoisonError::into_inner).clone();
+        let topics = self.topics.snapshot();
+        Box::new(move |out| content::write(out, &members, &topics, Vec::new(), keys))
     }
 
     /// Notifies the current watchers. A watcher that subscribes later finds the changes in the
@@ -148,7 +166,7 @@ impl ServerState {
 
     /// Returns a consistent snapshot of the store and the topics.
     pub(crate) fn content(&self) -> Content {
-        Content { store: self.store.snapshot(), topics: self.topics.snapshot() }
+        Content { store: self.store.snapshot(), topics: self.topics.snapshot(), segments: None }
     }
 
     fn apply_to_topics(&mut self, command: &Command, replies: &mut Vec<Reply>) {
@@ -209,21 +227,47 @@ impl StateMachine for ServerState {
         self.notify_watchers();
     }
 
-    /// Writes the members' attributes, then the user data; see `docs/snapshot-format.md`.
+    fn is_short(&self, command: &Bytes) -> bool {
+        quorate_store::is_short(command)
+    }
+
+    fn maintain(&mut self) -> bool {
+        let has_more = self.store.free_compacted();
+        self.is_freeing.send_if_modified(|known| std::mem::replace(known, has_more) != has_more);
+        has_more
+    }
+
     fn snapshot(&self) -> WriteSnapshot {
-        let known = self.attributes.read().unwrap_or_else(PoisonError::into_inner).clone();
-        let content = self.content();
-        Box::new(move |out| {
-            write_attributes(&known, out)?;
-            content.write_to(out)
-        })
+        let store = self.store.snapshot();
+        self.head(Box::new(move |out| store.write_to(out)))
+    }
+
+    fn checkpoint(&mut self, stored: u64) -> Checkpoint {
+        let store = self.store.checkpoint(stored.cast_signed());
+        let keys = store.head();
+        let history = History {
+            revision: store.view().revision().cast_unsigned(),
+            bytes: store.bytes_estimate(),
+            can_continue: store.can_continue(stored.cast_signed()),
+            encode: Box::new(|earlier, stored| store.into_segment(earlier, stored.cast_signed())),
+        };
+        let head = self.head(Box::new(move |out| out.write_all(&keys)));
+        Checkpoint { head, history: Some(history) }
     }
 
     fn restore(&mut self, from: &mut dyn Read) -> io::Result<()> {
-        let known = read_attributes(from)?;
-        let topics = content::read(from, &mut self.store)?;
-        self.topics.replace(topics);
-        *self.attributes.write().unwrap_or_else(PoisonError::into_inner) = known;
+        self.restore_checkpoint(Vec::new(), from)
+    }
+
+    fn restore_checkpoint(
+        &mut self,
+        segments: Vec<SegmentReader>,
+        head: &mut dyn Read,
+    ) -> io::Result<()> {
+        let loaded = content::read(head, Source::Checkpoint(segments))?;
+        self.store.replace(loaded.store);
+        self.topics.replace(loaded.topics);
+        *self.attributes.write().unwrap_or_else(PoisonError::into_inner) = loaded.members;
         self.notify_watchers();
         Ok(())
     }
@@ -233,45 +277,6 @@ impl StateMachine for ServerState {
     fn digest(&self) -> u64 {
         self.store.state_hash() ^ self.topics.state_hash()
     }
-}
-
-/// Writes the number of members, then each member with a length prefix. Numbers are little-endian
-/// `u32`.
-fn write_attributes(known: &BTreeMap<u64, Member>, out: &mut dyn Write) -> io::Result<()> {
-    let number = |number: usize| {
-        let number = u32::try_from(number);
-        number
-            .map(u32::to_le_bytes)
-            .map_err(|error| io::Error::new(io::ErrorKind::InvalidInput, error))
-    };
-    out.write_all(&number(known.len())?)?;
-    for member in known.values() {
-        let bytes = member.encode_to_vec();
-        out.write_all(&number(bytes.len())?)?;
-        out.write_all(&bytes)?;
-    }
-    Ok(())
-}
-
-fn read_attributes(from: &mut dyn Read) -> io::Result<BTreeMap<u64, Member>> {
-    let mut known = BTreeMap::new();
-    for _ in 0..read_number(from)? {
-        let length = u64::from(read_number(from)?);
-        let mut bytes = Vec::new();
-        // A short read needs no check here: the store's data follows, so restoring the store
-        // detects the truncation.
-        Read::take(&mut *from, length).read_to_end(&mut bytes)?;
-        let member = Member::decode(&bytes[..])
-            .map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error))?;
-        known.insert(member.id, member);
-    }
-    Ok(known)
-}
-
-fn read_number(from: &mut dyn Read) -> io::Result<u32> {
-    let mut bytes = [0; 4];
-    from.read_exact(&mut bytes)?;
-    Ok(u32::from_le_bytes(bytes))
 }
 
 #[cfg(test)]

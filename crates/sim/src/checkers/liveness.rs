@@ -326,7 +326,9 @@ impl<W: Workload> World<W> {
         let base = here.replica.as_ref().map_or(0, |replica| replica.raft().base().index.value());
         let needs_snapshot = members.iter().any(|member| last(*member) < base);
         let files = here.disk.files().into_iter().filter(|(name, _)| name.ends_with(".snap"));
-        let snapshot_bytes = files.map(|(_, bytes)| bytes).max().filter(|_| needs_snapshot);
+        // Creating and verifying a file costs about as much as two parts.
+        let cost = |(_, bytes): (String, u64)| bytes + 2 * settings.part_bytes;
+        let snapshot_bytes = needs_snapshot.then(|| files.map(cost).sum());
         // Double the number of parts, because a snapshot transfer may restart once.
         let parts = 2 * snapshot_bytes.unwrap_or(0) / settings.part_bytes;
         // Double the time, because the jitter is only a mean and the leader has other work.
@@ -357,7 +359,7 @@ impl<W: Workload> World<W> {
             let (last, applied) = (replica.raft().last(), replica.applied());
             let known = (replica.members(), replica.members_applied());
             let is_settled = last == applied && !replica.raft().is_change_pending();
-            is_settled.then(|| (last, replica.machine().digest(), known))
+            is_settled.then_some((last, replica.machine()?.digest(), known))
         };
         let first = state(leader);
         first.is_some() && members.iter().all(|member| state(*member) == first)

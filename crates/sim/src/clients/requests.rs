@@ -201,13 +201,13 @@ impl<W: Workload> World<W> {
 
     /// Answers a query from a member's current state.
     fn read(&mut self, member: usize, attempt: usize) {
-        let Some(replica) = &self.members[member].replica else { return };
+        let Some(machine) = self.members[member].machine() else { return };
         let (Request::Query(query) | Request::LocalQuery(query)) =
             self.clients.request_of(self.clients.operation_of(attempt))
         else {
             return;
         };
-        let answer = self.clients.workload().query(replica.machine().inner(), query);
+        let answer = self.clients.workload().query(machine.inner(), query);
         self.answer(member, attempt, Answer::Response(Response::Answer(answer)));
     }
 

@@ -4,12 +4,12 @@
 //! the leader's first commit. Some faults in this module wait for such moments. The others isolate
 //! the leader, interrupt a snapshot transfer or damage the newest snapshot.
 
-use quorate_log::{Log, MemDisk, snapshots};
+use quorate_log::Log;
 
 use crate::runner::Mark;
 use crate::schedule::{Action, Random, Settings};
 use crate::workload::Workload;
-use crate::world::{Crash, Health, NORMAL_RATE, Time, World, setup};
+use crate::world::{Crash, Health, NORMAL_RATE, Time, World, intact_checkpoints, setup};
 
 /// The active triggered faults, identified by their numbers in the schedule.
 #[derive(Debug, Default)]
@@ -296,14 +296,14 @@ impl<W: Workload> World<W> {
         }
         let setup = setup(&self.schedule.settings, 0, here.id, 0);
         let Ok((log, _)) = Log::open(here.disk.fork(), setup.identity, setup.log) else { return };
-        let found = snapshots(&here.disk.fork(), setup.identity).unwrap_or_default();
-        let is_usable = |file: &quorate_log::SnapshotFile<MemDisk>| {
-            log.base().index <= file.point().index && file.verify().is_ok()
-        };
-        let usable: Vec<_> =
-            found.into_iter().filter_map(|found| found.file.ok()).filter(is_usable).collect();
-        if let [newest, _, ..] = &usable[..] {
+        let disk = here.disk.fork();
+        let mut usable = intact_checkpoints(&disk, setup.identity)
+            .filter(|one| log.base().index <= one.point().index);
+        if let (Some(newest), Some(older)) = (usable.next(), usable.next()) {
             let mut random = Random::new(u64::from(salt), 12);
+            let is_shared = |name: &str| older.files().any(|file| file.name() == name);
+            let own: Vec<_> = newest.files().filter(|file| !is_shared(file.name())).collect();
+            let newest = own[random.index(own.len())];
             let offset = random.below(newest.file_bytes());
             here.disk.rot(newest.name(), offset, 1 << random.below(8));
             self.members[member].needs_older_snapshot = true;

@@ -159,6 +159,12 @@ marks! {
     TransferBroken = "the transfer of a snapshot was interrupted in the middle",
     TransferStartedOver = "the transfer of a snapshot started over",
     StateMissing = "a member started without a state, to fetch that of another",
+    CheckpointIncremental = "a checkpoint reused the segments of an earlier one",
+    SegmentsMerged = "a part of a merged segment was written",
+    SegmentsReused = "a transfer skipped segments that the member already had",
+    SegmentReplaced = "a damaged segment was replaced from memory",
+    CrashedMidRestore = "a member crashed while it restored a peer's checkpoint",
+    AppendReadObsolete = "entries were read for a peer, but the term or the log had changed",
     CrashedMidSnapshot = "a member crashed while it worked on a snapshot",
     // Members.
     MemberAdded = "a member was added",

@@ -137,7 +137,9 @@ impl<W: Workload> fmt::Display for EventSummary<'_, W> {
             }
             Event::Timer { .. } => f.write_str("timer"),
             Event::Synced { number, .. } => write!(f, "disk job {number} ends"),
-            Event::SnapshotDone { number, .. } => write!(f, "snapshot job {number} ends"),
+            Event::SnapshotDone { number, .. } => write!(f, "a step of snapshot job {number} ends"),
+            Event::Applied { .. } => f.write_str("apply job ends"),
+            Event::AppendRead { .. } => f.write_str("log read ends"),
             Event::Start { .. } => f.write_str("start"),
             Event::Connected { peer, .. } => write!(f, "connected to m{}", peer + 1),
             Event::Disconnected { peer, .. } => write!(f, "connection to m{peer} broke"),
@@ -193,8 +195,8 @@ impl fmt::Display for MessageSummary<'_> {
             Body::ProposalsRejected { reason } => {
                 write!(f, "t{} ProposalsRejected {reason:?}", message.term)
             }
-            Body::SnapshotRequest { point, offset } => {
-                write!(f, "SnapshotRequest {{ of {point}, from {offset} }}")
+            Body::SnapshotRequest { point, segment, offset } => {
+                write!(f, "SnapshotRequest {{ of {point}, from {offset} of file {segment} }}")
             }
             Body::Digest { index, digest } => {
                 write!(f, "Digest {{ {digest:016x} at {index} }}")
@@ -229,7 +231,7 @@ impl<M: Tested> fmt::Display for MemberSummary<'_, M> {
             status.durable_index,
             status.commit_index,
             self.replica.applied().index,
-            self.replica.machine().digest()
+            self.replica.machine().map_or(0, StateMachine::digest)
         )?;
         if raft.membership_index() == Index::ZERO {
             return Ok(());

@@ -1,11 +1,13 @@
 //! The state and the configuration of a simulated member.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
 use quorate_log::{Identity, MemDisk, Options, SyncJob};
 use quorate_raft::{Config, LeaseConfig, NodeId, ReadTicket, Term};
-use quorate_replica::{CheckPolicy, Members, Replica, Setup, SnapshotJob, SnapshotPolicy};
+use quorate_replica::{
+    AppendJob, ApplyJob, CheckPolicy, Members, Replica, Setup, SnapshotJob, SnapshotPolicy,
+};
 
 use crate::checkers::Durable;
 use crate::faults::founders;
@@ -34,6 +36,10 @@ pub(crate) struct Member<M: Tested> {
     pub(crate) job: Option<Job>,
     /// The snapshot jobs in progress, at most one of each kind.
     pub(crate) snapshot_jobs: Vec<PendingSnapshotJob>,
+    /// The job that owns the state machine.
+    pub(crate) apply: Option<ApplyJob<MemDisk, Machine<M>>>,
+    /// The log reads for peers, oldest first.
+    pub(crate) append_reads: VecDeque<AppendJob<MemDisk>>,
     /// The number of jobs started.
     pub(crate) jobs: u64,
     pub(crate) paused_until: Time,
@@ -128,6 +134,8 @@ impl<M: Tested> Member<M> {
             clock: Clock::new(),
             job: None,
             snapshot_jobs: Vec::new(),
+            apply: None,
+            append_reads: VecDeque::new(),
             jobs: 0,
             paused_until: 0,
             timer_at: None,
@@ -157,6 +165,8 @@ impl<M: Tested> Member<M> {
         self.replica = None;
         self.job = None;
         self.snapshot_jobs.clear();
+        self.apply = None;
+        self.append_reads.clear();
         self.timer_at = None;
         self.crash_in = None;
         self.proposed.clear();
@@ -191,6 +201,11 @@ impl<M: Tested> Member<M> {
         self.disk = MemDisk::unrecorded();
         self.fails_next = None;
         self.needs_older_snapshot = false;
+    }
+
+    /// Returns the state machine as of the last applied entry.
+    pub(crate) fn machine(&self) -> Option<&Machine<M>> {
+        self.replica.as_ref()?.machine().or(self.apply.as_ref().map(ApplyJob::machine))
     }
 
     pub(crate) fn is_up(&self) -> bool {
@@ -248,6 +263,7 @@ pub(crate) fn setup(settings: &Settings, seed: u64, id: NodeId, incarnation: u32
             },
             trailing_bytes: settings.trailing_bytes,
             part_bytes: usize::try_from(settings.part_bytes).expect("it is at most 2^30"),
+            segments_max: 2 + usize::from(random.to_le_bytes()[0] % 5),
         },
         checks: CheckPolicy { entries: 30, bytes: 16 << 10 },
         founders: founders(settings.members),

@@ -4,6 +4,7 @@
 //! the checkers run. Everything depends only on the schedule and the code under test, so a schedule
 //! always produces the same run.
 
+mod background;
 pub(crate) mod member;
 pub(crate) mod network;
 pub(crate) mod process;
@@ -31,6 +32,7 @@ use crate::workload::{Reply, Workload};
 pub(crate) use member::{Crash, Health, Job, Member, PendingSnapshotJob, id, setup};
 pub(crate) use network::{Delivery, Network, SendResult, slot_of};
 pub(crate) use process::{RESTART, RETRY};
+pub(crate) use snapshot_io::intact_checkpoints;
 pub(crate) use state_machine::{
     CommandResponse, Machine, ReplySource, Tested, encode_command, split_command,
 };
@@ -46,7 +48,7 @@ pub(crate) const INSPECT_INTERVAL: Time = 60_000_000;
 ///
 /// This file contains the event loop. The other methods are grouped by topic:
 ///
-/// - `step.rs`, `snapshot_io.rs`: the effects of a member
+/// - `step.rs`, `background.rs`, `snapshot_io.rs`: the effects of a member
 /// - `process.rs`: starts, shutdowns and crashes
 /// - `network.rs`: connections
 /// - `clients/requests.rs`: client requests and retries
@@ -65,6 +67,8 @@ pub(crate) struct World<W: Workload> {
     pub(crate) trace: Trace,
     /// The random stream for all purposes that have no stream of their own.
     pub(crate) random: Random,
+    /// The random stream for the durations of background jobs.
+    pub(crate) job_random: Random,
     pub(crate) deliveries: Vec<Delivery>,
     /// True while a member handles a forged message.
     pub(crate) is_forged: bool,
@@ -87,8 +91,12 @@ pub(crate) enum Event {
     Timer { member: usize },
     /// A log write completes.
     Synced { member: usize, number: u64 },
-    /// A snapshot job completes.
+    /// A step of a snapshot job completes.
     SnapshotDone { member: usize, number: u64 },
+    /// A job of the state machine completes.
+    Applied { member: usize, incarnation: u32 },
+    /// The oldest log read for a peer completes.
+    AppendRead { member: usize, incarnation: u32 },
     /// A process starts.
     Start { member: usize, incarnation: u32 },
     /// A member learns that a connection was made.
@@ -144,6 +152,7 @@ impl<W: Workload> World<W> {
             marks: Marks::default(),
             trace: Trace::new(lines, every),
             random: Random::new(seed, 4),
+            job_random: Random::new(seed, 41),
             deliveries: Vec::new(),
             is_forged: false,
             healing: None,
@@ -275,6 +284,8 @@ impl<W: Workload> World<W> {
             Event::Timer { member } => self.on_timer(member),
             Event::Synced { member, number } => self.on_synced(member, number),
             Event::SnapshotDone { member, number } => self.on_snapshot_done(member, number),
+            Event::Applied { member, incarnation } => self.on_applied(member, incarnation),
+            Event::AppendRead { member, incarnation } => self.on_append_read(member, incarnation),
             Event::Start { member, incarnation } => self.start(member, incarnation),
             Event::Connected { member, peer, incarnation } => {
                 self.on_connected(member, peer, incarnation)
@@ -403,6 +414,8 @@ impl Event {
             Self::Timer { member }
             | Self::Synced { member, .. }
             | Self::SnapshotDone { member, .. }
+            | Self::Applied { member, .. }
+            | Self::AppendRead { member, .. }
             | Self::Start { member, .. }
             | Self::Connected { member, .. }
             | Self::Disconnected { member, .. }
@@ -445,6 +458,8 @@ impl Event {
             Self::SnapshotDone { .. } => 18,
             Self::Decommission { .. } => 19,
             Self::Retry { .. } => 20,
+            Self::Applied { .. } => 21,
+            Self::AppendRead { .. } => 22,
         }
     }
 }

@@ -231,6 +231,9 @@ impl<W: Workload> World<W> {
         if here.catching_up.is_some() {
             self.marks.hit(Mark::CrashedStarting);
         }
+        if here.apply.as_ref().is_some_and(|job| job.is_restore()) {
+            self.marks.hit(Mark::CrashedMidRestore);
+        }
         let (job, snapshot_jobs) = (here.job.take(), std::mem::take(&mut here.snapshot_jobs));
         if job.is_some() || !snapshot_jobs.is_empty() {
             here.disk.cut_power_after(u64::from(salt % 13));

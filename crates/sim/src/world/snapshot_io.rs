@@ -1,17 +1,20 @@
 //! Snapshot I/O. Jobs use simulated time and the same disk as the log, and a crash may interrupt
 //! them.
 
-use quorate_log::{Disk, snapshots};
+use std::io::ErrorKind;
+use std::ops::ControlFlow;
+
+use quorate_log::{Disk, Identity, SnapshotError, SnapshotFile, snapshots};
 use quorate_raft::{EntryId, Index};
-use quorate_replica::{Notice, SnapshotDone, SnapshotJob};
+use quorate_replica::{Fetched, Notice, SnapshotDone, SnapshotJob, StoredCheckpoint};
 
 use crate::checkers::{Checker, ensure, violated};
 use crate::runner::Mark;
 use crate::workload::Workload;
 use crate::world::{Event, Health, PendingSnapshotJob, World, setup};
 
-/// The maximum time to write a snapshot, in multiples of one log write.
-const WRITE_FACTOR: u64 = 20;
+/// The maximum time for one step of a checkpoint, in multiples of one log write.
+const WRITE_FACTOR: u64 = 8;
 
 impl<W: Workload> World<W> {
     /// Starts a snapshot job on a member's disk.
@@ -41,18 +44,35 @@ impl<W: Workload> World<W> {
         self.queue.push(at, Event::SnapshotDone { member, number });
     }
 
-    /// Completes a snapshot job.
+    /// Completes one step of a snapshot job.
     pub(crate) fn on_snapshot_done(&mut self, member: usize, number: u64) {
         let local = self.local(member);
         let here = &mut self.members[member];
         let Some(position) = here.snapshot_jobs.iter().position(|job| job.number == number) else {
             return;
         };
-        let done = here.snapshot_jobs.remove(position).job.run();
+        let job = here.snapshot_jobs.remove(position).job;
+        if matches!(&job, SnapshotJob::Write(write) if write.is_merging()) {
+            self.marks.hit(Mark::SegmentsMerged);
+        }
+        let is_first_file = matches!(job, SnapshotJob::Finish { .. });
+        let is_prune = matches!(job, SnapshotJob::Prune { .. });
+        let before = if is_prune { self.incomplete_checkpoints(member) } else { Vec::new() };
+        let done = match job.step() {
+            ControlFlow::Break(done) => done,
+            ControlFlow::Continue(_) if self.dies(member) => return,
+            ControlFlow::Continue(rest) => return self.begin_snapshot_job(member, rest),
+        };
+        self.check_segments(member, &done, &before);
         match &done {
             SnapshotDone::Read { .. } => self.marks.hit(Mark::SnapshotServed),
             SnapshotDone::Begun(Ok(part)) if part.received() > 0 => {
                 self.marks.hit(Mark::SnapshotResumed);
+            }
+            SnapshotDone::Finished(Ok(Fetched::Incomplete(assembly)))
+                if is_first_file && Some(1) < assembly.missing_number() =>
+            {
+                self.marks.hit(Mark::SegmentsReused);
             }
             SnapshotDone::Written(_)
             | SnapshotDone::Begun(_)
@@ -65,13 +85,62 @@ impl<W: Workload> World<W> {
         self.process_effects(member);
     }
 
+    /// Checks that a job left no checkpoint without its segments. `before` lists the checkpoints
+    /// that were already incomplete.
+    fn check_segments(
+        &self,
+        member: usize,
+        done: &SnapshotDone<quorate_log::MemDisk>,
+        before: &[EntryId],
+    ) {
+        let Some(replica) = &self.members[member].replica else { return };
+        // A local checkpoint is obsolete if a newer one was installed while it was written.
+        let oldest = if let SnapshotDone::Pruned(_) = done {
+            EntryId::ZERO
+        } else if let SnapshotDone::Written(Ok(_)) | SnapshotDone::Finished(Ok(_)) = done {
+            replica.snapshot_point()
+        } else {
+            return;
+        };
+        for point in self.incomplete_checkpoints(member) {
+            ensure!(
+                point < oldest || before.contains(&point),
+                Durability,
+                "member {} has removed a segment of its checkpoint at {point}",
+                member + 1
+            );
+        }
+    }
+
+    /// Returns the checkpoints on an undamaged disk that list a missing segment.
+    fn incomplete_checkpoints(&self, member: usize) -> Vec<EntryId> {
+        let here = &self.members[member];
+        if here.health != Health::Healthy {
+            return Vec::new();
+        }
+        let (disk, identity) = (&here.disk, setup(&self.schedule.settings, 0, here.id, 0).identity);
+        let names = disk.files().into_iter().filter(|(name, _)| name.starts_with("snapshot-"));
+        let incomplete = names.filter_map(|(name, _)| {
+            let file = SnapshotFile::open(disk, identity, &name).ok()?;
+            let point = file.point();
+            let error = StoredCheckpoint::open(disk, identity, file).err()?;
+            matches!(error, SnapshotError::Io { error, .. } if error.kind() == ErrorKind::NotFound)
+                .then_some(point)
+        });
+        incomplete.collect()
+    }
+
     /// Checks a member's notice and records its coverage mark.
     pub(crate) fn on_note(&mut self, member: usize, note: &Notice) {
         if self.trace.is_enabled() {
             self.trace.append(format_args!(" ({note})"));
         }
         let mark = match note {
-            Notice::Taken { .. } => {
+            Notice::SegmentReplaced { .. } => Mark::SegmentReplaced,
+            Notice::Taken { bytes, written, .. } => {
+                if written < bytes {
+                    self.marks.hit(Mark::CheckpointIncremental);
+                }
                 self.maybe_reconnect_lagging();
                 Mark::SnapshotTaken
             }
@@ -134,11 +203,8 @@ impl<W: Workload> World<W> {
     pub(crate) fn check_snapshots(&self, member: usize, disk: &impl Disk, base: Index) {
         let id = self.members[member].id;
         let identity = setup(&self.schedule.settings, 0, id, 0).identity;
-        let found = snapshots(disk, identity);
-        let newest = found.ok().and_then(|found| {
-            found.into_iter().find(|found| found.file.as_ref().is_ok_and(|f| f.verify().is_ok()))
-        });
-        let point = newest.map_or(Index::ZERO, |found| found.point.index);
+        let point =
+            intact_checkpoints(disk, identity).next().map_or(Index::ZERO, |one| one.point().index);
         ensure!(
             base <= point,
             Durability,
@@ -146,4 +212,15 @@ impl<W: Workload> World<W> {
              {point}"
         );
     }
+}
+
+/// Returns the checkpoints whose files are all intact, newest first.
+pub(crate) fn intact_checkpoints<D: Disk>(
+    disk: &D,
+    identity: Identity,
+) -> impl Iterator<Item = StoredCheckpoint<D>> {
+    let found = snapshots(disk, identity).unwrap_or_default().into_iter();
+    let opened = found
+        .filter_map(move |found| StoredCheckpoint::open(disk, identity, found.file.ok()?).ok());
+    opened.filter(|checkpoint| checkpoint.files().all(|file| file.verify().is_ok()))
 }

@@ -12,7 +12,7 @@ use std::rc::Rc;
 
 use bytes::{BufMut, Bytes, BytesMut};
 use quorate_replica::sessions::{Limits, RequestHeader, SessionError, Sessions, plain};
-use quorate_replica::{Command, ReplyMode, StateMachine, WriteSnapshot};
+use quorate_replica::{Checkpoint, Command, ReplyMode, SegmentReader, StateMachine, WriteSnapshot};
 
 use crate::checkers::{AppliedLog, ApplyReport, ensure};
 use crate::clients::Token;
@@ -156,8 +156,29 @@ impl<M: Tested> StateMachine for Machine<M> {
         self.sessions.snapshot()
     }
 
+    /// Returns true for most commands, so that the simulation covers both kinds of jobs.
+    fn is_short(&self, command: &Bytes) -> bool {
+        !split_command(command).1.is_multiple_of(3)
+    }
+
+    fn maintain(&mut self) -> bool {
+        self.sessions.maintain()
+    }
+
+    fn checkpoint(&mut self, stored: u64) -> Checkpoint {
+        self.sessions.checkpoint(stored)
+    }
+
     fn restore(&mut self, from: &mut dyn Read) -> io::Result<()> {
-        self.sessions.restore(from)?;
+        self.restore_checkpoint(Vec::new(), from)
+    }
+
+    fn restore_checkpoint(
+        &mut self,
+        segments: Vec<SegmentReader>,
+        from: &mut dyn Read,
+    ) -> io::Result<()> {
+        self.sessions.restore_checkpoint(segments, from)?;
         self.first = None;
         Ok(())
     }
@@ -208,8 +229,24 @@ impl<M: Tested> StateMachine for Inner<M> {
         self.machine.snapshot()
     }
 
+    fn maintain(&mut self) -> bool {
+        self.machine.maintain()
+    }
+
+    fn checkpoint(&mut self, stored: u64) -> Checkpoint {
+        self.machine.checkpoint(stored)
+    }
+
     fn restore(&mut self, from: &mut dyn Read) -> io::Result<()> {
-        self.machine.restore(from)
+        self.restore_checkpoint(Vec::new(), from)
+    }
+
+    fn restore_checkpoint(
+        &mut self,
+        segments: Vec<SegmentReader>,
+        from: &mut dyn Read,
+    ) -> io::Result<()> {
+        self.machine.restore_checkpoint(segments, from)
     }
 
     fn digest(&self) -> u64 {

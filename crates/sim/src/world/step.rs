@@ -5,7 +5,7 @@
 
 use quorate_log::{MemDisk, SyncFailure};
 use quorate_raft::{Index, Message, VoteResult};
-use quorate_replica::{Body, Effects, PeerMessage, RejectReason};
+use quorate_replica::{Body, Effects, PeerMessage, Pulled, RejectReason};
 use quorate_wire::Route;
 
 use crate::checkers::{Checker, Durable, ensure, violated};
@@ -46,6 +46,7 @@ impl<W: Workload> World<W> {
         let Effects {
             messages,
             job,
+            apply,
             snapshot_jobs,
             unanswered,
             replies,
@@ -59,6 +60,9 @@ impl<W: Workload> World<W> {
         }
         if let Some(job) = job {
             self.begin_job(member, job);
+        }
+        if let Some(job) = apply {
+            self.begin_apply(member, job);
         }
         for job in snapshot_jobs {
             self.begin_snapshot_job(member, job);
@@ -105,7 +109,8 @@ impl<W: Workload> World<W> {
                 return true;
             }
             match replica.pull(local, id) {
-                Ok(Some(message)) => {
+                Ok(Some(Pulled::Read(job))) => self.begin_append_read(member, job),
+                Ok(Some(Pulled::Message(message))) => {
                     if self.dies(member) {
                         return false;
                     }
@@ -120,7 +125,7 @@ impl<W: Workload> World<W> {
         }
     }
 
-    fn send(&mut self, member: usize, message: PeerMessage) {
+    pub(crate) fn send(&mut self, member: usize, message: PeerMessage) {
         self.observe_message(member, &message);
         let to = slot_of(message.to.value());
         let now = self.now;
@@ -297,7 +302,7 @@ impl<W: Workload> World<W> {
         self.safety.on_synced(member, covers);
     }
 
-    fn on_fatal(&mut self, member: usize, reason: &str) {
+    pub(crate) fn on_fatal(&mut self, member: usize, reason: &str) {
         let health = self.members[member].health;
         ensure!(
             health != Health::Healthy || reason.contains("input/output"),

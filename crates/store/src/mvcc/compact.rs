@@ -1,33 +1,53 @@
 //! Physical compaction, which frees versions that can no longer be read.
 //!
 //! A compaction command only advances the compacted revision. The compactor then scans all keys in
-//! order, one small step after each command. Its progress is not replicated state: it affects
+//! order, in small steps between commands. Its progress is not replicated state: it affects
 //! neither reads nor the hash.
 
 use crate::mvcc::Shared;
 use crate::mvcc::leaf::Removed;
 
+/// The oldest history that the store must retain.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct Floor {
+    /// The oldest readable revision.
+    pub(crate) revision: i64,
+    /// The revision after which a key's last tombstone is retained, even if it is compacted. The
+    /// next segment needs the tombstone, because an earlier segment may contain the key.
+    pub(crate) tombstones_after: i64,
+}
+
+impl Floor {
+    /// Returns the floor at `revision` for a checkpoint whose segments end at `stored`. Without
+    /// segments, `stored` is 0.
+    pub(crate) fn new(revision: i64, stored: i64) -> Self {
+        let tombstones_after = if stored == 0 { revision } else { stored.min(revision) };
+        Self { revision, tombstones_after }
+    }
+}
+
 /// The progress of physical compaction.
 #[derive(Debug)]
 pub(crate) struct Compactor {
-    /// The revision to compact to.
-    target: i64,
-    /// The revision up to which compaction is complete.
-    done: i64,
-    /// The target revision and the next key of the current pass.
-    pass: Option<(i64, Box<[u8]>)>,
+    /// The floor to compact to.
+    target: Floor,
+    /// The floor up to which compaction is complete.
+    done: Floor,
+    /// The floor and the next key of the current pass.
+    pass: Option<(Floor, Box<[u8]>)>,
 }
 
 impl Compactor {
     /// Creates an idle compactor. `compacted` is -1 if the store was never compacted.
     pub(crate) fn new(compacted: i64) -> Self {
-        Self { target: compacted, done: compacted, pass: None }
+        let floor = Floor::new(compacted, 0);
+        Self { target: floor, done: floor, pass: None }
     }
 
-    /// Schedules physical compaction up to the revision `compacted`.
-    pub(crate) fn schedule(&mut self, compacted: i64) {
-        assert!(self.target < compacted, "the compacted revision only increases");
-        self.target = compacted;
+    /// Schedules physical compaction up to `floor`.
+    pub(crate) fn schedule(&mut self, floor: Floor) {
+        assert!(self.target <= floor, "the floor never decreases");
+        self.target = floor;
     }
 
     /// Frees a bounded number of versions that no view can read. Returns whether more work may

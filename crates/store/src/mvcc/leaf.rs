@@ -11,14 +11,15 @@
 //!   before it.
 
 use std::collections::VecDeque;
-use std::ops::{ControlFlow, Range, RangeInclusive};
+use std::ops::{ControlFlow, Range};
 
+use crate::mvcc::compact::Floor;
 use crate::mvcc::span::{End, Span};
 use crate::mvcc::version::Version;
 use crate::watch::{EarliestChanges, Position, SearchCursor};
 
 /// A sorted run of keys with their histories.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub(crate) struct Leaf {
     /// All keys, concatenated.
     keys: Vec<u8>,
@@ -37,7 +38,7 @@ pub(crate) struct Leaf {
 }
 
 /// The history of one key.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 struct Entry {
     newest: Version,
     /// The earlier versions, oldest first.
@@ -87,6 +88,17 @@ pub(crate) trait HistoryVisitor {
     fn version(&mut self, version: &Version) -> ControlFlow<()>;
 }
 
+/// A part of the history.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Revisions {
+    /// The revision before the first included change, or 0 for the whole history.
+    pub(crate) after: i64,
+    /// The last included revision.
+    pub(crate) through: i64,
+    /// The oldest readable revision.
+    pub(crate) compacted: i64,
+}
+
 /// The point at which a walk resumes.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct WalkCursor {
@@ -130,6 +142,32 @@ impl Leaf {
                 self.insert(at, key, version);
             }
         }
+    }
+
+    /// Appends a key that is greater than all others. Drains its `history`, which must not be
+    /// empty.
+    pub(crate) fn append(&mut self, key: &[u8], history: &mut Vec<Version>) {
+        let newest = history.pop().expect("a key has a version");
+        let older = (!history.is_empty()).then(|| Box::new(history.drain(..).collect()));
+        let entry = Entry { newest, older };
+        self.newest = self.newest.max(entry.newest.revision());
+        self.live += usize::from(!entry.newest.is_tombstone());
+        self.stale += entry.stale();
+        if self.is_empty() {
+            self.keys.reserve_exact(BYTES_MAX.min(KEYS_MAX * key.len()));
+            self.ends.reserve_exact(KEYS_MAX);
+            self.entries.reserve_exact(KEYS_MAX);
+        }
+        self.keys.extend_from_slice(key);
+        self.ends.push(offset(self.keys.len()));
+        self.entries.push(entry);
+    }
+
+    /// Returns whether `key` should be appended. Some slots stay free, because otherwise the first
+    /// inserts after a restart would split all leaves.
+    pub(crate) fn fits(&self, key: &[u8]) -> bool {
+        self.is_empty()
+            || (self.entries.len() < KEYS_MAX - GROWTH && self.keys.len() + key.len() <= BYTES_MAX)
     }
 
     /// Returns the version of `key` that is live at `revision`.
@@ -181,7 +219,7 @@ impl Leaf {
     pub(crate) fn compact(
         &mut self,
         from: usize,
-        floor: i64,
+        floor: Floor,
         budget: &mut usize,
         removed: &mut Removed,
     ) -> Option<usize> {
@@ -214,10 +252,14 @@ impl Leaf {
     pub(crate) fn walk(
         &self,
         from: &WalkCursor,
-        revisions: &RangeInclusive<i64>,
+        revisions: &Revisions,
         budget: &mut usize,
         visitor: &mut impl HistoryVisitor,
     ) -> Option<WalkCursor> {
+        if self.newest <= revisions.after {
+            *budget -= 1;
+            return None;
+        }
         let start = self.find(&from.key).unwrap_or_else(|slot| slot);
         for at in start..self.entries.len() {
             let (key, entry) = (self.key(at), &self.entries[at]);
@@ -368,6 +410,11 @@ impl Leaf {
         self.entries.is_empty()
     }
 
+    /// Returns whether the writer can copy the leaf quickly if a reader shares it.
+    pub(crate) fn is_cheap_to_copy(&self) -> bool {
+        self.stale <= 16 * KEYS_MAX
+    }
+
     /// Returns whether the leaf should be split.
     pub(crate) fn is_too_large(&self) -> bool {
         KEYS_MAX < self.entries.len() || (1 < self.entries.len() && BYTES_MAX < self.keys.len())
@@ -462,16 +509,21 @@ impl Entry {
     }
 
     /// Returns the offsets of the versions that are needed to read at `revisions`. Excludes the
-    /// versions that a compaction at the start of `revisions` would remove.
-    fn needed(&self, revisions: &RangeInclusive<i64>) -> Range<usize> {
-        let happened = |version: &Version| version.revision() <= *revisions.end();
+    /// versions that a complete compaction would remove.
+    fn needed(&self, revisions: &Revisions) -> Range<usize> {
+        if self.newest.revision() <= revisions.after {
+            return 0..0;
+        }
+        let happened = |version: &Version| version.revision() <= revisions.through;
         let older = self.older.as_ref();
         let end = if happened(&self.newest) {
             older.map_or(0, |older| older.len()) + 1
         } else {
             older.map_or(0, |older| older.partition_point(happened))
         };
-        self.unneeded(*revisions.start())..end
+        let is_stored = |version: &Version| version.revision() <= revisions.after;
+        let stored = older.map_or(0, |older| older.partition_point(is_stored));
+        self.unneeded(Floor::new(revisions.compacted, revisions.after)).max(stored)..end
     }
 
     fn version(&self, at: usize) -> &Version {
@@ -523,7 +575,7 @@ impl Entry {
 
     /// Returns the number of oldest versions that no read or watch needs at `floor` or later.
     /// Changes *at* `floor` are kept, including tombstones, because a watch may start there.
-    fn unneeded(&self, floor: i64) -> usize {
+    fn unneeded(&self, Floor { revision: floor, tombstones_after }: Floor) -> usize {
         let older = |at: usize| self.older.as_ref().and_then(|older| older.get(at));
         let version = |at: usize| older(at).unwrap_or(&self.newest);
         let count = 1 + self.older.as_ref().map_or(0, |older| older.len());
@@ -537,11 +589,12 @@ impl Entry {
         }
         match before.checked_sub(1) {
             Some(last) if !version(last).is_tombstone() => last,
+            Some(last) if tombstones_after < version(last).revision() => last,
             _ => before,
         }
     }
 
-    fn compact(&mut self, floor: i64, budget: &mut usize, removed: &mut Removed) -> Compacted {
+    fn compact(&mut self, floor: Floor, budget: &mut usize, removed: &mut Removed) -> Compacted {
         let mut unneeded = self.unneeded(floor);
         while let Some(older) = self.older.as_mut().filter(|_| unneeded > 0) {
             let Some(version) = older.pop_front() else {

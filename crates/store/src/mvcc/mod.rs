@@ -4,6 +4,9 @@
 //! transaction writes its changes at the next revision, which readers ignore. Advancing the current
 //! revision then publishes all changes atomically.
 //!
+//! A long read holds the lock only to share the next leaves, and then reads them without it. The
+//! writer copies a shared leaf before changing it, so neither waits for the other's work.
+//!
 //! A view *pins* the oldest revision that was readable when the view was created. Physical
 //! compaction keeps all versions needed to read at the lowest pinned revision or later. A restore
 //! replaces the tree and starts a new *epoch*. The old tree remains, read-only, until the last pin
@@ -21,7 +24,8 @@ use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard, RwLock, RwLockReadGuard, RwLockWriteGuard};
 
 use crate::hash::StateHash;
-use crate::mvcc::leaf::{HistoryVisitor, Removed, Visitor, WalkCursor};
+use crate::mvcc::compact::Floor;
+use crate::mvcc::leaf::{HistoryVisitor, Removed, Revisions, Visitor, WalkCursor};
 use crate::mvcc::span::{End, Span};
 use crate::mvcc::tree::Tree;
 use crate::ops::budget::Budget;
@@ -44,6 +48,8 @@ pub(crate) struct Versions {
     pub(crate) status: Status,
     /// The state hash that corresponds to `status`.
     pub(crate) hash: StateHash,
+    /// The revision after which the next segment may begin, or 0 if no segments exist.
+    pub(crate) stored: i64,
     /// The latest changes, for watchers.
     pub(crate) journal: Journal,
     /// The trees of earlier epochs that views still read.
@@ -59,11 +65,11 @@ struct Pins {
     views: BTreeMap<Pin, usize>,
 }
 
-/// The data that a view needs: the tree of `epoch`, from revision `compacted` onward.
+/// The data that a view needs: the tree of `epoch`, from `floor` onward.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Pin {
     epoch: u64,
-    compacted: i64,
+    pub(crate) floor: Floor,
 }
 
 /// The revisions and size of a store at one point in time.
@@ -81,15 +87,26 @@ pub struct Status {
     pub bytes: i64,
     /// The size of the newest versions of all live keys, in bytes.
     pub bytes_live: i64,
+    /// The XOR of the checksums of all live keys. Unlike the state hash, a restore recomputes it,
+    /// so it reveals a segment of a member that had diverged.
+    pub(crate) checksum: u32,
 }
 
 impl Shared {
     pub(crate) fn new(limits: CommandLimits) -> Self {
-        let status =
-            Status { revision: 1, compacted: -1, keys: 0, versions: 0, bytes: 0, bytes_live: 0 };
+        let status = Status {
+            revision: 1,
+            compacted: -1,
+            keys: 0,
+            versions: 0,
+            bytes: 0,
+            bytes_live: 0,
+            checksum: 0,
+        };
         let (tree, hash) = (Tree::new(), StateHash::new());
         let journal = Journal::default();
-        let versions = Versions { tree, status, hash, journal, replaced: BTreeMap::new() };
+        let versions =
+            Versions { tree, status, hash, stored: 0, journal, replaced: BTreeMap::new() };
         Self { limits, versions: RwLock::new(versions), pins: Mutex::default() }
     }
 
@@ -105,7 +122,7 @@ impl Shared {
     pub(crate) fn pin(&self) -> (Status, StateHash, Pin) {
         let versions = self.read();
         let mut pins = self.pins();
-        let pin = Pin { epoch: pins.epoch, compacted: versions.status.compacted };
+        let pin = Pin { epoch: pins.epoch, floor: versions.floor() };
         *pins.views.entry(pin).or_default() += 1;
         (versions.status, versions.hash, pin)
     }
@@ -126,10 +143,10 @@ impl Shared {
         }
     }
 
-    /// Returns the oldest revision that must stay readable.
-    pub(crate) fn floor(&self, compacted: i64) -> i64 {
+    /// Lowers `floor` to the history that the open views need.
+    pub(crate) fn floor(&self, floor: Floor) -> Floor {
         let pins = self.pins();
-        pins.lowest(pins.epoch).map_or(compacted, |lowest| lowest.min(compacted))
+        pins.lowest(pins.epoch).map_or(floor, |lowest| lowest.min(floor))
     }
 
     /// Replaces the tree. The old tree is retained if any view still uses it.
@@ -138,6 +155,7 @@ impl Shared {
         let mut old = Some(std::mem::replace(&mut versions.tree, tree));
         versions.status = status;
         versions.hash = hash;
+        versions.stored = 0;
         versions.journal.restart(status.revision);
         let mut pins = self.pins();
         let epoch = pins.epoch;
@@ -168,6 +186,11 @@ impl Shared {
 }
 
 impl Versions {
+    /// Returns the history that new views and the next segment need.
+    pub(crate) fn floor(&self) -> Floor {
+        Floor::new(self.status.compacted, self.stored)
+    }
+
     /// Returns the tree for a pin, or the current tree if `pin` is `None`.
     fn tree_of(&self, pin: Option<Pin>) -> &Tree {
         pin.and_then(|pin| self.replaced.get(&pin.epoch)).unwrap_or(&self.tree)
@@ -175,11 +198,9 @@ impl Versions {
 }
 
 impl Pins {
-    /// Returns the lowest revision that a view of this epoch needs.
-    fn lowest(&self, epoch: u64) -> Option<i64> {
-        let from = Pin { epoch, compacted: i64::MIN };
-        let to = Pin { epoch, compacted: i64::MAX };
-        self.views.range(from..=to).next().map(|(pin, _)| pin.compacted)
+    /// Returns the lowest floor that a view of this epoch needs.
+    fn lowest(&self, epoch: u64) -> Option<Floor> {
+        self.views.keys().find(|pin| pin.epoch == epoch).map(|pin| pin.floor)
     }
 }
 
@@ -215,12 +236,27 @@ pub(crate) struct ReadContext<'a> {
 impl ReadContext<'_> {
     /// Visits the keys of `span` that are live at `revision`.
     pub(crate) fn scan(&self, span: &Span<'_>, revision: i64, visitor: &mut impl Visitor) {
-        let mut step =
-            |from: &[u8]| self.shared.read().tree_of(self.pin).scan(from, span, revision, visitor);
-        let mut next = step(span.start);
+        // Most scans end in their first step, which is cheaper than an excerpt.
+        let mut next =
+            self.shared.read().tree_of(self.pin).scan(span.start, span, revision, visitor);
+        let mut excerpt = None;
         while let Some(from) = next {
-            next = step(&from);
+            next = self.step(&mut excerpt, &from, |tree| tree.scan(&from, span, revision, visitor));
         }
+    }
+
+    /// Runs one step of a read at the key `from`, on `excerpt` if possible.
+    fn step<T>(&self, excerpt: &mut Option<Tree>, from: &[u8], read: impl FnOnce(&Tree) -> T) -> T {
+        let tree = match excerpt.take().filter(|tree| tree.reaches(from)) {
+            Some(tree) => tree,
+            None => {
+                let versions = self.shared.read();
+                let whole = versions.tree_of(self.pin);
+                let Some(tree) = whole.excerpt(from) else { return read(whole) };
+                tree
+            }
+        };
+        read(excerpt.insert(tree))
     }
 
     /// Charges `weight` to the budget for each key that an operation on this range examines.
@@ -246,30 +282,32 @@ impl ReadContext<'_> {
     /// Collects the earliest changes to `span`.
     pub(crate) fn changes(&self, span: &Span<'_>, earliest: &mut EarliestChanges) {
         let mut next = Some(SearchCursor { key: span.start.into(), position: earliest.from() });
+        let mut excerpt = None;
         while let Some(from) = next {
-            next = self.shared.read().tree_of(self.pin).changes(&from, span, earliest);
+            next = self.step(&mut excerpt, &from.key, |tree| tree.changes(&from, span, earliest));
         }
     }
 
-    /// Visits a bounded part of the readable history, starting at `from`. Returns the cursor to
-    /// resume at, or `None` at the end.
-    pub(crate) fn walk(
-        &self,
-        from: &WalkCursor,
-        visitor: &mut impl HistoryVisitor,
-    ) -> Option<WalkCursor> {
-        self.walk_until(from, self.status.revision, visitor)
+    /// Visits the next bounded part of a walk. Returns false once the walk has ended.
+    pub(crate) fn walk(&self, walk: &mut Walk, visitor: &mut impl HistoryVisitor) -> bool {
+        let Walk { revisions, next, excerpt } = walk;
+        let Some(from) = next.take() else { return false };
+        *next = self.step(excerpt, &from.key, |tree| tree.walk(&from, revisions, visitor));
+        true
     }
+}
 
-    /// Works like [`walk`](Self::walk), but ignores versions after `revision`.
-    pub(crate) fn walk_until(
-        &self,
-        from: &WalkCursor,
-        revision: i64,
-        visitor: &mut impl HistoryVisitor,
-    ) -> Option<WalkCursor> {
-        let readable = self.status.compacted..=revision;
-        self.shared.read().tree_of(self.pin).walk(from, &readable, visitor)
+/// A walk through a part of the history, in key order.
+pub(crate) struct Walk {
+    revisions: Revisions,
+    next: Option<WalkCursor>,
+    excerpt: Option<Tree>,
+}
+
+impl Walk {
+    pub(crate) fn new(revisions: Revisions) -> Self {
+        let next = (revisions.after < revisions.through).then(WalkCursor::default);
+        Self { revisions, next, excerpt: None }
     }
 }
 
@@ -289,12 +327,12 @@ mod tests {
         let (_, _, second) = shared.pin();
         shared.replace(Tree::new(), Status { compacted: 5, ..status }, hash);
         let (_, _, later) = shared.pin();
-        assert_eq!(shared.floor(7), 5, "old views do not pin the new tree");
+        assert_eq!(shared.floor(Floor::new(7, 0)).revision, 5, "old views do not pin the new tree");
         let replaced = || shared.read().replaced.keys().copied().collect::<Vec<_>>();
         assert_eq!(replaced(), [0]);
         shared.unpin(first);
         shared.replace(Tree::new(), status, hash);
-        assert_eq!((replaced(), shared.floor(7)), (vec![0, 1], 7));
+        assert_eq!((replaced(), shared.floor(Floor::new(7, 0)).revision), (vec![0, 1], 7));
         shared.replace(Tree::new(), status, hash);
         assert_eq!(replaced(), [0, 1], "a tree without views is freed");
         shared.unpin(second);

@@ -2,12 +2,17 @@
 //!
 //! The tree is a map from *fence* keys to leaves. A leaf holds the keys from its own fence up to
 //! the next fence. The first fence is the empty key, so every key belongs to a leaf.
+//!
+//! Leaves are copied on write, so a long read can work on an *excerpt* without the lock.
 
 use std::collections::BTreeMap;
 use std::ops::Bound::{Excluded, Included, Unbounded};
-use std::ops::RangeInclusive;
+use std::sync::Arc;
 
-use crate::mvcc::leaf::{HistoryVisitor, Leaf, Removed, Scanned, Searched, Visitor, WalkCursor};
+use crate::mvcc::compact::Floor;
+use crate::mvcc::leaf::{
+    HistoryVisitor, Leaf, Removed, Revisions, Scanned, Searched, Visitor, WalkCursor,
+};
 use crate::mvcc::span::Span;
 use crate::mvcc::version::Version;
 use crate::watch::{EarliestChanges, SearchCursor};
@@ -16,12 +21,14 @@ use crate::watch::{EarliestChanges, SearchCursor};
 #[derive(Debug)]
 pub(crate) struct Tree {
     /// The leaves, by fence. The first leaf always exists, and is the only one that may be empty.
-    leaves: BTreeMap<Box<[u8]>, Leaf>,
+    leaves: BTreeMap<Arc<[u8]>, Arc<Leaf>>,
+    /// The fence at which an excerpt ends, if more leaves follow.
+    end: Option<Arc<[u8]>>,
 }
 
 impl Tree {
     pub(crate) fn new() -> Self {
-        Self { leaves: BTreeMap::from([(Box::default(), Leaf::default())]) }
+        Self { leaves: BTreeMap::from([Default::default()]), end: None }
     }
 
     /// Appends a version to a key's history. `make` builds it from the previous version, which may
@@ -31,20 +38,39 @@ impl Tree {
         leaf.push(key, make);
         if leaf.is_too_large() {
             let upper = leaf.split(key);
-            self.leaves.insert(upper.key(0).into(), upper);
+            self.leaves.insert(upper.key(0).into(), Arc::new(upper));
         }
     }
 
-    /// Appends a version to the last leaf, without searching the tree. No stored key may be greater
-    /// than `key`.
-    pub(crate) fn append(&mut self, key: &[u8], version: Version) {
+    /// Appends a key that is greater than all others, without a search. Drains its `history`.
+    pub(crate) fn append(&mut self, key: &[u8], history: &mut Vec<Version>) {
         let mut last = self.leaves.last_entry().expect("the first leaf always exists");
-        let leaf = last.get_mut();
-        leaf.push(key, |_| version);
-        if leaf.is_too_large() {
-            let upper = leaf.split(key);
-            self.leaves.insert(upper.key(0).into(), upper);
+        let leaf = Arc::make_mut(last.get_mut());
+        if leaf.fits(key) {
+            leaf.append(key, history);
+        } else {
+            Arc::make_mut(self.leaves.entry(key.into()).or_default()).append(key, history);
         }
+    }
+
+    /// Returns a tree that shares some leaves, for reads from the key `from` on. Returns `None` if
+    /// copying the first leaf would delay the writer more than the lock does.
+    pub(crate) fn excerpt(&self, from: &[u8]) -> Option<Self> {
+        let (mut leaves, mut end) = (Vec::with_capacity(EXCERPT_LEAVES), None);
+        for (fence, leaf) in self.leaves.range::<[u8], _>((Included(self.leaf(from).0), Unbounded))
+        {
+            if leaves.len() == EXCERPT_LEAVES || !leaf.is_cheap_to_copy() {
+                end = Some(fence.clone());
+                break;
+            }
+            leaves.push((fence.clone(), leaf.clone()));
+        }
+        (!leaves.is_empty()).then(|| Self { leaves: leaves.into_iter().collect(), end })
+    }
+
+    /// Returns whether `key` is before the end of an excerpt.
+    pub(crate) fn reaches(&self, key: &[u8]) -> bool {
+        self.end.as_deref().is_none_or(|end| key < end)
     }
 
     /// Returns the version of `key` that is live at `revision`.
@@ -74,7 +100,7 @@ impl Tree {
                 return None;
             }
             if budget == 0 {
-                return Some(fence.clone());
+                return Some(fence[..].into());
             }
             match leaf.scan(0, span, revision, &mut budget, visitor) {
                 Scanned::Ended => return None,
@@ -82,7 +108,7 @@ impl Tree {
                 Scanned::EndOfLeaf => {}
             }
         }
-        None
+        self.end.as_deref().filter(|end| span.reaches(end)).map(Box::from)
     }
 
     /// Visits the versions that are needed to read at `revisions`, starting at `from`. Stops after
@@ -90,21 +116,21 @@ impl Tree {
     pub(crate) fn walk(
         &self,
         from: &WalkCursor,
-        revisions: &RangeInclusive<i64>,
+        revisions: &Revisions,
         visitor: &mut impl HistoryVisitor,
     ) -> Option<WalkCursor> {
         let mut budget = SCAN_STEP;
         let (fence, _) = self.leaf(&from.key);
         for (fence, leaf) in self.leaves.range::<[u8], _>((Included(fence), Unbounded)) {
             if budget == 0 {
-                return Some(WalkCursor { key: fence.clone(), visited: 0 });
+                return Some(WalkCursor { key: fence[..].into(), visited: 0 });
             }
             let next = leaf.walk(from, revisions, &mut budget, visitor);
             if next.is_some() {
                 return next;
             }
         }
-        None
+        self.end.as_deref().map(|end| WalkCursor { key: end.into(), visited: 0 })
     }
 
     /// Adds the changes to the keys of `span` to the collector `earliest`, starting at `from`.
@@ -119,11 +145,11 @@ impl Tree {
         let (fence, _) = self.leaf(&from.key);
         for (fence, leaf) in self.leaves.range::<[u8], _>((Included(fence), Unbounded)) {
             // Skip this check for the first leaf, whose fence may lie before the span.
-            if from.key < *fence && !span.reaches(fence) {
+            if *from.key < **fence && !span.reaches(fence) {
                 return None;
             }
             if budget == 0 {
-                return Some(SearchCursor { key: fence.clone(), position: earliest.from() });
+                return Some(SearchCursor { key: fence[..].into(), position: earliest.from() });
             }
             match leaf.changes(from, span, &mut budget, earliest) {
                 Searched::Ended => return None,
@@ -131,7 +157,8 @@ impl Tree {
                 Searched::EndOfLeaf => {}
             }
         }
-        None
+        let end = self.end.as_deref().filter(|end| span.reaches(end))?;
+        Some(SearchCursor { key: end.into(), position: earliest.from() })
     }
 
     /// Removes the versions that are not needed at `floor` or later, starting at `from`. Stops
@@ -139,7 +166,7 @@ impl Tree {
     pub(crate) fn compact(
         &mut self,
         from: &[u8],
-        floor: i64,
+        floor: Floor,
         removed: &mut Removed,
     ) -> Option<Box<[u8]>> {
         let mut budget = COMPACT_STEP;
@@ -149,11 +176,11 @@ impl Tree {
         let fence: Box<[u8]> = fence.into();
         for (fence, leaf) in self.leaves.range_mut::<[u8], _>((Included(&*fence), Unbounded)) {
             if budget == 0 {
-                next = Some(fence.clone());
+                next = Some(fence[..].into());
                 break;
             }
             let start = leaf.find(from).unwrap_or_else(|slot| slot);
-            if let Some(at) = leaf.compact(start, floor, &mut budget, removed) {
+            if let Some(at) = Arc::make_mut(leaf).compact(start, floor, &mut budget, removed) {
                 next = Some(leaf.key(at).into());
                 break;
             }
@@ -185,7 +212,7 @@ impl Tree {
                 break;
             }
             if step == SCAN_STEP {
-                return (keys, Some(fence.clone()));
+                return (keys, Some(fence[..].into()));
             }
             keys += leaf.count_kept(from, span, floor);
         }
@@ -202,10 +229,10 @@ impl Tree {
         let leaves = self.leaves.range_mut::<[u8], _>((Included(&*fence), Unbounded));
         for (step, (fence, leaf)) in leaves.enumerate() {
             if step == SCAN_STEP {
-                next = Some(fence.clone());
+                next = Some(fence[..].into());
                 break;
             }
-            leaf.rollback(revision);
+            Arc::make_mut(leaf).rollback(revision);
             if leaf.is_empty() && !fence.is_empty() {
                 emptied.push(fence.clone());
             }
@@ -224,13 +251,16 @@ impl Tree {
 
     fn leaf_mut(&mut self, key: &[u8]) -> &mut Leaf {
         let below = self.leaves.range_mut::<[u8], _>((Unbounded, Included(key))).next_back();
-        below.expect("the first fence is below every key").1
+        Arc::make_mut(below.expect("the first fence is below every key").1)
     }
 }
 
 /// The number of keys that a scan visits before it releases the lock, roughly ten microseconds of
 /// work.
 const SCAN_STEP: usize = 128;
+
+/// The maximum number of leaves in an excerpt.
+const EXCERPT_LEAVES: usize = 32;
 
 /// The number of keys and versions per compaction step. It is lower than [`SCAN_STEP`] because
 /// freeing memory is slower.
@@ -291,9 +321,9 @@ mod tests {
             remove(&mut tree, key.as_bytes(), revision);
         }
         let mut removed = Removed::default();
-        let mut next = tree.compact(b"", 3_000, &mut removed);
+        let mut next = tree.compact(b"", Floor::new(3_000, 0), &mut removed);
         while let Some(from) = next {
-            next = tree.compact(&from, 3_000, &mut removed);
+            next = tree.compact(&from, Floor::new(3_000, 0), &mut removed);
         }
         assert_eq!((tree.leaves.len(), removed.versions), (1, 2_000));
     }

@@ -3,14 +3,20 @@
 //! A version consists of its revision and one buffer with the metadata, the key and the value.
 //! Responses share this buffer by reference counting.
 //!
-//! The buffer starts with five varints: key length, sub-revision, revisions since creation, version
-//! and lease. The key and the value follow. This layout exists only in memory.
+//! The buffer starts with a checksum and five varints: key length, sub-revision, revisions since
+//! creation, version and lease. The key and the value follow.
+//! This layout exists only in memory.
 
-use bytes::Bytes;
+use std::sync::Arc;
+
+use bytes::{Buf, Bytes};
 use quorate_codec::{VARINT_BYTES_MAX, encode_varint, take_varint};
 use quorate_proto::mvccpb::KeyValue;
 
+use crate::hash::StateHash;
 use crate::watch::Position;
+
+const CHECKSUM_BYTES: usize = size_of::<u32>();
 
 /// The state of a key after a put or a delete.
 #[derive(Clone, Debug)]
@@ -18,8 +24,8 @@ pub(crate) struct Version {
     /// Twice the revision, plus one for a tombstone. A scan can thus check the revision and the
     /// tombstone flag without decoding `record`.
     stamp: i64,
-    /// The encoded metadata, key and value.
-    record: Bytes,
+    /// The encoded metadata, key and value. `Bytes` would need up to 48 more bytes per version.
+    record: Arc<[u8]>,
 }
 
 /// The decoded metadata of a version.
@@ -49,16 +55,22 @@ pub(crate) struct Fields<'a> {
 }
 
 impl Version {
+    /// The memory of a version apart from its varints, key and value.
+    pub(crate) const OVERHEAD_BYTES: usize =
+        size_of::<Self>() + 2 * size_of::<usize>() + CHECKSUM_BYTES;
+
     /// Creates the version for a put at `revision`.
     pub(crate) fn set(revision: i64, sub: i64, key: &[u8], fields: Fields<'_>) -> Self {
         let age = revision - fields.create_revision;
         let numbers = [sub, age, fields.version, fields.lease];
-        Self { stamp: revision * 2, record: record(key, numbers, fields.value) }
+        let mut hash = StateHash::new();
+        hash.set((revision, sub), key, fields.value, fields.lease);
+        Self { stamp: revision * 2, record: record(hash.short(), key, numbers, fields.value) }
     }
 
     /// Creates the version for a delete at `revision`.
     pub(crate) fn tombstone(revision: i64, sub: i64, key: &[u8]) -> Self {
-        Self { stamp: revision * 2 + 1, record: record(key, [sub, 0, 0, 0], &[]) }
+        Self { stamp: revision * 2 + 1, record: record(0, key, [sub, 0, 0, 0], &[]) }
     }
 
     pub(crate) fn revision(&self) -> i64 {
@@ -74,15 +86,20 @@ impl Version {
         self.stamp & 1 == 1
     }
 
+    /// Returns a hash of the put, or 0 for a tombstone.
+    pub(crate) fn checksum(&self) -> u32 {
+        u32::from_le_bytes(*self.record.first_chunk().expect("the record is valid"))
+    }
+
     /// Returns the memory size of this version.
     pub(crate) fn bytes(&self) -> i64 {
-        let bytes = self.record.len() + size_of::<Self>();
+        let bytes = self.record.len() - CHECKSUM_BYTES + Self::OVERHEAD_BYTES;
         i64::try_from(bytes).expect("a size fits")
     }
 
     /// Decodes the metadata.
     pub(crate) fn metadata(&self) -> Metadata {
-        let mut rest = &self.record[..];
+        let mut rest = &self.record[CHECKSUM_BYTES..];
         let mut next = || take_varint(&mut rest).expect("the record is valid").cast_signed();
         let key_length = next();
         let (sub, age, version, lease) = (next(), next(), next(), next());
@@ -101,7 +118,12 @@ impl Version {
     /// Returns the key without copying it.
     pub(crate) fn key(&self) -> Bytes {
         let metadata = self.metadata();
-        self.record.slice(metadata.key_at..metadata.value_at)
+        self.shared().slice(metadata.key_at..metadata.value_at)
+    }
+
+    pub(crate) fn key_bytes(&self) -> &[u8] {
+        let metadata = self.metadata();
+        &self.record[metadata.key_at..metadata.value_at]
     }
 
     pub(crate) fn value(&self, metadata: &Metadata) -> &[u8] {
@@ -110,18 +132,29 @@ impl Version {
 
     /// Returns the value without copying it.
     pub(crate) fn value_shared(&self, metadata: &Metadata) -> Bytes {
-        self.record.slice(metadata.value_at..)
+        self.shared().slice(metadata.value_at..)
     }
 
     /// Returns the protobuf pair, which shares the version's memory.
     pub(crate) fn key_value(&self, metadata: &Metadata) -> KeyValue {
-        KeyValue { value: self.value_shared(metadata), ..self.key_only(metadata) }
+        let mut record = self.shared();
+        KeyValue { value: record.split_off(metadata.value_at), ..self.pair(record, metadata) }
     }
 
     /// Returns the protobuf pair with an empty value.
     pub(crate) fn key_only(&self, metadata: &Metadata) -> KeyValue {
+        self.pair(self.shared(), metadata)
+    }
+
+    fn shared(&self) -> Bytes {
+        Bytes::from_owner(Arc::clone(&self.record))
+    }
+
+    fn pair(&self, mut key: Bytes, metadata: &Metadata) -> KeyValue {
+        key.truncate(metadata.value_at);
+        key.advance(metadata.key_at);
         KeyValue {
-            key: self.record.slice(metadata.key_at..metadata.value_at),
+            key,
             create_revision: metadata.create_revision,
             mod_revision: self.revision(),
             version: metadata.version,
@@ -132,19 +165,22 @@ impl Version {
 }
 
 /// Encodes a record into an allocation of exactly the required size.
-fn record(key: &[u8], numbers: [i64; 4], value: &[u8]) -> Bytes {
-    let mut head = [0; VARINT_BYTES_MAX * 5];
-    let mut head_length = 0;
+fn record(checksum: u32, key: &[u8], numbers: [i64; 4], value: &[u8]) -> Arc<[u8]> {
+    let mut head = [0; CHECKSUM_BYTES + VARINT_BYTES_MAX * 5];
+    head[..CHECKSUM_BYTES].copy_from_slice(&checksum.to_le_bytes());
+    let mut head_length = CHECKSUM_BYTES;
     let key_length = i64::try_from(key.len()).expect("a size fits");
     put_number(&mut head, &mut head_length, key_length);
     for number in numbers {
         put_number(&mut head, &mut head_length, number);
     }
-    let mut bytes = Vec::with_capacity(head_length + key.len() + value.len());
-    bytes.extend_from_slice(&head[..head_length]);
-    bytes.extend_from_slice(key);
-    bytes.extend_from_slice(value);
-    Bytes::from(bytes)
+    let value_at = head_length + key.len();
+    let mut record: Arc<[u8]> = std::iter::repeat_n(0, value_at + value.len()).collect();
+    let bytes = Arc::get_mut(&mut record).expect("the record is new");
+    bytes[..head_length].copy_from_slice(&head[..head_length]);
+    bytes[head_length..value_at].copy_from_slice(key);
+    bytes[value_at..].copy_from_slice(value);
+    record
 }
 
 /// Writes a varint at offset `at`, and advances the offset.

@@ -107,6 +107,18 @@ pub enum ReplyMode {
     NoReply,
 }
 
+/// Returns whether an encoded command is certain to access only a few keys.
+#[must_use]
+pub fn is_short(command: &Bytes) -> bool {
+    command.first() == Some(&TAG_PUT)
+        || match Command::decode(command) {
+            Ok(Command::Put(_)) => true,
+            Ok(Command::DeleteRange(request)) => request.range_end.is_empty(),
+            Ok(Command::Txn(request)) => txn::is_short(&request),
+            Ok(Command::Compact(_)) | Err(_) => false,
+        }
+}
+
 /// Returns whether [`CommandLimits`](crate::CommandLimits) apply to a command. Commands from
 /// version 0.1.0 are exempt, because they were first applied without limits. A member that rejected
 /// one during replay would diverge from members whose snapshot includes its effect.

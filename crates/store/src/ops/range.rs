@@ -90,6 +90,8 @@ struct Collector<'r> {
     budget: Option<&'r Budget>,
     /// True if every collected pair, up to the limit, will be in the response.
     is_final: bool,
+    /// True once `pairs` begins with the `usable` best pairs of an intermediate sort.
+    is_truncated: bool,
     /// The error that stopped the scan.
     error: Option<Error>,
 }
@@ -115,7 +117,19 @@ impl<'r> Collector<'r> {
         // afterwards, so that `TooManyKeys` takes precedence over a size error.
         let is_final = keeps_order || (limit == usize::MAX && target != SortTarget::Value);
         let (pairs, count, error) = (Vec::new(), 0, None);
-        Self { request, order, target, wanted, usable, pairs, count, budget, is_final, error }
+        Self {
+            request,
+            order,
+            target,
+            wanted,
+            usable,
+            pairs,
+            count,
+            budget,
+            is_final,
+            is_truncated: false,
+            error,
+        }
     }
 
     fn respond(mut self, revision: i64) -> Result<RangeResponse, Error> {
@@ -141,7 +155,7 @@ impl<'r> Collector<'r> {
     fn add(&mut self, version: &Version) {
         self.count += 1;
         let metadata = version.metadata();
-        if !self.passes_filters(version, &metadata) {
+        if !self.passes_filters(version, &metadata) || self.is_outranked(version, &metadata) {
             return;
         }
         // Values that are needed only for sorting are cleared afterwards.
@@ -157,7 +171,24 @@ impl<'r> Collector<'r> {
         if !self.is_final && self.pairs.len() >= self.usable.saturating_mul(2).max(SORT_PAIRS_MIN) {
             self.sort();
             self.pairs.truncate(self.usable);
+            self.is_truncated = true;
         }
+    }
+
+    /// Returns whether enough collected pairs sort before this version, which then needs no pair.
+    fn is_outranked(&self, version: &Version, metadata: &Metadata) -> bool {
+        if !self.is_truncated {
+            return false;
+        }
+        let last = &self.pairs[self.usable - 1];
+        let order = match self.target {
+            SortTarget::Version => metadata.version.cmp(&last.version),
+            SortTarget::Create => metadata.create_revision.cmp(&last.create_revision),
+            SortTarget::Mod => version.revision().cmp(&last.mod_revision),
+            // Keys arrive in ascending order, and every value must be charged to the budget.
+            SortTarget::Key | SortTarget::Value => return false,
+        };
+        if self.order == SortOrder::Descend { order.is_le() } else { order.is_ge() }
     }
 
     /// Charges the next pair to the budget.

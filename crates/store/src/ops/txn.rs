@@ -36,6 +36,21 @@ pub fn is_read_only(request: &TxnRequest) -> bool {
     request.success.iter().chain(&request.failure).all(reads)
 }
 
+/// Returns whether a transaction has at most one comparison and one operation per branch, each for
+/// a single key. It then cannot exceed the standard limits, which would require a slow rollback.
+pub(crate) fn is_short(request: &TxnRequest) -> bool {
+    let is_single = |op: &RequestOp| match &op.request {
+        Some(Request::RequestPut(_)) => true,
+        Some(Request::RequestRange(range)) => range.range_end.is_empty(),
+        Some(Request::RequestDeleteRange(delete)) => delete.range_end.is_empty(),
+        Some(Request::RequestTxn(_)) | None => false,
+    };
+    let TxnRequest { compare, success, failure } = request;
+    compare.len().max(success.len()).max(failure.len()) <= 1
+        && compare.iter().all(|compare| compare.range_end.is_empty())
+        && success.iter().chain(failure).all(is_single)
+}
+
 /// Charges the budget for the keys that a transaction examines in its comparisons and in both
 /// branches.
 pub(crate) fn charge(context: &ReadContext<'_>, request: &TxnRequest) -> Result<(), Error> {

@@ -79,6 +79,7 @@ impl<'c> Change<'c> {
     fn count(&mut self, old: Option<&Version>, new: &Version) {
         let live = |version: &&Version| !version.is_tombstone();
         self.made += 1;
+        self.status.checksum ^= old.map_or(0, Version::checksum) ^ new.checksum();
         self.status.versions += 1;
         self.status.bytes += new.bytes();
         if let Some(old) = old.filter(live) {

@@ -8,8 +8,9 @@ use super::RestoreError;
 
 /// A buffered reader. The buffer grows only as data arrives, so a damaged length cannot exhaust
 /// memory.
-pub(super) struct Input<'r> {
-    source: &'r mut dyn Read,
+#[derive(Debug)]
+pub(super) struct Input<R> {
+    source: R,
     buffer: Vec<u8>,
     /// The unconsumed part of the buffer is `start..end`.
     start: usize,
@@ -18,8 +19,8 @@ pub(super) struct Input<'r> {
     before: u64,
 }
 
-impl<'r> Input<'r> {
-    pub(super) fn new(source: &'r mut dyn Read) -> Self {
+impl<R: Read> Input<R> {
+    pub(super) fn new(source: R) -> Self {
         Self { source, buffer: vec![0; BUFFER_BYTES], start: 0, end: 0, before: 0 }
     }
 

@@ -3,11 +3,15 @@
 //! `docs/snapshot-format.md` describes the format. The bytes depend only on the applied commands,
 //! not on readers or the progress of physical compaction.
 //!
+//! A *segment* is the part of a snapshot after some revision. A whole snapshot is the segment after
+//! revision 0. Segments that cover all revisions merge into the same state as one snapshot.
+//!
 //! # Invariants
 //!
 //! - A snapshot contains exactly the versions that remain after a complete physical compaction. It
 //!   is rejected if it contains other versions, or if its keys or versions are out of order.
-//! - No input causes a panic in [`read()`] or in later commands. Loaded counters are at most
+//! - A later segment also contains compacted tombstones, which cancel keys of earlier segments.
+//! - No input causes a panic in [`load`] or in later commands. Loaded counters are at most
 //!   [`NUMBER_MAX`], so they cannot overflow.
 //!
 //! # Out of scope
@@ -15,13 +19,27 @@
 //! The enclosing file stores the cluster identity, the log position and checksums.
 
 mod input;
+mod merge;
 mod read;
 mod write;
 
 use std::io;
 
-pub(crate) use read::{Restored, read};
+use crate::hash::StateHash;
+use crate::mvcc::leaf::Revisions;
+
+pub use merge::{Loaded, load};
+pub use read::{Batch, Decoder, Segment};
 pub use write::Snapshot;
+
+/// The beginning of a segment.
+#[derive(Clone, Copy, Debug)]
+struct Preamble {
+    revisions: Revisions,
+    hash: StateHash,
+    /// The checksum of all live keys of the store, or `None` in a whole snapshot.
+    checksum: Option<u32>,
+}
 
 /// The reason for rejecting a snapshot. The store is left unchanged.
 #[derive(Debug, thiserror::Error)]
@@ -40,6 +58,9 @@ pub enum RestoreError {
         /// A description of the damage.
         what: &'static str,
     },
+    /// The segments are valid, but are not parts of one history.
+    #[error("the segments of the snapshot do not match: {0}")]
+    Mismatch(&'static str),
     /// A newer release wrote the snapshot.
     #[error("snapshot format {found} is not supported (maximum {known}); upgrade quorate")]
     Newer {
@@ -63,6 +84,7 @@ impl From<RestoreError> for io::Error {
             RestoreError::Read(error) => error,
             RestoreError::Truncated { .. }
             | RestoreError::Damaged { .. }
+            | RestoreError::Mismatch(_)
             | RestoreError::Newer { .. }
             | RestoreError::NoSnapshot => Self::new(io::ErrorKind::InvalidData, error),
         }
@@ -72,8 +94,11 @@ impl From<RestoreError> for io::Error {
 /// The first bytes of a snapshot, in every format version.
 const MAGIC: [u8; 8] = *b"quorst\r\n";
 
-/// The current format version.
-const VERSION: u32 = 1;
+/// The format version of a segment that begins after some revision.
+const VERSION: u32 = 2;
+
+/// The format version of a whole snapshot.
+const VERSION_WHOLE: u32 = 1;
 
 /// The largest revision or counter that a snapshot may contain. No real store reaches this value,
 /// and even twice this value overflows no counter.

@@ -1,109 +1,178 @@
-//! Reading a snapshot.
-//!
-//! The new state is built separately from the current one, so an invalid snapshot changes nothing.
+//! Decoding one segment.
 
 use std::io::Read;
-use std::ops::RangeInclusive;
+use std::ops::{Range, RangeInclusive};
 
 use super::input::Input;
-use super::{MAGIC, NUMBER_MAX, RestoreError, VERSION};
+use super::{MAGIC, NUMBER_MAX, Preamble, RestoreError, VERSION, VERSION_WHOLE};
 use crate::hash::StateHash;
-use crate::mvcc::Status;
-use crate::mvcc::tree::Tree;
+use crate::mvcc::leaf::Revisions;
 use crate::mvcc::version::{Fields, Version};
 
-/// The state loaded from a snapshot.
+/// An open segment, whose versions come from the iterator `I`.
 #[derive(Debug)]
-pub(crate) struct Restored {
-    pub(crate) tree: Tree,
-    pub(crate) status: Status,
-    pub(crate) hash: StateHash,
+pub struct Segment<I> {
+    pub(super) preamble: Preamble,
+    pub(super) batches: I,
 }
 
-/// Reads a snapshot. `source` must contain nothing else.
-///
-/// # Errors
-/// Fails if `source` fails or does not contain a valid snapshot.
-pub(crate) fn read(source: &mut dyn Read) -> Result<Restored, RestoreError> {
-    let mut input = Input::new(source);
-    if input.array()? != MAGIC {
-        return Err(RestoreError::NoSnapshot);
+impl<R: Read> Segment<Decoder<R>> {
+    /// Reads the beginning of a segment. `source` must contain nothing but the segment.
+    ///
+    /// # Errors
+    /// Fails if `source` fails or does not begin with a segment of a known format.
+    pub fn open(source: R) -> Result<Self, RestoreError> {
+        let mut input = Input::new(source);
+        if input.array()? != MAGIC {
+            return Err(RestoreError::NoSnapshot);
+        }
+        let version = u32::from_le_bytes(input.array()?);
+        if VERSION < version {
+            return Err(RestoreError::Newer { found: version, known: VERSION });
+        }
+        if version < VERSION_WHOLE {
+            return Err(input.damaged("the format version is invalid"));
+        }
+        let through = fixed(&mut input, 1..=NUMBER_MAX, "the revision is out of range")?;
+        let compacted = fixed(&mut input, -1..=through, "the compacted revision is out of range")?;
+        let hash = StateHash::from_value(u64::from_le_bytes(input.array()?));
+        let (mut after, mut checksum) = (0, None);
+        if version != VERSION_WHOLE {
+            after = fixed(&mut input, 1..=through, "the first revision is out of range")?;
+            checksum = Some(u32::from_le_bytes(input.array()?));
+        }
+        let revisions = Revisions { after, through, compacted };
+        let batches =
+            Decoder { input, revisions, key: None, keys: 0, versions: 0, live: 0, is_ended: false };
+        Ok(Self { preamble: Preamble { revisions, hash, checksum }, batches })
     }
-    let version = u32::from_le_bytes(input.array()?);
-    if VERSION < version {
-        return Err(RestoreError::Newer { found: version, known: VERSION });
-    }
-    if version != VERSION {
-        return Err(input.damaged("the format version is invalid"));
-    }
-    let revision = fixed(&mut input, 1..=NUMBER_MAX, "the revision is out of range")?;
-    let compacted = fixed(&mut input, -1..=revision, "the compacted revision is out of range")?;
-    let hash = StateHash::from_value(u64::from_le_bytes(input.array()?));
-    let status = Status { revision, compacted, keys: 0, versions: 0, bytes: 0, bytes_live: 0 };
-    let mut loader = Loader { input, tree: Tree::new(), status, key: None, keys: 0 };
-    while loader.key()? {}
-    loader.end()?;
-    Ok(Restored { tree: loader.tree, status: loader.status, hash })
 }
 
-/// A partly loaded snapshot.
-struct Loader<'r> {
-    input: Input<'r>,
-    tree: Tree,
-    /// The status of the loaded tree. Sizes are recomputed, because the memory layout is not part
-    /// of the format.
-    status: Status,
+impl<I> Segment<I> {
+    /// Returns the compacted revision at the time when the segment was written.
+    pub fn compacted(&self) -> i64 {
+        self.preamble.revisions.compacted
+    }
+
+    /// Exchanges the iterator, so that another thread can run it and send its items to `batches`.
+    pub fn replace<J>(self, batches: J) -> (Segment<J>, I) {
+        (Segment { preamble: self.preamble, batches }, self.batches)
+    }
+
+    pub(super) fn map<J>(self, wrap: impl FnOnce(I) -> J) -> Segment<J> {
+        Segment { preamble: self.preamble, batches: wrap(self.batches) }
+    }
+}
+
+/// Consecutive decoded versions of a segment.
+#[derive(Debug, Default)]
+pub struct Batch {
+    /// The keys, concatenated. Merging compares these copies, which share few cache lines.
+    pub(super) keys: Vec<u8>,
+    pub(super) versions: Vec<Decoded>,
+}
+
+/// A version in a [`Batch`].
+#[derive(Debug)]
+pub(super) struct Decoded {
+    /// The position of the key in [`Batch::keys`].
+    pub(super) key: Range<usize>,
+    pub(super) header: Header,
+    /// A copy of the version's checksum, so that merging never reads the version's record.
+    pub(super) checksum: u32,
+    pub(super) version: Version,
+}
+
+/// An iterator that decodes and validates a segment. It ends after an error.
+#[derive(Debug)]
+pub struct Decoder<R> {
+    input: Input<R>,
+    revisions: Revisions,
     /// The previous key.
     key: Option<Vec<u8>>,
-    /// The number of loaded keys, including deleted ones.
+    /// The totals that the end marker must repeat.
     keys: u64,
+    versions: u64,
+    live: u64,
+    is_ended: bool,
+}
+
+impl<R: Read> Iterator for Decoder<R> {
+    type Item = Result<Batch, RestoreError>;
+
+    fn next(&mut self) -> Option<Self::Item> {
+        if self.is_ended {
+            return None;
+        }
+        let mut batch = Batch::default();
+        let end = self.input.consumed() + BATCH_BYTES;
+        while !self.is_ended && self.input.consumed() < end {
+            if let Err(error) = self.key(&mut batch) {
+                self.is_ended = true;
+                return Some(Err(error));
+            }
+        }
+        Some(Ok(batch))
+    }
 }
 
 /// A version without its lease and value.
-#[derive(Clone, Copy)]
-struct Header {
-    revision: i64,
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Header {
+    pub(super) revision: i64,
     sub: i64,
     /// The generation, or `None` for a tombstone.
     generation: Option<Generation>,
 }
 
+impl Header {
+    /// Returns whether this version can directly follow `last` in the history of a key.
+    pub(super) fn follows(self, last: Option<Self>) -> bool {
+        match (last.and_then(|last| last.generation), self.generation) {
+            (last, None) => last.is_some(),
+            (None, Some(next)) => next.version == 1,
+            (Some(last), Some(next)) => next == Generation { version: last.version + 1, ..last },
+        }
+    }
+}
+
 /// The creation revision of a key, and the number of puts since then.
-#[derive(Clone, Copy)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Generation {
     create_revision: i64,
     version: i64,
 }
 
-impl Loader<'_> {
-    /// Reads a key and its versions. Returns false at the end marker.
-    fn key(&mut self) -> Result<bool, RestoreError> {
+impl<R: Read> Decoder<R> {
+    /// Reads a key and its versions, or the end marker.
+    fn key(&mut self, batch: &mut Batch) -> Result<(), RestoreError> {
         let versions = self.input.number()?;
         if versions == 0 {
-            return Ok(false);
+            return self.end();
         }
         let key = self.next_key()?;
+        let start = batch.keys.len();
+        batch.keys.extend_from_slice(&key);
         let mut last = None;
-        let mut live_bytes = None;
         for _ in 0..versions {
             let header = match last {
                 None => self.first()?,
                 Some(last) => self.later(last)?,
             };
             let version = self.version(&key, header)?;
-            self.status.versions += 1;
-            self.status.bytes += version.bytes();
-            live_bytes = (!version.is_tombstone()).then(|| version.bytes());
-            self.tree.append(&key, version);
+            batch.versions.push(Decoded {
+                key: start..batch.keys.len(),
+                header,
+                checksum: version.checksum(),
+                version,
+            });
             last = Some(header);
         }
-        if let Some(bytes) = live_bytes {
-            self.status.keys += 1;
-            self.status.bytes_live += bytes;
-        }
         self.keys += 1;
+        self.versions += versions;
+        self.live += u64::from(last.is_some_and(|last| last.generation.is_some()));
         self.key = Some(key);
-        Ok(true)
+        Ok(())
     }
 
     /// Reads a key, reusing the buffer of the previous key.
@@ -123,11 +192,11 @@ impl Loader<'_> {
     /// Reads the header of a key's oldest version. Only this version stores the key's creation
     /// revision and number of puts; later versions derive them.
     fn first(&mut self) -> Result<Header, RestoreError> {
-        let Status { revision: current, compacted, .. } = self.status;
+        let Revisions { after, through: current, compacted } = self.revisions;
         let (since, is_tombstone) = self.stamp()?;
         let header = self.position(0, since)?;
         if is_tombstone {
-            if header.revision != compacted {
+            if after == 0 && header.revision != compacted {
                 return Err(self.input.damaged("a key begins with a tombstone"));
             }
             return Ok(header);
@@ -135,7 +204,7 @@ impl Loader<'_> {
         let again = self.number(0..=NUMBER_MAX - 1, "a key was set too often")?;
         let age = if again == 0 {
             0
-        } else if compacted < header.revision {
+        } else if after == 0 && compacted < header.revision {
             return Err(self.input.damaged("a key begins in the middle of its history"));
         } else {
             self.number(0..=current, "a key was created too early")?
@@ -157,7 +226,7 @@ impl Loader<'_> {
         if header.revision == last.revision && header.sub <= last.sub {
             return Err(self.input.damaged("versions are out of order"));
         }
-        let compacted = self.status.compacted;
+        let compacted = self.revisions.compacted;
         if header.revision < compacted
             || (header.revision == compacted && last.revision < compacted)
         {
@@ -186,7 +255,7 @@ impl Loader<'_> {
     /// Reads the sub-revision. Returns a header at revision `last + since`, still without a
     /// generation.
     fn position(&mut self, last: i64, since: i64) -> Result<Header, RestoreError> {
-        let revisions = FIRST_REVISION..=self.status.revision;
+        let revisions = FIRST_REVISION.max(self.revisions.after + 1)..=self.revisions.through;
         let revision = last.checked_add(since).filter(|revision| revisions.contains(revision));
         let Some(revision) = revision else {
             return Err(self.input.damaged("a version has an invalid revision"));
@@ -210,8 +279,8 @@ impl Loader<'_> {
 
     /// Verifies the totals in the end marker.
     fn end(&mut self) -> Result<(), RestoreError> {
-        let live = self.status.keys.cast_unsigned();
-        for expected in [self.keys, self.status.versions.cast_unsigned(), live] {
+        self.is_ended = true;
+        for expected in [self.keys, self.versions, self.live] {
             if self.input.number()? != expected {
                 return Err(self.input.damaged("the end marker has wrong totals"));
             }
@@ -237,13 +306,16 @@ impl Loader<'_> {
 
 /// Reads an eight-byte integer, which must be within `range`.
 fn fixed(
-    input: &mut Input<'_>,
+    input: &mut Input<impl Read>,
     range: RangeInclusive<i64>,
     what: &'static str,
 ) -> Result<i64, RestoreError> {
     let number = i64::from_le_bytes(input.array()?);
     if range.contains(&number) { Ok(number) } else { Err(input.damaged(what)) }
 }
+
+/// The encoded size at which a batch ends.
+const BATCH_BYTES: u64 = 1 << 18;
 
 /// The revision of the first change to a store.
 const FIRST_REVISION: i64 = 2;

@@ -1,14 +1,16 @@
-//! Writing a snapshot.
+//! Encoding snapshots and segments.
 
-use std::io::{self, Write};
+use std::io::{self, Read, Write};
 use std::ops::ControlFlow;
 
 use bytes::Bytes;
 
-use super::{MAGIC, VERSION};
+use super::merge::Merge;
+use super::{MAGIC, Preamble, Segment, VERSION, VERSION_WHOLE};
 use crate::View;
 use crate::hash::StateHash;
-use crate::mvcc::leaf::{HistoryVisitor, WalkCursor};
+use crate::mvcc::Walk;
+use crate::mvcc::leaf::{HistoryVisitor, Revisions};
 use crate::mvcc::version::{Metadata, Version};
 
 /// A [`View`] and its state hash, ready to be serialized.
@@ -39,7 +41,7 @@ impl Snapshot {
         let status = self.view.status();
         // Subtract the per-version overhead that exists only in memory; see
         // `docs/snapshot-format.md`.
-        let overhead = i64::try_from(size_of::<Version>()).expect("a size is small");
+        let overhead = i64::try_from(Version::OVERHEAD_BYTES).expect("a size is small");
         status.bytes.saturating_sub(status.versions.saturating_mul(overhead)).cast_unsigned()
     }
 
@@ -58,23 +60,118 @@ impl Snapshot {
     /// # Errors
     /// Fails if `out` fails. The partial output is not a valid snapshot.
     pub fn write_to(&self, out: &mut dyn Write) -> io::Result<()> {
-        let status = self.view.status();
-        let mut page = Page::default();
-        page.bytes.extend(MAGIC);
-        page.bytes.extend(VERSION.to_le_bytes());
-        page.bytes.extend(status.revision.to_le_bytes());
-        page.bytes.extend(status.compacted.to_le_bytes());
-        page.bytes.extend(self.hash.value().to_le_bytes());
-        let mut next = Some(WalkCursor::default());
-        while let Some(cursor) = next {
-            next = self.view.context().walk(&cursor, &mut page);
+        self.write_after(0, out)
+    }
+
+    /// Returns whether the snapshot can continue segments that end at revision `stored`.
+    pub fn can_continue(&self, stored: i64) -> bool {
+        (self.view.pin.floor.tombstones_after.max(1)..=self.view.revision()).contains(&stored)
+    }
+
+    /// Writes the segment after revision `stored`, like [`write_to`](Self::write_to).
+    ///
+    /// # Errors
+    /// Fails if `out` fails.
+    ///
+    /// # Panics
+    /// Panics unless `stored` is 0 or the snapshot [can continue](Self::can_continue) there.
+    pub fn write_after(&self, stored: i64, out: &mut dyn Write) -> io::Result<()> {
+        let preamble = self.preamble(stored);
+        let mut page = Page::new(&preamble);
+        let mut walk = Walk::new(preamble.revisions);
+        while self.view.context().walk(&mut walk, &mut page) {
             page.write_to(out)?;
         }
-        let live = status.keys.cast_unsigned();
-        for number in [0, page.keys, page.versions, live] {
-            put_number(&mut page.bytes, number);
-        }
+        page.end();
         page.write_to(out)
+    }
+
+    /// Returns the empty segment that completes the segments up to the snapshot's revision. It has
+    /// the current compacted revision and hash, which can change without a new revision.
+    pub fn head(&self) -> Vec<u8> {
+        let mut page = Page::new(&self.preamble(self.view.revision()));
+        page.end();
+        page.bytes
+    }
+
+    /// Returns one segment that contains the `earlier` segments and the changes after `stored`.
+    /// The earlier segments must end at `stored`. The reader encodes the segment as it is read.
+    ///
+    /// # Errors
+    /// Fails if an earlier segment is unreadable or invalid.
+    ///
+    /// # Panics
+    /// Panics like [`write_after`](Self::write_after).
+    pub fn into_segment(
+        self,
+        earlier: Vec<Box<dyn Read + Send>>,
+        stored: i64,
+    ) -> io::Result<Box<dyn Read + Send>> {
+        let preamble = self.preamble(stored);
+        let mut walk = Walk::new(preamble.revisions);
+        let changes = Pages::boxed(&preamble, move |page: &mut Page| {
+            let has_more = self.view.context().walk(&mut walk, page);
+            page.copy_value();
+            Ok(has_more)
+        });
+        if earlier.is_empty() {
+            return Ok(changes);
+        }
+        let earlier = earlier.into_iter().map(Segment::open).collect::<Result<_, _>>()?;
+        let mut merge = Merge::new(earlier, Segment::open(changes)?)?;
+        let preamble = merge.preamble;
+        Ok(Pages::boxed(&preamble, move |page: &mut Page| {
+            if !merge.advance()? {
+                return Ok(false);
+            }
+            page.key(&merge.key, merge.history.len());
+            for version in &merge.history {
+                if page.version(version).is_break() {
+                    page.copy_value();
+                }
+            }
+            Ok(true)
+        }))
+    }
+
+    fn preamble(&self, after: i64) -> Preamble {
+        assert!(after == 0 || self.can_continue(after), "the tombstones were retained");
+        let status = self.view.status();
+        let revisions = Revisions { after, through: status.revision, compacted: status.compacted };
+        Preamble { revisions, hash: self.hash, checksum: Some(status.checksum) }
+    }
+}
+
+/// A reader that encodes a segment page by page.
+struct Pages<F> {
+    page: Page,
+    /// The number of bytes of the page that were read.
+    read: usize,
+    /// The function that fills the page and returns whether more follows. `None` at the end.
+    fill: Option<F>,
+}
+
+impl<F: FnMut(&mut Page) -> io::Result<bool> + Send + 'static> Pages<F> {
+    fn boxed(preamble: &Preamble, fill: F) -> Box<dyn Read + Send> {
+        Box::new(Self { page: Page::new(preamble), read: 0, fill: Some(fill) })
+    }
+}
+
+impl<F: FnMut(&mut Page) -> io::Result<bool>> Read for Pages<F> {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        while self.read == self.page.bytes.len()
+            && let Some(fill) = &mut self.fill
+        {
+            self.page.bytes.clear();
+            self.read = 0;
+            if !fill(&mut self.page)? {
+                self.page.end();
+                self.fill = None;
+            }
+        }
+        let count = (&self.page.bytes[self.read..]).read(buffer)?;
+        self.read += count;
+        Ok(count)
     }
 }
 
@@ -89,6 +186,7 @@ struct Page {
     /// The totals for the end marker.
     keys: u64,
     versions: u64,
+    live: u64,
 }
 
 /// The base for delta-encoding the next version.
@@ -100,6 +198,37 @@ struct Last {
 }
 
 impl Page {
+    fn new(preamble: &Preamble) -> Self {
+        let Revisions { after, through, compacted } = preamble.revisions;
+        let mut bytes = MAGIC.to_vec();
+        bytes.extend(if after == 0 { VERSION_WHOLE } else { VERSION }.to_le_bytes());
+        bytes.extend(through.to_le_bytes());
+        bytes.extend(compacted.to_le_bytes());
+        bytes.extend(preamble.hash.value().to_le_bytes());
+        if after != 0 {
+            bytes.extend(after.to_le_bytes());
+            bytes.extend(preamble.checksum.expect("a later segment has a checksum").to_le_bytes());
+        }
+        Self { bytes, ..Self::default() }
+    }
+
+    fn end_key(&mut self) {
+        self.live += u64::from(self.last.take().is_some_and(|last| last.generation.is_some()));
+    }
+
+    /// Appends the end marker.
+    fn end(&mut self) {
+        self.end_key();
+        for number in [0, self.keys, self.versions, self.live] {
+            put_number(&mut self.bytes, number);
+        }
+    }
+
+    /// Moves the large value into the buffer.
+    fn copy_value(&mut self) {
+        self.bytes.extend_from_slice(&std::mem::take(&mut self.value));
+    }
+
     /// Writes and clears the buffer.
     fn write_to(&mut self, out: &mut dyn Write) -> io::Result<()> {
         out.write_all(&self.bytes)?;
@@ -140,7 +269,7 @@ impl Page {
 impl HistoryVisitor for Page {
     fn key(&mut self, key: &[u8], versions: usize) {
         self.keys += 1;
-        self.last = None;
+        self.end_key();
         put_number(&mut self.bytes, count(versions));
         put_number(&mut self.bytes, count(key.len()));
         self.bytes.extend_from_slice(key);
@@ -180,5 +309,5 @@ fn count(items: usize) -> u64 {
 const PAGE_BYTES: usize = 1 << 16;
 
 /// The minimum size of a value that is referenced rather than copied while the store's lock is
-/// held. Smaller values are copied, because the first reference to a value allocates a counter.
+/// held. Smaller values are copied, because a reference to a value allocates a counter.
 const SHARED_BYTES_MIN: usize = 1 << 14;

@@ -27,6 +27,7 @@ fn a_view_never_shows_half_a_transaction() {
         for round in 0..ROUNDS {
             for command in commands(round) {
                 store.apply(&command.encode(), ReplyMode::NoReply);
+                store.free_compacted();
             }
             thread::yield_now();
         }
@@ -39,6 +40,7 @@ fn a_view_never_shows_half_a_transaction() {
     let revision = store.status().revision;
     let compact = CompactionRequest { revision, physical: true };
     store.apply(&Command::Compact(compact).encode(), ReplyMode::NoReply);
+    while store.free_compacted() {}
     assert_eq!(store.status().versions, store.status().keys);
 }
 

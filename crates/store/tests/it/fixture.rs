@@ -38,7 +38,11 @@ impl Fixture {
     }
 
     pub(crate) fn apply(&mut self, command: &Command) -> Reply {
-        self.store.apply(&command.encode(), ReplyMode::Reply).unwrap()
+        let reply = self.store.apply(&command.encode(), ReplyMode::Reply).unwrap();
+        if let Command::Compact(CompactionRequest { physical: true, .. }) = command {
+            while self.store.free_compacted() {}
+        }
+        reply
     }
 
     pub(crate) fn put(&mut self, key: &str, value: &str) -> i64 {

@@ -14,7 +14,7 @@ use crate::cli::output::{Report, Style, Table, line};
 const EXAMPLES: &str = "\
 Examples:
   quorate compact 100               revisions before 100 can no longer be read
-  quorate compact 100 --physical    also wait until their space has been freed
+  quorate compact 100 --physical    also wait until their memory has been freed
 
 The latest version of each key is always kept. `get KEY -w json` shows the current revision.";
 
@@ -26,7 +26,7 @@ pub(crate) struct Compact {
     #[arg(value_name = "REV")]
     revision: i64,
 
-    /// Wait until the space has been freed
+    /// Wait until the memory has been freed
     #[arg(long)]
     physical: bool,
 

@@ -1,4 +1,4 @@
-//! Fetches a snapshot from a peer in parts, and installs it (§7).
+//! Fetches a snapshot from a peer in parts (§7): first its file, then the missing segments.
 //!
 //! The receiver drives the transfer. It requests several parts at once (`window.rs`) and retries
 //! after a timeout. It switches to another peer if the sender stays silent or has no suitable
@@ -6,25 +6,20 @@
 //!
 //! A transfer resumes after a crash. Even if a newer snapshot exists, the transfer continues while
 //! the leader still has all entries after the snapshot being fetched.
-//!
-//! **Invariants**
-//! - The state machine reads a file only after the whole file is verified and durable.
-//! - An older snapshot never replaces a newer state.
-//! - Pending proposals that the snapshot may contain are reported as having an unknown outcome.
 
+pub(crate) mod assembly;
 pub(crate) mod window;
 
-use quorate_log::{Disk, SnapshotDownload, SnapshotError, SnapshotFile};
-use quorate_raft::{EntryId, Index, Installed, Instant, NodeId, WantedSnapshot};
+use quorate_log::{Disk, FileId, SnapshotDownload, SnapshotError, is_full};
+use quorate_raft::{EntryId, Index, Instant, NodeId, WantedSnapshot};
 
 use crate::effects::Notice;
-use crate::membership::history::MembershipHistory;
 use crate::message::{Body, PeerMessage, SnapshotChunk};
 use crate::replica::Replica;
 use crate::replica::retry::Retry;
+use crate::snapshot::fetch::assembly::{Assembly, Fetched};
 use crate::snapshot::fetch::window::ReceiveWindow;
 use crate::snapshot::job::SnapshotJob;
-use crate::snapshot::meta::Meta;
 use crate::state_machine::StateMachine;
 
 /// The number of consecutive timeouts after which another peer is tried. The timeout doubles each
@@ -39,6 +34,8 @@ pub(crate) struct Fetch<D: Disk> {
     /// The index that the snapshot must reach.
     index_min: Index,
     state: State<D>,
+    /// The checkpoint whose segments are being fetched.
+    assembly: Option<Box<Assembly<D>>>,
     /// The response timeout. Each request and each response restarts it.
     retry: Retry,
     /// The number of consecutive timeouts.
@@ -46,6 +43,7 @@ pub(crate) struct Fetch<D: Disk> {
 }
 
 #[derive(Debug)]
+#[expect(clippy::large_enum_variant, reason = "a member has at most one transfer")]
 enum State<D: Disk> {
     /// Waiting for the first part of any snapshot that the sender has.
     Requesting,
@@ -58,7 +56,11 @@ enum State<D: Disk> {
 /// A transfer in progress.
 #[derive(Debug)]
 struct Transfer<D: Disk> {
+    /// The last entry of the snapshot.
     point: EntryId,
+    /// The number of the segment, or 0 for the snapshot file.
+    segment: u32,
+    id: FileId,
     file_bytes: u64,
     parts: ReceiveWindow,
     /// The partial file, or `None` while a job writes to it.
@@ -67,7 +69,12 @@ struct Transfer<D: Disk> {
 
 impl<D: Disk> Fetch<D> {
     fn new(from: NodeId, index_min: Index, retry: Retry) -> Self {
-        Self { from, index_min, state: State::Requesting, retry, timeouts: 0 }
+        Self { from, index_min, state: State::Requesting, assembly: None, retry, timeouts: 0 }
+    }
+
+    /// Returns whether the transfer may depend on files in the data directory.
+    pub(crate) fn has_begun(&self) -> bool {
+        !matches!(self.state, State::Requesting)
     }
 
     /// Returns the deadline for a response, or `None` while the transfer waits for the disk.
@@ -84,8 +91,7 @@ impl<D: Disk, M: StateMachine> Replica<D, M> {
     pub(crate) fn fetch_deadline(&self) -> Option<Instant> {
         match &self.snapshots.fetch {
             Some(fetch) => fetch.deadline(),
-            None => self
-                .lacks_state()
+            None => (self.lacks_state() && self.install.is_none())
                 .then(|| self.snapshots.fetch_retry.deadline().unwrap_or_default()),
         }
     }
@@ -107,7 +113,7 @@ impl<D: Disk, M: StateMachine> Replica<D, M> {
         // too old, `on_snapshot_chunk` detects that with the next part.
         if let Some(fetch) = &mut self.snapshots.fetch {
             fetch.index_min = index_min;
-        } else if self.snapshots.fetch_retry.is_due(now) {
+        } else if self.snapshots.fetch_retry.is_due(now) && self.install.is_none() {
             let is_damaged = self.snapshots.failed.take() == Some(from);
             let other = self.peer_after(from).filter(|_| is_damaged);
             let fetch =
@@ -162,16 +168,18 @@ impl<D: Disk, M: StateMachine> Replica<D, M> {
     /// Requests a snapshot, or the next parts of the current one.
     fn request_parts(&mut self, now: Instant) {
         let Some(fetch) = &mut self.snapshots.fetch else { return };
-        let (point, offsets) = match &mut fetch.state {
+        let (point, segment, offsets) = match &mut fetch.state {
             // Prefer a snapshot that is already partly on disk.
-            State::Requesting => (self.snapshots.begun.unwrap_or(EntryId::ZERO), vec![0]),
-            State::Receiving(transfer) => (transfer.point, transfer.parts.request(now)),
+            State::Requesting => (self.snapshots.begun.unwrap_or(EntryId::ZERO), 0, vec![0]),
+            State::Receiving(transfer) => {
+                (transfer.point, transfer.segment, transfer.parts.request(now))
+            }
             State::Busy(_) => return,
         };
         fetch.retry.start(now);
         let (from, to, term) = (self.raft.id(), fetch.from, self.raft.term());
         self.effects.messages.extend(offsets.into_iter().map(|offset| {
-            let body = Body::SnapshotRequest { point, offset };
+            let body = Body::SnapshotRequest { point, segment, offset };
             PeerMessage { from, to, term, body }
         }));
     }
@@ -192,14 +200,15 @@ impl<D: Disk, M: StateMachine> Replica<D, M> {
 
     /// Handles a received part of a snapshot.
     pub(crate) fn on_snapshot_chunk(&mut self, now: Instant, from: NodeId, chunk: SnapshotChunk) {
-        let SnapshotChunk { point, file_bytes, offset, bytes } = chunk;
+        let SnapshotChunk { point, segment, file_bytes, offset, bytes } = chunk;
         let Some(fetch) = self.snapshots.fetch.as_mut().filter(|fetch| fetch.from == from) else {
             return;
         };
         match &mut fetch.state {
             State::Busy(_) => {}
             State::Receiving(transfer)
-                if transfer.point == point && transfer.file_bytes == file_bytes =>
+                if (transfer.point, transfer.segment, transfer.file_bytes)
+                    == (point, segment, file_bytes) =>
             {
                 if point.index < fetch.index_min {
                     // The leader has compacted the entries that follow this snapshot.
@@ -210,6 +219,8 @@ impl<D: Disk, M: StateMachine> Replica<D, M> {
                     self.request_parts(now);
                 }
             }
+            // This is a late response, because a transfer begins with the snapshot file.
+            State::Requesting | State::Receiving(_) if segment != 0 => {}
             // Ignore this part of a different snapshot, which may be a late response to an earlier
             // request. If the sender has deleted the snapshot being fetched, it offers the newer
             // one again after the next timeout.
@@ -217,22 +228,22 @@ impl<D: Disk, M: StateMachine> Replica<D, M> {
                 if fetch.timeouts == 0 || point.index <= transfer.point.index => {}
             State::Receiving(_) => {
                 self.restart_transfer(now);
-                self.begin(point, file_bytes, bytes.len());
+                self.begin(point.into(), file_bytes, bytes.len());
             }
             State::Requesting if point.index < fetch.index_min => {
                 // The snapshot is too old. Another peer is tried after the timeout.
                 self.snapshots.begun = None;
             }
-            State::Requesting => self.begin(point, file_bytes, bytes.len()),
+            State::Requesting => self.begin(point.into(), file_bytes, bytes.len()),
         }
     }
 
-    /// Creates the snapshot file, or reopens a partial one.
-    fn begin(&mut self, point: EntryId, file_bytes: u64, part_bytes: usize) {
+    /// Creates the file, or reopens a partial one.
+    fn begin(&mut self, id: FileId, file_bytes: u64, part_bytes: usize) {
         let Some(fetch) = &mut self.snapshots.fetch else { return };
         fetch.state = State::Busy(u64::try_from(part_bytes).expect("lengths have 64 bits"));
         let disk = self.snapshots.disk.clone();
-        self.snapshots.jobs.push_back(SnapshotJob::Begin { disk, point, file_bytes });
+        self.snapshots.jobs.push_back(SnapshotJob::Begin { disk, id, file_bytes });
     }
 
     /// Abandons the current snapshot because it is no longer available or is too old.
@@ -245,6 +256,7 @@ impl<D: Disk, M: StateMachine> Replica<D, M> {
             self.effects.notices.push(Notice::StartedOver { point, received, file_bytes });
         }
         fetch.state = State::Requesting;
+        fetch.assembly = None;
         fetch.retry.start(now);
         self.snapshots.begun = None;
     }
@@ -274,12 +286,21 @@ impl<D: Disk, M: StateMachine> Replica<D, M> {
             Ok(file) => file,
             Err(error) => return self.abort_fetch(now, error),
         };
-        self.snapshots.begun = Some(file.point());
+        let (id, file_bytes) = (file.id(), file.file_bytes());
+        if id.after.is_none() {
+            self.snapshots.begun = Some(id.point);
+        }
         let Some(fetch) = &mut self.snapshots.fetch else { return };
         let State::Busy(part_bytes) = fetch.state else { return };
-        let (point, file_bytes) = (file.point(), file.file_bytes());
+        let missing = fetch.assembly.as_ref().and_then(|one| Some((one.point(), one.missing()?)));
+        let (point, segment) = match missing {
+            Some((point, (segment, info))) if info.id() == id => (point, segment),
+            None if id.after.is_none() => (id.point, 0),
+            // The file belongs to an abandoned transfer.
+            Some(_) | None => return,
+        };
         let parts = ReceiveWindow::new(file.received(), file_bytes, part_bytes);
-        let transfer = Transfer { point, file_bytes, parts, file: None };
+        let transfer = Transfer { point, segment, id, file_bytes, parts, file: None };
         fetch.state = State::Receiving(transfer);
         self.on_part_written(now, Ok(file));
     }
@@ -296,11 +317,15 @@ impl<D: Disk, M: StateMachine> Replica<D, M> {
         };
         let Some(fetch) = &mut self.snapshots.fetch else { return };
         match &mut fetch.state {
-            State::Receiving(transfer) if transfer.point == part.point() => {
+            State::Receiving(transfer) if transfer.id == part.id() => {
                 if part.is_complete() {
                     fetch.state = State::Busy(0);
                     let identity = self.snapshots.identity;
-                    self.snapshots.jobs.push_back(SnapshotJob::Finish { part, identity });
+                    let (disk, reuses) = (self.snapshots.disk.clone(), self.snapshots.reuses);
+                    self.snapshots.jobs.push_back(match fetch.assembly.take() {
+                        Some(assembly) => SnapshotJob::FinishSegment { part, assembly },
+                        None => SnapshotJob::Finish { disk, reuses, part, identity },
+                    });
                 } else {
                     transfer.file = Some(part);
                     self.write_next();
@@ -319,71 +344,26 @@ impl<D: Disk, M: StateMachine> Replica<D, M> {
             // error, the same transfer resumes instead.
             (self.snapshots.failed, self.snapshots.begun) = (from, None);
         }
+        if matches!(&error, SnapshotError::Io { error, .. } if is_full(error)) {
+            // The segments of abandoned transfers may have filled the disk.
+            self.snapshots.prune();
+        }
         self.snapshots.fetch_retry.start(now);
         self.effects.notices.push(Notice::NotReceived { error });
     }
 
-    /// Handles the result of [`SnapshotJob::Finish`].
-    pub(crate) fn on_received(
-        &mut self,
-        now: Instant,
-        file: Result<SnapshotFile<D>, SnapshotError>,
-    ) {
-        match file {
-            Ok(file) => self.install(now, file),
+    /// Handles the result of [`SnapshotJob::Finish`] or [`SnapshotJob::FinishSegment`].
+    pub(crate) fn on_received(&mut self, now: Instant, fetched: Result<Fetched<D>, SnapshotError>) {
+        match fetched {
+            Ok(Fetched::Complete(checkpoint)) => self.on_fetched(now, checkpoint),
+            Ok(Fetched::Incomplete(assembly)) => {
+                let Some(fetch) = &mut self.snapshots.fetch else { return };
+                let (_, info) = assembly.missing().expect("a segment is missing");
+                fetch.assembly = Some(assembly);
+                self.begin(info.id(), info.file_bytes, self.snapshots.policy.part_bytes);
+            }
             Err(error) => self.abort_fetch(now, error),
         }
-    }
-
-    /// Installs a verified snapshot, unless it is obsolete.
-    fn install(&mut self, now: Instant, file: SnapshotFile<D>) {
-        self.snapshots.fetch = None;
-        self.snapshots.begun = None;
-        let point = file.point();
-        let lacks_state = self.lacks_state();
-        let repairs_state = lacks_state
-            && (self.log.base().index..=self.raft.commit_index()).contains(&point.index);
-        if !repairs_state && !self.raft.would_install(point) {
-            // The log caught up first, or the snapshot's term is not yet durable here. The file is
-            // pruned after a later snapshot.
-            if lacks_state {
-                self.snapshots.fetch_retry.start(now);
-            }
-            return;
-        }
-        let Some(meta) = Meta::decode(file.meta()).filter(|meta| meta.membership.0 <= point.index)
-        else {
-            self.snapshots.fetch_retry.start(now);
-            self.effects.notices.push(Notice::NotUnderstood { point });
-            return;
-        };
-        if let Err(error) = self.machine.restore(&mut file.reader()) {
-            self.snapshots.fetch_retry.start(now);
-            self.effects.notices.push(Notice::NotRestored { point, error });
-            return;
-        }
-        let (index, members) = &meta.membership;
-        let installed = self.raft.install(now, point, (*index, members.membership.clone()));
-        match installed {
-            Installed::Reset => {
-                self.membership_history = MembershipHistory::new([meta.membership.clone()])
-            }
-            // The log still has the membership entries.
-            Installed::Kept | Installed::Nothing => self.membership_history.compact(point.index),
-        }
-        self.applied = point;
-        self.membership = meta.membership;
-        self.applied_proposals = meta.applied_proposals;
-        let outcome = self.applied_proposals.of(self.own.incarnation());
-        let unanswered = self.own.on_snapshot(outcome, point.term);
-        self.effects.unanswered = self.effects.unanswered.max(unanswered);
-        self.snapshots.restart_interval();
-        self.checks.on_snapshot();
-        if self.snapshots.point().index < point.index {
-            self.snapshots.set_newest(file);
-        }
-        self.effects.notices.push(Notice::Installed { point });
-        self.process_ready();
     }
 }
 

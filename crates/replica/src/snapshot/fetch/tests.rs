@@ -1,10 +1,12 @@
 //! Tests of snapshot transfer and installation.
 
+mod background;
+
 use std::io::{self, Read};
 use std::time::Duration;
 
 use bytes::Bytes;
-use quorate_log::{Identity, MemDisk, Options};
+use quorate_log::{Identity, MemDisk, Options, SnapshotFile};
 use quorate_raft::{Config, Membership, Message, Term};
 
 use super::*;
@@ -12,6 +14,8 @@ use crate::effects::Setup;
 use crate::proposals::dedup::AppliedProposals;
 use crate::snapshot::SnapshotPolicy;
 use crate::snapshot::job::{SnapshotDone, write};
+use crate::snapshot::meta::Meta;
+use crate::snapshot::write::Written;
 use crate::state_machine::{Command, ReplyMode, WriteSnapshot};
 use crate::{CheckPolicy, Members};
 
@@ -73,7 +77,7 @@ fn setup(bootstrap: Members) -> Setup {
 
 /// Runs all pending log writes.
 fn settle(replica: &mut Replica<MemDisk, Stateless>, now: Instant) {
-    while let Some(job) = replica.poll(now).expect("the log can be read").job {
+    while let Some(job) = replica.poll_blocking(now).expect("the log can be read").job {
         replica.synced(now, job.run().expect("the disk works"));
     }
 }
@@ -96,17 +100,39 @@ fn installing_a_snapshot_restores_its_metadata() {
     let mut applied_proposals =
         AppliedProposals { evicted_through: Index::new(2), ..AppliedProposals::default() };
     applied_proposals.record(9, 4, Index::new(7));
-    let meta = Meta { membership: (Index::new(6), members(&[1, 2, 3])), applied_proposals };
+    let meta = Meta {
+        segments: Vec::new(),
+        membership: (Index::new(6), members(&[1, 2, 3])),
+        applied_proposals,
+    };
     let point = EntryId::new(Term::new(5), Index::new(10));
     let body: WriteSnapshot = Box::new(|_| Ok(()));
     let file = write(&MemDisk::new(), IDENTITY, point, &meta.encode(), body);
-    replica.on_received(now, Ok(file.expect("the disk works")));
+    install(&mut replica, now, file.expect("the disk works"));
 
     assert_eq!(replica.applied, point);
     assert_eq!(replica.applied_proposals, meta.applied_proposals);
     assert_eq!(replica.membership, meta.membership);
     assert_eq!(replica.raft.membership(), &meta.membership.1.membership);
     assert_eq!(replica.raft.last(), point);
+}
+
+fn install(replica: &mut Replica<MemDisk, Stateless>, now: Instant, file: SnapshotFile<MemDisk>) {
+    replica.on_fetched(now, file.into());
+    replica.poll_machine(now, true).expect("the log is readable");
+}
+
+#[test]
+fn the_log_is_kept_and_no_fetch_starts_until_the_restore_has_finished() {
+    let now = Instant::default();
+    let (mut replica, file) = (fetching_follower(now), large(10));
+    let point = file.point();
+    replica.on_fetched(now, file.into());
+    let job = replica.poll(now).unwrap().apply.expect("the restore runs in the background");
+    replica.want_snapshot(now, NodeId::new(2), point.index);
+    assert!(replica.snapshots.fetch.is_none() && replica.raft.last() < point);
+    replica.apply_done(now, job.run()).unwrap();
+    assert_eq!((replica.applied, replica.raft.last()), (point, point));
 }
 
 /// Returns a follower in term 5 that needs a snapshot.
@@ -134,6 +160,7 @@ fn fetching_follower_of(all: &[u64], now: Instant) -> Replica<MemDisk, Stateless
 /// Returns a snapshot that is slightly larger than three parts.
 fn large(index: u64) -> SnapshotFile<MemDisk> {
     let meta = Meta {
+        segments: Vec::new(),
         membership: (Index::ZERO, members(&[1, 2])),
         applied_proposals: AppliedProposals::default(),
     };
@@ -153,11 +180,11 @@ fn deliver(
     let count = file.read_raw(offset, &mut buffer).expect("the disk works");
     let bytes = Bytes::copy_from_slice(&buffer[..count]);
     let (point, file_bytes) = (file.point(), file.file_bytes());
-    let chunk = SnapshotChunk { point, file_bytes, offset, bytes };
+    let chunk = SnapshotChunk { segment: 0, point, file_bytes, offset, bytes };
     replica.on_snapshot_chunk(now, NodeId::new(2), chunk);
     let mut notices = Vec::new();
     loop {
-        let effects = replica.poll(now).expect("the log can be read");
+        let effects = replica.poll_blocking(now).expect("the log can be read");
         notices.extend(effects.notices.into_iter().filter(Notice::is_warning));
         if effects.snapshot_jobs.is_empty() {
             return notices;
@@ -222,9 +249,9 @@ fn parts_of_two_snapshots_are_not_put_together() {
 
 /// Returns the snapshot and offset of each request that the replica sends now.
 fn requested(replica: &mut Replica<MemDisk, Stateless>, now: Instant) -> Vec<(EntryId, u64)> {
-    let messages = replica.poll(now).expect("the log can be read").messages;
+    let messages = replica.poll_blocking(now).expect("the log can be read").messages;
     let requests = messages.into_iter().filter_map(|message| {
-        let Body::SnapshotRequest { point, offset } = message.body else { return None };
+        let Body::SnapshotRequest { point, offset, .. } = message.body else { return None };
         Some((point, offset))
     });
     requests.collect()
@@ -325,13 +352,14 @@ fn an_older_snapshot_that_arrives_late_changes_nothing() {
     assert_eq!(applied.index, Index::new(4));
 
     let meta = Meta {
+        segments: Vec::new(),
         membership: (Index::ZERO, members(&[1, 2])),
         applied_proposals: AppliedProposals::default(),
     };
     let point = EntryId::new(applied.term, Index::new(2));
     let body: WriteSnapshot = Box::new(|_| Ok(()));
     let file = write(&MemDisk::new(), IDENTITY, point, &meta.encode(), body);
-    replica.on_received(now, Ok(file.expect("the disk works")));
+    install(&mut replica, now, file.expect("the disk works"));
     assert_eq!(replica.applied, applied);
     assert_eq!(replica.membership, (Index::ZERO, members(&[1])));
     assert_eq!(replica.snapshots.point(), EntryId::ZERO, "the snapshot is not kept");
@@ -342,7 +370,7 @@ fn compaction_waits_until_the_log_reset_is_durable() {
     let now = Instant::default();
     let (mut replica, file) = (fetching_follower(now), large(10));
     let point = file.point();
-    replica.on_received(now, Ok(file));
+    install(&mut replica, now, file);
     assert_eq!(replica.raft.last(), point);
     // Simulate a local snapshot that completes at this moment.
     replica.compact(point.index);
@@ -360,9 +388,12 @@ fn a_late_local_snapshot_does_not_replace_a_newer_one() {
     let (mut replica, newer) = (fetching_follower(now), large(10));
     let point = newer.point();
     replica.snapshots.writing = Some(Index::new(4));
-    replica.on_received(now, Ok(newer));
+    install(&mut replica, now, newer);
     settle(&mut replica, now);
-    replica.snapshot_done(now, SnapshotDone::Written(Ok(large(4))));
+    replica.snapshot_done(
+        now,
+        SnapshotDone::Written(Ok(Written { checkpoint: large(4).into(), damage: None })),
+    );
     assert_eq!(replica.snapshot_point(), point);
     assert!(replica.snapshots.writing.is_none(), "the next may be taken");
 }

@@ -425,7 +425,7 @@ impl Cluster {
             BoundedRead::Fresh => {
                 let is_old = |(when, _): &&(Instant, usize)| staleness < now.since(*when);
                 let needed = self.prefixes.iter().rev().find(is_old).map_or(0, |found| found.1);
-                let held = replica.machine().values.len();
+                let held = replica.machine().expect("no job runs").values.len();
                 assert!(needed <= held, "a read of {staleness:?} sees what was answered before");
                 self.fresh += 1;
             }
@@ -511,7 +511,7 @@ impl Cluster {
             let now = self.now;
             let member = &mut self.members[at];
             let Some(replica) = &mut member.replica else { return };
-            let effects = match replica.poll(now) {
+            let effects = match replica.poll_blocking(now) {
                 Ok(effects) => effects,
                 Err(fatal @ Fatal::Diverged { .. }) => return self.stop(at, fatal.to_string()),
                 Err(fatal) => panic!("{fatal}"),
@@ -525,7 +525,9 @@ impl Cluster {
             }
             let others: Vec<_> = replica.peers().collect();
             for peer in others {
-                while let Some(message) = replica.pull(now, peer).expect("the log can be read") {
+                while let Some(message) =
+                    replica.pull_blocking(now, peer).expect("the log can be read")
+                {
                     messages.push(message);
                 }
             }
@@ -555,7 +557,7 @@ impl Cluster {
             }
             let member = &mut self.members[at];
             let Some(replica) = &member.replica else { return };
-            let ledger = &replica.machine().values;
+            let ledger = &replica.machine().expect("no job runs").values;
             assert!(member.length <= ledger.len(), "a state never goes back");
             member.length = ledger.len();
             let known = self.order.len().min(ledger.len());
@@ -619,7 +621,11 @@ impl Cluster {
         let here = |member: &&Member| member.stopped.is_none();
         for member in self.members.iter().filter(here) {
             let replica = member.replica.as_ref().expect("all are up");
-            assert_eq!(replica.machine().values, self.order, "all members have caught up");
+            assert_eq!(
+                replica.machine().expect("no job runs").values,
+                self.order,
+                "all members have caught up"
+            );
             assert_eq!(member.waiting, BTreeMap::new(), "every proposal is answered in the end");
             assert_eq!(member.reads, [], "every read is served in the end");
         }
@@ -632,7 +638,12 @@ impl Cluster {
     /// Corrupts a member's digest when its ledger reaches `length`, by default with the next
     /// command.
     pub(crate) fn corrupt(&mut self, at: usize, length: Option<usize>) {
-        let next = || self.members[at].replica.as_ref().map_or(1, |r| r.machine().values.len() + 1);
+        let next = || {
+            self.members[at]
+                .replica
+                .as_ref()
+                .map_or(1, |r| r.machine().expect("no job runs").values.len() + 1)
+        };
         let length = length.unwrap_or_else(next);
         self.members[at].corrupt_at.set(length);
     }
@@ -666,7 +677,10 @@ impl Cluster {
 
     /// Returns the number of commands that a member has applied.
     pub(crate) fn applied(&self, at: usize) -> usize {
-        self.members[at].replica.as_ref().map_or(0, |replica| replica.machine().values.len())
+        self.members[at]
+            .replica
+            .as_ref()
+            .map_or(0, |replica| replica.machine().expect("no job runs").values.len())
     }
 
     /// Returns the number of check entries and of all entries in a member's log.

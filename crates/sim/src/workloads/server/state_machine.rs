@@ -3,7 +3,7 @@
 use std::io::{self, Read};
 
 use quorate_queue::{MAGIC, Topics, is_command, load};
-use quorate_replica::{Command, ReplyMode, StateMachine, WriteSnapshot};
+use quorate_replica::{Checkpoint, Command, ReplyMode, SegmentReader, StateMachine, WriteSnapshot};
 
 use super::topics::{Answer, Query};
 use crate::workloads::store::{StoreMachine, StoreReply};
@@ -27,6 +27,15 @@ pub enum Reply {
 impl ServerMachine {
     pub(super) fn new(store: StoreMachine) -> Self {
         Self { store, topics: Topics::new() }
+    }
+
+    /// Writes the topics first, because the store reads to the end of the snapshot.
+    fn followed_by(&self, store: WriteSnapshot) -> WriteSnapshot {
+        let topics = self.topics.snapshot();
+        Box::new(move |out| {
+            topics.write_to(out)?;
+            store(out)
+        })
     }
 
     /// Answers a query about topics from the current state.
@@ -59,23 +68,35 @@ impl StateMachine for ServerMachine {
         }
     }
 
-    /// Writes the topics first, because the store reads to the end of the snapshot.
+    fn maintain(&mut self) -> bool {
+        self.store.maintain()
+    }
+
     fn snapshot(&self) -> WriteSnapshot {
-        let (topics, store) = (self.topics.snapshot(), self.store.snapshot());
-        Box::new(move |out| {
-            topics.write_to(out)?;
-            store(out)
-        })
+        self.followed_by(self.store.snapshot())
+    }
+
+    fn checkpoint(&mut self, stored: u64) -> Checkpoint {
+        let Checkpoint { head, history } = self.store.checkpoint(stored);
+        Checkpoint { head: self.followed_by(head), history }
     }
 
     fn restore(&mut self, from: &mut dyn Read) -> io::Result<()> {
+        self.restore_checkpoint(Vec::new(), from)
+    }
+
+    fn restore_checkpoint(
+        &mut self,
+        segments: Vec<SegmentReader>,
+        from: &mut dyn Read,
+    ) -> io::Result<()> {
         let mut magic = [0; MAGIC.len()];
         from.read_exact(&mut magic)?;
         if magic != MAGIC {
             return Err(io::Error::new(io::ErrorKind::InvalidData, "not a snapshot of topics"));
         }
         let topics = load(from)?;
-        self.store.restore(from)?;
+        self.store.restore_checkpoint(segments, from)?;
         self.topics.replace(topics);
         Ok(())
     }

@@ -2,8 +2,10 @@
 
 use std::io::{self, Read};
 
-use quorate_replica::{Command, ReplyMode, StateMachine, WriteSnapshot};
-use quorate_store::Store;
+use quorate_replica::{
+    Checkpoint, Command, History, ReplyMode, SegmentReader, StateMachine, WriteSnapshot,
+};
+use quorate_store::{RestoreError, Store};
 
 use super::translate;
 use crate::checkers::{Checker, ensure, violated};
@@ -29,6 +31,10 @@ impl StoreMachine {
     pub(super) fn new() -> Self {
         let store = Store::new();
         Self { revision: store.status().revision, store }
+    }
+
+    fn content_hash(&self) -> [u8; 4] {
+        self.store.reader().view().content_hash(0).expect("the revision is current").to_le_bytes()
     }
 
     /// Answers a read from the current state.
@@ -77,6 +83,48 @@ impl StateMachine for StoreMachine {
     fn restore(&mut self, from: &mut dyn Read) -> io::Result<()> {
         self.store.restore(from).map_err(io::Error::from)?;
         self.revision = self.store.status().revision;
+        Ok(())
+    }
+
+    fn maintain(&mut self) -> bool {
+        self.store.free_compacted()
+    }
+
+    /// Adds a hash of the content. The digest is only copied, so it cannot reveal a wrong segment.
+    fn checkpoint(&mut self, stored: u64) -> Checkpoint {
+        let store = self.store.checkpoint(stored.cast_signed());
+        let head = [&self.content_hash()[..], &store.head()].concat();
+        let history = History {
+            revision: store.view().revision().cast_unsigned(),
+            bytes: store.bytes_estimate(),
+            can_continue: store.can_continue(stored.cast_signed()),
+            encode: Box::new(|earlier, stored| store.into_segment(earlier, stored.cast_signed())),
+        };
+        Checkpoint { head: Box::new(move |out| out.write_all(&head)), history: Some(history) }
+    }
+
+    fn restore_checkpoint(
+        &mut self,
+        segments: Vec<SegmentReader>,
+        head: &mut dyn Read,
+    ) -> io::Result<()> {
+        if segments.is_empty() {
+            return self.restore(head);
+        }
+        let mut expected = [0; 4];
+        head.read_exact(&mut expected)?;
+        match self.store.restore_segments(segments, head) {
+            Ok(()) => self.revision = self.store.status().revision,
+            Err(RestoreError::Read(error)) => return Err(error),
+            // The checksums were valid, so no fault explains this error.
+            Err(error) => violated(Checker::StateMachineSafety, error.to_string()),
+        }
+        ensure!(
+            self.content_hash() == expected,
+            StateMachineSafety,
+            "the checkpoint at revision {} restored a history that differs from the captured one",
+            self.revision
+        );
         Ok(())
     }
 

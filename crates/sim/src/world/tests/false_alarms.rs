@@ -22,6 +22,10 @@ fn terms(world: &World<StoreWorkload>) -> Vec<u64> {
 
 /// Returns whether a member serves a read without contacting its peers.
 fn reads_by_lease(world: &mut World<StoreWorkload>, member: usize) -> bool {
+    // A read also waits for the committed entries to be applied.
+    while world.members[member].apply.is_some() {
+        world.on_applied(member, world.members[member].incarnation);
+    }
     let now = world.local(member);
     let replica = world.members[member].replica.as_mut().expect("it runs");
     let ticket = replica.read(now);

@@ -212,6 +212,7 @@ fn check_removal(store: &mut Store, model: &mut Model) -> Result<(), TestCaseErr
         let reply = store.apply(&command.encode(), ReplyMode::Reply);
         prop_assert_eq!(reply, Some(model.apply(&command)));
     }
+    while store.free_compacted() {}
     let status = store.status();
     prop_assert_eq!((status.versions, status.keys), (model.keys(), model.keys()));
     prop_assert_eq!(status.bytes, status.bytes_live);

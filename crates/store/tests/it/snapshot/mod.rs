@@ -6,6 +6,7 @@ mod damage;
 mod format;
 mod random;
 mod restore;
+mod segments;
 
 use bytes::Bytes;
 use quorate_proto::etcdserverpb::{RangeRequest, RangeResponse};

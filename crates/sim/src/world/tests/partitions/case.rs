@@ -322,7 +322,7 @@ fn agree(world: &World<StoreWorkload>) -> bool {
     let mut states = world.members.iter().map(|member| {
         let replica = member.replica.as_ref()?;
         let (last, applied) = (replica.raft().last(), replica.applied());
-        (last == applied).then(|| (last, replica.machine().digest()))
+        (last == applied).then_some((last, replica.machine()?.digest()))
     });
     let Some(Some(first)) = states.next() else { return false };
     states.all(|state| state == Some(first))

@@ -1,0 +1,61 @@
+//! The global allocator.
+//!
+//! Several threads allocate and free the store's data. glibc would not reuse the memory of one
+//! thread for another, so a member could grow to twice its size after a restart.
+//!
+//! By default, mimalloc defers the cleanup after a large compaction, and any thread may have to do
+//! it. That took up to 50 ms on the driver thread. A dedicated thread does the cleanup instead.
+#![expect(unsafe_code, reason = "mimalloc has no safe interface for its options and its cleanup")]
+
+use std::time::Duration;
+use std::{io, thread};
+
+use libmimalloc_sys::{mi_collect, mi_option_set_default, mi_option_t};
+
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+
+/// The milliseconds after which any thread returns free memory to the system. The numbers of the
+/// options come from `mimalloc.h`, because the bindings do not name them.
+const PURGE_DELAY: mi_option_t = 15;
+
+/// The number of pages of one size that a thread adopts by freeing memory in them.
+const PAGE_MAX_RECLAIM: mi_option_t = 41;
+
+/// The interval of the cleanup thread, which is far below the purge delay.
+const PURGE_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Sets the options, unless the environment sets them. Call this before starting any thread.
+pub(crate) fn configure() {
+    // SAFETY: The calls only store two integers, and no other thread exists to read them.
+    unsafe {
+        mi_option_set_default(PURGE_DELAY, 60_000);
+        mi_option_set_default(PAGE_MAX_RECLAIM, 8);
+    }
+}
+
+/// Starts the thread that returns free memory to the system.
+pub(crate) fn start_purging() -> io::Result<()> {
+    let purge = || {
+        // mimalloc ignores the calls of a thread that has never allocated.
+        std::hint::black_box(Box::new(0));
+        loop {
+            thread::sleep(PURGE_INTERVAL);
+            // SAFETY: The call is thread-safe, and affects only memory that was already freed.
+            unsafe { mi_collect(true) };
+        }
+    };
+    thread::Builder::new().name("quorate-purge".into()).spawn(purge).map(drop)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_option_numbers_match_the_linked_version() {
+        // SAFETY: The call only reads an integer, which no test changes.
+        let default = |option| unsafe { libmimalloc_sys::mi_option_get(option) };
+        assert_eq!([PURGE_DELAY, PAGE_MAX_RECLAIM].map(default), [1000, -1]);
+    }
+}

@@ -1,0 +1,129 @@
+//! Work on the state machine, which the driver runs on another thread.
+//!
+//! A job owns the state machine while it runs, so no lock is needed and jobs cannot overlap.
+
+use std::io;
+
+use quorate_log::{Block, Disk, EntryKind, ReadError, ReadJob};
+
+use crate::consistency::CheckEntry;
+use crate::proposals::Awaited;
+use crate::snapshot::stored::StoredCheckpoint;
+use crate::state_machine::{Checkpoint, Command, ReplyMode, StateMachine};
+
+/// The maximum number and total size of the entries in a short job.
+const SHORT_ENTRIES_MAX: u32 = 256;
+const SHORT_BYTES_MAX: u64 = 128 * 1024;
+
+/// Work that needs the state machine. Pass its result to [`crate::Replica::apply_done`].
+#[derive(Debug)]
+#[must_use = "the replica applies nothing until the job returns the state machine"]
+pub struct ApplyJob<D: Disk, M> {
+    pub(crate) machine: Box<M>,
+    pub(crate) task: Task<D>,
+    pub(crate) awaited: Awaited,
+    /// True if the state machine is known to provide digests.
+    pub(crate) has_digest: bool,
+}
+
+#[derive(Debug)]
+pub(crate) enum Task<D: Disk> {
+    /// Applies entries from the log's cache. Without entries, only does deferred work.
+    Apply(Vec<Block>),
+    /// Reads entries from disk and applies them.
+    Replay(ReadJob<D>),
+    /// Captures the state for a checkpoint whose segments end at this revision.
+    Capture(u64),
+    /// Replaces the state with a peer's checkpoint.
+    Restore(StoredCheckpoint<D>),
+}
+
+/// The result of an [`ApplyJob`].
+#[derive(Debug)]
+#[must_use = "pass the result to `Replica::apply_done`"]
+pub struct ApplyDone<M: StateMachine> {
+    pub(crate) machine: Box<M>,
+    pub(crate) outcome: Outcome<M::Reply>,
+    pub(crate) has_digest: bool,
+    pub(crate) needs_maintenance: bool,
+}
+
+#[derive(Debug)]
+pub(crate) enum Outcome<R> {
+    Applied(Result<Applied<R>, ReadError>),
+    Captured(Checkpoint),
+    Restored(io::Result<()>),
+}
+
+/// Entries that the state machine has applied.
+#[derive(Debug)]
+pub(crate) struct Applied<R> {
+    pub(crate) blocks: Vec<Block>,
+    /// The reply to each awaited command.
+    pub(crate) replies: Vec<R>,
+    /// The digest before each check request.
+    pub(crate) digests: Vec<u64>,
+}
+
+impl<D: Disk, M: StateMachine> ApplyJob<D, M> {
+    /// Returns the state machine, which still reflects [`crate::Replica::applied`].
+    #[must_use]
+    pub fn machine(&self) -> &M {
+        &self.machine
+    }
+
+    /// Returns whether the job replaces the whole state.
+    #[must_use]
+    pub fn is_restore(&self) -> bool {
+        matches!(self.task, Task::Restore(_))
+    }
+
+    /// Returns whether the job is cheaper than passing it to another thread.
+    pub(crate) fn is_short(&self) -> bool {
+        let Task::Apply(blocks) = &self.task else { return false };
+        blocks.iter().map(Block::count).sum::<u32>() <= SHORT_ENTRIES_MAX
+            && blocks.iter().map(Block::bytes_len).sum::<u64>() <= SHORT_BYTES_MAX
+            && (blocks.iter().flat_map(Block::entries))
+                .all(|entry| entry.kind == EntryKind::Command && self.machine.is_short(&entry.body))
+    }
+
+    /// Runs the job. It may block on the disk, and has no time limit.
+    pub fn run(self) -> ApplyDone<M> {
+        let Self { mut machine, task, awaited, has_digest } = self;
+        let outcome = match task {
+            Task::Apply(blocks) => Outcome::Applied(Ok(apply(&mut *machine, blocks, awaited))),
+            Task::Replay(read) => {
+                Outcome::Applied(read.run().map(|blocks| apply(&mut *machine, blocks, awaited)))
+            }
+            Task::Capture(stored) => Outcome::Captured(machine.checkpoint(stored)),
+            Task::Restore(checkpoint) => Outcome::Restored(checkpoint.restore(&mut *machine)),
+        };
+        let has_digest = has_digest || machine.digest() != 0;
+        ApplyDone { needs_maintenance: machine.maintain(), machine, outcome, has_digest }
+    }
+}
+
+fn apply<M: StateMachine>(
+    machine: &mut M,
+    blocks: Vec<Block>,
+    awaited: Awaited,
+) -> Applied<M::Reply> {
+    let (mut commands, mut replies, mut digests) = (Vec::new(), Vec::new(), Vec::new());
+    for entry in blocks.iter().flat_map(Block::entries) {
+        match entry.kind {
+            EntryKind::Command => {
+                let is_awaited = awaited.contains(entry.incarnation, entry.sequence);
+                let reply_mode = if is_awaited { ReplyMode::Reply } else { ReplyMode::NoReply };
+                commands.push(Command { index: entry.id.index, body: entry.body, reply_mode });
+            }
+            EntryKind::Check if CheckEntry::decode(&entry.body) == Some(CheckEntry::Request) => {
+                // The digest must cover exactly the entries before this one.
+                machine.apply(&std::mem::take(&mut commands), &mut replies);
+                digests.push(machine.digest());
+            }
+            EntryKind::Check | EntryKind::Membership | EntryKind::NoOp => {}
+        }
+    }
+    machine.apply(&commands, &mut replies);
+    Applied { blocks, replies, digests }
+}

@@ -1,0 +1,123 @@
+//! Appends for peers. Entries that have left the log's cache are read in the background.
+//!
+//! **Invariant.** A peer has at most one read in flight, and receives no later append meanwhile.
+
+use quorate_log::{Block, Disk, Log, ReadError, ReadJob};
+use quorate_raft::{EntryId, Envelope, Index, Instant, Message, NodeId, Sizes, Term};
+
+use crate::effects::Fatal;
+use crate::message::{Append, Body, PeerMessage};
+use crate::replica::Replica;
+use crate::state_machine::StateMachine;
+
+/// The result of [`Replica::pull`].
+#[derive(Debug)]
+pub enum Pulled<D: Disk> {
+    /// A message to send.
+    Message(PeerMessage),
+    /// An append whose entries must first be read from disk.
+    Read(AppendJob<D>),
+}
+
+/// A disk read for an append. Pass its result to [`Replica::append_read`].
+#[derive(Debug)]
+#[must_use = "the peer receives no entries until the job has run"]
+pub struct AppendJob<D: Disk> {
+    header: AppendHeader,
+    read: ReadJob<D>,
+}
+
+/// The result of an [`AppendJob`].
+#[derive(Debug)]
+pub struct AppendRead {
+    header: AppendHeader,
+    blocks: Result<Vec<Block>, ReadError>,
+}
+
+/// An append without its entries.
+#[derive(Debug)]
+struct AppendHeader {
+    to: NodeId,
+    term: Term,
+    previous: EntryId,
+    commit_index: Index,
+}
+
+impl<D: Disk> AppendJob<D> {
+    /// Runs the job, blocking on the disk.
+    #[must_use]
+    pub fn run(self) -> AppendRead {
+        AppendRead { header: self.header, blocks: self.read.run() }
+    }
+}
+
+impl<D: Disk, M: StateMachine> Replica<D, M> {
+    /// Returns the next append for `peer`. Call it when the connection can accept a message.
+    /// Returns `None` if there is nothing to send or the in-flight limit is reached.
+    ///
+    /// # Errors
+    /// Fails if the log cannot be read. The member must then stop.
+    pub fn pull(&mut self, now: Instant, peer: NodeId) -> Result<Option<Pulled<D>>, Fatal> {
+        if self.reading_for.contains(&peer) {
+            return Ok(None);
+        }
+        let Some(envelope) = self.raft.pull(now, peer, &LogSizes(&self.log)) else {
+            return Ok(None);
+        };
+        let Envelope { from, to, term, message } = envelope;
+        let Message::Append(append) = message else {
+            // The peer needs a snapshot instead of entries.
+            let body = Body::Raft(message);
+            return Ok(Some(Pulled::Message(PeerMessage { from, to, term, body })));
+        };
+        let (previous, commit_index) = (append.previous, append.commit_index);
+        let read = self.log.begin_read(previous.index.next(), append.last().next(), u64::MAX)?;
+        let job = AppendJob { header: AppendHeader { to, term, previous, commit_index }, read };
+        if job.read.is_cached() {
+            return Ok(self.append_read(job.run())?.map(Pulled::Message));
+        }
+        self.reading_for.insert(peer);
+        Ok(Some(Pulled::Read(job)))
+    }
+
+    /// Works like [`Self::pull`], but reads from disk on this thread.
+    ///
+    /// # Errors
+    /// Fails like [`Self::pull`].
+    pub fn pull_blocking(
+        &mut self,
+        now: Instant,
+        peer: NodeId,
+    ) -> Result<Option<PeerMessage>, Fatal> {
+        match self.pull(now, peer)? {
+            None => Ok(None),
+            Some(Pulled::Message(message)) => Ok(Some(message)),
+            Some(Pulled::Read(job)) => self.append_read(job.run()),
+        }
+    }
+
+    /// Handles the result of an [`AppendJob`]. Returns the append, unless it is obsolete.
+    ///
+    /// # Errors
+    /// Fails if the log cannot be read. The member must then stop.
+    pub fn append_read(&mut self, read: AppendRead) -> Result<Option<PeerMessage>, Fatal> {
+        let AppendHeader { to, term, previous, commit_index } = read.header;
+        self.reading_for.remove(&to);
+        // Compaction may have removed the file. The core recovers as from a lost message.
+        let is_compacted = read.blocks.is_err() && previous.index < self.log.base().index;
+        if is_compacted || term != self.raft.term() {
+            return Ok(None);
+        }
+        let body = Body::Append(Append { previous, blocks: read.blocks?, commit_index });
+        Ok(Some(PeerMessage { from: self.raft.id(), to, term, body }))
+    }
+}
+
+/// The core's view of the log, which consists of entry sizes only.
+struct LogSizes<'a, D: Disk>(&'a Log<D>);
+
+impl<D: Disk> Sizes for LogSizes<'_, D> {
+    fn fit(&self, first: Index, count_max: u64, bytes_max: u64) -> (u64, u64) {
+        self.0.fit(first, count_max, bytes_max)
+    }
+}

@@ -1,0 +1,98 @@
+//! Races between background jobs that the simulator rarely produces.
+
+use quorate_log::{BlockBuilder, EntryKind, SnapshotWriter, segments};
+
+use super::*;
+use crate::snapshot::stored::Segment;
+use crate::{Append, Pulled};
+
+/// Writes an empty segment for the revisions up to 7.
+fn segment(disk: &MemDisk, index: u64) -> Segment<MemDisk> {
+    let id = FileId { point: EntryId::new(Term::new(5), Index::new(index)), after: Some(0) };
+    SnapshotWriter::create(disk, IDENTITY, id, &7_u64.to_le_bytes()).unwrap().finish().unwrap();
+    Segment::open(disk, IDENTITY, id).unwrap()
+}
+
+/// Requests a prune, and returns whether a segment that no snapshot file lists survives.
+fn keeps_unlisted_segment(replica: &mut Replica<MemDisk, Stateless>) -> bool {
+    let id = segment(&replica.snapshots.disk, 10).info.id();
+    replica.snapshots.prune();
+    for job in replica.poll_blocking(Instant::default()).unwrap().snapshot_jobs {
+        replica.snapshot_done(Instant::default(), job.run());
+    }
+    segments(&replica.snapshots.disk).unwrap().contains(&id)
+}
+
+#[test]
+fn the_segments_of_unfinished_checkpoints_are_not_pruned() {
+    let now = Instant::default();
+    let mut replica = fetching_follower(now);
+    assert!(!keeps_unlisted_segment(&mut replica));
+    replica.snapshots.writing = Some(Index::ZERO);
+    assert!(keeps_unlisted_segment(&mut replica), "a checkpoint is being written");
+    replica.snapshots.writing = None;
+    deliver(&mut replica, now, &large(10), 0);
+    assert!(keeps_unlisted_segment(&mut replica), "a checkpoint is being fetched");
+}
+
+#[test]
+fn only_local_segments_up_to_the_snapshot_are_reused() {
+    let (peer, plain) = (MemDisk::new(), large(10));
+    let segments = vec![segment(&peer, 10).info];
+    let meta = Meta { segments, ..Meta::decode(plain.meta()).unwrap() }.encode();
+    let file = write(&peer, IDENTITY, plain.point(), &meta, Box::new(|_| Ok(()))).unwrap();
+    for (local, reuses, is_reused) in [(9, true, true), (11, true, false), (9, false, false)] {
+        let disk = MemDisk::new();
+        segment(&disk, local);
+        let begin = || SnapshotDownload::begin(&disk, file.point(), file.file_bytes(), u64::MAX);
+        let mut download = begin().unwrap();
+        download.write_at(0, &peer.content(file.name()).unwrap()).unwrap();
+        let fetched = Assembly::begin(disk.clone(), IDENTITY, download, reuses).unwrap();
+        assert_eq!(matches!(fetched, Fetched::Complete(_)), is_reused, "{local}");
+        assert_eq!(begin().unwrap().received(), 0, "another sender lists other segments");
+    }
+}
+
+#[test]
+fn a_restored_state_is_used_even_if_the_log_has_caught_up() {
+    let now = Instant::default();
+    let (mut replica, file) = (fetching_follower(now), large(10));
+    let point = file.point();
+    replica.on_fetched(now, file.into());
+    let restore = replica.poll(now).unwrap().apply.unwrap();
+    let mut builder = BlockBuilder::new();
+    (0..12).for_each(|_| builder.push(EntryKind::NoOp, 0, 0, &[]));
+    let (blocks, commit_index) = (vec![builder.finish(Index::new(1), point.term)], Index::new(12));
+    let body = Body::Append(Append { previous: EntryId::ZERO, blocks, commit_index });
+    let (from, to) = (NodeId::new(2), NodeId::new(1));
+    replica.receive(now, PeerMessage { from, to, term: point.term, body });
+    settle(&mut replica, now);
+    assert_eq!(replica.raft.commit_index(), commit_index);
+    replica.apply_done(now, restore.run()).unwrap();
+    assert_eq!(replica.applied, point, "no entry of the snapshot is applied again");
+}
+
+#[test]
+fn entries_that_were_read_in_an_earlier_term_are_not_sent() {
+    let (own, learner) = (NodeId::new(1), NodeId::new(2));
+    let mut setup =
+        setup(Membership { learners: [learner].into(), ..Membership::of_voters([own]) }.into());
+    setup.log.cache_bytes = 0;
+    let now = Instant::default();
+    let (mut replica, _) = Replica::open(setup, MemDisk::new(), Stateless, now).unwrap();
+    let elect_and_read = |replica: &mut Replica<_, _>, now| {
+        replica.timeout(now);
+        settle(replica, now);
+        let Some(Pulled::Read(job)) = replica.pull(now, learner).unwrap() else {
+            panic!("no read")
+        };
+        job.run()
+    };
+    let read = elect_and_read(&mut replica, now);
+    let body = Body::Raft(Message::HigherTerm);
+    replica.receive(now, PeerMessage { from: learner, to: own, term: Term::new(5), body });
+    settle(&mut replica, now);
+    assert!(replica.append_read(read).unwrap().is_none());
+    let read = elect_and_read(&mut replica, now.after(Duration::from_secs(1)));
+    assert!(replica.append_read(read).unwrap().is_some(), "replication resumes");
+}

@@ -1,0 +1,120 @@
+//! Installs a peer's checkpoint (§7). The member keeps voting and appending while a job restores
+//! the state machine.
+//!
+//! **Invariants**
+//! - The state machine reads a checkpoint only after all its files are verified and durable.
+//! - The log is discarded only after the state was restored.
+//! - An older snapshot never replaces a newer state.
+//! - Pending proposals that the snapshot may contain are reported as having an unknown outcome.
+
+use std::io;
+
+use quorate_log::Disk;
+use quorate_raft::{Installed, Instant};
+
+use crate::effects::Notice;
+use crate::membership::history::MembershipHistory;
+use crate::replica::Replica;
+use crate::replica::apply_job::Task;
+use crate::snapshot::meta::Meta;
+use crate::snapshot::stored::StoredCheckpoint;
+use crate::state_machine::StateMachine;
+
+/// A received checkpoint that is not installed yet.
+#[derive(Debug)]
+pub(crate) struct Install<D: Disk, M> {
+    checkpoint: StoredCheckpoint<D>,
+    meta: Meta,
+    /// The restored state machine, which waits here until the core accepts the snapshot.
+    restored: Option<Box<M>>,
+}
+
+impl<D: Disk, M: StateMachine> Replica<D, M> {
+    /// Ends the transfer, and queues its checkpoint for the state machine.
+    pub(crate) fn on_fetched(&mut self, now: Instant, checkpoint: StoredCheckpoint<D>) {
+        self.snapshots.fetch = None;
+        self.snapshots.begun = None;
+        let point = checkpoint.point();
+        let meta = Meta::decode(checkpoint.file.meta());
+        let Some(meta) = meta.filter(|meta| meta.membership.0 <= point.index) else {
+            self.snapshots.fetch_retry.start(now);
+            self.effects.notices.push(Notice::NotUnderstood { point });
+            return;
+        };
+        self.install.get_or_insert(Install { checkpoint, meta, restored: None });
+    }
+
+    /// Returns the task that restores the queued checkpoint, unless the checkpoint is obsolete.
+    pub(crate) fn begin_restore(&mut self, now: Instant) -> Option<Task<D>> {
+        let checkpoint = &self.install.as_ref()?.checkpoint;
+        let point = checkpoint.point();
+        let lacks_state = self.lacks_state();
+        let repairs_state = lacks_state
+            && (self.log.base().index..=self.raft.commit_index()).contains(&point.index);
+        if !repairs_state && !self.raft.would_install(point) {
+            // The log caught up first, or the snapshot's term is not yet durable here. The file is
+            // pruned after a later snapshot.
+            if lacks_state {
+                self.snapshots.fetch_retry.start(now);
+            }
+            self.install = None;
+            return None;
+        }
+        Some(Task::Restore(checkpoint.clone()))
+    }
+
+    pub(crate) fn on_restored(&mut self, now: Instant, result: io::Result<()>) {
+        let install = self.install.take().expect("a checkpoint was being restored");
+        // A local segment may have caused the failure, so the next transfer fetches all segments.
+        self.snapshots.reuses = result.is_ok();
+        if let Err(error) = result {
+            self.snapshots.fetch_retry.start(now);
+            let point = install.checkpoint.point();
+            self.effects.notices.push(Notice::NotRestored { point, error });
+            return;
+        }
+        self.install = Some(Install { restored: self.machine.take(), ..install });
+        self.maybe_install(now);
+    }
+
+    /// Passes a restored checkpoint to the core.
+    ///
+    /// During the restore, late votes may have made this member the leader of an outdated term. The
+    /// core then rejects the snapshot, so the state machine waits until the member has stepped
+    /// down.
+    pub(crate) fn maybe_install(&mut self, now: Instant) {
+        let raft = &self.raft;
+        let is_ready = |install: &mut Install<D, M>| {
+            let point = install.checkpoint.point();
+            install.restored.is_some()
+                && (point.index <= raft.commit_index() || raft.would_install(point))
+        };
+        let Some(Install { checkpoint, meta, restored }) = self.install.take_if(is_ready) else {
+            return;
+        };
+        self.machine = restored;
+        let point = checkpoint.point();
+        let (index, members) = &meta.membership;
+        let installed = self.raft.install(now, point, (*index, members.membership.clone()));
+        match installed {
+            Installed::Reset => {
+                self.membership_history = MembershipHistory::new([meta.membership.clone()])
+            }
+            // The log still has the membership entries.
+            Installed::Kept | Installed::Nothing => self.membership_history.compact(point.index),
+        }
+        self.applied = point;
+        self.membership = meta.membership;
+        self.applied_proposals = meta.applied_proposals;
+        let outcome = self.applied_proposals.of(self.own.incarnation());
+        let unanswered = self.own.on_snapshot(outcome, point.term);
+        self.effects.unanswered = self.effects.unanswered.max(unanswered);
+        self.snapshots.restart_interval();
+        self.checks.on_snapshot();
+        if self.snapshots.point().index < point.index {
+            self.snapshots.set_newest(checkpoint);
+        }
+        self.effects.notices.push(Notice::Installed { point });
+        self.process_ready();
+    }
+}

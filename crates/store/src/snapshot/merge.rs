@@ -1,0 +1,199 @@
+//! Merging segments into one history.
+//!
+//! Segments may overlap, because each member ends its segments at other revisions. The merge reads
+//! each revision from the first segment that covers it.
+//!
+//! The new state is built separately from the current one, so an invalid snapshot changes nothing.
+
+use std::cmp::Ordering;
+use std::collections::BinaryHeap;
+use std::collections::binary_heap::PeekMut;
+use std::io::Read;
+use std::vec;
+
+use super::read::{Batch, Decoded, Header, Segment};
+use super::{Preamble, RestoreError};
+use crate::hash::StateHash;
+use crate::mvcc::Status;
+use crate::mvcc::leaf::Revisions;
+use crate::mvcc::tree::Tree;
+use crate::mvcc::version::Version;
+
+/// A state that is ready for [`Store::replace`](crate::Store::replace).
+#[derive(Debug)]
+pub struct Loaded {
+    pub(crate) tree: Tree,
+    pub(crate) status: Status,
+    pub(crate) hash: StateHash,
+    /// The revision at which the checkpoint's segments end, or 0.
+    pub(crate) stored: i64,
+}
+
+/// Loads the state from `segments`, oldest first, and from the `last` segment.
+///
+/// # Errors
+/// Fails if a segment is unreadable or invalid, or if the segments do not cover all revisions.
+pub fn load<I>(segments: Vec<Segment<I>>, last: &mut dyn Read) -> Result<Loaded, RestoreError>
+where
+    I: Iterator<Item = Result<Batch, RestoreError>>,
+{
+    type Batches<'a> = Box<dyn Iterator<Item = Result<Batch, RestoreError>> + 'a>;
+    let last = Segment::open(last)?.map(|batches| -> Batches<'_> { Box::new(batches) });
+    let is_head = last.preamble.revisions.after == last.preamble.revisions.through;
+    let segments = segments.into_iter();
+    let segments = segments.map(|one| one.map(|batches| -> Batches<'_> { Box::new(batches) }));
+    let mut merge = Merge::new(segments.collect(), last)?;
+    let Preamble { revisions, hash, checksum } = merge.preamble;
+    let Revisions { after, through: revision, compacted } = revisions;
+    if after != 0 {
+        return Err(RestoreError::Mismatch("the first segment is missing"));
+    }
+    // Sizes are recomputed, because the memory layout is not part of the format.
+    let mut status =
+        Status { revision, compacted, keys: 0, versions: 0, bytes: 0, bytes_live: 0, checksum: 0 };
+    let mut tree = Tree::new();
+    while merge.advance()? {
+        for version in &merge.history {
+            status.versions += 1;
+            status.bytes += version.bytes();
+        }
+        if let Some(live) = merge.history.last().filter(|newest| !newest.is_tombstone()) {
+            status.keys += 1;
+            status.checksum ^= merge.checksum;
+            status.bytes_live += live.bytes();
+        }
+        tree.append(&merge.key, &mut merge.history);
+    }
+    if checksum.is_some_and(|checksum| checksum != status.checksum) {
+        return Err(RestoreError::Mismatch("the checksum of the live keys is wrong"));
+    }
+    Ok(Loaded { tree, status, hash, stored: if is_head { revision } else { 0 } })
+}
+
+/// A cursor over the keys of several segments. It omits the versions that were compacted since.
+pub(super) struct Merge<I> {
+    /// The preamble of the merged segment.
+    pub(super) preamble: Preamble,
+    /// The current key.
+    pub(super) key: Vec<u8>,
+    /// The versions of the current key, oldest first.
+    pub(super) history: Vec<Version>,
+    /// The checksum of the last version in `history`.
+    checksum: u32,
+    /// The segments that have more versions.
+    cursors: BinaryHeap<Box<Cursor<I>>>,
+}
+
+impl<I: Iterator<Item = Result<Batch, RestoreError>>> Merge<I> {
+    pub(super) fn new(segments: Vec<Segment<I>>, last: Segment<I>) -> Result<Self, RestoreError> {
+        let mut preamble = last.preamble;
+        preamble.revisions.after = segments.first().unwrap_or(&last).preamble.revisions.after;
+        let mut covered = preamble.revisions.after;
+        let mut cursors = BinaryHeap::new();
+        for segment in segments.into_iter().chain([last]) {
+            let Revisions { after, through, compacted } = segment.preamble.revisions;
+            // A whole snapshot lacks the tombstones that would cancel keys of earlier segments.
+            let is_next = (after..=through).contains(&covered) && (0 < after || covered == 0);
+            if !is_next || preamble.revisions.compacted < compacted {
+                return Err(RestoreError::Mismatch("a segment is missing or out of order"));
+            }
+            let (keys, versions) = Default::default();
+            let mut cursor = Cursor { batches: segment.batches, after: covered, keys, versions };
+            if cursor.fill()? {
+                cursors.push(Box::new(cursor));
+            }
+            covered = through;
+        }
+        Ok(Self { preamble, key: Vec::new(), history: Vec::new(), checksum: 0, cursors })
+    }
+
+    /// Advances to the next key that has versions. Returns false after the last key.
+    pub(super) fn advance(&mut self) -> Result<bool, RestoreError> {
+        self.history.clear();
+        while self.history.is_empty() {
+            let Some(cursor) = self.cursors.peek() else { return Ok(false) };
+            self.key.clear();
+            self.key.extend_from_slice(cursor.key());
+            self.collect_history()?;
+        }
+        Ok(true)
+    }
+
+    fn collect_history(&mut self) -> Result<(), RestoreError> {
+        let Revisions { after, compacted, .. } = self.preamble.revisions;
+        let mut last: Option<Header> = None;
+        while let Some(Decoded { header, checksum, version, .. }) = self.next_version()? {
+            if header.revision <= compacted && last.is_none_or(|last| last.revision < compacted) {
+                // This version supersedes the earlier ones at every readable revision.
+                self.history.clear();
+            } else if (after == 0 || last.is_some()) && !header.follows(last) {
+                return Err(RestoreError::Mismatch("the history of a key has a gap"));
+            }
+            (last, self.checksum) = (Some(header), checksum);
+            let is_deleted = version.is_tombstone() && header.revision < compacted;
+            if !is_deleted || 0 < after {
+                self.history.push(version);
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns the next version of the current key.
+    fn next_version(&mut self) -> Result<Option<Decoded>, RestoreError> {
+        let cursor = self.cursors.peek_mut().filter(|cursor| cursor.key() == self.key);
+        let Some(mut cursor) = cursor else { return Ok(None) };
+        let version = cursor.versions.next();
+        let has_more = cursor.fill();
+        if !matches!(has_more, Ok(true)) {
+            PeekMut::pop(cursor);
+        }
+        has_more.map(|_| version)
+    }
+}
+
+/// The position in one segment. The cursor with the next version of the merge is the greatest.
+struct Cursor<I> {
+    batches: I,
+    /// The last revision that earlier segments cover.
+    after: i64,
+    keys: Vec<u8>,
+    versions: vec::IntoIter<Decoded>,
+}
+
+impl<I: Iterator<Item = Result<Batch, RestoreError>>> Cursor<I> {
+    /// Reads batches until a version is available. Returns false at the end of the segment.
+    fn fill(&mut self) -> Result<bool, RestoreError> {
+        while self.versions.as_slice().is_empty() {
+            let Some(mut batch) = self.batches.next().transpose()? else { return Ok(false) };
+            batch.versions.retain(|decoded| self.after < decoded.header.revision);
+            (self.keys, self.versions) = (batch.keys, batch.versions.into_iter());
+        }
+        Ok(true)
+    }
+}
+
+impl<I> Cursor<I> {
+    fn key(&self) -> &[u8] {
+        &self.keys[self.versions.as_slice()[0].key.clone()]
+    }
+}
+
+impl<I> Ord for Cursor<I> {
+    fn cmp(&self, other: &Self) -> Ordering {
+        (other.key(), other.after).cmp(&(self.key(), self.after))
+    }
+}
+
+impl<I> PartialOrd for Cursor<I> {
+    fn partial_cmp(&self, other: &Self) -> Option<Ordering> {
+        Some(self.cmp(other))
+    }
+}
+
+impl<I> PartialEq for Cursor<I> {
+    fn eq(&self, other: &Self) -> bool {
+        self.cmp(other).is_eq()
+    }
+}
+
+impl<I> Eq for Cursor<I> {}

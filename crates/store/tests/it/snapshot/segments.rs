@@ -1,0 +1,126 @@
+//! Segments: incremental, merged, and combined from different members.
+
+use std::io::{Cursor, Read};
+
+use proptest::prelude::*;
+use quorate_store::{RestoreError, Snapshot, Store};
+
+use super::{bytes, written};
+use crate::fixture::Fixture;
+use crate::requests::{Step, steps};
+
+/// Encoded segments, each with its last revision.
+type Segments = Vec<(i64, Vec<u8>)>;
+
+fn readers(segments: Segments) -> Vec<Box<dyn Read + Send>> {
+    let reader = |(_, bytes)| -> Box<dyn Read + Send> { Box::new(Cursor::new(bytes)) };
+    segments.into_iter().map(reader).collect()
+}
+
+fn end(segments: &Segments) -> i64 {
+    segments.last().map_or(0, |(revision, _)| *revision)
+}
+
+/// Appends a segment, into which up to `merged` segments are merged.
+fn extend(segments: &mut Segments, snapshot: Snapshot, merged: usize) {
+    let (stored, revision) = (end(segments), snapshot.view().revision());
+    let earlier = readers(segments.split_off(segments.len().saturating_sub(merged)));
+    let mut bytes = Vec::new();
+    snapshot.into_segment(earlier, stored).unwrap().read_to_end(&mut bytes).unwrap();
+    segments.push((revision, bytes));
+}
+
+fn checkpoint(fixture: &mut Fixture, segments: &mut Segments) {
+    extend(segments, fixture.store.checkpoint(end(segments)), 0);
+}
+
+/// Returns the whole snapshot of the state that the segments restore.
+fn load(segments: Segments, head: &[u8]) -> Result<Vec<u8>, RestoreError> {
+    let mut store = Store::new();
+    store.restore_segments(readers(segments), &mut &*head).map(|()| bytes(&store))
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig {
+        cases: 500,
+        failure_persistence: None,
+        ..Default::default()
+    })]
+
+    /// Two members write checkpoints at different times, while later commands are applied.
+    #[test]
+    fn segments_of_any_members_restore_the_same_history(
+        steps in steps(),
+        choices in prop::collection::vec((0..4_usize, 0..6_usize), 64),
+    ) {
+        let mut members = [(); 2].map(|()| (Fixture::new(), Segments::new(), None::<Snapshot>));
+        for (step, &(at, merged)) in steps.iter().zip(choices.iter().cycle()) {
+            let Step::Apply(command) = step else { continue };
+            members.iter_mut().for_each(|(fixture, ..)| drop(fixture.apply(command)));
+            let Some((fixture, segments, captured)) = members.get_mut(at) else { continue };
+            let Some(snapshot) = captured.take() else {
+                *captured = Some(fixture.store.checkpoint(end(segments)));
+                continue;
+            };
+            let (head, expected) = (snapshot.head(), written(&snapshot));
+            extend(segments, snapshot, merged.saturating_sub(3));
+            let mut own = segments.clone();
+            prop_assert_eq!(&load(own.clone(), &head).unwrap(), &expected);
+            let mut mixed = members[1 - at].1.clone();
+            mixed.retain(|(revision, _)| *revision < end(&own));
+            if own[0].0 <= end(&mixed) {
+                own.retain(|(revision, _)| end(&mixed) < *revision);
+                prop_assert_eq!(&load([mixed, own].concat(), &head).unwrap(), &expected);
+            }
+        }
+    }
+}
+
+#[test]
+fn a_compacted_tombstone_is_retained_until_a_segment_has_it() {
+    let (mut fixture, mut segments) = (Fixture::with(&[("gone", "1")]), Segments::new());
+    checkpoint(&mut fixture, &mut segments);
+    fixture.delete("gone", "");
+    let revision = fixture.put("kept", "2");
+    fixture.compact(revision).unwrap();
+    // This checkpoint fails, so the next one must still find the tombstone.
+    drop(fixture.store.checkpoint(end(&segments)));
+    while fixture.store.free_compacted() {}
+    checkpoint(&mut fixture, &mut segments);
+    let head = fixture.store.checkpoint(end(&segments)).head();
+    assert_eq!(load(segments, &head).unwrap(), bytes(&fixture.store));
+    while fixture.store.free_compacted() {}
+    assert_eq!(fixture.store.status().versions, 1);
+    assert!(!fixture.store.snapshot().can_continue(2), "the tombstone was freed");
+}
+
+#[test]
+fn a_segment_has_only_the_changes_and_none_may_be_missing() {
+    let (mut fixture, mut segments) = (Fixture::new(), Segments::new());
+    for key in ["a", "b", "a"] {
+        fixture.put(key, &"v".repeat(100_000));
+        checkpoint(&mut fixture, &mut segments);
+    }
+    assert!(segments.iter().all(|(_, bytes)| bytes.len() < 100_100));
+    let head = fixture.store.snapshot().head();
+    for missing in 0..segments.len() {
+        let mut others = segments.clone();
+        others.remove(missing);
+        assert!(matches!(load(others, &head), Err(RestoreError::Mismatch(_))), "{missing}");
+    }
+    extend(&mut segments, fixture.store.snapshot(), 2);
+    assert_eq!(load(segments, &head).unwrap(), bytes(&fixture.store));
+}
+
+#[test]
+fn segments_of_different_histories_are_rejected() {
+    for diverged in [[("a", "1"), ("c", "1")], [("a", "wrong"), ("b", "1")]] {
+        let (mut correct, mut segments) =
+            (Fixture::with(&[("a", "1"), ("b", "1")]), Segments::new());
+        checkpoint(&mut Fixture::with(&diverged), &mut segments);
+        correct.put("b", "2");
+        checkpoint(&mut correct, &mut segments);
+        let head = correct.store.snapshot().head();
+        assert!(matches!(load(segments, &head), Err(RestoreError::Mismatch(_))));
+    }
+}
