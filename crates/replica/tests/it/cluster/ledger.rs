@@ -4,7 +4,8 @@ use std::cell::Cell;
 use std::io::{self, Read};
 use std::rc::Rc;
 
-use quorate_replica::{Command, ReplyMode, StateMachine, WriteSnapshot};
+use quorate_log::MemDisk;
+use quorate_replica::{Command, Replica, ReplyMode, StateMachine, WriteSnapshot};
 
 /// A state machine that records all commands in order.
 #[derive(Debug)]
@@ -64,4 +65,9 @@ impl StateMachine for Ledger {
     fn digest(&self) -> u64 {
         self.hash
     }
+}
+
+/// Returns the values that a replica has applied.
+pub(crate) fn values(replica: &Replica<MemDisk, Ledger>) -> &[u64] {
+    &replica.machine().expect("no job runs").values
 }

@@ -18,7 +18,7 @@ use quorate_replica::{
 
 mod ledger;
 
-use ledger::{Ledger, NEVER};
+use ledger::{Ledger, NEVER, values};
 
 const STEP: Duration = Duration::from_millis(2);
 
@@ -425,7 +425,7 @@ impl Cluster {
             BoundedRead::Fresh => {
                 let is_old = |(when, _): &&(Instant, usize)| staleness < now.since(*when);
                 let needed = self.prefixes.iter().rev().find(is_old).map_or(0, |found| found.1);
-                let held = replica.machine().expect("no job runs").values.len();
+                let held = values(replica).len();
                 assert!(needed <= held, "a read of {staleness:?} sees what was answered before");
                 self.fresh += 1;
             }
@@ -557,7 +557,7 @@ impl Cluster {
             }
             let member = &mut self.members[at];
             let Some(replica) = &member.replica else { return };
-            let ledger = &replica.machine().expect("no job runs").values;
+            let ledger = values(replica);
             assert!(member.length <= ledger.len(), "a state never goes back");
             member.length = ledger.len();
             let known = self.order.len().min(ledger.len());
@@ -621,11 +621,7 @@ impl Cluster {
         let here = |member: &&Member| member.stopped.is_none();
         for member in self.members.iter().filter(here) {
             let replica = member.replica.as_ref().expect("all are up");
-            assert_eq!(
-                replica.machine().expect("no job runs").values,
-                self.order,
-                "all members have caught up"
-            );
+            assert_eq!(values(replica), self.order, "all members have caught up");
             assert_eq!(member.waiting, BTreeMap::new(), "every proposal is answered in the end");
             assert_eq!(member.reads, [], "every read is served in the end");
         }
@@ -638,12 +634,7 @@ impl Cluster {
     /// Corrupts a member's digest when its ledger reaches `length`, by default with the next
     /// command.
     pub(crate) fn corrupt(&mut self, at: usize, length: Option<usize>) {
-        let next = || {
-            self.members[at]
-                .replica
-                .as_ref()
-                .map_or(1, |r| r.machine().expect("no job runs").values.len() + 1)
-        };
+        let next = || self.members[at].replica.as_ref().map_or(1, |r| values(r).len() + 1);
         let length = length.unwrap_or_else(next);
         self.members[at].corrupt_at.set(length);
     }
@@ -677,10 +668,7 @@ impl Cluster {
 
     /// Returns the number of commands that a member has applied.
     pub(crate) fn applied(&self, at: usize) -> usize {
-        self.members[at]
-            .replica
-            .as_ref()
-            .map_or(0, |replica| replica.machine().expect("no job runs").values.len())
+        self.members[at].replica.as_ref().map_or(0, |replica| values(replica).len())
     }
 
     /// Returns the number of check entries and of all entries in a member's log.
