@@ -8,8 +8,17 @@ use anyhow::Context;
 
 fn main() -> anyhow::Result<()> {
     println!("cargo:rerun-if-changed=proto");
-    let sources =
-        ["etcd/rpc.proto", "quorate/backup.proto", "quorate/peer.proto", "quorate/queue.proto"];
+    let sources = [
+        "etcd/rpc.proto",
+        "etcd/watch.proto",
+        "etcd/lease.proto",
+        "etcd/lock.proto",
+        "etcd/election.proto",
+        "quorate/lessor.proto",
+        "quorate/backup.proto",
+        "quorate/peer.proto",
+        "quorate/queue.proto",
+    ];
     let files = protox::compile(sources, ["proto"])?;
     let services = std::env::var_os("CARGO_FEATURE_GRPC").is_some();
     let out_dir = std::env::var_os("OUT_DIR").context("cargo sets OUT_DIR")?;

@@ -26,7 +26,7 @@ struct Step {
 }
 
 /// The steps, with the fastest first.
-const STEPS: [Step; 7] = [
+const STEPS: [Step; 8] = [
     Step {
         name: "fmt",
         action: Action::Cargo { arguments: &["fmt", "--all", "--", "--check"], variable: None },
@@ -80,6 +80,28 @@ const STEPS: [Step; 7] = [
                 "--",
                 "--seeds",
                 "300",
+                "--jobs",
+                "2",
+            ],
+            variable: None,
+        },
+    },
+    Step {
+        name: "sim-coordination",
+        action: Action::Cargo {
+            arguments: &[
+                "run",
+                "--profile",
+                "mutants",
+                "--package",
+                "quorate-sim",
+                "--example",
+                "hunt",
+                "--",
+                "--seeds",
+                "50",
+                "--profile",
+                "coordination",
                 "--jobs",
                 "2",
             ],

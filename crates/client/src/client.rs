@@ -36,7 +36,7 @@ pub(crate) const RESPONSE_BYTES_MAX: usize = 0x7fff_ffff;
 /// A client of one cluster; clones share its connections.
 ///
 /// The [crate documentation](crate) describes retries, and what an error implies about the outcome
-/// of a request. The methods for topics are in `queue.rs`.
+/// of a request. Further methods are in `queue.rs`, `watch.rs` and `coordination/`.
 #[derive(Clone, Debug)]
 pub struct Client {
     pub(crate) pool: Arc<Pool>,
@@ -291,7 +291,7 @@ impl Client {
     }
 }
 
-fn kv(channel: Channel) -> KvClient<Channel> {
+pub(crate) fn kv(channel: Channel) -> KvClient<Channel> {
     KvClient::new(channel).max_decoding_message_size(RESPONSE_BYTES_MAX)
 }
 

@@ -49,13 +49,40 @@ pub enum Error {
         /// The error message of the server or the transport.
         message: String,
     },
+    /// A watch cannot continue, because a compaction has discarded its next revision.
+    #[error(
+        "revision {revision} has been compacted; the history begins at revision {compact_revision}"
+    )]
+    Compacted {
+        /// The first revision that the watch has not reported.
+        revision: i64,
+        /// The oldest revision at which a watch can start.
+        compact_revision: i64,
+    },
+    /// A lease, a lock or a leadership is lost.
+    #[error(transparent)]
+    Lost(#[from] Loss),
+}
+
+/// The reason why a lease, a lock or a leadership is lost.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum Loss {
+    /// The server has reported that the lease does not exist.
+    #[error("the lease has expired or was revoked")]
+    LeaseEnded,
+    /// No renewal has succeeded in time. The lease may still exist.
+    #[error("no member has renewed the lease in time")]
+    NotRenewed,
+    /// The key of a lock or a candidate no longer exists.
+    #[error("the key was deleted, or its lease has ended")]
+    KeyDeleted,
 }
 
 impl Error {
     /// Returns the gRPC status code, if any.
     pub fn code(&self) -> Option<Code> {
         match self {
-            Self::Endpoint(_) => None,
+            Self::Endpoint(_) | Self::Compacted { .. } | Self::Lost(_) => None,
             Self::NotConnected { .. } => Some(Code::Unavailable),
             Self::Rejected { code, .. }
             | Self::NoAnswer { code, .. }
@@ -66,7 +93,10 @@ impl Error {
     /// Returns the error message of the server or the transport, if any.
     pub fn message(&self) -> Option<&str> {
         match self {
-            Self::Endpoint(_) | Self::NotConnected { .. } => None,
+            Self::Endpoint(_)
+            | Self::Compacted { .. }
+            | Self::Lost(_)
+            | Self::NotConnected { .. } => None,
             Self::Rejected { message, .. }
             | Self::NoAnswer { message, .. }
             | Self::OutcomeUnknown { message, .. } => Some(message),
@@ -76,7 +106,7 @@ impl Error {
     /// Returns the endpoint that the error refers to, if any.
     pub fn endpoint(&self) -> Option<&Endpoint> {
         match self {
-            Self::Endpoint(_) => None,
+            Self::Endpoint(_) | Self::Compacted { .. } | Self::Lost(_) => None,
             Self::NotConnected { attempts } => attempts.last().map(|attempt| &attempt.endpoint),
             Self::Rejected { endpoint, .. }
             | Self::NoAnswer { endpoint, .. }

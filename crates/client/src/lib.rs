@@ -31,12 +31,17 @@
 //! - If the result of a write remains unknown, the client returns [`Error::OutcomeUnknown`]. The
 //!   caller can then read the key back, or retry if the write is idempotent.
 //!
+//! # Coordination
+//!
+//! [`Client::watch`] reports changes, and [`Client::keep_alive`] renews a lease. [`Lock`] and
+//! [`Election`] are built on both. All of them fail over to other endpoints in background tasks.
+//!
 //! # Not supported
 //!
-//! The server does not yet support TLS, authentication, watches or leases, so neither does the
-//! client.
+//! The server does not yet support TLS or authentication, so neither does the client.
 
 mod client;
+mod coordination;
 mod endpoint;
 mod error;
 mod pool;
@@ -45,24 +50,29 @@ mod request;
 mod retry;
 mod session;
 mod txn;
+mod watch;
 
 pub use client::{Choice, Client, Options, SnapshotStream};
+pub use coordination::{Election, KeepAlive, Leadership, Lock, LockGuard, Observer};
 pub use endpoint::{Endpoint, EndpointError};
-pub use error::{Attempt, Error};
+pub use error::{Attempt, Error, Loss};
 pub use request::{
     CompactOptions, DeleteOptions, MemberListOptions, PutOptions, RangeOptions, SortBy, SortOrder,
 };
 pub use tonic::Code;
-pub use txn::{Condition, Operation, Txn};
+pub use txn::{Condition, Operand, Operation, Relation, Txn};
+pub use watch::{Changes, Watch, WatchOptions};
 
 /// The response messages.
 pub mod message {
     pub use quorate_proto::etcdserverpb::{
-        CompactionResponse, DeleteRangeResponse, Member, MemberAddResponse, MemberListResponse,
-        MemberPromoteResponse, MemberRemoveResponse, MemberUpdateResponse, PutResponse,
-        RangeResponse, ResponseHeader, ResponseOp, SnapshotResponse, StatusResponse, TxnResponse,
-        response_op,
+        CompactionResponse, DeleteRangeResponse, LeaseGrantResponse, LeaseLeasesResponse,
+        LeaseRevokeResponse, LeaseStatus, LeaseTimeToLiveResponse, Member, MemberAddResponse,
+        MemberListResponse, MemberPromoteResponse, MemberRemoveResponse, MemberUpdateResponse,
+        PutResponse, RangeResponse, ResponseHeader, ResponseOp, SnapshotResponse, StatusResponse,
+        TxnResponse, response_op,
     };
-    pub use quorate_proto::mvccpb::KeyValue;
+    pub use quorate_proto::mvccpb::event::EventType;
+    pub use quorate_proto::mvccpb::{Event, KeyValue};
     pub use quorate_proto::v1::{Message, Topic};
 }

@@ -19,6 +19,10 @@ use crate::session::{self, Sessions};
 const PING_INTERVAL: Duration = Duration::from_secs(30);
 const PING_TIMEOUT: Duration = Duration::from_secs(10);
 
+/// The flow-control window of a connection. Each unread watch can occupy 2 MiB of it, so the
+/// default of 5 MiB would let three watches block all other responses.
+const CONNECTION_WINDOW_BYTES: u32 = 1 << 30;
+
 /// All members that the client knows.
 ///
 /// **Invariant:** there is at least one.
@@ -186,6 +190,7 @@ async fn connect(endpoint: &Endpoint, timeout: Duration) -> Result<Channel, Stri
         .http2_keep_alive_interval(PING_INTERVAL)
         .keep_alive_timeout(PING_TIMEOUT)
         .keep_alive_while_idle(true)
+        .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
         .tcp_nodelay(true);
     // `connect_timeout` above limits each TCP connect, including automatic reconnects. The timeout
     // below also covers the first HTTP/2 handshake.

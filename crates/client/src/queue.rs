@@ -5,8 +5,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use quorate_proto::v1::queue_client::QueueClient;
 use quorate_proto::v1::{
-    AppendRequest, CreateTopicRequest, DeleteTopicRequest, LenRequest, ListTopicsRequest,
-    PeekRequest, TakeRequest, TakeWaitRequest,
+    AckRequest, AppendRequest, CreateTopicRequest, DeleteTopicRequest, LenRequest,
+    ListTopicsRequest, PeekRequest, TakeRequest, TakeWaitRequest,
 };
 use tokio::time::Instant;
 use tonic::transport::Channel;
@@ -95,7 +95,7 @@ impl Client {
     /// See [`Error`]. If the [outcome is unknown](Error::is_outcome_unknown), messages may have
     /// been removed without being delivered.
     pub async fn take(&self, topic: impl Into<String>, max: u32) -> Result<Vec<Message>, Error> {
-        let request = TakeRequest { topic: topic.into(), max };
+        let request = TakeRequest { topic: topic.into(), max, ack_within_ms: 0 };
         let response = retry::run(&self.pool, Kind::Write, |channel, header| {
             let request = header.request(request.clone());
             async move { queue(channel).take(request).await }
@@ -115,12 +115,62 @@ impl Client {
         max: u32,
         wait: Option<Duration>,
     ) -> Result<Vec<Message>, Error> {
-        let topic = topic.into();
+        self.wait_for_messages(&TakeRequest { topic: topic.into(), max, ack_within_ms: 0 }, wait)
+            .await
+    }
+
+    /// Takes messages like [`Self::take_wait`], but each needs an [`ack`](Self::ack) within
+    /// `ack_within`. Otherwise, the cluster delivers it again. With a `wait` of zero, the call does
+    /// not wait.
+    ///
+    /// # Errors
+    ///
+    /// See [`Error`]. No message is lost, even if the outcome is unknown. The cluster rejects an
+    /// `ack_within` of more than 24 hours.
+    pub async fn take_with_ack(
+        &self,
+        topic: impl Into<String>,
+        max: u32,
+        ack_within: Duration,
+        wait: Option<Duration>,
+    ) -> Result<Vec<Message>, Error> {
+        // Round up, because a redelivery must not be early, and 0 would mean a plain take.
+        let millis = ack_within.as_nanos().div_ceil(1_000_000).max(1);
+        let ack_within_ms = u64::try_from(millis).unwrap_or(u64::MAX);
+        self.wait_for_messages(&TakeRequest { topic: topic.into(), max, ack_within_ms }, wait).await
+    }
+
+    /// Acknowledges messages by their [`delivery`](Message::delivery) numbers. Returns the numbers
+    /// that were not in flight in this topic, for example because their time had passed.
+    ///
+    /// # Errors
+    ///
+    /// See [`Error`]. If the [outcome is unknown](Error::is_outcome_unknown), it is safe to repeat
+    /// the call.
+    pub async fn ack(
+        &self,
+        topic: impl Into<String>,
+        deliveries: impl IntoIterator<Item = u64>,
+    ) -> Result<Vec<u64>, Error> {
+        let request = AckRequest { topic: topic.into(), deliveries: Vec::from_iter(deliveries) };
+        let response = retry::run(&self.pool, Kind::Write, |channel, header| {
+            let request = header.request(request.clone());
+            async move { queue(channel).ack(request).await }
+        });
+        Ok(response.await?.unknown)
+    }
+
+    /// Repeats a take until it returns messages or `wait` has passed.
+    async fn wait_for_messages(
+        &self,
+        take: &TakeRequest,
+        wait: Option<Duration>,
+    ) -> Result<Vec<Message>, Error> {
         let begun = Instant::now();
         loop {
             let left = wait.map(|wait| wait.saturating_sub(begun.elapsed()));
             let hold = left.map_or(WAIT_MAX, |left| left.min(WAIT_MAX));
-            let messages = self.take_held(&topic, max, hold).await?;
+            let messages = self.take_held(take, hold).await?;
             if !messages.is_empty() || left == Some(hold) {
                 return Ok(messages);
             }
@@ -128,18 +178,14 @@ impl Client {
     }
 
     /// Makes one call that waits up to `hold` for a message.
-    async fn take_held(
-        &self,
-        topic: &str,
-        max: u32,
-        hold: Duration,
-    ) -> Result<Vec<Message>, Error> {
+    async fn take_held(&self, take: &TakeRequest, hold: Duration) -> Result<Vec<Message>, Error> {
         let until = Instant::now() + hold;
         let response = retry::run_held(&self.pool, Kind::Write, hold, |channel, header| {
             // A retry waits only for the remaining time.
             let left = until.saturating_duration_since(Instant::now()).as_millis();
             let wait_ms = u64::try_from(left).unwrap_or(u64::MAX);
-            let request = TakeWaitRequest { topic: topic.to_owned(), max, wait_ms };
+            let TakeRequest { topic, max, ack_within_ms } = take.clone();
+            let request = TakeWaitRequest { topic, max, wait_ms, ack_within_ms };
             let request = header.request(request);
             async move { queue(channel).take_wait(request).await }
         });

@@ -17,7 +17,7 @@ const STALENESS_LIMIT: Duration = Duration::from_hours(366 * 24);
 
 /// A range of keys, relative to the key of the request.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-enum Span {
+pub(crate) enum Span {
     /// Only the key itself.
     #[default]
     One,
@@ -30,11 +30,11 @@ enum Span {
 }
 
 /// etcd's notation for an unbounded start or end of a range.
-const ZERO: Bytes = Bytes::from_static(b"\0");
+pub(crate) const ZERO: Bytes = Bytes::from_static(b"\0");
 
 impl Span {
     /// Returns the start and end of the range in etcd's notation.
-    fn bounds(&self, key: Bytes) -> (Bytes, Bytes) {
+    pub(crate) fn bounds(&self, key: Bytes) -> (Bytes, Bytes) {
         // etcd rejects an empty key, so a range from the empty key must start at `ZERO` instead.
         let first = |key: Bytes| if key.is_empty() { ZERO } else { key };
         match self {
@@ -193,6 +193,12 @@ impl RangeOptions {
     #[must_use]
     pub fn count_only(mut self) -> Self {
         self.rest.count_only = true;
+        self
+    }
+
+    /// Omits the keys that were created at `revision` or later.
+    pub(crate) fn created_before(mut self, revision: i64) -> Self {
+        self.rest.max_create_revision = revision.saturating_sub(1);
         self
     }
 

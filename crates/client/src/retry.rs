@@ -6,17 +6,18 @@
 
 use std::time::Duration;
 
+use futures_util::stream::{FuturesUnordered, StreamExt};
 use tokio::time::{Instant, sleep_until, timeout_at};
 use tonic::transport::Channel;
-use tonic::{Code, ConnectError, Response, Status};
+use tonic::{Code, ConnectError, Response, Status, Streaming};
 
 use crate::error::{Attempt, Error};
 use crate::pool::{Pool, Slot, root_cause};
 use crate::session::{self, SessionHeader, SessionOutcome, Ticket};
 
 /// The initial backoff after all endpoints have failed. It doubles up to [`BACKOFF_MAX`].
-const BACKOFF_MIN: Duration = Duration::from_millis(25);
-const BACKOFF_MAX: Duration = Duration::from_millis(400);
+pub(crate) const BACKOFF_MIN: Duration = Duration::from_millis(25);
+pub(crate) const BACKOFF_MAX: Duration = Duration::from_millis(400);
 
 /// The maximum number of attempts at one endpoint while the server rejects the session header's
 /// `since` index as too old. Each rejection includes a current index for the next attempt. That
@@ -238,6 +239,34 @@ where
         Some(result) => result,
         None => Err(retry.into_error()),
     }
+}
+
+/// Sends an idempotent request to the next endpoint after each `interval`, until one succeeds.
+/// Earlier attempts continue until the request timeout, so a slow member can still answer.
+pub(crate) async fn race<T, F, Fut>(pool: &Pool, interval: Duration, request: F) -> T
+where
+    F: Fn(Channel, SessionHeader) -> Fut,
+    Fut: Future<Output = Result<Response<T>, Status>>,
+{
+    let slots = pool.order();
+    let mut attempts = FuturesUnordered::new();
+    loop {
+        for slot in &slots {
+            attempts.push(run_at(pool, slot, &request));
+            let next_at = Instant::now() + interval;
+            while let Ok(Some(result)) = timeout_at(next_at, attempts.next()).await {
+                if let Ok(response) = result {
+                    return response;
+                }
+            }
+            sleep_until(next_at).await;
+        }
+    }
+}
+
+/// Returns the first message of a stream. An empty stream is an error that can be retried.
+pub(crate) async fn first_message<T>(stream: &mut Streaming<T>) -> Result<T, Status> {
+    stream.message().await?.ok_or_else(|| Status::unavailable("the member closed the stream"))
 }
 
 impl<'a> RetryState<'a> {

@@ -1,7 +1,8 @@
 //! Transactions.
 
 use bytes::Bytes;
-use quorate_proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
+use quorate_proto::etcdserverpb::compare::CompareTarget;
+pub use quorate_proto::etcdserverpb::compare::{CompareResult as Relation, TargetUnion as Operand};
 use quorate_proto::etcdserverpb::request_op::Request;
 use quorate_proto::etcdserverpb::{Compare, RequestOp, TxnRequest};
 
@@ -61,25 +62,39 @@ pub struct Condition {
 }
 
 impl Condition {
+    /// Requires that a field of the key has this relation to `operand`, which selects the field.
+    pub fn new(key: impl Into<Bytes>, relation: Relation, operand: Operand) -> Self {
+        let mut compare = Compare { key: key.into(), ..Compare::default() };
+        compare.set_result(relation);
+        compare.set_target(match operand {
+            Operand::Version(_) => CompareTarget::Version,
+            Operand::CreateRevision(_) => CompareTarget::Create,
+            Operand::ModRevision(_) => CompareTarget::Mod,
+            Operand::Value(_) => CompareTarget::Value,
+            Operand::Lease(_) => CompareTarget::Lease,
+        });
+        compare.target_union = Some(operand);
+        Self { compare }
+    }
+
     /// Requires that the key has this value.
     pub fn value_is(key: impl Into<Bytes>, value: impl Into<Bytes>) -> Self {
-        let value = TargetUnion::Value(value.into());
-        Self::equal(key.into(), CompareTarget::Value, value)
+        Self::new(key, Relation::Equal, Operand::Value(value.into()))
     }
 
     /// Requires that the key was last changed at this revision.
     pub fn mod_revision_is(key: impl Into<Bytes>, revision: i64) -> Self {
-        Self::equal(key.into(), CompareTarget::Mod, TargetUnion::ModRevision(revision))
+        Self::new(key, Relation::Equal, Operand::ModRevision(revision))
     }
 
     /// Requires that the key was created at this revision.
     pub fn create_revision_is(key: impl Into<Bytes>, revision: i64) -> Self {
-        Self::equal(key.into(), CompareTarget::Create, TargetUnion::CreateRevision(revision))
+        Self::new(key, Relation::Equal, Operand::CreateRevision(revision))
     }
 
     /// Requires that the key has this version.
     pub fn version_is(key: impl Into<Bytes>, version: i64) -> Self {
-        Self::equal(key.into(), CompareTarget::Version, TargetUnion::Version(version))
+        Self::new(key, Relation::Equal, Operand::Version(version))
     }
 
     /// Requires that the key does not exist.
@@ -89,16 +104,7 @@ impl Condition {
 
     /// Requires that the key exists.
     pub fn exists(key: impl Into<Bytes>) -> Self {
-        let mut condition = Self::is_missing(key);
-        condition.compare.set_result(CompareResult::NotEqual);
-        condition
-    }
-
-    fn equal(key: Bytes, target: CompareTarget, value: TargetUnion) -> Self {
-        let mut compare = Compare { key, target_union: Some(value), ..Compare::default() };
-        compare.set_result(CompareResult::Equal);
-        compare.set_target(target);
-        Self { compare }
+        Self::new(key, Relation::NotEqual, Operand::CreateRevision(0))
     }
 }
 
@@ -166,11 +172,11 @@ mod tests {
     #[test]
     fn conditions_are_etcds() {
         let exists = Condition::exists("k").compare;
-        assert_eq!(exists.result(), CompareResult::NotEqual);
+        assert_eq!(exists.result(), Relation::NotEqual);
         assert_eq!(exists.target(), CompareTarget::Create);
-        assert_eq!(exists.target_union, Some(TargetUnion::CreateRevision(0)));
+        assert_eq!(exists.target_union, Some(Operand::CreateRevision(0)));
         let value = Condition::value_is("k", "v").compare;
-        assert_eq!(value.result(), CompareResult::Equal);
+        assert_eq!(value.result(), Relation::Equal);
         assert_eq!(value.target(), CompareTarget::Value);
     }
 }

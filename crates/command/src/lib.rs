@@ -18,5 +18,5 @@ mod parse;
 mod verb;
 
 pub use execute::{Failure, Outcome, Target, execute};
-pub use parse::{Command, ParseError};
+pub use parse::{Command, ParseError, words};
 pub use verb::{Verb, help};

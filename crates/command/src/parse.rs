@@ -144,7 +144,11 @@ fn one(arguments: Vec<String>, wrong: ParseError) -> Result<String, ParseError> 
 }
 
 /// Splits a line into words.
-fn words(line: &str) -> Result<Vec<String>, ParseError> {
+///
+/// # Errors
+///
+/// [`ParseError::Unclosed`] or [`ParseError::Escape`] if a quoted string is invalid.
+pub fn words(line: &str) -> Result<Vec<String>, ParseError> {
     let mut left = line.chars().peekable();
     let mut words = Vec::new();
     loop {

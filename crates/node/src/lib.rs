@@ -104,10 +104,12 @@ pub use metrics::{DurationHistogram, Durations, NodeMetrics, PeerMetrics};
 pub use node::{COMMAND_BYTES_MAX, MemberInfo, Node};
 pub use quorate_log::EntryKind;
 pub use quorate_raft::{
-    Index, LeaseConfig, MemberKind, Membership, NodeId, ReplicationState, RoleName, TransferError,
+    Index, LeaseConfig, MemberKind, Membership, NodeId, ReplicationState, RoleName, Term,
+    TransferError,
 };
 pub use quorate_replica::{
     Checkpoint, Command, EncodeSegment, EnqueueError, History, Members, OpenError, ReplyMode,
     SegmentReader, SnapshotPolicy, StateMachine, WriteSnapshot, sessions,
 };
-pub use status::{EntryDetail, NodeDetail, NodeStatus, PeerDetail, TimerDetail};
+pub use status::{EntryDetail, Leadership, NodeDetail, NodeStatus, PeerDetail, TimerDetail};
+pub use transport::calls::{CallError, PeerCall};

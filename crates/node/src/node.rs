@@ -11,7 +11,7 @@ use bytes::Bytes;
 use quorate_log::RealDisk;
 use quorate_raft::{Membership, NodeId};
 use quorate_replica::{Segments, StateMachine};
-use tokio::sync::{oneshot, watch};
+use tokio::sync::{mpsc, oneshot, watch};
 
 use crate::builder::NodeBuilder;
 use crate::config::NodeConfig;
@@ -22,7 +22,8 @@ use crate::error::{Error, Halted, LeadershipTransferError, StartError};
 use crate::membership::MemberMetadata;
 use crate::membership::change::{Change, ChangeError, ChangeErrorKind, ChangeReply};
 use crate::metrics::{Attempt, Counters, NodeMetrics};
-use crate::status::{NodeDetail, NodeStatus, SharedStatus};
+use crate::status::{Leadership, NodeDetail, NodeStatus, SharedStatus};
+use crate::transport::calls::{self, CallError, PeerCall};
 use crate::transport::{LocalIdentity, Peers, SharedPeers, Timeouts, member_number, members};
 
 /// The maximum size of a command. Heartbeats can be delayed behind a command, so handling a command
@@ -71,6 +72,7 @@ struct Inner<M: StateMachine> {
     counters: Arc<Counters>,
     peers: SharedPeers,
     halted: watch::Receiver<Option<Halted>>,
+    leadership: watch::Receiver<Leadership>,
     local: LocalIdentity,
     timeouts: Timeouts,
 }
@@ -114,10 +116,12 @@ where
             status: status.clone(),
             counters: counters.clone(),
             peers: peers.clone(),
+            leadership: watch::Sender::default(),
         };
+        let leadership = shared.leadership.subscribe();
         let timeouts = Timeouts { silence_max: config.timing.election_timeout_max };
         let local = driver::start(config, machine, shared, halt).await?;
-        let inner = Inner { inbox, status, counters, peers, halted, local, timeouts };
+        let inner = Inner { inbox, status, counters, peers, halted, leadership, local, timeouts };
         Ok(Self { inner: Arc::new(inner) })
     }
 
@@ -375,6 +379,32 @@ where
     #[must_use]
     pub fn status(&self) -> NodeStatus {
         self.inner.status.read()
+    }
+
+    /// Returns a channel with the current term and leader, which closes when the node stops.
+    ///
+    /// It is updated before any request is answered. If it shows this member as the leader of one
+    /// term before and after [`Self::linearize`], no later leader existed when that call began.
+    #[must_use]
+    pub fn leadership(&self) -> watch::Receiver<Leadership> {
+        self.inner.leadership.clone()
+    }
+
+    /// Sends a request to the application on another member, and returns its reply. The request
+    /// bypasses the log, so use it for state that is not replicated, such as a leader's timers.
+    ///
+    /// Heartbeats share the connection, so request and reply should have at most a few kilobytes.
+    ///
+    /// # Errors
+    /// Fails if the member is unreachable or does not reply. It may have received the request.
+    pub async fn call(&self, to: NodeId, request: Bytes) -> Result<Bytes, CallError> {
+        calls::call(&self.inner.local, &self.inner.peers, to, request).await
+    }
+
+    /// Starts accepting the [calls](Self::call) of other members. Closes any earlier receiver.
+    #[must_use]
+    pub fn accept_calls(&self) -> mpsc::Receiver<PeerCall> {
+        calls::accept(&self.inner.peers)
     }
 
     /// Returns the unreachable initial members that must start before the cluster can be founded.

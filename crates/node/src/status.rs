@@ -38,6 +38,24 @@ pub struct NodeStatus {
     pub rejects_writes: bool,
 }
 
+/// A term and its leader, as one member knows them at one moment.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Leadership {
+    /// The current term.
+    pub term: u64,
+    /// The leader of that term, if known.
+    pub leader: Option<NodeId>,
+    /// True if this member is that leader. It may have been deposed without knowing it.
+    pub is_leader: bool,
+}
+
+impl Leadership {
+    pub(crate) fn of(status: &Status) -> Self {
+        let leader = status.leader.map(member_number);
+        Self { term: status.term.value(), leader, is_leader: status.role == RoleName::Leader }
+    }
+}
+
 /// The status that the driver publishes for other threads.
 #[derive(Debug, Default)]
 pub(crate) struct SharedStatus {

@@ -38,6 +38,21 @@ package! {
 }
 
 package! {
+    /// etcd's Lock service.
+    v3lockpb, "/v3lockpb.rs"
+}
+
+package! {
+    /// etcd's Election service.
+    v3electionpb, "/v3electionpb.rs"
+}
+
+package! {
+    /// The internal messages of leases.
+    lessor, "/lessor.rs"
+}
+
+package! {
     /// The metadata of a backup.
     backup, "/backup.rs"
 }

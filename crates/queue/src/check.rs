@@ -3,7 +3,7 @@
 //! Requests are validated before they are proposed and again when they are applied. The limits are
 //! therefore part of the state machine, and are equal on all members.
 
-use quorate_proto::v1::{AppendRequest, Message};
+use quorate_proto::v1::{AckRequest, AppendRequest, Message, TakeRequest};
 
 use crate::Error;
 
@@ -16,7 +16,7 @@ pub const TOPICS_MAX: usize = 10_000;
 /// The maximum size of a message, in bytes. A message must fit into a reply that sessions cache.
 pub const MESSAGE_BYTES_MAX: usize = 1_000_000;
 
-/// The maximum number of messages in one append or take request.
+/// The maximum number of messages in one append, take or acknowledgement.
 pub const MESSAGES_MAX: usize = 10_000;
 
 /// The maximum size of a reply, including [`MESSAGE_OVERHEAD`] for each message.
@@ -28,6 +28,16 @@ pub const REPLY_BYTES_MAX: usize = (1 << 20) - 16;
 /// The maximum protobuf overhead of a message in a reply, in bytes. It covers three tags, the
 /// message length, the ID and the body length.
 pub const MESSAGE_OVERHEAD: usize = 1 + 4 + 1 + 10 + 1 + 4;
+
+/// The additional overhead of a message that needs an acknowledgement, in bytes. It covers two
+/// tags, the delivery number and the delivery count.
+pub const DELIVERY_OVERHEAD: usize = 1 + 10 + 1 + 5;
+
+/// The maximum number of messages in flight, over all topics.
+pub const IN_FLIGHT_MAX: usize = 100_000;
+
+/// The maximum time for an acknowledgement, in milliseconds: 24 hours.
+pub const ACK_WITHIN_MS_MAX: u64 = 24 * 60 * 60 * 1000;
 
 /// Checks the name of a topic.
 ///
@@ -62,36 +72,66 @@ pub fn append(request: &AppendRequest) -> Result<(), Error> {
     Ok(())
 }
 
+/// Checks a take request.
+///
+/// # Errors
+/// Fails if the name is invalid, or the time for the acknowledgement is too long.
+pub fn take(request: &TakeRequest) -> Result<(), Error> {
+    name(&request.topic)?;
+    if request.ack_within_ms > ACK_WITHIN_MS_MAX { Err(Error::AckTime) } else { Ok(()) }
+}
+
+/// Checks an acknowledgement.
+///
+/// # Errors
+/// Fails if the name is invalid, or the list of deliveries is empty or too long.
+pub fn ack(request: &AckRequest) -> Result<(), Error> {
+    name(&request.topic)?;
+    let is_valid = (1..=MESSAGES_MAX).contains(&request.deliveries.len());
+    if is_valid { Ok(()) } else { Err(Error::AckCount) }
+}
+
 /// The remaining capacity of a reply.
 #[derive(Debug)]
 pub(crate) struct ReplyBudget {
     messages_left: usize,
     bytes_left: usize,
+    /// The bytes that each message needs in addition to its body.
+    overhead: usize,
 }
 
 impl ReplyBudget {
     /// Creates a budget for at most `max` messages. A `max` of 0 means 1.
     pub(crate) fn new(max: u32) -> Self {
         let max = usize::try_from(max).unwrap_or(usize::MAX);
-        Self { messages_left: max.clamp(1, MESSAGES_MAX), bytes_left: REPLY_BYTES_MAX }
+        Self {
+            messages_left: max.clamp(1, MESSAGES_MAX),
+            bytes_left: REPLY_BYTES_MAX,
+            overhead: MESSAGE_OVERHEAD,
+        }
+    }
+
+    /// Creates a budget for messages that have delivery numbers.
+    pub(crate) fn for_deliveries(max: u32) -> Self {
+        Self { overhead: MESSAGE_OVERHEAD + DELIVERY_OVERHEAD, ..Self::new(max) }
     }
 
     /// Reserves space for a message. Returns false if the message does not fit.
     pub(crate) fn try_reserve(&mut self, message: &[u8]) -> bool {
-        let bytes_left = self.bytes_left.checked_sub(message.len() + MESSAGE_OVERHEAD);
+        let bytes_left = self.bytes_left.checked_sub(message.len() + self.overhead);
         let (Some(messages_left), Some(bytes_left)) =
             (self.messages_left.checked_sub(1), bytes_left)
         else {
             return false;
         };
-        *self = Self { messages_left, bytes_left };
+        *self = Self { messages_left, bytes_left, ..*self };
         true
     }
 }
 
 /// Copies a stored message into its protobuf form.
 pub(crate) fn to_proto(id: u64, body: &[u8]) -> Message {
-    Message { id, body: bytes::Bytes::copy_from_slice(body) }
+    Message { id, body: bytes::Bytes::copy_from_slice(body), ..Message::default() }
 }
 
 #[cfg(test)]

@@ -7,7 +7,9 @@ use std::ops::RangeInclusive;
 
 use bytes::{BufMut, Bytes, BytesMut};
 use prost::Message;
-use quorate_proto::v1::{AppendRequest, CreateTopicRequest, DeleteTopicRequest, TakeRequest};
+use quorate_proto::v1::{
+    AckRequest, AppendRequest, CreateTopicRequest, DeleteTopicRequest, Redelivery, TakeRequest,
+};
 
 use crate::Error;
 
@@ -35,6 +37,10 @@ pub enum Command {
     /// A take request from a waiting consumer. If the topic is empty, the request stays pending
     /// ([`Reply::is_final`](crate::Reply::is_final)).
     TakeWait(TakeRequest),
+    /// Removes messages that are in flight.
+    Ack(AckRequest),
+    /// Returns messages that are in flight to their topics.
+    Redeliver(Redelivery),
 }
 
 impl Command {
@@ -52,6 +58,8 @@ impl Command {
             Self::DeleteTopic(request) => request.encoded_len(),
             Self::Append(request) => request.encoded_len(),
             Self::Take(request) | Self::TakeWait(request) => request.encoded_len(),
+            Self::Ack(request) => request.encoded_len(),
+            Self::Redeliver(request) => request.encoded_len(),
         }
     }
 
@@ -63,6 +71,8 @@ impl Command {
             Self::Append(request) => encode(bytes, TAG_APPEND, request),
             Self::Take(request) => encode(bytes, TAG_TAKE, request),
             Self::TakeWait(request) => encode(bytes, TAG_TAKE_WAIT, request),
+            Self::Ack(request) => encode(bytes, TAG_ACK, request),
+            Self::Redeliver(request) => encode(bytes, TAG_REDELIVER, request),
         }
     }
 
@@ -79,6 +89,8 @@ impl Command {
             TAG_APPEND => AppendRequest::decode(body).map(Self::Append),
             TAG_TAKE => TakeRequest::decode(body).map(Self::Take),
             TAG_TAKE_WAIT => TakeRequest::decode(body).map(Self::TakeWait),
+            TAG_ACK => AckRequest::decode(body).map(Self::Ack),
+            TAG_REDELIVER => Redelivery::decode(body).map(Self::Redeliver),
             _ => return Err(Error::Malformed),
         }
         .map_err(|_| Error::Malformed)
@@ -95,13 +107,15 @@ pub(crate) const TAG_DELETE_TOPIC: u8 = 0x91;
 pub(crate) const TAG_APPEND: u8 = 0x92;
 pub(crate) const TAG_TAKE: u8 = 0x93;
 pub(crate) const TAG_TAKE_WAIT: u8 = 0x94;
+pub(crate) const TAG_ACK: u8 = 0x95;
+pub(crate) const TAG_REDELIVER: u8 = 0x96;
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
     fn take() -> TakeRequest {
-        TakeRequest { topic: "t".into(), max: 7 }
+        TakeRequest { topic: "t".into(), max: 7, ack_within_ms: 0 }
     }
 
     #[test]
@@ -134,12 +148,16 @@ mod tests {
         assert_eq!(Command::Take(take()).encode(), bytes);
         let bytes = Bytes::from_static(b"\x94\x0a\x01t\x10\x07");
         assert_eq!(Command::TakeWait(take()).encode(), bytes);
+        let ack = Command::Ack(AckRequest { topic: "t".into(), deliveries: vec![7] });
+        assert_eq!(ack.encode(), Bytes::from_static(b"\x95\x0a\x01t\x12\x01\x07"));
+        let redeliver = Command::Redeliver(Redelivery { deliveries: vec![7] });
+        assert_eq!(redeliver.encode(), Bytes::from_static(b"\x96\x0a\x01\x07"));
     }
 
     #[test]
     fn malformed_bytes_are_rejected() {
         for bytes in
-            [&b""[..], b"\x01", b"\x95", b"\x90\xff", b"\x90\x0a\x01\xff", b"\x93\x0a\x09t"]
+            [&b""[..], b"\x01", b"\x97", b"\x90\xff", b"\x90\x0a\x01\xff", b"\x93\x0a\x09t"]
         {
             assert_eq!(Command::decode(&Bytes::from_static(bytes)), Err(Error::Malformed));
         }

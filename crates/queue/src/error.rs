@@ -1,6 +1,6 @@
 //! Request errors.
 
-use crate::check::{MESSAGE_BYTES_MAX, MESSAGES_MAX, NAME_BYTES_MAX, TOPICS_MAX};
+use crate::check::{IN_FLIGHT_MAX, MESSAGE_BYTES_MAX, MESSAGES_MAX, NAME_BYTES_MAX, TOPICS_MAX};
 
 /// The reason for rejecting a request. A rejected request changes nothing.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -29,6 +29,15 @@ pub enum Error {
     /// The number of topics has reached [`TOPICS_MAX`].
     #[error("quorate: the limit of {TOPICS_MAX} topics has been reached; delete a topic first")]
     TooManyTopics,
+    /// The time for an acknowledgement is out of range.
+    #[error("quorate: the time for the acknowledgement is out of range; use 1 ms to 24 hours")]
+    AckTime,
+    /// An acknowledgement lists no deliveries, or more than [`MESSAGES_MAX`].
+    #[error("quorate: invalid number of deliveries; acknowledge 1 to {MESSAGES_MAX} per request")]
+    AckCount,
+    /// The number of messages in flight has reached [`IN_FLIGHT_MAX`].
+    #[error("quorate: {IN_FLIGHT_MAX} messages are already in flight; acknowledge some first")]
+    TooManyInFlight,
     /// The command cannot be decoded.
     #[error("quorate: cannot decode the command")]
     Malformed,
@@ -44,8 +53,10 @@ impl Error {
             | Self::LongName
             | Self::NoMessages
             | Self::TooManyMessages
-            | Self::MessageTooLarge => Code::InvalidArgument,
-            Self::TooManyTopics => Code::ResourceExhausted,
+            | Self::MessageTooLarge
+            | Self::AckTime
+            | Self::AckCount => Code::InvalidArgument,
+            Self::TooManyTopics | Self::TooManyInFlight => Code::ResourceExhausted,
             Self::Malformed => Code::Internal,
         }
     }

@@ -46,6 +46,22 @@ impl StateHash {
         self.message(KIND_TAKE, created, id, message);
     }
 
+    /// Hashes the delivery of a consumed message that needs an acknowledgement.
+    pub(crate) fn deliver(&mut self, delivery: u64, count: u32, ack_within_ms: u64) {
+        self.numbers(KIND_DELIVER, delivery);
+        self.numbers(count.into(), ack_within_ms);
+    }
+
+    /// Hashes an acknowledgement.
+    pub(crate) fn ack(&mut self, delivery: u64) {
+        self.numbers(KIND_ACK, delivery);
+    }
+
+    /// Hashes the return of a message to its topic.
+    pub(crate) fn redeliver(&mut self, delivery: u64) {
+        self.numbers(KIND_REDELIVER, delivery);
+    }
+
     fn message(&mut self, kind: u64, created: u64, id: u64, message: &[u8]) {
         self.numbers(kind, created);
         self.numbers(id, 0);
@@ -65,6 +81,9 @@ const KIND_CREATE: u64 = 1;
 const KIND_DELETE: u64 = 2;
 const KIND_APPEND: u64 = 3;
 const KIND_TAKE: u64 = 4;
+const KIND_DELIVER: u64 = 5;
+const KIND_ACK: u64 = 6;
+const KIND_REDELIVER: u64 = 7;
 
 #[cfg(test)]
 mod tests {
@@ -110,6 +129,14 @@ mod tests {
             after(|hash| hash.append(1, 1, b"")),
             after(|hash| hash.take(1, 1, b"m")),
             after(|hash| hash.take(1, 1, b"n")),
+            after(|hash| hash.deliver(1, 1, 1)),
+            after(|hash| hash.deliver(2, 1, 1)),
+            after(|hash| hash.deliver(1, 2, 1)),
+            after(|hash| hash.deliver(1, 1, 2)),
+            after(|hash| hash.ack(1)),
+            after(|hash| hash.ack(2)),
+            after(|hash| hash.redeliver(1)),
+            after(|hash| hash.redeliver(2)),
         ];
         assert_eq!(BTreeSet::from(hashes).len(), hashes.len());
     }

@@ -1,5 +1,5 @@
 //! A state machine for message queues, called topics. Each message is delivered once, in FIFO
-//! order.
+//! order. If a consumer asks for it, a message is redelivered until it is acknowledged.
 //!
 //! [`Topics`] applies [`Command`]s in log order, on one thread. Any number of [`Reader`]s can read
 //! concurrently. The same commands produce the same topics, replies and [`Topics::state_hash`] on
@@ -25,10 +25,12 @@
 //! # Out of scope
 //!
 //! The session layer identifies clients and deduplicates their requests. The server implements
-//! waiting for messages, and uses an [`Observer`] to learn about new ones.
+//! waiting for messages, and uses an [`Observer`] to learn about new ones. It also measures the
+//! time for acknowledgements, and proposes [`Command::Redeliver`].
 
 pub mod check;
 mod command;
+mod deliveries;
 mod error;
 mod hash;
 mod messages;

@@ -93,7 +93,7 @@ impl Chunk {
     }
 }
 
-fn number(length: usize) -> u64 {
+pub(crate) fn number(length: usize) -> u64 {
     u64::try_from(length).expect("a length fits")
 }
 

@@ -5,10 +5,14 @@
 //! meaning.
 
 use prost::Message;
-use quorate_proto::v1::{AppendResponse, CreateTopicResponse, DeleteTopicResponse, TakeResponse};
+use quorate_proto::v1::{
+    AckResponse, AppendResponse, CreateTopicResponse, DeleteTopicResponse, TakeResponse,
+};
 
 use crate::Error;
-use crate::command::{TAG_APPEND, TAG_CREATE_TOPIC, TAG_DELETE_TOPIC, TAG_TAKE, TAG_TAKE_WAIT};
+use crate::command::{
+    TAG_ACK, TAG_APPEND, TAG_CREATE_TOPIC, TAG_DELETE_TOPIC, TAG_REDELIVER, TAG_TAKE, TAG_TAKE_WAIT,
+};
 
 /// The result of a command.
 #[derive(Clone, Debug, PartialEq)]
@@ -23,6 +27,10 @@ pub enum Reply {
     Take(Result<TakeResponse, Error>),
     /// The result of a take request from a waiting consumer.
     TakeWait(Result<TakeResponse, Error>),
+    /// The result of an acknowledgement.
+    Ack(Result<AckResponse, Error>),
+    /// The result of a redelivery, which cannot fail.
+    Redeliver,
     /// The command could not be decoded and changed nothing.
     Malformed(Error),
 }
@@ -39,6 +47,8 @@ impl Reply {
             | Self::Append(_)
             | Self::Take(_)
             | Self::TakeWait(Err(_))
+            | Self::Ack(_)
+            | Self::Redeliver
             | Self::Malformed(_) => true,
         }
     }
@@ -50,7 +60,8 @@ impl Reply {
             Self::DeleteTopic(result) => length(result),
             Self::Append(result) => length(result),
             Self::Take(result) | Self::TakeWait(result) => length(result),
-            Self::Malformed(_) => 0,
+            Self::Ack(result) => length(result),
+            Self::Redeliver | Self::Malformed(_) => 0,
         }
     }
 
@@ -62,6 +73,8 @@ impl Reply {
             Self::Append(result) => put(out, TAG_APPEND, result),
             Self::Take(result) => put(out, TAG_TAKE, result),
             Self::TakeWait(result) => put(out, TAG_TAKE_WAIT, result),
+            Self::Ack(result) => put(out, TAG_ACK, result),
+            Self::Redeliver => out.extend_from_slice(&[TAG_REDELIVER, OK]),
             Self::Malformed(error) => out.extend_from_slice(&[TAG_MALFORMED, number(*error)]),
         }
     }
@@ -75,6 +88,8 @@ impl Reply {
             TAG_APPEND => Self::Append(take(outcome, body)?),
             TAG_TAKE => Self::Take(take(outcome, body)?),
             TAG_TAKE_WAIT => Self::TakeWait(take(outcome, body)?),
+            TAG_ACK => Self::Ack(take(outcome, body)?),
+            TAG_REDELIVER if outcome == OK && body.is_empty() => Self::Redeliver,
             TAG_MALFORMED if body.is_empty() => Self::Malformed(error(outcome)?),
             _ => return None,
         })
@@ -114,6 +129,9 @@ fn number(error: Error) -> u8 {
         Error::MessageTooLarge => 7,
         Error::TooManyTopics => 8,
         Error::Malformed => 9,
+        Error::AckTime => 10,
+        Error::AckCount => 11,
+        Error::TooManyInFlight => 12,
     }
 }
 
@@ -128,6 +146,9 @@ fn error(number: u8) -> Option<Error> {
         7 => Error::MessageTooLarge,
         8 => Error::TooManyTopics,
         9 => Error::Malformed,
+        10 => Error::AckTime,
+        11 => Error::AckCount,
+        12 => Error::TooManyInFlight,
         _ => return None,
     })
 }
@@ -140,7 +161,7 @@ const TAG_MALFORMED: u8 = 0x9f;
 
 #[cfg(test)]
 mod tests {
-    use crate::check::{MESSAGE_OVERHEAD, REPLY_BYTES_MAX, to_proto};
+    use crate::check::{DELIVERY_OVERHEAD, MESSAGE_OVERHEAD, REPLY_BYTES_MAX, to_proto};
 
     use super::*;
 
@@ -176,7 +197,7 @@ mod tests {
                 Reply::Malformed(error),
             ]);
         }
-        assert_eq!(replies.len(), 6 + 9 * 6);
+        assert_eq!(replies.len(), 6 + 12 * 6);
         for reply in replies {
             assert!(reply.is_final());
             assert_eq!(Reply::decode(&bytes(&reply)), Some(reply));
@@ -196,6 +217,9 @@ mod tests {
         assert!(reply.encoded_len() <= 1 << 20, "{}", reply.encoded_len());
         let least = TakeResponse { messages: vec![to_proto(1, b"")] }.encoded_len();
         assert!(least <= MESSAGE_OVERHEAD);
+        let mut message = to_proto(0, b"");
+        (message.delivery, message.delivery_count) = (u64::MAX, u32::MAX);
+        assert_eq!(message.encoded_len(), DELIVERY_OVERHEAD);
     }
 
     #[test]
@@ -204,8 +228,8 @@ mod tests {
             &b""[..],
             b"\x90",
             b"\x01\0",
-            b"\x95\0",
-            b"\x90\x0a",
+            b"\x97\0",
+            b"\x90\x0d",
             b"\x90\x01x",
             b"\x9f\0",
             b"\x9f\x09x",

@@ -4,8 +4,9 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, RwLock, RwLockReadGuard, RwLockWriteGuard};
 
 use crate::Error;
+use crate::deliveries::{Delivered, InFlight};
 use crate::hash::StateHash;
-use crate::messages::Messages;
+use crate::messages::{Messages, number};
 
 /// The state behind a lock, which is held for one command or one read at a time.
 #[derive(Debug, Default)]
@@ -21,10 +22,11 @@ impl Shared {
     }
 }
 
-/// All topics. A clone shares their messages.
+/// All topics. A clone shares their messages. The methods for acknowledgements are in
+/// `deliveries.rs`.
 ///
 /// **Invariants:** `names` and `topics` contain the same topics. Each `created` is below `next`.
-/// `status` is the sum over all topics.
+/// `status` is the sum over all topics. The topic of each message in flight exists.
 #[derive(Clone, Debug)]
 pub(crate) struct State {
     /// The creation number of each topic, by name.
@@ -35,6 +37,10 @@ pub(crate) struct State {
     pub(crate) next: u64,
     pub(crate) hash: StateHash,
     status: Status,
+    /// The messages that await an acknowledgement, by delivery number.
+    pub(crate) in_flight: BTreeMap<u64, InFlight>,
+    /// The number of the latest delivery, or 0 if acknowledgements were never used.
+    pub(crate) last_delivery: u64,
 }
 
 #[derive(Clone, Debug)]
@@ -42,12 +48,18 @@ pub(crate) struct Topic {
     pub(crate) name: Arc<str>,
     /// The creation number.
     pub(crate) created: u64,
-    /// The ID of the oldest message. If the topic is empty, this is the ID of the next message.
+    /// The ID of the first of `messages`. If that is empty, this is the ID of the next message.
     pub(crate) first: u64,
+    /// The messages that were never delivered.
     pub(crate) messages: Messages,
+    /// The messages whose delivery expired, by ID. They precede `messages`.
+    pub(crate) returned: BTreeMap<u64, Delivered>,
+    pub(crate) returned_bytes: u64,
+    /// The number of this topic's messages in flight.
+    pub(crate) in_flight: u64,
 }
 
-/// The totals over all topics.
+/// The totals over all topics, without the messages in flight.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Status {
     /// The number of topics.
@@ -68,7 +80,15 @@ impl State {
     /// Creates an empty state whose first topic will have the creation number `next`.
     pub(crate) fn begin(next: u64, hash: StateHash) -> Self {
         let (names, topics) = (BTreeMap::new(), BTreeMap::new());
-        Self { names, topics, next, hash, status: Status::default() }
+        Self {
+            names,
+            topics,
+            next,
+            hash,
+            status: Status::default(),
+            in_flight: BTreeMap::new(),
+            last_delivery: 0,
+        }
     }
 
     pub(crate) fn status(&self) -> Status {
@@ -94,11 +114,16 @@ impl State {
         Ok(self.topics.get(created).expect(BOTH))
     }
 
+    /// Returns the topic with a creation number.
+    pub(crate) fn topic_at(&self, created: u64) -> Option<&Topic> {
+        self.topics.get(&created)
+    }
+
     /// Adds a topic. Its name and creation number must be unused.
     pub(crate) fn insert(&mut self, topic: Topic) {
         self.status.topics += 1;
-        self.status.messages += topic.messages.count();
-        self.status.bytes += topic.messages.bytes();
+        self.status.messages += topic.length();
+        self.status.bytes += topic.bytes();
         self.names.insert(topic.name.clone(), topic.created);
         self.topics.insert(topic.created, topic);
     }
@@ -107,8 +132,11 @@ impl State {
         let created = self.names.remove(name).ok_or(Error::NotFound)?;
         let topic = self.topics.remove(&created).expect(BOTH);
         self.status.topics -= 1;
-        self.status.messages -= topic.messages.count();
-        self.status.bytes -= topic.messages.bytes();
+        self.status.messages -= topic.length();
+        self.status.bytes -= topic.bytes();
+        if topic.in_flight > 0 {
+            self.in_flight.retain(|_, held| held.created != created);
+        }
         Ok(topic)
     }
 
@@ -118,20 +146,78 @@ impl State {
         name: &str,
         change: impl FnOnce(&mut Topic, &mut StateHash) -> T,
     ) -> Result<T, Error> {
-        let created = self.names.get(name).ok_or(Error::NotFound)?;
-        let topic = self.topics.get_mut(created).expect(BOTH);
-        self.status.messages -= topic.messages.count();
-        self.status.bytes -= topic.messages.bytes();
+        let created = *self.names.get(name).ok_or(Error::NotFound)?;
+        Ok(self.change_at(created, change))
+    }
+
+    /// Runs `change` like [`Self::change`], on the existing topic with a creation number.
+    pub(crate) fn change_at<T>(
+        &mut self,
+        created: u64,
+        change: impl FnOnce(&mut Topic, &mut StateHash) -> T,
+    ) -> T {
+        let topic = self.topics.get_mut(&created).expect("the topic exists");
+        self.status.messages -= topic.length();
+        self.status.bytes -= topic.bytes();
         let outcome = change(topic, &mut self.hash);
-        self.status.messages += topic.messages.count();
-        self.status.bytes += topic.messages.bytes();
-        Ok(outcome)
+        self.status.messages += topic.length();
+        self.status.bytes += topic.bytes();
+        outcome
     }
 }
 
 impl Topic {
     pub(crate) fn new(created: u64, name: &str) -> Self {
-        Self { name: name.into(), created, first: 1, messages: Messages::default() }
+        Self {
+            name: name.into(),
+            created,
+            first: 1,
+            messages: Messages::default(),
+            returned: BTreeMap::new(),
+            returned_bytes: 0,
+            in_flight: 0,
+        }
+    }
+
+    /// Returns the number of messages that consumers can take.
+    pub(crate) fn length(&self) -> u64 {
+        number(self.returned.len()) + self.messages.count()
+    }
+
+    /// Returns the total size of the messages that consumers can take.
+    pub(crate) fn bytes(&self) -> u64 {
+        self.returned_bytes + self.messages.bytes()
+    }
+
+    /// Returns the IDs and bodies of the messages, in the order of delivery.
+    pub(crate) fn iter(&self) -> impl Iterator<Item = (u64, &[u8])> {
+        let returned = self.returned.values().map(|message| (message.id, &message.body[..]));
+        returned.chain((self.first..).zip(self.messages.iter()))
+    }
+
+    /// Returns the ID and body of the next message.
+    pub(crate) fn front(&self) -> Option<(u64, &[u8])> {
+        match self.returned.first_key_value() {
+            Some((id, message)) => Some((*id, &message.body)),
+            None => self.messages.front().map(|body| (self.first, body)),
+        }
+    }
+
+    /// Removes the next message, which must exist. Returns the number of its earlier deliveries.
+    pub(crate) fn drop_front(&mut self) -> u32 {
+        if let Some((_, message)) = self.returned.pop_first() {
+            self.returned_bytes -= number(message.body.len());
+            return message.count;
+        }
+        self.messages.drop_front();
+        self.first += 1;
+        0
+    }
+
+    /// Makes a delivered message available again.
+    pub(crate) fn put_back(&mut self, message: Delivered) {
+        self.returned_bytes += number(message.body.len());
+        self.returned.insert(message.id, message);
     }
 }
 

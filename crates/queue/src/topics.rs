@@ -1,6 +1,8 @@
 //! The state machine and its read handle.
 
+use std::ops::Bound;
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use quorate_proto::v1::{
@@ -25,8 +27,11 @@ pub enum ReplyMode {
 /// Callbacks for waking waiting consumers. They run on the thread that applies commands, and must
 /// not block.
 pub trait Observer: std::fmt::Debug + Send + Sync {
-    /// Reports the number of messages that were appended to a topic.
+    /// Reports the number of messages that were appended or returned to a topic.
     fn appended(&self, topic: &str, messages: usize);
+
+    /// Reports that messages were put in flight.
+    fn delivered(&self);
 
     /// Reports that a topic was deleted.
     fn deleted(&self, topic: &str);
@@ -66,6 +71,11 @@ impl Topics {
             Ok(Command::Append(request)) => Reply::Append(self.append(&request)),
             Ok(Command::Take(request)) => Reply::Take(self.take(&request, reply_mode)),
             Ok(Command::TakeWait(request)) => Reply::TakeWait(self.take(&request, reply_mode)),
+            Ok(Command::Ack(request)) => Reply::Ack(self.shared.write().ack(&request)),
+            Ok(Command::Redeliver(request)) => {
+                self.redeliver(&request.deliveries);
+                Reply::Redeliver
+            }
             Err(error) => Reply::Malformed(error),
         };
         match reply_mode {
@@ -129,7 +139,7 @@ impl Topics {
     fn delete(&mut self, request: &DeleteTopicRequest) -> Result<DeleteTopicResponse, Error> {
         let mut state = self.shared.write();
         let topic = state.remove(&request.topic)?;
-        let deleted = topic.messages.count();
+        let deleted = topic.length() + topic.in_flight;
         state.hash.delete(topic.created, deleted);
         drop(state);
         if let Some(observer) = &self.observer {
@@ -159,21 +169,42 @@ impl Topics {
         request: &TakeRequest,
         reply_mode: ReplyMode,
     ) -> Result<TakeResponse, Error> {
+        if request.ack_within_ms > 0 {
+            return self.deliver(request);
+        }
         let mut messages = Vec::new();
         let mut budget = ReplyBudget::new(request.max);
         self.shared.write().change(&request.topic, |topic, hash| {
-            while let Some(message) = topic.messages.front()
+            while let Some((id, message)) = topic.front()
                 && budget.try_reserve(message)
             {
-                hash.take(topic.created, topic.first, message);
+                hash.take(topic.created, id, message);
                 if reply_mode == ReplyMode::Reply {
-                    messages.push(to_proto(topic.first, message));
+                    messages.push(to_proto(id, message));
                 }
-                topic.messages.drop_front();
-                topic.first += 1;
+                topic.drop_front();
             }
         })?;
         Ok(TakeResponse { messages })
+    }
+
+    fn deliver(&mut self, request: &TakeRequest) -> Result<TakeResponse, Error> {
+        let response = self.shared.write().deliver(request)?;
+        if let Some(observer) = &self.observer
+            && !response.messages.is_empty()
+        {
+            observer.delivered();
+        }
+        Ok(response)
+    }
+
+    fn redeliver(&mut self, deliveries: &[u64]) {
+        let moved = self.shared.write().redeliver(deliveries);
+        if let Some(observer) = &self.observer {
+            for (topic, messages) in moved {
+                observer.appended(&topic, messages);
+            }
+        }
     }
 }
 
@@ -196,8 +227,9 @@ impl Reader {
         let topics = state.topics().map(|topic| v1::Topic {
             name: topic.name.as_ref().to_owned(),
             created: topic.created,
-            length: topic.messages.count(),
-            bytes: topic.messages.bytes(),
+            length: topic.length(),
+            bytes: topic.bytes(),
+            in_flight: topic.in_flight,
         });
         topics.collect()
     }
@@ -207,7 +239,7 @@ impl Reader {
     /// # Errors
     /// Fails if the topic does not exist.
     pub fn length(&self, topic: &str) -> Result<u64, Error> {
-        self.shared.read().topic(topic).map(|topic| topic.messages.count())
+        self.shared.read().topic(topic).map(Topic::length)
     }
 
     /// Returns the messages that a take request with the same `max` would return, without removing
@@ -219,9 +251,23 @@ impl Reader {
         let state = self.shared.read();
         let topic = state.topic(topic)?;
         let mut budget = ReplyBudget::new(max);
-        let numbered = (topic.first..).zip(topic.messages.iter());
-        let shown = numbered.take_while(|(_, message)| budget.try_reserve(message));
+        let shown = topic.iter().take_while(|(_, message)| budget.try_reserve(message));
         Ok(shown.map(|(id, message)| to_proto(id, message)).collect())
+    }
+
+    /// Returns the deliveries in flight whose number is above `after`, in ascending order. Each has
+    /// its time for the acknowledgement.
+    #[must_use]
+    pub fn deliveries_after(&self, after: u64) -> Vec<(u64, Duration)> {
+        let state = self.shared.read();
+        let later = state.in_flight.range((Bound::Excluded(after), Bound::Unbounded));
+        later.map(|(number, held)| (*number, Duration::from_millis(held.ack_within_ms))).collect()
+    }
+
+    /// Returns whether a delivery still awaits its acknowledgement.
+    #[must_use]
+    pub fn is_in_flight(&self, delivery: u64) -> bool {
+        self.shared.read().in_flight.contains_key(&delivery)
     }
 
     /// Returns a snapshot of the current state, without copying messages.

@@ -17,13 +17,12 @@ mod support;
 use std::time::{Duration, Instant};
 
 use quorate_proto::etcdserverpb::kv_client::KvClient;
+use support::failover::{SETTLE, failover};
 use support::fill::Fill;
 use support::statistics::{latency_ms, median};
+use support::table::Table;
 use support::{Cluster, Outcome, Server, number, print_line, put, servers};
 use tokio::task::JoinSet;
-
-/// The pause between faults, in which the cluster becomes idle.
-const SETTLE: Duration = Duration::from_millis(1500);
 
 fn main() -> Outcome<()> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
@@ -39,7 +38,8 @@ async fn run() -> Outcome<()> {
     if wanted("failover") {
         let kills = number("BENCH_KILLS", 20)?;
         for server in &servers {
-            let took = failover(server, kills).await?;
+            let mut cluster = Cluster::start(server, &[]).await?;
+            let took = failover(server, &mut cluster, kills, Cluster::wait_for_put).await?;
             table.add("leader killed, to the next put, ms", server, &took);
         }
     }
@@ -54,30 +54,6 @@ async fn run() -> Outcome<()> {
         snapshots(keys).await?;
     }
     Ok(())
-}
-
-/// Kills the leader repeatedly. Returns the milliseconds from each kill until another member
-/// acknowledges a new put.
-async fn failover(server: &Server, kills: u64) -> Outcome<Vec<f64>> {
-    let mut cluster = Cluster::start(server, &[]).await?;
-    let mut took = Vec::new();
-    for kill in 0..kills {
-        tokio::time::sleep(SETTLE + Duration::from_millis(130) * (u32::try_from(kill)? % 8)).await;
-        let leader = cluster.leader().await?;
-        let others: Vec<_> = (0..3).filter(|member| *member != leader).collect();
-        // Make sure that the followers are connected before the leader is killed.
-        for other in &others {
-            cluster.wait_for_put(&[*other]).await?;
-        }
-        let died = Instant::now();
-        cluster.kill(leader);
-        cluster.wait_for_put(&others).await?;
-        took.push(died.elapsed().as_secs_f64() * 1e3);
-        print_line(&format!("{}: kill {kill}: {:.1} ms", server.name(), took[took.len() - 1]))?;
-        cluster.start_again(leader)?;
-        cluster.wait_for_put(&[leader]).await?;
-    }
-    Ok(took)
 }
 
 async fn recovery(server: &Server, keys: u64, restarts: u64, table: &mut Table) -> Outcome<()> {
@@ -162,45 +138,4 @@ async fn puts_at_a_rate(cluster: &Cluster, keys: u64, duration: Duration) -> Out
     }
     latencies.sort_unstable();
     Ok(latency_ms(&latencies, 990))
-}
-
-/// A table of medians, with one row per measurement.
-struct Table {
-    servers: Vec<&'static str>,
-    rows: Vec<(&'static str, Vec<f64>)>,
-}
-
-impl Table {
-    fn new(servers: &[Server]) -> Self {
-        Self { servers: servers.iter().map(Server::name).collect(), rows: Vec::new() }
-    }
-
-    fn add(&mut self, what: &'static str, server: &Server, figures: &[f64]) {
-        let column = self.servers.iter().position(|name| *name == server.name());
-        let row = self.rows.iter().position(|(known, _)| *known == what);
-        let row = row.unwrap_or_else(|| {
-            self.rows.push((what, vec![f64::NAN; self.servers.len()]));
-            self.rows.len() - 1
-        });
-        if let Some(column) = column {
-            self.rows[row].1[column] = median(figures);
-        }
-    }
-
-    fn print(&self) -> Outcome<()> {
-        if self.rows.is_empty() {
-            return Ok(());
-        }
-        print_line(&format!("\n| median | {} | ratio |", self.servers.join(" | ")))?;
-        print_line(&format!("|---|{}---|", "---|".repeat(self.servers.len())))?;
-        for (what, figures) in &self.rows {
-            let columns: Vec<_> = figures.iter().map(|figure| format!("{figure:.1}")).collect();
-            let ratio = match figures[..] {
-                [etcd, quorate] => format!("{:.3}", quorate / etcd),
-                _ => String::new(),
-            };
-            print_line(&format!("| {what} | {} | {ratio} |", columns.join(" | ")))?;
-        }
-        Ok(())
-    }
 }

@@ -12,8 +12,10 @@ use quorate_node::{Halted, SnapshotPolicy, Timing};
 use quorate_server::{Cluster, Server, ServerConfig};
 use tokio::task::JoinSet;
 
-use crate::settings::{listen, web_access};
-use crate::{output, supervisor};
+use crate::settings::{
+    CompactionMode, Retention, auto_compaction, listen, watch_progress_interval, web_access,
+};
+use crate::{duration, output, supervisor};
 
 /// Run a durable cluster in this process.
 #[derive(Args, Debug)]
@@ -39,6 +41,21 @@ pub(crate) struct Dev {
     /// Client ports, one per member; each member's peer port is its client port plus one
     #[arg(long, value_name = "PORTS", value_delimiter = ',')]
     client_ports: Vec<u16>,
+
+    /// Unit of --auto-compaction-retention [default: periodic]
+    #[arg(long, value_enum, value_name = "MODE", env = "QUORATE_AUTO_COMPACTION_MODE")]
+    auto_compaction_mode: Option<CompactionMode>,
+
+    /// History to retain: a duration or a number of hours, or in revision mode a number of
+    /// revisions; 0 disables automatic compaction [default: 1h]
+    #[arg(long, value_name = "AMOUNT", env = "QUORATE_AUTO_COMPACTION_RETENTION")]
+    auto_compaction_retention: Option<Retention>,
+
+    /// Time between progress notifications to idle watchers that request them [default: 10m]
+    #[arg(long, value_name = "DURATION", env = "QUORATE_WATCH_PROGRESS_NOTIFY_INTERVAL",
+          alias = "experimental-watch-progress-notify-interval",
+          value_parser = duration::parse_millis)]
+    watch_progress_notify_interval: Option<u64>,
 
     /// Host names allowed in HTTP requests, comma-separated; * allows all. IP addresses and private
     /// names are always allowed
@@ -135,6 +152,11 @@ impl Dev {
             peer_listeners: vec![bind(member.port + 1, all)?],
             timing: Timing::default(),
             snapshots: SnapshotPolicy::default(),
+            auto_compaction: auto_compaction(
+                self.auto_compaction_mode,
+                self.auto_compaction_retention,
+            )?,
+            watch_progress_interval: watch_progress_interval(self.watch_progress_notify_interval)?,
             lease: None,
             client_timeout: ServerConfig::CLIENT_TIMEOUT,
             request_bytes_max: ServerConfig::REQUEST_BYTES_MAX,

@@ -30,23 +30,25 @@ fn is_number(text: &str) -> bool {
 }
 
 /// Parses a duration in Go's syntax.
-fn with_units(text: &str) -> Option<Duration> {
+pub(crate) fn with_units(text: &str) -> Option<Duration> {
+    let is_numeric = |c: char| c.is_ascii_digit() || c == '.';
     let mut total = Duration::ZERO;
     let mut rest = text;
     while !rest.is_empty() {
-        let digits = rest.find(|c: char| !c.is_ascii_digit())?;
-        let (number, tail) = rest.split_at(digits);
-        let number: u32 = number.parse().ok()?;
-        let letters = tail.find(|c: char| c.is_ascii_digit()).unwrap_or(tail.len());
+        let (number, tail) = rest.split_at(rest.find(|c| !is_numeric(c))?);
+        let number: f64 = number.parse().ok()?;
+        let letters = tail.find(is_numeric).unwrap_or(tail.len());
         let (unit, tail) = tail.split_at(letters);
-        let unit = match unit {
-            "ms" => Duration::from_millis(1),
-            "s" => Duration::from_secs(1),
-            "m" => Duration::from_secs(60),
-            "h" => Duration::from_secs(3600),
+        let seconds = match unit {
+            "ns" => number / 1e9,
+            "us" | "µs" => number / 1e6,
+            "ms" => number / 1e3,
+            "s" => number,
+            "m" => number * 60.0,
+            "h" => number * 3600.0,
             _ => return None,
         };
-        total = total.checked_add(unit.checked_mul(number)?)?;
+        total = total.checked_add(Duration::try_from_secs_f64(seconds).ok()?)?;
         rest = tail;
     }
     (!text.is_empty()).then_some(total)
@@ -58,13 +60,20 @@ mod tests {
 
     #[test]
     fn durations_have_units_or_are_milliseconds() {
-        for (text, millis) in
-            [("5s", 5_000), ("500ms", 500), ("1m30s", 90_000), ("2h", 7_200_000), ("250", 250)]
-        {
+        for (text, millis) in [
+            ("5s", 5_000),
+            ("500ms", 500),
+            ("1m30s", 90_000),
+            ("2h", 7_200_000),
+            ("250", 250),
+            ("1.1h", 3_960_000),
+            ("1s.3s", 1_300),
+            ("7000us", 7),
+        ] {
             assert_eq!(parse(text), Ok(Duration::from_millis(millis)), "{text}");
             assert_eq!(parse_millis(text), Ok(millis), "{text}");
         }
-        for bad in ["", "s", "5 s", "-1s", "+5", "1.5s", "5sec", "soon", "5s7"] {
+        for bad in ["", "s", "5 s", "-1s", "+5", "1.5", "1.2.3s", ".s", "5sec", "soon", "5s7"] {
             assert!(parse(bad).is_err(), "'{bad}' was accepted");
             assert!(parse_millis(bad).is_err(), "'{bad}' was accepted");
         }

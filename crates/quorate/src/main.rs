@@ -59,6 +59,9 @@ enum Command {
 }
 
 fn main() -> ExitCode {
+    if let Some(code) = cli::launch_if_requested() {
+        return code;
+    }
     allocator::configure();
     let Arguments { logging, client, command } = arguments();
     let outcome = match command {

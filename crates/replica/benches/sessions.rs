@@ -13,7 +13,7 @@ use std::io::{self, Read};
 
 use bytes::Bytes;
 use quorate_proto::etcdserverpb::PutRequest;
-use quorate_raft::Index;
+use quorate_raft::{Index, Term};
 use quorate_replica::sessions::{ClientId, RequestHeader, SavedReply, Sessions};
 use quorate_replica::{Command, ReplyMode, StateMachine, WriteSnapshot};
 use quorate_store::Store;
@@ -126,7 +126,7 @@ fn commands(
         let put = PutRequest { key: key.into(), value: value.clone(), ..Default::default() };
         let body = quorate_store::Command::Put(put).encode();
         let body = header(number).map_or(body.clone(), |header| header.encode(&body));
-        Command { index: Index::new(number), body, reply_mode }
+        Command { index: Index::new(number), term: Term::new(1), body, reply_mode }
     };
     (first..first + KEYS).map(command).collect()
 }

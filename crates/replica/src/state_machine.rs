@@ -4,7 +4,7 @@ use std::fmt;
 use std::io::{self, Read, Write};
 
 use bytes::Bytes;
-use quorate_raft::Index;
+use quorate_raft::{Index, Term};
 
 /// A function that writes the state as of the call to [`StateMachine::snapshot`]. It runs on
 /// another thread while further commands are applied. It may be dropped without being called.
@@ -144,6 +144,9 @@ impl fmt::Debug for History {
 pub struct Command {
     /// The index of its log entry.
     pub index: Index,
+    /// The term of its log entry. If a leader's decision is valid only during its leadership, put
+    /// the leader's term into the command and compare both.
+    pub term: Term,
     /// The proposed bytes. They share memory with the log cache, so copy any bytes that you keep
     /// instead of cloning the handle.
     pub body: Bytes,

@@ -12,6 +12,7 @@
 //! - Invalid input from a client can at worst close that client's connection.
 
 pub mod backup;
+mod coordination;
 mod grpc;
 mod http;
 mod initial_cluster;
@@ -20,11 +21,13 @@ mod metrics;
 mod net;
 mod server;
 mod state_machine;
+mod tasks;
 
 pub use http::WebAccess;
 pub use initial_cluster::{Cluster, ClusterError, InitialMember, check_url};
 pub use net::http_client::{FetchError, fetch};
 pub use server::{Server, ServerConfig, ServerError};
+pub use tasks::compaction::AutoCompaction;
 
 /// The supported version of etcd's API. Clients parse it, so it has only digits and dots.
 pub const API_VERSION: &str = "3.6.4";

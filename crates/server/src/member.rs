@@ -8,6 +8,7 @@
 use std::sync::{Arc, PoisonError};
 use std::time::Duration;
 
+use futures_util::future::BoxFuture;
 use quorate_node::{Error as NodeError, MemberInfo, Names, Node};
 use quorate_proto::etcdserverpb::{
     AlarmMember, AlarmType, Member as MemberRecord, RangeRequest, RangeResponse, ResponseHeader,
@@ -22,9 +23,12 @@ use tokio::time::timeout;
 use tonic::Status;
 use tonic::metadata::MetadataMap;
 
+use crate::coordination::timers::LeaseTimers;
+use crate::coordination::watch::Watches;
 use crate::grpc::waiters::Waiters;
 use crate::grpc::{error, session};
 use crate::metrics::calls::Calls;
+use crate::net::budget::Budget;
 use crate::state_machine::{Attributes, Encode, Reply, ServerState};
 
 /// The local member, shared by all request handlers.
@@ -32,8 +36,8 @@ use crate::state_machine::{Attributes, Encode, Reply, ServerState};
 pub(crate) struct Member {
     pub(crate) node: Node<Sessions<ServerState>>,
     pub(crate) reader: Reader,
-    /// The channel that announces new revisions; see [`ServerState::revisions`].
-    pub(crate) revisions: watch::Sender<i64>,
+    pub(crate) watches: Watches,
+    pub(crate) lease_timers: LeaseTimers,
     /// The channel of [`ServerState::is_freeing`].
     pub(crate) is_freeing: watch::Receiver<bool>,
     pub(crate) topics: quorate_queue::Reader,
@@ -47,10 +51,12 @@ pub(crate) struct Member {
     /// The names of all members.
     pub(crate) names: Names,
     pub(crate) request_timeout: Duration,
+    pub(crate) election_timeout: Duration,
     /// The maximum size of a request.
     pub(crate) request_bytes_max: usize,
     pub(crate) limits: quorate_store::check::Limits,
     pub(crate) long_reads: LongReads,
+    pub(crate) budget: Arc<Budget>,
     /// A flag that is set once the member has applied all entries committed before its latest
     /// start.
     pub(crate) caught_up: SetOnce<()>,
@@ -109,11 +115,39 @@ impl Member {
 
     /// Rejects a request with etcd's `hasleader` metadata if no leader is known.
     pub(crate) fn check_leader(&self, metadata: &MetadataMap) -> Result<(), Status> {
-        let asks = metadata.get("hasleader").is_some_and(|value| value.as_bytes() == b"true");
-        if asks && self.node.status().leader.is_none() {
+        if requires_leader(metadata) && self.node.status().leader.is_none() {
             return Err(error::no_leader());
         }
         Ok(())
+    }
+
+    /// Returns a future that ends a long call with an error. It completes if the member stops. With
+    /// etcd's `hasleader` metadata, three election timeouts without a leader also complete it.
+    pub(crate) fn interruption(&self, metadata: &MetadataMap) -> BoxFuture<'static, Status> {
+        let (mut leadership, is_required) = (self.node.leadership(), requires_leader(metadata));
+        let limit = 3 * self.election_timeout;
+        Box::pin(async move {
+            while leadership.wait_for(|now| is_required && now.leader.is_none()).await.is_ok() {
+                match timeout(limit, leadership.wait_for(|now| now.leader.is_some())).await {
+                    Ok(Ok(_)) => {}
+                    Ok(Err(_)) => break,
+                    Err(_) => return error::no_leader(),
+                }
+            }
+            error::stopped()
+        })
+    }
+
+    /// Proposes a command for the store, like [`Self::propose`].
+    pub(crate) async fn propose_to_store(
+        &self,
+        head: Option<&RequestHeader>,
+        command: quorate_store::Command,
+    ) -> Result<quorate_store::Reply, Status> {
+        match self.propose(head, &command).await? {
+            Reply::Store(reply) => Ok(reply),
+            Reply::Queue(_) | Reply::Published => Err(error::mismatch()),
+        }
     }
 
     /// Proposes a command like [`Self::propose`], but returns session errors in the inner `Result`.
@@ -239,6 +273,10 @@ impl Member {
     ) -> Result<T, RequestError> {
         self.long_reads.run(self.request_timeout, read).await
     }
+}
+
+fn requires_leader(metadata: &MetadataMap) -> bool {
+    metadata.get("hasleader").is_some_and(|value| value.as_bytes() == b"true")
 }
 
 /// The maximum number of concurrent long reads. Each one needs a CPU, and memory for its response.

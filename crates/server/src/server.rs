@@ -24,14 +24,17 @@ use tonic_health::ServingStatus;
 use tonic_health::pb::health_server::HealthServer;
 use tonic_health::server::HealthService;
 
+use crate::coordination::timers::LeaseTimers;
+use crate::coordination::watch::{self, Watches};
 use crate::grpc::waiters::Waiters;
 use crate::http::WebAccess;
 use crate::initial_cluster::{Cluster, InitialMember};
 use crate::member::{LongReads, Member};
 use crate::metrics::calls::Calls;
 use crate::net::listen;
-use crate::net::router::Router;
+use crate::net::router::{self, Router};
 use crate::state_machine::{Attributes, ServerState, publish};
+use crate::tasks::compaction::{self, AutoCompaction};
 
 /// The settings of a server. The listeners are already bound, so a port conflict is detected before
 /// anything is written.
@@ -62,6 +65,8 @@ pub struct ServerConfig {
     pub timing: Timing,
     /// The policy for snapshots and log retention.
     pub snapshots: SnapshotPolicy,
+    /// The history that automatic compaction retains, if it is enabled.
+    pub auto_compaction: Option<AutoCompaction>,
     /// The settings for lease reads, if enabled. They must be the same on all members.
     pub lease: Option<LeaseConfig>,
     /// The timeout for client requests.
@@ -72,11 +77,15 @@ pub struct ServerConfig {
     pub txn_ops_max: usize,
     /// The maximum size of a read response.
     pub range_bytes_max: usize,
+    /// The interval between progress notifications for idle watchers.
+    pub watch_progress_interval: Duration,
     /// The allowed origins and host names for browser requests.
     pub web_access: WebAccess,
 }
 
 impl ServerConfig {
+    /// The default interval between progress notifications, as in etcd.
+    pub const WATCH_PROGRESS_INTERVAL: Duration = Duration::from_mins(10);
     /// The default request timeout, which allows for an election with the default Raft timeouts.
     pub const CLIENT_TIMEOUT: Duration = Duration::from_secs(7);
     /// The default request size limit: 1.5 MiB.
@@ -144,6 +153,7 @@ impl Server {
             .map(|other| Peer { id: NodeId::new(other.id), urls: other.peer_urls.clone() })
             .collect();
         let store = Store::new();
+        let lessor = store.lessor(config.timing.election_timeout);
         let reader = store.reader().with_read_bytes_max(config.range_bytes_max);
         let attributes = Attributes::default();
         let waiters = Arc::new(Waiters::default());
@@ -166,13 +176,17 @@ impl Server {
             names: names.clone(),
         };
         let machine = ServerState::new(store, topics, attributes.clone());
-        let (revisions, is_freeing) = (machine.revisions(), machine.is_freeing());
+        let (applied, is_freeing) = (machine.applied(), machine.is_freeing());
         let node = Node::start(node, Sessions::new(machine)).await?;
         let (cluster, id) = (node.cluster(), id.value());
+        let mut tasks = JoinSet::new();
+        tasks.spawn(watch::dispatch(reader.clone(), applied));
+        let lease_timers = LeaseTimers::start(node.clone(), lessor, &mut tasks);
         let member = Arc::new(Member {
             node,
             reader,
-            revisions,
+            watches: Watches::new(config.watch_progress_interval),
+            lease_timers,
             is_freeing,
             topics: topics_reader,
             waiters,
@@ -182,13 +196,14 @@ impl Server {
             attributes,
             names,
             request_timeout: config.client_timeout,
+            election_timeout: config.timing.election_timeout,
             request_bytes_max: config.request_bytes_max,
             limits: Limits { txn_ops_max: config.txn_ops_max },
             long_reads: LongReads::new(),
+            budget: router::budget(config.request_bytes_max, config.range_bytes_max),
             caught_up: SetOnce::new(),
             calls: Calls::new(),
         });
-        let mut tasks = JoinSet::new();
         let mut access = config.web_access;
         for url in &config.advertise_client_urls {
             access.add_url(url);
@@ -200,6 +215,10 @@ impl Server {
             ..MemberRecord::default()
         };
         tasks.spawn(publish_attributes(member.clone(), record));
+        tasks.spawn(crate::tasks::redelivery::run(member.clone()));
+        if let Some(mode) = config.auto_compaction {
+            tasks.spawn(compaction::run(member.clone(), mode));
+        }
         // The gRPC health service reports `Serving` until the node stops, even without a leader.
         let (reporter, _) = tonic_health::server::health_reporter();
         reporter.set_service_status("", ServingStatus::Serving).await;
@@ -210,7 +229,7 @@ impl Server {
             node.stopped().await;
             reporter.set_service_status("", ServingStatus::NotServing).await;
         });
-        let router = Router::new(&member, health, config.range_bytes_max, access);
+        let router = Router::new(&member, health, access);
         for listener in config.client_listeners {
             listener.set_nonblocking(true)?;
             tasks.spawn(listen::serve(TcpListener::from_std(listener)?, router.clone()));

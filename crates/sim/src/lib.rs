@@ -7,6 +7,7 @@ pub mod workload;
 mod check;
 mod checkers;
 mod clients;
+mod coordination;
 mod faults;
 mod runner;
 mod schedule;

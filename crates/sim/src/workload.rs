@@ -30,6 +30,10 @@ pub trait Workload: Clone + Debug + Sync {
     /// The answer to a query.
     type Answer: Clone + Debug + PartialEq;
 
+    /// The access to the store for the `coordination` profile. Only a built-in workload has one.
+    #[doc(hidden)]
+    const STORE: Option<StoreAccess<Self>> = None;
+
     /// Returns a state machine in its initial state. Called each time a member starts.
     fn machine(&self) -> Self::Machine;
 
@@ -61,6 +65,15 @@ pub trait Workload: Clone + Debug + Sync {
     ) -> Option<Mark> {
         None
     }
+}
+
+/// The conversions between a workload and the store inside it.
+#[doc(hidden)]
+#[derive(Debug)]
+pub struct StoreAccess<W: Workload> {
+    pub(crate) store: fn(&mut W::Machine) -> &mut quorate_store::Store,
+    pub(crate) command: fn(quorate_store::Command) -> W::Command,
+    pub(crate) reply: fn(&Reply<W>) -> Option<&quorate_store::Reply>,
 }
 
 /// The reply type of a workload's state machine.

@@ -36,6 +36,12 @@ pub enum Error {
     /// empty operation.
     #[error("etcdserver: key not found")]
     KeyNotFound,
+    /// A lease with the requested id exists.
+    #[error("etcdserver: lease already exists")]
+    LeaseExists,
+    /// The time to live exceeds [`LEASE_TTL_MAX`](crate::LEASE_TTL_MAX).
+    #[error("etcdserver: too large lease TTL")]
+    LeaseTtlTooLarge,
     /// The requested lease does not exist.
     #[error("etcdserver: requested lease not found")]
     LeaseNotFound,
@@ -82,7 +88,8 @@ impl Error {
     /// Returns the gRPC status code for this error.
     pub fn code(&self) -> Code {
         match self {
-            Self::Compacted | Self::FutureRevision => Code::OutOfRange,
+            Self::Compacted | Self::FutureRevision | Self::LeaseTtlTooLarge => Code::OutOfRange,
+            Self::LeaseExists => Code::FailedPrecondition,
             Self::DuplicateKey
             | Self::EmptyKey
             | Self::InvalidSortOption
@@ -109,7 +116,9 @@ pub enum Code {
     NotFound,
     /// The request exceeds a limit.
     ResourceExhausted,
-    /// The revision is outside the stored history.
+    /// The state does not allow the request.
+    FailedPrecondition,
+    /// The revision or time to live is outside the valid range.
     OutOfRange,
     /// An internal error, which indicates a bug.
     Internal,
@@ -122,6 +131,7 @@ impl Code {
             Self::InvalidArgument => 3,
             Self::NotFound => 5,
             Self::ResourceExhausted => 8,
+            Self::FailedPrecondition => 9,
             Self::OutOfRange => 11,
             Self::Internal => 13,
         }

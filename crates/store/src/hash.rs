@@ -56,6 +56,17 @@ impl StateHash {
         self.number(KIND_COMPACT, revision);
     }
 
+    /// Hashes the grant of a lease.
+    pub(crate) fn grant(&mut self, id: i64, ttl: i64) {
+        self.number(KIND_GRANT, id);
+        self.number(0, ttl);
+    }
+
+    /// Hashes the end of a lease.
+    pub(crate) fn revoke(&mut self, id: i64) {
+        self.number(KIND_REVOKE, id);
+    }
+
     /// Hashes a jump to `revision` that changes no key.
     pub(crate) fn advance(&mut self, revision: i64) {
         self.number(KIND_ADVANCE, revision);
@@ -137,6 +148,8 @@ const KIND_SET: u64 = 1;
 const KIND_REMOVE: u64 = 2;
 const KIND_COMPACT: u64 = 3;
 const KIND_ADVANCE: u64 = 4;
+const KIND_GRANT: u64 = 5;
+const KIND_REVOKE: u64 = 6;
 
 /// Hash seeds: the fractional bits of the square roots of the primes from 2 to 19, made odd.
 const SEEDS: [u64; 8] = [
@@ -194,6 +207,11 @@ mod tests {
             after(|hash| hash.compact(3)),
             after(|hash| hash.advance(2)),
             after(|hash| hash.advance(3)),
+            after(|hash| hash.grant(2, 1)),
+            after(|hash| hash.grant(2, 2)),
+            after(|hash| hash.grant(3, 1)),
+            after(|hash| hash.revoke(2)),
+            after(|hash| hash.revoke(3)),
         ];
         assert_eq!(BTreeSet::from(hashes).len(), hashes.len());
     }

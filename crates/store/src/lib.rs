@@ -13,8 +13,8 @@
 //!   leaves without the lock. Later writes do not affect it, because they have later revisions.
 //! - A compaction advances the oldest readable revision immediately. Later commands and
 //!   [`Store::free_compacted`] free the old versions incrementally, once no view needs them.
-//! - A [`Watcher`] reads the changes to a key range from the history. A journal of recent changes
-//!   usually avoids a search of the tree.
+//! - A [`WatchStream`] has cursors that read the changes to key ranges from the history.
+//! - A lease deletes its keys when it ends. Its time exists only in the leader's [`Lessor`].
 //! - A [`Snapshot`] is a view that is serialized incrementally. It contains only readable versions,
 //!   so members with equal state write identical bytes.
 //!
@@ -28,13 +28,13 @@
 //!
 //! # Out of scope
 //!
-//! Leases are not supported, so a put with a lease fails. The store sends no notifications: the
-//! caller polls each [`Watcher`] after applying commands. The store knows nothing about members or
-//! clients.
+//! The store has no threads and no clock. The caller runs [`Reader::dispatch`] after applying
+//! commands, and proposes the expiry of leases. The store knows nothing about members or clients.
 
 pub mod check;
 mod error;
 mod hash;
+mod lease;
 mod mvcc;
 mod ops;
 mod snapshot;
@@ -43,6 +43,7 @@ mod view;
 mod watch;
 
 pub use error::{Code, Error};
+pub use lease::{LEASE_TTL_MAX, LeaseStatus, Lessor};
 pub use mvcc::Status;
 pub use ops::budget::CommandLimits;
 pub use ops::txn::is_read_only;
@@ -50,4 +51,7 @@ pub use ops::{Command, Reply, ReplyMode, is_short, tag_of_0_1};
 pub use snapshot::{Batch, Decoder, Loaded, RestoreError, Segment, Snapshot, load};
 pub use store::{AdvanceError, Store};
 pub use view::{Reader, View};
-pub use watch::{Changes, Event, Watcher};
+pub use watch::{
+    Event, Notification, Search, SearchResult, WatchError, WatchLimits, WatchStatus, WatchStep,
+    WatchStream,
+};

@@ -2,23 +2,29 @@
 
 use std::io::Read;
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use quorate_proto::etcdserverpb::{
-    CompactionRequest, CompactionResponse, DeleteRangeRequest, DeleteRangeResponse, PutRequest,
-    PutResponse, TxnRequest, TxnResponse,
+    CompactionRequest, CompactionResponse, DeleteRangeRequest, DeleteRangeResponse,
+    LeaseGrantRequest, LeaseGrantResponse, LeaseRevokeResponse, PutRequest, PutResponse,
+    TxnRequest, TxnResponse,
 };
+use quorate_proto::lessor::Expiry;
 
 use crate::hash::StateHash;
+use crate::lease::{LEASE_TTL_MAX, Lease, Lessor};
 use crate::mvcc::compact::Compactor;
 use crate::mvcc::{Shared, Status};
 use crate::ops::budget::Budget;
 use crate::ops::is_limited;
 use crate::ops::range::header;
 use crate::ops::txn;
-use crate::ops::write::{Change, check_ignore_flags, check_lease, delete_range, put};
+use crate::ops::write::{Change, check_ignore_flags, check_lease, delete_range, put, revoke};
 use crate::snapshot::{self, Loaded, Segment};
-use crate::{Command, CommandLimits, Error, Reader, Reply, ReplyMode, RestoreError, Snapshot};
+use crate::{
+    Command, CommandLimits, Error, Reader, Reply, ReplyMode, RestoreError, Snapshot, WatchLimits,
+};
 
 /// The state machine. One thread applies the log to it, and other threads use a
 /// [`reader`](Self::reader).
@@ -42,10 +48,27 @@ impl Store {
         Self { shared, hash: StateHash::new(), compactor: Compactor::new(-1) }
     }
 
-    /// Applies one encoded command. Returns the reply if the caller requested it.
+    /// Sets the limits of the watches, before any stream is opened.
+    #[must_use]
+    pub fn with_watch_limits(self, limits: WatchLimits) -> Self {
+        self.shared.watches().set_limits(limits);
+        self
+    }
+
+    /// Applies a command without a log, like [`Self::apply_in_term`] in term 0.
+    pub fn apply(&mut self, command: &Bytes, reply_mode: ReplyMode) -> Option<Reply> {
+        self.apply_in_term(0, command, reply_mode)
+    }
+
+    /// Applies the command in a log entry of `term`. Returns the reply if the caller requested it.
     ///
     /// A malformed command changes nothing on any member, so members cannot diverge.
-    pub fn apply(&mut self, command: &Bytes, reply_mode: ReplyMode) -> Option<Reply> {
+    pub fn apply_in_term(
+        &mut self,
+        term: u64,
+        command: &Bytes,
+        reply_mode: ReplyMode,
+    ) -> Option<Reply> {
         let budget = is_limited(command).then(|| Budget::of_command(self.shared.limits));
         // A command fails if its reply exceeds the limit. Every member must therefore build the
         // reply to reach the same result, even if no caller wants it.
@@ -57,6 +80,9 @@ impl Store {
             }
             Ok(Command::Txn(request)) => Reply::Txn(self.txn(&request, budget.as_ref(), built)),
             Ok(Command::Compact(request)) => Reply::Compact(self.compact(request)),
+            Ok(Command::LeaseGrant(request)) => Reply::LeaseGrant(self.grant(request)),
+            Ok(Command::LeaseRevoke(request)) => Reply::LeaseRevoke(self.revoke(request.id)),
+            Ok(Command::Expire(expiry)) => Reply::LeaseRevoke(self.expire(term, &expiry)),
             Err(error) => Reply::Malformed(error),
         };
         self.compactor.step(&self.shared);
@@ -71,6 +97,17 @@ impl Store {
         Reader::new(Arc::clone(&self.shared))
     }
 
+    /// Returns the handle to the lease timers. After an election, each lease lasts `grace` longer,
+    /// so that its client can find the new leader.
+    pub fn lessor(&self, grace: Duration) -> Lessor {
+        Lessor::new(Arc::clone(&self.shared), grace)
+    }
+
+    /// Returns whether a watch stream is open, and so needs [`Reader::dispatch`].
+    pub fn is_watched(&self) -> bool {
+        self.shared.read().journal.is_recording()
+    }
+
     /// Returns the hash of all applied changes. Members that applied the same commands have the
     /// same hash.
     pub fn state_hash(&self) -> u64 {
@@ -82,7 +119,7 @@ impl Store {
         self.shared.read().status
     }
 
-    /// Creates a snapshot in constant time, for another thread to write. Like any
+    /// Creates a snapshot without copying keys, for another thread to write. Like any
     /// [`View`](crate::View), it delays physical compaction until it is dropped.
     pub fn snapshot(&self) -> Snapshot {
         self.reader().snapshot()
@@ -118,8 +155,8 @@ impl Store {
     }
 
     /// Replaces the whole state with a loaded one.
-    pub fn replace(&mut self, Loaded { tree, status, hash, stored }: Loaded) {
-        self.shared.replace(tree, status, hash);
+    pub fn replace(&mut self, Loaded { tree, status, hash, stored, leases }: Loaded) {
+        self.shared.replace(tree, status, hash, leases);
         self.hash = hash;
         self.compactor = Compactor::new(status.compacted);
         self.retain_tombstones(stored);
@@ -167,6 +204,7 @@ impl Store {
         self.hash.advance(revision);
         let mut versions = self.shared.write();
         versions.status.revision = revision;
+        versions.journal.clear();
         versions.hash = self.hash;
         drop(versions);
         self.compact_to(revision);
@@ -174,8 +212,8 @@ impl Store {
     }
 
     fn put(&mut self, request: &PutRequest, reply_mode: ReplyMode) -> Result<PutResponse, Error> {
-        check_lease(request)?;
         let mut versions = self.shared.write();
+        check_lease(&versions, request)?;
         check_ignore_flags(&versions, versions.status.revision, request)?;
         let mut change = Change::new(versions.status, &mut self.hash, None);
         let response = put(&mut versions, &mut change, request, reply_mode);
@@ -211,6 +249,43 @@ impl Store {
             self.shared.rollback();
         }
         response
+    }
+
+    fn grant(&mut self, request: LeaseGrantRequest) -> Result<LeaseGrantResponse, Error> {
+        let LeaseGrantRequest { id, ttl } = request;
+        if id == 0 || ttl < 1 {
+            return Err(Error::Malformed);
+        }
+        if LEASE_TTL_MAX < ttl {
+            return Err(Error::LeaseTtlTooLarge);
+        }
+        let mut versions = self.shared.write();
+        if versions.leases.table.get(id).is_some() {
+            return Err(Error::LeaseExists);
+        }
+        self.hash.grant(id, ttl);
+        versions.hash = self.hash;
+        versions.leases.grant(id, Lease { ttl, generation: self.hash.value() });
+        let header = header(versions.status.revision);
+        Ok(LeaseGrantResponse { header, id, ttl, error: String::new() })
+    }
+
+    fn revoke(&mut self, id: i64) -> Result<LeaseRevokeResponse, Error> {
+        revoke(&self.shared, Change::new(self.status(), &mut self.hash, None), id)?;
+        Ok(LeaseRevokeResponse { header: header(self.status().revision) })
+    }
+
+    fn expire(&mut self, term: u64, expiry: &Expiry) -> Result<LeaseRevokeResponse, Error> {
+        // A deposed leader forwards its proposals to the new one, which may have renewed a lease.
+        let leases = if expiry.term == term { &expiry.leases[..] } else { &[] };
+        for expired in leases {
+            let lease = self.shared.read().leases.table.get(expired.id);
+            if lease.is_some_and(|lease| lease.generation == expired.generation) {
+                self.revoke(expired.id)?;
+                self.shared.write().leases.counters.expired += 1;
+            }
+        }
+        Ok(LeaseRevokeResponse { header: header(self.status().revision) })
     }
 
     fn compact(&mut self, request: CompactionRequest) -> Result<CompactionResponse, Error> {

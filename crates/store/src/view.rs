@@ -5,12 +5,12 @@ use std::sync::Arc;
 use bytes::Bytes;
 use quorate_proto::etcdserverpb::{RangeRequest, RangeResponse, TxnRequest, TxnResponse};
 
-use crate::hash::{StateHash, content_hash};
-use crate::mvcc::{Pin, ReadContext, Shared, Status};
+use crate::hash::content_hash;
+use crate::mvcc::{Pin, ReadContext, Shared, Status, Versions};
 use crate::ops::budget::Budget;
 use crate::ops::range::{get, is_get, range, sorts_values};
 use crate::ops::txn;
-use crate::{Error, Snapshot, Watcher};
+use crate::{Error, LeaseStatus, Snapshot, WatchStatus, WatchStream, watch};
 
 /// A handle that reads a store from any thread while commands are applied.
 #[derive(Clone, Debug)]
@@ -79,20 +79,44 @@ impl Reader {
 
     /// Pins the current revision, in constant time.
     pub fn view(&self) -> View {
-        self.snapshot().into_view()
+        View::new(Arc::clone(&self.shared), &self.shared.read(), self.read_bytes_max)
     }
 
-    /// Creates a snapshot of the current revision, in constant time.
+    /// Creates a snapshot of the current revision. It copies only the list of leases.
     pub fn snapshot(&self) -> Snapshot {
-        let (view, hash) = View::new(Arc::clone(&self.shared), self.read_bytes_max);
-        Snapshot::new(view, hash)
+        let versions = self.shared.read();
+        let view = View::new(Arc::clone(&self.shared), &versions, self.read_bytes_max);
+        Snapshot::new(view, versions.hash, versions.leases.table.iter().collect())
     }
 
-    /// Watches a key range, specified as in a [`RangeRequest`]. The watch starts at `revision`,
-    /// which may be in the future. While any watcher exists, the store keeps one shared journal of
-    /// recent changes.
-    pub fn watch(&self, key: Bytes, range_end: Bytes, revision: i64) -> Watcher {
-        Watcher::new(Arc::clone(&self.shared), key, range_end, revision)
+    /// Opens a stream without watchers. While any stream exists, the store keeps recent events.
+    pub fn watch(&self) -> WatchStream {
+        WatchStream::new(Arc::clone(&self.shared))
+    }
+
+    /// Passes the applied changes to the watchers. Returns the number of streams that it woke.
+    pub fn dispatch(&self) -> usize {
+        watch::dispatch(&self.shared)
+    }
+
+    /// Returns the load of the watches. This visits every watcher.
+    pub fn watch_status(&self) -> WatchStatus {
+        self.shared.watches().status()
+    }
+
+    /// Returns the ids of all leases, in ascending order.
+    pub fn leases(&self) -> Vec<i64> {
+        self.shared.read().leases.table.iter().map(|(id, _)| id).collect()
+    }
+
+    /// Returns the sorted keys of a lease, or `None` if the lease does not exist.
+    pub fn lease_keys(&self, id: i64) -> Option<Vec<Bytes>> {
+        self.shared.read().leases.table.keys(id)
+    }
+
+    /// Returns the number of leases, and the counters.
+    pub fn lease_status(&self) -> LeaseStatus {
+        self.shared.read().leases.status()
     }
 
     /// Returns the current revision.
@@ -124,10 +148,9 @@ pub struct View {
 }
 
 impl View {
-    /// Pins the current revision. Returns the view and its state hash.
-    pub(crate) fn new(shared: Arc<Shared>, read_bytes_max: usize) -> (Self, StateHash) {
-        let (status, hash, pin) = shared.pin();
-        (Self { shared, status, pin, read_bytes_max }, hash)
+    /// Pins the current revision of `versions`, which belong to `shared`.
+    pub(crate) fn new(shared: Arc<Shared>, versions: &Versions, read_bytes_max: usize) -> Self {
+        Self { status: versions.status, pin: shared.pin(versions), shared, read_bytes_max }
     }
 
     /// Executes a range request.

@@ -115,7 +115,9 @@ pub(super) fn reasons(tree: &Tree) -> Vec<Finding> {
             findings.push(Finding::new("Cargo.toml", entry.line, cause, fix));
         }
     }
-    for (path, text) in tree.ending("/Cargo.toml") {
+    // A separate workspace cannot inherit from the root.
+    let is_member = |text: &str| !text.lines().any(|line| line == "[workspace]");
+    for (path, text) in tree.ending("/Cargo.toml").filter(|(_, text)| is_member(text)) {
         for dependency in dependencies(text) {
             let name = dependency.name;
             if !dependency.is_workspace {

@@ -2,3 +2,4 @@
 
 mod retries;
 mod sessions;
+mod streams;

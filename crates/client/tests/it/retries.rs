@@ -28,11 +28,16 @@ enum Next {
 
 /// A server that follows a script and records the number of requests.
 #[derive(Clone, Debug, Default)]
-struct Scripted {
+pub(crate) struct Scripted {
     state: Arc<Mutex<(VecDeque<Next>, usize)>>,
 }
 
 impl Scripted {
+    /// Leaves the next `count` requests unanswered.
+    pub(crate) fn hang(&self, count: usize) {
+        self.state.lock().expect("the lock is not poisoned").0.extend(vec![Next::Hang; count]);
+    }
+
     async fn next(&self) -> Result<(), Status> {
         let next = {
             let mut state = self.state.lock().expect("the lock is not poisoned");

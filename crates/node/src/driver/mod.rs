@@ -21,6 +21,7 @@ use quorate_replica::{
     ApplyJob, Body, Effects, EnqueueError, PeerMessage, Pulled, Replica, StateMachine,
 };
 use rustix::time::{ClockId, clock_gettime};
+use tokio::sync::watch;
 use tokio::task::yield_now;
 use tokio::time::sleep_until;
 
@@ -49,6 +50,7 @@ pub(crate) struct Shared<M: Machine> {
     pub(crate) status: Arc<SharedStatus>,
     pub(crate) counters: Arc<Counters>,
     pub(crate) peers: SharedPeers,
+    pub(crate) leadership: watch::Sender<crate::Leadership>,
 }
 
 impl<M: Machine> Drop for Shared<M> {
@@ -349,6 +351,7 @@ impl<M: Machine> Driver<M> {
         }
         // Publish the status first, because a client may read it right after its reply.
         self.shared.status.publish(&status, applied);
+        self.publish_leadership(&status);
         self.publish_space(now);
         self.publish_metrics(&status);
         self.answer_changes();
@@ -364,6 +367,13 @@ impl<M: Machine> Driver<M> {
         if let Body::Raft(Message::HeartbeatReply { sent_at, .. }) = &message.body {
             self.transport.on_round_trip(message.from, now.since(*sent_at));
         }
+    }
+
+    fn publish_leadership(&self, status: &Status) {
+        let current = crate::Leadership::of(status);
+        self.shared
+            .leadership
+            .send_if_modified(|known| std::mem::replace(known, current) != current);
     }
 
     /// Publishes the gauges after a round.

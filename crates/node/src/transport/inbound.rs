@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use futures_core::Stream;
 use prost::Message;
+use quorate_proto::peer::application_server::ApplicationServer;
 use quorate_proto::peer::members_server::MembersServer;
 use quorate_proto::peer::raft_server::{Raft, RaftServer};
 use quorate_proto::peer::{
@@ -22,6 +23,7 @@ use tonic::transport::Server;
 use tonic::transport::server::TcpIncoming;
 use tonic::{Request, Response, Status, Streaming};
 
+use super::calls::CallService;
 use super::members::MembersService;
 use super::{
     CONNECTION_WINDOW, LocalIdentity, MESSAGE_BYTES_MAX, PeerState, QUEUE_MAX, Replies,
@@ -46,6 +48,7 @@ pub(super) fn start<M: Machine>(
     listener.set_nonblocking(true)?;
     let listener = tokio::net::TcpListener::from_std(listener)?;
     let members = MembersService::new(local.clone(), states.clone(), inbox.clone());
+    let calls = CallService { local: local.clone(), states: states.clone() };
     let service = Service { local: local.clone(), states: states.clone(), inbox: inbox.clone() };
     let service = RaftServer::new(service).max_decoding_message_size(MESSAGE_BYTES_MAX);
     let server = Server::builder()
@@ -54,6 +57,7 @@ pub(super) fn start<M: Machine>(
         .initial_stream_window_size(STREAM_WINDOW)
         .initial_connection_window_size(CONNECTION_WINDOW)
         .add_service(service)
+        .add_service(ApplicationServer::new(calls))
         .add_service(MembersServer::new(members));
     let incoming = TcpIncoming::from(listener).with_nodelay(Some(true));
     tokio::spawn(async move {

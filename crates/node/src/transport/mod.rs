@@ -22,6 +22,7 @@
 //! validates the messages. A damaged or malformed message closes its connection and never reaches
 //! the replica.
 
+pub(crate) mod calls;
 mod identity;
 mod inbound;
 pub(crate) mod members;
@@ -123,6 +124,7 @@ impl<T> ByClass<T> {
 
 #[derive(Debug)]
 struct Requests {
+    channel: tonic::transport::Channel,
     append: mpsc::Sender<AppendEntriesRequest>,
     vote: mpsc::Sender<RequestVoteRequest>,
     forward: mpsc::Sender<ForwardRequest>,
@@ -157,6 +159,8 @@ pub(crate) struct Peers {
     states: RwLock<BTreeMap<NodeId, Arc<PeerState>>>,
     /// The permanently removed members, whose connections are rejected.
     removed: RwLock<Removed>,
+    /// The application's queue of calls, if it accepts them.
+    calls: Mutex<Option<mpsc::Sender<calls::PeerCall>>>,
     names: Names,
 }
 

@@ -155,7 +155,7 @@ impl<M: Machine> Link<M> {
         channel: Channel,
         class: ConnectionClass,
     ) -> Result<(Requests, Replies), Status> {
-        let client = RaftClient::new(channel).max_decoding_message_size(MESSAGE_BYTES_MAX);
+        let client = RaftClient::new(channel.clone()).max_decoding_message_size(MESSAGE_BYTES_MAX);
         let (append, appends) = mpsc::channel(QUEUE_MAX);
         let (vote, votes) = mpsc::channel(QUEUE_MAX);
         let (forward, forwards) = mpsc::channel(QUEUE_MAX);
@@ -171,7 +171,7 @@ impl<M: Machine> Link<M> {
             votes: votes.into_inner(),
             forwards: forwards.into_inner(),
         };
-        Ok((Requests { append, vote, forward }, replies))
+        Ok((Requests { channel, append, vote, forward }, replies))
     }
 
     /// Receives the replies of one connection until one of its streams ends.

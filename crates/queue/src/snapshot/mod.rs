@@ -66,7 +66,18 @@ pub const MAGIC: [u8; 8] = *b"quorqu\r\n";
 const END: [u8; 8] = *b"\nquoend\n";
 
 /// The current format version.
-const VERSION: u32 = 1;
+const VERSION: u32 = 2;
+
+/// The format version of a state that never used acknowledgements.
+const VERSION_WITHOUT_ACKS: u32 = 1;
+
+/// The size of the fields before the unacknowledged messages: the latest delivery number and the
+/// number of messages.
+const ACKS_HEAD_BYTES: u64 = 2 * 8;
+
+/// The size of an unacknowledged message's fixed fields: creation number, delivery number, time for
+/// the acknowledgement, ID and delivery count.
+const UNACKNOWLEDGED_BYTES: u64 = 4 * 8 + 4;
 
 /// The size of the header fields: the hash, the next creation number and the number of topics.
 const HEAD_BYTES: u64 = 3 * 8;

@@ -2,10 +2,14 @@
 //!
 //! The new state is built separately from the current one, so an invalid snapshot changes nothing.
 
+use std::collections::BTreeSet;
 use std::io::{BufReader, ErrorKind, Read, Take};
 
-use super::{END, LENGTH_BYTES, NUMBER_MAX, RestoreError, VERSION};
-use crate::check::{self, MESSAGE_BYTES_MAX, TOPICS_MAX};
+use bytes::Bytes;
+
+use super::{END, LENGTH_BYTES, NUMBER_MAX, RestoreError, VERSION, VERSION_WITHOUT_ACKS};
+use crate::check::{self, ACK_WITHIN_MS_MAX, IN_FLIGHT_MAX, MESSAGE_BYTES_MAX, TOPICS_MAX};
+use crate::deliveries::{Delivered, InFlight};
 use crate::hash::StateHash;
 use crate::state::{State, Status, Topic};
 
@@ -43,7 +47,7 @@ pub fn load(source: &mut dyn Read) -> Result<Loaded, RestoreError> {
     if VERSION < version {
         return Err(RestoreError::Newer { found: version, known: VERSION });
     }
-    if version != VERSION {
+    if version < VERSION_WITHOUT_ACKS {
         return Err(damaged("the format version is invalid"));
     }
     let length = u64::from_le_bytes(array(source)?);
@@ -63,6 +67,9 @@ pub fn load(source: &mut dyn Read) -> Result<Loaded, RestoreError> {
         }
         last = topic.created;
         state.insert(topic);
+    }
+    if version > VERSION_WITHOUT_ACKS {
+        input.unacknowledged(&mut state)?;
     }
     input.end()?;
     Ok(Loaded { state })
@@ -92,18 +99,59 @@ impl Input<'_> {
         }
         let mut topic = Topic { first, ..Topic::new(created, name) };
         for _ in 0..count {
-            let length = u32::from_le_bytes(array(&mut self.source)?);
-            let length = usize::try_from(length).unwrap_or(usize::MAX);
-            if length > MESSAGE_BYTES_MAX {
-                return Err(damaged("a message is too large"));
-            }
-            self.fill(length)?;
-            topic.messages.push(&self.buffer);
+            topic.messages.push(self.body()?);
         }
         if topic.messages.bytes() != bytes {
             return Err(damaged("the messages do not match their declared size"));
         }
         Ok(topic)
+    }
+
+    /// Reads the messages that are in flight or have returned to their topics.
+    fn unacknowledged(&mut self, state: &mut State) -> Result<(), RestoreError> {
+        const BAD_DELIVERY: &str = "a delivery number is out of range or out of order";
+        state.last_delivery = self.number(BAD_DELIVERY)?;
+        if state.last_delivery == 0 {
+            return Err(damaged(BAD_DELIVERY));
+        }
+        let (mut seen, mut previous) = (BTreeSet::new(), 0);
+        for _ in 0..self.any_number()? {
+            let (created, delivery) = (self.any_number()?, self.any_number()?);
+            let (ack_within_ms, id) = (self.any_number()?, self.any_number()?);
+            let count = u32::from_le_bytes(array(&mut self.source)?);
+            let message = Delivered { id, count, body: Bytes::copy_from_slice(self.body()?) };
+            let is_taken = |topic: &Topic| (1..topic.first).contains(&id);
+            if !state.topic_at(created).is_some_and(is_taken) || !seen.insert((created, id)) {
+                return Err(damaged("an unacknowledged message is unknown or duplicated"));
+            }
+            if (delivery, ack_within_ms) == (0, 0) {
+                state.change_at(created, |topic, _| topic.put_back(message));
+                continue;
+            }
+            if delivery <= previous || state.last_delivery < delivery {
+                return Err(damaged(BAD_DELIVERY));
+            }
+            if !(1..=ACK_WITHIN_MS_MAX).contains(&ack_within_ms) {
+                return Err(damaged("the time for an acknowledgement is out of range"));
+            }
+            if state.in_flight.len() >= IN_FLIGHT_MAX {
+                return Err(damaged("too many messages are in flight"));
+            }
+            previous = delivery;
+            state.put_in_flight(delivery, InFlight { created, ack_within_ms, message });
+        }
+        Ok(())
+    }
+
+    /// Reads the length and the body of a message.
+    fn body(&mut self) -> Result<&[u8], RestoreError> {
+        let length = u32::from_le_bytes(array(&mut self.source)?);
+        let length = usize::try_from(length).unwrap_or(usize::MAX);
+        if length > MESSAGE_BYTES_MAX {
+            return Err(damaged("a message is too large"));
+        }
+        self.fill(length)?;
+        Ok(&self.buffer)
     }
 
     /// Verifies the end marker and the declared length.

@@ -2,8 +2,13 @@
 
 use std::io::{self, Write};
 
-use super::{END, HEAD_BYTES, LENGTH_BYTES, MAGIC, TOPIC_BYTES, VERSION};
+use super::{
+    ACKS_HEAD_BYTES, END, HEAD_BYTES, LENGTH_BYTES, MAGIC, TOPIC_BYTES, UNACKNOWLEDGED_BYTES,
+    VERSION, VERSION_WITHOUT_ACKS,
+};
+use crate::deliveries::Delivered;
 use crate::hash::StateHash;
+use crate::messages::number;
 use crate::state::{State, Status, Topic};
 
 /// A point-in-time copy of all topics. It shares message memory with the live state.
@@ -47,7 +52,26 @@ impl Snapshot {
             let messages = LENGTH_BYTES * topic.messages.count() + topic.messages.bytes();
             TOPIC_BYTES + number(topic.name.len()) + messages
         };
-        HEAD_BYTES + self.state.topics().map(topic).sum::<u64>() + number(END.len())
+        let bodies = self.unacknowledged().map(|(_, message)| number(message.body.len()));
+        let records: u64 = bodies.map(|body| UNACKNOWLEDGED_BYTES + LENGTH_BYTES + body).sum();
+        let acks = if self.has_acks() { ACKS_HEAD_BYTES + records } else { 0 };
+        HEAD_BYTES + self.state.topics().map(topic).sum::<u64>() + acks + number(END.len())
+    }
+
+    fn has_acks(&self) -> bool {
+        self.state.last_delivery > 0
+    }
+
+    /// Returns each unacknowledged message with its topic's creation number, its delivery number
+    /// and its time for the acknowledgement. The last two are 0 unless the message is in flight.
+    fn unacknowledged(&self) -> impl Iterator<Item = ([u64; 3], &Delivered)> {
+        let returned = self.state.topics().flat_map(|topic| {
+            topic.returned.values().map(|message| ([topic.created, 0, 0], message))
+        });
+        let in_flight = self.state.in_flight.iter();
+        let in_flight = in_flight
+            .map(|(delivery, held)| ([held.created, *delivery, held.ack_within_ms], &held.message));
+        returned.chain(in_flight)
     }
 
     /// Writes the snapshot without holding a lock. Members that applied the same commands write
@@ -58,7 +82,8 @@ impl Snapshot {
     pub fn write_to(&self, out: &mut dyn Write) -> io::Result<()> {
         let mut page = Vec::with_capacity(PAGE_BYTES);
         page.extend(MAGIC);
-        page.extend(VERSION.to_le_bytes());
+        let version = if self.has_acks() { VERSION } else { VERSION_WITHOUT_ACKS };
+        page.extend(version.to_le_bytes());
         let count = number(self.state.count());
         let (hash, next) = (self.state.hash.value(), self.state.next);
         for number in [self.content_bytes(), hash, next, count] {
@@ -73,13 +98,16 @@ impl Snapshot {
             page.extend(length.to_le_bytes());
             page.extend(topic.name.as_bytes());
             for message in topic.messages.iter() {
-                if page.len() + message.len() > PAGE_BYTES {
-                    out.write_all(&page)?;
-                    page.clear();
-                }
-                let length = u32::try_from(message.len()).expect("messages are bounded");
-                page.extend(length.to_le_bytes());
-                page.extend(message);
+                write_body(out, &mut page, message)?;
+            }
+        }
+        if self.has_acks() {
+            page.extend(self.state.last_delivery.to_le_bytes());
+            page.extend(number(self.unacknowledged().count()).to_le_bytes());
+            for (numbers, message) in self.unacknowledged() {
+                page.extend(numbers.into_iter().chain([message.id]).flat_map(u64::to_le_bytes));
+                page.extend(message.count.to_le_bytes());
+                write_body(out, &mut page, &message.body)?;
             }
         }
         page.extend(END);
@@ -87,8 +115,16 @@ impl Snapshot {
     }
 }
 
-fn number(length: usize) -> u64 {
-    u64::try_from(length).expect("a length fits")
+/// Appends a body with its length to `page`. If the page is full, writes it to `out` first.
+fn write_body(out: &mut dyn Write, page: &mut Vec<u8>, body: &[u8]) -> io::Result<()> {
+    if page.len() + body.len() > PAGE_BYTES {
+        out.write_all(page)?;
+        page.clear();
+    }
+    let length = u32::try_from(body.len()).expect("messages are bounded");
+    page.extend(length.to_le_bytes());
+    page.extend(body);
+    Ok(())
 }
 
 /// The size of the write buffer.

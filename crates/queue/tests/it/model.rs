@@ -1,12 +1,18 @@
 //! Property tests that compare the queue with a simple model: a list of lists.
 
+use std::time::Duration;
+
 use bytes::Bytes;
 use proptest::prelude::*;
 use quorate_proto::v1::{
-    AppendRequest, AppendResponse, CreateTopicRequest, CreateTopicResponse, DeleteTopicRequest,
-    DeleteTopicResponse, Message, TakeRequest, TakeResponse, Topic,
+    AckRequest, AckResponse, AppendRequest, AppendResponse, CreateTopicRequest,
+    CreateTopicResponse, DeleteTopicRequest, DeleteTopicResponse, Message, Redelivery, TakeRequest,
+    TakeResponse, Topic,
 };
-use quorate_queue::check::{MESSAGE_OVERHEAD, MESSAGES_MAX, REPLY_BYTES_MAX, TOPICS_MAX};
+use quorate_queue::check::{
+    ACK_WITHIN_MS_MAX, DELIVERY_OVERHEAD, IN_FLIGHT_MAX, MESSAGE_OVERHEAD, MESSAGES_MAX,
+    REPLY_BYTES_MAX, TOPICS_MAX,
+};
 use quorate_queue::{Command, Error, MAGIC, Reply, ReplyMode, Snapshot, Status, Topics, load};
 
 /// The topics in creation order, each with its remaining messages.
@@ -14,6 +20,9 @@ use quorate_queue::{Command, Error, MAGIC, Reply, ReplyMode, Snapshot, Status, T
 struct Model {
     made: u64,
     topics: Vec<(Topic, Vec<Message>)>,
+    deliveries: u64,
+    /// The messages in flight, each with the request that took it.
+    in_flight: Vec<(TakeRequest, Message)>,
 }
 
 impl Model {
@@ -28,6 +37,11 @@ impl Model {
             Command::Append(request) => Reply::Append(self.append(request)),
             Command::Take(request) => Reply::Take(self.take(request)),
             Command::TakeWait(request) => Reply::TakeWait(self.take(request)),
+            Command::Ack(request) => Reply::Ack(self.ack(request)),
+            Command::Redeliver(request) => {
+                self.redeliver(&request.deliveries);
+                Reply::Redeliver
+            }
         }
     }
 
@@ -40,13 +54,14 @@ impl Model {
         }
         self.made += 1;
         // The model uses `length` for the number of messages ever appended.
-        let topic = Topic { name: name.into(), created: self.made, length: 0, bytes: 0 };
+        let topic = Topic { name: name.into(), created: self.made, ..Topic::default() };
         self.topics.push((topic, Vec::new()));
         Ok(CreateTopicResponse { created: self.made })
     }
 
     fn delete(&mut self, name: &str) -> Result<DeleteTopicResponse, Error> {
-        let deleted = self.find(name)?.1.len();
+        let deleted = self.find(name)?.1.len() + self.in_flight(name).len();
+        self.in_flight.retain(|(take, _)| take.topic != name);
         self.topics.retain(|(topic, _)| topic.name != name);
         Ok(DeleteTopicResponse { deleted: deleted.try_into().unwrap() })
     }
@@ -62,27 +77,68 @@ impl Model {
         let first_id = topic.length + 1;
         for body in &request.messages {
             topic.length += 1;
-            messages.push(Message { id: topic.length, body: body.clone() });
+            messages.push(Message { id: topic.length, body: body.clone(), ..Message::default() });
         }
         Ok(AppendResponse { first_id })
     }
 
     fn take(&mut self, request: &TakeRequest) -> Result<TakeResponse, Error> {
-        let shown = self.peek(&request.topic, request.max)?;
-        self.find(&request.topic)?.1.drain(..shown.len());
-        Ok(TakeResponse { messages: shown })
+        let has_ack = request.ack_within_ms > 0;
+        if has_ack && request.topic.is_empty() {
+            return Err(Error::EmptyName);
+        }
+        let overhead = MESSAGE_OVERHEAD + if has_ack { DELIVERY_OVERHEAD } else { 0 };
+        let shown = self.peek(&request.topic, request.max, overhead)?;
+        let mut messages: Vec<_> = self.find(&request.topic)?.1.drain(..shown.len()).collect();
+        if !has_ack {
+            return Ok(TakeResponse { messages: shown });
+        }
+        for message in &mut messages {
+            self.deliveries += 1;
+            message.delivery = self.deliveries;
+            message.delivery_count += 1;
+            self.in_flight.push((request.clone(), message.clone()));
+        }
+        Ok(TakeResponse { messages })
     }
 
-    fn peek(&mut self, name: &str, max: u32) -> Result<Vec<Message>, Error> {
+    fn in_flight(&self, name: &str) -> Vec<u64> {
+        let own = self.in_flight.iter().filter(|(take, _)| take.topic == name);
+        own.map(|(_, message)| message.delivery).collect()
+    }
+
+    fn ack(&mut self, request: &AckRequest) -> Result<AckResponse, Error> {
+        let AckRequest { topic, deliveries } = request;
+        if topic.is_empty() {
+            return Err(Error::EmptyName);
+        }
+        self.find(topic)?;
+        let mut unknown = deliveries.clone();
+        unknown.retain(|delivery| !self.in_flight(topic).contains(delivery));
+        self.in_flight
+            .retain(|(take, held)| take.topic != *topic || !deliveries.contains(&held.delivery));
+        Ok(AckResponse { unknown })
+    }
+
+    fn redeliver(&mut self, deliveries: &[u64]) {
+        let due = self.in_flight.extract_if(.., |(_, held)| deliveries.contains(&held.delivery));
+        for (take, message) in due.collect::<Vec<_>>() {
+            let (_, messages) = self.find(&take.topic).unwrap();
+            messages.push(message);
+            messages.sort_by_key(|message| message.id);
+        }
+    }
+
+    fn peek(&mut self, name: &str, max: u32, overhead: usize) -> Result<Vec<Message>, Error> {
         let max = usize::try_from(max).unwrap().max(1);
         let (_, messages) = self.find(name)?;
         let (mut shown, mut bytes) = (Vec::new(), 0);
         for message in messages.iter().take(max) {
-            bytes += message.body.len() + MESSAGE_OVERHEAD;
+            bytes += message.body.len() + overhead;
             if bytes > REPLY_BYTES_MAX {
                 break;
             }
-            shown.push(message.clone());
+            shown.push(Message { delivery: 0, delivery_count: 0, ..message.clone() });
         }
         Ok(shown)
     }
@@ -91,6 +147,7 @@ impl Model {
         let topic = |(topic, messages): &(Topic, Vec<Message>)| Topic {
             length: messages.len().try_into().unwrap(),
             bytes: messages.iter().map(|message| u64::try_from(message.body.len()).unwrap()).sum(),
+            in_flight: self.in_flight(&topic.name).len().try_into().unwrap(),
             ..topic.clone()
         };
         self.topics.iter().map(topic).collect()
@@ -98,7 +155,8 @@ impl Model {
 }
 
 fn name() -> impl Strategy<Value = String> {
-    prop::sample::select(vec!["", "a", "b", "c", "ä"]).prop_map(str::to_owned)
+    // One name is frequent, so that its messages are delivered several times.
+    prop_oneof![Just("a"), prop::sample::select(vec!["", "b", "c", "ä"])].prop_map(str::to_owned)
 }
 
 fn message() -> impl Strategy<Value = Bytes> {
@@ -112,9 +170,10 @@ fn message() -> impl Strategy<Value = Bytes> {
 
 fn command() -> impl Strategy<Value = Command> {
     let take = || {
-        (name(), prop_oneof![4 => 0_u32..4, 1 => Just(u32::MAX)])
-            .prop_map(|(topic, max)| TakeRequest { topic, max })
+        (name(), prop_oneof![4 => 0_u32..4, 1 => Just(u32::MAX)], 0_u64..3)
+            .prop_map(|(topic, max, ack_within_ms)| TakeRequest { topic, max, ack_within_ms })
     };
+    let deliveries = || prop::collection::vec(0_u64..12, 1..8);
     prop_oneof![
         2 => name().prop_map(|topic| Command::CreateTopic(CreateTopicRequest { topic })),
         1 => name().prop_map(|topic| Command::DeleteTopic(DeleteTopicRequest { topic })),
@@ -122,6 +181,9 @@ fn command() -> impl Strategy<Value = Command> {
             .prop_map(|(topic, messages)| Command::Append(AppendRequest { topic, messages })),
         3 => take().prop_map(Command::Take),
         2 => take().prop_map(Command::TakeWait),
+        2 => (name(), deliveries())
+            .prop_map(|(topic, deliveries)| Command::Ack(AckRequest { topic, deliveries })),
+        3 => deliveries().prop_map(|deliveries| Command::Redeliver(Redelivery { deliveries })),
     ]
 }
 
@@ -157,7 +219,7 @@ proptest! {
     /// the same state.
     #[test]
     fn replies_match_the_model(
-        commands in prop::collection::vec((command(), 0_u8..8), 1..40),
+        commands in prop::collection::vec((command(), 0_u8..8), 1..80),
     ) {
         let (mut topics, mut follower) = (Topics::new(), Topics::new());
         let mut model = Model::default();
@@ -184,6 +246,9 @@ proptest! {
         }
         let reader = topics.reader();
         prop_assert_eq!(reader.topics(), model.topics());
+        let timers = (model.in_flight.iter())
+            .map(|(take, held)| (held.delivery, Duration::from_millis(take.ack_within_ms)));
+        prop_assert_eq!(reader.deliveries_after(0), timers.collect::<Vec<_>>());
         let sum = |part: fn(&Topic) -> u64| model.topics().iter().map(part).sum::<u64>();
         let status = Status {
             topics: model.topics().len().try_into().unwrap(),
@@ -192,7 +257,7 @@ proptest! {
         };
         prop_assert_eq!(reader.status(), status);
         for name in ["a", "b", "c", "ä", "x"] {
-            prop_assert_eq!(reader.peek(name, 3), model.peek(name, 3));
+            prop_assert_eq!(reader.peek(name, 3), model.peek(name, 3, MESSAGE_OVERHEAD));
             let length = model.find(name).map(|(_, messages)| messages.len().try_into().unwrap());
             prop_assert_eq!(reader.length(name), length);
         }
@@ -263,8 +328,58 @@ fn rejected_requests_change_nothing() {
         let reply = topics.apply(&Command::Append(request).encode(), ReplyMode::Reply);
         assert_eq!(reply, Some(Reply::Append(Err(error))));
     }
-    let take = TakeRequest { topic: "t".into(), max: 1 };
+    assert_eq!(deliver(&mut topics, 1, ACK_WITHIN_MS_MAX + 1), Err(Error::AckTime));
+    assert_eq!(deliver(&mut topics, 1, ACK_WITHIN_MS_MAX), Ok(0));
+    for deliveries in [vec![], vec![1; MESSAGES_MAX + 1]] {
+        let ack = Command::Ack(AckRequest { topic: "t".into(), deliveries }).encode();
+        assert_eq!(topics.apply(&ack, ReplyMode::Reply), Some(Reply::Ack(Err(Error::AckCount))));
+    }
+    let stale = Command::Redeliver(Redelivery { deliveries: vec![1] });
+    topics.apply(&stale.encode(), ReplyMode::NoReply);
+    let take = TakeRequest { topic: "t".into(), max: 1, ack_within_ms: 0 };
     topics.apply(&Command::Take(take.clone()).encode(), ReplyMode::NoReply);
     topics.apply(&Command::TakeWait(take).encode(), ReplyMode::NoReply);
     assert_eq!((topics.state_hash(), topics.status()), before);
+}
+
+/// Appends as many copies of `body` to the topic `t` as one request allows.
+fn fill(topics: &mut Topics, body: &'static [u8]) {
+    let append = AppendRequest { topic: "t".into(), messages: vec![body.into(); MESSAGES_MAX] };
+    topics.apply(&Command::Append(append).encode(), ReplyMode::NoReply);
+}
+
+/// Takes messages from the topic `t`, and returns their number.
+fn deliver(topics: &mut Topics, max: u32, ack_within_ms: u64) -> Result<usize, Error> {
+    let command = Command::Take(TakeRequest { topic: "t".into(), max, ack_within_ms });
+    match topics.apply(&command.encode(), ReplyMode::Reply) {
+        Some(Reply::Take(reply)) => reply.map(|reply| reply.messages.len()),
+        other => panic!("the reply to another command: {other:?}"),
+    }
+}
+
+#[test]
+fn the_number_of_messages_in_flight_is_limited() {
+    let mut topics = Topics::new();
+    create(&mut topics, "t").unwrap();
+    for _ in 0..IN_FLIGHT_MAX / MESSAGES_MAX {
+        fill(&mut topics, b"");
+        assert_eq!(deliver(&mut topics, u32::MAX, 1), Ok(MESSAGES_MAX));
+    }
+    assert_eq!(deliver(&mut topics, 5, 1), Ok(0), "a consumer may wait on an empty topic");
+    fill(&mut topics, b"");
+    topics = restored(&topics);
+    assert_eq!(deliver(&mut topics, 5, 1), Err(Error::TooManyInFlight));
+    assert_eq!(deliver(&mut topics, 5, 0), Ok(5), "the limit does not affect a plain take");
+    let ack = Command::Ack(AckRequest { topic: "t".into(), deliveries: vec![7, 8] });
+    topics.apply(&ack.encode(), ReplyMode::NoReply);
+    assert_eq!(deliver(&mut topics, 5, 1), Ok(2));
+}
+
+#[test]
+fn a_reply_reserves_space_for_delivery_numbers() {
+    let mut topics = Topics::new();
+    create(&mut topics, "t").unwrap();
+    fill(&mut topics, &[7; 100]);
+    let expected = REPLY_BYTES_MAX / (100 + MESSAGE_OVERHEAD + DELIVERY_OVERHEAD);
+    assert_eq!(deliver(&mut topics, u32::MAX, 1), Ok(expected));
 }

@@ -1,6 +1,6 @@
 //! Tests of the snapshot format and of damaged snapshots.
 
-use quorate_proto::v1::{AppendRequest, CreateTopicRequest, TakeRequest};
+use quorate_proto::v1::{AppendRequest, CreateTopicRequest, Redelivery, TakeRequest};
 use quorate_queue::{Command, MAGIC, ReplyMode, RestoreError, Topics, load};
 
 fn small() -> Topics {
@@ -14,7 +14,19 @@ fn small() -> Topics {
         Command::CreateTopic(CreateTopicRequest { topic: "early".into() }),
         append("early", &["one", "", "three"]),
         append("later", &["x"]),
-        Command::Take(TakeRequest { topic: "early".into(), max: 1 }),
+        Command::Take(TakeRequest { topic: "early".into(), max: 1, ack_within_ms: 0 }),
+    ] {
+        topics.apply(&command.encode(), ReplyMode::NoReply);
+    }
+    topics
+}
+
+/// Returns [`small`] with one returned message and one message in flight.
+fn with_acks() -> Topics {
+    let mut topics = small();
+    for command in [
+        Command::Take(TakeRequest { topic: "early".into(), max: 2, ack_within_ms: 500 }),
+        Command::Redeliver(Redelivery { deliveries: vec![1] }),
     ] {
         topics.apply(&command.encode(), ReplyMode::NoReply);
     }
@@ -68,7 +80,7 @@ fn only_an_unused_queue_is_untouched() {
 
 #[test]
 fn every_damaged_byte_is_an_error_or_makes_other_topics() {
-    let valid = bytes(&small());
+    let valid = bytes(&with_acks());
     let (mut rejected, mut accepted) = (0, 0);
     for at in 8..valid.len() {
         let was = valid[at];
@@ -80,7 +92,9 @@ fn every_damaged_byte_is_an_error_or_makes_other_topics() {
                 Ok(mut topics) => {
                     // If the damage goes undetected, the loaded state must still apply a command
                     // and survive another snapshot.
-                    let take = TakeRequest { topic: "early".into(), max: 9 };
+                    let all = Command::Redeliver(Redelivery { deliveries: vec![1, 2] });
+                    topics.apply(&all.encode(), ReplyMode::NoReply);
+                    let take = TakeRequest { topic: "early".into(), max: 9, ack_within_ms: 0 };
                     topics.apply(&Command::Take(take).encode(), ReplyMode::NoReply);
                     assert!(bytes(&restored(&bytes(&topics)).unwrap()) == bytes(&topics));
                     accepted += 1;
@@ -97,7 +111,7 @@ fn every_damaged_byte_is_an_error_or_makes_other_topics() {
 
 #[test]
 fn truncation_is_an_error() {
-    let valid = bytes(&small());
+    let valid = bytes(&with_acks());
     for length in 8..valid.len() {
         let error = restored(&valid[..length]).unwrap_err();
         let is_truncated = matches!(error, RestoreError::Truncated | RestoreError::Damaged { .. });
@@ -117,9 +131,9 @@ fn declared_lengths_allocate_no_memory() {
 #[test]
 fn a_newer_format_is_distinguished_from_damage() {
     let mut later = bytes(&small());
-    later[8] = 2;
+    later[8] = 3;
     let error = restored(&later).unwrap_err();
-    assert!(matches!(error, RestoreError::Newer { found: 2, known: 1 }), "{error}");
+    assert!(matches!(error, RestoreError::Newer { found: 3, known: 2 }), "{error}");
     later[8] = 0;
     let error = restored(&later).unwrap_err();
     assert!(matches!(error, RestoreError::Damaged { .. }), "{error}");
@@ -155,4 +169,34 @@ fn inconsistent_fields_are_rejected() {
     long[8 + 4] += 1;
     long.push(0);
     assert!(restored(&long).unwrap_err().to_string().contains("data after the end marker"));
+}
+
+#[test]
+fn unacknowledged_messages_follow_the_topics_and_are_validated() {
+    let valid = bytes(&with_acks());
+    let tail = [
+        &[2, 2].map(u64::to_le_bytes).concat()[..],
+        &[2, 0, 0, 2].map(u64::to_le_bytes).concat(),
+        b"\x01\0\0\0\0\0\0\0",
+        &[2, 2, 500, 3].map(u64::to_le_bytes).concat(),
+        b"\x01\0\0\0\x05\0\0\0three\nquoend\n",
+    ]
+    .concat();
+    let head = valid.len() - tail.len();
+    assert_eq!((valid[8], &valid[head..]), (2, &tail[..]));
+    let in_flight = head + 16 + 40;
+    for (at, value, part) in [
+        (head, 0, "a delivery number"),
+        (head, 1, "a delivery number"),
+        (in_flight, 3, "unknown or duplicated"),
+        (in_flight + 8, 0, "a delivery number"),
+        (in_flight + 16, u64::MAX, "the time for an acknowledgement"),
+        (in_flight + 24, 2, "unknown or duplicated"),
+        (in_flight + 24, 4, "unknown or duplicated"),
+    ] {
+        let mut wrong = valid.clone();
+        wrong[at..at + 8].copy_from_slice(&u64::to_le_bytes(value));
+        let error = restored(&wrong).unwrap_err().to_string();
+        assert!(error.contains(part), "{at}: {error}");
+    }
 }

@@ -16,7 +16,6 @@
 //! - `QUORATE_BENCH_BASELINE_REV`: an older git revision. Without it, `build` is skipped.
 
 mod cold_build;
-mod paced;
 mod report;
 mod restart;
 mod speed;

@@ -14,10 +14,10 @@ use tokio::time::{sleep, timeout};
 use tonic::transport::Channel;
 
 use crate::Scale;
-use crate::paced::{PacedPuts, Samples};
 use crate::report::{cell, print_at_most, print_check, print_header, print_row};
 use crate::support::fill::Fill;
 use crate::support::metrics::Metrics;
+use crate::support::paced::{PacedPuts, Samples};
 use crate::support::statistics::latency_ms;
 use crate::support::{Cluster, Outcome, Server, key_bytes, print_line, range, range_all, servers};
 

@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 
 use quorate_proto::etcdserverpb::compare::{CompareTarget, TargetUnion};
 use quorate_proto::etcdserverpb::kv_client::KvClient;
+use quorate_proto::etcdserverpb::lease_client::LeaseClient;
 use quorate_proto::etcdserverpb::maintenance_client::MaintenanceClient;
 use quorate_proto::etcdserverpb::request_op::Request;
 use quorate_proto::etcdserverpb::response_op::Response;
@@ -14,6 +15,7 @@ use tokio::task::JoinSet;
 use tonic::metadata::{MetadataMap, MetadataValue};
 use tonic::transport::{Channel, Endpoint};
 
+use super::leases::{KeepAlive, grant};
 use super::statistics::{self, latency_ms};
 use super::{Cluster, Outcome, key_bytes, put, random, range};
 
@@ -30,6 +32,9 @@ pub(crate) enum Work {
     Get,
     /// Compare-and-swap transactions with one key per client.
     Txn,
+    LeaseGrant,
+    /// Renewals with one lease and one stream per client.
+    KeepAlive,
 }
 
 impl Work {
@@ -39,6 +44,8 @@ impl Work {
             Self::SessionPut => "put, in a session",
             Self::Get => "get, linearizable",
             Self::Txn => "txn",
+            Self::LeaseGrant => "lease grant",
+            Self::KeepAlive => "lease keep-alive",
         }
     }
 }
@@ -115,18 +122,13 @@ pub(crate) async fn measure_until(
         1 => vec![cluster.urls[cluster.leader().await?].clone()],
         _ => cluster.urls.clone(),
     };
-    let connections = clients.div_ceil(CLIENTS_PER_CONNECTION).next_multiple_of(urls.len());
-    let mut channels = Vec::new();
-    for i in 0..connections {
-        let endpoint = Endpoint::from_shared(urls[i % urls.len()].clone())?.tcp_nodelay(true);
-        channels.push(endpoint.connect().await?);
-    }
+    let channels = connect(&urls, clients).await?;
     let mut sessions = Vec::new();
     for client in 0..clients {
         let channel = channels[client % channels.len()].clone();
         sessions.push(match work {
             Work::SessionPut => Some(Session::begin(channel).await?),
-            Work::Put | Work::Get | Work::Txn => None,
+            Work::Put | Work::Get | Work::Txn | Work::LeaseGrant | Work::KeepAlive => None,
         });
     }
     let begin = Instant::now() + warm_up;
@@ -162,6 +164,17 @@ pub(crate) async fn measure_until(
     })
 }
 
+/// Opens the connections that `clients` clients share, with the same number at each URL.
+pub(crate) async fn connect(urls: &[String], clients: usize) -> Outcome<Vec<Channel>> {
+    let connections = clients.div_ceil(CLIENTS_PER_CONNECTION).next_multiple_of(urls.len());
+    let mut channels = Vec::new();
+    for i in 0..connections {
+        let endpoint = Endpoint::from_shared(urls[i % urls.len()].clone())?.tcp_nodelay(true);
+        channels.push(endpoint.connect().await?);
+    }
+    Ok(channels)
+}
+
 /// Runs one client. Returns the latencies of the requests from `begin` until `stop` is set.
 async fn closed_loop(
     channel: Channel,
@@ -170,6 +183,8 @@ async fn closed_loop(
     mut session: Option<Session>,
     (begin, stop): (Instant, Arc<AtomicBool>),
 ) -> Outcome<Vec<Duration>> {
+    let mut leases = LeaseClient::new(channel.clone());
+    let mut keep_alive: Option<KeepAlive> = None;
     let mut client = KvClient::new(channel);
     let mut latencies = Vec::new();
     let mut revision = 0;
@@ -186,6 +201,14 @@ async fn closed_loop(
             }
             Work::Get => drop(client.range(range(key_bytes(key))).await?),
             Work::Txn => revision = compare_and_swap(&mut client, number, revision).await?,
+            Work::LeaseGrant => drop(grant(&mut leases).await?),
+            Work::KeepAlive => match &mut keep_alive {
+                Some(stream) => stream.renew().await?,
+                None => {
+                    let id = grant(&mut leases).await?;
+                    keep_alive = Some(KeepAlive::open(&mut leases, id).await?);
+                }
+            },
         }
         let now = Instant::now();
         if stop.load(Ordering::Relaxed) {

@@ -5,10 +5,14 @@
 )]
 #![allow(dead_code, reason = "each benchmark uses a different subset")]
 
+pub(crate) mod failover;
 pub(crate) mod fill;
+pub(crate) mod leases;
 pub(crate) mod load;
 pub(crate) mod metrics;
+pub(crate) mod paced;
 pub(crate) mod statistics;
+pub(crate) mod table;
 
 use std::error::Error;
 use std::io::Write as _;

@@ -1,18 +1,39 @@
 //! Errors of client commands.
 
 use std::fmt;
+use std::io::{self, Write};
+use std::process::ExitCode;
 
-use quorate_client::{Code, Error};
+use quorate_client::{Code, Error, Loss};
 
-/// A one-line error message with the cause and a suggested fix.
+/// A one-line error message with the cause and a suggested fix, and an exit code.
 #[derive(Debug)]
 pub(super) struct Failure {
     text: String,
+    code: u8,
 }
 
 impl Failure {
     pub(super) fn new(text: impl Into<String>) -> Self {
-        Self { text: text.into() }
+        Self { text: text.into(), code: 1 }
+    }
+
+    /// Ends the command with this exit code and without a message.
+    pub(super) fn silent(code: u8) -> Self {
+        Self::new("").with_code(code)
+    }
+
+    pub(super) fn with_code(self, code: u8) -> Self {
+        Self { code, ..self }
+    }
+
+    /// Prints the message, if there is one, and returns the exit code.
+    pub(super) fn report(&self) -> ExitCode {
+        if !self.text.is_empty() {
+            // A failure to write to stderr cannot be reported.
+            drop(writeln!(io::stderr().lock(), "Error: {self}"));
+        }
+        ExitCode::from(self.code)
     }
 }
 
@@ -44,7 +65,11 @@ impl From<Error> for Failure {
 /// Returns a suggested fix for an error whose message does not include one.
 fn hint(error: &Error) -> Option<&'static str> {
     match error {
-        Error::Endpoint(_) => None,
+        Error::Endpoint(_) | Error::Lost(Loss::LeaseEnded | Loss::KeyDeleted) => None,
+        Error::Lost(Loss::NotRenewed) => {
+            Some("check the members with 'quorate status --cluster', or use a longer TTL")
+        }
+        Error::Compacted { .. } => Some("read the keys again, or use a later --rev"),
         Error::NotConnected { .. } => Some(
             "is a member running there? Set other endpoints with --endpoints or QUORATE_ENDPOINTS, \
              or start a cluster with 'quorate dev'",
@@ -74,6 +99,8 @@ fn hint_for_rejection(code: Code, message: &str) -> Option<&'static str> {
         Some("free space on the members' disks")
     } else if has("the topic already exists") {
         Some("use it, or choose another name")
+    } else if has("requested lease not found") {
+        Some("it may have expired; create a new one with 'quorate lease grant'")
     } else if has("too many requests") {
         Some("the cluster is overloaded; retry later")
     } else if has("no leader") {

@@ -1,5 +1,4 @@
-//! The client commands: `put`, `get`, `del`, `compact`, `topic`, `send`, `take`, `peek`, `repl`,
-//! `status`, `member`, `move-leader`, `snapshot`.
+//! The client commands, which [`ClientCommand`] lists.
 //!
 //! A command sends its requests through a [`Session`] and passes the result to [`Session::print`].
 //! The [`output`] module renders it in one of etcdctl's three formats.
@@ -8,6 +7,7 @@
 //! and calls [`run`].
 
 mod cluster;
+mod coordination;
 mod failure;
 mod kv;
 mod options;
@@ -24,6 +24,8 @@ use clap::Subcommand;
 use quorate_client::Client;
 
 use cluster::{member, move_leader, status};
+pub(crate) use coordination::launcher::launch_if_requested;
+use coordination::{elect, lease, lock};
 use failure::Failure;
 use kv::{compact, delete, get, put};
 pub(crate) use options::ClientOptions;
@@ -39,6 +41,16 @@ pub(crate) enum ClientCommand {
     Get(get::Get),
     /// Delete a key or a range of keys
     Del(delete::Delete),
+    /// Run several operations atomically, depending on conditions
+    Txn(kv::txn::Txn),
+    /// Print the changes of a key or a range of keys
+    Watch(kv::watch::Watch),
+    /// Grant, renew and revoke leases, which make keys expire
+    Lease(lease::Lease),
+    /// Hold a lock while a command runs
+    Lock(lock::Lock),
+    /// Campaign in an election, or print its leaders
+    Elect(elect::Elect),
     /// Discard history before a revision
     Compact(compact::Compact),
     /// Create, list and delete topics (message queues)
@@ -47,6 +59,8 @@ pub(crate) enum ClientCommand {
     Send(queue::Send),
     /// Remove and print the oldest message of a topic
     Take(queue::Take),
+    /// Acknowledge messages that were taken with --ack-within
+    Ack(queue::Ack),
     /// Print the oldest message of a topic without removing it
     Peek(queue::Peek),
     Repl(repl::Repl),
@@ -67,10 +81,16 @@ impl ClientCommand {
             Self::Put(put) => put.options.clone(),
             Self::Get(get) => get.options.clone(),
             Self::Del(delete) => delete.options.clone(),
+            Self::Txn(txn) => txn.options.clone(),
+            Self::Watch(watch) => watch.options.clone(),
+            Self::Lease(lease) => lease.options(),
+            Self::Lock(lock) => lock.options.clone(),
+            Self::Elect(elect) => elect.options.clone(),
             Self::Compact(compact) => compact.options.clone(),
             Self::Topic(topic) => topic.options(),
             Self::Send(send) => send.options.clone(),
             Self::Take(take) => take.options.clone(),
+            Self::Ack(ack) => ack.options.clone(),
             Self::Peek(peek) => peek.options.clone(),
             Self::Repl(repl) => repl.options.clone(),
             Self::Status(status) => status.options.clone(),
@@ -87,11 +107,7 @@ impl ClientCommand {
 pub(crate) async fn run(before: ClientOptions, command: ClientCommand) -> ExitCode {
     match try_run(before, command).await {
         Ok(()) => ExitCode::SUCCESS,
-        Err(failure) => {
-            // A failure to write to stderr cannot be reported.
-            drop(writeln!(io::stderr().lock(), "Error: {failure}"));
-            ExitCode::FAILURE
-        }
+        Err(failure) => failure.report(),
     }
 }
 
@@ -103,10 +119,16 @@ async fn try_run(before: ClientOptions, command: ClientCommand) -> Result<(), Fa
         ClientCommand::Put(put) => put.run(&session).await,
         ClientCommand::Get(get) => get.run(&session).await,
         ClientCommand::Del(delete) => delete.run(&session).await,
+        ClientCommand::Txn(txn) => txn.run(&session).await,
+        ClientCommand::Watch(watch) => watch.run(&session).await,
+        ClientCommand::Lease(lease) => lease.run(&session).await,
+        ClientCommand::Lock(lock) => lock.run(&session).await,
+        ClientCommand::Elect(elect) => elect.run(&session).await,
         ClientCommand::Compact(compact) => compact.run(&session).await,
         ClientCommand::Topic(topic) => topic.run(&session).await,
         ClientCommand::Send(send) => send.run(&session).await,
         ClientCommand::Take(take) => take.run(&session).await,
+        ClientCommand::Ack(ack) => ack.run(&session).await,
         ClientCommand::Peek(peek) => peek.run(&session).await,
         ClientCommand::Repl(repl) => repl.run(&session).await,
         ClientCommand::Status(status) => status.run(&session).await,
@@ -125,6 +147,16 @@ struct Session {
 impl Session {
     /// Prints a report in the requested format. A closed pipe, as with `| head`, is not an error.
     fn print<R: Report>(&self, report: &R) -> Result<(), Failure> {
+        self.write(report).map(drop)
+    }
+
+    /// Prints one report of an endless sequence. If the pipe is closed, the command ends.
+    fn print_or_exit<R: Report>(&self, report: &R) -> Result<(), Failure> {
+        if self.write(report)? { Ok(()) } else { Err(Failure::silent(0)) }
+    }
+
+    /// Writes a report, and returns false if the pipe is closed.
+    fn write<R: Report>(&self, report: &R) -> Result<bool, Failure> {
         let mut stdout = io::stdout().lock();
         let format = output::choose::<R>(self.settings.format, stdout.is_terminal());
         let bytes = output::render(report, format, self.settings.style)?;
@@ -132,7 +164,7 @@ impl Session {
             Err(error) if error.kind() != io::ErrorKind::BrokenPipe => {
                 Err(Failure::new(format!("cannot write the output: {error}")))
             }
-            Ok(()) | Err(_) => Ok(()),
+            written => Ok(written.is_ok()),
         }
     }
 }
@@ -223,8 +255,14 @@ mod tests {
             ("put", ErrorKind::MissingRequiredArgument),
             ("put k --json {}", ErrorKind::ArgumentConflict),
             ("get a --serializable --consistency l", ErrorKind::ArgumentConflict),
+            ("put k v --ttl 5 --lease 1", ErrorKind::ArgumentConflict),
+            ("lease revoke xyz", ErrorKind::ValueValidation),
+            ("elect e", ErrorKind::MissingRequiredArgument),
+            ("elect e v --listen", ErrorKind::ArgumentConflict),
             ("send", ErrorKind::MissingRequiredArgument),
             ("take t --timeout 1s", ErrorKind::MissingRequiredArgument),
+            ("take t --ack-within 0s", ErrorKind::ValueValidation),
+            ("ack t", ErrorKind::MissingRequiredArgument),
             ("take t --max 0", ErrorKind::ValueValidation),
             ("get a -w xml", ErrorKind::InvalidValue),
             ("get a --rev x", ErrorKind::ValueValidation),

@@ -1,6 +1,7 @@
-//! The queue commands: `topic`, `send`, `take` and `peek`.
+//! The queue commands: `topic`, `send`, `take`, `ack` and `peek`.
 
 use std::ffi::OsString;
+use std::num::{NonZeroU32, NonZeroU64};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -147,6 +148,7 @@ struct TopicJson {
     created: u64,
     length: u64,
     bytes: u64,
+    in_flight: u64,
 }
 
 impl Report for Topics {
@@ -164,18 +166,20 @@ impl Report for Topics {
             created: topic.created,
             length: topic.length,
             bytes: topic.bytes,
+            in_flight: topic.in_flight,
         };
         TopicsJson { topics: self.0.iter().map(topic).collect() }
     }
 
     fn table(&self, style: Style) -> Option<Table> {
-        let mut table = Table::new(["TOPIC", "MESSAGES", "BYTES", "CREATED"]);
+        let mut table = Table::new(["TOPIC", "MESSAGES", "BYTES", "CREATED", "IN FLIGHT"]);
         for topic in &self.0 {
             table.row([
                 cell(topic.name.as_bytes(), style),
                 topic.length.to_string(),
                 topic.bytes.to_string(),
                 topic.created.to_string(),
+                topic.in_flight.to_string(),
             ]);
         }
         Some(table)
@@ -301,6 +305,10 @@ Examples:
   quorate take jobs --wait                wait if the topic is empty
   quorate take jobs --wait --timeout 30s  wait for at most 30 seconds
   quorate take jobs --max 100             up to 100 messages, oldest first
+  quorate take jobs --ack-within 30s      deliver it again unless `quorate ack` follows in time
+
+With --ack-within, a line with the delivery number precedes each message. Pass this number to
+`quorate ack`. The formats json and table also show how often the message was delivered.
 
 If the topic is empty, nothing is printed to standard output and the exit status is 1.";
 
@@ -325,6 +333,10 @@ pub(crate) struct Take {
     /// Maximum time to wait, such as 30s
     #[arg(long, value_name = "DURATION", value_parser = duration::parse, requires = "wait")]
     timeout: Option<Duration>,
+
+    /// Deliver the message again unless it is acknowledged within this time (at most 24h)
+    #[arg(long, value_name = "DURATION", value_parser = duration::parse)]
+    ack_within: Option<Duration>,
 
     /// Maximum number of messages
     #[arg(long, value_name = "COUNT", default_value_t = 1)]
@@ -354,9 +366,11 @@ pub(crate) struct Peek {
 impl Take {
     pub(super) async fn run(self, session: &Session) -> Result<(), Failure> {
         let Self { topic, max, .. } = self;
-        let messages = match self.wait {
-            true => session.client.take_wait(&topic, max, self.timeout).await?,
-            false => session.client.take(&topic, max).await?,
+        let wait = if self.wait { self.timeout } else { Some(Duration::ZERO) };
+        let messages = match self.ack_within {
+            Some(ack_within) => session.client.take_with_ack(&topic, max, ack_within, wait).await?,
+            None if self.wait => session.client.take_wait(&topic, max, wait).await?,
+            None => session.client.take(&topic, max).await?,
         };
         let hint = match self.wait {
             true => "wait longer with --timeout",
@@ -397,26 +411,111 @@ struct MessagesJson {
 struct MessageJson {
     id: u64,
     body: String,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    delivery: Option<NonZeroU64>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    delivery_count: Option<NonZeroU32>,
 }
 
 impl Report for Messages {
     type Json = MessagesJson;
 
     fn simple(&self, style: Style, out: &mut Vec<u8>) {
-        self.0.iter().for_each(|message| line(out, &message.body, style));
+        for message in &self.0 {
+            if message.delivery != 0 {
+                line(out, message.delivery.to_string().as_bytes(), Style::Plain);
+            }
+            line(out, &message.body, style);
+        }
     }
 
     fn json(&self, _: Style) -> MessagesJson {
-        let message =
-            |message: &ApiMessage| MessageJson { id: message.id, body: base64(&message.body) };
+        let message = |message: &ApiMessage| MessageJson {
+            id: message.id,
+            body: base64(&message.body),
+            delivery: NonZeroU64::new(message.delivery),
+            delivery_count: NonZeroU32::new(message.delivery_count),
+        };
         MessagesJson { messages: self.0.iter().map(message).collect() }
     }
 
     fn table(&self, style: Style) -> Option<Table> {
+        if self.0.iter().any(|message| message.delivery != 0) {
+            let mut table = Table::new(["ID", "DELIVERY", "DELIVERY COUNT", "MESSAGE"]);
+            for ApiMessage { id, body, delivery, delivery_count: count } in &self.0 {
+                table.row([
+                    id.to_string(),
+                    delivery.to_string(),
+                    count.to_string(),
+                    cell(body, style),
+                ]);
+            }
+            return Some(table);
+        }
         let mut table = Table::new(["ID", "MESSAGE"]);
         for message in &self.0 {
             table.row([message.id.to_string(), cell(&message.body, style)]);
         }
         Some(table)
+    }
+}
+
+const ACK_EXAMPLES: &str = "\
+Examples:
+  quorate take jobs --ack-within 30s      prints a delivery number, such as 7, and the message
+  quorate ack jobs 7                      remove that message permanently
+  quorate ack jobs 8 9 10                 acknowledge several messages
+
+If a delivery has expired or was already acknowledged, the exit status is 1. The other deliveries
+are still acknowledged.";
+
+/// Acknowledge messages that were taken with --ack-within
+#[derive(Args, Debug)]
+#[command(after_help = ACK_EXAMPLES)]
+pub(crate) struct Ack {
+    /// The topic
+    topic: String,
+
+    /// One or more delivery numbers, as printed by `take --ack-within`
+    #[arg(value_name = "DELIVERY", required = true)]
+    deliveries: Vec<u64>,
+
+    #[command(flatten)]
+    pub(super) options: ClientOptions,
+}
+
+impl Ack {
+    pub(super) async fn run(self, session: &Session) -> Result<(), Failure> {
+        let Self { topic, deliveries, .. } = self;
+        let unknown = session.client.ack(&topic, deliveries.clone()).await?;
+        if !unknown.is_empty() {
+            return Err(Failure::new(format!(
+                "the deliveries {unknown:?} are not in flight in '{topic}'; acknowledge each \
+                 delivery once, before --ack-within has passed"
+            )));
+        }
+        session.print(&Acknowledged { deliveries })
+    }
+}
+
+/// The result of `ack`.
+#[derive(Clone, Serialize)]
+struct Acknowledged {
+    deliveries: Vec<u64>,
+}
+
+impl Report for Acknowledged {
+    type Json = Self;
+
+    fn simple(&self, _: Style, out: &mut Vec<u8>) {
+        line(out, b"OK", Style::Plain);
+    }
+
+    fn json(&self, _: Style) -> Self {
+        self.clone()
+    }
+
+    fn table(&self, _: Style) -> Option<Table> {
+        None
     }
 }

@@ -6,6 +6,7 @@
 mod addresses;
 mod cluster_file;
 mod file;
+mod history;
 mod limits;
 mod listen;
 mod web_access;
@@ -16,10 +17,11 @@ use std::time::Duration;
 use anyhow::{Context, Result, bail, ensure};
 use clap::{Args, ValueEnum};
 use quorate_node::{LeaseConfig, SnapshotPolicy, Timing, is_vacant};
-use quorate_server::{Cluster, ServerConfig, WebAccess, check_url};
+use quorate_server::{AutoCompaction, Cluster, ServerConfig, WebAccess, check_url};
 use serde::Deserialize;
 
 pub(crate) use file::File;
+pub(crate) use history::{CompactionMode, Retention, auto_compaction, watch_progress_interval};
 use limits::Timers;
 pub(crate) use listen::listen;
 use listen::{bind_all, urls};
@@ -140,6 +142,22 @@ pub(crate) struct Settings {
     #[arg(long, value_name = "BYTES", env = "QUORATE_MAX_RANGE_BYTES")]
     max_range_bytes: Option<usize>,
 
+    /// Unit of --auto-compaction-retention [default: periodic]
+    #[arg(long, value_enum, value_name = "MODE", env = "QUORATE_AUTO_COMPACTION_MODE")]
+    auto_compaction_mode: Option<CompactionMode>,
+
+    /// History to retain: a duration or a number of hours, or in revision mode a number of
+    /// revisions; 0 disables automatic compaction [default: 1h]
+    #[arg(long, value_name = "AMOUNT", env = "QUORATE_AUTO_COMPACTION_RETENTION")]
+    auto_compaction_retention: Option<Retention>,
+
+    /// Time between progress notifications to idle watchers that request them [default: 10m]
+    #[arg(long, value_name = "DURATION", env = "QUORATE_WATCH_PROGRESS_NOTIFY_INTERVAL",
+          alias = "experimental-watch-progress-notify-interval",
+          value_parser = duration::parse_millis)]
+    #[serde(alias = "experimental-watch-progress-notify-interval")]
+    watch_progress_notify_interval: Option<u64>,
+
     /// Host names allowed in HTTP requests, comma-separated; * allows all. IP addresses, private
     /// names and the hosts of the members' client URLs are always allowed
     #[arg(long, value_name = "HOSTS", env = "QUORATE_HOST_WHITELIST")]
@@ -172,6 +190,8 @@ pub(crate) struct Plan {
     joins: bool,
     force_new_cluster: bool,
     snapshots: SnapshotPolicy,
+    auto_compaction: Option<AutoCompaction>,
+    watch_progress_interval: Duration,
     request_bytes_max: usize,
     txn_ops_max: usize,
     range_bytes_max: usize,
@@ -205,6 +225,13 @@ impl Settings {
             snapshot_log_bytes: self.snapshot_log_bytes.or(rest.snapshot_log_bytes),
             snapshot_trailing_bytes: self.snapshot_trailing_bytes.or(rest.snapshot_trailing_bytes),
             max_range_bytes: self.max_range_bytes.or(rest.max_range_bytes),
+            auto_compaction_mode: self.auto_compaction_mode.or(rest.auto_compaction_mode),
+            auto_compaction_retention: self
+                .auto_compaction_retention
+                .or(rest.auto_compaction_retention),
+            watch_progress_notify_interval: self
+                .watch_progress_notify_interval
+                .or(rest.watch_progress_notify_interval),
             host_whitelist: self.host_whitelist.or(rest.host_whitelist),
             cors: self.cors.or(rest.cors),
         }
@@ -277,6 +304,11 @@ impl Settings {
             joins,
             force_new_cluster,
             snapshots: limits::snapshots(self.snapshot_log_bytes, self.snapshot_trailing_bytes)?,
+            auto_compaction: auto_compaction(
+                self.auto_compaction_mode,
+                self.auto_compaction_retention,
+            )?,
+            watch_progress_interval: watch_progress_interval(self.watch_progress_notify_interval)?,
             request_bytes_max: limits::bytes(
                 "--max-request-bytes",
                 self.max_request_bytes,
@@ -340,6 +372,8 @@ impl Plan {
             data_dir: self.data_dir,
             timing: self.timing,
             snapshots: self.snapshots,
+            auto_compaction: self.auto_compaction,
+            watch_progress_interval: self.watch_progress_interval,
             lease: self.lease,
             client_timeout: self.client_timeout,
             request_bytes_max: self.request_bytes_max,

@@ -18,6 +18,7 @@ pub(super) fn text() -> String {
         Profile::Storm,
         Profile::Leases,
         Profile::LeaseDrift,
+        Profile::Coordination,
     ];
     for profile in profiles {
         text += &line(&profile.name(), about(profile));
@@ -45,6 +46,7 @@ const fn about(profile: Profile) -> &'static str {
         Profile::Storm => "all fault kinds at their maximum rates",
         Profile::Leases => "lease reads, with clock drift up to the configured limit",
         Profile::LeaseDrift => "lease reads, with drift above the limit; causes stale reads",
+        Profile::Coordination => "like standard, with watchers, expiring leases and locks",
         Profile::Only(kind) => kind.about(),
     }
 }

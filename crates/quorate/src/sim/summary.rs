@@ -66,8 +66,10 @@ impl BatchReport<'_> {
     /// Describes the coverage. Uncovered situations are listed only if there are few, because a
     /// short batch is expected to miss many.
     fn situations(&self) -> String {
-        let missing: Vec<_> = self.summary.marks.missing().collect();
-        let all = Mark::ALL.len();
+        let is_relevant =
+            |mark: &Mark| self.batch.profile == Profile::Coordination || !mark.needs_coordination();
+        let missing: Vec<_> = self.summary.marks.missing().filter(is_relevant).collect();
+        let all = Mark::ALL.iter().copied().filter(is_relevant).count();
         let mut text = format!("  situations   {} of {all} covered", all - missing.len());
         if !self.is_single && LISTED_MAX < missing.len() {
             text += "; more seeds cover more, and --json lists them all";
@@ -83,6 +85,7 @@ impl BatchReport<'_> {
             | Profile::Storm
             | Profile::Leases
             | Profile::LeaseDrift
+            | Profile::Coordination
             | Profile::Only(_) => "not covered:\n",
         };
         for mark in missing {

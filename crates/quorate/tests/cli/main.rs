@@ -3,6 +3,7 @@
 #![cfg(test)]
 
 mod configuration;
+mod coordination;
 mod dev;
 mod disaster;
 mod membership;

@@ -10,6 +10,7 @@ mod dictionary;
 mod document;
 mod keys;
 mod leaders;
+mod leases;
 mod rejected;
 mod repl;
 #[path = "../support/mod.rs"]

@@ -1,7 +1,11 @@
 //! The dashboard at `/`: its HTTP responses, and its behaviour in a real browser during a failover.
 
+use std::io::Write;
+use std::net::TcpStream;
 use std::time::{Duration, Instant};
 
+use quorate_proto::etcdserverpb::LeaseGrantRequest;
+use quorate_proto::etcdserverpb::lease_client::LeaseClient;
 use rustix::process::Signal;
 use serde_json::Value;
 use tokio::runtime::Runtime;
@@ -134,7 +138,7 @@ fn the_page_follows_the_death_of_a_leader() {
     let (queried, other) = ((leader + 1) % 3, (leader + 2) % 3);
     let writer = Writer::start(&runtime, &cluster);
     let screenshots = Screenshots::open();
-    browser.size(1200, 1450);
+    browser.size(1200, 1700);
     browser.open(&format!("{}/", cluster.members[queried].client_url()));
 
     browser.wait_for(&format!(
@@ -148,6 +152,10 @@ fn the_page_follows_the_death_of_a_leader() {
         browser.wait_for(&format!("document.querySelector('#{plot} .line')"));
         browser.wait_for(&format!("parseFloat({}) > 0", text_of(&format!("{plot}-now"))));
     }
+    let _watch = runtime.block_on(watch_and_grant_leases(&cluster.members[other]));
+    let cells = format!("document.querySelector('#watcher-table tbody').rows[{other}].cells");
+    browser
+        .wait_for(&format!("[...{cells}].slice(1).map((c) => c.textContent).join() === '1,0,0,2'"));
     is_usable_by_keyboard(&mut browser);
     screenshots.settle(50);
     pictures(&screenshots, &mut browser, "before");
@@ -184,6 +192,17 @@ fn the_page_follows_the_death_of_a_leader() {
     browser.wait_for(&format!("{} === 'No member answers'", text_of("health-word")));
     assert_eq!(browser.errors(), [""; 0]);
     writer.stop(&runtime);
+}
+
+/// Grants two leases, and returns the connection of one idle watcher.
+async fn watch_and_grant_leases(member: &Member) -> TcpStream {
+    let mut leases = LeaseClient::new(member.channel());
+    for id in [1, 2] {
+        leases.lease_grant(LeaseGrantRequest { id, ttl: 600 }).await.unwrap();
+    }
+    let mut watch = TcpStream::connect(("127.0.0.1", member.client_port)).unwrap();
+    watch.write_all(b"GET /watch?prefix=idle HTTP/1.1\r\nhost: test\r\n\r\n").unwrap();
+    watch
 }
 
 /// Asserts that the keyboard reaches every control in a logical order, with a visible focus.

@@ -6,6 +6,7 @@
 #![cfg(test)]
 
 mod containers;
+mod coordination;
 mod dashboard;
 mod faults;
 mod full_disk;

@@ -27,6 +27,7 @@ fn fuzzed_responses_match_the_document() {
     let port = cluster.members[1].client_port;
     let examples = env::var("QUORATE_FUZZ_EXAMPLES").unwrap_or_else(|_| "10".into());
     let directory = tempfile::tempdir().unwrap();
+    std::fs::write(directory.path().join("schemathesis.toml"), SETTINGS).unwrap();
     let fuzzed = Command::new(&program)
         .current_dir(directory.path())
         .args(["run", &format!("http://127.0.0.1:{port}/openapi.json")])
@@ -47,6 +48,13 @@ fn fuzzed_responses_match_the_document() {
         assert_eq!(answer.send(member.client_port).unwrap().status, 200, "it serves");
     }
 }
+
+/// The fuzzer's settings. It reuses ids from responses, so it could wait a minute for its own lock.
+const SETTINGS: &str = r#"
+[[operations]]
+include-operation-id = "acquireLock"
+parameters = { wait_ms = 1 }
+"#;
 
 /// The checks for each response. A 503 fails them, because a healthy cluster never sends one.
 const CHECKS: &str = "not_a_server_error,status_code_conformance,content_type_conformance,\

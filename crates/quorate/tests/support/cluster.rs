@@ -9,6 +9,7 @@ use quorate_client::message::StatusResponse;
 use quorate_client::{Client, Endpoint, Error, Options};
 use rustix::process::Signal;
 use tempfile::TempDir;
+use tonic::transport::Channel;
 
 use super::process::{PROGRAM, Process, WAIT_MAX, quorate};
 
@@ -240,6 +241,11 @@ impl Member {
     pub(crate) fn client(&self, timeout: Duration) -> Client {
         let options = Options::new().connect_timeout(timeout).request_timeout(timeout);
         Client::connect([self.client_url()], options).unwrap()
+    }
+
+    /// Returns a gRPC channel to this member, for calls without retries.
+    pub(crate) fn channel(&self) -> Channel {
+        Channel::from_shared(self.client_url()).unwrap().connect_lazy()
     }
 
     /// Waits until the member is a voter and no membership change is in progress. This includes

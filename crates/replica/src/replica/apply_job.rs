@@ -114,7 +114,8 @@ fn apply<M: StateMachine>(
             EntryKind::Command => {
                 let is_awaited = awaited.contains(entry.incarnation, entry.sequence);
                 let reply_mode = if is_awaited { ReplyMode::Reply } else { ReplyMode::NoReply };
-                commands.push(Command { index: entry.id.index, body: entry.body, reply_mode });
+                let (index, term) = (entry.id.index, entry.id.term);
+                commands.push(Command { index, term, body: entry.body, reply_mode });
             }
             EntryKind::Check if CheckEntry::decode(&entry.body) == Some(CheckEntry::Request) => {
                 // The digest must cover exactly the entries before this one.

@@ -120,7 +120,7 @@ impl<M: StateMachine<Reply: SavedReply>> Sessions<M> {
         let (machine, replies) = (&mut self.machine, &mut self.replies);
         let apply = || {
             // Build the reply even if no client waits here: a retry may reach this member later.
-            let inner = Command { index: command.index, body, reply_mode: ReplyMode::Reply };
+            let inner = Command { body, reply_mode: ReplyMode::Reply, ..*command };
             machine.apply(std::slice::from_ref(&inner), replies);
             let reply = replies.pop().expect("the state machine returns every requested reply");
             assert!(replies.is_empty(), "one reply to one command");

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use proptest::prelude::*;
-use quorate_raft::Index;
+use quorate_raft::{Index, Term};
 use quorate_replica::sessions::{Limits, RequestHeader, SessionError, Sessions, plain};
 use quorate_replica::{Command, ReplyMode, StateMachine};
 
@@ -244,8 +244,8 @@ proptest! {
                 None if body[0] == 0xfe => naive.plain(&body[1..]),
                 None => naive.plain(&body),
             };
-            let command =
-                |reply_mode| Command { index: Index::new(at), body: body.clone(), reply_mode };
+            let (index, term) = (Index::new(at), Term::new(1));
+            let command = |reply_mode| Command { index, term, body: body.clone(), reply_mode };
             one.batch.push(command(ReplyMode::Reply));
             prop_assert_eq!(one.flush(), [expected.clone()]);
             // The other member builds larger batches and has no waiting clients.

@@ -3,7 +3,7 @@
 
 use std::io::{self, Read};
 
-use quorate_raft::Index;
+use quorate_raft::{Index, Term};
 use quorate_replica::sessions::{Limits, RequestHeader, SavedReply, SessionError, Sessions};
 use quorate_replica::{Command, ReplyMode, StateMachine, WriteSnapshot};
 
@@ -84,7 +84,10 @@ impl Rig {
         self.at += 1;
         let (index, body) = (Index::new(self.at), header.encode(body.as_bytes()));
         let mut replies = Vec::new();
-        self.machine.apply(&[Command { index, body, reply_mode: ReplyMode::Reply }], &mut replies);
+        self.machine.apply(
+            &[Command { index, term: Term::new(1), body, reply_mode: ReplyMode::Reply }],
+            &mut replies,
+        );
         replies.pop().expect("a reply is wanted")
     }
 

@@ -3,7 +3,7 @@
 use std::io::{self, Read};
 
 use bytes::Bytes;
-use quorate_raft::Index;
+use quorate_raft::{Index, Term};
 use quorate_replica::sessions::{ClientId, Limits, RequestHeader, SessionError, Sessions};
 use quorate_replica::{Command, ReplyMode, StateMachine, WriteSnapshot};
 
@@ -87,7 +87,12 @@ impl Rig {
     /// Applies one command.
     pub(crate) fn apply(&mut self, body: Bytes) -> Answer {
         self.at += 1;
-        let command = Command { index: Index::new(self.at), body, reply_mode: ReplyMode::Reply };
+        let command = Command {
+            index: Index::new(self.at),
+            term: Term::new(1),
+            body,
+            reply_mode: ReplyMode::Reply,
+        };
         let mut replies = Vec::new();
         self.machine.apply(&[command], &mut replies);
         assert_eq!(replies.len(), 1, "one reply to one command");

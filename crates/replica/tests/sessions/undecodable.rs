@@ -3,7 +3,7 @@
 
 use std::io::{self, Read};
 
-use quorate_raft::Index;
+use quorate_raft::{Index, Term};
 use quorate_replica::sessions::{RequestHeader, SavedReply, SessionError, Sessions};
 use quorate_replica::{Command, ReplyMode, StateMachine, WriteSnapshot};
 
@@ -65,7 +65,10 @@ fn send(
 ) -> Result<Fragile, SessionError> {
     let (index, body) = (Index::new(at), header.encode(b"count"));
     let mut replies = Vec::new();
-    machine.apply(&[Command { index, body, reply_mode: ReplyMode::Reply }], &mut replies);
+    machine.apply(
+        &[Command { index, term: Term::new(1), body, reply_mode: ReplyMode::Reply }],
+        &mut replies,
+    );
     replies.pop().expect("a reply is wanted")
 }
 

@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 
 use quorate_log::Identity;
 use quorate_node::is_vacant;
-use quorate_proto::etcdserverpb::{Member, PutRequest};
+use quorate_proto::etcdserverpb::{LeaseGrantRequest, Member, PutRequest};
 use quorate_proto::v1::{AppendRequest, CreateTopicRequest};
 use quorate_queue::Topics;
 use quorate_raft::{EntryId, Index, Membership, NodeId, Term};
@@ -22,12 +22,16 @@ use crate::state_machine::content::Content;
 use crate::state_machine::{Attributes, ServerState};
 
 const CLUSTER: u64 = 0xc1;
+const LEASE: i64 = 9;
 
 fn store(puts: usize) -> Store {
     let mut store = Store::new();
+    let grant = Command::LeaseGrant(LeaseGrantRequest { id: LEASE, ttl: 60 });
+    store.apply(&grant.encode(), ReplyMode::NoReply);
     for number in 0..puts {
         let key = format!("{:05}", number % 1_000).into();
-        let put = PutRequest { key, value: vec![7; 100].into(), ..PutRequest::default() };
+        let put =
+            PutRequest { key, value: vec![7; 100].into(), lease: LEASE, ..PutRequest::default() };
         store.apply(&Command::Put(put).encode(), ReplyMode::NoReply);
     }
     store
@@ -90,6 +94,7 @@ fn a_backup_round_trips_with_its_metadata() {
         let backup = load(&bytes).unwrap();
         assert_eq!(backup.store.state_hash(), store.state_hash());
         assert_eq!(backup.store.status(), store.status());
+        assert_eq!(backup.store.reader().lease_keys(LEASE).unwrap().len(), puts.min(1_000));
         let BackupInfo { cluster, member, members, point } = info();
         assert_eq!((backup.cluster, backup.member, backup.point), (cluster, member, point));
         assert_eq!(backup.members, members);

@@ -118,6 +118,7 @@ function show() {
   if (!model.view) return;
   showFacts();
   showMembers();
+  showWatchers();
   showLog();
   showQueues();
   showEvents();
@@ -196,6 +197,16 @@ function fillRow({ line, button, cells, lag, timer }, member) {
 function fill({ bar, text }, share, words) {
   bar.style.width = `${Math.min(100, Math.round(share * 100))}%`;
   setText(text, words);
+}
+
+function showWatchers() {
+  const fields = ["watchers", "slow_watchers", "watch_revisions_behind", "leases"];
+  const lines = model.view.members.map((member) => {
+    const status = model.answered ? member.status : null;
+    const cell = (field) => element("td", { className: "number" }, number(status?.[field]));
+    return element("tr", {}, element("th", { scope: "row" }, member.name), ...fields.map(cell));
+  });
+  $("watcher-table").tBodies[0].replaceChildren(...lines);
 }
 
 const shownId = () => {

@@ -1,5 +1,7 @@
 //! gRPC errors. They use etcd's codes and texts, because clients match on both.
 
+use std::fmt::Display;
+
 use quorate_node::{ChangeError, ChangeErrorKind, Error as NodeError, LeadershipTransferError};
 use quorate_raft::TransferError;
 use quorate_replica::EnqueueError;
@@ -138,6 +140,20 @@ pub(crate) fn no_method(path: &str) -> Status {
 /// Returns the error for an oversized request.
 pub(crate) fn too_large() -> Status {
     Status::invalid_argument("etcdserver: request is too large")
+}
+
+/// Returns etcd's error if `status` is tonic's error for an oversized message.
+pub(crate) fn of_oversized(status: &Status) -> Option<Status> {
+    let rest = status.message().strip_prefix("Error, decoded message length too large: found ")?;
+    let (bytes, limit) = rest.strip_suffix(" bytes")?.split_once(" bytes, the limit is: ")?;
+    Some(message_too_large(bytes, limit))
+}
+
+/// Returns the error for a message that is too large to be decoded.
+pub(crate) fn message_too_large(bytes: impl Display, limit: impl Display) -> Status {
+    Status::resource_exhausted(format!(
+        "grpc: received message larger than max ({bytes} vs. {limit})"
+    ))
 }
 
 /// Returns the error for a request that requires a known leader.

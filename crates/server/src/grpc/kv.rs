@@ -13,7 +13,6 @@ use tonic::{Request, Response, Status};
 
 use super::{error, session, staleness};
 use crate::member::Member;
-use crate::state_machine;
 
 #[derive(Clone, Debug)]
 pub(crate) struct KvService {
@@ -23,19 +22,6 @@ pub(crate) struct KvService {
 impl KvService {
     pub(crate) fn new(member: Arc<Member>) -> Self {
         Self { member }
-    }
-
-    async fn propose(
-        &self,
-        head: Option<&RequestHeader>,
-        command: Command,
-    ) -> Result<Reply, Status> {
-        match self.member.propose(head, &command).await? {
-            state_machine::Reply::Store(reply) => Ok(reply),
-            state_machine::Reply::Queue(_) | state_machine::Reply::Published => {
-                Err(error::mismatch())
-            }
-        }
     }
 }
 
@@ -61,7 +47,9 @@ impl Kv for KvService {
         let head = session::head(request.metadata())?;
         let request = request.into_inner();
         check::put(&request).map_err(error::of_store)?;
-        let Reply::Put(reply) = self.propose(head.as_ref(), Command::Put(request)).await? else {
+        let Reply::Put(reply) =
+            self.member.propose_to_store(head.as_ref(), Command::Put(request)).await?
+        else {
             return Err(error::mismatch());
         };
         let mut response = reply.map_err(|error| final_error(head.as_ref(), error))?;
@@ -78,7 +66,7 @@ impl Kv for KvService {
         let request = request.into_inner();
         check::delete_range(&request).map_err(error::of_store)?;
         let Reply::DeleteRange(reply) =
-            self.propose(head.as_ref(), Command::DeleteRange(request)).await?
+            self.member.propose_to_store(head.as_ref(), Command::DeleteRange(request)).await?
         else {
             return Err(error::mismatch());
         };
@@ -98,7 +86,8 @@ impl Kv for KvService {
             self.member.await_read(staleness, is_serializable(&request)).await?;
             self.member.read_txn(request).await?
         } else {
-            let Reply::Txn(reply) = self.propose(head.as_ref(), Command::Txn(request)).await?
+            let Reply::Txn(reply) =
+                self.member.propose_to_store(head.as_ref(), Command::Txn(request)).await?
             else {
                 return Err(error::mismatch());
             };
@@ -117,7 +106,8 @@ impl Kv for KvService {
         let head = session::head(request.metadata())?;
         let request = request.into_inner();
         check::compact(&request).map_err(error::of_store)?;
-        let Reply::Compact(reply) = self.propose(head.as_ref(), Command::Compact(request)).await?
+        let Reply::Compact(reply) =
+            self.member.propose_to_store(head.as_ref(), Command::Compact(request)).await?
         else {
             return Err(error::mismatch());
         };
@@ -133,7 +123,7 @@ impl Kv for KvService {
 
 /// Converts an error from applying a command, and marks it as final, so that the client does not
 /// retry.
-fn final_error(head: Option<&RequestHeader>, error: quorate_store::Error) -> Status {
+pub(crate) fn final_error(head: Option<&RequestHeader>, error: quorate_store::Error) -> Status {
     session::mark_final(head, error::of_store(error))
 }
 

@@ -1,11 +1,31 @@
-//! The gRPC services: etcd's KV, Cluster and Maintenance, and quorate's Queue.
+//! The gRPC services: those of etcd, and quorate's Queue.
 
 pub(crate) mod cluster;
 pub(crate) mod error;
 pub(crate) mod kv;
+pub(crate) mod lease;
+pub(crate) mod lock;
 pub(crate) mod maintenance;
 pub(crate) mod queue;
 pub(crate) mod session;
 mod snapshot;
 mod staleness;
 pub(crate) mod waiters;
+pub(crate) mod watch;
+
+use futures_util::future::BoxFuture;
+use futures_util::stream::{self, BoxStream, Stream};
+use futures_util::{FutureExt, StreamExt};
+use tonic::Status;
+
+/// Fails a stream of responses once `interruption` completes.
+fn interruptible<T: 'static>(
+    responses: impl Stream<Item = Result<T, Status>> + Send + 'static,
+    interruption: BoxFuture<'static, Status>,
+) -> BoxStream<'static, Result<T, Status>> {
+    let (mut responses, mut interruption) = (responses.boxed(), interruption.fuse());
+    Box::pin(stream::poll_fn(move |context| match responses.poll_next_unpin(context) {
+        next if next.is_ready() => next,
+        _ => interruption.poll_unpin(context).map(|status| Some(Err(status))),
+    }))
+}

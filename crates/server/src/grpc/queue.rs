@@ -1,6 +1,6 @@
 //! The queue operations and their gRPC service (`docs/queue.md`).
 //!
-//! The HTTP API also uses [`Queue`], for blocking takes.
+//! The HTTP API also uses [`Queue`], for blocking takes and acknowledgements.
 //!
 //! # Blocking takes
 //!
@@ -24,9 +24,10 @@ use std::time::Duration;
 
 use quorate_proto::v1::queue_server::Queue as QueueApi;
 use quorate_proto::v1::{
-    AppendRequest, AppendResponse, CreateTopicRequest, CreateTopicResponse, DeleteTopicRequest,
-    DeleteTopicResponse, LenRequest, LenResponse, ListTopicsRequest, ListTopicsResponse,
-    PeekRequest, PeekResponse, TakeRequest, TakeResponse, TakeWaitRequest,
+    AckRequest, AckResponse, AppendRequest, AppendResponse, CreateTopicRequest,
+    CreateTopicResponse, DeleteTopicRequest, DeleteTopicResponse, LenRequest, LenResponse,
+    ListTopicsRequest, ListTopicsResponse, PeekRequest, PeekResponse, TakeRequest, TakeResponse,
+    TakeWaitRequest,
 };
 use quorate_queue::{Command, Reply, check};
 use quorate_replica::sessions::{RequestHeader, SessionError};
@@ -99,7 +100,7 @@ impl Queue {
         head: Option<&RequestHeader>,
         request: TakeRequest,
     ) -> Result<TakeResponse, Status> {
-        check::name(&request.topic).map_err(error::of_queue)?;
+        check::take(&request).map_err(error::of_queue)?;
         self.propose_take(head, &Command::Take(request)).await?.map_err(session::status)
     }
 
@@ -110,7 +111,7 @@ impl Queue {
         request: TakeRequest,
         wait: Duration,
     ) -> Result<TakeResponse, Status> {
-        check::name(&request.topic).map_err(error::of_queue)?;
+        check::take(&request).map_err(error::of_queue)?;
         let deadline = Instant::now() + wait.min(WAIT_MAX);
         let waiting = Command::TakeWait(request.clone());
         // Keep a woken waiter until the next take completes. If this request ends earlier, dropping
@@ -140,6 +141,19 @@ impl Queue {
                 _ = self.member.node.stopped() => return Err(error::stopped()),
             }
         }
+    }
+
+    /// Acknowledges messages that are in flight.
+    pub(crate) async fn ack(
+        &self,
+        head: Option<&RequestHeader>,
+        request: AckRequest,
+    ) -> Result<AckResponse, Status> {
+        check::ack(&request).map_err(error::of_queue)?;
+        let Reply::Ack(reply) = self.propose(head, &Command::Ack(request)).await? else {
+            return Err(error::mismatch());
+        };
+        reply.map_err(|error| final_error(head, error))
     }
 
     /// Closes a blocking take whose deadline has passed.
@@ -182,7 +196,9 @@ impl Queue {
             Reply::Malformed(_)
             | Reply::CreateTopic(_)
             | Reply::DeleteTopic(_)
-            | Reply::Append(_) => Err(error::mismatch()),
+            | Reply::Append(_)
+            | Reply::Ack(_)
+            | Reply::Redeliver => Err(error::mismatch()),
         }
     }
 
@@ -275,9 +291,15 @@ impl QueueApi for Queue {
         request: Request<TakeWaitRequest>,
     ) -> Result<Response<TakeResponse>, Status> {
         let head = self.head(&request)?;
-        let TakeWaitRequest { topic, max, wait_ms } = request.into_inner();
-        let (request, wait) = (TakeRequest { topic, max }, Duration::from_millis(wait_ms));
+        let TakeWaitRequest { topic, max, wait_ms, ack_within_ms } = request.into_inner();
+        let request = TakeRequest { topic, max, ack_within_ms };
+        let wait = Duration::from_millis(wait_ms);
         Self::take_wait(self, head.as_ref(), request, wait).await.map(Response::new)
+    }
+
+    async fn ack(&self, request: Request<AckRequest>) -> Result<Response<AckResponse>, Status> {
+        let head = self.head(&request)?;
+        Self::ack(self, head.as_ref(), request.into_inner()).await.map(Response::new)
     }
 
     async fn peek(&self, request: Request<PeekRequest>) -> Result<Response<PeekResponse>, Status> {

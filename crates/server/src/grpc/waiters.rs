@@ -12,7 +12,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use quorate_queue::Observer;
-use tokio::sync::oneshot;
+use tokio::sync::{Notify, oneshot};
 
 /// The maximum number of concurrent waiters on this member.
 const WAITERS_MAX: usize = 10_000;
@@ -21,6 +21,8 @@ const WAITERS_MAX: usize = 10_000;
 #[derive(Debug, Default)]
 pub(crate) struct Waiters {
     registry: Mutex<Registry>,
+    /// The signal to the redelivery task that new messages may be in flight.
+    pub(crate) deliveries: Notify,
 }
 
 #[derive(Debug, Default)]
@@ -87,12 +89,17 @@ impl Observer for Waiters {
         }
     }
 
+    fn delivered(&self) {
+        self.deliveries.notify_one();
+    }
+
     fn deleted(&self, topic: &str) {
         let mut registry = self.registry();
         while registry.wake(topic) {}
     }
 
     fn replaced(&self) {
+        self.delivered();
         let mut registry = self.registry();
         while let Some(topic) = registry.topics.keys().next().cloned() {
             registry.wake(&topic);

@@ -80,6 +80,10 @@ impl ApiError {
         Self { header: Some(allow), ..Self::method_not_allowed() }
     }
 
+    pub(super) fn status(&self) -> StatusCode {
+        self.status
+    }
+
     /// Returns the error message.
     pub(super) fn text(self) -> String {
         self.error.unwrap_or_else(|| self.status.to_string())
@@ -194,10 +198,17 @@ impl ApiError {
     }
 }
 
+impl From<Status> for ApiError {
+    fn from(status: Status) -> Self {
+        Self::of_status(&status)
+    }
+}
+
 impl From<quorate_store::Error> for ApiError {
     fn from(error: quorate_store::Error) -> Self {
         let status = match error.code() {
             Code::InvalidArgument | Code::OutOfRange => StatusCode::BAD_REQUEST,
+            Code::FailedPrecondition => StatusCode::CONFLICT,
             Code::NotFound => StatusCode::NOT_FOUND,
             Code::ResourceExhausted => StatusCode::PAYLOAD_TOO_LARGE,
             Code::Internal => StatusCode::INTERNAL_SERVER_ERROR,
@@ -214,8 +225,8 @@ impl From<quorate_queue::Error> for ApiError {
             (_, Code::InvalidArgument) => StatusCode::BAD_REQUEST,
             (_, Code::NotFound) => StatusCode::NOT_FOUND,
             (_, Code::AlreadyExists) => StatusCode::CONFLICT,
-            // The topic limit is reached. The status is not 429, because retrying does not help
-            // until a topic is deleted.
+            // A limit is reached. The status is not 429, because retrying does not help
+            // until a topic is deleted or a delivery ends.
             (_, Code::ResourceExhausted) => StatusCode::FORBIDDEN,
             (_, Code::Internal) => StatusCode::INTERNAL_SERVER_ERROR,
         };

@@ -16,6 +16,8 @@ mod cors;
 mod error;
 mod execute;
 mod kv;
+mod lease;
+mod lock;
 mod queue;
 mod request;
 mod response;
@@ -68,8 +70,13 @@ fn table() -> Vec<(&'static str, MethodRouter<Web>)> {
         ("/topic/{*topic}", get(queue::show_topic)),
         ("/message", put(queue::append_message)),
         ("/message/{*topic}", get(queue::take_message)),
+        ("/ack", post(queue::ack_message)),
         ("/kv", get(listing::list).put(kv::put_all).delete(listing::remove)),
         ("/kv/{*key}", get(kv::read).put(kv::write).delete(kv::delete)),
+        ("/lease", get(lease::list).post(lease::grant)),
+        ("/lease/{id}", get(lease::show).delete(lease::revoke)),
+        ("/lease/{id}/keep-alive", post(lease::keep_alive)),
+        ("/lock/{*name}", get(lock::show).post(lock::acquire).delete(lock::release)),
         ("/executeCommand", post(execute::run)),
         ("/watch", get(watch::stream)),
         ("/status", get(status::show)),
@@ -116,7 +123,7 @@ pub(crate) fn routes(member: Arc<Member>, access: WebAccess) -> axum::Router {
         .with_state(web)
 }
 
-/// An extractor for the wildcard part of a path.
+/// An extractor for the variable part of a path.
 struct PathTail(String);
 
 impl<S: Send + Sync> FromRequestParts<S> for PathTail {

@@ -1,6 +1,6 @@
-//! The queue endpoints, `/topic` and `/message`. Clients compare the responses byte for byte. If a
-//! topic already exists, is missing or is empty, the body is therefore exactly `{"success":false}`,
-//! without an `error` field.
+//! The queue endpoints, `/topic`, `/message` and `/ack`. Clients compare the responses of the first
+//! two byte for byte. If a topic already exists, is missing or is empty, their body is therefore
+//! exactly `{"success":false}`, without an `error` field.
 //!
 //! A take may wait for a message (`?wait_ms=`), as over gRPC: see [`crate::grpc::queue`].
 
@@ -11,7 +11,7 @@ use axum::http::{Method, StatusCode};
 use axum::response::Response;
 use bytes::Bytes;
 use quorate_command::Failure as CommandFailure;
-use quorate_proto::v1::{AppendRequest, CreateTopicRequest, TakeRequest};
+use quorate_proto::v1::{AckRequest, AppendRequest, CreateTopicRequest, Message, TakeRequest};
 use quorate_queue::{Command, Error, Reply, check};
 use quorate_replica::sessions::RequestHeader;
 use serde::{Deserialize, Serialize};
@@ -28,6 +28,7 @@ use crate::grpc::queue::Queue;
 use crate::state_machine;
 
 const TOPIC_EXAMPLE: &str = r#"{"topic":"jobs"}"#;
+const ACK_EXAMPLE: &str = r#"{"topic":"jobs","delivery":1}"#;
 const MESSAGE_EXAMPLE: &str = r#"{"topic":"jobs","message":"first"}, or any JSON as the message"#;
 
 #[derive(Deserialize)]
@@ -108,6 +109,10 @@ pub(super) async fn append_message(
 struct Taken<'a> {
     success: bool,
     message: Value<'a>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    delivery: Option<u64>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    delivery_count: Option<u32>,
 }
 
 /// Handles `GET /message/T`. It consumes the message, so `HEAD` is rejected.
@@ -120,19 +125,25 @@ pub(super) async fn take_message(
         return Err(ApiError::get_only());
     }
     let head = idempotency::head(request.headers())?;
-    let Wait { wait_ms } = query(request.uri())?;
-    if WAIT_MS_MAX < wait_ms {
-        let error =
-            format!("wait_ms={wait_ms}: the maximum is {WAIT_MS_MAX}; retry to wait longer");
-        return Err(ApiError::bad_request(error));
+    let wait = request::wait(request.uri())?;
+    let TakeParams { ack_within_ms } = query(request.uri())?;
+    // In the command, 0 means a plain take, which could lose the message.
+    if ack_within_ms == Some(0) {
+        return Err(Error::AckTime.into());
     }
-    let taken = match wait_ms {
-        0 => take(&web, head.as_ref(), topic).await?,
-        _ => wait_for(&web, head.as_ref(), topic, Duration::from_millis(wait_ms)).await?,
+    let request = TakeRequest { topic, max: 1, ack_within_ms: ack_within_ms.unwrap_or(0) };
+    let taken = match wait.is_zero() {
+        true => take_now(&web, head.as_ref(), request).await?,
+        false => wait_for(&web, head.as_ref(), request, wait).await?,
     };
     match taken {
         Some(message) => {
-            let taken = Taken { success: true, message: shown_message(&message) };
+            let taken = Taken {
+                success: true,
+                message: shown_message(&message.body),
+                delivery: ack_within_ms.map(|_| message.delivery),
+                delivery_count: ack_within_ms.map(|_| message.delivery_count),
+            };
             Ok(response::exact(StatusCode::OK, &taken))
         }
         None => Err(ApiError::bare(StatusCode::NOT_FOUND)),
@@ -142,13 +153,34 @@ pub(super) async fn take_message(
 /// The query parameters of `GET /message/T`.
 #[derive(Default, Deserialize)]
 #[serde(default)]
-struct Wait {
-    /// The maximum time to wait for a message.
-    wait_ms: u64,
+struct TakeParams {
+    /// The time for the acknowledgement.
+    ack_within_ms: Option<u64>,
 }
 
-/// The maximum `wait_ms`. It is short, so that clients notice a failed member.
-const WAIT_MS_MAX: u64 = 60_000;
+#[derive(Deserialize)]
+struct Ack {
+    topic: String,
+    delivery: u64,
+}
+
+/// Handles `POST /ack`.
+pub(super) async fn ack_message(
+    State(web): State<Web>,
+    request: Request,
+) -> Result<Response, ApiError> {
+    let Parsed { head, body, .. } = Parsed::of(&web, request).await?;
+    let Ack { topic, delivery } = request::json(&body, ACK_EXAMPLE)?;
+    let request = AckRequest { topic, deliveries: vec![delivery] };
+    match Queue::new(web.member.clone()).ack(head.as_ref(), request).await {
+        Ok(acked) if acked.unknown.is_empty() => Ok(response::json(StatusCode::OK, &Done::BODY)),
+        Ok(_) => Err(ApiError::not_found(format!(
+            "delivery {delivery} is not in flight in this topic; acknowledge each delivery once, \
+             before ack_within_ms has passed"
+        ))),
+        Err(status) => Err(ApiError::of_status(&status)),
+    }
+}
 
 /// Creates a topic. Returns false if the topic already exists.
 pub(super) async fn create(
@@ -162,9 +194,12 @@ pub(super) async fn create(
         Reply::CreateTopic(Ok(_)) => Ok(true),
         Reply::CreateTopic(Err(Error::Exists)) => Ok(false),
         Reply::CreateTopic(Err(error)) | Reply::Malformed(error) => Err(error.into()),
-        Reply::DeleteTopic(_) | Reply::Append(_) | Reply::Take(_) | Reply::TakeWait(_) => {
-            Err(ApiError::mismatch())
-        }
+        Reply::DeleteTopic(_)
+        | Reply::Append(_)
+        | Reply::Take(_)
+        | Reply::TakeWait(_)
+        | Reply::Ack(_)
+        | Reply::Redeliver => Err(ApiError::mismatch()),
     }
 }
 
@@ -181,9 +216,12 @@ pub(super) async fn append(
         Reply::Append(Ok(_)) => Ok(true),
         Reply::Append(Err(Error::NotFound)) => Ok(false),
         Reply::Append(Err(error)) | Reply::Malformed(error) => Err(error.into()),
-        Reply::CreateTopic(_) | Reply::DeleteTopic(_) | Reply::Take(_) | Reply::TakeWait(_) => {
-            Err(ApiError::mismatch())
-        }
+        Reply::CreateTopic(_)
+        | Reply::DeleteTopic(_)
+        | Reply::Take(_)
+        | Reply::TakeWait(_)
+        | Reply::Ack(_)
+        | Reply::Redeliver => Err(ApiError::mismatch()),
     }
 }
 
@@ -193,15 +231,27 @@ pub(super) async fn take(
     head: Option<&RequestHeader>,
     topic: String,
 ) -> Result<Option<Bytes>, ApiError> {
-    check::name(&topic)?;
-    let request = TakeRequest { topic, max: 1 };
+    let taken = take_now(web, head, TakeRequest { topic, max: 1, ack_within_ms: 0 }).await?;
+    Ok(taken.map(|message| message.body))
+}
+
+/// Proposes a take that does not wait.
+async fn take_now(
+    web: &Web,
+    head: Option<&RequestHeader>,
+    request: TakeRequest,
+) -> Result<Option<Message>, ApiError> {
+    check::take(&request)?;
     match propose(web, head, Command::Take(request)).await? {
-        Reply::Take(Ok(taken)) => Ok(taken.messages.into_iter().next().map(|taken| taken.body)),
+        Reply::Take(Ok(taken)) => Ok(taken.messages.into_iter().next()),
         Reply::Take(Err(Error::NotFound)) => Ok(None),
         Reply::Take(Err(error)) | Reply::Malformed(error) => Err(error.into()),
-        Reply::CreateTopic(_) | Reply::DeleteTopic(_) | Reply::Append(_) | Reply::TakeWait(_) => {
-            Err(ApiError::mismatch())
-        }
+        Reply::CreateTopic(_)
+        | Reply::DeleteTopic(_)
+        | Reply::Append(_)
+        | Reply::TakeWait(_)
+        | Reply::Ack(_)
+        | Reply::Redeliver => Err(ApiError::mismatch()),
     }
 }
 
@@ -209,15 +259,17 @@ pub(super) async fn take(
 async fn wait_for(
     web: &Web,
     head: Option<&RequestHeader>,
-    topic: String,
+    request: TakeRequest,
     wait: Duration,
-) -> Result<Option<Bytes>, ApiError> {
-    check::name(&topic)?;
-    let request = TakeRequest { topic, max: 1 };
+) -> Result<Option<Message>, ApiError> {
     let taken = Queue::new(web.member.clone()).take_wait(head, request, wait).await;
     match taken {
-        Ok(taken) => Ok(taken.messages.into_iter().next().map(|taken| taken.body)),
+        Ok(taken) => Ok(taken.messages.into_iter().next()),
         Err(status) if status.code() == Code::NotFound => Ok(None),
+        // The session has saved this error, so the client must not retry as it would after a 429.
+        Err(status) if status.message() == Error::TooManyInFlight.to_string() => {
+            Err(Error::TooManyInFlight.into())
+        }
         Err(status) => Err(ApiError::of_status(&status)),
     }
 }

@@ -40,6 +40,8 @@ fn page(member: &Member) -> Page {
     disk(&mut page, &node);
     alarms(&mut page, member);
     store(&mut page, member);
+    watches(&mut page, member);
+    leases(&mut page, member);
     peers(&mut page, &node.peers);
     grpc(&mut page, &member.calls);
     process::add(&mut page);
@@ -239,6 +241,60 @@ fn store(page: &mut Page, member: &Member) {
         "quorate_store_versions",
         "The number of retained key versions, including those of deleted keys.",
         count(store.versions),
+    );
+}
+
+fn watches(page: &mut Page, member: &Member) {
+    let status = member.reader.watch_status();
+    page.gauge(
+        "etcd_debugging_mvcc_watch_stream_total",
+        "The number of open watch streams.",
+        number(status.streams),
+    );
+    page.gauge(
+        "etcd_debugging_mvcc_watcher_total",
+        "The number of watchers on all streams.",
+        number(status.watchers),
+    );
+    page.gauge(
+        "etcd_debugging_mvcc_slow_watcher_total",
+        "The number of watchers that are behind the buffer of recent events.",
+        number(status.slow_watchers),
+    );
+    page.gauge(
+        "quorate_watch_revisions_behind",
+        "The number of revisions by which the slowest watcher is behind the store.",
+        number(status.revisions_behind),
+    );
+    page.counter(
+        "etcd_debugging_mvcc_events_total",
+        "The number of events sent to watchers.",
+        number(status.events_sent),
+    );
+}
+
+fn leases(page: &mut Page, member: &Member) {
+    let status = member.reader.lease_status();
+    page.gauge("quorate_leases", "The number of existing leases.", number(status.leases));
+    page.counter(
+        "etcd_debugging_lease_granted_total",
+        "The number of leases granted.",
+        number(status.granted),
+    );
+    page.counter(
+        "etcd_debugging_lease_revoked_total",
+        "The number of leases revoked, including expired ones.",
+        number(status.revoked),
+    );
+    page.counter(
+        "etcd_server_lease_expired_total",
+        "The number of leases that expired.",
+        number(status.expired),
+    );
+    page.counter(
+        "etcd_debugging_lease_renewed_total",
+        "The number of renewals that this member processed as the leader.",
+        number(status.renewed),
     );
 }
 

@@ -273,6 +273,11 @@ pub(crate) struct Call {
 }
 
 impl Call {
+    /// Returns the number of active calls on the connection.
+    pub(crate) fn concurrent(&self) -> usize {
+        self.connection.calls.load(Ordering::Relaxed)
+    }
+
     /// Returns true if the connection serves only probes.
     pub(crate) fn is_for_probes(&self) -> bool {
         self.connection.is_for_probes

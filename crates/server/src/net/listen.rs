@@ -21,7 +21,7 @@ use super::router::{ResponseFuture, Router};
 use crate::http::Via;
 
 /// The maximum number of concurrent calls on one connection.
-const STREAMS_MAX: u32 = 1_000;
+pub(super) const STREAMS_MAX: u32 = 1_000;
 
 /// The HTTP/2 receive windows, in bytes.
 const STREAM_WINDOW: u32 = 1024 * 1024;

@@ -6,12 +6,16 @@ use std::pin::Pin;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use futures_util::TryFutureExt;
 use http::{Request, Response};
 use hyper::body::Incoming;
 use quorate_proto::etcdserverpb::cluster_server::ClusterServer;
 use quorate_proto::etcdserverpb::kv_server::KvServer;
+use quorate_proto::etcdserverpb::lease_server::LeaseServer;
 use quorate_proto::etcdserverpb::maintenance_server::MaintenanceServer;
 use quorate_proto::v1::queue_server::QueueServer;
+use quorate_proto::v3electionpb::election_server::ElectionServer;
+use quorate_proto::v3lockpb::lock_server::LockServer;
 use tonic::body::Body;
 use tonic_health::pb::health_server::HealthServer;
 use tonic_health::server::HealthService;
@@ -21,10 +25,12 @@ use super::budget::{Budget, Charge};
 use super::connections::{Call, CallBody};
 use super::metered_body::{Metered, ReceiveLimits};
 use crate::grpc::cluster::ClusterService;
-use crate::grpc::error;
 use crate::grpc::kv::KvService;
+use crate::grpc::lease::LeaseService;
+use crate::grpc::lock::LockService;
 use crate::grpc::maintenance::MaintenanceService;
 use crate::grpc::queue::Queue;
+use crate::grpc::{error, watch};
 use crate::http::{Via, WebAccess};
 use crate::member::Member;
 
@@ -32,10 +38,26 @@ use crate::member::Member;
 /// decoded, as in etcd.
 const REQUEST_MARGIN: usize = 512 * 1024;
 
+/// The maximum size of a lease request. It must be small, because keep-alives bypass the budget.
+const LEASE_REQUEST_MAX: usize = 1024;
+
+/// The methods that wait for a lock. They must leave streams and memory for the holder's release,
+/// so they are charged only until they are decoded. The limit on watchers bounds their names.
+const WAITING_METHODS: [&str; 3] =
+    ["/v3lockpb.Lock/Lock", "/v3electionpb.Election/Campaign", "/v3electionpb.Election/Observe"];
+const WAITING_CALLS_MAX: usize = super::listen::STREAMS_MAX as usize * 9 / 10;
+
 /// The memory budget has room for `LARGEST_REQUESTS` requests plus `LARGEST_RESPONSES` responses,
 /// all of the maximum size.
 const LARGEST_REQUESTS: usize = 64;
 const LARGEST_RESPONSES: usize = 4;
+
+/// Creates the memory budget for these size limits.
+pub(crate) fn budget(request_bytes_max: usize, range_bytes_max: usize) -> Arc<Budget> {
+    let requests =
+        LARGEST_REQUESTS.saturating_mul(request_bytes_max.saturating_add(REQUEST_MARGIN));
+    Budget::new(requests.saturating_add(LARGEST_RESPONSES.saturating_mul(range_bytes_max)))
+}
 
 /// A cheaply cloned handle to the services behind a client URL.
 #[derive(Clone)]
@@ -45,20 +67,22 @@ pub(crate) struct Router {
 
 struct Services {
     kv: KvServer<KvService>,
+    lease: LeaseServer<LeaseService>,
+    lock: LockServer<LockService>,
+    election: ElectionServer<LockService>,
     queue: QueueServer<Queue>,
     cluster: ClusterServer<ClusterService>,
     maintenance: MaintenanceServer<MaintenanceService>,
     health: HealthServer<HealthService>,
     web: axum::Router,
     member: Arc<Member>,
-    budget: Arc<Budget>,
+    request_max: usize,
 }
 
 impl Router {
     pub(crate) fn new(
         member: &Arc<Member>,
         health: HealthServer<HealthService>,
-        range_bytes_max: usize,
         access: WebAccess,
     ) -> Self {
         let request_max = member.request_bytes_max.saturating_add(REQUEST_MARGIN);
@@ -68,11 +92,15 @@ impl Router {
         let queue = QueueServer::new(Queue::new(member.clone()))
             .max_decoding_message_size(request_max)
             .max_encoding_message_size(usize::MAX);
-        let requests = LARGEST_REQUESTS.saturating_mul(request_max);
-        let responses = LARGEST_RESPONSES.saturating_mul(range_bytes_max);
         let services = Services {
-            budget: Budget::new(requests.saturating_add(responses)),
             kv,
+            request_max,
+            lease: LeaseServer::new(LeaseService(member.clone()))
+                .max_decoding_message_size(LEASE_REQUEST_MAX),
+            lock: LockServer::new(LockService(member.clone()))
+                .max_decoding_message_size(request_max),
+            election: ElectionServer::new(LockService(member.clone()))
+                .max_decoding_message_size(request_max),
             queue,
             cluster: ClusterServer::new(ClusterService::new(member.clone())),
             maintenance: MaintenanceServer::new(MaintenanceService::new(member.clone())),
@@ -105,9 +133,24 @@ impl Router {
                 let response = services.kv.clone().call(request);
                 Box::pin(async move { response.await.map(too_long).map(too_deep) })
             }),
+            "etcdserverpb.Watch" => self.stream(request, call, |services, request| {
+                let response = watch::open(services.member.clone(), request, services.request_max);
+                Box::pin(async move { Ok(response.await.unwrap_or_else(tonic::Status::into_http)) })
+            }),
+            "etcdserverpb.Lease" if path.ends_with("/LeaseKeepAlive") => {
+                self.stream(request, call, |services, request| services.lease.clone().call(request))
+            }
+            "etcdserverpb.Lease" => self.within_budget(request, call, |services, request| {
+                Box::pin(services.lease.clone().call(request).map_ok(too_long))
+            }),
+            "v3lockpb.Lock" => self.within_budget(request, call, |services, request| {
+                Box::pin(services.lock.clone().call(request).map_ok(too_long))
+            }),
+            "v3electionpb.Election" => self.within_budget(request, call, |services, request| {
+                Box::pin(services.election.clone().call(request).map_ok(too_long))
+            }),
             "quorate.v1.Queue" => self.within_budget(request, call, |services, request| {
-                let response = services.queue.clone().call(request);
-                Box::pin(async move { response.await.map(too_long) })
+                Box::pin(services.queue.clone().call(request).map_ok(too_long))
             }),
             "etcdserverpb.Cluster" => self.within_budget(request, call, |services, request| {
                 services.cluster.clone().call(request)
@@ -128,6 +171,24 @@ impl Router {
         }
     }
 
+    /// Calls a method whose requests are a stream, and meters only the response.
+    fn stream(
+        &self,
+        request: Request<Incoming>,
+        call: Call,
+        respond: impl FnOnce(&Services, Request<Incoming>) -> ResponseFuture,
+    ) -> ResponseFuture {
+        let calls = &self.services.member.calls;
+        let Some(metrics) = calls.begin(request.uri().path()) else {
+            let rejected = error::no_method(request.uri().path()).into_http::<Body>();
+            return Box::pin(async { Ok(with_call(rejected, call)) });
+        };
+        let (budget, traffic) = (self.services.member.budget.clone(), calls.traffic().clone());
+        Box::pin(respond(&self.services, request).map_ok(|response| {
+            with_call(Metered::grpc_response(response, budget, Some(metrics), traffic), call)
+        }))
+    }
+
     /// Calls a gRPC service, and meters the request and the response.
     fn within_budget(
         &self,
@@ -138,8 +199,10 @@ impl Router {
         let calls = &self.services.member.calls;
         let metrics = calls.begin(request.uri().path());
         let traffic = calls.traffic().clone();
-        let budget = self.services.budget.clone();
-        let rejection = match (&metrics, budget.has_capacity()) {
+        let budget = self.services.member.budget.clone();
+        let waits = WAITING_METHODS.contains(&request.uri().path());
+        let is_crowded = waits && WAITING_CALLS_MAX < call.concurrent();
+        let rejection = match (&metrics, budget.has_capacity() && !is_crowded) {
             (None, _) => Some(error::no_method(request.uri().path())),
             (Some(_), false) => Some(error::too_many_requests()),
             (Some(_), true) => None,
@@ -153,6 +216,7 @@ impl Router {
         let request = request.map(|body| {
             Metered::request(body, charge.clone(), ReceiveLimits::DEFAULT, Some(traffic.clone()))
         });
+        let charge = (!waits).then_some(charge);
         let response = respond(&self.services, request);
         Box::pin(async move {
             let Ok(response) = response.await;
@@ -164,7 +228,7 @@ impl Router {
     /// Calls the HTTP API, and meters the request and the response. The budget is checked only as
     /// body bytes arrive, so probes, which have no body, are served under any load.
     fn web(&self, request: Request<Incoming>, call: Call, via: Via) -> ResponseFuture {
-        let charge = Charge::new(&self.services.budget);
+        let charge = Charge::new(&self.services.member.budget);
         let mut request = request
             .map(|body| Metered::request(body, charge.clone(), ReceiveLimits::DEFAULT, None));
         request.extensions_mut().insert(via);
@@ -205,14 +269,7 @@ fn reject(is_grpc: bool, call: Call) -> ResponseFuture {
 /// Replaces tonic's `OutOfRange` error for an oversized request with etcd's code and text.
 fn too_long(response: Response<Body>) -> Response<Body> {
     let Some(status) = tonic::Status::from_header_map(response.headers()) else { return response };
-    let lengths = status
-        .message()
-        .strip_prefix("Error, decoded message length too large: found ")
-        .and_then(|rest| rest.strip_suffix(" bytes"))
-        .and_then(|rest| rest.split_once(" bytes, the limit is: "));
-    let Some((found, limit)) = lengths else { return response };
-    let text = format!("grpc: received message larger than max ({found} vs. {limit})");
-    tonic::Status::resource_exhausted(text).into_http()
+    error::of_oversized(&status).map_or(response, tonic::Status::into_http)
 }
 
 /// Reports a transaction that exceeds the decoder's recursion limit as too deeply nested. tonic

@@ -21,7 +21,7 @@ use quorate_replica::{
     Checkpoint, Command, History, ReplyMode, SegmentReader, StateMachine, WriteSnapshot,
 };
 use quorate_store::Store;
-use tokio::sync::watch;
+use tokio::sync::{Notify, watch};
 
 use self::content::{Content, Source};
 
@@ -34,8 +34,8 @@ pub(crate) struct ServerState {
     store: Store,
     topics: Topics,
     attributes: Attributes,
-    /// The channel that notifies watchers of new revisions.
-    revisions: watch::Sender<i64>,
+    /// The signal that the watches need a dispatch.
+    applied: Arc<Notify>,
     /// True while compacted versions are being freed.
     is_freeing: watch::Sender<bool>,
 }
@@ -128,14 +128,13 @@ impl SavedReply for Reply {
 
 impl ServerState {
     pub(crate) fn new(store: Store, topics: Topics, attributes: Attributes) -> Self {
-        let revisions = watch::Sender::new(store.status().revision);
-        Self { store, topics, attributes, revisions, is_freeing: watch::Sender::new(false) }
+        let applied = Arc::default();
+        Self { store, topics, attributes, applied, is_freeing: watch::Sender::new(false) }
     }
 
-    /// Returns the channel that notifies subscribers after each batch of commands that changes
-    /// keys.
-    pub(crate) fn revisions(&self) -> watch::Sender<i64> {
-        self.revisions.clone()
+    /// Returns the signal that follows each batch of commands while a watch stream is open.
+    pub(crate) fn applied(&self) -> Arc<Notify> {
+        self.applied.clone()
     }
 
     /// Returns a channel whose value is true while compacted versions are being freed. It is
@@ -149,19 +148,6 @@ impl ServerState {
         let members = self.attributes.read().unwrap_or_else(PoisonError::into_inner).clone();
         let topics = self.topics.snapshot();
         Box::new(move |out| content::write(out, &members, &topics, Vec::new(), keys))
-    }
-
-    /// Notifies the current watchers. A watcher that subscribes later finds the changes in the
-    /// store.
-    fn notify_watchers(&self) {
-        if self.revisions.receiver_count() > 0 {
-            let revision = self.store.status().revision;
-            self.revisions.send_if_modified(|notified| {
-                let is_new = *notified != revision;
-                *notified = revision;
-                is_new
-            });
-        }
     }
 
     /// Returns a consistent snapshot of the store and the topics.
@@ -221,10 +207,9 @@ impl StateMachine for ServerState {
             } else {
                 quorate_store::ReplyMode::NoReply
             };
-            let reply = self.store.apply(&command.body, reply_mode);
+            let reply = self.store.apply_in_term(command.term.value(), &command.body, reply_mode);
             replies.extend(reply.map(Reply::Store));
         }
-        self.notify_watchers();
     }
 
     fn is_short(&self, command: &Bytes) -> bool {
@@ -232,6 +217,9 @@ impl StateMachine for ServerState {
     }
 
     fn maintain(&mut self) -> bool {
+        if self.store.is_watched() {
+            self.applied.notify_one();
+        }
         let has_more = self.store.free_compacted();
         self.is_freeing.send_if_modified(|known| std::mem::replace(known, has_more) != has_more);
         has_more
@@ -268,7 +256,6 @@ impl StateMachine for ServerState {
         self.store.replace(loaded.store);
         self.topics.replace(loaded.topics);
         *self.attributes.write().unwrap_or_else(PoisonError::into_inner) = loaded.members;
-        self.notify_watchers();
         Ok(())
     }
 
@@ -286,7 +273,7 @@ mod tests {
         AppendRequest, CreateTopicRequest, Message as TopicMessage, TakeRequest,
     };
     use quorate_queue::check::{MESSAGE_BYTES_MAX, REPLY_BYTES_MAX};
-    use quorate_raft::Index;
+    use quorate_raft::{Index, Term};
     use quorate_replica::sessions::Limits;
 
     use super::*;
@@ -298,7 +285,12 @@ mod tests {
     fn apply(machine: &mut ServerState, command: &quorate_queue::Command) -> Reply {
         let mut replies = Vec::new();
         let body = command.encode();
-        let command = Command { index: Index::new(1), body, reply_mode: ReplyMode::Reply };
+        let command = Command {
+            index: Index::new(1),
+            term: Term::new(1),
+            body,
+            reply_mode: ReplyMode::Reply,
+        };
         machine.apply(&[command], &mut replies);
         replies.pop().unwrap()
     }
@@ -319,7 +311,7 @@ mod tests {
         let exact = vec![Bytes::from(vec![7; REPLY_BYTES_MAX / 2 - 21]); 2];
         for messages in [small, large, exact] {
             let mut machine = with_messages(messages);
-            let take = TakeRequest { topic: "t".into(), max: u32::MAX };
+            let take = TakeRequest { topic: "t".into(), max: u32::MAX, ack_within_ms: 0 };
             let reply = apply(&mut machine, &quorate_queue::Command::Take(take));
             let kept = u64::try_from(reply.saved_len()).unwrap();
             assert!(kept <= Limits::STANDARD.reply_bytes_max, "{kept}");
@@ -328,7 +320,7 @@ mod tests {
 
     #[test]
     fn saved_replies_round_trip() {
-        let messages = vec![TopicMessage { id: 7, body: "m".into() }];
+        let messages = vec![TopicMessage { id: 7, body: "m".into(), ..TopicMessage::default() }];
         let taken = quorate_queue::Reply::Take(Ok(TakeResponse { messages }));
         let malformed = quorate_store::Reply::Malformed(quorate_store::Error::Malformed);
         for reply in [Reply::Queue(taken), Reply::Store(malformed), Reply::Published] {
@@ -355,7 +347,12 @@ mod tests {
         let mut machine = with_messages(vec!["a".into(), "b".into()]);
         let member = Member { id: 7, name: "n7".into(), ..Member::default() };
         let body = publish(&member);
-        let command = Command { index: Index::new(9), body, reply_mode: ReplyMode::NoReply };
+        let command = Command {
+            index: Index::new(9),
+            term: Term::new(1),
+            body,
+            reply_mode: ReplyMode::NoReply,
+        };
         machine.apply(&[command], &mut Vec::new());
         let mut bytes = Vec::new();
         machine.snapshot()(&mut bytes).unwrap();

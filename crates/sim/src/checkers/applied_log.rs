@@ -7,6 +7,7 @@
 use std::fmt::Debug;
 
 use bytes::Bytes;
+use quorate_raft::Term;
 use quorate_replica::Command;
 use quorate_replica::sessions::{Limits, SessionError};
 
@@ -28,6 +29,7 @@ pub(crate) struct AppliedLog<R> {
 #[derive(Clone, Debug)]
 pub(crate) struct Applied {
     pub(crate) operation: u64,
+    pub(crate) term: Term,
     /// The command as stored in the log.
     pub(crate) body: Bytes,
     pub(crate) verdict: Verdict,
@@ -105,7 +107,9 @@ impl<R: Clone + Debug + PartialEq> AppliedLog<R> {
         }
         if let Some(known) = &self.applied[position] {
             ensure!(
-                known.body == report.command.body && known.digest == report.digest,
+                known.body == report.command.body
+                    && known.term == report.command.term
+                    && known.digest == report.digest,
                 StateMachineSafety,
                 "member {} applied operation {} at {index} and reached digest {:016x}; another \
                  member applied operation {} and reached {:016x}",
@@ -119,6 +123,7 @@ impl<R: Clone + Debug + PartialEq> AppliedLog<R> {
             let verdict = self.predict(index, report);
             self.applied[position] = Some(Applied {
                 operation: report.operation,
+                term: report.command.term,
                 // Copy the body, because a shared slice would keep a much larger buffer alive.
                 body: Bytes::copy_from_slice(&report.command.body),
                 verdict,
@@ -150,6 +155,15 @@ impl<R: Clone + Debug + PartialEq> AppliedLog<R> {
     /// Returns the reply that an operation produced when it took effect.
     pub(crate) fn reply_to(&self, operation: usize) -> Option<&R> {
         self.done.get(operation)?.reply.as_ref()
+    }
+
+    /// Returns the commands after `index` that reached the workload's state machine.
+    pub(crate) fn effects_after(&self, index: u64) -> impl Iterator<Item = (u64, &Applied)> {
+        let first = usize::try_from(index + 1).expect("indexes are small here");
+        (index + 1..)
+            .zip(self.applied.iter().skip(first))
+            .filter_map(|(index, applied)| Some((index, applied.as_ref()?)))
+            .filter(|(_, applied)| applied.verdict == Verdict::Applied)
     }
 
     /// Returns all applied commands with their indexes, in log order.

@@ -11,6 +11,7 @@
 //! - They serve writes and converge within a minute. If the settings allow few entries per round
 //!   trip, lagging members get extra time.
 //! - A member that lost its disk is in the membership again, with its new data directory.
+//! - Once renewals stop, all leases end. All watchers reach the last revision.
 
 use quorate_log::DiskSpace;
 use quorate_raft::{Index, Membership, NodeId};
@@ -20,6 +21,7 @@ use crate::checkers::{
     Checker, Reference, Verdict, ensure, has_number, is_quorum, real_time, slots, violated,
 };
 use crate::clients::limits;
+use crate::coordination::Coordination;
 use crate::runner::Mark;
 use crate::schedule::{Action, Fault, Random, wide};
 use crate::workload::{History, Operation, Outcome, Request, Workload};
@@ -43,7 +45,7 @@ const WRITES_MIN: u64 = 3;
 /// The state of the healing phase.
 #[derive(Debug)]
 pub(crate) struct Healing {
-    members: Vec<usize>,
+    pub(crate) members: Vec<usize>,
     since: Time,
     first_leader: Option<FirstLeader>,
     /// The healed members whose disks are still full.
@@ -247,6 +249,7 @@ impl<W: Workload> World<W> {
 
     /// Checks whether the cluster has recovered, and schedules the next check.
     pub(crate) fn check_healing(&mut self) {
+        self.update_coordination();
         let Some(Healing { members, since, first_leader, mut full }) = self.healing.take() else {
             return;
         };
@@ -302,9 +305,17 @@ impl<W: Workload> World<W> {
             self.proposals_left(&members),
             self.describe_progress(&members)
         );
-        self.is_over = is_done;
+        self.is_over = is_done && self.has_coordination_finished(convergence_max < elapsed);
         self.healing = Some(Healing { members, since, first_leader, full });
         self.queue.push(self.now + 50_000, Event::CheckHealing);
+    }
+
+    /// Returns whether all leases have ended and all watchers have caught up.
+    fn has_coordination_finished(&self, is_overdue: bool) -> bool {
+        let unfinished = self.coordination.as_ref().and_then(Coordination::unfinished);
+        let Some(unfinished) = unfinished else { return true };
+        ensure!(!is_overdue, Liveness, "the healed members have converged, but {unfinished}");
+        false
     }
 
     /// Returns the time that `members` need to catch up.

@@ -45,6 +45,12 @@ named! {
         AtMostOnce = "at most once",
         /// the history passes the workload's own checks
         Workload = "workload",
+        /// a watcher receives each event once, in order and without a gap
+        Watch = "watch",
+        /// a lease never expires early, and has the right keys
+        Lease = "lease",
+        /// only a lock's holder writes with a fencing token, and tokens increase
+        Lock = "lock",
         /// a connected, running quorum elects a leader, serves requests and converges
         Liveness = "liveness",
         /// members agree on each membership, changes occur one at a time, and consecutive quorums

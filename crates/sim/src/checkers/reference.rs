@@ -284,7 +284,12 @@ fn next_snapshot(random: &mut Random, done: usize, bytes: u64) -> usize {
 
 /// Returns a step's command as it was proposed.
 fn command((index, applied): &(u64, Applied)) -> Command {
-    Command { index: Index::new(*index), body: applied.body.clone(), reply_mode: ReplyMode::Reply }
+    Command {
+        index: Index::new(*index),
+        term: applied.term,
+        body: applied.body.clone(),
+        reply_mode: ReplyMode::Reply,
+    }
 }
 
 /// Checks the reference's response against the result that the session model expects. Neither

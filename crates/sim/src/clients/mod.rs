@@ -141,14 +141,24 @@ impl<W: Workload> Clients<W> {
         if here.outstanding >= self.outstanding_max {
             return None;
         }
-        let number = self.history.len();
-        let operation = u64::try_from(number).expect("operations are few");
+        let operation = u64::try_from(self.history.len()).expect("operations are few");
         let turn = Turn { random: &mut here.random, client, operation, settings };
         let request = self.workload.next(turn);
         let ticket = match request {
             Request::Command(_) => here.sessions.begin(&mut here.random, settings),
             Request::Query(_) | Request::LocalQuery(_) => None,
         };
+        Some(self.record(now, client, request, ticket))
+    }
+
+    /// Adds an operation to the history, and returns its number.
+    pub(crate) fn record(
+        &mut self,
+        now: Time,
+        client: usize,
+        request: Request<W::Command, W::Query>,
+        ticket: Option<Ticket>,
+    ) -> usize {
         let outcome = Outcome::Unknown { reply: None };
         self.history.push(Operation { client, invoked: now, request, outcome, index: None });
         self.open.push(OperationState {
@@ -160,8 +170,8 @@ impl<W: Workload> Clients<W> {
             first_term: None,
             replied: None,
         });
-        here.outstanding += 1;
-        Some(number)
+        self.clients[client].outstanding += 1;
+        self.history.len() - 1
     }
 
     /// Records a new attempt. Returns its number and the member to send it to.

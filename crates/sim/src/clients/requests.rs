@@ -70,7 +70,7 @@ impl<W: Workload> Clients<W> {
 impl<W: Workload> World<W> {
     /// Starts a client's operation and schedules its next one.
     pub(crate) fn begin_operation(&mut self, client: usize) {
-        if self.is_closing {
+        if self.is_closing || self.coordination.is_some() {
             return;
         }
         let begun = self.clients.begin(self.now, client, &self.schedule.settings);
@@ -180,6 +180,9 @@ impl<W: Workload> World<W> {
 
     /// Serves all reads up to `ticket`.
     pub(crate) fn serve_reads(&mut self, member: usize, ticket: ReadTicket) {
+        if let Some(coordination) = &mut self.coordination {
+            coordination.cluster.servers[member].confirmed = Some(ticket);
+        }
         let here = &mut self.members[member];
         let mut attempts: Vec<usize> = Vec::new();
         if here.catching_up.is_some_and(|waits| waits <= ticket) {

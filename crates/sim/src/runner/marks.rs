@@ -217,6 +217,35 @@ marks! {
     HealedMinority = "the healing left members out",
     HealedFull = "a leader was elected though a disk of the quorum was full",
     HealedWithoutLeader = "there was no leader when the healing began",
+    // Watchers, leases and locks. These marks must be the last ones.
+    WatchEvents = "a watcher received events",
+    WatchSearched = "a watcher was behind the recent events, and searched the history",
+    WatchResumed = "a watcher resumed on a new stream",
+    WatchAheadOfMember = "a watcher started at a member that lagged behind its start revision",
+    WatchFuture = "a watcher started at a future revision",
+    WatchAtCompacted = "a watcher started at the compacted revision",
+    WatchCompacted = "a compaction ended a watcher",
+    WatchAcrossSnapshot = "a member with watchers installed a snapshot",
+    ProgressPeriodic = "a watcher received periodic progress",
+    ProgressRequested = "a progress request was answered",
+    LeaseExpired = "a client's lease expired in the term of its grant",
+    InheritedExpired = "a client's lease expired under a later leader",
+    InheritedRenewed = "a client's lease was renewed by a later leader",
+    RenewalTooLate = "a renewal was rejected because an expiry was pending",
+    RenewalDeposed = "a leader was deposed before it confirmed its lease timers",
+    ExpiryOfFormerLeader = "an expiry reached the log in a later term, and had no effect",
+    ExpiryOfFormerLease = "an expiry met a new lease with the same id, and had no effect",
+    LockWrite = "the holder of a lock wrote with its fencing token",
+    LockWaiterWoken = "a watch woke a client that waited for a lock",
+    LockFenced = "a fencing token stopped the write of a former holder",
+}
+
+impl Mark {
+    /// Returns whether only runs with watchers, leases and locks can reach the mark.
+    #[must_use]
+    pub fn needs_coordination(self) -> bool {
+        Self::WatchEvents <= self
+    }
 }
 
 /// The number of hits for each mark.

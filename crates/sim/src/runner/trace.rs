@@ -161,6 +161,7 @@ impl<W: Workload> fmt::Display for EventSummary<'_, W> {
                 let what = if open { "timed out" } else { "was answered in time" };
                 write!(f, "operation {operation} {what}")
             }
+            Event::Tick => f.write_str("tick"),
             Event::Inspect { .. } => f.write_str("inspect"),
             Event::Heal => f.write_str("a quorum is healed"),
             Event::CheckHealing => f.write_str("liveness check"),

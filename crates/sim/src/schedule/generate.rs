@@ -100,6 +100,7 @@ fn settings(profile: &Profile, random: &mut Random) -> Settings {
     // In some runs, values are large enough that a log record spans several disk sectors.
     let value_bytes =
         if random.below(8) == 0 { random.between(300, 2000) } else { random.magnitude(8, 200) };
+    let coordination = *profile == Profile::Coordination;
     Settings {
         members: profile.members(random),
         spares: 0,
@@ -114,7 +115,8 @@ fn settings(profile: &Profile, random: &mut Random) -> Settings {
         in_order: random.below(3) == 0,
         disk: random.magnitude(50, slowest),
         death_is_noticed: random.below(4) > 0,
-        operations: 25,
+        // The lock adds its own operations.
+        operations: if coordination { 12 } else { 25 },
         outstanding: usize::try_from(random.magnitude(2, 16)).expect("small"),
         request_timeout: random.magnitude(election_timeout, 8 * SECOND),
         keys: u16::try_from(random.magnitude(3, 60)).expect("small"),
@@ -141,6 +143,7 @@ fn settings(profile: &Profile, random: &mut Random) -> Settings {
         clock_slowest: 0,
         clock_fastest: NORMAL_RATE,
         cut_is_noticed: false,
+        coordination,
     }
 }
 

@@ -93,10 +93,15 @@ pub(crate) fn draw_lease(
     let is_leased = random.below(4) == 0;
     let is_noticed = random.below(2) == 0;
     let keeps_bound = match profile {
-        Profile::Standard | Profile::Mixed if is_leased => true,
+        Profile::Standard | Profile::Mixed | Profile::Coordination if is_leased => true,
         Profile::Leases => true,
         Profile::LeaseDrift => false,
-        Profile::Standard | Profile::Mixed | Profile::Calm | Profile::Storm | Profile::Only(_) => {
+        Profile::Standard
+        | Profile::Mixed
+        | Profile::Calm
+        | Profile::Storm
+        | Profile::Coordination
+        | Profile::Only(_) => {
             return Clocks::Any;
         }
     };

@@ -138,6 +138,9 @@ pub struct Settings {
     pub clock_fastest: u64,
     /// If true, members see their connections break when the leader is cut off.
     pub cut_is_noticed: bool,
+    /// If true, the clients of the server's workload use watches, leases and locks.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub coordination: bool,
 }
 
 /// The probabilities of faults for each message between members, per million.

@@ -23,6 +23,9 @@ pub enum Profile {
     /// Like `Leases`, but clocks exceed the bound. The resulting stale reads show that the bound is
     /// needed.
     LeaseDrift,
+    /// Clients use watches, leases and locks. The faults are those of `Standard`, with more
+    /// changes of leaders.
+    Coordination,
     /// One kind of fault at its maximum frequency.
     Only(Kind),
 }
@@ -37,7 +40,7 @@ impl Profile {
     #[must_use]
     pub fn names() -> Vec<&'static str> {
         let kinds = Kind::ALL.iter().map(|kind| kind.name());
-        ["standard", "mixed", "calm", "storm", "leases", "lease-drift"]
+        ["standard", "mixed", "calm", "storm", "leases", "lease-drift", "coordination"]
             .into_iter()
             .chain(kinds)
             .collect()
@@ -53,6 +56,7 @@ impl Profile {
             Self::Storm => "storm".to_owned(),
             Self::Leases => "leases".to_owned(),
             Self::LeaseDrift => "lease-drift".to_owned(),
+            Self::Coordination => "coordination".to_owned(),
             Self::Only(kind) => kind.name().to_owned(),
         }
     }
@@ -80,6 +84,10 @@ impl Profile {
                     _ => 100,
                 }
             }
+            Self::Coordination if matches!(kind, Kind::CutLeader | Kind::Transfer) => {
+                random.between(20, 100)
+            }
+            Self::Coordination => Self::Standard.intensity(kind, random),
             Self::Calm => 0,
             Self::Storm => 100,
             Self::Leases | Self::LeaseDrift => leases::intensity(kind, random),
@@ -95,6 +103,7 @@ impl Profile {
             | Self::Storm
             | Self::Leases
             | Self::LeaseDrift
+            | Self::Coordination
             | Self::Only(_) => 5,
             Self::Mixed => 1 + random.index(7),
         }
@@ -109,6 +118,7 @@ impl Profile {
             | Self::Storm
             | Self::Leases
             | Self::LeaseDrift
+            | Self::Coordination
             | Self::Only(_) => 60 * SECOND,
         }
     }
@@ -125,6 +135,7 @@ impl FromStr for Profile {
             "storm" => Ok(Self::Storm),
             "leases" => Ok(Self::Leases),
             "lease-drift" => Ok(Self::LeaseDrift),
+            "coordination" => Ok(Self::Coordination),
             _ => match name.parse() {
                 Ok(kind) => Ok(Self::Only(kind)),
                 Err(()) => Err(UnknownProfile(name.to_owned())),

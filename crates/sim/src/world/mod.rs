@@ -5,6 +5,7 @@
 //! always produces the same run.
 
 mod background;
+mod coordination;
 pub(crate) mod member;
 pub(crate) mod network;
 pub(crate) mod process;
@@ -24,6 +25,7 @@ use quorate_replica::{Body, PeerMessage};
 
 use crate::checkers::{AppliedLog, Checker, SafetyChecker, ensure, violated};
 use crate::clients::{Clients, limits};
+use crate::coordination::Coordination;
 use crate::faults::{Losses, Operator, Triggers, founders};
 use crate::runner::{EventSummary, Mark, Marks, MemberSummary, Trace};
 use crate::schedule::{Random, Schedule};
@@ -52,6 +54,7 @@ pub(crate) const INSPECT_INTERVAL: Time = 60_000_000;
 /// - `process.rs`: starts, shutdowns and crashes
 /// - `network.rs`: connections
 /// - `clients/requests.rs`: client requests and retries
+/// - `coordination.rs`: watchers, leases and locks
 /// - `faults/`: fault injection
 /// - `checkers/{per_step,membership,liveness}.rs`: checks and healing
 pub(crate) struct World<W: Workload> {
@@ -60,6 +63,8 @@ pub(crate) struct World<W: Workload> {
     pub(crate) queue: Queue<Event>,
     pub(crate) members: Vec<Member<W::Machine>>,
     pub(crate) clients: Clients<W>,
+    /// The tasks that generate all operations, if the settings enable them.
+    pub(crate) coordination: Option<Coordination>,
     pub(crate) network: Network,
     pub(crate) safety: SafetyChecker,
     pub(crate) applied_log: Rc<RefCell<AppliedLog<Reply<W>>>>,
@@ -129,6 +134,8 @@ pub(crate) enum Event {
     CheckHealing,
     /// A removed member stops permanently.
     Decommission { member: usize },
+    /// The tasks for watchers, leases and locks run.
+    Tick,
 }
 
 impl<W: Workload> World<W> {
@@ -141,11 +148,13 @@ impl<W: Workload> World<W> {
     ) -> Self {
         let settings = &schedule.settings;
         let (seed, all) = (schedule.seed, settings.all());
+        let is_coordinated = settings.coordination && settings.clients > 0 && W::STORE.is_some();
         let mut world = Self {
             now: 0,
             queue: Queue::new(),
             members: (0..all).map(Member::new).collect(),
             clients: Clients::new(workload, settings, seed),
+            coordination: is_coordinated.then(|| Coordination::new(settings, seed)),
             network: Network::new(settings, schedule.rates, seed),
             safety: SafetyChecker::new(founders(settings.members), all),
             applied_log: Rc::new(RefCell::new(AppliedLog::new(limits(settings)))),
@@ -170,6 +179,9 @@ impl<W: Workload> World<W> {
     /// Removes and returns the coverage marks of the run.
     pub(crate) fn take_marks(&mut self) -> Marks {
         let mut marks = std::mem::take(&mut self.marks);
+        if let Some(coordination) = &self.coordination {
+            marks.merge(&coordination.cluster.marks);
+        }
         // A state machine that panicked may still hold the borrow.
         if let Ok(applied_log) = self.applied_log.try_borrow() {
             marks.merge(&applied_log.marks);
@@ -196,6 +208,9 @@ impl<W: Workload> World<W> {
             if fault.at < duration {
                 self.queue.push(fault.at, Event::Fault { number });
             }
+        }
+        if self.coordination.is_some() {
+            self.queue.push(self.schedule.settings.quiet, Event::Tick);
         }
         self.queue.push(duration, Event::Heal);
     }
@@ -314,6 +329,7 @@ impl<W: Workload> World<W> {
             Event::Heal => self.heal(),
             Event::CheckHealing => self.check_healing(),
             Event::Decommission { member } => self.decommission(member),
+            Event::Tick => self.on_tick(),
         }
     }
 
@@ -430,6 +446,7 @@ impl Event {
             | Self::Reject { .. }
             | Self::Retry { .. }
             | Self::GiveUp { .. }
+            | Self::Tick
             | Self::Heal
             | Self::CheckHealing => None,
         }
@@ -460,6 +477,7 @@ impl Event {
             Self::Retry { .. } => 20,
             Self::Applied { .. } => 21,
             Self::AppendRead { .. } => 22,
+            Self::Tick => 23,
         }
     }
 }

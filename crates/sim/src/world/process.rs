@@ -44,8 +44,11 @@ impl<W: Workload> World<W> {
             setup.founders = Members::default();
             setup.bootstrap = joined.clone();
         }
-        let (machine, bounds) =
+        let (mut machine, bounds) =
             (self.clients.workload().machine(), limits(&self.schedule.settings));
+        if let (Some(coordination), Some(access)) = (&mut self.coordination, W::STORE) {
+            coordination.on_start(member, (access.store)(&mut machine));
+        }
         let machine = Machine::new(member + 1, machine, bounds, Rc::clone(&self.applied_log));
         here.disk.limit_space(here.space);
         here.is_fresh = true;

@@ -149,6 +149,9 @@ impl<W: Workload> World<W> {
                 if leader.is_some_and(|leader| *point < leader.snapshot_point()) {
                     self.marks.hit(Mark::SnapshotSuperseded);
                 }
+                if let Some(coordination) = &mut self.coordination {
+                    coordination.on_installed(member);
+                }
                 Mark::SnapshotInstalled
             }
             Notice::StartedOver { .. } => Mark::TransferStartedOver,

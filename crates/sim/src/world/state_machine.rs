@@ -207,7 +207,7 @@ impl<M: Tested> StateMachine for Inner<M> {
         for command in commands {
             let (body, operation) = split_command(&command.body);
             let (index, reply_mode) = (command.index, command.reply_mode);
-            self.machine.apply(&[Command { index, body, reply_mode }], &mut self.replies);
+            self.machine.apply(&[Command { body, ..*command }], &mut self.replies);
             self.effects += 1;
             let wanted = usize::from(reply_mode == ReplyMode::Reply);
             ensure!(

@@ -68,13 +68,15 @@ pub(crate) struct Clock {
     rate: u64,
     /// The highest time that the clock has shown.
     latest: Time,
+    /// The sum of all backward jumps.
+    rewound: Time,
 }
 
 impl Clock {
     pub(crate) const fn new() -> Self {
         // Start far from zero, so that the clock can jump backwards.
         const START: Time = 400 * 24 * 3600 * 1_000_000;
-        Self { at: 0, local: START, rate: NORMAL_RATE, latest: START }
+        Self { at: 0, local: START, rate: NORMAL_RATE, latest: START, rewound: 0 }
     }
 
     fn show(&self, now: Time) -> Time {
@@ -84,6 +86,11 @@ impl Clock {
     /// Returns the clock's reading at the world's time `now`.
     pub(crate) fn now(&self, now: Time) -> Instant {
         Instant::new(Duration::from_micros(self.show(now)))
+    }
+
+    /// Returns the reading of a clock that has all faults of this one, except backward jumps.
+    pub(crate) fn monotonic(&self, now: Time) -> Time {
+        self.show(now) + self.rewound
     }
 
     /// Returns the world's time at which the clock reaches `deadline`, but not before `now`.
@@ -101,6 +108,7 @@ impl Clock {
     /// Moves the clock by `by` microseconds, saturating at zero.
     pub(crate) fn jump(&mut self, now: Time, by: i64) {
         self.run_at(now, self.rate);
+        self.rewound += by.min(0).unsigned_abs().min(self.local);
         self.local = self.local.saturating_add_signed(by);
         self.latest = self.latest.max(self.local);
     }

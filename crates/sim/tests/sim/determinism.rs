@@ -25,7 +25,17 @@ const EVERY: u64 = 100;
 
 /// Returns sample schedules of several profiles.
 fn schedules() -> impl Iterator<Item = Schedule> {
-    let profiles = ["calm", "standard", "mixed", "storm", "crash", "replay", "membership", "wipe"];
+    let profiles = [
+        "calm",
+        "standard",
+        "mixed",
+        "storm",
+        "crash",
+        "replay",
+        "membership",
+        "wipe",
+        "coordination",
+    ];
     profiles.into_iter().zip(1..).flat_map(|(name, number)| {
         let profile = Profile::from_str(name).expect("a profile");
         [number, 0x8000_0000_0000_0000 + number]

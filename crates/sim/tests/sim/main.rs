@@ -1,5 +1,6 @@
 //! The integration tests of the simulator.
 
+mod coordination;
 mod determinism;
 mod faults;
 mod history;

@@ -542,8 +542,8 @@ impl Entry {
         let count = older.map_or(0, |older| older.len()) + 1;
         let is_before = |version: &Version| version.position() < from;
         let first = older.map_or(0, |older| older.partition_point(is_before));
-        let versions = (first..count).map(|at| self.version(at));
-        for version in versions.skip_while(|version| is_before(version)) {
+        for at in (first..count).skip_while(|at| is_before(self.version(*at))) {
+            let version = self.version(at);
             let position = version.position();
             if earliest.end() <= position {
                 return None;
@@ -552,7 +552,7 @@ impl Entry {
                 return Some(position);
             }
             *budget -= 1;
-            earliest.add(version);
+            earliest.add(version, at.checked_sub(1).map(|before| self.version(before)));
         }
         None
     }

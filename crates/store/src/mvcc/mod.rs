@@ -12,7 +12,7 @@
 //! replaces the tree and starts a new *epoch*. The old tree remains, read-only, until the last pin
 //! of its epoch is released.
 //!
-//! Lock order: the versions, then the pins.
+//! Lock order: the watches, then the versions, then the pins.
 
 pub(crate) mod compact;
 pub(crate) mod leaf;
@@ -24,20 +24,22 @@ use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard, RwLock, RwLockReadGuard, RwLockWriteGuard};
 
 use crate::hash::StateHash;
+use crate::lease::{LeaseTable, Leases};
 use crate::mvcc::compact::Floor;
 use crate::mvcc::leaf::{HistoryVisitor, Removed, Revisions, Visitor, WalkCursor};
 use crate::mvcc::span::{End, Span};
 use crate::mvcc::tree::Tree;
 use crate::ops::budget::Budget;
-use crate::watch::{EarliestChanges, Journal, SearchCursor};
+use crate::watch::{EarliestChanges, Journal, SearchCursor, Watches};
 use crate::{CommandLimits, Error};
 
-/// The versions and the pins.
+/// The versions, the pins and the watches.
 #[derive(Debug)]
 pub(crate) struct Shared {
     pub(crate) limits: CommandLimits,
     versions: RwLock<Versions>,
     pins: Mutex<Pins>,
+    watches: Mutex<Watches>,
 }
 
 /// The tree and its published state.
@@ -52,6 +54,8 @@ pub(crate) struct Versions {
     pub(crate) stored: i64,
     /// The latest changes, for watchers.
     pub(crate) journal: Journal,
+    /// The leases that correspond to `status`.
+    pub(crate) leases: Leases,
     /// The trees of earlier epochs that views still read.
     replaced: BTreeMap<u64, Tree>,
 }
@@ -104,10 +108,10 @@ impl Shared {
             checksum: 0,
         };
         let (tree, hash) = (Tree::new(), StateHash::new());
-        let journal = Journal::default();
+        let (journal, leases, pins, watches) = Default::default();
         let versions =
-            Versions { tree, status, hash, stored: 0, journal, replaced: BTreeMap::new() };
-        Self { limits, versions: RwLock::new(versions), pins: Mutex::default() }
+            Versions { tree, status, hash, stored: 0, journal, leases, replaced: BTreeMap::new() };
+        Self { limits, versions: RwLock::new(versions), pins, watches }
     }
 
     pub(crate) fn read(&self) -> RwLockReadGuard<'_, Versions> {
@@ -118,13 +122,16 @@ impl Shared {
         self.versions.write().expect(NO_PANIC)
     }
 
+    pub(crate) fn watches(&self) -> MutexGuard<'_, Watches> {
+        self.watches.lock().expect(NO_PANIC)
+    }
+
     /// Retains all currently readable versions until [`unpin`](Self::unpin) is called.
-    pub(crate) fn pin(&self) -> (Status, StateHash, Pin) {
-        let versions = self.read();
+    pub(crate) fn pin(&self, versions: &Versions) -> Pin {
         let mut pins = self.pins();
         let pin = Pin { epoch: pins.epoch, floor: versions.floor() };
         *pins.views.entry(pin).or_default() += 1;
-        (versions.status, versions.hash, pin)
+        pin
     }
 
     /// Releases one [`pin`](Self::pin).
@@ -150,13 +157,14 @@ impl Shared {
     }
 
     /// Replaces the tree. The old tree is retained if any view still uses it.
-    pub(crate) fn replace(&self, tree: Tree, status: Status, hash: StateHash) {
+    pub(crate) fn replace(&self, tree: Tree, status: Status, hash: StateHash, leases: LeaseTable) {
         let mut versions = self.write();
+        let leases = versions.leases.replace(leases);
         let mut old = Some(std::mem::replace(&mut versions.tree, tree));
         versions.status = status;
         versions.hash = hash;
         versions.stored = 0;
-        versions.journal.restart(status.revision);
+        versions.journal.clear();
         let mut pins = self.pins();
         let epoch = pins.epoch;
         if let Some(old) = old.take_if(|_| pins.lowest(epoch).is_some()) {
@@ -166,7 +174,7 @@ impl Shared {
         drop(pins);
         drop(versions);
         // Freeing a large tree is slow, so do it outside the lock.
-        drop(old);
+        drop((old, leases));
     }
 
     /// Removes all changes that are not published.
@@ -323,17 +331,18 @@ mod tests {
     fn a_replaced_tree_is_freed_with_its_last_view() {
         let shared = Shared::new(CommandLimits::STANDARD);
         let hash = StateHash::new();
-        let (status, _, first) = shared.pin();
-        let (_, _, second) = shared.pin();
-        shared.replace(Tree::new(), Status { compacted: 5, ..status }, hash);
-        let (_, _, later) = shared.pin();
+        let status = shared.read().status;
+        let first = shared.pin(&shared.read());
+        let second = shared.pin(&shared.read());
+        shared.replace(Tree::new(), Status { compacted: 5, ..status }, hash, LeaseTable::default());
+        let later = shared.pin(&shared.read());
         assert_eq!(shared.floor(Floor::new(7, 0)).revision, 5, "old views do not pin the new tree");
         let replaced = || shared.read().replaced.keys().copied().collect::<Vec<_>>();
         assert_eq!(replaced(), [0]);
         shared.unpin(first);
-        shared.replace(Tree::new(), status, hash);
+        shared.replace(Tree::new(), status, hash, LeaseTable::default());
         assert_eq!((replaced(), shared.floor(Floor::new(7, 0)).revision), (vec![0, 1], 7));
-        shared.replace(Tree::new(), status, hash);
+        shared.replace(Tree::new(), status, hash, LeaseTable::default());
         assert_eq!(replaced(), [0, 1], "a tree without views is freed");
         shared.unpin(second);
         assert_eq!(replaced(), [1]);

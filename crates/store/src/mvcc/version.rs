@@ -122,7 +122,10 @@ impl Version {
     }
 
     pub(crate) fn key_bytes(&self) -> &[u8] {
-        let metadata = self.metadata();
+        self.key_in(&self.metadata())
+    }
+
+    pub(crate) fn key_in(&self, metadata: &Metadata) -> &[u8] {
         &self.record[metadata.key_at..metadata.value_at]
     }
 

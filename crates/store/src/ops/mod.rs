@@ -13,9 +13,11 @@ pub(crate) mod write;
 use bytes::{BufMut, Bytes, BytesMut};
 use prost::Message;
 use quorate_proto::etcdserverpb::{
-    CompactionRequest, CompactionResponse, DeleteRangeRequest, DeleteRangeResponse, PutRequest,
+    CompactionRequest, CompactionResponse, DeleteRangeRequest, DeleteRangeResponse,
+    LeaseGrantRequest, LeaseGrantResponse, LeaseRevokeRequest, LeaseRevokeResponse, PutRequest,
     PutResponse, TxnRequest, TxnResponse,
 };
+use quorate_proto::lessor::Expiry;
 
 use crate::Error;
 
@@ -30,6 +32,12 @@ pub enum Command {
     Txn(TxnRequest),
     /// Discards old versions.
     Compact(CompactionRequest),
+    /// Creates a lease. The proposer has chosen its id and a positive time to live.
+    LeaseGrant(LeaseGrantRequest),
+    /// Ends a lease, and deletes its keys.
+    LeaseRevoke(LeaseRevokeRequest),
+    /// Ends the leases whose time has passed at the leader.
+    Expire(Expiry),
 }
 
 impl Command {
@@ -47,6 +55,9 @@ impl Command {
             Self::DeleteRange(request) => request.encoded_len(),
             Self::Txn(request) => request.encoded_len(),
             Self::Compact(request) => request.encoded_len(),
+            Self::LeaseGrant(request) => request.encoded_len(),
+            Self::LeaseRevoke(request) => request.encoded_len(),
+            Self::Expire(request) => request.encoded_len(),
         }
     }
 
@@ -57,6 +68,9 @@ impl Command {
             Self::DeleteRange(request) => encode(bytes, TAG_DELETE_RANGE, request),
             Self::Txn(request) => encode(bytes, TAG_TXN, request),
             Self::Compact(request) => encode(bytes, TAG_COMPACT, request),
+            Self::LeaseGrant(request) => encode(bytes, TAG_LEASE_GRANT, request),
+            Self::LeaseRevoke(request) => encode(bytes, TAG_LEASE_REVOKE, request),
+            Self::Expire(request) => encode(bytes, TAG_EXPIRE, request),
         }
     }
 
@@ -74,6 +88,9 @@ impl Command {
             }
             TAG_TXN | TAG_TXN_0_1 => TxnRequest::decode(body).map(Self::Txn),
             TAG_COMPACT => CompactionRequest::decode(body).map(Self::Compact),
+            TAG_LEASE_GRANT => LeaseGrantRequest::decode(body).map(Self::LeaseGrant),
+            TAG_LEASE_REVOKE => LeaseRevokeRequest::decode(body).map(Self::LeaseRevoke),
+            TAG_EXPIRE => Expiry::decode(body).map(Self::Expire),
             _ => return Err(Error::Malformed),
         }
         .map_err(|_| Error::Malformed)
@@ -94,6 +111,10 @@ pub enum Reply {
     Txn(Result<TxnResponse, Error>),
     /// The result of a compaction.
     Compact(Result<CompactionResponse, Error>),
+    /// The result of a grant.
+    LeaseGrant(Result<LeaseGrantResponse, Error>),
+    /// The result of a revocation or an expiry.
+    LeaseRevoke(Result<LeaseRevokeResponse, Error>),
     /// The command could not be decoded and changed nothing.
     Malformed(Error),
 }
@@ -112,10 +133,12 @@ pub enum ReplyMode {
 pub fn is_short(command: &Bytes) -> bool {
     command.first() == Some(&TAG_PUT)
         || match Command::decode(command) {
-            Ok(Command::Put(_)) => true,
+            Ok(Command::Put(_) | Command::LeaseGrant(_)) => true,
             Ok(Command::DeleteRange(request)) => request.range_end.is_empty(),
             Ok(Command::Txn(request)) => txn::is_short(&request),
-            Ok(Command::Compact(_)) | Err(_) => false,
+            Ok(Command::Compact(_) | Command::LeaseRevoke(_) | Command::Expire(_)) | Err(_) => {
+                false
+            }
         }
 }
 
@@ -147,6 +170,9 @@ const TAG_TXN_0_1: u8 = 3;
 const TAG_COMPACT: u8 = 4;
 const TAG_DELETE_RANGE: u8 = 5;
 const TAG_TXN: u8 = 6;
+const TAG_LEASE_GRANT: u8 = 7;
+const TAG_LEASE_REVOKE: u8 = 8;
+const TAG_EXPIRE: u8 = 9;
 
 #[cfg(test)]
 mod tests {
@@ -176,6 +202,9 @@ mod tests {
         assert_eq!(txn.encode(), Bytes::from_static(b"\x06"));
         let compact = Command::Compact(CompactionRequest { revision: 5, physical: false });
         assert_eq!(compact.encode(), Bytes::from_static(b"\x04\x08\x05"));
+        assert_eq!(Command::LeaseGrant(LeaseGrantRequest::default()).encode(), [7][..]);
+        assert_eq!(Command::LeaseRevoke(LeaseRevokeRequest::default()).encode(), [8][..]);
+        assert_eq!(Command::Expire(Expiry::default()).encode(), [9][..]);
     }
 
     #[test]
@@ -190,7 +219,7 @@ mod tests {
 
     #[test]
     fn malformed_bytes_are_rejected() {
-        for bytes in [&b""[..], b"\x00", b"\x07", b"\x01\xff", b"\x01\x0a\x09k"] {
+        for bytes in [&b""[..], b"\x00", b"\x0a", b"\x01\xff", b"\x01\x0a\x09k"] {
             assert_eq!(Command::decode(&Bytes::from_static(bytes)), Err(Error::Malformed));
         }
     }

@@ -18,6 +18,8 @@ impl Reply {
             Self::DeleteRange(result) => length(result),
             Self::Txn(result) => length(result),
             Self::Compact(result) => length(result),
+            Self::LeaseGrant(result) => length(result),
+            Self::LeaseRevoke(result) => length(result),
             Self::Malformed(_) => 0,
         }
     }
@@ -29,6 +31,8 @@ impl Reply {
             Self::DeleteRange(result) => put(out, TAG_DELETE_RANGE, result),
             Self::Txn(result) => put(out, TAG_TXN, result),
             Self::Compact(result) => put(out, TAG_COMPACT, result),
+            Self::LeaseGrant(result) => put(out, TAG_LEASE_GRANT, result),
+            Self::LeaseRevoke(result) => put(out, TAG_LEASE_REVOKE, result),
             Self::Malformed(error) => out.extend_from_slice(&[TAG_MALFORMED, number(*error)]),
         }
     }
@@ -41,6 +45,8 @@ impl Reply {
             TAG_DELETE_RANGE => Self::DeleteRange(take::<DeleteRangeResponse>(outcome, body)?),
             TAG_TXN => Self::Txn(take::<TxnResponse>(outcome, body)?),
             TAG_COMPACT => Self::Compact(take::<CompactionResponse>(outcome, body)?),
+            TAG_LEASE_GRANT => Self::LeaseGrant(take(outcome, body)?),
+            TAG_LEASE_REVOKE => Self::LeaseRevoke(take(outcome, body)?),
             TAG_MALFORMED if body.is_empty() => Self::Malformed(error(outcome)?),
             _ => return None,
         })
@@ -87,6 +93,8 @@ fn number(error: Error) -> u8 {
         Error::ReplyTooLarge => 13,
         Error::TooManyKeys => 14,
         Error::TooDeep => 15,
+        Error::LeaseExists => 16,
+        Error::LeaseTtlTooLarge => 17,
     }
 }
 
@@ -107,6 +115,8 @@ fn error(number: u8) -> Option<Error> {
         13 => Error::ReplyTooLarge,
         14 => Error::TooManyKeys,
         15 => Error::TooDeep,
+        16 => Error::LeaseExists,
+        17 => Error::LeaseTtlTooLarge,
         _ => return None,
     })
 }
@@ -118,6 +128,8 @@ const TAG_DELETE_RANGE: u8 = 2;
 const TAG_TXN: u8 = 3;
 const TAG_COMPACT: u8 = 4;
 const TAG_MALFORMED: u8 = 5;
+const TAG_LEASE_GRANT: u8 = 7;
+const TAG_LEASE_REVOKE: u8 = 8;
 
 #[cfg(test)]
 mod tests {
@@ -148,10 +160,12 @@ mod tests {
                 Reply::DeleteRange(Err(error)),
                 Reply::Txn(Err(error)),
                 Reply::Compact(Err(error)),
+                Reply::LeaseGrant(Err(error)),
+                Reply::LeaseRevoke(Err(error)),
                 Reply::Malformed(error),
             ]);
         }
-        assert_eq!(replies.len(), 4 + 15 * 5);
+        assert_eq!(replies.len(), 4 + 17 * 7);
         for reply in replies {
             let bytes = bytes(&reply);
             assert_eq!(bytes.len(), reply.encoded_len());
@@ -166,7 +180,7 @@ mod tests {
             b"\x01",
             b"\x00\x00",
             b"\x06\x00",
-            b"\x01\x10",
+            b"\x01\x12",
             b"\x01\x01x",
             b"\x05\x00",
             b"\x05\x09x",

@@ -166,7 +166,7 @@ impl<'r> Plan<'r> {
             match step {
                 Step::Put(request) => {
                     check_ignore_flags(&context.shared.read(), context.status.revision, request)?;
-                    check_lease(request)?;
+                    check_lease(&context.shared.read(), request)?;
                 }
                 Step::Txn(plan) => plan.check_puts(context)?,
                 Step::Range(_) | Step::DeleteRange(_) | Step::Nothing => {}

@@ -13,6 +13,7 @@ use quorate_proto::etcdserverpb::{
 use quorate_proto::mvccpb::KeyValue;
 
 use crate::hash::StateHash;
+use crate::lease::Attachment;
 use crate::mvcc::leaf::Visitor;
 use crate::mvcc::span::Span;
 use crate::mvcc::version::{Fields, Version};
@@ -31,12 +32,14 @@ pub(crate) struct Change<'c> {
     hash: &'c mut StateHash,
     /// The limits on the command, if any.
     budget: Option<&'c Budget>,
+    /// The keys that change their lease. A rollback discards them.
+    attachments: Vec<Attachment>,
 }
 
 impl<'c> Change<'c> {
     /// Starts an empty change on top of `status`.
     pub(crate) fn new(status: Status, hash: &'c mut StateHash, budget: Option<&'c Budget>) -> Self {
-        Self { status, made: 0, hash, budget }
+        Self { status, made: 0, hash, budget, attachments: Vec::new() }
     }
 
     /// Returns the store as the command itself sees it.
@@ -69,11 +72,20 @@ impl<'c> Change<'c> {
     pub(crate) fn publish(self, versions: &mut Versions) {
         versions.status = self.visible_status();
         versions.hash = *self.hash;
+        for attachment in self.attachments {
+            versions.leases.table.attach(attachment);
+        }
     }
 
     /// Returns the revision and sub-revision of the next change.
     fn position(&self) -> (i64, i64) {
         (self.status.revision + 1, self.made)
+    }
+
+    fn attach(&mut self, key: &[u8], from: i64, to: i64) {
+        if from != to {
+            self.attachments.push(Attachment { key: key.into(), from, to });
+        }
     }
 
     fn count(&mut self, old: Option<&Version>, new: &Version) {
@@ -93,9 +105,10 @@ impl<'c> Change<'c> {
     }
 }
 
-/// Rejects a put with a lease, because leases are not supported yet.
-pub(crate) fn check_lease(request: &PutRequest) -> Result<(), Error> {
-    if request.lease == 0 { Ok(()) } else { Err(Error::LeaseNotFound) }
+/// Rejects a put whose lease does not exist.
+pub(crate) fn check_lease(versions: &Versions, request: &PutRequest) -> Result<(), Error> {
+    let is_valid = request.lease == 0 || versions.leases.table.get(request.lease).is_some();
+    if is_valid { Ok(()) } else { Err(Error::LeaseNotFound) }
 }
 
 /// Rejects a put that uses `ignore_value` or `ignore_lease` on a missing key.
@@ -134,6 +147,7 @@ pub(crate) fn put(
             .map_or(&request.value[..], |(old, metadata)| old.value(metadata));
         let lease =
             kept(request.ignore_lease).map_or(request.lease, |(_, metadata)| metadata.lease);
+        change.attach(&request.key, old.map_or(0, |(_, metadata)| metadata.lease), lease);
         let fields = Fields {
             create_revision: old.map_or(revision, |(_, metadata)| metadata.create_revision),
             version: old.map_or(1, |(_, metadata)| metadata.version + 1),
@@ -143,7 +157,7 @@ pub(crate) fn put(
         let new = Version::set(revision, sub, &request.key, fields);
         change.hash.set((revision, sub), &request.key, value, lease);
         change.count(newest, &new);
-        versions.journal.record(&new);
+        versions.journal.record(&new, newest);
         new
     });
     response
@@ -172,24 +186,44 @@ pub(crate) fn delete_range(
     if let Some(error) = collector.error {
         return Err(error);
     }
-    for keys in collector.keys.chunks(DELETE_STEP) {
-        let mut versions = shared.write();
-        for key in keys {
-            delete(&mut versions, change, key);
-        }
-    }
+    delete_all(shared, change, &collector.keys);
     let deleted = i64::try_from(collector.keys.len()).expect("the number of keys fits");
     let header = header(change.visible_status().revision);
     Ok(DeleteRangeResponse { header, deleted, prev_kvs: collector.pairs })
 }
 
+/// Ends a lease, deletes its keys in order, and publishes both.
+pub(crate) fn revoke(shared: &Shared, mut change: Change<'_>, id: i64) -> Result<(), Error> {
+    let keys = shared.read().leases.table.keys(id).ok_or(Error::LeaseNotFound)?;
+    delete_all(shared, &mut change, &keys);
+    change.attachments.clear();
+    change.hash.revoke(id);
+    let mut versions = shared.write();
+    let keys = versions.leases.revoke(id);
+    change.publish(&mut versions);
+    // Freeing many keys is slow, so do it outside the lock.
+    drop(versions);
+    drop(keys);
+    Ok(())
+}
+
+fn delete_all(shared: &Shared, change: &mut Change<'_>, keys: &[Bytes]) {
+    for keys in keys.chunks(DELETE_STEP) {
+        let mut versions = shared.write();
+        for key in keys {
+            delete(&mut versions, change, key);
+        }
+    }
+}
+
 fn delete(versions: &mut Versions, change: &mut Change<'_>, key: &[u8]) {
     let (revision, sub) = change.position();
     versions.tree.push(key, |newest| {
+        change.attach(key, newest.map_or(0, |old| old.metadata().lease), 0);
         let new = Version::tombstone(revision, sub, key);
         change.hash.remove((revision, sub), key);
         change.count(newest, &new);
-        versions.journal.record(&new);
+        versions.journal.record(&new, newest);
         new
     });
 }

@@ -14,6 +14,7 @@ use std::vec;
 use super::read::{Batch, Decoded, Header, Segment};
 use super::{Preamble, RestoreError};
 use crate::hash::StateHash;
+use crate::lease::{Attachment, LeaseTable};
 use crate::mvcc::Status;
 use crate::mvcc::leaf::Revisions;
 use crate::mvcc::tree::Tree;
@@ -27,6 +28,7 @@ pub struct Loaded {
     pub(crate) hash: StateHash,
     /// The revision at which the checkpoint's segments end, or 0.
     pub(crate) stored: i64,
+    pub(crate) leases: LeaseTable,
 }
 
 /// Loads the state from `segments`, oldest first, and from the `last` segment.
@@ -38,7 +40,8 @@ where
     I: Iterator<Item = Result<Batch, RestoreError>>,
 {
     type Batches<'a> = Box<dyn Iterator<Item = Result<Batch, RestoreError>> + 'a>;
-    let last = Segment::open(last)?.map(|batches| -> Batches<'_> { Box::new(batches) });
+    let mut last = Segment::open(last)?.map(|batches| -> Batches<'_> { Box::new(batches) });
+    let mut leases = LeaseTable::new(std::mem::take(&mut last.leases));
     let is_head = last.preamble.revisions.after == last.preamble.revisions.through;
     let segments = segments.into_iter();
     let segments = segments.map(|one| one.map(|batches| -> Batches<'_> { Box::new(batches) }));
@@ -61,13 +64,25 @@ where
             status.keys += 1;
             status.checksum ^= merge.checksum;
             status.bytes_live += live.bytes();
+            attach(&mut leases, live)?;
         }
         tree.append(&merge.key, &mut merge.history);
     }
     if checksum.is_some_and(|checksum| checksum != status.checksum) {
         return Err(RestoreError::Mismatch("the checksum of the live keys is wrong"));
     }
-    Ok(Loaded { tree, status, hash, stored: if is_head { revision } else { 0 } })
+    Ok(Loaded { tree, status, hash, leases, stored: if is_head { revision } else { 0 } })
+}
+
+/// Adds a live key to its lease, if it has one.
+fn attach(leases: &mut LeaseTable, live: &Version) -> Result<(), RestoreError> {
+    // Decoding the version is a cache miss, which a store without leases avoids.
+    let to = if leases.is_empty() { 0 } else { live.metadata().lease };
+    if to != 0 {
+        leases.get(to).ok_or(RestoreError::Mismatch("the lease of a key is missing"))?;
+        leases.attach(Attachment { key: live.key_bytes().into(), from: 0, to });
+    }
+    Ok(())
 }
 
 /// A cursor over the keys of several segments. It omits the versions that were compacted since.

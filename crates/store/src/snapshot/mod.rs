@@ -94,6 +94,9 @@ impl From<RestoreError> for io::Error {
 /// The first bytes of a snapshot, in every format version.
 const MAGIC: [u8; 8] = *b"quorst\r\n";
 
+/// The format version of the list of leases, which precedes the last segment unless it is empty.
+const VERSION_LEASES: u32 = 3;
+
 /// The format version of a segment that begins after some revision.
 const VERSION: u32 = 2;
 

@@ -4,8 +4,9 @@ use std::io::Read;
 use std::ops::{Range, RangeInclusive};
 
 use super::input::Input;
-use super::{MAGIC, NUMBER_MAX, Preamble, RestoreError, VERSION, VERSION_WHOLE};
+use super::{MAGIC, NUMBER_MAX, Preamble, RestoreError, VERSION, VERSION_LEASES, VERSION_WHOLE};
 use crate::hash::StateHash;
+use crate::lease::{LEASE_TTL_MAX, Lease};
 use crate::mvcc::leaf::Revisions;
 use crate::mvcc::version::{Fields, Version};
 
@@ -14,6 +15,8 @@ use crate::mvcc::version::{Fields, Version};
 pub struct Segment<I> {
     pub(super) preamble: Preamble,
     pub(super) batches: I,
+    /// The leases that precede the last segment.
+    pub(super) leases: Vec<(i64, Lease)>,
 }
 
 impl<R: Read> Segment<Decoder<R>> {
@@ -23,14 +26,12 @@ impl<R: Read> Segment<Decoder<R>> {
     /// Fails if `source` fails or does not begin with a segment of a known format.
     pub fn open(source: R) -> Result<Self, RestoreError> {
         let mut input = Input::new(source);
-        if input.array()? != MAGIC {
-            return Err(RestoreError::NoSnapshot);
+        let (mut version, mut leases) = (format_version(&mut input)?, Vec::new());
+        if version == VERSION_LEASES {
+            leases = read_leases(&mut input)?;
+            version = format_version(&mut input)?;
         }
-        let version = u32::from_le_bytes(input.array()?);
-        if VERSION < version {
-            return Err(RestoreError::Newer { found: version, known: VERSION });
-        }
-        if version < VERSION_WHOLE {
+        if !(VERSION_WHOLE..=VERSION).contains(&version) {
             return Err(input.damaged("the format version is invalid"));
         }
         let through = fixed(&mut input, 1..=NUMBER_MAX, "the revision is out of range")?;
@@ -44,7 +45,7 @@ impl<R: Read> Segment<Decoder<R>> {
         let revisions = Revisions { after, through, compacted };
         let batches =
             Decoder { input, revisions, key: None, keys: 0, versions: 0, live: 0, is_ended: false };
-        Ok(Self { preamble: Preamble { revisions, hash, checksum }, batches })
+        Ok(Self { preamble: Preamble { revisions, hash, checksum }, batches, leases })
     }
 }
 
@@ -56,11 +57,11 @@ impl<I> Segment<I> {
 
     /// Exchanges the iterator, so that another thread can run it and send its items to `batches`.
     pub fn replace<J>(self, batches: J) -> (Segment<J>, I) {
-        (Segment { preamble: self.preamble, batches }, self.batches)
+        (Segment { preamble: self.preamble, leases: self.leases, batches }, self.batches)
     }
 
     pub(super) fn map<J>(self, wrap: impl FnOnce(I) -> J) -> Segment<J> {
-        Segment { preamble: self.preamble, batches: wrap(self.batches) }
+        Segment { preamble: self.preamble, leases: self.leases, batches: wrap(self.batches) }
     }
 }
 
@@ -302,6 +303,30 @@ impl<R: Read> Decoder<R> {
         let length = self.input.number()?;
         usize::try_from(length).map_err(|_| self.input.damaged("a length is too large"))
     }
+}
+
+/// Reads the magic bytes and the format version.
+fn format_version(input: &mut Input<impl Read>) -> Result<u32, RestoreError> {
+    if input.array()? != MAGIC {
+        return Err(RestoreError::NoSnapshot);
+    }
+    match u32::from_le_bytes(input.array()?) {
+        version @ ..=VERSION_LEASES => Ok(version),
+        found => Err(RestoreError::Newer { found, known: VERSION_LEASES }),
+    }
+}
+
+fn read_leases(input: &mut Input<impl Read>) -> Result<Vec<(i64, Lease)>, RestoreError> {
+    let mut leases: Vec<(i64, Lease)> = Vec::new();
+    for _ in 0..input.number()? {
+        let id = i64::from_le_bytes(input.array()?);
+        if id == 0 || leases.last().is_some_and(|(last, _)| id <= *last) {
+            return Err(input.damaged("a lease id is invalid or out of order"));
+        }
+        let ttl = fixed(input, 1..=LEASE_TTL_MAX, "a time to live is out of range")?;
+        leases.push((id, Lease { ttl, generation: u64::from_le_bytes(input.array()?) }));
+    }
+    Ok(leases)
 }
 
 /// Reads an eight-byte integer, which must be within `range`.

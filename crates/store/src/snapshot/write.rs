@@ -6,33 +6,31 @@ use std::ops::ControlFlow;
 use bytes::Bytes;
 
 use super::merge::Merge;
-use super::{MAGIC, Preamble, Segment, VERSION, VERSION_WHOLE};
+use super::{MAGIC, Preamble, Segment, VERSION, VERSION_LEASES, VERSION_WHOLE};
 use crate::View;
 use crate::hash::StateHash;
+use crate::lease::Lease;
 use crate::mvcc::Walk;
 use crate::mvcc::leaf::{HistoryVisitor, Revisions};
 use crate::mvcc::version::{Metadata, Version};
 
-/// A [`View`] and its state hash, ready to be serialized.
+/// A [`View`] with its state hash and leases, ready to be serialized.
 /// [`Store::snapshot`](crate::Store::snapshot) creates it.
 #[derive(Debug)]
 pub struct Snapshot {
     view: View,
     hash: StateHash,
+    leases: Vec<(i64, Lease)>,
 }
 
 impl Snapshot {
-    pub(crate) fn new(view: View, hash: StateHash) -> Self {
-        Self { view, hash }
+    pub(crate) fn new(view: View, hash: StateHash, leases: Vec<(i64, Lease)>) -> Self {
+        Self { view, hash, leases }
     }
 
     /// Returns the underlying view.
     pub fn view(&self) -> &View {
         &self.view
-    }
-
-    pub(crate) fn into_view(self) -> View {
-        self.view
     }
 
     /// Estimates the number of bytes that [`write_to`](Self::write_to) writes. The estimate is too
@@ -77,6 +75,7 @@ impl Snapshot {
     /// Panics unless `stored` is 0 or the snapshot [can continue](Self::can_continue) there.
     pub fn write_after(&self, stored: i64, out: &mut dyn Write) -> io::Result<()> {
         let preamble = self.preamble(stored);
+        out.write_all(&self.encode_leases())?;
         let mut page = Page::new(&preamble);
         let mut walk = Walk::new(preamble.revisions);
         while self.view.context().walk(&mut walk, &mut page) {
@@ -87,11 +86,28 @@ impl Snapshot {
     }
 
     /// Returns the empty segment that completes the segments up to the snapshot's revision. It has
-    /// the current compacted revision and hash, which can change without a new revision.
+    /// the current compacted revision, hash and leases, which can change without a new revision.
     pub fn head(&self) -> Vec<u8> {
         let mut page = Page::new(&self.preamble(self.view.revision()));
         page.end();
-        page.bytes
+        let mut bytes = self.encode_leases();
+        bytes.extend(page.bytes);
+        bytes
+    }
+
+    fn encode_leases(&self) -> Vec<u8> {
+        if self.leases.is_empty() {
+            return Vec::new();
+        }
+        let mut bytes = MAGIC.to_vec();
+        bytes.extend(VERSION_LEASES.to_le_bytes());
+        put_number(&mut bytes, count(self.leases.len()));
+        for (id, lease) in &self.leases {
+            bytes.extend(id.to_le_bytes());
+            bytes.extend(lease.ttl.to_le_bytes());
+            bytes.extend(lease.generation.to_le_bytes());
+        }
+        bytes
     }
 
     /// Returns one segment that contains the `earlier` segments and the changes after `stored`.

@@ -1,15 +1,22 @@
 //! The test fixture and request builders.
 
+use std::task::Waker;
+
 use bytes::Bytes;
+use prost::Message;
 use quorate_proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
 use quorate_proto::etcdserverpb::request_op::Request;
 use quorate_proto::etcdserverpb::response_op::Response;
 use quorate_proto::etcdserverpb::{
     CompactionRequest, Compare, DeleteRangeRequest, DeleteRangeResponse, PutRequest, PutResponse,
     RangeRequest, RangeResponse, RequestOp, ResponseHeader, TxnRequest, TxnResponse,
+    WatchCreateRequest, WatchResponse,
 };
-use quorate_proto::mvccpb::KeyValue;
-use quorate_store::{Command, CommandLimits, Error, Reader, Reply, ReplyMode, Store};
+use quorate_proto::mvccpb::{self, KeyValue};
+use quorate_store::{
+    Command, CommandLimits, Error, Event, Notification, Reader, Reply, ReplyMode, Store, WatchStep,
+    WatchStream,
+};
 
 /// A store and its reader.
 pub(crate) struct Fixture {
@@ -23,7 +30,10 @@ impl Fixture {
     }
 
     pub(crate) fn with_limits(limits: CommandLimits) -> Self {
-        let store = Store::with_limits(limits);
+        Self::of(Store::with_limits(limits))
+    }
+
+    pub(crate) fn of(store: Store) -> Self {
         let reader = store.reader();
         Self { store, reader }
     }
@@ -85,6 +95,43 @@ impl Fixture {
         let request = RangeRequest { revision, ..range(key, "") };
         self.reader.range(&request).map(|mut response| response.kvs.pop())
     }
+}
+
+/// Returns the next notification of a stream, and runs the searches that it needs.
+pub(crate) fn next(reader: &Reader, stream: &mut WatchStream) -> Option<Notification> {
+    reader.dispatch();
+    loop {
+        match stream.step(Waker::noop()) {
+            WatchStep::Send(notification) => return Some(notification),
+            WatchStep::Search(search) => stream.on_searched(search.run()),
+            WatchStep::Again => {}
+            WatchStep::Idle => return None,
+        }
+    }
+}
+
+/// Returns the events of one watcher. Checks their encoding, and that no revision is split.
+pub(crate) fn read_events(reader: &Reader, stream: &mut WatchStream) -> Vec<mvccpb::Event> {
+    let (mut all, mut through) = (Vec::new(), 0);
+    while let Some(notification) = next(reader, stream) {
+        let Notification::Events { revision, events, .. } = notification else {
+            panic!("expected events, but received {notification:?}");
+        };
+        assert!(events.iter().all(|event| (through + 1..=revision).contains(&event.revision())));
+        through = revision;
+        let mut bytes = Vec::new();
+        events.iter().for_each(|event| event.encode(&mut bytes));
+        assert_eq!(bytes.len(), events.iter().map(Event::encoded_len).sum::<usize>());
+        let decoded = WatchResponse::decode(&bytes[..]).unwrap().events;
+        assert_eq!(decoded, events.iter().map(Event::to_proto).collect::<Vec<_>>());
+        all.extend(decoded);
+    }
+    all
+}
+
+pub(crate) fn watcher(key: &str, range_end: &str, start_revision: i64) -> WatchCreateRequest {
+    let (key, range_end) = (bytes(key), bytes(range_end));
+    WatchCreateRequest { key, range_end, start_revision, ..Default::default() }
 }
 
 pub(crate) fn put(key: &str, value: &str) -> PutRequest {

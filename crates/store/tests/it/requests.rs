@@ -6,7 +6,8 @@ use proptest::prelude::*;
 use quorate_proto::etcdserverpb::compare::TargetUnion;
 use quorate_proto::etcdserverpb::request_op::Request;
 use quorate_proto::etcdserverpb::{
-    CompactionRequest, Compare, DeleteRangeRequest, PutRequest, RangeRequest, RequestOp, TxnRequest,
+    CompactionRequest, Compare, DeleteRangeRequest, LeaseGrantRequest, LeaseRevokeRequest,
+    PutRequest, RangeRequest, RequestOp, TxnRequest,
 };
 use quorate_store::Command;
 
@@ -32,6 +33,10 @@ pub(crate) fn steps() -> impl Strategy<Value = Vec<Step>> {
         6 => txn(2).prop_map(|request| Step::Apply(Command::Txn(request))),
         3 => fill().prop_map(|request| Step::Apply(Command::Txn(request))),
         4 => compact().prop_map(|request| Step::Apply(Command::Compact(request))),
+        6 => (7_i64..9, 1_i64..3).prop_map(|(id, ttl)| {
+            Step::Apply(Command::LeaseGrant(LeaseGrantRequest { id, ttl }))
+        }),
+        2 => (7_i64..9).prop_map(|id| Step::Apply(Command::LeaseRevoke(LeaseRevokeRequest { id }))),
         12 => range().prop_map(Step::Range),
         4 => txn(1).prop_map(Step::Txn),
         4 => read_txn().prop_map(Step::Txn),
@@ -71,7 +76,7 @@ fn revision() -> impl Strategy<Value = i64> {
 }
 
 fn lease() -> impl Strategy<Value = i64> {
-    prop_oneof![20 => Just(0), 1 => Just(7)]
+    prop_oneof![2 => Just(0), 1 => 7_i64..9]
 }
 
 fn numbered(number: i32) -> Bytes {

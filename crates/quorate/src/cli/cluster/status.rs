@@ -96,6 +96,8 @@ fn cause(error: &Error) -> String {
         Error::Rejected { .. } => Failure::from(error.clone()).to_string(),
         Error::NotConnected { .. }
         | Error::Endpoint(_)
+        | Error::Compacted { .. }
+        | Error::Lost(_)
         | Error::NoAnswer { .. }
         | Error::OutcomeUnknown { .. } => error.to_string(),
     }

@@ -16,7 +16,8 @@ Examples:
   quorate compact 100               revisions before 100 can no longer be read
   quorate compact 100 --physical    also wait until their memory has been freed
 
-The latest version of each key is always kept. `get KEY -w json` shows the current revision.";
+The latest version of each key is always kept. `get KEY -w json` shows the current revision.
+By default, the cluster automatically compacts history that is older than one hour.";
 
 /// Discard history before a revision
 #[derive(Args, Debug)]

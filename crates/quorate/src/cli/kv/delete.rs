@@ -71,8 +71,8 @@ impl Delete {
 }
 
 /// The result of `del`.
-struct Deleted {
-    response: DeleteRangeResponse,
+pub(super) struct Deleted {
+    pub(super) response: DeleteRangeResponse,
 }
 
 /// etcd's `DeleteRangeResponse`.

@@ -206,9 +206,15 @@ enum Show {
 }
 
 /// The result of `get`.
-struct Found {
+pub(super) struct Found {
     response: RangeResponse,
     show: Show,
+}
+
+impl Found {
+    pub(super) fn pairs(response: RangeResponse) -> Self {
+        Self { response, show: Show::Pairs }
+    }
 }
 
 /// etcd's `RangeResponse`.

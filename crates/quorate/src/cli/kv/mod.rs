@@ -4,6 +4,8 @@ pub(super) mod compact;
 pub(super) mod delete;
 pub(super) mod get;
 pub(super) mod put;
+pub(super) mod txn;
+pub(super) mod watch;
 
 use std::ffi::OsString;
 

@@ -5,11 +5,13 @@ use std::io::{self, IsTerminal, Read, Write};
 
 use bytes::Bytes;
 use clap::Args;
-use quorate_client::message::{PutResponse, TxnResponse, response_op};
+use quorate_client::message::{PutResponse, TxnResponse};
 use quorate_client::{Operation, PutOptions, Txn};
 use quorate_command::json::{self, JsonError};
 use serde::Serialize;
 
+use super::txn::TxnJson;
+use crate::cli::coordination::lease;
 use crate::cli::failure::Failure;
 use crate::cli::options::ClientOptions;
 use crate::cli::output::json::{Header, Pair};
@@ -20,6 +22,7 @@ const EXAMPLES: &str = "\
 Examples:
   quorate put colour blue
   quorate put colour < file           store the exact contents of the file
+  quorate put session abc --ttl 30s   delete the key after 30 seconds
   quorate put delta -- -x             use -- before an argument that begins with a dash
   quorate put --json '{\"y\": 7, \"name\": \"Ada\"}'
                                       set both keys atomically
@@ -50,13 +53,37 @@ pub(crate) struct Put {
     prev_kv: bool,
 
     #[command(flatten)]
+    expiry: Expiry,
+
+    #[command(flatten)]
     pub(in crate::cli) options: ClientOptions,
+}
+
+#[derive(Args, Debug)]
+struct Expiry {
+    /// Delete the key when this lease ends; the id is hexadecimal
+    #[arg(long, value_name = "ID", value_parser = lease::parse_id)]
+    lease: Option<i64>,
+
+    /// Attach the key to a new lease with this time to live, in seconds or with a unit
+    #[arg(long, value_parser = lease::parse_ttl, conflicts_with = "lease")]
+    ttl: Option<i64>,
+}
+
+impl Expiry {
+    /// Returns the options that attach a key to the lease. For `--ttl`, it grants the lease.
+    async fn options(&self, session: &Session) -> Result<PutOptions, Failure> {
+        Ok(PutOptions::new().lease(match self.ttl {
+            Some(ttl) => session.client.lease_grant(ttl).await?.id,
+            None => self.lease.unwrap_or(0),
+        }))
+    }
 }
 
 impl Put {
     pub(in crate::cli) async fn run(self, session: &Session) -> Result<(), Failure> {
         if let Some(json) = self.json {
-            return put_all(session, json).await;
+            return put_all(session, json, &self.expiry).await;
         }
         let key = kv::bytes(self.key.unwrap_or_default());
         if key.is_empty() {
@@ -66,10 +93,8 @@ impl Put {
             Some(value) => kv::bytes(value),
             None => value_from_stdin()?,
         };
-        let options = match self.prev_kv {
-            true => PutOptions::new().prev_kv(),
-            false => PutOptions::new(),
-        };
+        let options = self.expiry.options(session).await?;
+        let options = if self.prev_kv { options.prev_kv() } else { options };
         let response = session.client.put(key, value, options).await?;
         session.print(&Done { response })
     }
@@ -100,10 +125,11 @@ pub(in crate::cli) fn stdin(what: &str) -> Result<Vec<u8>, Failure> {
 }
 
 /// Sets all pairs of a JSON object in one transaction.
-async fn put_all(session: &Session, json: String) -> Result<(), Failure> {
+async fn put_all(session: &Session, json: String, expiry: &Expiry) -> Result<(), Failure> {
     let object = if json == "-" { stdin("the object")? } else { json.into_bytes() };
     let pairs = parse(&object)?;
-    let puts = pairs.into_iter().map(|(k, v)| Operation::put(k, v, PutOptions::new()));
+    let options = expiry.options(session).await?;
+    let puts = pairs.into_iter().map(|(k, v)| Operation::put(k, v, options.clone()));
     let response = session.client.txn(Txn::new().and_then(puts)).await?;
     session.print(&AllDone { response })
 }
@@ -119,8 +145,8 @@ fn parse(json: &[u8]) -> Result<Vec<(String, String)>, Failure> {
 }
 
 /// The result of `put`.
-struct Done {
-    response: PutResponse,
+pub(super) struct Done {
+    pub(super) response: PutResponse,
 }
 
 /// etcd's `PutResponse`.
@@ -165,50 +191,15 @@ struct AllDone {
     response: TxnResponse,
 }
 
-/// etcd's `TxnResponse`.
-#[derive(Serialize)]
-pub(super) struct AllDoneJson {
-    #[serde(skip_serializing_if = "Option::is_none")]
-    header: Option<Header>,
-    succeeded: bool,
-    responses: Vec<OperationJson>,
-}
-
-/// etcd's `ResponseOp`, with the extra wrapper that Go generates for a `oneof`.
-#[derive(Serialize)]
-struct OperationJson {
-    #[serde(rename = "Response")]
-    response: OperationKindJson,
-}
-
-#[derive(Serialize)]
-#[serde(rename_all = "snake_case")]
-enum OperationKindJson {
-    ResponsePut(DoneJson),
-}
-
 impl Report for AllDone {
-    type Json = AllDoneJson;
+    type Json = TxnJson;
 
     fn simple(&self, _: Style, out: &mut Vec<u8>) {
         line(out, b"OK", Style::Plain);
     }
 
-    fn json(&self, style: Style) -> AllDoneJson {
-        let put = |op: &response_op::Response| match op {
-            response_op::Response::ResponsePut(response) => Some(OperationJson {
-                response: OperationKindJson::ResponsePut(DoneJson::of(response, style)),
-            }),
-            response_op::Response::ResponseRange(_)
-            | response_op::Response::ResponseDeleteRange(_)
-            | response_op::Response::ResponseTxn(_) => None,
-        };
-        let responses = self.response.responses.iter();
-        AllDoneJson {
-            header: Header::of(self.response.header.as_ref(), style),
-            succeeded: self.response.succeeded,
-            responses: responses.filter_map(|op| op.response.as_ref().and_then(put)).collect(),
-        }
+    fn json(&self, style: Style) -> TxnJson {
+        self.response.json(style)
     }
 
     fn table(&self, _: Style) -> Option<Table> {

@@ -80,6 +80,8 @@ async fn request_snapshot(session: &Session) -> Result<SnapshotStream, Failure> 
             Err(Error::NotConnected { attempts }) => unconnected.extend(attempts),
             Err(
                 error @ (Error::Endpoint(_)
+                | Error::Compacted { .. }
+                | Error::Lost(_)
                 | Error::Rejected { .. }
                 | Error::NoAnswer { .. }
                 | Error::OutcomeUnknown { .. }),

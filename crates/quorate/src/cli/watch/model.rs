@@ -313,6 +313,7 @@ pub(super) mod tests {
                     "voted_for": leader.map(id), "leader": leader.map(id), "commit_index": commit,
                     "applied_index": commit, "durable_index": commit + 2, "last_index": commit + 2,
                     "snapshot_index": 50, "revision": commit, "version": "0.1.0",
+                    "watchers": 4, "watch_revisions_behind": 3 * index, "leases": 5,
                     "election_timer": if role == "Leader" { None } else { Some(timer) },
                     "peers": peers.into_iter().map(peer).collect::<Vec<_>>(),
                     "log": (commit - 7..=commit + 2).map(entry).collect::<Vec<_>>(),

@@ -58,12 +58,12 @@ fn topic_commands_and_their_errors() {
     shell.prints(1, &["send", "jobs", "second", "", "fourth"], "2\n3\n4\n");
     shell.prints(2, &["topic", "len", "jobs"], "4\n");
     let table = "\
-        +-------+----------+-------+---------+\n\
-        | TOPIC | MESSAGES | BYTES | CREATED |\n\
-        +-------+----------+-------+---------+\n\
-        | jobs  | 4        | 17    | 1       |\n\
-        | a     | 0        | 0     | 2       |\n\
-        +-------+----------+-------+---------+\n";
+        +-------+----------+-------+---------+-----------+\n\
+        | TOPIC | MESSAGES | BYTES | CREATED | IN FLIGHT |\n\
+        +-------+----------+-------+---------+-----------+\n\
+        | jobs  | 4        | 17    | 1       | 0         |\n\
+        | a     | 0        | 0     | 2       | 0         |\n\
+        +-------+----------+-------+---------+-----------+\n";
     shell.prints(2, &["topic", "list", "-w", "table"], table);
     shell.prints(2, &["peek", "jobs"], "first\n");
     shell.prints(2, &["take", "jobs"], "first\n");
@@ -77,6 +77,19 @@ fn topic_commands_and_their_errors() {
     shell.prints(1, &["topic", "create", "jobs"], "OK\n");
     shell.prints(1, &["topic", "list"], "a\njobs\n");
     shell.prints(1, &["topic", "len", "jobs"], "0\n");
+
+    shell.prints(0, &["send", "jobs", "x", "y"], "1\n2\n");
+    shell.fails(&["take", "jobs", "--ack-within", "25h"], "use 1 ms to 24 hours (InvalidArgument)");
+    shell.prints(1, &["take", "jobs", "--ack-within", "1h"], "1\nx\n");
+    let json =
+        "{\"messages\":[{\"id\":2,\"body\":\"eQ==\",\"delivery\":2,\"delivery_count\":1}]}\n";
+    shell.prints(2, &["take", "jobs", "--ack-within", "1h", "-w", "json"], json);
+    shell.fails(&["take", "jobs", "--ack-within", "1h"], "there is no message in 'jobs'");
+    shell.fails(&["ack", "other", "1"], "topic not found");
+    shell.fails(&["ack", "a", "1"], "the deliveries [1] are not in flight in 'a'");
+    shell.prints(0, &["ack", "jobs", "1"], "OK\n");
+    shell.fails(&["ack", "jobs", "1", "2"], "the deliveries [1] are not in flight in 'jobs'");
+    shell.prints(1, &["topic", "delete", "jobs"], "0\n");
 }
 
 #[test]

@@ -3,6 +3,7 @@
 //!
 //! `QUORATE_QUEUE_MESSAGES` (2,000) sets the number of messages in the failover tests.
 
+mod acks;
 mod commands;
 mod faults;
 mod over_http;

@@ -20,7 +20,7 @@ async fn queue(member: &Member) -> QueueClient<tonic::transport::Channel> {
 }
 
 async fn take(member: &Member, number: &'static str) -> Vec<Message> {
-    let request = TakeRequest { topic: "t".into(), max: 1 };
+    let request = TakeRequest { topic: "t".into(), max: 1, ack_within_ms: 0 };
     let taken = queue(member).await.take(stamped(request, number)).await;
     taken.expect("the request succeeds").into_inner().messages
 }
@@ -30,7 +30,7 @@ async fn take_wait(
     wait_ms: u64,
     number: &'static str,
 ) -> Result<Vec<Message>, Status> {
-    let request = TakeWaitRequest { topic: "t".into(), max: 1, wait_ms };
+    let request = TakeWaitRequest { topic: "t".into(), max: 1, wait_ms, ack_within_ms: 0 };
     let taken = queue(member).await.take_wait(stamped(request, number)).await;
     taken.map(Response::into_inner).map(|TakeResponse { messages }| messages)
 }
@@ -94,7 +94,7 @@ fn a_retry_of_an_expired_wait_consumes_nothing() {
         // The retry returns the stored reply, even with a longer wait.
         assert_eq!(take_wait(member, LONG, FIRST).await.unwrap(), []);
         // The sequence number cannot be reused for a different request.
-        let other = TakeWaitRequest { topic: "t".into(), max: 7, wait_ms: LONG };
+        let other = TakeWaitRequest { topic: "t".into(), max: 7, wait_ms: LONG, ack_within_ms: 0 };
         let reused = queue(member).await.take_wait(stamped(other, FIRST)).await.unwrap_err();
         assert_eq!(reused.code(), Code::FailedPrecondition);
         assert!(reused.message().contains("sequence 1 was used by another request"), "{reused}");

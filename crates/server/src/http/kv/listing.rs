@@ -12,12 +12,14 @@ use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use bytes::Bytes;
 use quorate_proto::etcdserverpb::{DeleteRangeRequest, RangeRequest, RangeResponse};
 use quorate_proto::mvccpb::KeyValue;
-use quorate_store::{Command, Error, Reply, check};
+use quorate_store::{Error, check};
 use serde::{Deserialize, Serialize};
 
 use super::etag::with_etag;
+use super::fence::FencingToken;
 use super::watch;
 use crate::http::error::ApiError;
+use crate::http::lease::LeaseId;
 use crate::http::request::encoding::{self, Encoding, Value};
 use crate::http::request::idempotency;
 use crate::http::{Web, response};
@@ -67,6 +69,8 @@ struct Pair<'a> {
     #[serde(flatten)]
     value: Option<PairValue<'a>>,
     revision: i64,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    lease: Option<LeaseId>,
 }
 
 /// Handles `GET /kv`.
@@ -109,6 +113,7 @@ fn listed<'a>(
         key: Key::of(&pair.key),
         value: (!params.keys_only).then(|| PairValue::of(&pair.value, encoding)),
         revision: pair.mod_revision,
+        lease: LeaseId::of(pair.lease),
     };
     let pairs = (!params.count_only).then(|| response.kvs.iter().map(pair).collect());
     Listed { success: true, revision, count: response.count, more: next.is_some(), next, pairs }
@@ -128,22 +133,15 @@ struct Removed {
 /// Handles `DELETE /kv`, which deletes atomically. The prefix is required, but may be empty.
 pub(crate) async fn remove(State(web): State<Web>, request: Request) -> Result<Response, ApiError> {
     let head = idempotency::head(request.headers())?;
+    let fence = FencingToken::of(request.uri())?;
     let DeleteParams { prefix } = query(request.uri())?;
     let hint = "a prefix is required: use ?prefix=P, or ?prefix= for all keys";
     let prefix = prefix.ok_or_else(|| ApiError::bad_request(hint))?;
     let (key, range_end) = prefix_range(prefix.as_bytes());
     let delete = DeleteRangeRequest { key, range_end, prev_kv: false };
-    check::delete_range(&delete)?;
-    match super::propose(&web, head.as_ref(), Command::DeleteRange(delete)).await? {
-        Reply::DeleteRange(reply) => {
-            let reply = reply?;
-            let removed = Removed { success: true, deleted: reply.deleted };
-            Ok(with_etag(response::json(StatusCode::OK, &removed), super::revision(&reply.header)))
-        }
-        Reply::Put(_) | Reply::Txn(_) | Reply::Compact(_) | Reply::Malformed(_) => {
-            Err(ApiError::mismatch())
-        }
-    }
+    let reply = super::delete_range(&web, head.as_ref(), fence, delete).await?;
+    let removed = Removed { success: true, deleted: reply.deleted };
+    Ok(with_etag(response::json(StatusCode::OK, &removed), super::revision(&reply.header)))
 }
 
 /// Builds the range request for a page.
@@ -312,6 +310,7 @@ mod tests {
                 key: Key::of(b"\xff"),
                 value: Some(PairValue::of(b"\0\xff", encoding)),
                 revision: 3,
+                lease: None,
             };
             serde_json::to_string(&pair).unwrap()
         };
@@ -320,7 +319,7 @@ mod tests {
             r#"{"key_base64":"/w==","value_base64":"AP8=","revision":3}"#
         );
         assert_eq!(json(Encoding::Base64), r#"{"key_base64":"/w==","value":"AP8=","revision":3}"#);
-        let text = Pair { key: Key::of(b"k"), value: None, revision: 3 };
+        let text = Pair { key: Key::of(b"k"), value: None, revision: 3, lease: None };
         assert_eq!(serde_json::to_string(&text).unwrap(), r#"{"key":"k","revision":3}"#);
     }
 }

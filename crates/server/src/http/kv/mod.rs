@@ -1,6 +1,8 @@
 //! `/kv`: keys and their values.
 
 mod etag;
+mod expiry;
+mod fence;
 pub(super) mod listing;
 pub(super) mod watch;
 
@@ -16,12 +18,16 @@ use quorate_proto::etcdserverpb::{
 use quorate_proto::mvccpb::KeyValue;
 use quorate_replica::sessions::RequestHeader;
 use quorate_store::{Command, Reply, check};
+use serde::de::IgnoredAny;
 use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
 
 use self::etag::{Condition, with_etag};
+use self::expiry::Expiry;
+use self::fence::FencingToken;
 use self::listing::{Key, PairValue, query};
 use super::error::ApiError;
+use super::lease::LeaseId;
 use super::request::encoding::{Encoding, Value};
 use super::request::{self, bad_json};
 use super::response::{self, done};
@@ -36,6 +42,7 @@ pub(super) async fn put_all(
     State(web): State<Web>,
     request: Request,
 ) -> Result<Response, ApiError> {
+    let (expiry, fence) = (Expiry::of(request.uri())?, FencingToken::of(request.uri())?);
     let Parsed { head, encoding, body } = Parsed::of(&web, request).await?;
     let pairs = json::pairs(&body).map_err(|error| bad_json(&error, OBJECT_EXAMPLE))?;
     let most = web.member.limits.txn_ops_max;
@@ -49,23 +56,54 @@ pub(super) async fn put_all(
     let put = |(key, raw): (String, Box<RawValue>)| {
         let (key, value) = (key.into(), encoding.bytes(&raw)?);
         let put = PutRequest { key, value, ..PutRequest::default() };
-        Ok(RequestOp { request: Some(request_op::Request::RequestPut(put)) })
+        Ok(op(request_op::Request::RequestPut(put)))
     };
     let success = pairs.into_iter().map(put).collect::<Result<_, ApiError>>()?;
-    let txn = TxnRequest { success, ..TxnRequest::default() };
+    let mut txn = TxnRequest { success, ..TxnRequest::default() };
+    // An invalid request must fail before a lease is granted for it.
     check::txn(&txn, web.member.limits)?;
-    match propose(&web, head.as_ref(), Command::Txn(txn)).await? {
-        Reply::Txn(reply) => Ok(with_etag(done(), revision(&reply?.header))),
-        Reply::Put(_) | Reply::DeleteRange(_) | Reply::Compact(_) | Reply::Malformed(_) => {
-            Err(ApiError::mismatch())
+    let (web, head) = (&web, head.as_ref());
+    let apply = |lease| async move {
+        for op in &mut txn.success {
+            if let Some(request_op::Request::RequestPut(put)) = &mut op.request {
+                put.lease = lease;
+            }
         }
-    }
+        let reply = transact(web, head, fence, txn).await?;
+        Ok(written(lease, revision(&reply.header)))
+    };
+    expiry.with_lease(web, head, apply).await
+}
+
+/// The response to a put.
+#[derive(Serialize)]
+struct Written {
+    success: bool,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    lease: Option<LeaseId>,
+}
+
+fn written(lease: i64, revision: i64) -> Response {
+    let body = Written { success: true, lease: LeaseId::of(lease) };
+    with_etag(response::json(StatusCode::OK, &body), revision)
 }
 
 /// The body of `PUT /kv/K`.
 #[derive(Deserialize)]
 struct PutBody {
     value: Box<RawValue>,
+    /// A misplaced query parameter. If it were ignored, the key would never expire.
+    #[serde(alias = "lease")]
+    ttl: Option<IgnoredAny>,
+}
+
+/// Parses a body of the form `{"value":V}`, and returns the bytes to store.
+pub(super) fn value_of(body: &[u8], encoding: Encoding) -> Result<Bytes, ApiError> {
+    let PutBody { value, ttl: None } = request::json(body, VALUE_EXAMPLE)? else {
+        let error = "ttl and lease are query parameters; remove them from the body";
+        return Err(ApiError::bad_request(error));
+    };
+    encoding.bytes(&value)
 }
 
 /// Handles `PUT /kv/K`.
@@ -75,21 +113,23 @@ pub(super) async fn write(
     request: Request,
 ) -> Result<Response, ApiError> {
     let condition = Condition::of(request.headers())?;
+    let (expiry, fence) = (Expiry::of(request.uri())?, FencingToken::of(request.uri())?);
     let Parsed { head, encoding, body } = Parsed::of(&web, request).await?;
-    let PutBody { value } = request::json(&body, VALUE_EXAMPLE)?;
-    let put = PutRequest { key: key.into(), value: encoding.bytes(&value)?, ..Default::default() };
-    check::put(&put)?;
-    let Some(condition) = condition else {
-        let revision = put_one(&web, head.as_ref(), put).await?;
-        return Ok(with_etag(done(), revision));
+    let (key, value) = (Bytes::from(key), value_of(&body, encoding)?);
+    let (web, head) = (&web, head.as_ref());
+    let apply = |lease| async move {
+        let put = PutRequest { key: key.clone(), value, lease, ..PutRequest::default() };
+        let Some(condition) = condition else {
+            return Ok(written(lease, put_one(web, head, fence, put).await?));
+        };
+        let txn = change_if(condition, key.clone(), request_op::Request::RequestPut(put));
+        let reply = transact(web, head, fence, txn).await?;
+        if !reply.succeeded {
+            return precondition_failed(condition, &key, &reply, encoding);
+        }
+        Ok(written(lease, revision(&reply.header)))
     };
-    let key = put.key.clone();
-    let change = request_op::Request::RequestPut(put);
-    let reply = change_if(&web, head.as_ref(), condition, key.clone(), change).await?;
-    match reply.succeeded {
-        true => Ok(with_etag(done(), revision(&reply.header))),
-        false => precondition_failed(condition, &key, &reply, encoding),
-    }
+    expiry.with_lease(web, head, apply).await
 }
 
 /// The response to `GET /kv/K`.
@@ -98,6 +138,8 @@ struct Found<'a> {
     success: bool,
     key: &'a str,
     value: Value<'a>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    lease: Option<LeaseId>,
 }
 
 /// Handles `GET /kv/K`.
@@ -108,7 +150,8 @@ pub(super) async fn read(
 ) -> Result<Response, ApiError> {
     let encoding = Encoding::of(request.uri())?;
     let Some(pair) = find_pair(&web, &key).await? else { return Err(no_key(&key)) };
-    let found = Found { success: true, key: &key, value: encoding.shown(&pair.value)? };
+    let (value, lease) = (encoding.shown(&pair.value)?, LeaseId::of(pair.lease));
+    let found = Found { success: true, key: &key, value, lease };
     Ok(with_etag(response::of_read(&found), pair.mod_revision))
 }
 
@@ -121,15 +164,16 @@ pub(super) async fn delete(
     let head = request::idempotency::head(request.headers())?;
     let condition = Condition::of(request.headers())?;
     let encoding = Encoding::of(request.uri())?;
+    let fence = FencingToken::of(request.uri())?;
     let Params { previous } = query(request.uri())?;
     let delete = DeleteRangeRequest { prev_kv: previous, ..delete_one(&key) };
-    check::delete_range(&delete)?;
     let removed = match condition {
-        None => remove_one(&web, head.as_ref(), delete).await?,
+        None => delete_range(&web, head.as_ref(), fence, delete).await?,
         Some(condition) => {
             let key = delete.key.clone();
             let change = request_op::Request::RequestDeleteRange(delete);
-            let reply = change_if(&web, head.as_ref(), condition, key.clone(), change).await?;
+            let txn = change_if(condition, key.clone(), change);
+            let reply = transact(&web, head.as_ref(), fence, txn).await?;
             if !reply.succeeded {
                 return precondition_failed(condition, &key, &reply, encoding);
             }
@@ -220,22 +264,25 @@ pub(super) async fn set(
     value: Bytes,
 ) -> Result<(), ApiError> {
     let put = PutRequest { key: key.into(), value, ..PutRequest::default() };
-    check::put(&put)?;
-    put_one(web, head, put).await.map(|_| ())
+    put_one(web, head, None, put).await.map(|_| ())
 }
 
 /// Proposes a put and returns its revision.
 async fn put_one(
     web: &Web,
     head: Option<&RequestHeader>,
+    fence: Option<FencingToken>,
     put: PutRequest,
 ) -> Result<i64, ApiError> {
-    match propose(web, head, Command::Put(put)).await? {
-        Reply::Put(reply) => Ok(revision(&reply?.header)),
-        Reply::DeleteRange(_) | Reply::Txn(_) | Reply::Compact(_) | Reply::Malformed(_) => {
-            Err(ApiError::mismatch())
-        }
+    if fence.is_some() {
+        let txn = txn_of(request_op::Request::RequestPut(put));
+        return Ok(revision(&transact(web, head, fence, txn).await?.header));
     }
+    check::put(&put)?;
+    let Reply::Put(reply) = propose(web, head, Command::Put(put)).await? else {
+        return Err(ApiError::mismatch());
+    };
+    Ok(revision(&reply?.header))
 }
 
 /// Returns the value of a key, if the key exists.
@@ -257,9 +304,7 @@ pub(super) async fn remove(
     head: Option<&RequestHeader>,
     key: &str,
 ) -> Result<bool, ApiError> {
-    let delete = delete_one(key);
-    check::delete_range(&delete)?;
-    Ok(remove_one(web, head, delete).await?.deleted > 0)
+    Ok(delete_range(web, head, None, delete_one(key)).await?.deleted > 0)
 }
 
 fn delete_one(key: &str) -> DeleteRangeRequest {
@@ -267,41 +312,61 @@ fn delete_one(key: &str) -> DeleteRangeRequest {
     DeleteRangeRequest { key, ..DeleteRangeRequest::default() }
 }
 
-async fn remove_one(
+/// Proposes a deletion.
+pub(super) async fn delete_range(
     web: &Web,
     head: Option<&RequestHeader>,
+    fence: Option<FencingToken>,
     delete: DeleteRangeRequest,
 ) -> Result<DeleteRangeResponse, ApiError> {
-    match propose(web, head, Command::DeleteRange(delete)).await? {
-        Reply::DeleteRange(reply) => Ok(reply?),
-        Reply::Put(_) | Reply::Txn(_) | Reply::Compact(_) | Reply::Malformed(_) => {
-            Err(ApiError::mismatch())
-        }
+    if fence.is_some() {
+        let txn = txn_of(request_op::Request::RequestDeleteRange(delete));
+        return removed_by(transact(web, head, fence, txn).await?);
+    }
+    check::delete_range(&delete)?;
+    let Reply::DeleteRange(reply) = propose(web, head, Command::DeleteRange(delete)).await? else {
+        return Err(ApiError::mismatch());
+    };
+    Ok(reply?)
+}
+
+fn op(request: request_op::Request) -> RequestOp {
+    RequestOp { request: Some(request) }
+}
+
+fn txn_of(change: request_op::Request) -> TxnRequest {
+    TxnRequest { success: vec![op(change)], ..TxnRequest::default() }
+}
+
+/// Builds a transaction that changes a key if `condition` holds, and reads the key otherwise.
+fn change_if(condition: Condition, key: Bytes, change: request_op::Request) -> TxnRequest {
+    let look = RangeRequest { key: key.clone(), ..RangeRequest::default() };
+    TxnRequest {
+        compare: vec![condition.compare(key)],
+        success: vec![op(change)],
+        failure: vec![op(request_op::Request::RequestRange(look))],
     }
 }
 
-/// Proposes a transaction that changes a key if `condition` holds, and reads the key otherwise.
-async fn change_if(
+/// Proposes a transaction. Fails if the fencing token is stale.
+async fn transact(
     web: &Web,
     head: Option<&RequestHeader>,
-    condition: Condition,
-    key: Bytes,
-    change: request_op::Request,
+    fence: Option<FencingToken>,
+    mut txn: TxnRequest,
 ) -> Result<TxnResponse, ApiError> {
-    let look = RangeRequest { key: key.clone(), ..RangeRequest::default() };
-    let op = |request| vec![RequestOp { request: Some(request) }];
-    let txn = TxnRequest {
-        compare: vec![condition.compare(key)],
-        success: op(change),
-        failure: op(request_op::Request::RequestRange(look)),
-    };
-    check::txn(&txn, web.member.limits)?;
-    match propose(web, head, Command::Txn(txn)).await? {
-        Reply::Txn(reply) => Ok(reply?),
-        Reply::Put(_) | Reply::DeleteRange(_) | Reply::Compact(_) | Reply::Malformed(_) => {
-            Err(ApiError::mismatch())
-        }
+    if let Some(fence) = &fence {
+        fence.guard(&mut txn);
     }
+    check::txn(&txn, web.member.limits)?;
+    let Reply::Txn(reply) = propose(web, head, Command::Txn(txn)).await? else {
+        return Err(ApiError::mismatch());
+    };
+    let reply = reply?;
+    if let Some(fence) = &fence {
+        fence.check(&reply)?;
+    }
+    Ok(reply)
 }
 
 /// Extracts the result of a delete from a transaction response.
@@ -322,7 +387,7 @@ pub(super) fn revision(header: &Option<ResponseHeader>) -> i64 {
     header.as_ref().map_or(0, |header| header.revision)
 }
 
-pub(super) async fn propose(
+async fn propose(
     web: &Web,
     head: Option<&RequestHeader>,
     command: Command,

@@ -17,7 +17,6 @@
 //! Invariants:
 //! - Every change is sent once and in order, including all changes of the start revision.
 //! - A watch queues at most one chunk, however slow its client is. A stalled watch is closed.
-//! - Watches do not poll the store. The state machine wakes them after applying changes.
 
 use std::convert::Infallible;
 use std::pin::Pin;
@@ -31,12 +30,14 @@ use axum::http::{HeaderValue, StatusCode, Uri, header};
 use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
 use hyper::body::Frame;
-use quorate_store::{Changes, Error, Event, Watcher};
+use quorate_proto::etcdserverpb::WatchCreateRequest;
+use quorate_store::{Event, Notification};
 use serde::{Deserialize, Serialize};
-use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, watch};
-use tokio::time::{Instant, sleep_until, timeout};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
+use tokio::time::{sleep, timeout};
 
 use super::listing::{Key, PairValue, prefix_range, query};
+use crate::coordination::watch::Watch;
 use crate::http::error::ApiError;
 use crate::http::request::encoding::Encoding;
 use crate::http::{Web, response};
@@ -44,10 +45,6 @@ use crate::member::Member;
 
 /// The maximum number of concurrent watches on this member.
 pub(crate) const WATCHES_MAX: usize = 1_000;
-
-/// The maximum number of events read from the store at a time. Their keys and values are not
-/// copied.
-const EVENTS_MAX: usize = 4_096;
 
 /// The size at which a chunk is sent even though more events are available.
 const CHUNK_BYTES: usize = 64 * 1024;
@@ -118,9 +115,10 @@ pub(crate) async fn stream(State(web): State<Web>, uri: Uri) -> Result<Response,
     }
     let (key, range_end) = prefix_range(params.prefix.as_bytes());
     let (chunks, body) = mpsc::channel(1);
+    let request =
+        WatchCreateRequest { key, range_end, start_revision: revision, ..Default::default() };
     let stream = Stream {
-        revisions: web.member.revisions.subscribe(),
-        watcher: Some(web.member.reader.watch(key, range_end, revision)),
+        watch: Watch::new(&web.member).with(&request).map_err(|_| ApiError::too_many_requests())?,
         member: web.member,
         encoding,
         heartbeat: Duration::from_millis(heartbeat),
@@ -149,10 +147,7 @@ pub(crate) fn compacted(web: &Web) -> Response {
 /// One watch.
 struct Stream {
     member: Arc<Member>,
-    /// The store's watcher. It is `None` only while [`Self::next_changes`] runs.
-    watcher: Option<Watcher>,
-    /// The wake-up signal. Its value is unused.
-    revisions: watch::Receiver<i64>,
+    watch: Watch,
     encoding: Encoding,
     heartbeat: Duration,
     chunks: mpsc::Sender<Bytes>,
@@ -191,74 +186,54 @@ impl Stream {
         // The first line confirms that the watch is established.
         self.write(&Line::Progress { revision: before });
         self.send().await?;
-        let mut next = Instant::now() + self.heartbeat;
         loop {
-            // Reset the signal before reading, so that later changes trigger it again.
-            self.revisions.mark_unchanged();
-            if self.catch_up().await? {
-                next = Instant::now() + self.heartbeat;
-            }
             tokio::select! {
-                changed = self.revisions.changed() => {
-                    changed.map_err(|_| End::Member("this member has stopped; try another one"))?;
-                }
+                notification = self.watch.next() => self.notify(notification).await?,
                 () = self.chunks.closed() => return Err(End::Disconnected),
-                () = sleep_until(next) => {
-                    self.send_progress().await?;
-                    next = Instant::now() + self.heartbeat;
+                () = sleep(self.heartbeat) => self.request_progress(before).await?,
+                _ = self.member.node.stopped() => {
+                    return Err(End::Member("this member has stopped; try another one"));
                 }
             }
+            self.send().await?;
         }
     }
 
-    /// Sends all available changes. Returns true if there were any.
-    async fn catch_up(&mut self) -> Result<bool, End> {
-        let mut has_changes = false;
-        loop {
-            let changes = self.next_changes().await?;
-            for event in &changes.events {
-                self.write(&line(event, self.encoding));
-                has_changes = true;
-                if CHUNK_BYTES <= self.lines.len() {
-                    self.send().await?;
+    async fn notify(&mut self, notification: Notification) -> Result<(), End> {
+        match notification {
+            Notification::Events { events, .. } => {
+                for event in events {
+                    self.write_event(&event);
+                    if CHUNK_BYTES <= self.lines.len() {
+                        self.send().await?;
+                    }
                 }
             }
-            if changes.through.is_some() {
-                self.send().await?;
-                return Ok(has_changes);
-            }
+            Notification::Progress { revision, .. } => self.write(&Line::Progress { revision }),
+            Notification::Compacted { .. } => return Err(End::Compacted),
         }
+        Ok(())
     }
 
-    /// Returns the next changes. A search of older history runs on a blocking thread.
-    async fn next_changes(&mut self) -> Result<Changes, End> {
-        let unreadable = End::Member("the history cannot be read; try another member");
-        let Some(mut watcher) = self.watcher.take() else { return Err(unreadable) };
-        let is_recent = watcher.is_recent();
-        let read = move || {
-            let changes = watcher.next(EVENTS_MAX);
-            (watcher, changes)
-        };
-        let (watcher, changes) = match is_recent {
-            true => read(),
-            false => match self.member.run_long(read).await {
-                Ok(found) => found,
-                Err(_) => return Err(unreadable),
-            },
-        };
-        self.watcher = Some(watcher);
-        changes.map_err(|error| if error == Error::Compacted { End::Compacted } else { unreadable })
-    }
-
-    /// Sends a `progress` line once the leader has confirmed that this member is up to date.
-    async fn send_progress(&mut self) -> Result<(), End> {
+    /// Requests a `progress` line once the leader has confirmed that this member is up to date.
+    async fn request_progress(&mut self, before: i64) -> Result<(), End> {
         let confirmed = self.member.linearize().await;
         confirmed.map_err(|_| End::Member("cannot reach the leader; try another member"))?;
-        let revision = self.member.reader.revision();
-        // Send all changes up to `revision` first. Including later changes is harmless.
-        self.catch_up().await?;
-        self.write(&Line::Progress { revision });
-        self.send().await
+        // The store reports no progress until the start revision exists.
+        match self.member.reader.revision() <= before {
+            true => self.write(&Line::Progress { revision: before }),
+            false => self.watch.stream.request_progress(),
+        }
+        Ok(())
+    }
+
+    fn write_event(&mut self, event: &Event) {
+        let pair = event.pair();
+        let (key, revision) = (Key::of(&pair.key), pair.mod_revision);
+        self.write(&match event.is_delete() {
+            true => Line::Delete { key, revision },
+            false => Line::Put { key, value: PairValue::of(&pair.value, self.encoding), revision },
+        });
     }
 
     fn write(&mut self, line: &Line<'_>) {
@@ -283,17 +258,6 @@ impl Stream {
             Ok(sent) => sent.map_err(|_| End::Disconnected),
             Err(_) => Err(End::Disconnected),
         }
-    }
-}
-
-fn line(event: &Event, encoding: Encoding) -> Line<'_> {
-    match event {
-        Event::Put(pair) => Line::Put {
-            key: Key::of(&pair.key),
-            value: PairValue::of(&pair.value, encoding),
-            revision: pair.mod_revision,
-        },
-        Event::Delete { key, revision } => Line::Delete { key: Key::of(key), revision: *revision },
     }
 }
 

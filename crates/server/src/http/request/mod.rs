@@ -8,18 +8,40 @@ use std::time::Duration;
 
 use axum::body::Body;
 use axum::extract::Request;
-use axum::http::StatusCode;
+use axum::http::{StatusCode, Uri};
 use bytes::{Bytes, BytesMut};
 use http_body_util::BodyExt;
 use hyper::body::Body as _;
+use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use tokio::time::{Instant, timeout_at};
 use tonic::{Code, Status};
 
 use super::error::ApiError;
+use super::kv::listing::query;
 
 /// The time limit for discarding the rest of a rejected body.
 const DISCARD_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// The maximum `wait_ms`. It is short, so that clients notice a failed member.
+const WAIT_MS_MAX: u64 = 60_000;
+
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct Wait {
+    wait_ms: u64,
+}
+
+/// Parses the maximum duration of a long poll from the query string.
+pub(super) fn wait(uri: &Uri) -> Result<Duration, ApiError> {
+    let Wait { wait_ms } = query(uri)?;
+    if WAIT_MS_MAX < wait_ms {
+        let error =
+            format!("wait_ms={wait_ms}: the maximum is {WAIT_MS_MAX}; retry to wait longer");
+        return Err(ApiError::bad_request(error));
+    }
+    Ok(Duration::from_millis(wait_ms))
+}
 
 /// Reads the whole body, and fails if it exceeds `bytes_max`.
 pub(super) async fn read(request: Request, bytes_max: usize) -> Result<Bytes, ApiError> {

@@ -53,6 +53,12 @@ fn command(body: &Bytes) -> String {
         Ok(Command::DeleteRange(delete)) => removal(&delete),
         Ok(Command::Txn(txn)) => transaction(&txn),
         Ok(Command::Compact(compact)) => format!("compact to revision {}", compact.revision),
+        Ok(Command::LeaseGrant(grant)) => format!("grant a lease for {} s", grant.ttl),
+        Ok(Command::LeaseRevoke(revoke)) => format!("revoke lease {:x}", revoke.id),
+        Ok(Command::Expire(expiry)) => match &expiry.leases[..] {
+            [lease] => format!("expire lease {:x}", lease.id),
+            leases => format!("expire {} leases", leases.len()),
+        },
         Err(_) => "unknown command".to_owned(),
     }
 }
@@ -72,6 +78,8 @@ fn of_queue(body: &Bytes) -> String {
         Ok(Command::Take(take) | Command::TakeWait(take)) => {
             format!("take from {}", topic(&take.topic))
         }
+        Ok(Command::Ack(ack)) => format!("ack {} in {}", ack.deliveries.len(), topic(&ack.topic)),
+        Ok(Command::Redeliver(due)) => format!("redeliver {}", due.deliveries.len()),
         Err(_) => "unknown command".to_owned(),
     }
 }
@@ -115,7 +123,10 @@ fn key(bytes: &[u8]) -> String {
 
 #[cfg(test)]
 mod tests {
-    use quorate_proto::etcdserverpb::{CompactionRequest, PutRequest};
+    use quorate_proto::etcdserverpb::{
+        CompactionRequest, LeaseGrantRequest, LeaseRevokeRequest, PutRequest,
+    };
+    use quorate_proto::lessor::{ExpiredLease, Expiry};
     use quorate_replica::sessions::{ClientId, RequestHeader};
 
     use super::*;
@@ -154,11 +165,25 @@ mod tests {
         assert_eq!(render_queue(OfQueue::Append(append.clone())), "append to \"t\"");
         append.messages.push("n".into());
         assert_eq!(render_queue(OfQueue::Append(append)), "append 2 to \"t\"");
-        let take = TakeRequest { topic: "t".into(), max: 1 };
+        let take = TakeRequest { topic: "t".into(), max: 1, ack_within_ms: 0 };
         assert_eq!(render_queue(OfQueue::Take(take.clone())), "take from \"t\"");
         assert_eq!(render_queue(OfQueue::TakeWait(take)), "take from \"t\"");
         let long = render(Command::Put(put(&"ключ".repeat(20))));
         assert_eq!(long, format!("put \"{}\"…", "ключ".repeat(10)));
+    }
+
+    #[test]
+    fn lease_commands_are_summarized() {
+        let lease = ExpiredLease { id: 0x1f, generation: 1 };
+        let expire = |count| Command::Expire(Expiry { term: 1, leases: vec![lease; count] });
+        for (command, expected) in [
+            (Command::LeaseGrant(LeaseGrantRequest { ttl: 30, id: 0 }), "grant a lease for 30 s"),
+            (Command::LeaseRevoke(LeaseRevokeRequest { id: 0x1f }), "revoke lease 1f"),
+            (expire(1), "expire lease 1f"),
+            (expire(3), "expire 3 leases"),
+        ] {
+            assert_eq!(described(EntryKind::Command, &command.encode()), expected);
+        }
     }
 
     #[test]

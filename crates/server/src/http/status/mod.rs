@@ -52,6 +52,10 @@ pub(super) struct Body {
     peers: Vec<Peer>,
     log: Vec<Entry>,
     topics: Vec<Topic>,
+    watchers: u64,
+    slow_watchers: u64,
+    watch_revisions_behind: u64,
+    leases: u64,
     revision: i64,
     version: &'static str,
     etcd_version: &'static str,
@@ -97,6 +101,7 @@ pub(super) async fn body(web: &Web) -> Result<Body, ApiError> {
     }
     let names = names(web);
     let peers = detail.peers.iter().map(|detail| peer(detail, &names)).collect();
+    let watches = member.reader.watch_status();
     Ok(Body {
         role: role(detail.role),
         term: detail.term,
@@ -115,6 +120,10 @@ pub(super) async fn body(web: &Web) -> Result<Body, ApiError> {
         peers,
         log: log(&detail),
         topics: topics(web),
+        watchers: watches.watchers,
+        slow_watchers: watches.slow_watchers,
+        watch_revisions_behind: watches.revisions_behind,
+        leases: member.reader.lease_status().leases,
         revision: member.reader.revision(),
         version: env!("CARGO_PKG_VERSION"),
         etcd_version: API_VERSION,

@@ -153,6 +153,9 @@ impl Model {
             Command::Append(request) => Reply::Append(self.append(request)),
             Command::Take(request) => Reply::Take(self.take(request)),
             Command::TakeWait(request) => Reply::TakeWait(self.take(request)),
+            Command::Ack(_) | Command::Redeliver(_) => {
+                unreachable!("the workload sends no acknowledgements")
+            }
         }
     }
 
@@ -180,7 +183,7 @@ impl Model {
         let first_id = *ever + 1;
         for body in &request.messages {
             *ever += 1;
-            messages.push_back(Message { id: *ever, body: body.clone() });
+            messages.push_back(Message { id: *ever, body: body.clone(), ..Message::default() });
         }
         Ok(AppendResponse { first_id })
     }
@@ -203,7 +206,7 @@ impl Model {
                     |(created, name, messages, _): &(u64, String, VecDeque<Message>, u64)| {
                         let bytes = messages.iter().map(|message| number(message.body.len())).sum();
                         let (name, length) = (name.clone(), number(messages.len()));
-                        Topic { name, created: *created, length, bytes }
+                        Topic { name, created: *created, length, bytes, in_flight: 0 }
                     };
                 Answer::Topics(self.topics.iter().map(topic).collect())
             }
@@ -243,9 +246,13 @@ mod tests {
     }
 
     fn take(at: u64, max: u32, messages: &[(u64, &'static str)]) -> Call {
-        let message = |(id, body): &(u64, &'static str)| Message { id: *id, body: (*body).into() };
+        let message = |(id, body): &(u64, &'static str)| Message {
+            id: *id,
+            body: (*body).into(),
+            ..Message::default()
+        };
         let messages = messages.iter().map(message).collect();
-        let command = Command::Take(TakeRequest { topic: "t".into(), max });
+        let command = Command::Take(TakeRequest { topic: "t".into(), max, ack_within_ms: 0 });
         done(at, command, Reply::Take(Ok(TakeResponse { messages })))
     }
 
@@ -259,8 +266,10 @@ mod tests {
     fn a_valid_history_is_accepted() {
         let mut unknown = take(4, 1, &[]);
         unknown.returned = None;
-        unknown.exchange =
-            Exchange::Command(Command::Take(TakeRequest { topic: "t".into(), max: 1 }), None);
+        unknown.exchange = Exchange::Command(
+            Command::Take(TakeRequest { topic: "t".into(), max: 1, ack_within_ms: 0 }),
+            None,
+        );
         let calls = [
             create(1),
             append(2, 1, &["a", "b", "c"]),

@@ -12,11 +12,13 @@ use bytes::Bytes;
 use crate::history;
 use crate::runner::Mark;
 use crate::schedule::Random;
-use crate::workload::{History, Operation, Outcome, Request, Response, Turn, Workload};
+use crate::workload::{
+    History, Operation, Outcome, Request, Response, StoreAccess, Turn, Workload,
+};
 use crate::workloads::store::{Change, StoreWorkload};
 
 use checker::{Call, Exchange};
-use state_machine::{Reply, ServerMachine};
+use state_machine::{Reply, ServerMachine, TAG_COORDINATION};
 
 /// The server's state machine and its clients.
 #[derive(Clone, Debug, Default)]
@@ -33,6 +35,8 @@ pub enum Command {
     Store(Change),
     /// A command for the topics.
     Topics(quorate_queue::Command),
+    /// A command for the store in the `coordination` profile, which has its own checkers.
+    Coordination(Box<quorate_store::Command>),
 }
 
 /// A query to the store or the topics.
@@ -58,6 +62,9 @@ impl From<Command> for Bytes {
         match command {
             Command::Store(change) => change.into(),
             Command::Topics(command) => command.encode(),
+            Command::Coordination(command) => {
+                [&[TAG_COORDINATION], &command.encode()[..]].concat().into()
+            }
         }
     }
 }
@@ -67,6 +74,15 @@ impl Workload for ServerWorkload {
     type Command = Command;
     type Query = Query;
     type Answer = Answer;
+
+    const STORE: Option<StoreAccess<Self>> = Some(StoreAccess {
+        store: |machine| &mut machine.store.store,
+        command: |command| Command::Coordination(Box::new(command)),
+        reply: |reply| match reply {
+            Reply::Coordination(reply) => Some(reply),
+            Reply::Store(_) | Reply::Topics(_) => None,
+        },
+    });
 
     fn machine(&self) -> ServerMachine {
         ServerMachine::new(self.store.machine())
@@ -144,7 +160,7 @@ fn of_store(operation: &Operation<ServerWorkload>) -> Option<Operation<StoreWork
         Outcome::Unknown { reply: Some(Reply::Store(reply)) } => {
             Outcome::Unknown { reply: Some(reply.clone()) }
         }
-        Outcome::Unknown { reply: Some(Reply::Topics(_)) } => return None,
+        Outcome::Unknown { reply: Some(Reply::Topics(_) | Reply::Coordination(_)) } => return None,
         Outcome::Rejected => Outcome::Rejected,
     };
     let request = request_of_store(&operation.request)?;
@@ -159,7 +175,7 @@ fn request_of_store(
         Request::Command(Command::Store(change)) => Some(Request::Command(change.clone())),
         Request::Query(Query::Store(query)) => Some(Request::Query(query.clone())),
         Request::LocalQuery(Query::Store(query)) => Some(Request::LocalQuery(query.clone())),
-        Request::Command(Command::Topics(_))
+        Request::Command(Command::Topics(_) | Command::Coordination(_))
         | Request::Query(Query::Topics(_))
         | Request::LocalQuery(Query::Topics(_)) => None,
     }
@@ -172,7 +188,8 @@ fn response_of_store(response: &Response<Reply, Answer>) -> Option<ResponseOfSto
     match response {
         Response::Reply(Reply::Store(reply)) => Some(Response::Reply(reply.clone())),
         Response::Answer(Answer::Store(answer)) => Some(Response::Answer(answer.clone())),
-        Response::Reply(Reply::Topics(_)) | Response::Answer(Answer::Topics(_)) => None,
+        Response::Reply(Reply::Topics(_) | Reply::Coordination(_))
+        | Response::Answer(Answer::Topics(_)) => None,
     }
 }
 
@@ -192,7 +209,7 @@ fn of_topics(operation: &Operation<ServerWorkload>) -> Option<Call> {
         Request::Query(Query::Topics(query)) | Request::LocalQuery(Query::Topics(query)) => {
             Exchange::Query(query.clone(), answer)
         }
-        Request::Command(Command::Store(_))
+        Request::Command(Command::Store(_) | Command::Coordination(_))
         | Request::Query(Query::Store(_))
         | Request::LocalQuery(Query::Store(_)) => return None,
     };

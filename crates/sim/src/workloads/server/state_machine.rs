@@ -8,6 +8,9 @@ use quorate_replica::{Checkpoint, Command, ReplyMode, SegmentReader, StateMachin
 use super::topics::{Answer, Query};
 use crate::workloads::store::{StoreMachine, StoreReply};
 
+/// The byte before a store command whose reply is not translated for the history checkers.
+pub(super) const TAG_COORDINATION: u8 = 0x7f;
+
 /// The combined state machine. The first byte of a command selects the store or the topics.
 #[derive(Debug)]
 pub struct ServerMachine {
@@ -22,6 +25,8 @@ pub enum Reply {
     Store(StoreReply),
     /// A reply from the topics.
     Topics(quorate_queue::Reply),
+    /// A reply from the store in the `coordination` profile.
+    Coordination(Box<quorate_store::Reply>),
 }
 
 impl ServerMachine {
@@ -60,6 +65,10 @@ impl StateMachine for ServerMachine {
                     ReplyMode::NoReply => quorate_queue::ReplyMode::NoReply,
                 };
                 replies.extend(self.topics.apply(&command.body, reply_mode).map(Reply::Topics));
+            } else if command.body.first() == Some(&TAG_COORDINATION) {
+                let reply =
+                    self.store.execute(&Command { body: command.body.slice(1..), ..*command });
+                replies.extend(reply.map(Box::new).map(Reply::Coordination));
             } else {
                 let mut store_replies = Vec::new();
                 self.store.apply(std::slice::from_ref(command), &mut store_replies);

@@ -60,8 +60,8 @@ pub(super) fn next(turn: Turn<'_>) -> Request<Command, Query> {
             let messages = (0..count).map(message).collect();
             Request::Command(Command::Append(AppendRequest { topic, messages }))
         }
-        46..72 => Request::Command(Command::Take(TakeRequest { topic, max })),
-        72..82 => Request::Command(Command::TakeWait(TakeRequest { topic, max })),
+        46..72 => Request::Command(Command::Take(TakeRequest { topic, max, ack_within_ms: 0 })),
+        72..82 => Request::Command(Command::TakeWait(TakeRequest { topic, max, ack_within_ms: 0 })),
         82..86 => Request::Query(Query::Topics),
         86..90 => Request::Query(Query::Length { topic }),
         90..95 => Request::Query(Query::Peek { topic, max }),

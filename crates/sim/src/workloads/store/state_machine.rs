@@ -5,7 +5,7 @@ use std::io::{self, Read};
 use quorate_replica::{
     Checkpoint, Command, History, ReplyMode, SegmentReader, StateMachine, WriteSnapshot,
 };
-use quorate_store::{RestoreError, Store};
+use quorate_store::{Reply, RestoreError, Store};
 
 use super::translate;
 use crate::checkers::{Checker, ensure, violated};
@@ -14,7 +14,7 @@ use crate::history::{Request, Response};
 /// The store as a state machine.
 #[derive(Debug)]
 pub struct StoreMachine {
-    store: Store,
+    pub(crate) store: Store,
     revision: i64,
 }
 
@@ -31,6 +31,24 @@ impl StoreMachine {
     pub(super) fn new() -> Self {
         let store = Store::new();
         Self { revision: store.status().revision, store }
+    }
+
+    /// Applies one command, and returns the store's own reply.
+    pub(crate) fn execute(&mut self, command: &Command) -> Option<Reply> {
+        let reply_mode = match command.reply_mode {
+            ReplyMode::Reply => quorate_store::ReplyMode::Reply,
+            ReplyMode::NoReply => quorate_store::ReplyMode::NoReply,
+        };
+        let reply = self.store.apply_in_term(command.term.value(), &command.body, reply_mode);
+        let revision = self.store.status().revision;
+        ensure!(
+            self.revision <= revision,
+            Monotonicity,
+            "the revision of a store fell from {} to {revision}",
+            self.revision
+        );
+        self.revision = revision;
+        reply
     }
 
     fn content_hash(&self) -> [u8; 4] {
@@ -54,20 +72,9 @@ impl StateMachine for StoreMachine {
 
     fn apply(&mut self, commands: &[Command], replies: &mut Vec<StoreReply>) {
         for command in commands {
-            let reply_mode = match command.reply_mode {
-                ReplyMode::Reply => quorate_store::ReplyMode::Reply,
-                ReplyMode::NoReply => quorate_store::ReplyMode::NoReply,
-            };
-            let reply = self.store.apply(&command.body, reply_mode);
-            let revision = self.store.status().revision;
-            ensure!(
-                self.revision <= revision,
-                Monotonicity,
-                "the revision of a store fell from {} to {revision}",
-                self.revision
-            );
-            let made = (self.revision < revision).then_some(revision);
-            self.revision = revision;
+            let before = self.revision;
+            let reply = self.execute(command);
+            let made = (before < self.revision).then_some(self.revision);
             replies.extend(reply.map(|reply| StoreReply {
                 response: expect_valid(translate::of_reply(reply)),
                 made,

@@ -103,6 +103,7 @@ pub(super) fn of_reply(reply: Reply) -> Result<Response, String> {
         | Reply::Txn(Err(error))
         | Reply::Compact(Err(error))
         | Reply::Malformed(error) => of_error(&error),
+        Reply::LeaseGrant(_) | Reply::LeaseRevoke(_) => Err(format!("unexpected reply: {reply:?}")),
     }
 }
 

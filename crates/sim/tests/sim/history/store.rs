@@ -38,6 +38,9 @@ impl StoreAdapter {
             }
         };
         match self.0.apply(&command.encode(), ReplyMode::Reply).unwrap() {
+            Reply::LeaseGrant(_) | Reply::LeaseRevoke(_) => {
+                unreachable!("the history has no leases")
+            }
             Reply::Put(reply) => {
                 let reply = reply.unwrap();
                 let previous = reply.prev_kv.as_ref().map(pair);

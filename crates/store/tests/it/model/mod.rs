@@ -11,14 +11,16 @@ use proptest::prelude::*;
 use quorate_proto::etcdserverpb::request_op::Request;
 use quorate_proto::etcdserverpb::{
     CompactionRequest, PutRequest, RangeRequest, RangeResponse, RequestOp, TxnRequest,
+    WatchCreateRequest,
 };
 use quorate_store::{
-    Command, CommandLimits, Error, Reply, ReplyMode, Store, View, check, is_read_only,
+    Command, CommandLimits, Error, Reply, ReplyMode, Store, View, WatchLimits, check, is_read_only,
 };
 
+use crate::fixture::read_events;
 use crate::requests::{Step, steps};
 use naive::Model;
-use watchers::{Image, read_all, span};
+use watchers::{Image, span};
 
 /// Generates limits that some transactions exceed.
 fn limits() -> impl Strategy<Value = CommandLimits> {
@@ -50,6 +52,7 @@ proptest! {
                     prop_assert_eq!(peer.apply(&bytes, ReplyMode::NoReply), None);
                     prop_assert_eq!(store.state_hash(), peer.state_hash());
                     prop_assert_eq!(store.status().keys, model.keys());
+                    prop_assert_eq!(reader.lease_keys(7), model.lease_keys(7));
                 }
                 Step::Range(request) => {
                     prop_assert_eq!(reader.range(&request), model.range(&request), "{:?}", request);
@@ -92,27 +95,38 @@ proptest! {
     fn watchers_receive_every_change(
         steps in steps(),
         (key, range_end) in span(),
-        batch_size in 1_usize..6,
+        (recent_bytes_max, batch_bytes_max) in (1_usize..9_000, 1_usize..500),
+        search_events_max in 1_usize..6,
         limits in limits(),
     ) {
-        let mut store = Store::with_limits(limits);
+        let mut store = Store::with_limits(limits).with_watch_limits(WatchLimits {
+            recent_bytes_max,
+            batch_bytes_max,
+            search_events_max,
+            ..WatchLimits::STANDARD
+        });
         let mut model = Model::new(limits);
         let mut image = Image::new(key.clone(), range_end.clone());
-        let mut watcher = store.reader().watch(key.clone(), range_end.clone(), 1);
+        let request = WatchCreateRequest { key, range_end, prev_kv: true, ..Default::default() };
+        let (reader, mut stream) = (store.reader(), store.reader().watch());
+        stream.create(&request).unwrap();
         let mut given = Vec::new();
         for step in steps {
             let Step::Apply(command) = step else { continue };
             store.apply(&command.encode(), ReplyMode::NoReply);
             model.apply(&command);
-            let events = read_all(&mut watcher, batch_size, model.revision())?;
+            let events = read_events(&reader, &mut stream);
             image.apply(&events, &model)?;
             given.extend(events);
         }
-        drop(watcher);
-        let from = model.compacted().max(1);
-        given.retain(|event| from <= event.revision());
-        let mut late = store.reader().watch(key, range_end, from);
-        prop_assert_eq!(read_all(&mut late, batch_size, model.revision())?, given);
+        let start_revision = model.compacted().max(1);
+        given.retain_mut(|event| {
+            let revision = event.kv.as_ref().unwrap().mod_revision;
+            event.prev_kv.take_if(|_| revision == start_revision);
+            start_revision <= revision
+        });
+        stream.create(&WatchCreateRequest { start_revision, ..request }).unwrap();
+        prop_assert_eq!(read_events(&reader, &mut stream), given);
     }
 
     /// Sessions cache replies in encoded form. The reply to any accepted transaction must therefore
@@ -124,7 +138,7 @@ proptest! {
             let innermost = match step {
                 Step::Apply(Command::Txn(txn)) => txn,
                 Step::Apply(Command::Put(put)) => of_one(Request::RequestPut(put)),
-                Step::Apply(Command::DeleteRange(_) | Command::Compact(_))
+                Step::Apply(_)
                 | Step::Range(_)
                 | Step::Txn(_)
                 | Step::Hold
@@ -147,7 +161,7 @@ proptest! {
     /// Arbitrary bytes never cause a panic, and have the same effect on every member.
     #[test]
     fn arbitrary_bytes_are_applied_alike(commands in prop::collection::vec(
-        (0_u8..6, prop::collection::vec(any::<u8>(), 0..40)), 1..20,
+        (0_u8..11, prop::collection::vec(any::<u8>(), 0..40)), 1..20,
     )) {
         let (mut one, mut other) = (Store::new(), Store::new());
         for (tag, mut body) in commands {

@@ -8,8 +8,8 @@ use quorate_proto::etcdserverpb::request_op::Request;
 use quorate_proto::etcdserverpb::response_op::Response;
 use quorate_proto::etcdserverpb::{
     CompactionRequest, CompactionResponse, Compare, DeleteRangeRequest, DeleteRangeResponse,
-    PutRequest, PutResponse, RangeRequest, RangeResponse, RequestOp, ResponseHeader, ResponseOp,
-    TxnRequest, TxnResponse,
+    LeaseGrantRequest, LeaseGrantResponse, LeaseRevokeResponse, PutRequest, PutResponse,
+    RangeRequest, RangeResponse, RequestOp, ResponseHeader, ResponseOp, TxnRequest, TxnResponse,
 };
 use quorate_proto::mvccpb::KeyValue;
 use quorate_store::{Command, CommandLimits, Error, Reader, Reply};
@@ -25,6 +25,7 @@ pub(crate) struct Model {
     /// The last revision that changed each key.
     changed: BTreeMap<Bytes, i64>,
     limits: CommandLimits,
+    leases: BTreeSet<i64>,
 }
 
 /// The map that a command works on.
@@ -40,7 +41,8 @@ struct Work<'m> {
 
 impl Model {
     pub(crate) fn new(limits: CommandLimits) -> Self {
-        Self { history: vec![Map::new()], compacted: -1, changed: BTreeMap::new(), limits }
+        let (changed, leases) = Default::default();
+        Self { history: vec![Map::new()], compacted: -1, changed, limits, leases }
     }
 
     pub(crate) fn revision(&self) -> i64 {
@@ -69,6 +71,9 @@ impl Model {
             }
             Command::Txn(request) => Reply::Txn(self.txn(request)),
             Command::Compact(request) => Reply::Compact(self.compact(request)),
+            Command::LeaseGrant(request) => Reply::LeaseGrant(self.grant(*request)),
+            Command::LeaseRevoke(request) => Reply::LeaseRevoke(self.revoke(request.id)),
+            Command::Expire(_) => unreachable!("the generator creates no expiry"),
         }
     }
 
@@ -98,7 +103,7 @@ impl Model {
     }
 
     fn put(&mut self, request: &PutRequest) -> Result<PutResponse, Error> {
-        if request.lease != 0 {
+        if request.lease != 0 && !self.leases.contains(&request.lease) {
             return Err(Error::LeaseNotFound);
         }
         let keeps = request.ignore_value || request.ignore_lease;
@@ -110,6 +115,26 @@ impl Model {
         let (map, changed) = (work.map, work.changed);
         self.finish(map, changed);
         response
+    }
+
+    pub(crate) fn lease_keys(&self, id: i64) -> Option<Vec<Bytes>> {
+        let attached = self.current().values().filter(|pair| pair.lease == id);
+        self.leases.contains(&id).then(|| attached.map(|pair| pair.key.clone()).collect())
+    }
+
+    fn grant(&mut self, request: LeaseGrantRequest) -> Result<LeaseGrantResponse, Error> {
+        let (LeaseGrantRequest { id, ttl }, header) = (request, head(self.revision()));
+        let response = LeaseGrantResponse { header, id, ttl, error: String::new() };
+        self.leases.insert(id).then_some(response).ok_or(Error::LeaseExists)
+    }
+
+    fn revoke(&mut self, id: i64) -> Result<LeaseRevokeResponse, Error> {
+        let keys = self.lease_keys(id).ok_or(Error::LeaseNotFound)?;
+        self.leases.remove(&id);
+        let mut map = self.current().clone();
+        map.retain(|_, pair| pair.lease != id);
+        self.finish(map, keys.into_iter().collect());
+        Ok(LeaseRevokeResponse { header: head(self.revision()) })
     }
 
     fn compact(&mut self, request: &CompactionRequest) -> Result<CompactionResponse, Error> {
@@ -214,7 +239,7 @@ impl Model {
         if keeps && !self.current().contains_key(&put.key) {
             return Err(Error::KeyNotFound);
         }
-        if put.lease != 0 {
+        if put.lease != 0 && !self.leases.contains(&put.lease) {
             return Err(Error::LeaseNotFound);
         }
         Ok(())

@@ -8,7 +8,7 @@ use quorate_proto::etcdserverpb::{
 };
 use quorate_store::{Command, CommandLimits, Error, Reader, Reply, ReplyMode};
 
-use crate::fixture::{Fixture, compare, delete, keys, op, put, range, txn};
+use crate::fixture::{Fixture, compare, delete, keys, op, put, range, read_events, txn, watcher};
 
 /// Small limits: a command may examine 250 keys, and return five pairs with a three-byte key and a
 /// ten-byte value.
@@ -193,14 +193,15 @@ fn previous_pairs_are_a_part_of_the_reply() {
 fn a_watcher_never_sees_reverted_changes() {
     let mut fixture = hundred();
     let before = fixture.reader.revision();
-    let mut watcher = fixture.reader.watch("\0".into(), "\0".into(), before + 1);
+    let mut stream = fixture.reader.watch();
+    stream.create(&watcher("\0", "\0", 0)).unwrap();
     let request = txn(vec![op(put("a", "1")), op(put("b", "1")), op(range("000", "006"))]);
     for revision in before + 1..before + 4 {
         fails(&mut fixture, request.clone(), Error::ReplyTooLarge);
-        assert!(watcher.next(10).unwrap().events.is_empty());
+        assert!(read_events(&fixture.reader, &mut stream).is_empty());
         fixture.put("c", "1");
-        let events = watcher.next(10).unwrap().events;
-        assert_eq!((events.len(), events[0].revision()), (1, revision));
+        let events = read_events(&fixture.reader, &mut stream);
+        assert_eq!((events.len(), events[0].kv.as_ref().unwrap().mod_revision), (1, revision));
     }
 }
 

@@ -2,6 +2,7 @@
 
 mod compaction;
 mod content;
+mod leases;
 mod limits;
 mod ranges;
 mod read_limits;

@@ -56,8 +56,8 @@ fn a_newer_format_is_reported_regardless_of_content() {
     later[8..12].copy_from_slice(&7_u32.to_le_bytes());
     for length in [12, 20, later.len()] {
         let error = restored(&later[..length]).unwrap_err();
-        assert!(matches!(error, RestoreError::Newer { found: 7, known: 2 }), "{error:?}");
-        let expected = "snapshot format 7 is not supported (maximum 2); upgrade quorate";
+        assert!(matches!(error, RestoreError::Newer { found: 7, known: 3 }), "{error:?}");
+        let expected = "snapshot format 7 is not supported (maximum 3); upgrade quorate";
         assert_eq!(error.to_string(), expected);
     }
 }

@@ -44,8 +44,19 @@ pub(super) fn draw(frame: &mut Frame<'_>, area: Rect, model: &Model) {
     // The name and timer columns each get half of the remaining width.
     let bar_columns = area.width.saturating_sub(WIDTHS_SUM) / 2;
     let rows = cluster.members.iter().map(|member| row(model, cluster, member, bar_columns));
-    let table = Table::new(rows, WIDTHS).header(heading).block(pane("Members"));
+    let block = pane("Members").title_bottom(watchers_and_leases(cluster).not_dim());
+    let table = Table::new(rows, WIDTHS).header(heading).block(block);
     frame.render_widget(table, area);
+}
+
+/// Summarizes the responding members. Each has its own watchers, but all store the same leases.
+fn watchers_and_leases(cluster: &Cluster) -> String {
+    let statuses = || cluster.members.iter().filter_map(Member::status);
+    let watchers = statuses().map(|status| status.watchers).fold(0, u64::saturating_add);
+    let behind = statuses().map(|status| status.watch_revisions_behind).max().unwrap_or(0);
+    let newest = statuses().max_by_key(|status| status.applied_index);
+    let leases = newest.map_or(0, |status| status.leases);
+    format!(" watchers {watchers}, slowest {behind} behind; leases {leases} ")
 }
 
 fn row<'a>(

@@ -41,7 +41,7 @@ fn a_healthy_cluster_in_the_smallest_usual_terminal() {
 │▸ n1       ● Follower       7 n2             350        350       2 ██░░░░░░░░│
 │  n2       ◆ Leader         7 n2             350        350       –           │
 │  n3       ● Follower       7 n2             350        350       2 ██░░░░░░░░│
-└──────────────────────────────────────────────────────────────────────────────┘
+└ watchers 12, slowest 6 behind; leases 5 ─────────────────────────────────────┘
 ┌ Throughput ────────────────────┐┌ n1 ──────────────────────────── ● Follower ┐
 │200 entries/s, peak 200         ││timer    █████░░░░░░░░░░░░░░░ 335 of 1340 ms│
 │                              ▂█││log      last 352, durable 352, snapshot 50 │
@@ -77,7 +77,7 @@ fn a_dead_leader_before_the_next_is_elected() {
 │  n1       ● Follower       8 –              100        100       – ██░░░░░░░░│
 │▸ n2       ✕ Down           7 n2             100        100       –           │
 │  n3       ▲ Candidate      8 –              100        100       – ██░░░░░░░░│
-└──────────────────────────────────────────────────────────────────────────────┘
+└ watchers 8, slowest 6 behind; leases 5 ──────────────────────────────────────┘
 ┌ Throughput ────────────────────┐┌ n2 ──────────────────────────────── ✕ Down ┐
 │no data yet                     ││Unreachable: connection refused             │
 │                                ││Last status, 5 s ago:                       │

@@ -2,18 +2,23 @@
 //!
 //! The load has its own thread and connections, so that receiving a backup does not delay it.
 
+use std::sync::LazyLock;
 use std::time::Duration;
 
+use quorate_proto::etcdserverpb::PutRequest;
 use quorate_proto::etcdserverpb::kv_client::KvClient;
 use tokio::sync::oneshot::{self, error::TryRecvError};
 use tokio::task::{JoinHandle, JoinSet};
 use tokio::time::{Instant, sleep_until, timeout_at};
 use tonic::transport::Endpoint;
 
-use crate::support::{Outcome, number, put, random};
+use super::{Outcome, number, put, random};
 
 /// The time after which a put fails. It also bounds the number of pending puts.
 const PUT_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// The origin of the timestamps in the values.
+static EPOCH: LazyLock<Instant> = LazyLock::new(Instant::now);
 
 /// A running load, which stops on drop.
 pub(crate) struct PacedPuts {
@@ -45,6 +50,18 @@ impl PacedPuts {
     }
 }
 
+/// Returns the time since this load sent `value`.
+pub(crate) fn age(value: &[u8]) -> Option<Duration> {
+    let sent = Duration::try_from_secs_f64(f64::from_le_bytes(*value.first_chunk()?)).ok()?;
+    EPOCH.elapsed().checked_sub(sent)
+}
+
+/// Returns a put whose value begins with the current time.
+fn stamped_put(key: u64) -> PutRequest {
+    let (request, stamp) = (put(key), EPOCH.elapsed().as_secs_f64().to_le_bytes());
+    PutRequest { value: [&stamp, &request.value[stamp.len()..]].concat().into(), ..request }
+}
+
 async fn send_puts(
     urls: Vec<String>,
     keys: u64,
@@ -68,7 +85,8 @@ async fn send_puts(
         }
         sleep_until(due).await;
         pending.spawn(async move {
-            let reply = timeout_at(due + PUT_TIMEOUT, client.put(put(random() % keys))).await;
+            let reply =
+                timeout_at(due + PUT_TIMEOUT, client.put(stamped_put(random() % keys))).await;
             (due.elapsed(), !matches!(reply, Ok(Ok(_))))
         });
         due += interval;

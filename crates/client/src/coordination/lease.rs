@@ -1,0 +1,85 @@
+//! The lease requests. All times to live are in seconds.
+
+use futures_util::stream;
+use quorate_proto::etcdserverpb::lease_client::LeaseClient;
+use quorate_proto::etcdserverpb::{
+    LeaseGrantRequest, LeaseKeepAliveRequest, LeaseLeasesRequest, LeaseRevokeRequest,
+    LeaseTimeToLiveRequest,
+};
+use tonic::Status;
+use tonic::transport::Channel;
+
+use crate::client::{Client, RESPONSE_BYTES_MAX};
+use crate::error::Error;
+use crate::message::{
+    LeaseGrantResponse, LeaseLeasesResponse, LeaseRevokeResponse, LeaseTimeToLiveResponse,
+};
+use crate::retry::{self, Kind};
+
+impl Client {
+    /// Creates a lease that expires after `ttl` seconds, unless it is [renewed](Self::keep_alive).
+    /// The server raises `ttl` to its minimum.
+    ///
+    /// # Errors
+    ///
+    /// See [`Error`]. If the [outcome is unknown](Error::is_outcome_unknown), an unused lease may
+    /// exist until it expires.
+    pub async fn lease_grant(&self, ttl: i64) -> Result<LeaseGrantResponse, Error> {
+        retry::run(&self.pool, Kind::Write, |channel, header| async move {
+            leases(channel).lease_grant(header.request(LeaseGrantRequest { ttl, id: 0 })).await
+        })
+        .await
+    }
+
+    /// Ends a lease and deletes its keys.
+    ///
+    /// # Errors
+    ///
+    /// See [`Error`]. If the lease does not exist, the code is `NotFound`.
+    pub async fn lease_revoke(&self, id: i64) -> Result<LeaseRevokeResponse, Error> {
+        retry::run(&self.pool, Kind::Write, |channel, header| async move {
+            leases(channel).lease_revoke(header.request(LeaseRevokeRequest { id })).await
+        })
+        .await
+    }
+
+    /// Returns the remaining time of a lease, which is -1 if the lease does not exist. If `keys` is
+    /// true, the response also lists the attached keys.
+    ///
+    /// # Errors
+    ///
+    /// See [`Error`].
+    pub async fn lease_time_to_live(
+        &self,
+        id: i64,
+        keys: bool,
+    ) -> Result<LeaseTimeToLiveResponse, Error> {
+        retry::run(&self.pool, Kind::Read, |channel, _| async move {
+            leases(channel).lease_time_to_live(LeaseTimeToLiveRequest { id, keys }).await
+        })
+        .await
+    }
+
+    /// Lists all leases.
+    ///
+    /// # Errors
+    ///
+    /// See [`Error`].
+    pub async fn lease_list(&self) -> Result<LeaseLeasesResponse, Error> {
+        retry::run(&self.pool, Kind::Read, |channel, _| async move {
+            leases(channel).lease_leases(LeaseLeasesRequest {}).await
+        })
+        .await
+    }
+}
+
+/// Renews a lease once. Returns its time to live, or 0 if it does not exist.
+pub(super) async fn renew(channel: Channel, id: i64) -> Result<i64, Status> {
+    let requests = stream::iter([LeaseKeepAliveRequest { id }]);
+    let mut responses = leases(channel).lease_keep_alive(requests).await?.into_inner();
+    Ok(retry::first_message(&mut responses).await?.ttl)
+}
+
+fn leases(channel: Channel) -> LeaseClient<Channel> {
+    LeaseClient::new(channel).max_decoding_message_size(RESPONSE_BYTES_MAX)
+}

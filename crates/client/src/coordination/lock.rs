@@ -1,0 +1,266 @@
+//! Locks, with etcd's key layout.
+//!
+//! Each contender creates the key `NAME/<lease id in hexadecimal>`. The oldest key holds the lock,
+//! and each other contender watches its predecessor.
+//!
+//! **Invariant:** each attempt has its own lease. Revoking that lease undoes the attempt, even if
+//! the put of its key is still in flight.
+
+use std::future::{pending, ready};
+use std::time::Duration;
+
+use bytes::Bytes;
+use tokio::runtime::Handle;
+use tokio::time::sleep;
+use tonic::Code;
+
+use super::KeepAlive;
+use crate::message::{KeyValue, TxnResponse, response_op};
+use crate::retry::BACKOFF_MAX;
+use crate::{
+    Client, Condition, Error, Loss, Operation, PutOptions, RangeOptions, SortBy, SortOrder, Txn,
+    WatchOptions,
+};
+
+/// A named lock, which contenders acquire in the order of their arrival. It is not reentrant.
+///
+/// A paused holder can lose the lock without noticing. Protect each write with
+/// [`LockGuard::condition`] or [`LockGuard::token`].
+///
+/// ```no_run
+/// use quorate_client::{Client, Error, Lock, Operation, PutOptions, Txn};
+///
+/// # async fn example(client: Client) -> Result<(), Error> {
+/// let guard = Lock::new(&client, "locks/report").acquire().await?;
+/// let put = Operation::put("report", "done", PutOptions::new());
+/// let response = client.txn(Txn::new().when([guard.condition()]).and_then([put])).await?;
+/// println!("the lock was still held: {}", response.succeeded);
+/// guard.release().await
+/// # }
+/// ```
+#[derive(Clone, Debug)]
+pub struct Lock {
+    pub(super) client: Client,
+    pub(super) prefix: Bytes,
+    ttl: i64,
+}
+
+impl Lock {
+    /// The default time to live, in seconds.
+    pub const TTL_DEFAULT: i64 = 10;
+
+    /// Returns the lock that consists of all keys below `name/`.
+    pub fn new(client: &Client, name: impl AsRef<[u8]>) -> Self {
+        let prefix = [name.as_ref(), b"/"].concat().into();
+        Self { client: client.clone(), prefix, ttl: Self::TTL_DEFAULT }
+    }
+
+    /// Sets the time after which an unreachable holder loses the lock.
+    #[must_use]
+    pub fn ttl(mut self, seconds: i64) -> Self {
+        self.ttl = seconds;
+        self
+    }
+
+    /// Waits for the lock. If the call is cancelled, a background task removes its key.
+    ///
+    /// # Errors
+    ///
+    /// See [`Error`]. [`Error::Lost`] if the lease or the key is lost during the wait.
+    pub async fn acquire(&self) -> Result<LockGuard, Error> {
+        Ok(self.acquire_until(pending()).await?.expect("the wait has no limit"))
+    }
+
+    /// Acquires the lock if it is free, and returns `None` otherwise.
+    ///
+    /// # Errors
+    ///
+    /// As for [`Self::acquire`].
+    pub async fn try_acquire(&self) -> Result<Option<LockGuard>, Error> {
+        self.acquire_until(ready(())).await
+    }
+
+    /// Like [`Self::acquire_until`], but stops waiting after `timeout`.
+    ///
+    /// # Errors
+    ///
+    /// As for [`Self::acquire`].
+    pub async fn acquire_within(&self, timeout: Duration) -> Result<Option<LockGuard>, Error> {
+        self.acquire_until(sleep(timeout)).await
+    }
+
+    /// Waits for the lock until `stop` completes, and then removes its key and returns `None`.
+    /// `stop` does not interrupt the requests that create the key, so a free lock is acquired.
+    ///
+    /// # Errors
+    ///
+    /// As for [`Self::acquire`].
+    pub async fn acquire_until(
+        &self,
+        stop: impl Future<Output = ()>,
+    ) -> Result<Option<LockGuard>, Error> {
+        self.contend(Bytes::new(), stop).await
+    }
+
+    /// Returns the key-value pair of the holder, if there is one.
+    ///
+    /// # Errors
+    ///
+    /// See [`Error`].
+    pub async fn holder(&self) -> Result<Option<KeyValue>, Error> {
+        let oldest = first_by_creation(SortOrder::Ascending);
+        Ok(self.client.get(self.prefix.clone(), oldest).await?.kvs.pop())
+    }
+
+    pub(super) async fn contend(
+        &self,
+        value: Bytes,
+        stop: impl Future<Output = ()>,
+    ) -> Result<Option<LockGuard>, Error> {
+        let (guard, predecessor) = self.enqueue(value).await?;
+        let is_held = tokio::select! {
+            biased;
+            loss = guard.lost() => return Err(loss.into()),
+            result = self.wait(&guard, predecessor) => result.map(|()| true)?,
+            () = stop => false,
+        };
+        if is_held { Ok(Some(guard)) } else { guard.release().await.map(|()| None) }
+    }
+
+    /// Creates a key. Returns its guard, which may not hold the lock yet, and its predecessor.
+    async fn enqueue(&self, value: Bytes) -> Result<(LockGuard, Option<KeyValue>), Error> {
+        let client = &self.client;
+        let id = client.lease_grant(self.ttl).await?.id;
+        let revoker = Revoker { client: client.clone(), id, is_done: false };
+        let mut lease = client.keep_alive(id).await?;
+        let key = Bytes::from([&self.prefix, format!("{id:x}").as_bytes()].concat());
+        let newest = first_by_creation(SortOrder::Descending).keys_only();
+        let txn = Txn::new().and_then([
+            Operation::get(self.prefix.clone(), newest),
+            Operation::put(key.clone(), value, PutOptions::new().lease(id)),
+        ]);
+        let response = client.txn(txn).await?;
+        let token = response.header.unwrap_or_default().revision;
+        lease.end_after(deleted(client.clone(), key.clone(), token));
+        Ok((LockGuard { key, token, lease, revoker }, first_pair(response)))
+    }
+
+    /// Waits until the guard's key is the oldest. Failed requests are retried without a limit.
+    async fn wait(&self, guard: &LockGuard, mut predecessor: Option<KeyValue>) -> Result<(), Loss> {
+        let older =
+            first_by_creation(SortOrder::Descending).keys_only().created_before(guard.token);
+        let read = Operation::get(self.prefix.clone(), older);
+        let txn = Txn::new().when([guard.condition()]).and_then([read]);
+        while let Some(pair) = &predecessor {
+            deleted(self.client.clone(), pair.key.clone(), pair.create_revision).await;
+            match self.client.txn(txn.clone()).await {
+                Ok(response) if response.succeeded => predecessor = first_pair(response),
+                Ok(_) => return Err(Loss::KeyDeleted),
+                Err(_) => sleep(BACKOFF_MAX).await,
+            }
+        }
+        guard.lease.remaining().map(drop)
+    }
+}
+
+/// An acquired lock. If it is dropped, a background task releases the lock. Call
+/// [`Self::release`] before the program exits, or the lock remains held until its lease expires.
+#[derive(Debug)]
+#[must_use = "dropping the guard releases the lock"]
+pub struct LockGuard {
+    key: Bytes,
+    token: i64,
+    lease: KeepAlive,
+    revoker: Revoker,
+}
+
+impl LockGuard {
+    /// Returns the key that holds the lock.
+    pub fn key(&self) -> &Bytes {
+        &self.key
+    }
+
+    /// Returns the fencing token, which is the revision that created the key. Each holder has a
+    /// greater token than all earlier holders.
+    pub fn token(&self) -> i64 {
+        self.token
+    }
+
+    /// Returns a condition for transactions that is true only while this guard holds the lock.
+    pub fn condition(&self) -> Condition {
+        Condition::create_revision_is(self.key.clone(), self.token)
+    }
+
+    /// Returns the lease of the key. It also reports the deletion of the key as a loss.
+    pub fn lease(&self) -> &KeepAlive {
+        &self.lease
+    }
+
+    /// Waits until the key has been deleted or its lease may have expired.
+    pub async fn lost(&self) -> Loss {
+        self.lease.lost().await
+    }
+
+    /// Releases the lock by revoking its lease. This also succeeds if the lease has already ended.
+    ///
+    /// # Errors
+    ///
+    /// See [`Error`]. After an error, the lock is released at the latest when its lease expires.
+    pub async fn release(mut self) -> Result<(), Error> {
+        match self.client().lease_revoke(self.lease.id()).await {
+            Err(error) if error.code() != Some(Code::NotFound) => return Err(error),
+            Ok(_) | Err(_) => self.revoker.is_done = true,
+        }
+        Ok(())
+    }
+
+    pub(super) fn client(&self) -> &Client {
+        &self.revoker.client
+    }
+}
+
+/// The owner of a lease, which revokes the lease when it is dropped.
+#[derive(Debug)]
+struct Revoker {
+    client: Client,
+    id: i64,
+    is_done: bool,
+}
+
+impl Drop for Revoker {
+    fn drop(&mut self) {
+        // If there is no runtime or the request fails, the lease expires.
+        if let (false, Ok(runtime)) = (self.is_done, Handle::try_current()) {
+            let (client, id) = (self.client.clone(), self.id);
+            runtime.spawn(async move { client.lease_revoke(id).await });
+        }
+    }
+}
+
+/// Waits until the key that was created at `create_revision` is gone. After any error, including a
+/// compaction, it reads the key again.
+async fn deleted(client: Client, key: Bytes, create_revision: i64) {
+    let attempt = || async {
+        let found = client.get(key.clone(), RangeOptions::new().keys_only()).await?;
+        if found.kvs.first().is_some_and(|pair| pair.create_revision == create_revision) {
+            let next = found.header.unwrap_or_default().revision.saturating_add(1);
+            let options = WatchOptions::new().start_revision(next).no_put();
+            client.watch(key.clone(), options).await?.next().await?;
+        }
+        Ok::<(), Error>(())
+    };
+    while attempt().await.is_err() {
+        sleep(BACKOFF_MAX).await;
+    }
+}
+
+fn first_by_creation(order: SortOrder) -> RangeOptions {
+    RangeOptions::new().prefix().sort(SortBy::Create, order).limit(1)
+}
+
+/// Returns the pair that the first operation of a transaction has read.
+fn first_pair(response: TxnResponse) -> Option<KeyValue> {
+    let first = response.responses.into_iter().next()?.response?;
+    let response_op::Response::ResponseRange(mut range) = first else { return None };
+    range.kvs.pop()
+}

@@ -1,0 +1,10 @@
+//! Leases, and the locks and elections that are built on them.
+
+mod election;
+mod keep_alive;
+mod lease;
+mod lock;
+
+pub use election::{Election, Leadership, Observer};
+pub use keep_alive::KeepAlive;
+pub use lock::{Lock, LockGuard};

@@ -1,0 +1,87 @@
+//! Requests between the applications of two members, on the control connection.
+
+use bytes::Bytes;
+use quorate_proto::peer::Payload;
+use quorate_proto::peer::application_client::ApplicationClient;
+use quorate_proto::peer::application_server::Application;
+use quorate_raft::NodeId;
+use tokio::sync::{mpsc, oneshot};
+use tonic::{Request, Response, Status};
+
+use super::{LocalIdentity, PEERS_MAX, Peers, SharedPeers, identity, lock};
+
+/// A request from another member, sent with [`Node::call`](crate::Node::call).
+#[derive(Debug)]
+pub struct PeerCall {
+    /// The request.
+    pub request: Bytes,
+    /// The channel for the reply. Dropping it fails the call.
+    pub reply: oneshot::Sender<Bytes>,
+}
+
+/// The reason why a call to another member failed.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("the call to the member failed: {0}")]
+pub struct CallError(String);
+
+pub(crate) fn accept(peers: &Peers) -> mpsc::Receiver<PeerCall> {
+    let (sender, receiver) = mpsc::channel(PEERS_MAX);
+    *lock(&peers.calls) = Some(sender);
+    receiver
+}
+
+pub(crate) async fn call(
+    local: &LocalIdentity,
+    peers: &Peers,
+    to: NodeId,
+    body: Bytes,
+) -> Result<Bytes, CallError> {
+    let channel = peers.get(to).and_then(|state| {
+        lock(&state.requests).as_ref().map(|(_, requests)| requests.control.channel.clone())
+    });
+    let channel = channel.ok_or_else(|| CallError("it is not connected".to_owned()))?;
+    let mut request = Request::new(with_checksum(body));
+    identity::introduce(&mut request, local, to);
+    let reply = ApplicationClient::new(channel).call(request).await;
+    let reply = reply.and_then(|reply| verify(reply.into_inner()));
+    reply.map_err(|status| CallError(status.message().to_owned()))
+}
+
+pub(super) struct CallService {
+    pub(super) local: LocalIdentity,
+    pub(super) states: SharedPeers,
+}
+
+#[tonic::async_trait]
+impl Application for CallService {
+    async fn call(&self, request: Request<Payload>) -> Result<Response<Payload>, Status> {
+        identity::admit(request.metadata(), &self.local, |id| self.states.is_removed(id))?;
+        let (reply, replied) = oneshot::channel();
+        let call = PeerCall { request: verify(request.into_inner())?, reply };
+        let unanswered = || Status::unavailable("the application did not reply");
+        let calls = lock(&self.states.calls).clone().ok_or_else(unanswered)?;
+        calls.try_send(call).map_err(|_| unanswered())?;
+        Ok(Response::new(with_checksum(replied.await.map_err(|_| unanswered())?)))
+    }
+}
+
+fn with_checksum(body: Bytes) -> Payload {
+    Payload { checksum: crc32c::crc32c(&body), body }
+}
+
+fn verify(Payload { body, checksum }: Payload) -> Result<Bytes, Status> {
+    let is_intact = crc32c::crc32c(&body) == checksum;
+    is_intact.then_some(body).ok_or_else(|| Status::data_loss("the checksum is wrong"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_damaged_payload_is_rejected() {
+        let payload = with_checksum("renew".into());
+        assert_eq!(verify(payload.clone()).unwrap(), "renew");
+        verify(Payload { body: "renev".into(), ..payload }).unwrap_err();
+    }
+}

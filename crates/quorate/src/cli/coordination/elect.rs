@@ -1,0 +1,76 @@
+//! `elect`: campaigns in an election, or prints its leaders.
+
+use std::ffi::OsString;
+
+use bytes::Bytes;
+use clap::Args;
+use clap::builder::NonEmptyStringValueParser;
+use quorate_client::message::KeyValue;
+use quorate_client::{Election, Lock};
+
+use super::signals::Signals;
+use super::{Holder, hold, lease, lost, pair_of};
+use crate::cli::failure::Failure;
+use crate::cli::options::ClientOptions;
+use crate::cli::{Session, kv};
+
+const EXAMPLES: &str = "\
+Examples:
+  quorate elect scheduler host1       once elected, print the key and value; lead until Ctrl-C
+  quorate elect scheduler --listen    print the key and value of each leader
+
+With -w json, create_revision is the leader's fencing token.
+
+Exit status of a candidate: 0 after a signal, 125 if the leadership was lost, 1 for other errors.";
+
+/// Campaign in an election, or print its leaders
+#[derive(Args, Debug)]
+#[command(after_help = EXAMPLES)]
+pub(crate) struct Elect {
+    /// The name of the election, which uses the keys below NAME/
+    #[arg(value_parser = NonEmptyStringValueParser::new())]
+    name: String,
+
+    /// The value to publish as the leader, such as an address
+    #[arg(required_unless_present = "listen", allow_negative_numbers = true)]
+    value: Option<OsString>,
+
+    /// Print the leaders instead of campaigning
+    #[arg(short, long, conflicts_with_all = ["value", "ttl"])]
+    listen: bool,
+
+    /// Time after which an unreachable leader is replaced, in seconds or with a unit
+    #[arg(long, value_parser = lease::parse_ttl, default_value_t = Lock::TTL_DEFAULT)]
+    ttl: i64,
+
+    #[command(flatten)]
+    pub(in crate::cli) options: ClientOptions,
+}
+
+impl Elect {
+    pub(in crate::cli) async fn run(self, session: &Session) -> Result<(), Failure> {
+        let election = Election::new(&session.client, self.name).ttl(self.ttl);
+        if let Some(value) = self.value {
+            return campaign(session, &election, kv::bytes(value)).await;
+        }
+        let mut observer = election.observe().await?;
+        loop {
+            if let Some(leader) = observer.next().await? {
+                session.print_or_exit(&Holder::Leader(leader))?;
+            }
+        }
+    }
+}
+
+async fn campaign(session: &Session, election: &Election, value: Bytes) -> Result<(), Failure> {
+    let mut signals = Signals::catch()?;
+    let stop = async {
+        signals.next().await;
+    };
+    let Some(leadership) = election.campaign_until(value.clone(), stop).await? else {
+        return Ok(());
+    };
+    session.print(&Holder::Leader(KeyValue { value, ..pair_of(leadership.guard()) }))?;
+    hold(leadership.guard(), &mut signals).await.map_err(|loss| lost("leadership", loss))?;
+    Ok(leadership.resign().await?)
+}

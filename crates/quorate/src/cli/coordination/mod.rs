@@ -1,0 +1,62 @@
+//! The commands for leases, locks and elections.
+
+pub(super) mod elect;
+pub(super) mod launcher;
+pub(super) mod lease;
+pub(super) mod lock;
+mod process;
+mod signals;
+
+use quorate_client::message::KeyValue;
+use quorate_client::{LockGuard, Loss};
+
+use super::failure::Failure;
+use super::output::json::Pair;
+use super::output::{Report, Style, Table, line, pair};
+use signals::Signals;
+
+/// The exit code after the loss of a lock or a leadership.
+const LOST: u8 = 125;
+
+/// The holder of a lock, or the leader of an election.
+enum Holder {
+    Lock(KeyValue),
+    Leader(KeyValue),
+}
+
+impl Report for Holder {
+    type Json = Pair;
+
+    fn simple(&self, style: Style, out: &mut Vec<u8>) {
+        match self {
+            Self::Lock(kv) => line(out, &kv.key, style),
+            Self::Leader(kv) => pair(out, kv, style),
+        }
+    }
+
+    fn json(&self, _: Style) -> Pair {
+        let (Self::Lock(kv) | Self::Leader(kv)) = self;
+        Pair::of(kv)
+    }
+
+    fn table(&self, _: Style) -> Option<Table> {
+        None
+    }
+}
+
+fn pair_of(guard: &LockGuard) -> KeyValue {
+    let (key, lease) = (guard.key().clone(), guard.lease().id());
+    KeyValue { key, create_revision: guard.token(), lease, ..KeyValue::default() }
+}
+
+/// Waits for a signal while the guard holds its lock.
+async fn hold(guard: &LockGuard, signals: &mut Signals) -> Result<(), Loss> {
+    tokio::select! {
+        loss = guard.lost() => Err(loss),
+        _ = signals.next() => Ok(()),
+    }
+}
+
+fn lost(subject: &str, loss: Loss) -> Failure {
+    Failure::new(format!("the {subject} was lost: {loss}")).with_code(LOST)
+}

@@ -1,0 +1,126 @@
+//! A command together with all processes that it starts.
+//!
+//! The command stays in this process group, so it can use the terminal.
+//! Its descendants are found in `/proc`. This process adopts their orphans, so none is overlooked.
+
+use std::process::Command;
+use std::time::Duration;
+
+use procfs::process::{Process, Stat, all_processes};
+use rustix::process::{Pid, Signal, WaitOptions, getpid, kill_process, set_child_subreaper, wait};
+use tokio::signal::unix;
+use tokio::time::timeout;
+
+use super::{launcher, signals};
+use crate::cli::failure::Failure;
+
+/// The time after which SIGKILL is repeated, for processes that were forked in the meantime.
+const KILL_INTERVAL: Duration = Duration::from_millis(10);
+
+/// A running command and its descendants.
+pub(super) struct ProcessTree {
+    root: Pid,
+    exit_code: Option<u8>,
+    /// True if a signal ended the command, which then could not wait for its children.
+    was_killed: bool,
+    /// The descendants that existed before the command, such as the logger of a wrapper script.
+    unrelated: Vec<Pid>,
+    child_exits: unix::Signal,
+    /// Ctrl-Z, which must not suspend the renewals while any process can still run.
+    suspensions: unix::Signal,
+}
+
+impl ProcessTree {
+    pub(super) fn spawn(command: &mut Command) -> Result<Self, Failure> {
+        let child_exits = signals::catch(Signal::CHILD)?;
+        let suspensions = signals::catch(Signal::TSTP)?;
+        if let Err(error) = set_child_subreaper(Some(getpid())) {
+            tracing::warn!(%error, "cannot adopt the command's orphans; they may outlive the lock");
+        }
+        let unrelated = descendants(&[]);
+        let child =
+            command.spawn().map_err(|error| launcher::cannot_run(command.get_program(), &error))?;
+        let root = Pid::from_child(&child);
+        Ok(Self { root, exit_code: None, was_killed: false, unrelated, child_exits, suspensions })
+    }
+
+    /// Waits for the command and returns its exit code. If `with_descendants` is true or a signal
+    /// ended the command, it also waits for all other processes.
+    pub(super) async fn wait(&mut self, with_descendants: bool) -> u8 {
+        loop {
+            while let Ok(Some((pid, status))) = wait(WaitOptions::NOHANG) {
+                if pid == self.root && self.exit_code.is_none() {
+                    let code = status.exit_status().and_then(|code| u8::try_from(code).ok());
+                    self.exit_code = code.or(status.terminating_signal().map(signals::exit_code));
+                    self.was_killed = status.signaled();
+                }
+            }
+            if let Some(code) = self.exit_code
+                && (!(with_descendants || self.was_killed)
+                    || descendants(&self.unrelated).is_empty())
+            {
+                return code;
+            }
+            tokio::select! {
+                _ = self.child_exits.recv() => {}
+                // A suspended command would block the terminal, because this process still runs.
+                _ = self.suspensions.recv() => {
+                    self.signal(Signal::CONT);
+                }
+            }
+        }
+    }
+
+    /// Sends a signal to all processes. Returns false if no process could receive it.
+    pub(super) fn signal(&self, signal: Signal) -> bool {
+        self.signal_if(signal, |_| true)
+    }
+
+    fn signal_if(&self, signal: Signal, is_target: impl Fn(&Pid) -> bool) -> bool {
+        let mut pids = descendants(&self.unrelated);
+        // Without `/proc`, only the command itself is known.
+        if self.exit_code.is_none() && !pids.contains(&self.root) {
+            pids.push(self.root);
+        }
+        pids.retain(is_target);
+        pids.into_iter().filter(|pid| kill_process(*pid, signal).is_ok()).count() > 0
+    }
+
+    /// Forwards a signal, except to the process group that has received it from a terminal.
+    pub(super) fn forward(&self, signal: Signal) {
+        let own = Process::myself().and_then(|own| own.stat()).ok();
+        let foreground = own.filter(|own| own.tpgid > 0 && own.tpgid == own.pgrp);
+        let group_of =
+            |pid: &Pid| Process::new(pid.as_raw_nonzero().get())?.stat().map(|stat| stat.pgrp);
+        match foreground.filter(|_| [Signal::INT, Signal::QUIT].contains(&signal)) {
+            Some(own) => self.signal_if(signal, |pid| group_of(pid).ok() != Some(own.pgrp)),
+            None => self.signal(signal),
+        };
+    }
+
+    /// Kills all processes. Returns false if some remain, because they belong to another user.
+    pub(super) async fn kill(&mut self) -> bool {
+        loop {
+            let is_delivered = self.signal(Signal::KILL);
+            let is_done = timeout(KILL_INTERVAL, self.wait(true)).await.is_ok();
+            if is_done || !is_delivered {
+                return is_done;
+            }
+        }
+    }
+}
+
+/// Returns the descendants of this process, parents first, without the subtrees of `excluded`.
+fn descendants(excluded: &[Pid]) -> Vec<Pid> {
+    let processes = all_processes().into_iter().flatten();
+    let mut stats: Vec<Stat> = processes.filter_map(|process| process.ok()?.stat().ok()).collect();
+    let mut found = vec![getpid()];
+    let mut position = 0;
+    while let Some(&parent) = found.get(position) {
+        let children = stats.extract_if(.., |stat| Pid::from_raw(stat.ppid) == Some(parent));
+        let pids = children.filter_map(|stat| Pid::from_raw(stat.pid));
+        found.extend(pids.filter(|pid| !excluded.contains(pid)));
+        position += 1;
+    }
+    found.split_off(1)
+}

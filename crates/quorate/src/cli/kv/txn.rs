@@ -1,0 +1,273 @@
+//! `txn`: runs a transaction that is written in etcdctl's syntax.
+
+use clap::{Args, Parser};
+use quorate_client::message::TxnResponse;
+use quorate_client::message::response_op::Response;
+use quorate_client::{
+    Condition, DeleteOptions, Operand, Operation, PutOptions, RangeOptions, Relation,
+};
+use quorate_command::words;
+use serde::Serialize;
+
+use super::delete::{Deleted, DeletedJson};
+use super::get::{Found, FoundJson};
+use super::put::{self, Done, DoneJson};
+use crate::cli::Session;
+use crate::cli::coordination::lease;
+use crate::cli::failure::Failure;
+use crate::cli::options::ClientOptions;
+use crate::cli::output::json::Header;
+use crate::cli::output::{Report, Style, Table, line};
+
+const EXAMPLES: &str = "\
+Examples:
+  quorate txn --if 'value(colour) = blue' --then 'put colour red' --else 'get colour'
+  quorate txn --check --if 'create(owner) = 0' --then 'put owner me' && echo created
+  printf 'mod(\"a\") > \"0\"\\n\\ndel a\\n\\nput a 1\\n' | quorate txn
+
+Conditions: value(KEY), version(KEY), create(KEY), mod(KEY) or lease(KEY), then =, !=, < or >,
+then a value. Quote keys and values that contain spaces.
+Operations: put KEY VALUE [--lease ID], get KEY [END | --prefix], del KEY [END | --prefix].
+
+Without --if, --then and --else, the three lists are read from standard input, as with etcdctl.
+Each item is a line, and an empty line ends a list.
+
+The output is SUCCESS or FAILURE, followed by the results. Without --check, both exit with 0.";
+
+/// The exit code of `--check` for a false condition.
+const CONDITION_FALSE: u8 = 3;
+
+/// Run several operations atomically, depending on conditions
+#[derive(Args, Debug)]
+#[command(after_help = EXAMPLES)]
+pub(crate) struct Txn {
+    /// A condition; may be repeated
+    #[arg(long = "if", value_name = "CONDITION", value_parser = condition)]
+    conditions: Vec<Condition>,
+
+    /// An operation that runs if all conditions hold; may be repeated
+    #[arg(long = "then", value_name = "OPERATION", value_parser = operation)]
+    success: Vec<Operation>,
+
+    /// An operation that runs otherwise; may be repeated
+    #[arg(long = "else", value_name = "OPERATION", value_parser = operation)]
+    failure: Vec<Operation>,
+
+    /// Exit with status 3 if a condition does not hold
+    #[arg(long)]
+    check: bool,
+
+    #[command(flatten)]
+    pub(in crate::cli) options: ClientOptions,
+}
+
+impl Txn {
+    pub(in crate::cli) async fn run(self, session: &Session) -> Result<(), Failure> {
+        let empty = quorate_client::Txn::new;
+        let mut txn = empty().when(self.conditions).and_then(self.success).or_else(self.failure);
+        if txn == empty() {
+            txn = parse(&put::stdin("the transaction")?)?;
+        }
+        if txn == empty() {
+            return Err(Failure::new("the transaction is empty; see 'quorate txn --help'"));
+        }
+        let response = session.client.txn(txn).await?;
+        session.print(&response)?;
+        match self.check && !response.succeeded {
+            true => Err(Failure::silent(CONDITION_FALSE)),
+            false => Ok(()),
+        }
+    }
+}
+
+/// Parses the three lists of a transaction.
+fn parse(input: &[u8]) -> Result<quorate_client::Txn, Failure> {
+    let input = str::from_utf8(input)
+        .map_err(|error| Failure::new(format!("the transaction must be UTF-8: {error}")))?;
+    let (mut txn, mut list) = (quorate_client::Txn::new(), 0_usize);
+    for (index, text) in input.lines().enumerate() {
+        if text.trim().is_empty() {
+            list += 1;
+            continue;
+        }
+        txn = match list {
+            0 => condition(text).map(|condition| txn.when([condition])),
+            1 => operation(text).map(|operation| txn.and_then([operation])),
+            2 => operation(text).map(|operation| txn.or_else([operation])),
+            3.. => Err("a transaction has only three lists; remove an empty line".to_owned()),
+        }
+        .map_err(|cause| Failure::new(format!("line {}: {cause}", index + 1)))?;
+    }
+    Ok(txn)
+}
+
+fn condition(text: &str) -> Result<Condition, String> {
+    let form = "the condition is malformed; use a form such as mod(KEY) > 0, with spaces";
+    let words = words(text).map_err(|error| error.to_string())?;
+    let [subject, relation, value] = words.as_slice() else { return Err(form.to_owned()) };
+    let (field, key) =
+        subject.strip_suffix(')').and_then(|subject| subject.split_once('(')).ok_or(form)?;
+    let relation = match relation.as_str() {
+        "=" => Relation::Equal,
+        "!=" => Relation::NotEqual,
+        "<" => Relation::Less,
+        ">" => Relation::Greater,
+        other => return Err(format!("'{other}' is not a comparison; use =, !=, < or >")),
+    };
+    let number = || value.parse().map_err(|_| format!("{field} needs an integer, not '{value}'"));
+    let operand = match field {
+        "value" | "val" => Operand::Value(value.clone().into()),
+        "version" | "ver" => Operand::Version(number()?),
+        "create" | "c" => Operand::CreateRevision(number()?),
+        "mod" | "m" => Operand::ModRevision(number()?),
+        "lease" => Operand::Lease(lease::parse_id(value)?),
+        other => {
+            return Err(format!("'{other}' is unknown; use value, version, create, mod or lease"));
+        }
+    };
+    Ok(Condition::new(key.to_owned(), relation, operand))
+}
+
+/// The syntax of an operation.
+#[derive(Parser)]
+#[command(no_binary_name = true)]
+enum Syntax {
+    #[command(allow_negative_numbers = true)]
+    Put {
+        key: String,
+        value: String,
+        #[arg(long, default_value = "0", value_parser = lease::parse_id)]
+        lease: i64,
+    },
+    Get(Keys),
+    Del(Keys),
+}
+
+#[derive(Args)]
+#[command(allow_negative_numbers = true)]
+struct Keys {
+    key: String,
+    end: Option<String>,
+    #[arg(long, conflicts_with = "end")]
+    prefix: bool,
+}
+
+fn operation(text: &str) -> Result<Operation, String> {
+    let form = "the operation is malformed; use put KEY VALUE [--lease ID], \
+                get KEY [END | --prefix] or del KEY [END | --prefix]";
+    let words = words(text).map_err(|error| error.to_string())?;
+    // An empty end selects a single key.
+    Ok(match Syntax::try_parse_from(words).map_err(|_| form)? {
+        Syntax::Put { key, value, lease } => {
+            Operation::put(key, value, PutOptions::new().lease(lease))
+        }
+        Syntax::Get(Keys { key, end, prefix }) => {
+            let options = RangeOptions::new().until(end.unwrap_or_default());
+            Operation::get(key, if prefix { options.prefix() } else { options })
+        }
+        Syntax::Del(Keys { key, end, prefix }) => {
+            let options = DeleteOptions::new().until(end.unwrap_or_default());
+            Operation::delete(key, if prefix { options.prefix() } else { options })
+        }
+    })
+}
+
+/// etcd's `TxnResponse`.
+#[derive(Serialize)]
+pub(in crate::cli) struct TxnJson {
+    #[serde(skip_serializing_if = "Option::is_none")]
+    header: Option<Header>,
+    succeeded: bool,
+    responses: Vec<OperationJson>,
+}
+
+/// etcd's `ResponseOp`, with the extra wrapper that Go generates for a `oneof`.
+#[derive(Serialize)]
+struct OperationJson {
+    #[serde(rename = "Response")]
+    response: OperationKindJson,
+}
+
+#[derive(Serialize)]
+enum OperationKindJson {
+    #[serde(rename = "response_put")]
+    Put(DoneJson),
+    #[serde(rename = "response_range")]
+    Range(FoundJson),
+    #[serde(rename = "response_delete_range")]
+    Delete(DeletedJson),
+    #[serde(rename = "response_txn")]
+    Txn(TxnJson),
+}
+
+fn results(response: &TxnResponse) -> impl Iterator<Item = Response> {
+    response.responses.iter().filter_map(|operation| operation.response.clone())
+}
+
+impl Report for TxnResponse {
+    type Json = TxnJson;
+
+    fn simple(&self, style: Style, out: &mut Vec<u8>) {
+        line(out, if self.succeeded { b"SUCCESS" } else { b"FAILURE" }, Style::Plain);
+        for result in results(self) {
+            out.push(b'\n');
+            match result {
+                Response::ResponsePut(response) => Done { response }.simple(style, out),
+                Response::ResponseRange(response) => Found::pairs(response).simple(style, out),
+                Response::ResponseDeleteRange(response) => Deleted { response }.simple(style, out),
+                Response::ResponseTxn(response) => response.simple(style, out),
+            }
+        }
+    }
+
+    fn json(&self, style: Style) -> TxnJson {
+        use OperationKindJson::{Delete, Put, Range, Txn};
+        let kinds = results(self).map(|result| match result {
+            Response::ResponsePut(response) => Put(Done { response }.json(style)),
+            Response::ResponseRange(response) => Range(Found::pairs(response).json(style)),
+            Response::ResponseDeleteRange(response) => Delete(Deleted { response }.json(style)),
+            Response::ResponseTxn(response) => Txn(response.json(style)),
+        });
+        TxnJson {
+            header: Header::of(self.header.as_ref(), style),
+            succeeded: self.succeeded,
+            responses: kinds.map(|response| OperationJson { response }).collect(),
+        }
+    }
+
+    fn table(&self, _: Style) -> Option<Table> {
+        None
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn etcdctl_input_is_accepted() {
+        let input =
+            b"mod(\"a (b)\") > \"7\"\nval(k) = ''\n\nput k -5 --lease ff\n\ndel k --prefix\n\n";
+        let expected = quorate_client::Txn::new()
+            .when([Condition::new("a (b)", Relation::Greater, Operand::ModRevision(7))])
+            .when([Condition::value_is("k", "")])
+            .and_then([Operation::put("k", "-5", PutOptions::new().lease(255))])
+            .or_else([Operation::delete("k", DeleteOptions::new().prefix())]);
+        assert_eq!(parse(input).unwrap(), expected);
+    }
+
+    #[test]
+    fn an_error_names_its_line() {
+        for (input, cause) in [
+            ("put a 1", "line 1: the condition is malformed"),
+            ("mod(a) >= 1", "line 1: '>=' is not a comparison"),
+            ("mod(a) > x", "line 1: mod needs an integer"),
+            ("size(a) > 1", "line 1: 'size' is unknown"),
+            ("\nput a", "line 2: the operation is malformed"),
+            ("\n\n\nget a", "line 4: a transaction has only three lists"),
+        ] {
+            let text = parse(input.as_bytes()).unwrap_err().to_string();
+            assert!(text.starts_with(cause), "{text}");
+        }
+    }
+}

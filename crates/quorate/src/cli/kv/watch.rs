@@ -1,0 +1,166 @@
+//! `watch`: prints the changes of keys, or runs a command for each change.
+
+use std::ffi::{OsStr, OsString};
+use std::io::{self, Write};
+use std::os::unix::ffi::OsStrExt;
+use std::process::{Command, Stdio};
+
+use clap::Args;
+use quorate_client::message::{Event, ResponseHeader};
+use quorate_client::{Changes, WatchOptions};
+use serde::Serialize;
+use tokio::task::spawn_blocking;
+
+use crate::cli::failure::Failure;
+use crate::cli::options::ClientOptions;
+use crate::cli::output::json::{Header, Pair, is_zero};
+use crate::cli::output::{Report, Style, Table, line, pair};
+use crate::cli::{Session, kv};
+
+const EXAMPLES: &str = "\
+Examples:
+  quorate watch colour                     prints PUT or DELETE, the key and the value
+  quorate watch --prefix fruit/ --rev 7    replay from revision 7, then continue
+  quorate watch --prefix '' -w json        all keys, one line for each revision
+  quorate watch config --exec 'cat > app.conf && systemctl reload app'
+
+If a member fails, the watch resumes at another endpoint without gaps or duplicates.
+
+The command of --exec receives the value on standard input. Its environment has
+QUORATE_WATCH_EVENT_TYPE, QUORATE_WATCH_REVISION, QUORATE_WATCH_KEY and QUORATE_WATCH_VALUE.
+If a key or value has a zero byte or exceeds 64 KiB, its variable is unset.
+
+Exit status: 1 if the next revision has been compacted, or if the command fails.";
+
+/// The maximum size of an environment variable. Linux rejects variables of twice this size.
+const VARIABLE_BYTES_MAX: usize = 64 << 10;
+
+/// Print the changes of a key or a range of keys
+#[derive(Args, Debug)]
+#[command(after_help = EXAMPLES)]
+pub(crate) struct Watch {
+    /// The key, or the start of a range
+    #[arg(allow_negative_numbers = true)]
+    key: OsString,
+
+    /// The end of the range (exclusive)
+    #[arg(conflicts_with = "prefix", allow_negative_numbers = true)]
+    end: Option<OsString>,
+
+    /// Watch all keys that begin with KEY; an empty KEY matches every key
+    #[arg(long)]
+    prefix: bool,
+
+    /// Begin at this revision; 0 means the next one
+    #[arg(long, value_name = "N", default_value_t = 0,
+          value_parser = clap::value_parser!(i64).range(0..))]
+    rev: i64,
+
+    /// Print the previous key-value pair before the new one
+    #[arg(long)]
+    prev_kv: bool,
+
+    /// Run this shell command for each event, one at a time, instead of printing the event
+    #[arg(long, value_name = "COMMAND", conflicts_with = "prev_kv")]
+    exec: Option<OsString>,
+
+    #[command(flatten)]
+    pub(in crate::cli) options: ClientOptions,
+}
+
+impl Watch {
+    pub(in crate::cli) async fn run(self, session: &Session) -> Result<(), Failure> {
+        if self.key.is_empty() && !self.prefix && self.end.is_none() {
+            return Err(Failure::new("the key is empty; use --prefix to watch all keys"));
+        }
+        let mut options = WatchOptions::new().start_revision(self.rev);
+        if let Some(end) = self.end {
+            options = options.until(kv::bytes(end));
+        }
+        if self.prefix {
+            options = options.prefix();
+        }
+        if self.prev_kv {
+            options = options.prev_kv();
+        }
+        let mut watch = session.client.watch(kv::bytes(self.key), options).await?;
+        loop {
+            let changes = watch.next().await?;
+            match &self.exec {
+                Some(script) => execute_all(script.clone(), changes).await?,
+                None => session.print_or_exit(&changes)?,
+            }
+        }
+    }
+}
+
+/// Runs the script for each event. It uses another thread, so that the connections are polled.
+async fn execute_all(script: OsString, changes: Changes) -> Result<(), Failure> {
+    let Changes { revision, events } = changes;
+    let run = move || events.into_iter().try_for_each(|event| execute(&script, event));
+    spawn_blocking(run).await.unwrap_or_else(|error| Err(error.into())).map_err(|error| {
+        Failure::new(format!("the command failed ({error}); resume with --rev {revision}"))
+    })
+}
+
+fn execute(script: &OsStr, event: Event) -> io::Result<()> {
+    let (kind, kv) = (event.r#type(), event.kv.unwrap_or_default());
+    let mut command = Command::new("sh");
+    command.arg("-c").arg(script).stdin(Stdio::piped());
+    command.env("QUORATE_WATCH_EVENT_TYPE", kind.as_str_name());
+    command.env("QUORATE_WATCH_REVISION", kv.mod_revision.to_string());
+    for (name, bytes) in [("QUORATE_WATCH_KEY", &kv.key), ("QUORATE_WATCH_VALUE", &kv.value)] {
+        match bytes.len() > VARIABLE_BYTES_MAX || bytes.contains(&0) {
+            true => command.env_remove(name),
+            false => command.env(name, OsStr::from_bytes(bytes)),
+        };
+    }
+    let mut child = command.spawn()?;
+    // The command need not read its input.
+    drop(child.stdin.take().expect("the input is a pipe").write_all(&kv.value));
+    let status = child.wait()?;
+    if status.success() { Ok(()) } else { Err(io::Error::other(status.to_string())) }
+}
+
+/// The fields of etcdctl's watch response that describe events.
+#[derive(Serialize)]
+#[serde(rename_all = "PascalCase")]
+pub(in crate::cli) struct ChangesJson {
+    header: Option<Header>,
+    events: Vec<EventJson>,
+}
+
+/// etcd's `Event`.
+#[derive(Serialize)]
+struct EventJson {
+    #[serde(skip_serializing_if = "is_zero")]
+    r#type: i64,
+    kv: Option<Pair>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    prev_kv: Option<Pair>,
+}
+
+impl Report for Changes {
+    type Json = ChangesJson;
+
+    fn simple(&self, style: Style, out: &mut Vec<u8>) {
+        for event in &self.events {
+            line(out, event.r#type().as_str_name().as_bytes(), Style::Plain);
+            event.prev_kv.iter().chain(&event.kv).for_each(|kv| pair(out, kv, style));
+        }
+    }
+
+    fn json(&self, style: Style) -> ChangesJson {
+        let header = ResponseHeader { revision: self.revision, ..ResponseHeader::default() };
+        let events = self.events.iter().map(|event| EventJson {
+            r#type: event.r#type.into(),
+            kv: event.kv.as_ref().map(Pair::of),
+            prev_kv: event.prev_kv.as_ref().map(Pair::of),
+        });
+        ChangesJson { header: Header::of(Some(&header), style), events: events.collect() }
+    }
+
+    fn table(&self, _: Style) -> Option<Table> {
+        None
+    }
+}

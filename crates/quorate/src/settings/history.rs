@@ -1,0 +1,134 @@
+//! The settings for automatic compaction and for the progress notifications of watches.
+
+use std::str::FromStr;
+use std::time::Duration;
+
+use anyhow::{Result, bail, ensure};
+use clap::ValueEnum;
+use quorate_server::{AutoCompaction, ServerConfig};
+use serde::Deserialize;
+
+use crate::duration;
+
+/// The minimum of `--watch-progress-notify-interval`. A smaller value is raised, as in etcd.
+const PROGRESS_INTERVAL_MS_MIN: u64 = 100;
+
+/// The maximum of `--watch-progress-notify-interval`: one day.
+const PROGRESS_INTERVAL_MS_MAX: u64 = 86_400_000;
+
+/// The values of `--auto-compaction-mode`.
+#[derive(Clone, Copy, Debug, ValueEnum, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub(crate) enum CompactionMode {
+    /// Retain the history of a period.
+    Periodic,
+    /// Retain a number of revisions.
+    Revision,
+}
+
+/// The value of `--auto-compaction-retention`. A file may contain it as a number or a string.
+#[derive(Clone, Copy, Debug, Deserialize)]
+#[serde(try_from = "toml::Value")]
+pub(crate) enum Retention {
+    /// A number of hours or revisions, depending on the mode.
+    Number(u64),
+    /// A duration with a unit.
+    Period(Duration),
+}
+
+const RETENTION_FORM: &str =
+    "use a duration such as 30m, a number of hours or revisions, or 0 to retain all history";
+
+impl FromStr for Retention {
+    type Err = &'static str;
+
+    fn from_str(text: &str) -> Result<Self, Self::Err> {
+        let number = text.parse().ok().map(Self::Number);
+        number.or_else(|| duration::with_units(text).map(Self::Period)).ok_or(RETENTION_FORM)
+    }
+}
+
+impl TryFrom<toml::Value> for Retention {
+    type Error = String;
+
+    fn try_from(value: toml::Value) -> Result<Self, String> {
+        let number = value.as_integer().and_then(|number| number.try_into().ok());
+        let retention = number.map(Self::Number).or_else(|| value.as_str()?.parse().ok());
+        retention.ok_or_else(|| format!("auto-compaction-retention is invalid; {RETENTION_FORM}"))
+    }
+}
+
+/// Returns the history to retain, or `None` if automatic compaction is disabled.
+pub(crate) fn auto_compaction(
+    mode: Option<CompactionMode>,
+    retention: Option<Retention>,
+) -> Result<Option<AutoCompaction>> {
+    use CompactionMode::{Periodic, Revision};
+    Ok(match (mode.unwrap_or(Periodic), retention) {
+        (_, Some(Retention::Number(0) | Retention::Period(Duration::ZERO))) => None,
+        (Periodic, None) => Some(AutoCompaction::default()),
+        (Periodic, Some(Retention::Period(period))) => Some(AutoCompaction::Periodic(period)),
+        (Periodic, Some(Retention::Number(hours))) => {
+            Some(AutoCompaction::Periodic(Duration::from_secs(hours.saturating_mul(3600))))
+        }
+        (Revision, Some(Retention::Number(count))) => Some(AutoCompaction::Revision(count)),
+        (Revision, Some(Retention::Period(_)) | None) => bail!(
+            "--auto-compaction-mode is revision, which needs a number of revisions; set \
+             --auto-compaction-retention to a number such as 10000"
+        ),
+    })
+}
+
+/// Returns the time between progress notifications. Zero selects the default, as in etcd.
+pub(crate) fn watch_progress_interval(millis: Option<u64>) -> Result<Duration> {
+    let Some(millis @ 1..) = millis else { return Ok(ServerConfig::WATCH_PROGRESS_INTERVAL) };
+    ensure!(
+        millis <= PROGRESS_INTERVAL_MS_MAX,
+        "--watch-progress-notify-interval is {millis} ms; it must be at most \
+         {PROGRESS_INTERVAL_MS_MAX} ms",
+    );
+    Ok(Duration::from_millis(millis.max(PROGRESS_INTERVAL_MS_MIN)))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::settings::Plan;
+    use crate::settings::file::tests::settings;
+
+    fn plan(text: &str) -> Plan {
+        settings("q.toml", text, None).unwrap().plan().unwrap()
+    }
+
+    #[test]
+    fn the_retention_has_the_syntax_of_etcd() {
+        let minutes = |count: u64| Some(AutoCompaction::Periodic(Duration::from_secs(60 * count)));
+        assert_eq!(plan("").auto_compaction, minutes(60));
+        for (mode, retention, expected) in [
+            ("periodic", "2", minutes(120)),
+            ("periodic", "'2'", minutes(120)),
+            ("periodic", "'5m0s'", minutes(5)),
+            ("periodic", "'1.5h'", minutes(90)),
+            ("periodic", "0", None),
+            ("periodic", "'0s'", None),
+            ("revision", "1000", Some(AutoCompaction::Revision(1000))),
+            ("revision", "'0'", None),
+        ] {
+            let text =
+                format!("auto-compaction-mode = '{mode}'\nauto-compaction-retention = {retention}");
+            assert_eq!(plan(&text).auto_compaction, expected, "{text}");
+        }
+    }
+
+    #[test]
+    fn the_progress_interval_has_a_default_a_minimum_and_an_alias() {
+        for (text, millis) in [
+            ("", 600_000),
+            ("watch-progress-notify-interval = 0", 600_000),
+            ("watch-progress-notify-interval = 1", 100),
+            ("experimental-watch-progress-notify-interval = 5000", 5000),
+        ] {
+            assert_eq!(plan(text).watch_progress_interval.as_millis(), millis, "{text}");
+        }
+    }
+}

@@ -1,0 +1,77 @@
+//! The parts of the Rust client that no command uses.
+
+use std::time::Duration;
+
+use quorate_client::{DeleteOptions, Election, Error, Lock, Loss, Txn, WatchOptions};
+
+use super::{Fixture, in_time};
+use crate::support::http::Request;
+
+#[tokio::test]
+async fn a_lock_is_exclusive_fenced_and_safe_to_cancel() {
+    let fixture = Fixture::start(1).await;
+    let client = &fixture.client;
+    let lock = Lock::new(client, "l").ttl(3600);
+    let first = lock.try_acquire().await.unwrap().unwrap();
+    assert_eq!(first.key(), &format!("l/{:x}", first.lease().id()));
+    assert!(lock.try_acquire().await.unwrap().is_none());
+    assert!(lock.acquire_within(Duration::from_millis(10)).await.unwrap().is_none());
+
+    let contend = |lock: Lock| tokio::spawn(async move { lock.acquire().await });
+    let cancelled = contend(lock.clone());
+    fixture.wait_for_count("l/", 2).await;
+    let waiter = contend(lock.clone());
+    fixture.wait_for_count("l/", 3).await;
+    cancelled.abort();
+    fixture.wait_for_count("l/", 2).await;
+    let fenced = Txn::new().when([first.condition()]);
+    assert!(client.txn(fenced.clone()).await.unwrap().succeeded);
+    assert!(lock.try_acquire().await.unwrap().is_none());
+    assert!(!waiter.is_finished(), "the end of its predecessor does not free the lock");
+
+    client.lease_revoke(first.lease().id()).await.unwrap();
+    assert_eq!(in_time(first.lost()).await, Loss::KeyDeleted);
+    assert!(!client.txn(fenced).await.unwrap().succeeded);
+    let second = in_time(waiter).await.unwrap().unwrap();
+    assert!(second.token() > first.token());
+    first.release().await.unwrap();
+
+    let waiter = contend(lock.clone());
+    fixture.wait_for_count("l/", 2).await;
+    client.delete("l/", DeleteOptions::new().prefix()).await.unwrap();
+    assert_eq!(in_time(waiter).await.unwrap().unwrap_err(), Error::Lost(Loss::KeyDeleted));
+}
+
+#[tokio::test]
+async fn an_observer_sees_every_value_of_every_leader() {
+    let fixture = Fixture::start(1).await;
+    let client = &fixture.client;
+    let election = Election::new(client, "e");
+    let mut observer = election.observe().await.unwrap();
+    let mut puts = client.watch("e/", WatchOptions::new().prefix().no_delete()).await.unwrap();
+    assert_eq!(election.leader().await.unwrap(), None);
+    let first = election.campaign("a").await.unwrap();
+    first.proclaim("b").await.unwrap();
+    assert_eq!(election.leader().await.unwrap().unwrap().value, "b");
+    client.lease_revoke(first.guard().lease().id()).await.unwrap();
+    assert_eq!(first.proclaim("late").await, Err(Error::Lost(Loss::KeyDeleted)));
+    election.campaign("c").await.unwrap().resign().await.unwrap();
+    for value in [Some("a"), Some("b"), None, Some("c"), None] {
+        let leader = in_time(observer.next()).await.unwrap();
+        assert_eq!(leader.map(|pair| pair.value), value.map(Into::into));
+    }
+    for revision in [2, 3, 5] {
+        assert_eq!(in_time(puts.next()).await.unwrap().revision, revision);
+    }
+
+    // Dropped watches must also end at the member, although the connection remains open.
+    drop((observer, puts, first));
+    let port = fixture.cluster.members[0].client_port;
+    let metrics = || Request::new("GET", "/metrics").send(port).unwrap();
+    in_time(async {
+        while !metrics().parts().1.contains("etcd_debugging_mvcc_watcher_total 0\n") {
+            tokio::time::sleep(Duration::from_millis(10)).await;
+        }
+    })
+    .await;
+}

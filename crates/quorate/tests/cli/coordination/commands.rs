@@ -1,0 +1,99 @@
+//! The output and the exit codes of the commands.
+
+use std::io::{self, Write};
+use std::process::Command;
+
+use rustix::process::Signal;
+use serde_json::Value;
+
+use super::{Fixture, assert_exit};
+use crate::support::process::{PROGRAM, Process, WAIT_MAX};
+
+#[tokio::test]
+async fn watch_txn_and_lease_report_results_and_errors() {
+    let fixture = Fixture::start(1).await;
+    let json = |text: String| serde_json::from_str::<Value>(&text).unwrap();
+    let txn = "txn --if 'create(a) = 0' --then 'put a 1' --then 'del b' --else 'get a'";
+    assert_eq!(fixture.output(txn), "SUCCESS\n\nOK\n\n0\n");
+    assert_eq!(fixture.output(txn), "FAILURE\n\na\n1\n");
+    let failed = json(fixture.exits_with(3, &format!("{txn} --check -w json")).stdout);
+    assert_eq!(failed["responses"][0]["Response"]["response_range"]["count"], 1);
+    assert!(fixture.exits_with(1, "txn").stderr.contains("the transaction is empty"));
+
+    let id = fixture.grant(600);
+    fixture.output(&format!("put --json '{{\"a\": 2, \"b\": 3}}' --lease {id}"));
+    assert_eq!(fixture.output("lease list"), format!("found 1 leases\n{id}\n"));
+    assert!(fixture.output(&format!("lease ttl {id} --keys")).ends_with("keys([a b])\n"));
+    assert_eq!(json(fixture.output(&format!("lease keep-alive --once {id} -w json")))["TTL"], 600);
+    assert_eq!(fixture.output(&format!("lease revoke {id}")), format!("lease {id} revoked\n"));
+    assert!(fixture.output(&format!("lease timetolive {id}")).ends_with("already expired\n"));
+    let rejected = fixture.exits_with(1, &format!("put a 1 --lease {id}"));
+    assert!(rejected.stderr.contains("'quorate lease grant'"), "{rejected:?}");
+
+    let watch = fixture.spawn("watch '' --prefix --rev 4 --prev-kv -w json");
+    let deletion = &json(watch.stdout.wait_for("\n"))["Events"][1];
+    assert_eq!(deletion["type"], 1);
+    assert_eq!(deletion["prev_kv"]["value"], "Mw==");
+    let failed =
+        fixture.exits_with(1, "watch a --rev 1 --exec '[ $QUORATE_WATCH_EVENT_TYPE = PUT ]'");
+    assert!(failed.stderr.ends_with("resume with --rev 4\n"), "{failed:?}");
+    fixture.output("compact 3");
+    let compacted = fixture.exits_with(1, "watch a --rev 2");
+    assert!(compacted.stderr.contains("the history begins at revision 3"), "{compacted:?}");
+}
+
+#[tokio::test]
+async fn lock_leaves_no_key_and_no_process_behind() {
+    let fixture = Fixture::start(1).await;
+    let mut holder = fixture.spawn("lock l");
+    holder.stdout.wait_for("l/");
+    assert_eq!(fixture.exits_with(124, "lock l --no-wait -- echo ran").stdout, "");
+    assert_eq!(fixture.exits_with(124, "lock l --timeout 50ms -- echo ran").stdout, "");
+    assert_eq!(fixture.count("l/").await, 1);
+    let mut waiter = fixture.spawn("lock l -- true");
+    fixture.wait_for_count("l/", 2).await;
+    waiter.signal(Signal::TERM);
+    assert_exit(&mut waiter, 143);
+    holder.signal(Signal::TERM);
+    assert_exit(&mut holder, 0);
+    fixture.exits_with(127, "lock l --no-wait -- /no/such/program");
+    fixture.exits_with(126, "lock l --no-wait -- /dev/null");
+    fixture.exits_with(137, "lock l --no-wait -- sh -c 'kill -9 $$'");
+    assert_eq!(fixture.output("lease list"), "found 0 leases\n");
+
+    // The first `sleep` is an orphan.
+    let script = "trap \"\" TERM; (sleep 100 &); echo $QUORATE_LOCK_KEY; sleep 100";
+    let mut holder = fixture.spawn(&format!("lock l --ttl 1h -- sh -c '{script}'"));
+    fixture.output(&format!("del {}", holder.stdout.wait_for("l/")));
+    assert_exit(&mut holder, 125);
+    holder.stderr.wait_for("the command was stopped");
+}
+
+#[tokio::test]
+async fn signals_do_not_separate_a_command_from_its_lock() {
+    let fixture = Fixture::start(1).await;
+    // The child of a killed shell cannot acquire the lock, because it is still held.
+    let script = "(kill $$; \"$0\" lock a --timeout 300ms -- true; echo $?) & wait";
+    let outcome = fixture.exits_with(143, &format!("lock a -- sh -c '{script}' '{PROGRAM}'"));
+    assert_eq!(outcome.stdout, "124\n");
+
+    let mut holder = fixture.spawn("lock b -- sh -c 'echo started; exec sleep 100'");
+    holder.stdout.wait_for("started");
+    holder.kill();
+    // The output remains open until the command has ended too.
+    holder.wait(WAIT_MAX);
+
+    // `script` provides a terminal, `set -m` enables Ctrl-Z, and `timeout` has its own group.
+    let job = r#"echo started; read line; timeout 100 sh -c "echo resumed; exec sleep 100"; :"#;
+    let line = format!("set -m; '{PROGRAM}' lock c -- sh -c '{job}'; exit $?");
+    let (input, mut keyboard) = io::pipe().unwrap();
+    let mut command = Command::new("script");
+    command.args(["-qec", &line, "/dev/null"]).env("SHELL", "/bin/sh").stdin(input);
+    let mut terminal = Process::spawn(command.env("QUORATE_ENDPOINTS", &fixture.endpoints[0]));
+    terminal.stdout.wait_for("started");
+    keyboard.write_all(b"\x1a\n").unwrap();
+    terminal.stdout.wait_for("resumed");
+    keyboard.write_all(b"\x03").unwrap();
+    assert_exit(&mut terminal, 130);
+    assert_eq!(fixture.count("c/").await, 0);
+}

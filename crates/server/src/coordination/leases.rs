@@ -1,0 +1,187 @@
+//! The lease operations (`docs/leases.md`).
+
+use std::hash::{BuildHasher, RandomState};
+
+use quorate_proto::etcdserverpb::{
+    LeaseGrantRequest, LeaseGrantResponse, LeaseKeepAliveResponse, LeaseLeasesResponse,
+    LeaseRevokeRequest, LeaseRevokeResponse, LeaseStatus, LeaseTimeToLiveRequest,
+    LeaseTimeToLiveResponse,
+};
+use quorate_proto::lessor::{TimerQuery, TimerState};
+use quorate_replica::sessions::RequestHeader;
+use quorate_store::{Command, Error, Reply};
+use sha2::{Digest, Sha256};
+use tokio::time::{sleep, timeout};
+use tonic::Status;
+
+use super::timers::RETRY_PAUSE;
+use crate::grpc::error;
+use crate::grpc::kv::final_error;
+use crate::member::Member;
+
+/// Creates a lease.
+pub(crate) async fn grant(
+    member: &Member,
+    head: Option<&RequestHeader>,
+    LeaseGrantRequest { id, ttl }: LeaseGrantRequest,
+) -> Result<LeaseGrantResponse, Status> {
+    let id = if id == 0 { choose_id(head, ttl) } else { id };
+    let reply = propose_grant(member, head, id, ttl).await?;
+    let mut response = reply.map_err(|error| final_error(head, error))?;
+    member.complete(&mut response.header);
+    Ok(response)
+}
+
+/// The lease of a put.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct PutLease {
+    pub(crate) id: i64,
+    /// True if this attempt of the put created the lease.
+    pub(crate) is_new: bool,
+}
+
+/// Returns a lease for a put with a time to live. The put, not the grant, is the session's request
+/// `head`. A retry receives the same lease, so it repeats the same put.
+pub(crate) async fn grant_for_put(
+    member: &Member,
+    head: Option<&RequestHeader>,
+    ttl: i64,
+) -> Result<PutLease, Status> {
+    let id = choose_id(head, ttl);
+    loop {
+        match propose_grant(member, None, id, ttl).await? {
+            Ok(_) => return Ok(PutLease { id, is_new: true }),
+            Err(Error::LeaseExists) => {}
+            Err(error) => return Err(error::of_store(error)),
+        }
+        // A lease without keys may still await its put, which needs the full time.
+        if has_keys(member, id).await? || keep_alive(member, &[id]).await?[0].ttl > 0 {
+            return Ok(PutLease { id, is_new: false });
+        }
+    }
+}
+
+/// Revokes the lease of a rejected put, if this attempt created it and it has no keys.
+pub(crate) async fn revoke_unused(member: &Member, lease: PutLease) -> Result<(), Status> {
+    if lease.is_new && !has_keys(member, lease.id).await? {
+        revoke(member, None, lease.id).await?;
+    }
+    Ok(())
+}
+
+async fn has_keys(member: &Member, id: i64) -> Result<bool, Status> {
+    Ok(!time_to_live(member, LeaseTimeToLiveRequest { id, keys: true }).await?.keys.is_empty())
+}
+
+async fn propose_grant(
+    member: &Member,
+    head: Option<&RequestHeader>,
+    id: i64,
+    ttl: i64,
+) -> Result<Result<LeaseGrantResponse, Error>, Status> {
+    // As in etcd, a lease lasts at least one and a half election timeouts.
+    let ttl_min = (member.election_timeout * 3 / 2).as_nanos().div_ceil(1_000_000_000);
+    let ttl = ttl.max(ttl_min.try_into().expect("the election timeout is limited"));
+    let command = Command::LeaseGrant(LeaseGrantRequest { id, ttl });
+    let Reply::LeaseGrant(reply) = member.propose_to_store(head, command).await? else {
+        return Err(error::mismatch());
+    };
+    Ok(reply)
+}
+
+/// Returns a positive random id. In a session, every member chooses the same id for a request,
+/// because a retry must repeat the same command.
+fn choose_id(head: Option<&RequestHeader>, ttl: i64) -> i64 {
+    let bits = match head {
+        None => RandomState::new().hash_one(ttl),
+        Some(head) => {
+            let hash = Sha256::digest(format!("{:x}-{}-{ttl}", head.client.value(), head.sequence));
+            u64::from_le_bytes(*hash.first_chunk().expect("the hash has 32 bytes"))
+        }
+    };
+    (bits >> 1).max(1).cast_signed()
+}
+
+/// Ends a lease, and deletes its keys.
+pub(crate) async fn revoke(
+    member: &Member,
+    head: Option<&RequestHeader>,
+    id: i64,
+) -> Result<LeaseRevokeResponse, Status> {
+    let command = Command::LeaseRevoke(LeaseRevokeRequest { id });
+    let Reply::LeaseRevoke(reply) = member.propose_to_store(head, command).await? else {
+        return Err(error::mismatch());
+    };
+    let mut response = reply.map_err(|error| final_error(head, error))?;
+    member.complete(&mut response.header);
+    Ok(response)
+}
+
+/// Renews leases. The time to live in a response is 0 if its lease does not exist.
+pub(crate) async fn keep_alive(
+    member: &Member,
+    ids: &[i64],
+) -> Result<Vec<LeaseKeepAliveResponse>, Status> {
+    let outcome = async {
+        loop {
+            match try_keep_alive(member, ids).await? {
+                (responses, expiring) if expiring.is_empty() => return Ok(responses),
+                _ => sleep(RETRY_PAUSE).await,
+            }
+        }
+    };
+    timeout(member.request_timeout, outcome).await.map_err(|_| error::timed_out())?
+}
+
+/// Renews leases like [`keep_alive`], but returns the expiring ones separately. The caller must
+/// retry those, because they survive if the leader is deposed.
+pub(crate) async fn try_keep_alive(
+    member: &Member,
+    ids: &[i64],
+) -> Result<(Vec<LeaseKeepAliveResponse>, Vec<i64>), Status> {
+    // The revision is read first, so a renewed lease had not ended at that revision.
+    let header = Some(member.header(member.reader.revision()));
+    let (mut responses, mut expiring) = (Vec::with_capacity(ids.len()), Vec::new());
+    for (&id, state) in ids.iter().zip(query(member, ids, true).await?) {
+        match state.is_expiring {
+            true => expiring.push(id),
+            false => responses.push(LeaseKeepAliveResponse { header, id, ttl: state.granted_ttl }),
+        }
+    }
+    Ok((responses, expiring))
+}
+
+/// Returns the remaining time of a lease, which is -1 if the lease does not exist.
+pub(crate) async fn time_to_live(
+    member: &Member,
+    LeaseTimeToLiveRequest { id, keys: wants_keys }: LeaseTimeToLiveRequest,
+) -> Result<LeaseTimeToLiveResponse, Status> {
+    let TimerState { mut granted_ttl, mut ttl, .. } = query(member, &[id], false).await?[0];
+    let mut keys = Vec::new();
+    if wants_keys && granted_ttl > 0 {
+        member.linearize().await?;
+        let reader = member.reader.clone();
+        match member.run_long(move || reader.lease_keys(id)).await? {
+            Some(attached) => keys = attached,
+            None => (granted_ttl, ttl) = (0, -1),
+        }
+    }
+    let header = Some(member.header(member.reader.revision()));
+    Ok(LeaseTimeToLiveResponse { header, id, ttl, granted_ttl, keys })
+}
+
+/// Returns all leases, sorted by id.
+pub(crate) async fn list(member: &Member) -> Result<LeaseLeasesResponse, Status> {
+    member.linearize().await?;
+    let reader = member.reader.clone();
+    let ids = member.run_long(move || reader.leases()).await?;
+    let leases = ids.into_iter().map(|id| LeaseStatus { id }).collect();
+    Ok(LeaseLeasesResponse { header: Some(member.header(member.reader.revision())), leases })
+}
+
+/// Returns the leader's timer of each lease.
+async fn query(member: &Member, ids: &[i64], renews: bool) -> Result<Vec<TimerState>, Status> {
+    let states =
+        member.lease_timers.query(ids.iter().map(|&id| TimerQuery { id, renews }).collect());
+    timeout(member.request_timeout, states).await.map_err(|_| error::timed_out())?
+}

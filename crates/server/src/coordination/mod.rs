@@ -1,0 +1,6 @@
+//! Watches, leases and locks, shared by the gRPC and HTTP APIs.
+
+pub(crate) mod leases;
+pub(crate) mod locks;
+pub(crate) mod timers;
+pub(crate) mod watch;

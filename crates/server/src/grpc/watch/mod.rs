@@ -1,0 +1,209 @@
+//! etcd's Watch service (`docs/watches.md`).
+//!
+//! The service does its own gRPC framing. tonic would keep two buffers for each idle stream, and
+//! would copy a whole revision for each watcher. The stream runs only while hyper polls its body,
+//! so HTTP/2 flow control pauses the watchers of a slow client.
+
+mod requests;
+mod responses;
+
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Poll, ready};
+
+use bytes::Bytes;
+use futures_util::future::BoxFuture;
+use http::header::CONTENT_TYPE;
+use http::{HeaderMap, HeaderValue, Request, Response};
+use hyper::body::{Frame, Incoming};
+use quorate_proto::etcdserverpb::watch_request::RequestUnion;
+use quorate_proto::etcdserverpb::{WatchCreateRequest, WatchResponse};
+use quorate_store::Notification;
+use tokio::task::coop::poll_proceed;
+use tokio::time::{Instant, Interval, MissedTickBehavior, interval_at};
+use tonic::Status;
+use tonic::body::Body;
+use tonic::metadata::MetadataMap;
+
+use self::requests::Requests;
+use self::responses::Responses;
+use crate::coordination::watch::Watch;
+use crate::member::Member;
+
+/// The id in a response that belongs to no watcher.
+const NO_WATCHER: i64 = -1;
+
+/// The size at which a chunk is passed to hyper although more responses are available.
+const CHUNK_BYTES: usize = 16 * 1024;
+
+/// The maximum number of requests that a stream handles between two notifications.
+const REQUESTS_IN_A_ROW: usize = 64;
+
+/// Opens a watch stream. `message_bytes_max` limits both requests and fragments, as in etcd.
+pub(crate) async fn open(
+    member: Arc<Member>,
+    request: Request<Incoming>,
+    message_bytes_max: usize,
+) -> Result<Response<Body>, Status> {
+    let (head, body) = request.into_parts();
+    let metadata = MetadataMap::from_headers(head.headers);
+    member.check_leader(&metadata)?;
+    // While the log is replayed, the current revision is one that clients have already passed.
+    member.catch_up().await?;
+    let traffic = member.calls.traffic().clone();
+    let mut response = Response::new(Body::new(Stream {
+        watch: Watch::new(&member),
+        requests: Some(Requests::new(body, member.budget.clone(), traffic, message_bytes_max)),
+        responses: Responses::new(message_bytes_max),
+        progress: None,
+        interruption: member.interruption(&metadata),
+        state: State::Open,
+        member,
+    }));
+    response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static("application/grpc"));
+    Ok(response)
+}
+
+/// The response body of a watch stream.
+struct Stream {
+    member: Arc<Member>,
+    watch: Watch,
+    /// The requests, until the client closes its side. Its watchers continue after that.
+    requests: Option<Requests>,
+    responses: Responses,
+    /// The timer for periodic progress, once a watcher has requested it.
+    progress: Option<Interval>,
+    interruption: BoxFuture<'static, Status>,
+    state: State,
+}
+
+enum State {
+    Open,
+    /// The stream ends with this error after its queued responses.
+    Failed(Status),
+    Closed,
+}
+
+impl Stream {
+    /// Handles the available requests and timers.
+    fn poll_inputs(&mut self, context: &mut Context<'_>) -> Result<(), Status> {
+        if let Poll::Ready(status) = self.interruption.as_mut().poll(context) {
+            return Err(status);
+        }
+        for count in 1..=REQUESTS_IN_A_ROW {
+            let Some(requests) = &mut self.requests else { break };
+            match requests.poll_next(context)? {
+                Poll::Ready(Some(request)) => self.on_request(request.request_union),
+                Poll::Ready(None) => self.requests = None,
+                Poll::Pending => break,
+            }
+            if count == REQUESTS_IN_A_ROW {
+                context.waker().wake_by_ref();
+            }
+        }
+        if self.progress.as_mut().is_some_and(|timer| timer.poll_tick(context).is_ready()) {
+            for notification in self.watch.stream.periodic_progress() {
+                self.notify(notification);
+            }
+            // Only another poll registers the next tick.
+            context.waker().wake_by_ref();
+        }
+        Ok(())
+    }
+
+    fn on_request(&mut self, request: Option<RequestUnion>) {
+        match request {
+            Some(RequestUnion::CreateRequest(request)) => self.create(&request),
+            Some(RequestUnion::CancelRequest(request)) => self.cancel(request.watch_id, ""),
+            Some(RequestUnion::ProgressRequest(_)) => self.watch.stream.request_progress(),
+            None => {}
+        }
+    }
+
+    fn create(&mut self, request: &WatchCreateRequest) {
+        if request.progress_notify && self.progress.is_none() {
+            let period = self.member.watches.progress_interval;
+            let timer = self.progress.insert(interval_at(Instant::now() + period, period));
+            timer.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        }
+        let response = match self.watch.stream.create(request) {
+            Ok((id, revision)) => self.response(id, revision),
+            Err(error) => self.cancellation(NO_WATCHER, error.to_string()),
+        };
+        self.responses.push(WatchResponse { created: true, ..response });
+    }
+
+    fn cancel(&mut self, id: i64, reason: &str) {
+        if self.watch.stream.cancel(id) {
+            self.responses.push(self.cancellation(id, reason.to_owned()));
+        }
+    }
+
+    fn notify(&mut self, notification: Notification) {
+        match notification {
+            Notification::Events { id, revision, events, allows_fragments } => {
+                let response = self.response(id, revision);
+                if !self.responses.push_events(response, events, allows_fragments) {
+                    self.cancel(id, "quorate: a revision exceeds 2 GiB; watch with fragments");
+                }
+            }
+            Notification::Progress { id, revision } => {
+                self.responses.push(self.response(id.unwrap_or(NO_WATCHER), revision));
+            }
+            Notification::Compacted { id, compacted: compact_revision } => {
+                let response = self.response(id, 0);
+                self.responses.push(WatchResponse { canceled: true, compact_revision, ..response });
+            }
+        }
+    }
+
+    fn cancellation(&self, id: i64, cancel_reason: String) -> WatchResponse {
+        let response = self.response(id, self.member.reader.revision());
+        WatchResponse { canceled: true, cancel_reason, ..response }
+    }
+
+    fn response(&self, watch_id: i64, revision: i64) -> WatchResponse {
+        WatchResponse { header: Some(self.member.header(revision)), watch_id, ..Default::default() }
+    }
+}
+
+impl hyper::body::Body for Stream {
+    type Data = Bytes;
+    type Error = Status;
+
+    fn poll_frame(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
+        let turn = ready!(poll_proceed(context));
+        let mut chunk = Vec::new();
+        // Requests wait until the earlier responses are sent, which bounds the queue.
+        if self.responses.drain_into(&mut chunk)
+            && matches!(self.state, State::Open)
+            && let Err(status) = self.poll_inputs(context)
+        {
+            self.state = State::Failed(status);
+        }
+        while self.responses.drain_into(&mut chunk)
+            && chunk.len() < CHUNK_BYTES
+            && matches!(self.state, State::Open)
+            && let Poll::Ready(notification) = self.watch.poll_next(context)
+        {
+            self.notify(notification);
+        }
+        if !chunk.is_empty() {
+            turn.made_progress();
+            return Poll::Ready(Some(Ok(Frame::data(chunk.into()))));
+        }
+        match &self.state {
+            State::Open => Poll::Pending,
+            State::Failed(status) => {
+                let mut trailers = HeaderMap::new();
+                status.add_header(&mut trailers)?;
+                self.state = State::Closed;
+                Poll::Ready(Some(Ok(Frame::trailers(trailers))))
+            }
+            State::Closed => Poll::Ready(None),
+        }
+    }
+}

@@ -1,0 +1,4 @@
+//! The background tasks of a member.
+
+pub(crate) mod compaction;
+pub(crate) mod redelivery;

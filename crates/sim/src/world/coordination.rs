@@ -1,0 +1,82 @@
+//! Connects the tasks of [`Coordination`](crate::coordination::Coordination) to the members.
+
+use crate::coordination::Process;
+use crate::workload::{Outcome, Request, Response, Workload};
+use crate::world::{Event, World};
+
+impl<W: Workload> World<W> {
+    /// Runs the tasks, and then starts their commands and reads.
+    pub(crate) fn on_tick(&mut self) {
+        self.update_coordination();
+        let Some(coordination) = &mut self.coordination else { return };
+        self.queue.push(coordination.tick(&mut self.trace), Event::Tick);
+        while self.send_call().is_some() {}
+        for member in 0..self.members.len() {
+            if self.start_read(member).is_some() {
+                self.process_effects(member);
+            }
+        }
+    }
+
+    /// Reports the state of the members, the applied commands and the replies.
+    pub(crate) fn update_coordination(&mut self) {
+        let (Some(coordination), Some(access)) = (&mut self.coordination, W::STORE) else { return };
+        let cluster = &mut coordination.cluster;
+        (cluster.now.at, cluster.is_closing) = (self.now, self.is_closing);
+        for (member, here) in self.members.iter().enumerate() {
+            cluster.now.clocks[member] = here.clock.monotonic(self.now);
+            // An isolated leader with a stopped clock would retry its expiry forever.
+            let is_ignored = self.is_closing
+                && self.healing.as_ref().is_some_and(|healing| !healing.members.contains(&member));
+            let replica = here.replica.as_ref().filter(|_| !is_ignored);
+            cluster.servers[member].process = replica.map(|replica| Process {
+                incarnation: here.incarnation,
+                is_paused: self.now < here.paused_until,
+                leader_term: here.is_leader().then(|| replica.raft().term().value()),
+                applied: replica.applied().index.value(),
+            });
+        }
+        for call in cluster.open.extract_if(.., |call| !self.clients.is_open(*call)) {
+            let outcome = &self.clients.history[call].outcome;
+            if let Outcome::Returned { response: Response::Reply(reply), .. } = outcome {
+                cluster.calls[call].reply = (access.reply)(reply).cloned();
+            }
+        }
+        let log = self.applied_log.borrow();
+        for (index, applied) in log.effects_after(coordination.applied()) {
+            let call = usize::try_from(applied.operation).expect("operations are few");
+            let reply = log.reply_to(call).and_then(access.reply);
+            coordination.on_applied(index, applied.term.value(), call, reply);
+        }
+    }
+
+    /// Starts the operation for the next unsent command, if there is one.
+    fn send_call(&mut self) -> Option<()> {
+        let (operation, settings) = (self.clients.operations(), &self.schedule.settings);
+        let call = self.coordination.as_ref()?.cluster.calls.get(operation)?;
+        let request = Request::Command((W::STORE?.command)(call.command.clone()));
+        let client = operation % self.clients.count();
+        self.queue.push(self.now + settings.request_timeout, Event::GiveUp { operation });
+        if let Some(proposal) = call.proposal {
+            self.clients.record(self.now, client, request, None);
+            let ((attempt, _), member) = (self.clients.send(operation), proposal.member);
+            self.queue.push(self.now + proposal.delay, Event::Request { attempt, member });
+        } else {
+            let here = &mut self.clients.clients[client];
+            let ticket = here.sessions.begin(&mut here.random, settings);
+            self.clients.record(self.now, client, request, ticket);
+            self.send_first(operation);
+        }
+        Some(())
+    }
+
+    /// Starts a linearizable read for a member's new rounds, if there are any.
+    fn start_read(&mut self, member: usize) -> Option<()> {
+        let local = self.local(member);
+        let rounds = &mut self.coordination.as_mut()?.cluster.servers[member].rounds;
+        let first = rounds.iter().position(|round| round.ticket.is_none())?;
+        let ticket = self.members[member].replica.as_mut()?.read(local);
+        rounds[first..].iter_mut().for_each(|round| round.ticket = Some(ticket));
+        Some(())
+    }
+}

@@ -1,0 +1,29 @@
+//! Watchers, leases and locks under faults.
+
+use std::iter::once;
+
+use quorate_sim::{Marks, Profile, Schedule};
+
+use crate::SECOND;
+use crate::membership::run_all;
+
+#[test]
+fn watchers_leases_and_locks_reach_all_their_situations() {
+    let (mut marks, mut seeds) = (Marks::default(), 1..=40);
+    loop {
+        let Some(missing) = marks.missing().find(|mark| mark.needs_coordination()) else { break };
+        let seed = seeds.next().unwrap_or_else(|| panic!("never: {}", missing.name()));
+        marks.merge(&run_all(once(Schedule::generate(&Profile::Coordination, seed, None))));
+    }
+}
+
+#[test]
+fn they_survive_all_faults_together_and_clusters_of_any_size() {
+    for profile in [Profile::Storm, Profile::Mixed] {
+        run_all((1..=3).map(|seed| {
+            let mut schedule = Schedule::generate(&profile, seed, Some(12 * SECOND));
+            schedule.settings.coordination = true;
+            schedule
+        }));
+    }
+}

@@ -1,0 +1,204 @@
+//! The leader's lease timers.
+//!
+//! **Guarantee.** If a renewal succeeds, the lease lasts for its time to live from the moment at
+//! which the client sent the request.
+//!
+//! **Proof.** The leader of term `T` confirms its leadership with a linearizable read after the
+//! request has arrived. Consider the term of an expiry for the lease:
+//!
+//! - An expiry has an effect only in a log entry of its own term. If that term is before `T`, the
+//!   read has applied the entry, and the renewal finds no lease.
+//! - In term `T`, the leader renews no lease for which it has created an expiry. A later expiry
+//!   follows the new deadline.
+//! - A later leader is elected after the read, and starts every timer at its full time to live.
+//!
+//! A new leader creates no timers. A lease without one expires at its time to live after a common
+//! start, so one cursor through the leases in that order finds them.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Bound::{Excluded, Unbounded};
+use std::sync::Arc;
+use std::time::Duration;
+
+use quorate_proto::lessor::{ExpiredLease, Expiry, TimerQuery, TimerState};
+
+use super::{LeaseTable, Leases};
+use crate::mvcc::Shared;
+
+/// The maximum number of leases in one expiry, and the number that one call examines.
+const EXPIRY_LEASES_MAX: usize = 1024;
+
+/// A handle to the lease timers of a member, created by [`Store::lessor`](crate::Store::lessor).
+/// Each `now` is a reading of one monotonic clock.
+#[derive(Clone, Debug)]
+pub struct Lessor {
+    shared: Arc<Shared>,
+    grace: Duration,
+}
+
+impl Lessor {
+    pub(crate) fn new(shared: Arc<Shared>, grace: Duration) -> Self {
+        Self { shared, grace }
+    }
+
+    /// Renews leases before the leadership is confirmed, so that they do not expire meanwhile.
+    pub fn on_received(&self, now: Duration, queries: &[TimerQuery]) {
+        let Leases { table, timers, .. } = &mut self.shared.write().leases;
+        let Some(timers) = timers else { return };
+        for query in queries {
+            timers.answer(table, now, *query);
+        }
+    }
+
+    /// Answers queries as the leader of `term`. Returns `None` if that leadership has ended. The
+    /// first call in a term starts all timers, in constant time.
+    ///
+    /// After the queries have arrived, the caller must complete a linearizable read. It must be the
+    /// leader of `term` both before and after that read.
+    pub fn answer(
+        &self,
+        term: u64,
+        now: Duration,
+        queries: &[TimerQuery],
+    ) -> Option<Vec<TimerState>> {
+        let leases = &mut self.shared.write().leases;
+        if leases.term < term {
+            leases.term = term;
+            leases.timers = Some(Timers { start: now + self.grace, ..Timers::default() });
+        }
+        let timers = leases.timers.as_mut().filter(|_| leases.term == term)?;
+        let answer = |query: &TimerQuery| {
+            let state = timers.answer(&leases.table, now, *query);
+            leases.counters.renewed += u64::from(query.renews && state.ttl > 0);
+            state
+        };
+        Some(queries.iter().map(answer).collect())
+    }
+
+    /// Starts the timers of new leases. If a timer is due, returns the time for [`Self::expire`].
+    /// The caller should first process the renewals that have arrived by then.
+    pub fn tick(&self, clock: impl FnOnce() -> Duration) -> Option<Duration> {
+        let Leases { table, timers, .. } = &mut self.shared.write().leases;
+        // The clock is read under the lock, so that no timer starts before its grant.
+        let (timers, now) = (timers.as_mut()?, clock());
+        while let Some(id) = timers.granted.pop_first() {
+            timers.extend(id, now + seconds(table.leases[&id].ttl));
+        }
+        let is_due = timers.first_due(now).is_some() || timers.inherited_due(table, now).is_some();
+        (is_due || !timers.expiring.is_empty()).then_some(now)
+    }
+
+    /// Returns the next batch of leases that were due at `now`, or `None` after the last batch. The
+    /// caller proposes the expiry unless it is empty, and calls again. A lease is included until it
+    /// has ended, so a failed proposal needs no other retry.
+    pub fn expire(&self, now: Duration) -> Option<Expiry> {
+        let Leases { table, timers, term, .. } = &mut self.shared.write().leases;
+        let timers = timers.as_mut()?;
+        let has_more = timers.advance(table, now);
+        let expired = |&id| ExpiredLease { id, generation: table.leases[&id].generation };
+        let leases: Vec<_> = timers.expiring.iter().map(expired).collect();
+        (has_more || !leases.is_empty()).then_some(Expiry { term: *term, leases })
+    }
+
+    /// Frees the timers of `term` and of earlier terms.
+    pub fn step_down(&self, term: u64) {
+        let mut versions = self.shared.write();
+        let leases = &mut versions.leases;
+        let timers = leases.timers.take_if(|_| leases.term <= term);
+        // Freeing many timers is slow, so do it outside the lock.
+        drop(versions);
+        drop(timers);
+    }
+}
+
+/// The timers of one term. A lease is in at most one of `granted`, `deadlines` and `expiring`.
+#[derive(Debug, Default)]
+pub(super) struct Timers {
+    /// The start of the timers of the inherited leases.
+    start: Duration,
+    /// The last examined entry of [`LeaseTable::by_ttl`].
+    inherited: (i64, i64),
+    /// The new leases, whose timers start at the next tick.
+    granted: BTreeSet<i64>,
+    /// The deadlines of the leases that were granted or renewed in this term.
+    deadlines: BTreeMap<i64, Duration>,
+    by_deadline: BTreeSet<(Duration, i64)>,
+    /// The leases for which an expiry may be in the log.
+    expiring: BTreeSet<i64>,
+}
+
+impl Timers {
+    pub(super) fn on_granted(&mut self, id: i64) {
+        self.granted.insert(id);
+    }
+
+    pub(super) fn on_revoked(&mut self, id: i64) {
+        self.granted.remove(&id);
+        self.expiring.remove(&id);
+        if let Some(deadline) = self.deadlines.remove(&id) {
+            self.by_deadline.remove(&(deadline, id));
+        }
+    }
+
+    fn answer(&mut self, table: &LeaseTable, now: Duration, query: TimerQuery) -> TimerState {
+        let TimerQuery { id, renews } = query;
+        let Some(lease) = table.get(id) else {
+            return TimerState { granted_ttl: 0, ttl: -1, is_expiring: false };
+        };
+        let full = TimerState { granted_ttl: lease.ttl, ttl: lease.ttl, is_expiring: false };
+        if self.expiring.contains(&id) {
+            return TimerState { ttl: 0, is_expiring: true, ..full };
+        }
+        if self.granted.contains(&id) {
+            return full;
+        }
+        if renews {
+            self.extend(id, now + seconds(lease.ttl));
+            return full;
+        }
+        let deadline = self.deadlines.get(&id).copied().unwrap_or(self.start + seconds(lease.ttl));
+        let remaining = deadline.saturating_sub(now).as_secs().cast_signed();
+        TimerState { ttl: remaining.min(lease.ttl), ..full }
+    }
+
+    /// Sets a deadline, unless a thread with a later reading of the clock was faster.
+    fn extend(&mut self, id: i64, deadline: Duration) {
+        let known = self.deadlines.entry(id).or_default();
+        self.by_deadline.remove(&(*known, id));
+        *known = deadline.max(*known);
+        self.by_deadline.insert((*known, id));
+    }
+
+    fn first_due(&self, now: Duration) -> Option<i64> {
+        self.by_deadline.first().filter(|(deadline, _)| *deadline <= now).map(|(_, id)| *id)
+    }
+
+    /// Returns the next entry of [`LeaseTable::by_ttl`], if its common timer is due.
+    fn inherited_due(&self, table: &LeaseTable, now: Duration) -> Option<(i64, i64)> {
+        let next = table.by_ttl.range((Excluded(self.inherited), Unbounded)).next();
+        next.copied().filter(|(ttl, _)| self.start + seconds(*ttl) <= now)
+    }
+
+    /// Marks due leases as expiring. Returns whether more may be due.
+    fn advance(&mut self, table: &LeaseTable, now: Duration) -> bool {
+        for _ in self.expiring.len()..EXPIRY_LEASES_MAX {
+            if let Some(id) = self.first_due(now) {
+                self.by_deadline.pop_first();
+                self.deadlines.remove(&id);
+                self.expiring.insert(id);
+            } else if let Some((ttl, id)) = self.inherited_due(table, now) {
+                self.inherited = (ttl, id);
+                if !self.deadlines.contains_key(&id) && !self.granted.contains(&id) {
+                    self.expiring.insert(id);
+                }
+            } else {
+                return false;
+            }
+        }
+        true
+    }
+}
+
+fn seconds(ttl: i64) -> Duration {
+    Duration::from_secs(ttl.cast_unsigned())
+}

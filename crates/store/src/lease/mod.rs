@@ -1,0 +1,139 @@
+//! Leases (`docs/leases.md`).
+//!
+//! The replicated state has each lease's time to live and keys, but no time. Only the leader has
+//! timers ([`Lessor`]). It ends a lease by proposing an expiry.
+
+mod lessor;
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use bytes::Bytes;
+
+pub use self::lessor::Lessor;
+use self::lessor::Timers;
+
+/// The longest time to live in seconds, as in etcd.
+pub const LEASE_TTL_MAX: i64 = 9_000_000_000;
+
+/// The number of leases, and this member's counters since the start of its process.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct LeaseStatus {
+    /// The number of leases.
+    pub leases: u64,
+    /// The applied grants.
+    pub granted: u64,
+    /// The leases that have ended, including the expired ones.
+    pub revoked: u64,
+    /// The leases that have expired.
+    pub expired: u64,
+    /// The renewals that this member confirmed as the leader.
+    pub renewed: u64,
+}
+
+/// A lease without its keys.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Lease {
+    /// The time to live in seconds, from 1 to [`LEASE_TTL_MAX`].
+    pub(crate) ttl: i64,
+    /// The state hash after the grant. It differs for a later lease with the same id.
+    pub(crate) generation: u64,
+}
+
+/// A key that moves between leases. The id 0 means no lease.
+#[derive(Debug)]
+pub(crate) struct Attachment {
+    pub(crate) key: Box<[u8]>,
+    pub(crate) from: i64,
+    pub(crate) to: i64,
+}
+
+/// The keys of one lease.
+type Keys = BTreeSet<Box<[u8]>>;
+
+/// The replicated leases.
+#[derive(Debug, Default)]
+pub(crate) struct LeaseTable {
+    leases: BTreeMap<i64, Lease>,
+    /// The time to live and id of each lease. Unless renewed, they expire in this order after an
+    /// election.
+    by_ttl: BTreeSet<(i64, i64)>,
+    keys: BTreeMap<i64, Keys>,
+}
+
+impl LeaseTable {
+    pub(crate) fn new(leases: Vec<(i64, Lease)>) -> Self {
+        let by_ttl = leases.iter().map(|(id, lease)| (lease.ttl, *id)).collect();
+        Self { leases: leases.into_iter().collect(), by_ttl, keys: BTreeMap::new() }
+    }
+
+    pub(crate) fn is_empty(&self) -> bool {
+        self.leases.is_empty()
+    }
+
+    pub(crate) fn get(&self, id: i64) -> Option<Lease> {
+        self.leases.get(&id).copied()
+    }
+
+    /// Returns all leases, sorted by id.
+    pub(crate) fn iter(&self) -> impl Iterator<Item = (i64, Lease)> {
+        self.leases.iter().map(|(id, lease)| (*id, *lease))
+    }
+
+    /// Returns the sorted keys of a lease, or `None` if the lease does not exist.
+    pub(crate) fn keys(&self, id: i64) -> Option<Vec<Bytes>> {
+        let keys = self.keys.get(&id).into_iter().flatten();
+        self.get(id).map(|_| keys.map(|key| Bytes::copy_from_slice(key)).collect())
+    }
+
+    pub(crate) fn attach(&mut self, Attachment { key, from, to }: Attachment) {
+        if let Some(keys) = self.keys.get_mut(&from) {
+            keys.remove(&key);
+        }
+        if to != 0 {
+            self.keys.entry(to).or_default().insert(key);
+        }
+    }
+}
+
+/// The replicated leases, with this member's timers and counters.
+#[derive(Debug, Default)]
+pub(crate) struct Leases {
+    pub(crate) table: LeaseTable,
+    /// The timers, while this member is the leader.
+    timers: Option<Timers>,
+    /// The last term in which this member had timers.
+    term: u64,
+    pub(crate) counters: LeaseStatus,
+}
+
+impl Leases {
+    pub(crate) fn status(&self) -> LeaseStatus {
+        LeaseStatus { leases: self.table.leases.len() as u64, ..self.counters }
+    }
+
+    pub(crate) fn grant(&mut self, id: i64, lease: Lease) {
+        self.table.leases.insert(id, lease);
+        self.table.by_ttl.insert((lease.ttl, id));
+        self.counters.granted += 1;
+        if let Some(timers) = &mut self.timers {
+            timers.on_granted(id);
+        }
+    }
+
+    /// Removes a lease. Returns its keys, so that the caller can free them outside the lock.
+    pub(crate) fn revoke(&mut self, id: i64) -> Option<Keys> {
+        let lease = self.table.leases.remove(&id)?;
+        self.table.by_ttl.remove(&(lease.ttl, id));
+        self.counters.revoked += 1;
+        if let Some(timers) = &mut self.timers {
+            timers.on_revoked(id);
+        }
+        self.table.keys.remove(&id)
+    }
+
+    /// Installs the leases of a snapshot, and returns the old state. A leader that can confirm a
+    /// read never installs a snapshot, so any timers are obsolete.
+    pub(crate) fn replace(&mut self, table: LeaseTable) -> Self {
+        std::mem::replace(self, Self { table, timers: None, ..*self })
+    }
+}

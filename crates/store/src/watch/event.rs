@@ -1,0 +1,143 @@
+//! Events, which share the memory of the store's versions.
+
+use bytes::BufMut;
+use prost::encoding::{WireType, encode_key, encode_varint, encoded_len_varint};
+use quorate_proto::mvccpb::event::EventType;
+use quorate_proto::mvccpb::{self, KeyValue};
+
+use crate::mvcc::version::Version;
+
+/// A change to one key.
+#[derive(Clone, Debug)]
+pub struct Event {
+    pub(super) version: Version,
+    /// The live version before the change.
+    pub(super) previous: Option<Version>,
+}
+
+impl Event {
+    pub(crate) fn new(version: &Version, previous: Option<&Version>) -> Self {
+        let previous = previous.filter(|previous| !previous.is_tombstone());
+        Self { version: version.clone(), previous: previous.cloned() }
+    }
+
+    /// Returns the revision of the change.
+    pub fn revision(&self) -> i64 {
+        self.version.revision()
+    }
+
+    /// Returns the changed key.
+    pub fn key(&self) -> &[u8] {
+        self.version.key_bytes()
+    }
+
+    /// Returns true for a deletion, and false for a put.
+    pub fn is_delete(&self) -> bool {
+        self.version.is_tombstone()
+    }
+
+    /// Returns the pair after the change. A deletion has only its key and revision.
+    pub fn pair(&self) -> KeyValue {
+        let pair = self.version.key_value(&self.version.metadata());
+        if self.is_delete() { KeyValue { create_revision: 0, ..pair } } else { pair }
+    }
+
+    /// Returns etcd's form of the event.
+    pub fn to_proto(&self) -> mvccpb::Event {
+        let kind = if self.is_delete() { EventType::Delete } else { EventType::Put };
+        let prev_kv = self.previous.as_ref().map(|old| old.key_value(&old.metadata()));
+        mvccpb::Event { r#type: kind.into(), kv: Some(self.pair()), prev_kv }
+    }
+
+    /// Returns the number of bytes that [`Self::encode`] appends.
+    pub fn encoded_len(&self) -> usize {
+        field_len(self.parts().2)
+    }
+
+    /// Appends the event to an encoded `WatchResponse`. This runs once for each watcher, so it
+    /// avoids the allocations of [`Self::to_proto`].
+    pub fn encode(&self, out: &mut impl BufMut) {
+        let (pair, previous, length) = self.parts();
+        begin_field(11, length, out);
+        put_number(1, self.is_delete().into(), out);
+        pair.encode(2, out);
+        if let Some(previous) = previous {
+            previous.encode(3, out);
+        }
+    }
+
+    /// Returns both pairs and the length of the encoded message.
+    fn parts(&self) -> (Pair<'_>, Option<Pair<'_>>, usize) {
+        let (pair, previous) = (Pair::of(&self.version), self.previous.as_ref().map(Pair::of));
+        let length = number_len(self.is_delete().into())
+            + field_len(pair.length)
+            + previous.as_ref().map_or(0, |previous| field_len(previous.length));
+        (pair, previous, length)
+    }
+
+    /// Returns the memory that the event keeps alive.
+    pub(super) fn bytes(&self) -> usize {
+        let bytes = self.version.bytes() + self.previous.as_ref().map_or(0, Version::bytes);
+        usize::try_from(bytes).expect("a size fits")
+    }
+
+    /// Returns whether the key existed before the change.
+    pub(super) fn replaces_pair(&self) -> bool {
+        self.version.metadata().version != 1
+    }
+}
+
+/// A borrowed `KeyValue`: its fields with their protobuf numbers.
+struct Pair<'a> {
+    bytes: [(u32, &'a [u8]); 2],
+    numbers: [(u32, i64); 4],
+    /// The encoded length.
+    length: usize,
+}
+
+impl<'a> Pair<'a> {
+    fn of(version: &'a Version) -> Self {
+        let metadata = version.metadata();
+        let created = if version.is_tombstone() { 0 } else { metadata.create_revision };
+        let bytes = [(1, version.key_in(&metadata)), (5, version.value(&metadata))];
+        let numbers =
+            [(2, created), (3, version.revision()), (4, metadata.version), (6, metadata.lease)];
+        let length = bytes.iter().map(|(_, bytes)| field_len(bytes.len())).sum::<usize>()
+            + numbers.iter().map(|(_, number)| number_len(*number)).sum::<usize>();
+        Self { bytes, numbers, length }
+    }
+
+    fn encode(&self, field: u32, out: &mut impl BufMut) {
+        begin_field(field, self.length, out);
+        for (field, bytes) in self.bytes {
+            begin_field(field, bytes.len(), out);
+            out.put_slice(bytes);
+        }
+        for (field, number) in self.numbers {
+            put_number(field, number, out);
+        }
+    }
+}
+
+// As in proto3, the following functions omit zeros and empty fields. Every tag has one byte.
+
+fn field_len(length: usize) -> usize {
+    if length == 0 { 0 } else { 1 + encoded_len_varint(length as u64) + length }
+}
+
+fn number_len(number: i64) -> usize {
+    if number == 0 { 0 } else { 1 + encoded_len_varint(number.cast_unsigned()) }
+}
+
+fn begin_field(field: u32, length: usize, out: &mut impl BufMut) {
+    if length != 0 {
+        encode_key(field, WireType::LengthDelimited, out);
+        encode_varint(length as u64, out);
+    }
+}
+
+fn put_number(field: u32, number: i64, out: &mut impl BufMut) {
+    if number != 0 {
+        prost::encoding::int64::encode(field, &number, out);
+    }
+}

@@ -1,0 +1,126 @@
+//! The latest events in order, which spare watchers a search of the tree.
+
+use std::collections::VecDeque;
+use std::collections::vec_deque::Iter;
+
+use super::Event;
+use crate::mvcc::version::Version;
+
+/// The changes that were not dispatched yet. Without streams, the journal records nothing.
+///
+/// **Invariant.** The events are consecutive and end at the latest change. The oldest revision may
+/// be incomplete.
+#[derive(Debug, Default)]
+pub(crate) struct Journal {
+    bytes_max: usize,
+    events: Vec<Event>,
+    bytes: usize,
+}
+
+impl Journal {
+    pub(super) fn new(bytes_max: usize) -> Self {
+        Self { bytes_max, ..Self::default() }
+    }
+
+    pub(crate) fn is_recording(&self) -> bool {
+        self.bytes_max > 0
+    }
+
+    pub(crate) fn record(&mut self, version: &Version, previous: Option<&Version>) {
+        if !self.is_recording() {
+            return;
+        }
+        if self.bytes_max < self.bytes {
+            self.clear();
+        }
+        let event = Event::new(version, previous);
+        self.bytes += event.bytes();
+        self.events.push(event);
+    }
+
+    /// Removes the changes after `revision`, for a command that is rolled back.
+    pub(crate) fn rollback(&mut self, revision: i64) {
+        while let Some(last) = self.events.pop_if(|last| revision < last.revision()) {
+            self.bytes -= last.bytes();
+        }
+    }
+
+    /// Discards all changes. The watchers then find them in the tree.
+    pub(crate) fn clear(&mut self) {
+        *self = Self::new(self.bytes_max);
+    }
+
+    /// Removes the changes through the published `revision`, and returns the complete revisions.
+    pub(super) fn drain(&mut self, revision: i64) -> Vec<Event> {
+        let published = self.events.partition_point(|event| event.revision() <= revision);
+        if published == 0 {
+            return Vec::new();
+        }
+        let unpublished = self.events.split_off(published);
+        self.bytes = unpublished.iter().map(Event::bytes).sum();
+        let mut events = std::mem::replace(&mut self.events, unpublished);
+        let first = events[0].version.position();
+        if first.sub != 0 {
+            events.retain(|event| first.revision < event.revision());
+        }
+        events
+    }
+}
+
+/// The dispatched events. They outlive a compaction, so it does not end a watcher that keeps up.
+#[derive(Debug, Default)]
+pub(super) struct Recent {
+    /// The revision after which all events are present.
+    after: i64,
+    /// The number of the oldest event. Events have consecutive numbers.
+    first: usize,
+    events: VecDeque<Event>,
+    bytes: usize,
+}
+
+impl Recent {
+    pub(super) fn new(after: i64) -> Self {
+        Self { after, ..Self::default() }
+    }
+
+    /// Returns the last dispatched revision.
+    pub(super) fn head(&self) -> i64 {
+        self.events.back().map_or(self.after, Event::revision)
+    }
+
+    /// Returns the number that the event at `offset` in the next batch will have.
+    pub(super) fn number(&self, offset: usize) -> usize {
+        self.first.wrapping_add(self.events.len() + offset)
+    }
+
+    /// Returns the event with this number, which must not have been evicted.
+    pub(super) fn get(&self, number: usize) -> &Event {
+        &self.events[number.wrapping_sub(self.first)]
+    }
+
+    /// Returns the events from `revision` onward, or `None` if some are missing.
+    pub(super) fn since(&self, revision: i64) -> Option<Iter<'_, Event>> {
+        // Each revision has an event, so the first one is at least this far from the end. Unless a
+        // command changed several keys, it is exactly there.
+        let revisions = usize::try_from(self.head() + 1 - revision).unwrap_or(0);
+        let mut first = self.events.len().saturating_sub(revisions);
+        if first > 0 && revision <= self.events[first - 1].revision() {
+            first = self.events.partition_point(|event| event.revision() < revision);
+        }
+        (self.after < revision).then(|| self.events.range(first..))
+    }
+
+    /// Appends the next revisions. Evicts only older events, so watchers can read the new ones.
+    pub(super) fn extend(&mut self, events: Vec<Event>, bytes_max: usize) {
+        if events.is_empty() {
+            return;
+        }
+        self.bytes += events.iter().map(Event::bytes).sum::<usize>();
+        while let Some(oldest) = self.events.pop_front_if(|_| bytes_max < self.bytes) {
+            self.bytes -= oldest.bytes();
+            self.after = oldest.revision();
+            self.first = self.first.wrapping_add(1);
+        }
+        self.events.extend(events);
+    }
+}
