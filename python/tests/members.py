@@ -8,7 +8,7 @@ import socket
 import subprocess
 import time
 from pathlib import Path
-from typing import Iterable, List, Optional
+from typing import Callable, Iterable, List, Optional
 
 from quorate import Cluster
 
@@ -166,3 +166,11 @@ class Members:
     def stop(self) -> None:
         for member in self.all:
             member.kill()
+
+
+def wait_for(condition: Callable[[], bool]) -> None:
+    """Polls until the condition holds."""
+    end = time.monotonic() + TIMEOUT
+    while not condition():
+        assert time.monotonic() < end, "timed out waiting for the condition"
+        time.sleep(0.01)

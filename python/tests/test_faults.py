@@ -6,10 +6,10 @@ import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
-from typing import Callable, Dict, List
+from typing import Dict, List
 
 import pytest
-from members import TIMEOUT, Members
+from members import TIMEOUT, Members, wait_for
 
 from quorate import Cluster, DistDict, Queue, Timeout, Unavailable
 
@@ -154,11 +154,3 @@ def wait_for_progress(counted: Dict[str, int], threads: int) -> None:
             and all(start.get(name, 0) + 10 <= now for name, now in list(counted.items()))
         )
     )
-
-
-def wait_for(condition: Callable[[], bool]) -> None:
-    """Polls until the condition holds."""
-    end = time.monotonic() + TIMEOUT
-    while not condition():
-        assert time.monotonic() < end, "timed out waiting for the condition"
-        time.sleep(0.01)

@@ -121,3 +121,29 @@ def test_messages_of_other_kinds(cluster: Cluster, q: Queue[Any]) -> None:
     with pytest.raises(TypeError):
         q.put(object())
     assert q.empty()
+
+
+def test_a_message_is_redelivered_until_it_is_acknowledged(q: Queue[Any]) -> None:
+    q.put({"build": 7})
+    with pytest.raises(ValueError):
+        q.take(ack_within=0)
+    with pytest.raises(Refused):
+        q.take(ack_within=25 * 3600)
+    begun = time.monotonic()
+    first = q.take(ack_within=0.2, block=False)
+    second = q.take(ack_within=3600, timeout=TIMEOUT)
+    assert time.monotonic() - begun >= 0.2
+    assert first.message == second.message == {"build": 7}
+    assert (first.count, second.count) == (1, 2)
+    assert [q.ack(first), q.ack(second), q.ack(second)] == [False, True, False]
+    with pytest.raises(queue.Empty):
+        q.take(ack_within=1, block=False)
+
+
+def test_an_undecodable_message_can_be_acknowledged(cluster: Cluster, q: Queue[Any]) -> None:
+    q.put(7)
+    texts = Queue(cluster, q.topic, codec="text")
+    delivery = texts.take(ack_within=3600)
+    with pytest.raises(CodecError):
+        _ = delivery.message
+    assert texts.ack(delivery)

@@ -1,4 +1,4 @@
-"""A dictionary and a queue over a quorate cluster.
+"""A dictionary, a queue, locks and elections over a quorate cluster.
 
 >>> from quorate import DistDict, Queue
 >>> d = DistDict(["127.0.0.1:2379", "127.0.0.1:22379", "127.0.0.1:32379"])  # doctest: +SKIP
@@ -7,12 +7,14 @@
 
 from ._cluster import Cluster
 from ._dict import DistDict, Entry
-from ._queue import Queue
+from ._locks import Election, Holder, Lease, Lock
+from ._queue import Delivery, Queue
 from ._watch import Change, Watch
 from .codecs import Codec
 from .errors import (
     CodecError,
     Compacted,
+    LockLost,
     OutcomeUnknown,
     QuorateError,
     Refused,
@@ -29,8 +31,14 @@ __all__ = [
     "Codec",
     "CodecError",
     "Compacted",
+    "Delivery",
     "DistDict",
+    "Election",
     "Entry",
+    "Holder",
+    "Lease",
+    "Lock",
+    "LockLost",
     "OutcomeUnknown",
     "Queue",
     "QuorateError",

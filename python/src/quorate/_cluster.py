@@ -37,6 +37,8 @@ class Answer:
     status: int
     headers: Mapping[str, str]
     body: Dict[str, Any]
+    #: The monotonic time at which the answered attempt was sent.
+    sent_at: float = 0.0
 
     @property
     def revision(self) -> int:
@@ -128,10 +130,13 @@ class Cluster:
         changes: bool = False,
         waits: float = 0.0,
         timeout: Optional[float] = None,
+        attempt_timeout: Optional[float] = None,
     ) -> Answer:
         """Sends a request with retries. If ``changes`` is true, it is applied at most once.
 
         ``waits`` is the time in seconds that the member may block. It extends the timeouts.
+        ``attempt_timeout`` makes a call urgent: it leaves a silent member after that many seconds,
+        and does not look up the leader.
         """
         ticket = self._sessions.ticket() if changes else None
         try:
@@ -141,7 +146,8 @@ class Cluster:
                 body=None if body is None else json.dumps(body).encode(),
                 headers=dict(headers or {}),
                 ticket=ticket,
-                seconds=waits + _ATTEMPT_SECONDS,
+                seconds=waits + min(attempt_timeout or _ATTEMPT_SECONDS, _ATTEMPT_SECONDS),
+                is_urgent=attempt_timeout is not None,
                 deadline=Deadline((self.timeout if timeout is None else timeout) + waits),
             )
             return self._answer(call)
@@ -149,9 +155,9 @@ class Cluster:
             if ticket is not None:
                 ticket.end()
 
-    def order(self) -> List[Endpoint]:
+    def order(self, is_urgent: bool = False) -> List[Endpoint]:
         """Returns the members in the order in which to try them."""
-        if self._is_lookup_due():
+        if not is_urgent and self._is_lookup_due():
             self._find_leader()
         preferred = self._preferred
 
@@ -173,7 +179,7 @@ class Cluster:
     def _answer(self, call: _Call) -> Answer:
         pause = _PAUSE_SECONDS[0]
         while True:
-            for endpoint in self.order():
+            for endpoint in self.order(call.is_urgent):
                 if call.deadline.left() <= 0:
                     raise call.timeout_error()
                 answer = self._attempt(call, endpoint)
@@ -185,6 +191,7 @@ class Cluster:
 
     def _attempt(self, call: _Call, endpoint: Endpoint) -> Optional[Answer]:
         """Makes one attempt. Returns ``None`` if the call should be retried."""
+        sent_at = time.monotonic()
         try:
             response = call.send(endpoint)
         except (urllib3.exceptions.HTTPError, OSError) as error:
@@ -193,7 +200,7 @@ class Cluster:
             self.fail(endpoint)
             return None
         self._sessions.learn(response.headers.get(INDEX))
-        answer = Answer(response.status, response.headers, _body(response, endpoint))
+        answer = Answer(response.status, response.headers, _body(response, endpoint), sent_at)
         outcome = response.headers.get(OUTCOME)
         if outcome == "expired" and call.ticket is not None:
             if call.sent > 1:
@@ -262,6 +269,7 @@ class _Call:
     headers: Dict[str, str]
     ticket: Optional[Ticket]
     seconds: float
+    is_urgent: bool
     deadline: Deadline
     #: The attempts that may have reached a member.
     sent: int = 0

@@ -22,12 +22,16 @@ from typing import (
 
 from . import _pairs
 from ._cluster import Answer, Cluster, path
+from ._locks import Election, Lease, Lock
 from ._views import Items, Keys, Values
 from ._watch import Watch
 from .codecs import Codec, named
+from .errors import LockLost
 
 V = TypeVar("V")
 T = TypeVar("T")
+#: The lifetime of a key: whole seconds, a lease, or no limit.
+_Ttl = Union[int, Lease, None]
 
 
 class _Token(Enum):
@@ -139,6 +143,7 @@ class DistDict(MutableMapping[str, V]):
         self._prefix = prefix
         self._codec: Codec[V] = named(codec)
         self._missing = missing
+        self._fence: Mapping[str, str] = {}
 
     def __repr__(self) -> str:
         return f"<DistDict {self._prefix!r} of {self._cluster!r}>"
@@ -158,6 +163,17 @@ class DistDict(MutableMapping[str, V]):
         """Returns the address of the current leader, or ``None``."""
         return self._cluster.leader()
 
+    def fenced(self, lock: Union[Lock, Election]) -> DistDict[V]:
+        """Returns a view whose writes succeed only during the current acquisition of ``lock``.
+
+        The cluster checks the fencing token with each write. A stale one raises :class:`LockLost`.
+        """
+        view = DistDict(
+            self._cluster, prefix=self._prefix, codec=self._codec, missing=self._missing
+        )
+        view._fence = lock._fence()
+        return view
+
     # One key.
 
     def __getitem__(self, key: str) -> V:
@@ -169,10 +185,10 @@ class DistDict(MutableMapping[str, V]):
         return cast(V, self._missing)
 
     def __setitem__(self, key: str, value: V) -> None:
-        self._set(key, value)
+        self.set(key, value)
 
     def __delitem__(self, key: str) -> None:
-        answer = self._cluster.call("DELETE", self._path(key), changes=True)
+        answer = self._write("DELETE", self._path(key), {})
         if answer.status == 404:
             raise KeyError(key)
         self._expect(answer)
@@ -196,16 +212,39 @@ class DistDict(MutableMapping[str, V]):
             return None
         return Entry(self._codec.read(_pairs.raw(answer.body, "value")), answer.revision)
 
-    def setdefault(self, key: str, default: Optional[V] = None) -> V:
+    def set(self, key: str, value: V, *, ttl: _Ttl = None) -> None:
+        """Sets a key, which expires after ``ttl`` seconds or together with a :class:`Lease`.
+
+        A write without ``ttl`` makes the key permanent.
+        """
+        self._expect(self._put(key, value, {}, ttl))
+
+    def ttl(self, key: str) -> Optional[int]:
+        """Returns the whole seconds until a key expires, or ``None`` if the key is permanent."""
+        found = self._find(key)
+        if found is None:
+            raise KeyError(key)
+        if "lease" not in found.body:
+            return None
+        answer = self._cluster.call("GET", path("lease", found.body["lease"]))
+        if answer.status == 404:
+            # The lease ended between the two reads.
+            return 0
+        self._expect(answer)
+        return int(answer.body["ttl"])
+
+    def setdefault(self, key: str, default: Optional[V] = None, *, ttl: _Ttl = None) -> V:
         """Atomically sets a key if it is missing. Returns the resulting value."""
         value = cast(V, default)
-        answer = self._put(key, value, {"if-none-match": "*"})
+        answer = self._put(key, value, {"if-none-match": "*"}, ttl)
         if answer.status == 412:
             return self._codec.read(_pairs.raw(answer.body, "value"))
         self._expect(answer)
         return value
 
-    def compare_and_set(self, key: str, value: V, revision: Optional[int]) -> Optional[int]:
+    def compare_and_set(
+        self, key: str, value: V, revision: Optional[int], *, ttl: _Ttl = None
+    ) -> Optional[int]:
         """Sets a key if its :attr:`Entry.revision` equals ``revision``.
 
         If ``revision`` is ``None``, the key must be missing. Returns the new revision, or ``None``
@@ -216,7 +255,7 @@ class DistDict(MutableMapping[str, V]):
         17
         """
         condition = {"if-none-match": "*"} if revision is None else {"if-match": f'"{revision}"'}
-        answer = self._put(key, value, condition)
+        answer = self._put(key, value, condition, ttl)
         if answer.status == 412:
             return None
         self._expect(answer)
@@ -229,7 +268,7 @@ class DistDict(MutableMapping[str, V]):
     def pop(self, key: str, default: Any = _RAISE) -> Any:
         """Atomically removes a key and returns its value."""
         query = {"previous": "true", "encoding": "text"}
-        answer = self._cluster.call("DELETE", self._path(key), query=query, changes=True)
+        answer = self._write("DELETE", self._path(key), query)
         if answer.status == 404:
             if default is _RAISE:
                 raise KeyError(key)
@@ -306,9 +345,7 @@ class DistDict(MutableMapping[str, V]):
             return
         values = {self._full(key): self._codec.dump(value) for key, value in merged.items()}
         body, encoding = _pairs.all_encoded(values)
-        answer = self._cluster.call(
-            "PUT", "/kv", query={"encoding": encoding}, body=body, changes=True
-        )
+        answer = self._write("PUT", "/kv", {"encoding": encoding}, body)
         self._expect(answer)
 
     def popitem(self) -> Tuple[str, V]:
@@ -325,7 +362,7 @@ class DistDict(MutableMapping[str, V]):
 
     def clear(self) -> None:
         """Atomically removes all keys with this dictionary's prefix."""
-        answer = self._cluster.call("DELETE", "/kv", query={"prefix": self._prefix}, changes=True)
+        answer = self._write("DELETE", "/kv", {"prefix": self._prefix})
         self._expect(answer)
 
     def watch(self, prefix: str = "", *, since: Optional[int] = None) -> Watch[V]:
@@ -364,19 +401,29 @@ class DistDict(MutableMapping[str, V]):
         self._expect(answer)
         return answer
 
-    def _set(self, key: str, value: V) -> None:
-        self._expect(self._put(key, value, {}))
-
-    def _put(self, key: str, value: V, condition: Mapping[str, str]) -> Answer:
-        text, encoding = _pairs.encoded(self._codec.dump(value))
+    def _write(
+        self,
+        method: str,
+        target: str,
+        query: Mapping[str, str],
+        body: Optional[object] = None,
+        headers: Optional[Mapping[str, str]] = None,
+    ) -> Answer:
         answer = self._cluster.call(
-            "PUT",
-            self._path(key),
-            query={"encoding": encoding},
-            body={"value": text},
-            headers=condition,
-            changes=True,
+            method, target, query={**query, **self._fence}, body=body, headers=headers, changes=True
         )
+        if answer.status == 423:
+            raise LockLost(str(answer.refusal()))
+        return answer
+
+    def _put(self, key: str, value: V, condition: Mapping[str, str], ttl: _Ttl) -> Answer:
+        text, encoding = _pairs.encoded(self._codec.dump(value))
+        query = {"encoding": encoding}
+        if isinstance(ttl, Lease):
+            query["lease"] = ttl.id
+        elif ttl is not None:
+            query["ttl"] = str(ttl)
+        answer = self._write("PUT", self._path(key), query, {"value": text}, condition)
         if encoding == "base64" and "value" in answer.body:
             # The existing value is returned in the request's encoding.
             answer.body["value_base64"] = answer.body.pop("value")

@@ -4,9 +4,12 @@ from __future__ import annotations
 
 import base64
 import binascii
+import math
 import queue
 import time
-from typing import Any, Generic, Iterable, Literal, Optional, TypeVar, Union, overload
+from dataclasses import dataclass, field
+from functools import cached_property
+from typing import Any, Callable, Generic, Iterable, Literal, Optional, TypeVar, Union, overload
 
 from ._cluster import Answer, Cluster, path
 from .codecs import JSON, Codec, named
@@ -18,6 +21,22 @@ V = TypeVar("V")
 _WAIT_SECONDS = 5.0
 
 
+@dataclass(frozen=True)
+class Delivery(Generic[V]):
+    """A message that awaits :meth:`Queue.ack`."""
+
+    #: The unique number of this delivery.
+    number: int
+    #: The number of deliveries of the message, including this one.
+    count: int
+    _decode: Callable[[], V] = field(repr=False, compare=False)
+
+    @cached_property
+    def message(self) -> V:
+        """The decoded message. After a :class:`CodecError`, you can still acknowledge it."""
+        return self._decode()
+
+
 class Queue(Generic[V]):
     """A replicated queue whose ``put`` and ``get`` work as in :class:`queue.Queue`.
 
@@ -27,8 +46,8 @@ class Queue(Generic[V]):
     {'build': 7}
 
     Messages are delivered in FIFO order, each once and to one consumer, even if members or
-    connections fail. Delivery removes a message, so it is lost if its consumer crashes. There is no
-    ``task_done`` or ``join``.
+    connections fail. :meth:`get` removes a message, so it is lost if its consumer crashes. Use
+    :meth:`take` and :meth:`ack` to prevent that. There is no ``task_done`` or ``join``.
 
     - ``topic``: the queue's name, 1 to 255 bytes. A missing topic is created.
     - ``codec``: the message encoding. ``"json"`` and ``"text"`` store plain JSON. ``"bytes"`` and a
@@ -136,15 +155,42 @@ class Queue(Generic[V]):
         Raises :class:`queue.Empty` after ``timeout`` seconds, or immediately if ``block`` is false.
         Raises :class:`TopicNotFound` if the topic is deleted during the wait.
         """
+        return self._load(self._next(block, timeout, {}).body.get("message"))
+
+    def take(
+        self, *, ack_within: float, block: bool = True, timeout: Optional[float] = None
+    ) -> Delivery[V]:
+        """Returns the oldest message for processing. It waits and raises like :meth:`get`.
+
+        Unless :meth:`ack` follows within ``ack_within`` seconds, the message is delivered again.
+        """
+        if not 0 < ack_within < math.inf:
+            raise ValueError("'ack_within' must be a positive number")
+        body = self._next(block, timeout, {"ack_within_ms": str(math.ceil(1000 * ack_within))}).body
+        message = body.get("message")
+        return Delivery(body["delivery"], body["delivery_count"], lambda: self._load(message))
+
+    def ack(self, delivery: Delivery[V]) -> bool:
+        """Removes a message that :meth:`take` returned.
+
+        Returns ``False`` if the delivery has expired, was acknowledged, or its topic was deleted.
+        """
+        body = {"topic": self._topic, "delivery": delivery.number}
+        answer = self._cluster.call("POST", "/ack", body=body, changes=True)
+        if answer.status not in (200, 404):
+            raise answer.refusal()
+        return answer.status == 200
+
+    def _next(self, block: bool, timeout: Optional[float], query: dict[str, str]) -> Answer:
         if timeout is not None and timeout < 0:
             raise ValueError("'timeout' must be a non-negative number")
         end = None if timeout is None else time.monotonic() + timeout
         while True:
             left = _WAIT_SECONDS if end is None else max(0.0, end - time.monotonic())
             wait = min(left, _WAIT_SECONDS) if block else 0.0
-            answer = self._take(wait)
+            answer = self._take(wait, query)
             if answer.status == 200:
-                return self._load(answer.body.get("message"))
+                return answer
             if answer.status != 404:
                 raise answer.refusal()
             if not block or (left <= wait and end is not None):
@@ -173,8 +219,9 @@ class Queue(Generic[V]):
         """Returns ``False``, because a queue has no maximum size."""
         return False
 
-    def _take(self, wait: float) -> Answer:
-        query = {"wait_ms": str(int(1000 * wait))} if wait > 0 else None
+    def _take(self, wait: float, query: dict[str, str]) -> Answer:
+        if wait > 0:
+            query = {**query, "wait_ms": str(int(1000 * wait))}
         target = path("message", self._topic)
         return self._cluster.call("GET", target, query=query, changes=True, waits=wait)
 

@@ -56,6 +56,10 @@ class Compacted(QuorateError):
         self.oldest = oldest
 
 
+class LockLost(QuorateError):
+    """A lock or a leadership was lost, or a lease ended while it waited for one."""
+
+
 class CodecError(QuorateError, ValueError):
     """The codec cannot decode a stored value."""
 
