@@ -7,9 +7,11 @@
 #![cfg(test)]
 
 mod backup;
+mod coordination;
 mod data;
 mod disk;
 mod http2;
+mod messages;
 mod peers;
 mod records;
 mod requests;

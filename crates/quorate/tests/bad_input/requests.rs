@@ -12,15 +12,16 @@ use quorate_proto::etcdserverpb::{
 use tonic::transport::{Channel, Endpoint};
 use tonic::{Code, Status};
 
+use crate::coordination;
 use crate::support::cluster::{Cluster, Member};
+use crate::support::process::WAIT_MAX;
 
 type Kv = KvClient<Channel>;
 
-/// Returns a plain gRPC client without retries.
-async fn connect(member: &Member) -> Kv {
+/// Returns a plain gRPC channel without retries.
+pub(crate) async fn connect(member: &Member) -> Channel {
     let endpoint = Endpoint::from_shared(member.client_url()).unwrap();
-    let channel = endpoint.timeout(Duration::from_secs(30)).connect().await.unwrap();
-    KvClient::new(channel)
+    endpoint.timeout(Duration::from_secs(30)).connect().await.unwrap()
 }
 
 fn put(key: &str) -> PutRequest {
@@ -33,7 +34,7 @@ fn txn(operations: impl IntoIterator<Item = Op>) -> TxnRequest {
 }
 
 #[track_caller]
-fn is_rejected<T: std::fmt::Debug>(answer: Result<T, Status>, code: Code, text: &str) {
+pub(crate) fn is_rejected<T: std::fmt::Debug>(answer: Result<T, Status>, code: Code, text: &str) {
     let status = answer.expect_err(text);
     assert_eq!((status.code(), status.message()), (code, text));
 }
@@ -43,12 +44,14 @@ async fn through_leader_and_follower() {
     let cluster = tokio::task::spawn_blocking(|| Cluster::start(3)).await.unwrap();
     let leader = cluster.leader().await;
     for index in [leader, (leader + 1) % 3] {
-        let mut kv = connect(&cluster.members[index]).await;
+        let channel = connect(&cluster.members[index]).await;
+        let mut kv = KvClient::new(channel.clone());
         without_a_key(&mut kv).await;
         too_large(&mut kv).await;
         transactions(&mut kv).await;
         revisions(&mut kv).await;
         contradictions(&mut kv).await;
+        tokio::time::timeout(WAIT_MAX, coordination::try_all(&channel)).await.unwrap();
         to_nobody(&cluster.members[index], index == leader).await;
         let answer = kv.put(put("after")).await.expect("it serves all the same");
         assert!(answer.into_inner().header.is_some());

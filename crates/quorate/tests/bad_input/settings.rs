@@ -69,6 +69,9 @@ fn wrong_usage_is_explained_with_status_2() {
         (&["no-such-command"][..], "no-such-command"),
         (&["serve", "--election-timeout", "soon"][..], "--election-timeout"),
         (&["serve", "--initial-cluster-state", "old"][..], "--initial-cluster-state"),
+        (&["serve", "--auto-compaction-mode", "daily"][..], "periodic, revision"),
+        (&["serve", "--auto-compaction-retention", "1d"][..], "use a duration such as 30m"),
+        (&["dev", "--auto-compaction-retention=-1"][..], "use a duration such as 30m"),
         (&["dev", "--members", "0"][..], "--members"),
         (&["dev", "--members", "7"][..], "--members"),
         (&["get"][..], "<KEY>"),
@@ -187,6 +190,19 @@ fn timers_and_limits() {
 }
 
 #[test]
+fn compaction_and_progress_notifications() {
+    let by_revision = Settings::valid().with("--auto-compaction-mode", "revision");
+    let advice = ["set --auto-compaction-retention to a number"];
+    by_revision.is_rejected(&advice);
+    by_revision.with("--auto-compaction-retention", "1h").is_rejected(&advice);
+    for flag in
+        ["--watch-progress-notify-interval", "--experimental-watch-progress-notify-interval"]
+    {
+        Settings::valid().with(flag, "25h").is_rejected(&["is 90000000 ms", "at most 86400000"]);
+    }
+}
+
+#[test]
 fn numbers_out_of_range() {
     let most = u64::MAX.to_string();
     Settings::valid().with("--heartbeat-interval", &most).is_rejected(&["--heartbeat-interval"]);
@@ -213,6 +229,7 @@ fn configuration_files() {
         ("election-timeout = 500\nname = [", "line 2: "),
         ("election-timeout = 'long'", "line 1: invalid type: string \"long\""),
         ("initial-cluster-state = 'old'", "line 1: unknown variant `old`"),
+        ("auto-compaction-retention = -1", "line 1: auto-compaction-retention is invalid"),
     ] {
         fs::write(&file, text).unwrap();
         settings.is_rejected(&[&path, reason, "see 'quorate serve --help' for the keys"]);

@@ -17,6 +17,9 @@ use tonic::transport::{Channel, Endpoint};
 /// The maximum time until a server is ready.
 const START_MAX: Duration = Duration::from_secs(60);
 
+/// The oldest release of etcd and etcdctl that the tests support.
+const VERSION_MIN: [u32; 2] = [3, 7];
+
 /// The name of the first member of each cluster.
 pub(crate) const FIRST_NAME: &str = "m1";
 
@@ -31,13 +34,13 @@ pub(crate) struct Servers {
 }
 
 impl Servers {
-    /// Starts a quorate cluster and waits until every member is ready.
+    /// Starts a quorate cluster and waits until every member is ready. `QUORATE_BINARY` selects
+    /// another build, such as an optimized one.
     pub(crate) async fn quorate(count: usize) -> Self {
         let servers = Self::start("quorate", count, |member, cluster| {
-            let mut command = Command::new(env!("CARGO_BIN_EXE_quorate"));
+            let program = std::env::var_os("QUORATE_BINARY");
+            let mut command = Command::new(program.unwrap_or(env!("CARGO_BIN_EXE_quorate").into()));
             command.args(["--log-level", "warn", "serve"]);
-            // Long timeouts prevent spurious elections on a machine with few cores.
-            command.args(["--heartbeat-interval", "200", "--election-timeout", "2000"]);
             member.arguments(&mut command, cluster);
             command
         });
@@ -48,7 +51,7 @@ impl Servers {
     pub(crate) async fn etcd(program: &Path) -> Self {
         let servers = Self::start("etcd", 1, |member, cluster| {
             let mut command = Command::new(program);
-            command.args(["--log-level", "error", "--logger", "zap"]);
+            command.args(["--log-level", "error", "--unsafe-no-fsync"]);
             member.arguments(&mut command, cluster);
             command
         });
@@ -130,6 +133,9 @@ impl Member {
     /// Adds the flags, which are the same for etcd and quorate.
     fn arguments(&self, command: &mut Command, cluster: &str) {
         command.args(["--name", &self.name, "--initial-cluster", cluster]);
+        // Long timeouts prevent spurious elections on a machine with few cores.
+        command.args(["--heartbeat-interval", "200", "--election-timeout", "2000"]);
+        command.args(["--watch-progress-notify-interval", "200ms"]);
         command.arg("--data-dir").arg(&self.data);
         command.args(["--listen-client-urls", &self.client_url]);
         command.args(["--advertise-client-urls", &self.client_url]);
@@ -171,6 +177,9 @@ impl Process {
 
 impl Drop for Process {
     fn drop(&mut self) {
+        if std::thread::panicking() {
+            eprintln!("log of {}:\n{}", self.name, self.log());
+        }
         // Both calls fail only if the process has already exited.
         self.child.kill().ok();
         self.child.wait().ok();
@@ -187,18 +196,42 @@ pub(crate) fn without_settings(command: &mut Command) {
     }
 }
 
+pub(crate) fn find_etcd() -> Option<PathBuf> {
+    find_recent("QUORATE_TEST_ETCD", "etcd", "--version")
+}
+
+pub(crate) fn find_etcdctl() -> Option<PathBuf> {
+    find_recent("QUORATE_TEST_ETCDCTL", "etcdctl", "version")
+}
+
+/// Finds one of etcd's programs. If it is missing or too old, prints the reason and the fix.
+fn find_recent(variable: &str, name: &str, version_argument: &str) -> Option<PathBuf> {
+    let mut problem = format!("{name} is not installed");
+    if let Some(program) = find(variable, name) {
+        let output = Command::new(&program).arg(version_argument).output().unwrap();
+        // The output begins like "etcd Version: 3.7.5".
+        let text = String::from_utf8_lossy(&output.stdout);
+        let version = text.split_whitespace().nth(2).unwrap_or("unknown");
+        if version.split('.').map_while(|part| part.parse::<u32>().ok()).ge(VERSION_MIN) {
+            return Some(program);
+        }
+        problem = format!("{} has version {version}", program.display());
+    }
+    let [major, minor] = VERSION_MIN;
+    print_line(&format!(
+        "SKIPPED: this test needs {name} {major}.{minor} or later, but {problem}. To build it:\n  \
+         compat/run build && export {variable}=$PWD/target/etcd/{name}"
+    ));
+    None
+}
+
 /// Returns the program in `variable`, or else the program `name` on the path.
-pub(crate) fn find(variable: &str, name: &str) -> Option<PathBuf> {
+fn find(variable: &str, name: &str) -> Option<PathBuf> {
     if let Some(path) = std::env::var_os(variable) {
         let path = PathBuf::from(path);
         assert!(path.is_file(), "{variable} is {}, which is not a file", path.display());
         return Some(path);
     }
-    on_path(name)
-}
-
-/// Searches the path for a program.
-pub(crate) fn on_path(name: &str) -> Option<PathBuf> {
     let path = std::env::var_os("PATH")?;
     std::env::split_paths(&path).map(|folder| folder.join(name)).find(|program| program.is_file())
 }

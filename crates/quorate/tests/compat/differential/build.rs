@@ -4,8 +4,16 @@ use bytes::Bytes;
 use quorate_proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
 use quorate_proto::etcdserverpb::request_op::Request as Op;
 use quorate_proto::etcdserverpb::{
-    CompactionRequest, Compare, DeleteRangeRequest, PutRequest, RangeRequest, RequestOp, TxnRequest,
+    CompactionRequest, Compare, DeleteRangeRequest, LeaseGrantRequest, LeaseRevokeRequest,
+    LeaseTimeToLiveRequest, PutRequest, RangeRequest, RequestOp, TxnRequest, WatchCreateRequest,
 };
+use quorate_proto::v3electionpb::{
+    CampaignRequest, LeaderKey, LeaderRequest, ProclaimRequest, ResignRequest,
+};
+use quorate_proto::v3lockpb::{LockRequest, UnlockRequest};
+
+/// A TTL that outlasts every test.
+pub(crate) const LONG_TTL: i64 = 100_000;
 
 pub(crate) fn get(key: impl AsRef<[u8]>) -> RangeRequest {
     range(key, "")
@@ -109,6 +117,57 @@ pub(crate) fn exists(key: impl AsRef<[u8]>) -> Compare {
 /// Returns the condition that a key does not exist.
 pub(crate) fn is_missing(key: impl AsRef<[u8]>) -> Compare {
     compare(key, CompareResult::Equal, TargetUnion::Version(0))
+}
+
+/// Returns a watch with `prev_kv` set.
+pub(crate) fn watch(key: impl AsRef<[u8]>, range_end: impl AsRef<[u8]>) -> WatchCreateRequest {
+    let (key, range_end) = (bytes(key), bytes(range_end));
+    WatchCreateRequest { key, range_end, prev_kv: true, ..WatchCreateRequest::default() }
+}
+
+pub(crate) fn grant(id: i64, ttl: i64) -> LeaseGrantRequest {
+    LeaseGrantRequest { id, ttl }
+}
+
+pub(crate) fn revoke(id: i64) -> LeaseRevokeRequest {
+    LeaseRevokeRequest { id }
+}
+
+pub(crate) fn time_to_live(id: i64) -> LeaseTimeToLiveRequest {
+    LeaseTimeToLiveRequest { id, keys: true }
+}
+
+/// Returns a put of an empty value with a lease.
+pub(crate) fn leased(key: &str, lease: i64) -> PutRequest {
+    PutRequest { lease, ..put(key, "") }
+}
+
+pub(crate) fn lock(name: impl AsRef<[u8]>, lease: i64) -> LockRequest {
+    LockRequest { name: bytes(name), lease }
+}
+
+pub(crate) fn unlock(key: impl AsRef<[u8]>) -> UnlockRequest {
+    UnlockRequest { key: bytes(key) }
+}
+
+pub(crate) fn campaign(
+    name: impl AsRef<[u8]>,
+    lease: i64,
+    value: impl AsRef<[u8]>,
+) -> CampaignRequest {
+    CampaignRequest { name: bytes(name), lease, value: bytes(value) }
+}
+
+pub(crate) fn leader(name: impl AsRef<[u8]>) -> LeaderRequest {
+    LeaderRequest { name: bytes(name) }
+}
+
+pub(crate) fn proclaim(leader: LeaderKey, value: impl AsRef<[u8]>) -> ProclaimRequest {
+    ProclaimRequest { leader: Some(leader), value: bytes(value) }
+}
+
+pub(crate) fn resign(leader: LeaderKey) -> ResignRequest {
+    ResignRequest { leader: Some(leader) }
 }
 
 pub(crate) fn bytes(bytes: impl AsRef<[u8]>) -> Bytes {

@@ -1,25 +1,34 @@
 //! The comparison of responses, and the permitted differences.
 
+use std::collections::BTreeSet;
+
 use bytes::Bytes;
-use prost::Message;
 use quorate_proto::etcdserverpb::range_request::SortTarget;
 use quorate_proto::etcdserverpb::request_op::Request as Op;
 use quorate_proto::etcdserverpb::response_op::Response as OpAnswer;
 use quorate_proto::etcdserverpb::{
-    RangeRequest, RangeResponse, RequestOp, TxnRequest, TxnResponse,
+    DeleteRangeRequest, RangeRequest, RangeResponse, RequestOp, TxnRequest, TxnResponse,
 };
 use quorate_proto::mvccpb::KeyValue;
+use quorate_proto::mvccpb::event::EventType;
 
-use super::target::{Answer, Request};
+use super::calls::{Answer, Request};
 
 /// A permitted difference from etcd, explained by [`Self::why`]. Any other difference fails the
 /// test.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Exception {
     Ties,
-    SortOption,
+    KeysOnly,
+    FirstError,
+    LeaseOrder,
+    RemainingTtl,
+    CompactedPrevious,
+    TransientPrevious,
+    RepeatedCampaign,
     Envelope,
     OpenRemoval,
+    ChangedTwice,
 }
 
 impl Exception {
@@ -30,13 +39,28 @@ impl Exception {
                 "pairs that sort as equal may be ordered and truncated differently, because etcd's \
                  sort is not stable"
             }
-            Self::SortOption => {
-                "invalid sort options are not sent to old etcd releases, which ignore an invalid \
-                 order and crash on an invalid target; quorate and recent releases reject them"
+            Self::KeysOnly => "etcd 3.7 omits the lease with keys_only, unlike 3.6 and quorate",
+            Self::FirstError => {
+                "if a transaction has several errors, quorate reports those of puts first, as etcd \
+                 3.5 does; replaying an old log must produce the same replies"
+            }
+            Self::LeaseOrder => "only quorate sorts leases by id, and the keys of a lease",
+            Self::RemainingTtl => "the remaining TTL depends on the time of each call",
+            Self::CompactedPrevious => "etcd omits prev_kv from events at the compacted revision",
+            Self::TransientPrevious => {
+                "if a transaction puts a key and then deletes it, prev_kv of the deletion is the \
+                 pair of that put; etcd returns the pair before the transaction"
+            }
+            Self::RepeatedCampaign => {
+                "if a repeated campaign changes the value, etcd's header has the preceding revision"
             }
             Self::Envelope => {
                 "requests within 64 bytes of the size limit are skipped, because the servers add \
                  envelopes of different sizes before they check the limit"
+            }
+            Self::ChangedTwice => {
+                "a compaction at a revision that both puts and deletes a key is skipped; etcd may \
+                 lose the put, and then crashes when it reads the key"
             }
             Self::OpenRemoval => {
                 "a transaction with a put and an unbounded or inverted deletion is skipped if it \
@@ -47,23 +71,74 @@ impl Exception {
     }
 }
 
-/// The result of comparing two responses.
-#[derive(Debug, PartialEq, Eq)]
-pub(crate) enum Comparison {
-    Same,
-    Excused(Exception),
-    Different,
-}
+/// The permitted difference between remaining TTLs, in seconds. It is large, because etcd sometimes
+/// renews a lease in Lock and Election calls. A hand-written case checks the exact value.
+const TTL_DIFFERENCE_MAX: u64 = 60;
 
-/// Compares etcd's response with quorate's.
-pub(crate) fn compare(request: &Request, theirs: &Answer, ours: &Answer) -> Comparison {
+/// Returns the exceptions that make the responses equal, or `None` for an unexplained difference.
+pub(crate) fn compare(
+    request: &Request,
+    compacted: i64,
+    theirs: &Answer,
+    ours: &Answer,
+) -> Option<BTreeSet<Exception>> {
+    let mut used = BTreeSet::new();
     if theirs == ours {
-        return Comparison::Same;
+        return Some(used);
     }
     let (mut theirs, mut ours) = (theirs.clone(), ours.clone());
-    untie(request, &mut theirs);
-    untie(request, &mut ours);
-    if theirs == ours { Comparison::Excused(Exception::Ties) } else { Comparison::Different }
+    match (request, &mut theirs, &mut ours) {
+        (Request::Range(request), Answer::Range(theirs), Answer::Range(ours)) => {
+            align_range(request, theirs, ours, &mut used);
+        }
+        (Request::Txn(request), Answer::Txn(theirs), Answer::Txn(ours)) => {
+            align_txn(request, theirs, ours, &mut used);
+        }
+        (Request::Txn(_), Answer::Error(_, theirs), Answer::Error(_, ours)) => {
+            // The errors that depend on the state, in the order of quorate's checks.
+            let errors = ["key not found", "requested lease not found", "required revision"];
+            let rank = |text: &str| errors.iter().position(|error| text.contains(error));
+            return (rank(ours)? < rank(theirs)?).then(|| [Exception::FirstError].into());
+        }
+        (_, Answer::LeaseLeases(theirs), _) => {
+            theirs.leases.sort_by_key(|lease| lease.id);
+            used.insert(Exception::LeaseOrder);
+        }
+        (_, Answer::LeaseTimeToLive(theirs), Answer::LeaseTimeToLive(ours)) => {
+            if !theirs.keys.is_sorted() {
+                theirs.keys.sort();
+                used.insert(Exception::LeaseOrder);
+            }
+            if (1..=ours.granted_ttl).contains(&ours.ttl)
+                && (1..=TTL_DIFFERENCE_MAX).contains(&ours.ttl.abs_diff(theirs.ttl))
+            {
+                ours.ttl = theirs.ttl;
+                used.insert(Exception::RemainingTtl);
+            }
+        }
+        (_, Answer::Campaign(theirs), Answer::Campaign(ours))
+            if ours.leader.as_ref()?.rev < ours.header?.revision =>
+        {
+            theirs.header.as_mut()?.revision += 1;
+            used.insert(Exception::RepeatedCampaign);
+        }
+        (_, Answer::Watch(theirs), Answer::Watch(ours)) => {
+            let pairs = theirs.iter().zip(ours);
+            for (theirs, ours) in pairs.flat_map(|(a, b)| a.events.iter().zip(&mut b.events)) {
+                let revision = ours.kv.as_ref()?.mod_revision;
+                let Some(previous) = &ours.prev_kv else { continue };
+                if previous.mod_revision == revision && ours.r#type() == EventType::Delete {
+                    ours.prev_kv = theirs.prev_kv.clone();
+                    used.insert(Exception::TransientPrevious);
+                } else if revision == compacted {
+                    ours.prev_kv = None;
+                    used.insert(Exception::CompactedPrevious);
+                }
+            }
+        }
+        _ => {}
+    }
+    (theirs == ours).then_some(used)
 }
 
 /// The default request size limit.
@@ -71,14 +146,7 @@ pub(crate) const REQUEST_BYTES_MAX: usize = 1_572_864;
 
 /// Returns the reason to skip a request, if any.
 pub(crate) fn skip_reason(request: &Request) -> Option<Exception> {
-    let bytes = match request {
-        Request::Range(request) => request.encoded_len(),
-        Request::Put(request) => request.encoded_len(),
-        Request::DeleteRange(request) => request.encoded_len(),
-        Request::Txn(request) => request.encoded_len(),
-        Request::Compact(request) => request.encoded_len(),
-    };
-    if (REQUEST_BYTES_MAX - 64..=REQUEST_BYTES_MAX).contains(&bytes) {
+    if (REQUEST_BYTES_MAX - 64..=REQUEST_BYTES_MAX).contains(&request.bytes()?) {
         return Some(Exception::Envelope);
     }
     let Request::Txn(request) = request else { return None };
@@ -89,6 +157,28 @@ pub(crate) fn skip_reason(request: &Request) -> Option<Exception> {
         open_removals > 0 && puts > 0 && (removals > 1 || keeping_puts > 0)
     };
     (confuses(&request.success) || confuses(&request.failure)).then_some(Exception::OpenRemoval)
+}
+
+/// Returns true if a transaction has put a key and has also deleted a range that contains it.
+pub(crate) fn has_changed_twice(request: &TxnRequest, answer: &TxnResponse) -> bool {
+    let (mut keys, mut removals) = (Vec::new(), Vec::new());
+    let mut pending = vec![(request, answer)];
+    while let Some((request, answer)) = pending.pop() {
+        let ops = if answer.succeeded { &request.success } else { &request.failure };
+        for (op, answer) in ops.iter().zip(&answer.responses) {
+            match (&op.request, &answer.response) {
+                (Some(Op::RequestPut(put)), _) => keys.push(&put.key),
+                (Some(Op::RequestDeleteRange(removal)), _) => removals.push(removal),
+                (Some(Op::RequestTxn(inner)), Some(OpAnswer::ResponseTxn(answer))) => {
+                    pending.push((inner, answer));
+                }
+                _ => {}
+            }
+        }
+    }
+    removals.into_iter().any(|DeleteRangeRequest { key: start, range_end: end, .. }| {
+        keys.iter().any(|&key| key == start || start < key && (key < end || end[..] == [0]))
+    })
 }
 
 /// The numbers of writes in a list of operations, including nested transactions.
@@ -123,50 +213,49 @@ impl Writes {
     }
 }
 
-/// Returns true if any branch of a request has an invalid sort option.
-pub(crate) fn has_unknown_sorting(request: &Request) -> bool {
-    fn range(request: &RangeRequest) -> bool {
-        !(0..=2).contains(&request.sort_order) || !(0..=4).contains(&request.sort_target)
-    }
-    fn txn(request: &TxnRequest) -> bool {
-        request.success.iter().chain(&request.failure).any(|RequestOp { request }| match request {
-            Some(Op::RequestRange(request)) => range(request),
-            Some(Op::RequestTxn(request)) => txn(request),
-            Some(Op::RequestPut(_) | Op::RequestDeleteRange(_)) | None => false,
-        })
-    }
-    match request {
-        Request::Range(request) => range(request),
-        Request::Txn(request) => txn(request),
-        Request::Put(_) | Request::DeleteRange(_) | Request::Compact(_) => false,
-    }
-}
-
-/// Normalizes the order of pairs that sort as equal.
-fn untie(request: &Request, answer: &mut Answer) {
-    match (request, answer) {
-        (Request::Range(request), Answer::Range(answer)) => untie_range(request, answer),
-        (Request::Txn(request), Answer::Txn(answer)) => untie_txn(request, answer),
-        _ => {}
-    }
-}
-
-fn untie_txn(request: &TxnRequest, answer: &mut TxnResponse) {
-    let ops = if answer.succeeded { &request.success } else { &request.failure };
-    for (op, answer) in ops.iter().zip(&mut answer.responses) {
-        match (&op.request, &mut answer.response) {
-            (Some(Op::RequestRange(request)), Some(OpAnswer::ResponseRange(answer))) => {
-                untie_range(request, answer);
+fn align_txn(
+    request: &TxnRequest,
+    theirs: &mut TxnResponse,
+    ours: &mut TxnResponse,
+    used: &mut BTreeSet<Exception>,
+) {
+    use OpAnswer::{ResponseRange as Range, ResponseTxn as Txn};
+    let ops = if theirs.succeeded { &request.success } else { &request.failure };
+    for ((op, theirs), ours) in ops.iter().zip(&mut theirs.responses).zip(&mut ours.responses) {
+        match (&op.request, &mut theirs.response, &mut ours.response) {
+            (Some(Op::RequestRange(request)), Some(Range(theirs)), Some(Range(ours))) => {
+                align_range(request, theirs, ours, used);
             }
-            (Some(Op::RequestTxn(request)), Some(OpAnswer::ResponseTxn(answer))) => {
-                untie_txn(request, answer);
+            (Some(Op::RequestTxn(request)), Some(Txn(theirs)), Some(Txn(ours))) => {
+                align_txn(request, theirs, ours, used);
             }
             _ => {}
         }
     }
 }
 
-fn untie_range(request: &RangeRequest, answer: &mut RangeResponse) {
+/// Removes the permitted differences between two range responses.
+fn align_range(
+    request: &RangeRequest,
+    theirs: &mut RangeResponse,
+    ours: &mut RangeResponse,
+    used: &mut BTreeSet<Exception>,
+) {
+    if request.keys_only && request.sort_target() != SortTarget::Value {
+        for pair in ours.kvs.iter_mut().filter(|pair| pair.lease != 0) {
+            pair.lease = 0;
+            used.insert(Exception::KeysOnly);
+        }
+    }
+    if theirs != ours {
+        untie(request, theirs);
+        untie(request, ours);
+        used.insert(Exception::Ties);
+    }
+}
+
+/// Normalizes the order of pairs that sort as equal.
+fn untie(request: &RangeRequest, answer: &mut RangeResponse) {
     let rank = |pair: &KeyValue| -> (i64, Bytes) {
         match request.sort_target() {
             SortTarget::Key => (0, pair.key.clone()),
@@ -188,4 +277,28 @@ fn untie_range(request: &RangeRequest, answer: &mut RangeResponse) {
     for run in answer.kvs.chunk_by_mut(|left, right| rank(left) == rank(right)) {
         run.sort_by(|left, right| left.key.cmp(&right.key));
     }
+}
+
+#[test]
+fn exceptions_hide_no_other_difference() {
+    use quorate_proto::etcdserverpb::WatchResponse;
+    use quorate_proto::mvccpb::Event;
+
+    let pair = |lease| KeyValue { lease, mod_revision: 5, ..KeyValue::default() };
+    let read =
+        |lease| Answer::Range(RangeResponse { kvs: vec![pair(lease)], ..Default::default() });
+    for keys_only in [false, true] {
+        let request = RangeRequest { keys_only, ..Default::default() }.into();
+        assert_eq!(compare(&request, 0, &read(0), &read(1)).is_some(), keys_only);
+    }
+    let event = |prev_kv| {
+        let events = vec![Event { kv: Some(pair(0)), prev_kv, ..Default::default() }];
+        Answer::Watch(vec![WatchResponse { events, ..Default::default() }])
+    };
+    let (without, with) = (event(None), event(Some(pair(0))));
+    let request = super::calls::Exchange::WatchProgress(5).into();
+    assert!(compare(&request, 5, &without, &with).is_some());
+    assert_eq!(compare(&request, 4, &without, &with), None);
+    assert_eq!(compare(&request, 5, &with, &without), None);
+    assert_eq!(compare(&request, 5, &without, &Answer::Watch(Vec::new())), None);
 }

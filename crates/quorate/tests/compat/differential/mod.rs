@@ -5,75 +5,62 @@
 //! member, one quorate member and a three-member cluster. The cluster's members are used in turn,
 //! which also tests forwarding.
 //!
-//! The tests use the etcd in `QUORATE_TEST_ETCD` or on the path, and were written against 3.5.1.
-//! Without an etcd they are skipped with a message.
+//! The tests use the etcd in `QUORATE_TEST_ETCD` or on the path. Without etcd 3.7 or later, they
+//! are skipped with a message.
 
 mod build;
+mod calls;
+mod cases;
 mod comparison;
-mod hashes;
-mod misc;
 mod random;
-mod ranges;
 mod session;
+mod streams;
+mod summary;
 mod target;
-mod txn_checks;
-mod txns;
-mod writes;
 
-use self::random::{Generator, Revisions};
+use std::path::Path;
+use std::thread;
+
+use self::random::Generator;
 use self::session::Session;
+use self::summary::Summary;
+use crate::servers::{find_etcd, print_line};
 
-/// Hand-written cases for every rule of the KV service.
 #[tokio::test]
 async fn hand_written_requests_match_etcd() {
-    let Some(mut session) = Session::start().await else { return };
-    // The first cases need an empty store.
-    misc::members(&mut session).await;
-    misc::an_empty_store(&mut session).await;
-    writes::puts(&mut session).await;
-    writes::removals(&mut session).await;
-    ranges::forms(&mut session).await;
-    ranges::limits(&mut session).await;
-    ranges::sortings(&mut session).await;
-    ranges::revisions(&mut session).await;
-    ranges::filters(&mut session).await;
-    txns::conditions(&mut session).await;
-    txns::conditions_on_ranges(&mut session).await;
-    txns::odd_conditions(&mut session).await;
-    txns::effects(&mut session).await;
-    txns::nesting(&mut session).await;
-    txns::reads_at_revisions(&mut session).await;
-    txn_checks::operations(&mut session).await;
-    txn_checks::counts(&mut session).await;
-    txn_checks::duplicates(&mut session).await;
-    txn_checks::the_first_error(&mut session).await;
-    misc::sizes(&mut session).await;
-    misc::compactions(&mut session).await;
-    hashes::revisions(&mut session).await;
-    session.finish("the rules", |_| String::new());
+    let Some(etcd) = find_etcd() else { return };
+    let mut session = Session::start(&etcd).await;
+    cases::run(&mut session).await;
+    let summary = session.finish("The hand-written cases differ.").await;
+    print_line(&format!("hand-written requests: {summary}"));
 }
 
-/// Random requests. `QUORATE_DIFF_SEED` and `QUORATE_DIFF_STEPS` set their seed and number.
-#[tokio::test]
-async fn random_requests_match_etcd() {
-    let number = |variable, default| match std::env::var(variable) {
+/// Sends `QUORATE_DIFF_CALLS` random requests in total. `QUORATE_DIFF_JOBS` sessions share them and
+/// run in parallel, with consecutive seeds from `QUORATE_DIFF_SEED`.
+#[test]
+fn random_requests_match_etcd() {
+    let number = |variable, default: u64| match std::env::var(variable) {
         Ok(text) => text.parse().unwrap_or_else(|_| panic!("{variable} is not a number: {text}")),
         Err(_) => default,
     };
-    let (seed, steps) = (number("QUORATE_DIFF_SEED", 1), number("QUORATE_DIFF_STEPS", 6000));
-    let Some(mut session) = Session::start().await else { return };
-    let mut generator = Generator::new(seed);
-    for _ in 0..steps {
-        let revisions = Revisions { revision: session.revision(), compacted: session.compacted() };
-        session.send(generator.request(revisions)).await;
-        if session.is_over() {
-            break;
-        }
-    }
-    session.finish("random requests", |step| {
-        format!(
-            "To stop at the first difference: QUORATE_DIFF_SEED={seed} QUORATE_DIFF_STEPS={step}. \
-             Then check the earlier steps that changed its keys."
-        )
+    let (first, jobs) = (number("QUORATE_DIFF_SEED", 1), number("QUORATE_DIFF_JOBS", 1));
+    let calls = number("QUORATE_DIFF_CALLS", 5000).div_ceil(jobs);
+    let Some(etcd) = &find_etcd() else { return };
+    let summary = thread::scope(|scope| {
+        let spawn = |seed| scope.spawn(move || run_seed(etcd, seed, calls));
+        let jobs: Vec<_> = (first..first + jobs).map(spawn).collect();
+        jobs.into_iter().map(|job| job.join().unwrap()).fold(Summary::default(), Summary::merge)
     });
+    print_line(&format!("random requests: {summary}"));
+}
+
+#[tokio::main(flavor = "current_thread")]
+async fn run_seed(etcd: &Path, seed: u64, calls: u64) -> Summary {
+    let mut session = Session::start(etcd).await;
+    let mut generator = Generator::new(seed);
+    while !session.is_over(calls) {
+        generator.step(&mut session).await;
+    }
+    let hint = format!("To repeat this run: QUORATE_DIFF_SEED={seed} QUORATE_DIFF_CALLS={calls}");
+    session.finish(&hint).await
 }

@@ -4,24 +4,37 @@
 use bytes::Bytes;
 use quorate_proto::etcdserverpb::compare::TargetUnion;
 use quorate_proto::etcdserverpb::{
-    CompactionRequest, Compare, DeleteRangeRequest, PutRequest, RangeRequest, RequestOp, TxnRequest,
+    CompactionRequest, Compare, DeleteRangeRequest, LeaseLeasesRequest, LeaseTimeToLiveRequest,
+    PutRequest, RangeRequest, RequestOp, TxnRequest, WatchCreateRequest,
 };
+use quorate_proto::v3electionpb::LeaderKey;
 
-use super::build::{bytes, nothing, op};
-use super::target::Request;
+use super::build::{
+    LONG_TTL, bytes, campaign, grant, leader, lock, nothing, op, proclaim, resign, revoke, unlock,
+};
+use super::calls::{Answer, Exchange, Request};
+use super::session::Session;
+use super::streams::NO_WATCHER;
 
 /// A small key set, so that requests collide. It includes shared prefixes, zeros and high bytes.
 const KEYS: [&[u8]; 10] =
     [b"a", b"b", b"c", b"d", b"ab", b"a\0", b"b\xff", b"\0", b"\xff", b"\xff\xff"];
 const VALUES: [&[u8]; 7] = [b"", b"1", b"2", b"10", b"\0", b"\xff\x00", b"a longer value"];
+/// The lease ids. Generated ids and expiry differ between runs, so hand-written cases cover them.
+const LEASES: [i64; 6] = [1, 2, 0xab, -3, i64::MAX, i64::MIN];
+const WATCH_IDS: [i64; 8] = [1, 2, 3, 7, NO_WATCHER, -2, i64::MAX, i64::MIN];
+/// The names of locks and elections. Their keys lie between the other keys.
+const NAMES: [&[u8]; 3] = [b"a", b"", b"b\xff"];
+/// The number of watchers at which a stream is replaced.
+const WATCHERS_MAX: usize = 8;
 /// The maximum nesting depth of transactions.
 const DEPTH_MAX: usize = 3;
 
 /// The current and compacted revisions of the servers.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Revisions {
-    pub(crate) revision: i64,
-    pub(crate) compacted: i64,
+struct Revisions {
+    revision: i64,
+    compacted: i64,
 }
 
 /// A generator of random requests.
@@ -34,13 +47,87 @@ impl Generator {
         Self { state: seed }
     }
 
-    pub(crate) fn request(&mut self, revisions: Revisions) -> Request {
-        match self.below(100) {
-            0..30 => self.range(revisions).into(),
-            30..56 => self.put().into(),
-            56..63 => self.delete_range().into(),
-            63..98 => self.outer_txn(revisions).into(),
-            _ => self.compaction(revisions).into(),
+    /// Sends a random request, and the requests that must precede it.
+    pub(crate) async fn step(&mut self, s: &mut Session) {
+        let revisions = Revisions { revision: s.revision(), compacted: s.compacted() };
+        let request = match self.below(100) {
+            0..20 => self.range(revisions).into(),
+            20..42 => self.put().into(),
+            42..47 => self.delete_range().into(),
+            47..72 => self.outer_txn(revisions).into(),
+            72..86 => self.lease_call(),
+            86..92 => self.lock_call(s).await,
+            92..97 if s.watch_ids().len() >= WATCHERS_MAX => return s.reopen().await,
+            92..97 => return s.watch(self.watch(revisions)).await,
+            97..99 => return s.cancel(self.pick(&[&s.watch_ids()[..], &WATCH_IDS].concat())).await,
+            _ => {
+                s.settle().await;
+                self.compaction(revisions).into()
+            }
+        };
+        s.send(request).await;
+    }
+
+    fn lease_call(&mut self) -> Request {
+        let id = self.pick(&LEASES);
+        match self.below(14) {
+            0..5 => {
+                let ttls = [LONG_TTL, LONG_TTL + 1, 1 << 32, 9_000_000_000, 9_000_000_001];
+                grant(id, self.pick(&ttls)).into()
+            }
+            5..7 => revoke(id).into(),
+            7..10 => LeaseTimeToLiveRequest { id, keys: self.chance(80) }.into(),
+            10..13 => Exchange::LeaseKeepAlive(id).into(),
+            _ => LeaseLeasesRequest {}.into(),
+        }
+    }
+
+    /// Looks up the holder of a lock or election, and returns a request that does not wait.
+    async fn lock_call(&mut self, s: &mut Session) -> Request {
+        let (name, lease, value) = (self.pick(&NAMES), self.pick(&LEASES), self.value());
+        let Answer::Leader(response) = s.send(leader(name)).await else {
+            let is_lock = self.chance(50);
+            return if is_lock {
+                lock(name, lease).into()
+            } else {
+                campaign(name, lease, value).into()
+            };
+        };
+        let holder = response.kv.unwrap();
+        let key = LeaderKey {
+            name: bytes(name),
+            key: if self.chance(15) { self.key() } else { holder.key },
+            rev: if self.chance(20) { self.pick(&[0, -1, 2]) } else { holder.create_revision },
+            lease: if self.chance(20) { lease } else { holder.lease },
+        };
+        match self.below(5) {
+            0 => unlock(key.key).into(),
+            1 => resign(key).into(),
+            2 => Exchange::Observe(leader(name)).into(),
+            _ => proclaim(key, value).into(),
+        }
+    }
+
+    fn watch(&mut self, revisions: Revisions) -> WatchCreateRequest {
+        let (key, range_end) = self.span();
+        let watch_id = if self.chance(30) { self.pick(&WATCH_IDS) } else { 0 };
+        let start_revision = match self.below(20) {
+            0..7 => self.revision(revisions),
+            7 => revisions.compacted + self.pick(&[-1, 0, 1]),
+            8..11 => revisions.revision + self.pick(&[1, 2, 5]),
+            _ => 0,
+        };
+        let filters = self.pick(&[0, 0, 0, 1, 1, 2]);
+        WatchCreateRequest {
+            key,
+            range_end,
+            start_revision,
+            // With this id, a notification would look like the response to a progress request.
+            progress_notify: watch_id != NO_WATCHER && self.chance(30),
+            filters: (0..filters).map(|_| self.pick(&[0, 0, 1, 1, 2, -1])).collect(),
+            prev_kv: self.chance(60),
+            watch_id,
+            fragment: self.chance(20),
         }
     }
 
@@ -69,10 +156,11 @@ impl Generator {
         let ignore_value = self.chance(12);
         let ignore_lease = self.chance(12);
         let brings_value = !ignore_value || self.chance(25);
+        let brings_lease = self.chance(if ignore_lease { 5 } else { 35 });
         PutRequest {
             key: self.key(),
             value: if brings_value { self.value() } else { Bytes::new() },
-            lease: if self.chance(5) { self.pick(&[7, -3, i64::MAX]) } else { 0 },
+            lease: if brings_lease { self.pick(&LEASES) } else { 0 },
             prev_kv: self.chance(30),
             ignore_value,
             ignore_lease,
@@ -128,7 +216,8 @@ impl Generator {
             2 | 3 => Some(TargetUnion::CreateRevision(revision)),
             4 | 5 => Some(TargetUnion::ModRevision(revision)),
             6 | 7 => Some(TargetUnion::Value(self.value())),
-            8 | 9 => Some(TargetUnion::Lease(self.pick(&[0, 1]))),
+            8 => Some(TargetUnion::Lease(0)),
+            9 => Some(TargetUnion::Lease(self.pick(&LEASES))),
             _ => None,
         };
         let target = match &operand {

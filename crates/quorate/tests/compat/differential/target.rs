@@ -1,201 +1,141 @@
-//! KV requests, normalized responses, and the servers under comparison.
+//! The servers under comparison.
 
-use std::fmt::{self, Debug};
-
-use bytes::Bytes;
-use quorate_proto::etcdserverpb::kv_client::KvClient;
+use quorate_proto::etcdserverpb::lease_client::LeaseClient;
 use quorate_proto::etcdserverpb::request_op::Request as Op;
-use quorate_proto::etcdserverpb::response_op::Response as OpAnswer;
 use quorate_proto::etcdserverpb::{
-    CompactionRequest, CompactionResponse, DeleteRangeRequest, DeleteRangeResponse, PutRequest,
-    PutResponse, RangeRequest, RangeResponse, RequestOp, ResponseHeader, TxnRequest, TxnResponse,
+    LeaseKeepAliveRequest, LeaseKeepAliveResponse, RequestOp, TxnRequest, WatchCreateRequest,
 };
+use quorate_proto::v3electionpb::election_client::ElectionClient;
+use quorate_proto::v3electionpb::{LeaderRequest, LeaderResponse};
+use tokio::sync::mpsc::UnboundedSender;
+use tokio::task::JoinHandle;
+use tonic::Streaming;
 use tonic::transport::Channel;
-use tonic::{Code, Response, Status};
 
+use super::build::get;
+use super::calls::{Answer, Exchange, Request};
+use super::streams::{WatchStream, Watchers, next, requests};
 use crate::servers::channel;
 
-/// A call of the KV service.
-#[derive(Clone, Debug)]
-pub(crate) enum Request {
-    Range(RangeRequest),
-    Put(PutRequest),
-    DeleteRange(DeleteRangeRequest),
-    Txn(TxnRequest),
-    Compact(CompactionRequest),
-}
-
-/// A response with its ids and term masked.
-#[derive(Clone, Debug, PartialEq)]
-pub(crate) enum Answer {
-    Range(RangeResponse),
-    Put(PutResponse),
-    DeleteRange(DeleteRangeResponse),
-    Txn(TxnResponse),
-    Compact(CompactionResponse),
-    Error(Code, String),
-}
-
-impl Request {
-    /// Returns true if the response may be stale.
-    fn is_serializable(&self) -> bool {
-        fn txn(request: &TxnRequest) -> bool {
-            request.success.iter().chain(&request.failure).all(
-                |RequestOp { request }| match request {
-                    Some(Op::RequestRange(range)) => range.serializable,
-                    Some(Op::RequestTxn(inner)) => txn(inner),
-                    Some(Op::RequestPut(_) | Op::RequestDeleteRange(_)) | None => false,
-                },
-            )
-        }
-        match self {
-            Self::Range(request) => request.serializable,
-            Self::Txn(request) => txn(request),
-            Self::Put(_) | Self::DeleteRange(_) | Self::Compact(_) => false,
-        }
-    }
-}
-
-impl Answer {
-    /// Returns the revision in the header, if any.
-    pub(crate) fn revision(&self) -> Option<i64> {
-        self.header().map(|header| header.revision)
-    }
-
-    fn header(&self) -> Option<&ResponseHeader> {
-        match self {
-            Self::Range(answer) => answer.header.as_ref(),
-            Self::Put(answer) => answer.header.as_ref(),
-            Self::DeleteRange(answer) => answer.header.as_ref(),
-            Self::Txn(answer) => answer.header.as_ref(),
-            Self::Compact(answer) => answer.header.as_ref(),
-            Self::Error(..) => None,
-        }
-    }
-}
+/// The name of the reference target.
+pub(crate) const ETCD: &str = "etcd";
 
 /// A server, or a cluster whose members receive requests in turn.
 pub(crate) struct Target {
     pub(crate) name: &'static str,
-    clients: Vec<KvClient<Channel>>,
+    channels: Vec<Channel>,
+    /// One keep-alive stream for each member.
+    renewals: Vec<(UnboundedSender<LeaseKeepAliveRequest>, Streaming<LeaseKeepAliveResponse>)>,
+    /// The member that serves the watch stream, and the stream.
+    watchers: (usize, Watchers),
     turn: usize,
 }
 
 impl Target {
     pub(crate) async fn connect(name: &'static str, urls: &[String]) -> Self {
-        let mut clients = Vec::new();
+        let (mut channels, mut renewals) = (Vec::new(), Vec::new());
         for url in urls {
-            let client = KvClient::new(channel(url).await.unwrap());
-            clients.push(client.max_decoding_message_size(usize::MAX));
+            let channel = channel(url).await.unwrap();
+            let (sender, stream) = requests(LeaseKeepAliveRequest::default());
+            let response = LeaseClient::new(channel.clone()).lease_keep_alive(stream).await;
+            let mut responses = response.unwrap().into_inner();
+            next(&mut responses).await.unwrap();
+            channels.push(channel);
+            renewals.push((sender, responses));
         }
-        Self { name, clients, turn: 0 }
+        let watchers = (0, Watchers::open(channels[0].clone()).await);
+        Self { name, channels, renewals, watchers, turn: 0 }
     }
 
-    /// Sends a request to the next member.
-    pub(crate) async fn send(&mut self, request: &Request) -> Answer {
-        self.turn = (self.turn + 1) % self.clients.len();
-        if self.clients.len() > 1 && request.is_serializable() {
-            // A linearizable read first brings the member's local state up to date.
-            let request = RangeRequest { key: Bytes::from_static(b"\0"), ..Default::default() };
-            self.clients[self.turn].range(request).await.unwrap();
+    /// Sends a request to the next member, or to the member of the watch stream.
+    pub(crate) async fn send(&mut self, request: impl Into<Request>) -> Answer {
+        let request = request.into();
+        if let Request::Stream(exchange) = request {
+            return Box::pin(self.exchange(exchange)).await;
         }
-        let client = &mut self.clients[self.turn];
-        match request.clone() {
-            Request::Range(request) => answer(client.range(request).await, Answer::Range),
-            Request::Put(request) => answer(client.put(request).await, Answer::Put),
-            Request::DeleteRange(request) => {
-                answer(client.delete_range(request).await, Answer::DeleteRange)
+        let channel = self.next_member();
+        if is_local(&request) {
+            self.catch_up(self.turn).await;
+        }
+        request.call(channel).await
+    }
+
+    /// Starts a unary call that may block.
+    pub(crate) fn spawn(&mut self, request: impl Into<Request>) -> JoinHandle<Answer> {
+        tokio::spawn(request.into().call(self.next_member()))
+    }
+
+    /// Opens a separate watch stream and waits until its first watcher exists.
+    pub(crate) async fn watch(&mut self, request: WatchCreateRequest) -> WatchStream {
+        let channel = self.next_member();
+        self.catch_up(self.turn).await;
+        WatchStream::open(channel, request).await
+    }
+
+    /// Opens an `Observe` stream. In etcd, this waits until the election has a leader.
+    pub(crate) async fn observe(&mut self, request: LeaderRequest) -> Streaming<LeaderResponse> {
+        ElectionClient::new(self.next_member()).observe(request).await.unwrap().into_inner()
+    }
+
+    /// Replaces the watch stream with a new one at another member.
+    pub(crate) async fn reopen(&mut self) {
+        let member = (self.watchers.0 + 1) % self.channels.len();
+        self.catch_up(member).await;
+        self.watchers = (member, Watchers::open(self.channels[member].clone()).await);
+    }
+
+    async fn exchange(&mut self, exchange: Exchange) -> Answer {
+        let must_repeat = self.name == ETCD;
+        match exchange {
+            Exchange::LeaseKeepAlive(id) => {
+                self.next_member();
+                self.catch_up(self.turn).await;
+                let (sender, responses) = &mut self.renewals[self.turn];
+                sender.send(LeaseKeepAliveRequest { id }).unwrap();
+                Answer::new(next(responses).await.map(Answer::LeaseKeepAlive))
             }
-            Request::Txn(request) => answer(client.txn(request).await, Answer::Txn),
-            Request::Compact(request) => answer(client.compact(request).await, Answer::Compact),
-        }
-    }
-}
-
-/// Converts a gRPC result and masks its headers.
-fn answer<R: Headers>(answer: Result<Response<R>, Status>, kind: fn(R) -> Answer) -> Answer {
-    match answer {
-        Ok(response) => {
-            let mut response = response.into_inner();
-            response.mask();
-            kind(response)
-        }
-        Err(status) => Answer::Error(status.code(), status.message().to_owned()),
-    }
-}
-
-/// A response with headers.
-trait Headers {
-    /// Replaces each non-zero id and term with 1 in all headers, including nested ones. The values
-    /// differ between servers, so only their presence is compared.
-    fn mask(&mut self);
-}
-
-impl Headers for Option<ResponseHeader> {
-    fn mask(&mut self) {
-        if let Some(header) = self {
-            let is_there = |number| u64::from(number != 0);
-            header.cluster_id = is_there(header.cluster_id);
-            header.member_id = is_there(header.member_id);
-            header.raft_term = is_there(header.raft_term);
-        }
-    }
-}
-
-macro_rules! headers {
-    ($($response:ty),*) => {
-        $(impl Headers for $response {
-            fn mask(&mut self) {
-                self.header.mask();
+            Exchange::Observe(request) => {
+                Answer::new(next(&mut self.observe(request).await).await.map(Answer::Leader))
             }
-        })*
-    };
-}
-
-headers!(RangeResponse, PutResponse, DeleteRangeResponse, CompactionResponse);
-
-impl Headers for TxnResponse {
-    fn mask(&mut self) {
-        self.header.mask();
-        for response in self.responses.iter_mut().filter_map(|op| op.response.as_mut()) {
-            match response {
-                OpAnswer::ResponseRange(response) => response.mask(),
-                OpAnswer::ResponsePut(response) => response.mask(),
-                OpAnswer::ResponseDeleteRange(response) => response.mask(),
-                OpAnswer::ResponseTxn(response) => response.mask(),
+            Exchange::WatchCreate(request) => {
+                Answer::Watch(self.watchers().await.create(request).await)
+            }
+            Exchange::WatchCancel(id) => Answer::Watch(self.watchers().await.cancel(id).await),
+            Exchange::WatchProgress(revision) => {
+                Answer::Watch(self.watchers().await.progress(revision, must_repeat).await)
             }
         }
     }
-}
 
-macro_rules! from {
-    ($($variant:ident: $request:ty),*) => {
-        $(impl From<$request> for Request {
-            fn from(request: $request) -> Self {
-                Self::$variant(request)
-            }
-        })*
-    };
-}
+    async fn watchers(&mut self) -> &mut Watchers {
+        self.catch_up(self.watchers.0).await;
+        &mut self.watchers.1
+    }
 
-from!(
-    Range: RangeRequest,
-    Put: PutRequest,
-    DeleteRange: DeleteRangeRequest,
-    Txn: TxnRequest,
-    Compact: CompactionRequest
-);
+    fn next_member(&mut self) -> Channel {
+        self.turn = (self.turn + 1) % self.channels.len();
+        self.channels[self.turn].clone()
+    }
 
-/// A wrapper that truncates debug output to [`SHOWN_MAX`] characters.
-pub(crate) struct Short<'a, T>(pub(crate) &'a T);
-
-impl<T: Debug> fmt::Display for Short<'_, T> {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let text = format!("{:?}", self.0);
-        let shown: String = text.chars().take(SHOWN_MAX).collect();
-        let rest = text.len() - shown.len();
-        if rest > 0 { write!(f, "{shown}… and {rest} bytes more") } else { f.write_str(&shown) }
+    /// Brings a member's local state up to date with a linearizable read.
+    async fn catch_up(&self, member: usize) {
+        if self.channels.len() > 1 {
+            let answer = Request::from(get("\0")).call(self.channels[member].clone()).await;
+            assert!(matches!(answer, Answer::Range(_)), "{answer:?}");
+        }
     }
 }
 
-const SHOWN_MAX: usize = 2000;
+/// Returns true if the response or its header may be stale.
+fn is_local(request: &Request) -> bool {
+    fn txn(request: &TxnRequest) -> bool {
+        request.success.iter().chain(&request.failure).all(|RequestOp { request }| match request {
+            Some(Op::RequestRange(range)) => range.serializable,
+            Some(Op::RequestTxn(inner)) => txn(inner),
+            Some(Op::RequestPut(_) | Op::RequestDeleteRange(_)) | None => false,
+        })
+    }
+    matches!(request, Request::Range(request) if request.serializable)
+        || matches!(request, Request::Txn(request) if txn(request))
+        || matches!(request, Request::LeaseTimeToLive(_))
+}

@@ -40,7 +40,7 @@ pub(crate) fn status(ctl: &Ctl, servers: &Servers) {
     let text = ctl.stdout(&["endpoint", "status"]);
     let lines: Vec<Vec<&str>> = text.lines().map(|line| line.split(", ").collect()).collect();
     assert_eq!(lines.iter().map(|line| line[0]).collect::<Vec<_>>(), hosts, "{text}");
-    assert_eq!(lines.iter().filter(|line| line[4] == "true").count(), 1, "{text}");
+    assert_eq!(lines.iter().filter(|line| line[8] == "true").count(), 1, "{text}");
 
     let answer = ctl.json(&["endpoint", "status"]);
     let all = answer.as_array().unwrap();
@@ -62,14 +62,10 @@ pub(crate) fn status(ctl: &Ctl, servers: &Servers) {
     }
     let rows = ctl.table(&["endpoint", "status"]);
     assert_eq!(rows.len(), 1 + count);
-    assert_eq!(rows[0][..5], ["ENDPOINT", "ID", "VERSION", "DB SIZE", "IS LEADER"]);
-    assert!(rows[1..].iter().all(|row| row.last().is_some_and(String::is_empty)), "{rows:?}");
-    // `--cluster` is skipped for etcdctl 3.4, which sends the whole URL from the member list as the
-    // HTTP/2 `:authority`. Go's server ignores that field, but the h2 crate rejects an invalid one.
-    if !ctl.stdout(&["version"]).contains("etcdctl version: 3.4.") {
-        let found = ctl.json(&["endpoint", "status", "--cluster"]);
-        assert_eq!(found.as_array().map(Vec::len), Some(count));
-    }
+    let errors = rows[0].iter().position(|heading| heading == "ERRORS").unwrap();
+    assert!(rows[1..].iter().all(|row| row[errors].is_empty()), "{rows:?}");
+    let found = ctl.json(&["endpoint", "status", "--cluster"]);
+    assert_eq!(found.as_array().map(Vec::len), Some(count));
 }
 
 /// `move-leader` to a member and to an unknown id.
@@ -97,7 +93,7 @@ pub(crate) fn membership(ctl: &Ctl) {
     let url = "http://127.0.0.1:1";
     let add = ["member", "add", "late", "--learner", "--peer-urls=http://127.0.0.1:1"];
     let text = ctl.stdout(&add);
-    assert!(text.contains(" added to cluster "), "{text}");
+    assert!(text.contains(" added as learner to cluster "), "{text}");
     assert!(text.contains("ETCD_NAME=\"late\""), "{text}");
     assert!(text.contains("ETCD_INITIAL_CLUSTER_STATE=\"existing\""), "{text}");
     let listed = ctl.json(&["member", "list"]);
@@ -118,8 +114,7 @@ pub(crate) fn membership(ctl: &Ctl) {
     let text = ctl.stdout(&["member", "update", &id, "--peer-urls=http://127.0.0.1:2"]);
     assert!(text.contains(&format!("{id} updated in cluster ")), "{text}");
     let text = ctl.stdout(&["member", "list"]);
-    // Some etcd releases lose the learner flag after an update.
-    assert!(text.contains(&format!("{id}, unstarted, , http://127.0.0.1:2, , ")), "{text}");
+    assert!(text.contains(&format!("{id}, unstarted, , http://127.0.0.1:2, , true")), "{text}");
     let text = ctl.stdout(&["member", "remove", &id]);
     assert!(text.contains(&format!("{id} removed from cluster ")), "{text}");
     let error = ctl.fails(&["member", "remove", &id]);

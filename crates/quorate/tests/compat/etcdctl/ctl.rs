@@ -26,18 +26,13 @@ impl Ctl {
         Self::new(&self.program, &[url.to_owned()])
     }
 
-    /// Returns true if this release supports the flag.
-    pub(crate) fn has_flag(&self, command: &str, flag: &str) -> bool {
-        self.run(&[command, "--help"], "").stdout.contains(flag)
-    }
-
     /// Runs a command that must succeed, and returns its standard output.
     pub(crate) fn stdout(&self, arguments: &[&str]) -> String {
         self.stdout_with_input(arguments, "")
     }
 
     /// Runs a command that must succeed, and returns its standard output followed by its standard
-    /// error. Some messages appear on either stream, depending on the etcdctl release.
+    /// error.
     pub(crate) fn output(&self, arguments: &[&str]) -> String {
         let Outcome { succeeded, stdout, stderr } = self.run(arguments, "");
         assert!(succeeded, "etcdctl {}: {stdout}{stderr}", arguments.join(" "));
@@ -60,8 +55,8 @@ impl Ctl {
     /// Runs a command with table output. Returns the trimmed cells, starting with the heading.
     pub(crate) fn table(&self, arguments: &[&str]) -> Vec<Vec<String>> {
         let text = self.stdout(&[arguments, &["--write-out", "table"]].concat());
-        let rows = text.lines().filter_map(|line| line.strip_prefix('|')?.strip_suffix('|'));
-        rows.map(|row| row.split('|').map(|cell| cell.trim().to_owned()).collect()).collect()
+        let rows = text.lines().filter_map(|line| line.strip_prefix('│')?.strip_suffix('│'));
+        rows.map(|row| row.split('│').map(|cell| cell.trim().to_owned()).collect()).collect()
     }
 
     /// Runs a command that must fail, and returns the last line of its error.
@@ -74,7 +69,7 @@ impl Ctl {
     fn run(&self, arguments: &[&str], input: &str) -> Outcome {
         let mut command = Command::new(&self.program);
         without_settings(&mut command);
-        command.env("ETCDCTL_API", "3").args(["--endpoints", &self.endpoints]);
+        command.args(["--endpoints", &self.endpoints]);
         // Use long timeouts, because the machine may be busy.
         command.args(["--command-timeout", "30s", "--dial-timeout", "30s"]).args(arguments);
         command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());

@@ -93,11 +93,9 @@ pub(crate) fn ranges(ctl: &Ctl) {
     let answer = ctl.json(&["get", "f/", "--prefix", "--keys-only"]);
     assert_eq!(answer["kvs"][2]["key"], "Zi9wbHVt");
     assert_eq!(answer["kvs"][2]["value"], Value::Null);
-    if ctl.has_flag("get", "--count-only") {
-        let flags = ["get", "f/", "--prefix", "--count-only", "--write-out", "fields"];
-        let text = ctl.stdout(&flags);
-        assert!(text.contains("\"Count\" : 3\n") && !text.contains("Key"), "{text}");
-    }
+    let flags = ["get", "f/", "--prefix", "--count-only", "--write-out", "fields"];
+    let text = ctl.stdout(&flags);
+    assert!(text.contains("\"Count\" : 3\n") && !text.contains("Key"), "{text}");
 }
 
 /// Transactions in etcdctl's input syntax.
@@ -125,10 +123,7 @@ pub(crate) fn transactions(ctl: &Ctl) {
     let text = ctl.stdout_with_input(&["txn", "--write-out", "json"], script);
     let answer: Value = serde_json::from_str(&text).unwrap();
     assert_eq!(answer["succeeded"], true);
-    // The name of the inner field depends on the release.
-    let removed = &answer["responses"][1]["Response"];
-    let removed = removed.as_object().and_then(|response| response.values().next()).unwrap();
-    assert_eq!(removed["deleted"], 1);
+    assert_eq!(answer["responses"][1]["Response"]["response_delete_range"]["deleted"], 1, "{text}");
     assert_eq!(ctl.stdout(&["get", "t/", "--prefix"]), "t/a\n2\n");
     ctl.stdout(&["del", "t/", "--prefix"]);
 }

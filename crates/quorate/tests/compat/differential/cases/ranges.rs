@@ -3,8 +3,8 @@
 use quorate_proto::etcdserverpb::RangeRequest;
 use tonic::Code;
 
-use super::build::{compact, delete, get, put, range};
-use super::session::Session;
+use crate::differential::build::{compact, delete, get, put, range};
+use crate::differential::session::Session;
 
 const COMPACTED: &str = "mvcc: required revision has been compacted";
 const FUTURE: &str = "mvcc: required revision is a future revision";

@@ -3,8 +3,8 @@
 use quorate_proto::etcdserverpb::{DeleteRangeRequest, PutRequest};
 use tonic::Code;
 
-use super::build::{delete, delete_range, get, put, range};
-use super::session::Session;
+use crate::differential::build::{delete, delete_range, get, put, range};
+use crate::differential::session::Session;
 
 /// Every option of a put, and every error.
 pub(crate) async fn puts(s: &mut Session) {

@@ -2,11 +2,13 @@
 //! are compared.
 
 use quorate_proto::etcdserverpb::maintenance_client::MaintenanceClient;
-use quorate_proto::etcdserverpb::{DefragmentRequest, HashKvRequest, HashRequest};
+use quorate_proto::etcdserverpb::{
+    CompactionRequest, DefragmentRequest, HashKvRequest, HashRequest,
+};
 use tonic::Code;
 
-use super::build::{compact, delete, put};
-use super::session::Session;
+use crate::differential::build::{compact, delete, put};
+use crate::differential::session::Session;
 use crate::servers::{Servers, channel};
 
 /// The current and compacted revisions of a response, or its error.
@@ -15,6 +17,12 @@ type Reply = Result<(i64, i64), (Code, String)>;
 /// Compares the `HashKV` responses for revisions near the compacted revision and near the current
 /// one.
 pub(crate) async fn revisions(s: &mut Session) {
+    // etcd caches the hashes of its last ten compactions, and returns them for those revisions.
+    // Ten more compactions evict the entries for revisions 0 and 1.
+    for _ in 0..10 {
+        s.accepted(put("h0", "")).await;
+        s.accepted(CompactionRequest { revision: s.revision(), physical: true }).await;
+    }
     for request in [put("h1", "1"), put("h2", "1"), put("h1", "2")] {
         s.accepted(request).await;
     }
@@ -22,7 +30,7 @@ pub(crate) async fn revisions(s: &mut Session) {
     s.accepted(put("h2", "3")).await;
     let now = s.revision();
     s.accepted(compact(now - 3)).await;
-    // The compacted revision is left out: etcd 3.5 rejects it, while 3.6 and quorate accept it.
+    // The compacted revision is left out, because its cached response names the previous one.
     let requested = [0, now, now - 1, now - 2, now - 4, 1, now + 1, i64::MAX];
     let mut hashes = Vec::new();
     for revision in requested {

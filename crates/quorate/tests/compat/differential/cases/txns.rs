@@ -4,11 +4,11 @@ use quorate_proto::etcdserverpb::compare::{CompareResult, TargetUnion};
 use quorate_proto::etcdserverpb::{Compare, PutRequest, RangeRequest, TxnRequest};
 use tonic::Code;
 
-use super::build::{
+use crate::differential::build::{
     all, bytes, compact, compare, delete, delete_range, exists, get, is_missing, op, put, range,
     txn,
 };
-use super::session::Session;
+use crate::differential::session::Session;
 
 const RESULTS: [CompareResult; 4] =
     [CompareResult::Equal, CompareResult::Greater, CompareResult::Less, CompareResult::NotEqual];

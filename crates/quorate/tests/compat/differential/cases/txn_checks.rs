@@ -3,10 +3,10 @@
 use quorate_proto::etcdserverpb::{PutRequest, RangeRequest, RequestOp, TxnRequest};
 use tonic::Code;
 
-use super::build::{
+use crate::differential::build::{
     all, delete, delete_range, exists, get, is_missing, nothing, op, put, range, txn,
 };
-use super::session::Session;
+use crate::differential::session::Session;
 
 const DUPLICATE: &str = "duplicate key given in txn request";
 const TOO_MANY: &str = "too many operations in txn request";

@@ -9,9 +9,9 @@ use quorate_proto::etcdserverpb::{
 };
 use tonic::Code;
 
-use super::build::{all, compact, delete, get, op, put, range};
-use super::comparison::REQUEST_BYTES_MAX;
-use super::session::Session;
+use crate::differential::build::{all, compact, delete, get, op, put, range};
+use crate::differential::comparison::REQUEST_BYTES_MAX;
+use crate::differential::session::Session;
 use crate::servers::{FIRST_NAME, Servers, channel};
 
 const COMPACTED: &str = "mvcc: required revision has been compacted";

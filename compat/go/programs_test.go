@@ -1,0 +1,137 @@
+package compat
+
+import (
+	"fmt"
+	"os"
+	"regexp"
+	"slices"
+	"strings"
+	"testing"
+
+	clientv3 "go.etcd.io/etcd/client/v3"
+)
+
+// etcdctl starts etcdctl with all members as its endpoints.
+//
+// etcdctl does not retry writes. The tests therefore kill leaders only while it waits or streams.
+func (c *cluster) etcdctl(arguments ...string) *process {
+	c.t.Helper()
+	command := []string{program(c.t, "QUORATE_TEST_ETCDCTL"), "--dial-timeout=20s",
+		"--command-timeout=20s", "--endpoints", strings.Join(c.endpoints(), ",")}
+	return c.start("etcdctl "+strings.Join(arguments, " "), append(command, arguments...)...)
+}
+
+// expect matches one line of output with each regular expression, and returns the last line.
+func (c *cluster) expect(p *process, patterns ...string) (line string) {
+	c.t.Helper()
+	for _, pattern := range patterns {
+		line = receive(c, p.lines)
+		if !regexp.MustCompile("^" + pattern + "$").MatchString(line) {
+			c.t.Fatalf("output: got %q, want %q", line, pattern)
+		}
+	}
+	return line
+}
+
+// interrupt sends SIGINT and expects a successful exit.
+func (c *cluster) interrupt(p *process) {
+	c.t.Helper()
+	c.check(p.command.Process.Signal(os.Interrupt))
+	equal(c, "exit code", p.wait(), 0)
+}
+
+// awaitWaiter waits until a second key exists under a prefix and every member has applied it.
+func (c *cluster) awaitWaiter(prefix string) {
+	c.t.Helper()
+	for _, m := range c.members {
+		c.events(c.watch(m.client, prefix, clientv3.WithPrefix(), clientv3.WithRev(1)), 2)
+	}
+}
+
+func TestEtcdctlWatchAndTxn(t *testing.T) {
+	forEachServer(t, func(t *testing.T, c *cluster) {
+		watch := c.etcdctl("watch", "--prefix", "--prev-kv", "--rev=1", "k")
+		c.expect(c.etcdctl("put", "key", "old"), "OK")
+		c.expect(watch, "PUT", "key", "old")
+		for _, output := range [][]string{{"SUCCESS", "", "OK"}, {"FAILURE", "", "key", "new"}} {
+			c.failOver()
+			txn := c.etcdctl("txn")
+			fmt.Fprint(txn.stdin, "value(\"key\") = \"old\"\n\nput key new\n\nget key\n\n")
+			c.expect(txn, output...)
+		}
+		c.expect(c.etcdctl("del", "key"), "1")
+		c.expect(watch, "PUT", "key", "old", "key", "new", "DELETE", "key", "new", "key", "")
+	})
+}
+
+func TestEtcdctlLease(t *testing.T) {
+	forEachServer(t, func(t *testing.T, c *cluster) {
+		granted := c.expect(c.etcdctl("lease", "grant", "9"), `lease \w+ granted with TTL\(9s\)`)
+		id := strings.Fields(granted)[1]
+		renewed := "lease " + id + ` keepalived with TTL\(9\)`
+		keepAlive := c.etcdctl("lease", "keep-alive", id)
+		c.expect(keepAlive, renewed)
+		c.expect(c.etcdctl("put", "--lease", id, "key", "value"), "OK")
+		c.failOver()
+		// The last of these lines is printed after the failover.
+		for range len(keepAlive.lines) + 1 {
+			c.expect(keepAlive, renewed)
+		}
+		c.expect(c.etcdctl("lease", "timetolive", "--keys", id),
+			"lease "+id+` granted with TTL\(9s\), remaining\(\d+s\), attached keys\(\[key\]\)`)
+		c.expect(c.etcdctl("lease", "list"), "found 1 leases", id)
+		c.expect(c.etcdctl("lease", "revoke", id), "lease "+id+" revoked")
+		equal(c, "keys after the revocation", c.get("key").Count, 0)
+		var last string
+		for last = range keepAlive.lines {
+		}
+		equal(c, "last line", last, "lease "+id+" expired or revoked.")
+	})
+}
+
+func TestEtcdctlLock(t *testing.T) {
+	forEachServer(t, func(t *testing.T, c *cluster) {
+		owner := c.etcdctl("lock", "--ttl=600", "lock")
+		c.expect(owner, `lock/\w+`)
+		waiter := c.etcdctl("lock", "--ttl=600", "lock", "printenv", "ETCD_LOCK_KEY", "ETCD_LOCK_REV")
+		c.awaitWaiter("lock/")
+		c.failOver()
+		equal(c, "lines from the waiter", len(waiter.lines), 0)
+		c.interrupt(owner)
+		c.expect(waiter, `lock/\w+`, `\d+`)
+		equal(c, "exit code", waiter.wait(), 0)
+		equal(c, "remaining keys", c.get("lock/", clientv3.WithPrefix()).Count, 0)
+	})
+}
+
+func TestEtcdctlElect(t *testing.T) {
+	forEachServer(t, func(t *testing.T, c *cluster) {
+		observer := c.etcdctl("elect", "--listen", "election")
+		first := c.etcdctl("elect", "election", "first")
+		c.expect(first, `election/\w+`, "first")
+		c.expect(observer, `election/\w+`, "first")
+		second := c.etcdctl("elect", "election", "second")
+		c.awaitWaiter("election/")
+		c.failOver()
+		equal(c, "lines from the second candidate", len(second.lines), 0)
+		c.interrupt(first)
+		c.expect(second, `election/\w+`, "second")
+		c.expect(observer, `election/\w+`, "second")
+	})
+}
+
+func TestPythonEtcd3(t *testing.T) {
+	python := program(t, "QUORATE_TEST_PYTHON_ETCD3")
+	forEachServer(t, func(t *testing.T, c *cluster) {
+		// The client connects to the first endpoint, so the first failover breaks its connection.
+		endpoints, leader := c.endpoints(), slices.Index(c.members, c.leader())
+		endpoints[0], endpoints[leader] = endpoints[leader], endpoints[0]
+		script := c.start("python", python, "../python/check_etcd3.py", strings.Join(endpoints, ","))
+		for request := range script.lines {
+			equal(c, "request", request, "fail over")
+			c.failOver()
+			fmt.Fprintln(script.stdin, "done")
+		}
+		equal(c, "exit code", script.wait(), 0)
+	})
+}

@@ -1,0 +1,86 @@
+//! A malformed gRPC message ends only its call, with etcd's code, also in the middle of a stream.
+
+use std::convert::Infallible;
+use std::future::poll_fn;
+
+use bytes::Bytes;
+use futures_util::{Stream, StreamExt, stream};
+use http_body_util::{BodyExt, StreamBody};
+use hyper::body::Frame;
+use quorate_proto::{METHODS, Method};
+use tonic::body::Body;
+use tonic::codegen::Service;
+use tonic::transport::Channel;
+use tonic::{Code, Status};
+
+use crate::requests::connect;
+use crate::support::cluster::Cluster;
+use crate::support::process::WAIT_MAX;
+
+const SERVICES: [&str; 4] =
+    ["etcdserverpb.Watch", "etcdserverpb.Lease", "v3lockpb.Lock", "v3electionpb.Election"];
+
+// A message consists of a compression flag, a length of four bytes, and the payload.
+const EMPTY: Bytes = Bytes::from_static(&[0, 0, 0, 0, 0]);
+const OVERSIZED: Bytes = Bytes::from_static(&[0, 0xff, 0xff, 0xff, 0xff, 1]);
+const UNDECODABLE: Bytes = Bytes::from_static(&[0, 0, 0, 0, 2, 0xff, 0xff]);
+const COMPRESSED: Bytes = Bytes::from_static(&[1, 0, 0, 0, 0]);
+const UNKNOWN_FLAG: Bytes = Bytes::from_static(&[2, 0, 0, 0, 0]);
+const TRUNCATED: Bytes = Bytes::from_static(&[0, 0, 0, 0, 9, 1]);
+
+#[tokio::test]
+async fn malformed_and_stalled_messages() {
+    let mut cluster = tokio::task::spawn_blocking(|| Cluster::start(1)).await.unwrap();
+    let channel = connect(&cluster.members[0]).await;
+    // This stream is idle between two messages until the stalled calls have timed out.
+    let (resume, resumed) = tokio::sync::oneshot::channel();
+    let parts = stream::iter([EMPTY]).chain(stream::once(resumed).map(Result::unwrap));
+    let keep_alive = METHODS.iter().find(|method| method.name == "LeaseKeepAlive").unwrap();
+    let idle = tokio::spawn(call(channel.clone(), keep_alive, parts));
+    let mut stalled = Vec::new();
+    for method in METHODS.iter().filter(|method| SERVICES.contains(&method.service)) {
+        let is_stream = method.kind == "bidi_stream";
+        for valid in 0..=usize::from(is_stream) {
+            let after_valid =
+                |message| stream::repeat(EMPTY).take(valid).chain(stream::iter([message]));
+            let status = call(channel.clone(), method, after_valid(OVERSIZED)).await;
+            let limit = if method.service == "etcdserverpb.Lease" { 1024 } else { 2 << 20 };
+            let text =
+                &*format!("grpc: received message larger than max ({} vs. {limit})", u32::MAX);
+            let expected = (Code::ResourceExhausted, text);
+            assert_eq!((status.code(), status.message()), expected, "{method:?}");
+            for message in [UNDECODABLE, COMPRESSED, UNKNOWN_FLAG, TRUNCATED] {
+                let status = call(channel.clone(), method, after_valid(message.clone())).await;
+                assert_eq!(status.code(), Code::Internal, "{method:?}, {message:?}: {status}");
+            }
+            if !is_stream {
+                let endless = after_valid(TRUNCATED).chain(stream::pending());
+                stalled.push((method, tokio::spawn(call(channel.clone(), method, endless))));
+            }
+        }
+    }
+    assert!(!stalled.is_empty());
+    for (method, call) in stalled {
+        assert_eq!(call.await.unwrap().code(), Code::DeadlineExceeded, "{method:?}");
+    }
+    resume.send(EMPTY).unwrap();
+    assert_eq!(idle.await.unwrap().code(), Code::Ok);
+    let stopped = tokio::task::spawn_blocking(move || cluster.members[0].stop());
+    assert!(stopped.await.unwrap().success());
+}
+
+/// Sends raw bytes as the body of a call, and returns its final status.
+async fn call(
+    mut channel: Channel,
+    method: &Method,
+    parts: impl Stream<Item = Bytes> + Send + 'static,
+) -> Status {
+    let frames = parts.map(|part| Ok::<_, Infallible>(Frame::data(part)));
+    let request = hyper::Request::post(format!("/{}/{}", method.service, method.name))
+        .header("content-type", "application/grpc")
+        .body(Body::new(StreamBody::new(frames)));
+    poll_fn(|context| channel.poll_ready(context)).await.unwrap();
+    let (head, body) = channel.call(request.unwrap()).await.unwrap().into_parts();
+    let body = tokio::time::timeout(WAIT_MAX, body.collect()).await.expect(method.name).unwrap();
+    Status::from_header_map(body.trailers().unwrap_or(&head.headers)).unwrap()
+}
