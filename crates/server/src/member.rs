@@ -24,8 +24,8 @@ use tonic::Status;
 use tonic::metadata::MetadataMap;
 
 use crate::coordination::timers::LeaseTimers;
+use crate::coordination::waiters::Waiters;
 use crate::coordination::watch::Watches;
-use crate::grpc::waiters::Waiters;
 use crate::grpc::{error, session};
 use crate::metrics::calls::Calls;
 use crate::net::budget::Budget;

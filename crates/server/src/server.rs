@@ -25,8 +25,8 @@ use tonic_health::pb::health_server::HealthServer;
 use tonic_health::server::HealthService;
 
 use crate::coordination::timers::LeaseTimers;
+use crate::coordination::waiters::Waiters;
 use crate::coordination::watch::{self, Watches};
-use crate::grpc::waiters::Waiters;
 use crate::http::WebAccess;
 use crate::initial_cluster::{Cluster, InitialMember};
 use crate::member::{LongReads, Member};

@@ -10,7 +10,6 @@ pub(crate) mod queue;
 pub(crate) mod session;
 mod snapshot;
 mod staleness;
-pub(crate) mod waiters;
 pub(crate) mod watch;
 
 use futures_util::future::BoxFuture;

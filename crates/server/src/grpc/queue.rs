@@ -34,8 +34,8 @@ use quorate_replica::sessions::{RequestHeader, SessionError};
 use tokio::time::{Instant, timeout_at};
 use tonic::{Request, Response, Status};
 
-use super::waiters::Waiter;
 use super::{error, session};
+use crate::coordination::waiters::Waiter;
 use crate::member::Member;
 use crate::state_machine;
 

@@ -15,35 +15,31 @@ struct Asset {
 }
 
 const ASSETS: [Asset; 6] = [
-    Asset {
-        path: "/",
-        kind: "text/html; charset=utf-8",
-        text: include_str!("../../dashboard/index.html"),
-    },
+    Asset { path: "/", kind: "text/html; charset=utf-8", text: include_str!("assets/index.html") },
     Asset {
         path: "/dashboard/app.js",
         kind: "text/javascript; charset=utf-8",
-        text: include_str!("../../dashboard/app.js"),
+        text: include_str!("assets/app.js"),
     },
     Asset {
         path: "/dashboard/model.js",
         kind: "text/javascript; charset=utf-8",
-        text: include_str!("../../dashboard/model.js"),
+        text: include_str!("assets/model.js"),
     },
     Asset {
         path: "/dashboard/charts.js",
         kind: "text/javascript; charset=utf-8",
-        text: include_str!("../../dashboard/charts.js"),
+        text: include_str!("assets/charts.js"),
     },
     Asset {
         path: "/dashboard/style.css",
         kind: "text/css; charset=utf-8",
-        text: include_str!("../../dashboard/style.css"),
+        text: include_str!("assets/style.css"),
     },
     Asset {
         path: "/dashboard/icon.svg",
         kind: "image/svg+xml",
-        text: include_str!("../../dashboard/icon.svg"),
+        text: include_str!("assets/icon.svg"),
     },
 ];
 
