@@ -83,6 +83,9 @@ impl Leader {
             return;
         };
         if self.peers[slot].match_index < core.log_terms.last_index() {
+            // A founding leader may append after `TimeoutNow`. No resend is due until the successor
+            // has caught up again.
+            self.transfer = Some(Transfer { sent_at: None, ..transfer });
             return;
         }
         let interval = core.config.heartbeat_interval;

@@ -13,7 +13,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use quorate_log::Disk;
-use quorate_raft::{Instant, Membership, MembershipChange, NodeId};
+use quorate_raft::{Index, Instant, Membership, MembershipChange, NodeId};
 
 use crate::effects::Notice;
 use crate::replica::Replica;
@@ -95,6 +95,11 @@ impl<D: Disk, M: StateMachine> Replica<D, M> {
         for next in self.peer_directories.replacements(&membership) {
             let target = step(&membership, next, is_silent);
             let Some(target) = target else { continue };
+            // This member may have missed the loss of a voter's directory. Removing its successor
+            // is permanent, so the voter must first respond in this term.
+            if membership.is_voter(next) && self.raft.match_index(next) <= Some(Index::ZERO) {
+                continue;
+            }
             // If `next` has not caught up or too few voters are reachable, the change is retried
             // later.
             if self.change_membership(now, &target, BTreeMap::new()).is_ok() {

@@ -31,7 +31,7 @@ impl Watcher {
         Self { next: request.start_revision, request, compacted }
     }
 
-    /// Checks events, or progress if there are none. Like etcd's client, the watcher will resume
+    /// Checks a notification. Progress has no events. Like etcd's client, the watcher will resume
     /// after the last event or progress.
     pub(super) fn on_notified(&mut self, model: &Model, revision: i64, events: &[Event]) {
         self.advance(model, revision, events, "a notification");

@@ -27,3 +27,13 @@ fn they_survive_all_faults_together_and_clusters_of_any_size() {
         }));
     }
 }
+
+#[test]
+fn a_transfer_during_the_founding_does_not_spin() {
+    run_all(once(Schedule::generate(&Profile::Coordination, 296, None)));
+}
+
+#[test]
+fn a_leader_that_missed_a_disk_loss_keeps_the_new_directory() {
+    run_all(once(Schedule::generate(&Profile::Coordination, 378, None)));
+}
