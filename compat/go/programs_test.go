@@ -121,12 +121,20 @@ func TestEtcdctlElect(t *testing.T) {
 }
 
 func TestPythonEtcd3(t *testing.T) {
-	python := program(t, "QUORATE_TEST_PYTHON_ETCD3")
+	checkClient(t, program(t, "QUORATE_TEST_PYTHON_ETCD3"), "../python/check_etcd3.py")
+}
+
+func TestRustEtcdClient(t *testing.T) {
+	checkClient(t, program(t, "QUORATE_TEST_RUST_CLIENT"))
+}
+
+// checkClient runs a program with the endpoints as its last argument, and fails over on request.
+func checkClient(t *testing.T, command ...string) {
 	forEachServer(t, func(t *testing.T, c *cluster) {
-		// The client connects to the first endpoint, so the first failover breaks its connection.
+		// etcd3 connects to the first endpoint, so the first failover breaks its connection.
 		endpoints, leader := c.endpoints(), slices.Index(c.members, c.leader())
 		endpoints[0], endpoints[leader] = endpoints[leader], endpoints[0]
-		script := c.start("python", python, "../python/check_etcd3.py", strings.Join(endpoints, ","))
+		script := c.start("client", append(slices.Clone(command), strings.Join(endpoints, ","))...)
 		for request := range script.lines {
 			equal(c, "request", request, "fail over")
 			c.failOver()

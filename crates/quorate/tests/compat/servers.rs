@@ -52,6 +52,8 @@ impl Servers {
         let servers = Self::start("etcd", 1, |member, cluster| {
             let mut command = Command::new(program);
             command.args(["--log-level", "error", "--unsafe-no-fsync"]);
+            // These settings save processor time with one sequential client.
+            command.envs([("GOMAXPROCS", "1"), ("GOGC", "400")]);
             member.arguments(&mut command, cluster);
             command
         });

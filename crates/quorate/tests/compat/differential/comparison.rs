@@ -23,7 +23,6 @@ pub(crate) enum Exception {
     FirstError,
     LeaseOrder,
     RemainingTtl,
-    CompactedPrevious,
     TransientPrevious,
     RepeatedCampaign,
     Envelope,
@@ -46,7 +45,6 @@ impl Exception {
             }
             Self::LeaseOrder => "only quorate sorts leases by id, and the keys of a lease",
             Self::RemainingTtl => "the remaining TTL depends on the time of each call",
-            Self::CompactedPrevious => "etcd omits prev_kv from events at the compacted revision",
             Self::TransientPrevious => {
                 "if a transaction puts a key and then deletes it, prev_kv of the deletion is the \
                  pair of that put; etcd returns the pair before the transaction"
@@ -78,7 +76,6 @@ const TTL_DIFFERENCE_MAX: u64 = 60;
 /// Returns the exceptions that make the responses equal, or `None` for an unexplained difference.
 pub(crate) fn compare(
     request: &Request,
-    compacted: i64,
     theirs: &Answer,
     ours: &Answer,
 ) -> Option<BTreeSet<Exception>> {
@@ -130,9 +127,6 @@ pub(crate) fn compare(
                 if previous.mod_revision == revision && ours.r#type() == EventType::Delete {
                     ours.prev_kv = theirs.prev_kv.clone();
                     used.insert(Exception::TransientPrevious);
-                } else if revision == compacted {
-                    ours.prev_kv = None;
-                    used.insert(Exception::CompactedPrevious);
                 }
             }
         }
@@ -289,16 +283,17 @@ fn exceptions_hide_no_other_difference() {
         |lease| Answer::Range(RangeResponse { kvs: vec![pair(lease)], ..Default::default() });
     for keys_only in [false, true] {
         let request = RangeRequest { keys_only, ..Default::default() }.into();
-        assert_eq!(compare(&request, 0, &read(0), &read(1)).is_some(), keys_only);
+        assert_eq!(compare(&request, &read(0), &read(1)).is_some(), keys_only);
     }
     let event = |prev_kv| {
-        let events = vec![Event { kv: Some(pair(0)), prev_kv, ..Default::default() }];
+        let events = vec![Event { r#type: EventType::Delete.into(), kv: Some(pair(0)), prev_kv }];
         Answer::Watch(vec![WatchResponse { events, ..Default::default() }])
     };
     let (without, with) = (event(None), event(Some(pair(0))));
     let request = super::calls::Exchange::WatchProgress(5).into();
-    assert!(compare(&request, 5, &without, &with).is_some());
-    assert_eq!(compare(&request, 4, &without, &with), None);
-    assert_eq!(compare(&request, 5, &with, &without), None);
-    assert_eq!(compare(&request, 5, &without, &Answer::Watch(Vec::new())), None);
+    assert!(compare(&request, &without, &with).is_some());
+    let older = event(Some(KeyValue { mod_revision: 4, ..pair(0) }));
+    assert_eq!(compare(&request, &without, &older), None);
+    assert_eq!(compare(&request, &with, &without), None);
+    assert_eq!(compare(&request, &without, &Answer::Watch(Vec::new())), None);
 }

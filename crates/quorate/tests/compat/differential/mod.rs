@@ -29,14 +29,15 @@ use crate::servers::{find_etcd, print_line};
 #[tokio::test]
 async fn hand_written_requests_match_etcd() {
     let Some(etcd) = find_etcd() else { return };
-    let mut session = Session::start(&etcd).await;
+    let mut session = Session::start(&etcd, true).await;
     cases::run(&mut session).await;
     let summary = session.finish("The hand-written cases differ.").await;
     print_line(&format!("hand-written requests: {summary}"));
 }
 
 /// Sends `QUORATE_DIFF_CALLS` random requests in total. `QUORATE_DIFF_JOBS` sessions share them and
-/// run in parallel, with consecutive seeds from `QUORATE_DIFF_SEED`.
+/// run in parallel, with consecutive seeds from `QUORATE_DIFF_SEED`. `QUORATE_DIFF_CLUSTERS` limits
+/// the number of sessions with a three-member cluster, which needs the most processor time.
 #[test]
 fn random_requests_match_etcd() {
     let number = |variable, default: u64| match std::env::var(variable) {
@@ -45,9 +46,11 @@ fn random_requests_match_etcd() {
     };
     let (first, jobs) = (number("QUORATE_DIFF_SEED", 1), number("QUORATE_DIFF_JOBS", 1));
     let calls = number("QUORATE_DIFF_CALLS", 5000).div_ceil(jobs);
+    let clusters = number("QUORATE_DIFF_CLUSTERS", jobs);
     let Some(etcd) = &find_etcd() else { return };
     let summary = thread::scope(|scope| {
-        let spawn = |seed| scope.spawn(move || run_seed(etcd, seed, calls));
+        let spawn =
+            |seed| scope.spawn(move || run_seed(etcd, seed, calls, seed - first < clusters));
         let jobs: Vec<_> = (first..first + jobs).map(spawn).collect();
         jobs.into_iter().map(|job| job.join().unwrap()).fold(Summary::default(), Summary::merge)
     });
@@ -55,8 +58,8 @@ fn random_requests_match_etcd() {
 }
 
 #[tokio::main(flavor = "current_thread")]
-async fn run_seed(etcd: &Path, seed: u64, calls: u64) -> Summary {
-    let mut session = Session::start(etcd).await;
+async fn run_seed(etcd: &Path, seed: u64, calls: u64, has_cluster: bool) -> Summary {
+    let mut session = Session::start(etcd, has_cluster).await;
     let mut generator = Generator::new(seed);
     while !session.is_over(calls) {
         generator.step(&mut session).await;

@@ -1,11 +1,11 @@
-//! A session sends each request to etcd and to two quorate clusters, and collects the differences.
+//! A session sends each request to etcd and to quorate, and collects the differences.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::{Debug, Write};
 use std::path::Path;
 use std::time::Duration;
 
-use futures_util::future::join_all;
+use futures_util::future::{OptionFuture, join_all};
 use quorate_proto::etcdserverpb::WatchCreateRequest;
 use tonic::Code;
 
@@ -27,9 +27,9 @@ const SHOWN_MAX: usize = 2000;
 pub(crate) struct Session {
     pub(crate) etcd: Servers,
     pub(crate) single: Servers,
-    cluster: Servers,
+    cluster: Option<Servers>,
     /// The targets, beginning with etcd.
-    targets: [Target; 3],
+    targets: Vec<Target>,
     /// The latest revision in a response.
     revision: i64,
     /// The last revision compacted.
@@ -52,15 +52,18 @@ enum Start {
 }
 
 impl Session {
-    /// Starts all servers.
-    pub(crate) async fn start(etcd: &Path) -> Self {
+    /// Starts etcd, one quorate member and, if `has_cluster` is set, a cluster of three.
+    pub(crate) async fn start(etcd: &Path, has_cluster: bool) -> Self {
+        let cluster = OptionFuture::from(has_cluster.then(|| Servers::quorate(3)));
         let (etcd, single, cluster) =
-            tokio::join!(Servers::etcd(etcd), Servers::quorate(1), Servers::quorate(3));
-        let targets = [
+            tokio::join!(Servers::etcd(etcd), Servers::quorate(1), cluster);
+        let mut targets = vec![
             Target::connect(ETCD, &etcd.urls).await,
             Target::connect("quorate, one member", &single.urls).await,
-            Target::connect("quorate, three members", &cluster.urls).await,
         ];
+        if let Some(cluster) = &cluster {
+            targets.push(Target::connect("quorate, three members", &cluster.urls).await);
+        }
         Self {
             etcd,
             single,
@@ -108,11 +111,12 @@ impl Session {
         let send = async |target: &mut Target| target.send(request.clone()).await;
         let mut answers = self.on_all(&request, send).await;
         self.summary.count(request.kind(), &answers[0]);
-        match [1, 2].map(|ours| compare(&request, self.compacted, &answers[0], &answers[ours])) {
-            [Some(single), Some(cluster)] => {
-                single.union(&cluster).for_each(|exception| self.summary.excuse(*exception));
-            }
-            [None, _] | [_, None] => self.differ(&request, &answers),
+        let used = answers[1..].iter().try_fold(BTreeSet::new(), |used, ours| {
+            Some(&used | &compare(&request, &answers[0], ours)?)
+        });
+        match used {
+            Some(used) => used.into_iter().for_each(|exception| self.summary.excuse(exception)),
+            None => self.differ(&request, &answers),
         }
         let mut theirs = answers.swap_remove(0);
         self.revision = theirs.revision().unwrap_or(self.revision);
@@ -255,9 +259,9 @@ impl Session {
             short(request, 0),
         );
         // Long answers are shown from shortly before their first difference.
-        let [theirs, single, cluster] = [0, 1, 2].map(|target| format!("{:?}", answers[target]));
-        let characters = theirs.chars().zip(single.chars().zip(cluster.chars()));
-        let equal = characters.take_while(|(theirs, ours)| *ours == (*theirs, *theirs)).count();
+        let ours = answers.iter().find(|answer| **answer != answers[0]).unwrap();
+        let [theirs, ours] = [&answers[0], ours].map(|answer| format!("{answer:?}"));
+        let equal = theirs.chars().zip(ours.chars()).take_while(|(a, b)| a == b).count();
         for (target, answer) in self.targets.iter().zip(answers) {
             let shown = short(answer, equal.saturating_sub(SHOWN_MAX / 4));
             write!(text, "\n  {}: {shown}", target.name).unwrap();
@@ -266,7 +270,7 @@ impl Session {
     }
 
     fn check(&mut self) {
-        for servers in [&mut self.etcd, &mut self.single, &mut self.cluster] {
+        for servers in [&mut self.etcd, &mut self.single].into_iter().chain(&mut self.cluster) {
             servers.check();
         }
     }

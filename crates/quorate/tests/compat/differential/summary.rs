@@ -1,4 +1,4 @@
-//! The counts that a run prints.
+//! The statistics of a run.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -6,7 +6,7 @@ use std::fmt;
 use super::calls::Answer;
 use super::comparison::Exception;
 
-/// The counts of compared calls and of explained differences.
+/// The numbers of compared calls and of explained differences.
 #[derive(Default)]
 pub(crate) struct Summary {
     /// For each kind, the number of calls and the number that etcd rejected.
