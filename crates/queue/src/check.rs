@@ -30,7 +30,7 @@ pub const REPLY_BYTES_MAX: usize = (1 << 20) - 16;
 pub const MESSAGE_OVERHEAD: usize = 1 + 4 + 1 + 10 + 1 + 4;
 
 /// The additional overhead of a message that needs an acknowledgement, in bytes. It covers two
-/// tags, the delivery number and the delivery count.
+/// tags, the delivery number and the number of deliveries.
 pub const DELIVERY_OVERHEAD: usize = 1 + 10 + 1 + 5;
 
 /// The maximum number of messages in flight, over all topics.

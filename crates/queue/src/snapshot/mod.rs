@@ -76,7 +76,7 @@ const VERSION_WITHOUT_ACKS: u32 = 1;
 const ACKS_HEAD_BYTES: u64 = 2 * 8;
 
 /// The size of an unacknowledged message's fixed fields: creation number, delivery number, time for
-/// the acknowledgement, ID and delivery count.
+/// the acknowledgement, ID and number of deliveries.
 const UNACKNOWLEDGED_BYTES: u64 = 4 * 8 + 4;
 
 /// The size of the header fields: the hash, the next creation number and the number of topics.

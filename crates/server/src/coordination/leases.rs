@@ -1,6 +1,8 @@
 //! The lease operations (`docs/leases.md`).
 
 use std::hash::{BuildHasher, RandomState};
+use std::sync::LazyLock;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use quorate_proto::etcdserverpb::{
     LeaseGrantRequest, LeaseGrantResponse, LeaseKeepAliveResponse, LeaseLeasesResponse,
@@ -89,17 +91,19 @@ async fn propose_grant(
     Ok(reply)
 }
 
-/// Returns a positive random id. In a session, every member chooses the same id for a request,
+/// Returns a new positive id. In a session, every member chooses the same id for a request,
 /// because a retry must repeat the same command.
 fn choose_id(head: Option<&RequestHeader>, ttl: i64) -> i64 {
+    // Consecutive ids from a random start keep the inserts into the table in the processor's cache.
+    static NEXT: LazyLock<AtomicU64> = LazyLock::new(|| RandomState::new().hash_one(0).into());
     let bits = match head {
-        None => RandomState::new().hash_one(ttl),
+        None => NEXT.fetch_add(1, Ordering::Relaxed),
         Some(head) => {
             let hash = Sha256::digest(format!("{:x}-{}-{ttl}", head.client.value(), head.sequence));
             u64::from_le_bytes(*hash.first_chunk().expect("the hash has 32 bytes"))
         }
     };
-    (bits >> 1).max(1).cast_signed()
+    (bits.cast_signed() & i64::MAX).max(1)
 }
 
 /// Ends a lease, and deletes its keys.

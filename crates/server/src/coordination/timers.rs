@@ -138,7 +138,7 @@ impl LocalLessor {
         if *leadership.borrow() != before {
             return None;
         }
-        self.lessor.answer(before.term, self.epoch.elapsed(), queries)
+        self.lessor.answer(before.term, || self.epoch.elapsed(), queries)
     }
 
     /// Runs the timers during each term in which this member is the leader.

@@ -175,7 +175,7 @@ impl LeaseTasks<'_> {
     }
 
     fn answer(&mut self, Round { term, renewals, .. }: Round, trace: &mut Trace) {
-        let states = self.server.lessor().answer(term, self.clock, &queries(&renewals));
+        let states = self.server.lessor().answer(term, || self.clock, &queries(&renewals));
         let Cluster { model, marks, .. } = self.cluster;
         for ((id, sent), state) in renewals.into_iter().zip(states.unwrap_or_default()) {
             trace.add(state.ttl.cast_unsigned());

@@ -29,7 +29,9 @@ use crate::mvcc::Shared;
 const EXPIRY_LEASES_MAX: usize = 1024;
 
 /// A handle to the lease timers of a member, created by [`Store::lessor`](crate::Store::lessor).
-/// Each `now` is a reading of one monotonic clock.
+///
+/// All times come from one monotonic clock. A `clock` argument is read under the store's lock, so
+/// that no timer starts before its grant.
 #[derive(Clone, Debug)]
 pub struct Lessor {
     shared: Arc<Shared>,
@@ -58,10 +60,10 @@ impl Lessor {
     pub fn answer(
         &self,
         term: u64,
-        now: Duration,
+        clock: impl FnOnce() -> Duration,
         queries: &[TimerQuery],
     ) -> Option<Vec<TimerState>> {
-        let leases = &mut self.shared.write().leases;
+        let (leases, now) = (&mut self.shared.write().leases, clock());
         if leases.term < term {
             leases.term = term;
             leases.timers = Some(Timers { start: now + self.grace, ..Timers::default() });
@@ -79,7 +81,6 @@ impl Lessor {
     /// The caller should first process the renewals that have arrived by then.
     pub fn tick(&self, clock: impl FnOnce() -> Duration) -> Option<Duration> {
         let Leases { table, timers, .. } = &mut self.shared.write().leases;
-        // The clock is read under the lock, so that no timer starts before its grant.
         let (timers, now) = (timers.as_mut()?, clock());
         while let Some(id) = timers.granted.pop_first() {
             timers.extend(id, now + seconds(table.leases[&id].ttl));

@@ -16,12 +16,12 @@ fn grant(fixture: &mut Fixture, id: i64, ttl: i64) {
 /// Starts the timers of a term, with one second of grace.
 fn elect(fixture: &Fixture, term: u64, now: u64) -> Lessor {
     let lessor = fixture.store.lessor(Duration::from_secs(1));
-    lessor.answer(term, Duration::from_secs(now), &[]).unwrap();
+    lessor.answer(term, || Duration::from_secs(now), &[]).unwrap();
     lessor
 }
 
 fn renew(lessor: &Lessor, term: u64, now: u64, id: i64) -> Option<TimerState> {
-    lessor.answer(term, Duration::from_secs(now), &[TimerQuery { id, renews: true }])?.pop()
+    lessor.answer(term, || Duration::from_secs(now), &[TimerQuery { id, renews: true }])?.pop()
 }
 
 fn due(lessor: &Lessor, now: u64) -> Option<Expiry> {
