@@ -55,7 +55,6 @@ const OBSOLETE: &[(&str, &str, &str)] = &[
     ("", "seat", "initial_member"),
     ("crates/store/", "follower =follow", "watcher"),
     ("crates/sim/", "=Campaign =campaign.rs", "batch"),
-    ("crates/sim/", "=Watch =watch.rs", "safety"),
     ("crates/sim/", "=Roll =roll.rs rollcall =operator.rs", "membership"),
     ("crates/sim/", "=replay.rs", "reference"),
     ("", "canon", "applied_log"),
