@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context, anyhow, bail};
 
 /// The simulator's checkers, which a header may name.
-const CHECKERS: [&str; 15] = [
+const CHECKERS: [&str; 18] = [
     "election safety",
     "log matching",
     "leader completeness",
@@ -17,6 +17,9 @@ const CHECKERS: [&str; 15] = [
     "linearizability",
     "at most once",
     "workload",
+    "watch",
+    "lease",
+    "lock",
     "liveness",
     "membership",
     "memory",

@@ -175,10 +175,10 @@ mod tests {
 
     #[test]
     fn files_and_folders_are_checked() {
-        for path in ["a/snapshot_shelf.rs", "a/roster/mod.rs", "crates/sim/src/watch.rs"] {
+        for path in ["a/snapshot_shelf.rs", "a/roster/mod.rs", "crates/sim/src/replay.rs"] {
             assert_eq!(lines(paths, path, ""), [0], "{path}");
         }
-        assert_eq!(lines(paths, "crates/server/src/watch.rs", ""), []);
+        assert_eq!(lines(paths, "crates/server/src/replay.rs", ""), []);
     }
 
     #[test]
