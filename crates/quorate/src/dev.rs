@@ -198,7 +198,7 @@ fn advice(members: &[Member], servers: &[Server], took: Duration) -> String {
     let last = all.last().unwrap_or(&"127.0.0.1:2379");
     format!(
         "\nready after {:.2} s; {leader} is the leader. In another terminal:\n\n  \
-         {program} put greeting hello\n  \
+         {program} put greeting hello --endpoints {first}\n  \
          {program} get greeting --endpoints {last}\n  \
          {program} status --endpoints {}\n\n\
          To monitor the cluster, open http://{first}/ in a browser, or run\n  \

@@ -16,6 +16,11 @@ pub(crate) fn parse(text: &str) -> Result<Duration, String> {
     if duration.is_zero() || duration > LONGEST { Err(FORM.to_owned()) } else { Ok(duration) }
 }
 
+/// Parses a positive duration for a flag whose plain number would be mistaken for seconds.
+pub(crate) fn parse_with_unit(text: &str) -> Result<Duration, String> {
+    if is_number(text) { Err(FORM.to_owned()) } else { parse(text) }
+}
+
 /// Parses a duration into milliseconds. The caller checks the range.
 pub(crate) fn parse_millis(text: &str) -> Result<u64, String> {
     if is_number(text) {

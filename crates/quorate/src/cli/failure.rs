@@ -100,7 +100,7 @@ fn hint_for_rejection(code: Code, message: &str) -> Option<&'static str> {
     } else if has("the topic already exists") {
         Some("use it, or choose another name")
     } else if has("requested lease not found") {
-        Some("it may have expired; create a new one with 'quorate lease grant'")
+        Some("it may have expired; see 'quorate lease list' and 'quorate lease grant'")
     } else if has("too many requests") {
         Some("the cluster is overloaded; retry later")
     } else if has("no leader") {

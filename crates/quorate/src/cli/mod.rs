@@ -261,6 +261,7 @@ mod tests {
             ("elect e v --listen", ErrorKind::ArgumentConflict),
             ("send", ErrorKind::MissingRequiredArgument),
             ("take t --timeout 1s", ErrorKind::MissingRequiredArgument),
+            ("take t --ack-within 30", ErrorKind::ValueValidation),
             ("take t --ack-within 0s", ErrorKind::ValueValidation),
             ("ack t", ErrorKind::MissingRequiredArgument),
             ("take t --max 0", ErrorKind::ValueValidation),

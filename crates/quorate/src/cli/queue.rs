@@ -335,7 +335,7 @@ pub(crate) struct Take {
     timeout: Option<Duration>,
 
     /// Deliver the message again unless it is acknowledged within this time (at most 24h)
-    #[arg(long, value_name = "DURATION", value_parser = duration::parse)]
+    #[arg(long, value_name = "DURATION", value_parser = duration::parse_with_unit)]
     ack_within: Option<Duration>,
 
     /// Maximum number of messages

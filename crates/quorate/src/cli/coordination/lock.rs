@@ -57,7 +57,7 @@ pub(crate) struct Lock {
     ttl: i64,
 
     /// Maximum time to wait for other holders, such as 30s [default: no limit]
-    #[arg(long, value_name = "DURATION", value_parser = duration::parse)]
+    #[arg(long, value_name = "DURATION", value_parser = duration::parse_with_unit)]
     timeout: Option<Duration>,
 
     /// Fail at once if the lock is held
@@ -92,7 +92,7 @@ impl Lock {
         session: &Session,
         signals: &mut Signals,
     ) -> Result<LockGuard, Failure> {
-        let text = format!("the lock '{}' is held; retry later, or raise --timeout", self.name);
+        let text = format!("the lock '{}' is held; retry later, or wait longer", self.name);
         let mut failure = Failure::new(text).with_code(TIMED_OUT);
         let limit = self.no_wait.then_some(Duration::ZERO).or(self.timeout);
         let timeout = sleep(limit.unwrap_or_default());

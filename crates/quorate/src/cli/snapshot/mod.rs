@@ -19,7 +19,7 @@ pub(crate) struct Snapshot {
 
 #[derive(Debug, Subcommand)]
 enum Command {
-    /// Save all keys and their history to a file
+    /// Save all keys, history, leases and topics to a file
     Save(save::Save),
     /// Verify a backup file and summarize its contents
     Status(status::Status),

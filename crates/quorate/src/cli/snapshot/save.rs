@@ -30,7 +30,7 @@ The first reachable endpoint sends the state that it has applied, which needs no
 continue during the backup and are not included. The file is not encrypted, and only its owner can
 read it.";
 
-/// Save all keys and their history to a file
+/// Save all keys, history, leases and topics to a file
 #[derive(Args, Debug)]
 #[command(after_help = EXAMPLES)]
 pub(super) struct Save {

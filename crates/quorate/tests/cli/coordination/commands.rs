@@ -83,11 +83,21 @@ async fn signals_do_not_separate_a_command_from_its_lock() {
     // The output remains open until the command has ended too.
     holder.wait(WAIT_MAX);
 
+    // If the tests run as a background job, they inherit an ignored SIGINT.
+    let script = || {
+        let mut command = Command::new("env");
+        command.args(["--default-signal", "script"]);
+        command
+    };
+    if !script().arg("--version").output().is_ok_and(|output| output.status.success()) {
+        let text = "skipped: signals from a terminal; install GNU coreutils and util-linux";
+        return writeln!(io::stderr(), "{text}").unwrap();
+    }
     // `script` provides a terminal, `set -m` enables Ctrl-Z, and `timeout` has its own group.
     let job = r#"echo started; read line; timeout 100 sh -c "echo resumed; exec sleep 100"; :"#;
     let line = format!("set -m; '{PROGRAM}' lock c -- sh -c '{job}'; exit $?");
     let (input, mut keyboard) = io::pipe().unwrap();
-    let mut command = Command::new("script");
+    let mut command = script();
     command.args(["-qec", &line, "/dev/null"]).env("SHELL", "/bin/sh").stdin(input);
     let mut terminal = Process::spawn(command.env("QUORATE_ENDPOINTS", &fixture.endpoints[0]));
     terminal.stdout.wait_for("started");

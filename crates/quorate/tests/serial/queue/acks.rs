@@ -61,6 +61,7 @@ fn deliveries_over_http_survive_a_restart() {
     runtime.block_on(client.create_topic("t")).unwrap();
     runtime.block_on(client.append("t", ["10", "20"])).unwrap();
 
+    assert_eq!(send(Request::new("GET", "/message/t?ack_within=30"), "typo").status, 400);
     for query in ["0", "-1", "soon", "86400001", "18446744073709551615&wait_ms=1"] {
         assert_eq!(take(query, "invalid").status, 400, "{query}");
     }

@@ -131,8 +131,7 @@ fn all_changes_of_one_transaction_come_back() {
     }
 }
 
-/// Puts cannot attach a lease yet, but the snapshot format stores one. The test therefore patches a
-/// lease into the snapshot's bytes.
+/// The test patches a lease id into the snapshot's bytes, which pins the position of that field.
 #[test]
 fn a_lease_comes_back() {
     let mut snapshot = bytes(&Fixture::with(&[("a", "1")]).store);
