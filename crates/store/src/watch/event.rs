@@ -1,5 +1,7 @@
 //! Events, which share the memory of the store's versions.
 
+use std::sync::{Arc, OnceLock};
+
 use bytes::BufMut;
 use prost::encoding::{WireType, encode_key, encode_varint, encoded_len_varint};
 use quorate_proto::mvccpb::event::EventType;
@@ -7,18 +9,37 @@ use quorate_proto::mvccpb::{self, KeyValue};
 
 use crate::mvcc::version::Version;
 
+/// The size of the largest event whose encoding is cached. Above it, the copy dominates the cost.
+const CACHED_BYTES_MAX: usize = 1024;
+
+/// The encodings of an event without and with its previous pair.
+type Encodings = [OnceLock<Vec<u8>>; 2];
+
 /// A change to one key.
 #[derive(Clone, Debug)]
 pub struct Event {
     pub(super) version: Version,
     /// The live version before the change.
     pub(super) previous: Option<Version>,
+    /// The cache that the watchers of a recent event share.
+    encodings: Option<Arc<Encodings>>,
 }
 
 impl Event {
     pub(crate) fn new(version: &Version, previous: Option<&Version>) -> Self {
         let previous = previous.filter(|previous| !previous.is_tombstone());
-        Self { version: version.clone(), previous: previous.cloned() }
+        Self { version: version.clone(), previous: previous.cloned(), encodings: None }
+    }
+
+    /// Lets all copies of a small event share one encoding.
+    pub(super) fn with_cache(self) -> Self {
+        Self { encodings: (self.bytes() <= CACHED_BYTES_MAX).then(Arc::default), ..self }
+    }
+
+    /// Returns a watcher's copy of the event.
+    pub(super) fn share(&self, wants_previous: bool) -> Self {
+        let previous = self.previous.as_ref().filter(|_| wants_previous).cloned();
+        Self { version: self.version.clone(), previous, encodings: self.encodings.clone() }
     }
 
     /// Returns the revision of the change.
@@ -51,12 +72,27 @@ impl Event {
 
     /// Returns the number of bytes that [`Self::encode`] appends.
     pub fn encoded_len(&self) -> usize {
-        field_len(self.parts().2)
+        self.cached().map_or_else(|| field_len(self.parts().2), Vec::len)
     }
 
     /// Appends the event to an encoded `WatchResponse`. This runs once for each watcher, so it
     /// avoids the allocations of [`Self::to_proto`].
     pub fn encode(&self, out: &mut impl BufMut) {
+        match self.cached() {
+            Some(bytes) => out.put_slice(bytes),
+            None => self.encode_fields(out),
+        }
+    }
+
+    fn cached(&self) -> Option<&Vec<u8>> {
+        Some(self.encodings.as_ref()?[usize::from(self.previous.is_some())].get_or_init(|| {
+            let mut bytes = Vec::with_capacity(self.bytes());
+            self.encode_fields(&mut bytes);
+            bytes
+        }))
+    }
+
+    fn encode_fields(&self, out: &mut impl BufMut) {
         let (pair, previous, length) = self.parts();
         begin_field(11, length, out);
         put_number(1, self.is_delete().into(), out);
@@ -75,7 +111,7 @@ impl Event {
         (pair, previous, length)
     }
 
-    /// Returns the memory that the event keeps alive.
+    /// Returns the size of the versions that the event keeps alive.
     pub(super) fn bytes(&self) -> usize {
         let bytes = self.version.bytes() + self.previous.as_ref().map_or(0, Version::bytes);
         usize::try_from(bytes).expect("a size fits")

@@ -121,6 +121,6 @@ impl Recent {
             self.after = oldest.revision();
             self.first = self.first.wrapping_add(1);
         }
-        self.events.extend(events);
+        self.events.extend(events.into_iter().map(Event::with_cache));
     }
 }

@@ -133,8 +133,7 @@ impl Filter {
             if is_omitted || !span.has(event.key()) {
                 continue;
             }
-            let previous = event.previous.as_ref().filter(|_| self.wants_previous(revision));
-            let event = Event::new(&event.version, previous);
+            let event = event.share(self.wants_previous(revision));
             bytes += event.bytes();
             if bytes_max < bytes && events.first().is_some_and(|first| first.revision() < revision)
             {

@@ -110,6 +110,8 @@ proptest! {
         let request = WatchCreateRequest { key, range_end, prev_kv: true, ..Default::default() };
         let (reader, mut stream) = (store.reader(), store.reader().watch());
         stream.create(&request).unwrap();
+let mut plain = reader.watch();
+plain.create(&WatchCreateRequest { prev_kv: false, ..request.clone() }).unwrap();
         let mut given = Vec::new();
         for step in steps {
             let Step::Apply(command) = step else { continue };
@@ -117,6 +119,7 @@ proptest! {
             model.apply(&command);
             let events = read_events(&reader, &mut stream);
             image.apply(&events, &model)?;
+            prop_assert_eq!(read_events(&reader, &mut plain).len(), events.len());
             given.extend(events);
         }
         let start_revision = model.compacted().max(1);
